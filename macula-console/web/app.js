@@ -1,4 +1,4 @@
-// Begins here: signs in, draws the frame, and shows the page that the address names.
+// Entry point: signs in, renders the layout, and opens the page named in the URL.
 
 import { draw, h } from './lib/dom.js';
 import { time } from './lib/format.js';
@@ -17,28 +17,28 @@ import { pages } from './pages/index.js';
 const banner = h('div', { class: 'banner', role: 'status' });
 const heading = h('h1', { tabindex: -1 });
 const content = h('div', { class: 'page' });
-const place = h('span', { class: 'name' });
+const nodeName = h('span', { class: 'name' });
 
 /** @type {Status | undefined} */
 let status;
 /** @type {AbortController | undefined} */
 let opened;
 
-/** Says that what is shown is old, if it is. */
+/** Shows a banner while the connection to the node is lost. */
 function drawContact() {
   const isLost = contact.state === 'lost';
   drawMenu(here().page || pages[0].name, status);
   document.body.classList.toggle('lost', isLost);
   if (!isLost) return draw(banner);
-  const title = status ? `Lost contact with ${status.name}` : 'The node does not answer';
-  const advice = contact.error?.hint ?? 'This page tries again every few seconds. Where the node runs, `macula_ctl nodes` tells whether it is there, and `macula_ctl console` opens this page anew if its port has changed.';
+  const title = status ? `Lost contact with ${status.name}` : 'The node is not responding';
+  const advice = contact.error?.hint ?? 'Retrying every few seconds. On its host, run `macula_ctl nodes` to check that the node is running, or `macula_ctl console` to reopen this page if its port has changed.';
   draw(banner, icon('warning'), h('div', {},
-    h('p', {}, h('strong', {}, title), status && [' since ', time(contact.heard), '. What you see is from before.']), h('p', {}, prose(advice))));
+    h('p', {}, h('strong', {}, title), status && [' since ', time(contact.heard), '. The data below may be out of date.']), h('p', {}, prose(advice))));
 }
 
 function drawTitle() {
   document.title = [heading.textContent, status?.name ?? 'Macula'].join(' · ');
-  draw(place, status?.name ?? 'Macula');
+  draw(nodeName, status?.name ?? 'Macula');
 }
 
 async function openPage() {
@@ -52,7 +52,7 @@ async function openPage() {
     draw(heading, ...parts);
     drawTitle();
   };
-  title(page?.title ?? 'No such page');
+  title(page?.title ?? 'Page not found');
   content.replaceChildren(root);
   drawMenu(page?.name, status);
   if (!page) return draw(root, h('p', {}, 'The console has no page ', h('q', {}, name), '. ', h('a', { href: to('overview') }, 'Go to the overview')));
@@ -69,8 +69,8 @@ function drawFrame() {
     heading.focus();
   };
   document.body.replaceChildren(
-    h('a', { class: 'skip', href: '#content', onclick: skip }, 'Skip to the page'),
-    h('header', { class: 'top' }, menuButton, place), nav,
+    h('a', { class: 'skip', href: '#content', onclick: skip }, 'Skip to content'),
+    h('header', { class: 'top' }, menuButton, nodeName), nav,
     h('div', { class: 'side' }, banner, h('main', { id: 'content' }, heading, content)));
   drawMenu(here().page || pages[0].name, status);
 }
@@ -89,7 +89,7 @@ function start() {
     openMenu(false);
     void openPage();
     scrollBack();
-    // Those who use the keyboard or a screen reader go on where the new page begins.
+    // Move keyboard and screen reader focus to the start of the new page.
     heading.focus({ preventScroll: true });
   });
   void openPage();

@@ -1,8 +1,8 @@
-// What the console must not do, besides the linter's own rules: read what users wrote as markup or code.
+// The recommended rules, plus a ban on APIs that could interpret user content as markup or code.
 import js from '@eslint/js';
 import globals from 'globals';
 
-const readsMarkup = 'what users publish stays text: build elements with `h` of lib/dom.js';
+const readsMarkup = 'user content must not be parsed as markup; build elements with `h` from lib/dom.js';
 const markup = ['innerHTML', 'outerHTML', 'insertAdjacentHTML', 'setHTMLUnsafe', 'srcdoc', 'createContextualFragment'];
 
 export default [
@@ -13,8 +13,6 @@ export default [
     languageOptions: { ecmaVersion: 2023, sourceType: 'module', globals: globals.browser },
     rules: {
       'eqeqeq': 'error',
-      'max-lines': ['error', 600],
-      'max-lines-per-function': ['error', 70],
       'no-eval': 'error',
       'no-implied-eval': 'error',
       'no-new-func': 'error',

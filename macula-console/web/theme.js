@@ -1,7 +1,7 @@
-// Light or dark, if the user chose one: read before anything is drawn. Without a choice, the system's is taken.
+// Applies the saved theme before the first paint. The default is the system theme.
 try {
   const theme = localStorage.getItem('macula.theme');
   if (theme) document.documentElement.dataset.theme = theme;
 } catch {
-  // The browser keeps nothing for this site.
+  // Storage is unavailable for this site.
 }

@@ -1,28 +1,28 @@
-// The JSON of the node's admin API, as far as the console uses it, and what pages are.
+// Types of the console's pages and of the admin API responses that it uses.
 
 import type { Child } from './lib/dom.js';
 
 /** A page of the console. `pages/index.js` lists them. */
 export interface Page {
-  /** Its address: `#/NAME`. */
+  /** Route name, as in `#/NAME`. */
   name: string;
   title: string;
-  /** In `lib/icons.js`; by default, the one called like the page. */
+  /** Icon name in `lib/icons.js`. Defaults to the page's name. */
   icon?: string;
-  /** A number that stands beside its name in the menu. */
+  /** Returns the count shown next to the page in the menu. */
   count?(status: Status): number | undefined;
-  /** Places that "Go to …" offers for what was typed. */
+  /** Returns results for the "Go to …" palette. */
   search?(text: string): Found[];
-  /** Shows it, and keeps it current until `signal` is aborted. */
+  /** Renders the page and keeps it up to date until `signal` is aborted. */
   open(root: HTMLElement, context: Context): void | Promise<void>;
 }
 
 export interface Context {
-  /** What stands behind the page's name in the address: `['a']` in `#/members/a`. */
+  /** Route segments after the page's name: `['a']` in `#/members/a`. */
   path: string[];
   params: URLSearchParams;
   signal: AbortSignal;
-  /** Changes the heading, which is the page's title at first. */
+  /** Sets the heading, which defaults to the page's title. */
   heading(...parts: Child[]): void;
 }
 
@@ -63,7 +63,7 @@ export interface Status {
   started_ms: number;
   listen: string[];
   advertise: string[];
-  doors?: Door[];
+  doors?: GatewayListener[];
   clients: number;
   realms: string[];
   health: string;
@@ -79,8 +79,8 @@ export interface Status {
   tasks: Task[];
 }
 
-/** A port for clients that are no nodes. */
-export interface Door {
+/** A gateway listener. */
+export interface GatewayListener {
   key: string;
   addr: string;
 }
@@ -143,7 +143,7 @@ export interface Bucket {
   waiting: number;
 }
 
-/** `GET /v1/lookup`. */
+/** Response of `GET /v1/lookup`. */
 export interface Lookup {
   key: string;
   questions: LookupQuestion[];
@@ -161,7 +161,7 @@ export interface LookupQuestion {
   took_us?: number;
 }
 
-/** A row of the live view `events`. What others wrote may stand in `fields`. */
+/** A row of the live view `events`. `fields` may contain untrusted text. */
 export interface NodeEvent {
   number: number;
   at_ms: number;
@@ -191,7 +191,7 @@ export interface TopicInUse extends Payload {
   headers?: Record<string, string>;
 }
 
-/** The row with the empty key of that view. */
+/** Totals of the `topics` view, stored in the row with the empty key. */
 export interface TopicsSeen {
   messages: number;
   lost: number;
@@ -293,7 +293,7 @@ export interface LogEntry extends Payload {
   at_ms: number;
 }
 
-/** What is in an object of shared state, by its kind. */
+/** Content of a shared state object. The kind determines which field is set. */
 export interface StateContent extends Partial<Payload> {
   values?: Payload[];
   count?: number;
@@ -307,21 +307,21 @@ export interface StateObject extends StateContent {
   bytes: number;
 }
 
-/** `GET /v1/authz/explain`. */
+/** Response of `GET /v1/authz/explain`. */
 export interface Explanation {
   allowed: boolean;
   reason: string;
   rules: { section: string; right: string; value: string; source: string }[];
 }
 
-/** `POST /v1/trace/publish` and `POST /v1/trace/call`. */
+/** Response of `POST /v1/trace/publish` and `POST /v1/trace/call`. */
 export interface Trace {
   name: string;
   realm: string;
   dry_run: boolean;
   outcome: 'arrived' | 'partly' | 'lost' | 'nobody';
   summary: string;
-  /** The likeliest first. */
+  /** Ordered from most to least likely. */
   reasons: TraceReason[];
   steps: TraceStep[];
   nodes: TraceNode[];
@@ -339,7 +339,7 @@ export interface TraceReason {
   text: string;
   mend?: string;
   node?: string;
-  /** The name, or the realm, that exists. */
+  /** An existing name or realm to try instead. */
   instead?: string;
 }
 
@@ -361,13 +361,13 @@ export interface TraceNode {
   entries: { name: string; realm: string; filter?: string; group?: string; waiting: number; lost: number; cause?: TraceCause }[];
 }
 
-/** A row of the live view `survey REALM`: a node, and what it has. */
+/** A row of the live view `survey REALM`: a node with its subscriptions and procedures. */
 export interface SurveyedNode {
   node: string;
-  /** Why it does not say what it has. */
+  /** The reason why the node did not report its entries. */
   silent?: string;
   entries: SurveyEntry[];
-  /** Whether it may have more. */
+  /** Whether `entries` may be truncated. */
   cut: boolean;
 }
 

@@ -1,30 +1,30 @@
-// The node's admin API. Paths are those of its documentation, as in `get('/v1/status')`.
+// Client for the node's admin API. Paths are written as in its documentation: `get('/v1/status')`.
 
 /** @typedef {import('../types.d.ts').ErrorInfo} ErrorInfo */
 
-/** A request that failed. */
+/** A failed API request. */
 export class ApiError extends Error {
   /**
    * @param {ErrorInfo} info
-   * @param {number} status the HTTP status; 0 if the node did not answer
+   * @param {number} status the HTTP status, or 0 if the node did not respond
    */
   constructor(info, status) {
     super(info.message);
     this.name = 'ApiError';
-    /** The kind of failure, for programs. */
+    /** Machine-readable error code. */
     this.code = info.code;
-    /** What to try. */
+    /** Suggested fix. */
     this.hint = info.hint;
     this.info = info;
     this.status = status;
   }
 }
 
-/** Told when the node answers that nobody is signed in. */
+/** Dispatches `change` when the node responds with status 401. */
 export const signedOut = new EventTarget();
 
 /**
- * Where the API has a path: relative to this page, which may be below any path of a proxy.
+ * Resolves an API path relative to this page, which a proxy may serve under any prefix.
  * @param {string} path
  * @param {Record<string, any> | URLSearchParams} [query]
  */
@@ -44,7 +44,7 @@ function address(path, query = {}) {
  * @param {unknown} [body]
  * @param {AbortSignal} [signal]
  */
-async function ask(method, url, body, signal) {
+async function request(method, url, body, signal) {
   const headers = body === undefined ? undefined : { 'content-type': 'application/json' };
   const text = body === undefined ? undefined : JSON.stringify(body);
   /** @type {Response} */
@@ -53,22 +53,22 @@ async function ask(method, url, body, signal) {
     response = await fetch(url, { method, headers, body: text, signal, cache: 'no-store' });
   } catch (error) {
     if (signal?.aborted) throw error;
-    throw new ApiError({ code: 'unreachable', message: 'the node does not answer' }, 0);
+    throw new ApiError({ code: 'unreachable', message: 'the node is not responding' }, 0);
   }
   if (response.ok) return response;
   const answer = await response.json().catch(() => null);
-  const info = answer?.error ?? { code: 'internal', message: `the node answered with status ${response.status}` };
+  const info = answer?.error ?? { code: 'internal', message: `the node responded with status ${response.status}` };
   if (response.status === 401) signedOut.dispatchEvent(new Event('change'));
   throw new ApiError(info, response.status);
 }
 
 /**
  * @param {string} path
- * @param {Record<string, any>} [query] a list repeats its name; what is undefined is left out
+ * @param {Record<string, any>} [query] arrays become repeated parameters; empty values are omitted
  * @param {AbortSignal} [signal]
  * @returns {Promise<any>}
  */
-export const get = async (path, query, signal) => (await ask('GET', address(path, query), undefined, signal)).json();
+export const get = async (path, query, signal) => (await request('GET', address(path, query), undefined, signal)).json();
 
 /**
  * @param {string} path
@@ -76,21 +76,21 @@ export const get = async (path, query, signal) => (await ask('GET', address(path
  * @param {AbortSignal} [signal]
  * @returns {Promise<any>}
  */
-export const post = async (path, body = {}, signal) => (await ask('POST', address(path), body, signal)).json();
+export const post = async (path, body = {}, signal) => (await request('POST', address(path), body, signal)).json();
 
 /**
  * @param {string} path
  * @param {unknown} [body]
  * @returns {Promise<any>}
  */
-export const put = async (path, body = {}) => (await ask('PUT', address(path), body)).json();
+export const put = async (path, body = {}) => (await request('PUT', address(path), body)).json();
 
 /**
  * @param {string} path
  * @param {unknown} [body]
  * @returns {Promise<any>}
  */
-export const patch = async (path, body = {}) => (await ask('PATCH', address(path), body)).json();
+export const patch = async (path, body = {}) => (await request('PATCH', address(path), body)).json();
 
 /**
  * @param {string} path
@@ -98,18 +98,18 @@ export const patch = async (path, body = {}) => (await ask('PATCH', address(path
  * @param {unknown} [body]
  * @returns {Promise<any>}
  */
-export const del = async (path, query, body) => (await ask('DELETE', address(path, query), body)).json();
+export const del = async (path, query, body) => (await request('DELETE', address(path, query), body)).json();
 
 /**
- * Reads an answer line by line, until it ends or `signal` is aborted. If `onLine` returns a promise, nothing more is read until it is
- * fulfilled: the node then drops what this page has no time for, and counts it.
+ * Reads a response line by line until it ends or `signal` is aborted. If `onLine` returns a promise, reading
+ * pauses until it resolves. The node drops and counts the messages that a slow page cannot keep up with.
  * @param {string} path
  * @param {Record<string, any>} query
  * @param {(line: string) => unknown} onLine
  * @param {AbortSignal} [signal]
  */
 export async function textLines(path, query, onLine, signal) {
-  const response = await ask('GET', address(path, query), undefined, signal);
+  const response = await request('GET', address(path, query), undefined, signal);
   const reader = /** @type {ReadableStream<Uint8Array>} */ (response.body).getReader();
   const decoder = new TextDecoder();
   let rest = '';
@@ -126,7 +126,7 @@ export async function textLines(path, query, onLine, signal) {
 }
 
 /**
- * The same for lines that are JSON, as `/v1/subscribe` has them. Throws the error with which the node ends a stream.
+ * Reads a stream of JSON lines, such as `/v1/subscribe`. Throws if the node ends the stream with an error.
  * @param {string} path
  * @param {Record<string, any>} query
  * @param {(document: any) => unknown} onLine

@@ -1,21 +1,21 @@
-// Charts of values over time.
+// Time series charts.
 
 import { draw, h, svg } from './dom.js';
 import { bytes, compact, duration, time } from './format.js';
 
-/** @typedef {{name: string, values: (number | null)[]}} Line the latest value is the last one */
-/** @typedef {{lines: Line[], end_ms: number, step_ms: number, unit?: string}} Series the unit: `seconds`, `bytes`, `bytes/s`, `/s`, or nothing */
+/** @typedef {{name: string, values: (number | null)[]}} Line values are ordered oldest first */
+/** @typedef {{lines: Line[], end_ms: number, step_ms: number, unit?: string}} Series `unit` is `seconds`, `bytes`, `bytes/s`, `/s` or empty */
 
-/** The width of a drawing, which is stretched to that of its place. */
+/** Width of the SVG view box, which is stretched to fit its container. */
 const WIDTH = 1000;
 
-/** A chart with fewer values begins with a gap. */
+/** Minimum number of steps on the time axis. Shorter series are padded on the left. */
 const STEPS_MIN = 12;
 
-/** Of more lines, the highest are drawn. */
+/** Maximum number of lines per chart. The lines with the highest peaks are drawn. */
 const LINES_MAX = 6;
 
-/** How values are written, by their unit. @type {Record<string, (value: number) => string>} */
+/** Value formatters by unit. @type {Record<string, (value: number) => string>} */
 const UNITS = {
   seconds: (value) => duration(value * 1000),
   bytes,
@@ -32,7 +32,7 @@ class Chart {
   constructor(title) {
     /** @type {Series | null} */
     this.series = null;
-    /** Where the pointer is, from 0 to 1. @type {number | null} */
+    /** Horizontal pointer position, from 0 to 1. @type {number | null} */
     this.pointed = null;
     this.plot = h('div', { class: 'plot', 'aria-hidden': 'true',
       onpointermove: (/** @type {PointerEvent} */ event) => this.point(event), onpointerleave: () => this.point(null) });
@@ -51,8 +51,8 @@ class Chart {
   update(series) {
     const highest = (/** @type {Line} */ { values }) => Math.max(0, ...values.map((value) => value ?? 0));
     const lines = series.lines.map((line, at) => ({ line, at, highest: highest(line) }));
-    const kept = lines.sort((a, b) => b.highest - a.highest).slice(0, LINES_MAX).sort((a, b) => a.at - b.at);
-    this.series = { ...series, lines: kept.map(({ line }) => line) };
+    const highestLines = lines.sort((a, b) => b.highest - a.highest).slice(0, LINES_MAX).sort((a, b) => a.at - b.at);
+    this.series = { ...series, lines: highestLines.map(({ line }) => line) };
     this.draw();
   }
 
@@ -70,7 +70,7 @@ class Chart {
     const top = roundUp(highest, this.series?.unit?.startsWith('bytes') ? 1024 : 10);
     const at = this.pointed === null ? length - 1 : Math.round(this.pointed * (length - 1));
     if (!lines.length) {
-      draw(this.plot, h('p', { class: 'about' }, !this.series ? '' : this.series.step_ms ? 'Nothing was counted in this time.' : 'The first values come within 10 seconds.'));
+      draw(this.plot, h('p', { class: 'about' }, !this.series ? '' : this.series.step_ms ? 'No data in this period.' : 'The first samples arrive within 10 seconds.'));
       return draw(this.legend), draw(this.times);
     }
     const path = (/** @type {Line} */ { values }, /** @type {number} */ color) => {
@@ -91,27 +91,27 @@ class Chart {
 }
 
 /**
- * Values side by side are joined, and one between two gaps is a dot.
+ * Builds SVG paths that connect adjacent values and draw isolated values as dots.
  * @param {(number | null)[]} values
  * @param {number} length the number of steps of the longest line
  * @param {number} top the value at the upper edge
  */
 function pathsOf(values, length, top) {
   const paths = { line: '', dots: '' };
-  const isThere = (/** @type {number} */ at) => (values[at] ?? null) !== null;
+  const hasValue = (/** @type {number} */ at) => (values[at] ?? null) !== null;
   values.forEach((value, at) => {
     if (value === null) return;
     const x = ((at + length - values.length) / (length - 1)) * WIDTH;
-    const place = `${x.toFixed(1)} ${(100 - (value / top) * 100).toFixed(2)}`;
-    if (isThere(at - 1)) paths.line += `L${place}`;
-    else if (isThere(at + 1)) paths.line += `M${place}`;
-    else paths.dots += `M${place}h0`;
+    const point = `${x.toFixed(1)} ${(100 - (value / top) * 100).toFixed(2)}`;
+    if (hasValue(at - 1)) paths.line += `L${point}`;
+    else if (hasValue(at + 1)) paths.line += `M${point}`;
+    else paths.dots += `M${point}h0`;
   });
   return paths;
 }
 
 /**
- * The next round number: 1, 2 or 5 and noughts; of bytes, a power of two.
+ * Rounds up to 1, 2 or 5 times a power of ten, or to a power of two if `base` is 1024.
  * @param {number} value
  * @param {number} base
  */

@@ -1,4 +1,4 @@
-// What is published, called and stored: how users type it, and how it is shown.
+// Input and display of payloads and headers.
 
 import { h } from './dom.js';
 import { payload as text } from './format.js';
@@ -7,7 +7,7 @@ import { copy, field } from './ui.js';
 /** @typedef {import('../types.d.ts').Payload} Payload */
 
 /**
- * What a user typed: JSON if it is JSON, else text. JSON is sent as it was written, so that long numbers stay exact.
+ * Parses user input as JSON, falling back to text. JSON is sent verbatim to keep large numbers exact.
  * @param {string} typed
  * @returns {Payload}
  */
@@ -21,7 +21,7 @@ export function typed(typed) {
 }
 
 /**
- * Content with a button that copies it.
+ * Renders a payload with a copy button.
  * @param {Payload} payload
  */
 export function content(payload) {
@@ -30,7 +30,7 @@ export function content(payload) {
   return h('div', { class: 'content' }, h('pre', { tabindex: 0, 'data-encoding': payload.encoding }, shown), copy(whole, 'the content'));
 }
 
-/** Longer content is cut where it stands in a line. */
+/** Maximum number of characters in a single-line preview. */
 const LINE_MAX = 200;
 
 /** @param {Payload} payload */
@@ -46,7 +46,7 @@ export const headerList = (headers) =>
   Object.entries(headers ?? {}).map(([name, value]) => h('span', { class: 'header' }, h('b', {}, name), ' ', value));
 
 /**
- * Headers as users type them: one a line, as in `kind: order`.
+ * Parses headers entered one per line, as in `kind: order`.
  * @param {string} typed
  * @returns {Record<string, string>}
  */
@@ -54,15 +54,15 @@ export function typedHeaders(typed) {
   const lines = typed.split('\n').filter((each) => each.trim());
   return Object.fromEntries(lines.map((each) => {
     const at = each.indexOf(':');
-    if (at < 1) throw new Error(`a header has a name and a value, as in “kind: order”, and not “${each}”`);
+    if (at < 1) throw new Error(`invalid header “${each}”: expected a name and a value, as in “kind: order”`);
     return [each.slice(0, at).trim(), each.slice(at + 1).trim()];
   }));
 }
 
 /** @param {string} [value] @param {string} [label] */
 export const contentField = (value = '', label = 'Content') =>
-  field(label, h('textarea', { name: 'payload', rows: 3, spellcheck: 'false' }, value), 'JSON if it is JSON, else text');
+  field(label, h('textarea', { name: 'payload', rows: 3, spellcheck: 'false' }, value), 'JSON or plain text');
 
 /** @param {string} [value] */
 export const headersField = (value = '') =>
-  field('Headers', h('textarea', { name: 'headers', rows: 1, spellcheck: 'false', placeholder: 'kind: order' }, value), 'one a line');
+  field('Headers', h('textarea', { name: 'headers', rows: 1, spellcheck: 'false', placeholder: 'kind: order' }, value), 'one per line');

@@ -1,21 +1,21 @@
-// Makes and changes elements. Text becomes text nodes, whatever it contains: nothing here reads markup.
+// Creates and updates DOM elements. Strings always become text nodes and are never parsed as markup.
 
 /** @typedef {string | number | Node | null | undefined | boolean | Child[]} Child */
 /** @typedef {Record<string, any>} Attributes */
 
-/** Handlers that an element got from here, by property. */
+/** Key under which an element stores the event handlers that this module assigned to it. */
 const HANDLERS = Symbol('handlers');
 
 const SVG = 'http://www.w3.org/2000/svg';
 
-/** Characters that cannot be seen, or that change the order of the text around them. */
+/** Invisible characters and bidirectional text controls. */
 const HIDDEN = /(?![\n\t])[\p{Cc}\u061c\u200b\u200e\u200f\u2028-\u202e\u2060-\u2069\ufeff]/gu;
 
-/** Addresses that links may have. Others, such as `javascript:`, could run something. */
+/** Allowed link targets. Other schemes, such as `javascript:`, could execute code. */
 const ADDRESS = /^(#|https?:\/\/)/;
 
 /**
- * Makes characters visible that are not, by their number: `⟨U+0007⟩`.
+ * Replaces invisible characters with their code point, as in `⟨U+0007⟩`.
  * @param {string} text
  */
 export function visible(text) {
@@ -23,7 +23,8 @@ export function visible(text) {
 }
 
 /**
- * Makes an element. Attributes that begin with `on` are handlers, `style` is an object, and those that are false or missing are left out.
+ * Creates an HTML element. Attributes starting with `on` are event handlers, and `style` is an object.
+ * Attributes that are false, null or undefined are omitted.
  * @template {keyof HTMLElementTagNameMap} T
  * @param {T} tag
  * @param {Attributes} [attributes]
@@ -35,7 +36,7 @@ export function h(tag, attributes, ...children) {
 }
 
 /**
- * The same for drawings.
+ * Creates an SVG element. Attributes work as in `h`.
  * @template {keyof SVGElementTagNameMap} T
  * @param {T} tag
  * @param {Attributes} [attributes]
@@ -57,7 +58,7 @@ function build(element, attributes, children) {
     if (value === undefined || value === null || value === false) continue;
     if (name.startsWith('on')) handle(element, name, value);
     else if (name === 'style') Object.entries(value).forEach(([key, to]) => element.style.setProperty(key, String(to)));
-    else if (name === 'href' && !ADDRESS.test(value)) throw new Error(`not an address for a link: ${value}`);
+    else if (name === 'href' && !ADDRESS.test(value)) throw new Error(`unsupported link target: ${value}`);
     else element.setAttribute(name, value === true ? '' : name === 'value' ? value : visible(String(value)));
   }
   element.append(...nodes(children));
@@ -85,14 +86,14 @@ function nodes(children) {
 }
 
 /**
- * Makes these the children of an element, and keeps what is there already as far as it is alike: focus, selection and scrolling stay. Call it
- * as often as data changes. Children with a `data-key` are recognised wherever they move. Elements with a life of their own, such as tables,
- * are placed once, outside of what is drawn.
+ * Updates the children of `parent` in place, reusing matching nodes to preserve focus, selection and scroll
+ * position. Call it whenever the data changes. Children with a `data-key` are matched by key, even if they
+ * move. Stateful elements, such as tables, should be inserted once, outside the redrawn subtree.
  * @param {Element} parent
  * @param {...Child} children
  */
 export function draw(parent, ...children) {
-  become(parent, nodes(children));
+  reconcile(parent, nodes(children));
 }
 
 /** @param {Node} node */
@@ -102,7 +103,7 @@ const keyOf = (node) => (node instanceof Element ? node.getAttribute('data-key')
  * @param {Element} parent
  * @param {Node[]} wanted
  */
-function become(parent, wanted) {
+function reconcile(parent, wanted) {
   const keyed = new Map();
   for (const child of parent.children) {
     const key = keyOf(child);
@@ -116,7 +117,8 @@ function become(parent, wanted) {
       parent.insertBefore(node, at);
       continue;
     }
-    // One that is gone, or stands elsewhere now, makes way: what moves loses the focus.
+    // If the current node was removed or reordered, move it instead of the match: moving a node drops its
+    // focus.
     if (at && known === at.nextSibling) parent.appendChild(at);
     else if (known !== at) parent.insertBefore(known, at);
     at = known.nextSibling;
@@ -130,7 +132,7 @@ function become(parent, wanted) {
 }
 
 /**
- * Makes a node like another one.
+ * Updates `old` to match `node`.
  * @param {any} old
  * @param {any} node
  */
@@ -139,13 +141,13 @@ function copy(old, node) {
     if (old.data !== /** @type {Text} */ (node).data) old.data = /** @type {Text} */ (node).data;
     return;
   }
-  // What the user did to it stays.
-  const isKept = (/** @type {string} */ name) => name === 'open' || name === 'value' || name === 'checked';
+  // Preserve state that the user controls.
+  const isUserState = (/** @type {string} */ name) => name === 'open' || name === 'value' || name === 'checked';
   for (const { name } of [...old.attributes]) {
-    if (!node.hasAttribute(name) && !isKept(name)) old.removeAttribute(name);
+    if (!node.hasAttribute(name) && !isUserState(name)) old.removeAttribute(name);
   }
   for (const { name, value } of node.attributes) {
-    if (old.getAttribute(name) === value || isKept(name)) continue;
+    if (old.getAttribute(name) === value || isUserState(name)) continue;
     if (name === 'style') old.style.cssText = value;
     else old.setAttribute(name, value);
   }
@@ -153,5 +155,5 @@ function copy(old, node) {
   for (const name of Object.keys(old[HANDLERS] ?? {})) if (!(name in handlers)) old[name] = null;
   Object.assign(old, handlers);
   old[HANDLERS] = handlers;
-  become(old, [...node.childNodes]);
+  reconcile(old, [...node.childNodes]);
 }

@@ -1,4 +1,4 @@
-// Forms that ask the node for something and show what came of it.
+// Forms that send a request to the node and show the result.
 
 import { draw, h } from './dom.js';
 import { session } from './session.js';
@@ -7,16 +7,17 @@ import { failure } from './ui.js';
 /** @typedef {import('./dom.js').Child} Child */
 
 /**
- * A form with its answer below. Ctrl-Enter sends it from any field. Viewers can fill it in and not send it, unless it only shows something.
- * @param {string} action what stands on the button
+ * Creates a form that shows its result below the fields. Ctrl+Enter submits it from any field. Viewers cannot
+ * submit it unless `isForViewers` is set.
+ * @param {string} action label of the submit button
  * @param {Child} fields
- * @param {(values: Record<string, string>, form: HTMLFormElement) => Promise<Child>} send returns what is shown
+ * @param {(values: Record<string, string>, form: HTMLFormElement) => Promise<Child>} send returns the result to display
  * @param {{label?: string, more?: Child, isForViewers?: boolean}} [options]
  */
 export function form(action, fields, send, { label = action, more, isForViewers = false } = {}) {
-  const isBarred = !isForViewers && !session.isOperator;
+  const isForbidden = !isForViewers && !session.isOperator;
   const answer = h('div', { class: 'answer', 'aria-live': 'polite' });
-  const submit = h('button', { type: 'submit', class: 'main', disabled: isBarred }, action);
+  const submit = h('button', { type: 'submit', class: 'main', disabled: isForbidden }, action);
   let sent = 0;
   const onsubmit = async (/** @type {SubmitEvent} */ event) => {
     event.preventDefault();
@@ -30,10 +31,10 @@ export function form(action, fields, send, { label = action, more, isForViewers 
     draw(answer, shown);
   };
   const onkeydown = (/** @type {KeyboardEvent} */ event) => {
-    if (event.key === 'Enter' && (event.ctrlKey || event.metaKey) && !isBarred) element.requestSubmit();
+    if (event.key === 'Enter' && (event.ctrlKey || event.metaKey) && !isForbidden) element.requestSubmit();
   };
   const element = h('form', { class: 'form', 'aria-label': label, onsubmit, onkeydown }, fields,
-    h('div', { class: 'actions' }, submit, isBarred ? h('small', {}, 'Only operators may do this.') : more), answer);
+    h('div', { class: 'actions' }, submit, isForbidden ? h('small', {}, 'Requires the operator role.') : more), answer);
   return element;
 }
 
@@ -47,7 +48,7 @@ export const input = (name, value = '', more = {}) =>
 
 /**
  * @param {string} name
- * @param {[string, string][]} options values, and what stands there
+ * @param {[string, string][]} options pairs of value and label
  * @param {string} [chosen]
  */
 export const select = (name, options, chosen) =>

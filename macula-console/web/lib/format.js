@@ -1,4 +1,4 @@
-// How numbers, times and payloads are shown.
+// Formatting of numbers, times and payloads.
 
 import { h } from './dom.js';
 
@@ -6,35 +6,38 @@ import { h } from './dom.js';
 
 const MONTHS = ['Jan', 'Feb', 'Mar', 'Apr', 'May', 'Jun', 'Jul', 'Aug', 'Sep', 'Oct', 'Nov', 'Dec'];
 
-/** `12,345.6`. (The browser's own formatters take longer to load than a page.) @param {number} value */
+/**
+ * Formats a number as `12,345.6`. Avoids `Intl`, which takes longer to load than the page.
+ * @param {number} value
+ */
 export function number(value) {
   const [whole, part] = String(Math.round(value * 10) / 10).split('.');
   const grouped = whole.replace(/\B(?=(\d{3})+$)/g, ',');
   return part ? `${grouped}.${part}` : grouped;
 }
 
-/** `12.3K`. @param {number} value */
+/** Formats a number as `12.3K`. @param {number} value */
 export function compact(value) {
   const power = Math.abs(value) < 10_000 ? 0 : Math.min(Math.floor(Math.log10(Math.abs(value)) / 3), 4);
   return number(value / 1000 ** power) + ['', 'K', 'M', 'G', 'T'][power];
 }
 
 /**
- * `1 member`, `5 members`.
+ * Formats a count with its noun: `1 member`, `5 members`.
  * @param {number} value
  * @param {string} one
  * @param {string} [many]
  */
 export const count = (value, one, many = `${one}s`) => `${number(value)} ${value === 1 ? one : many}`;
 
-/** `1.5 MiB`. @param {number} value */
+/** Formats a size as `1.5 MiB`. @param {number} value */
 export function bytes(value) {
   const power = value < 1024 ? 0 : Math.min(Math.floor(Math.log2(value) / 10), 5);
   return `${number(value / 1024 ** power)} ${['B', 'KiB', 'MiB', 'GiB', 'TiB', 'PiB'][power]}`;
 }
 
 /**
- * Two units at most: `350 µs`, `12 ms`, `3.2 s`, `5 min`, `3 h 12 min`, `4 d 3 h`.
+ * Formats a duration with at most two units: `350 µs`, `12 ms`, `3.2 s`, `5 min`, `3 h 12 min`, `4 d 3 h`.
  * @param {number} ms
  */
 export function duration(ms) {
@@ -51,15 +54,15 @@ export function duration(ms) {
 /** @param {number} value */
 const two = (value) => String(value).padStart(2, '0');
 
-/** `2026-12-21 13:45:07` @param {Date} date */
+/** Formats a date as `2026-12-21 13:45:07`. @param {Date} date */
 const whole = (date) => `${date.getFullYear()}-${two(date.getMonth() + 1)}-${two(date.getDate())} ${clock(date)}`;
 
 /** @param {Date} date */
 const clock = (date) => `${two(date.getHours())}:${two(date.getMinutes())}:${two(date.getSeconds())}`;
 
 /**
- * The time of day; before today, with the date.
- * @param {number} ms milliseconds since 1970
+ * Renders the time of day, and also the date unless it is today.
+ * @param {number} ms milliseconds since the Unix epoch
  */
 export function time(ms) {
   const date = new Date(ms);
@@ -68,10 +71,10 @@ export function time(ms) {
   return h('time', { datetime: date.toISOString(), title: whole(date) }, text);
 }
 
-/** How much the node's clock is ahead of this machine's, in milliseconds: either may be wrong. */
+/** Offset of the node's clock from the browser's, in milliseconds. Either clock may be wrong. */
 let ahead = 0;
 
-/** @param {number} ms what the node's clock says now */
+/** @param {number} ms the node's current time */
 export function setNodeTime(ms) {
   ahead = ms - Date.now();
 }
@@ -83,8 +86,8 @@ const since = (ms) => {
 };
 
 /**
- * How long ago something was, kept current.
- * @param {number} ms milliseconds since 1970, by the node's clock
+ * Renders the time elapsed since `ms` and updates it every second.
+ * @param {number} ms milliseconds since the Unix epoch, by the node's clock
  */
 export const ago = (ms) =>
   h('time', { datetime: new Date(ms).toISOString(), title: whole(new Date(ms)), 'data-ago': ms }, since(ms));
@@ -98,23 +101,23 @@ window.setInterval(() => {
 }, 1000);
 
 /**
- * The beginning of a node id, enough to tell nodes apart, and to name one in `macula_ctl`.
+ * Shortens a node id to a prefix that tells nodes apart and that `macula_ctl` accepts.
  * @param {string} whole
  */
 export const id = (whole) => whole.slice(0, 10);
 
-/** Longer JSON is not indented, and longer text is cut. */
+/** Maximum number of characters displayed for a payload. */
 const PAYLOAD_MAX = 100_000;
 
 /**
- * What was published, as text.
+ * Formats a payload as text.
  * @param {Payload} payload
  * @param {boolean} [onOneLine]
  */
 export function payload({ encoding, payload: value, text }, onOneLine = false) {
   if (encoding === 'base64') return `${bytes(base64Bytes(value))}, base64: ${cut(value)}`;
   if (encoding === 'text') return cut(value);
-  // Numbers that JavaScript would round stand in `text` as they were written.
+  // `text` holds the original JSON if it contains numbers that JavaScript would round.
   if (text !== undefined && text !== null) return cut(text);
   return cut(JSON.stringify(value, null, onOneLine ? undefined : 2));
 }

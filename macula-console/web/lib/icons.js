@@ -1,4 +1,4 @@
-// Icons of the pages, drawn with lines on a grid of 16 × 16.
+// Line icons on a 16 × 16 grid.
 
 import { svg } from './dom.js';
 

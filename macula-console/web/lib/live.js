@@ -1,42 +1,42 @@
-// Tables of the node, kept current over one stream a tab. While the tab is hidden there is none, and no work.
+// Live views of the node's tables. Each tab uses one stream, which is closed while the tab is hidden.
 
 import { ApiError, textLines } from './api.js';
 import { setNodeTime } from './format.js';
-import { takeSeat } from './seats.js';
+import { acquireSlot } from './slots.js';
 
 /** @typedef {(rows: Map<string, any>, state: {error?: ApiError}) => void} Listener */
 /**
  * @typedef {object} View
  * @property {Map<string, any>} rows
  * @property {Set<Listener>} listeners
- * @property {boolean} isDue whether listeners will be told with the next frame
- * @property {boolean} isKnown whether the node has sent anything
- * @property {Set<string> | null} sent while all rows arrive, in several events: those that did
+ * @property {boolean} isDue whether listeners will be notified on the next frame
+ * @property {boolean} isKnown whether the node has sent any event for this view
+ * @property {Set<string> | null} sent keys received so far, while a snapshot arrives in several events
  * @property {ApiError} [error]
  */
 
-/** The node sends something at least every 5 s. */
-const SILENCE_MAX_MS = 8_000;
+/** Idle timeout of the stream. The node sends an event at least every 5 s. */
+const IDLE_TIMEOUT_MS = 8_000;
 
-/** Between two looks of a window that keeps no stream, as others of the same browser do. */
-const LOOK_MS = 4_000;
+/** Polling interval used when other windows of this browser hold all stream slots. */
+const POLL_MS = 4_000;
 
-/** Why the stream of such a window ends. */
-const SEEN = 'all tables were seen';
+/** Abort reason of a poll that has received every view. */
+const POLL_DONE = 'all views received';
 
-/** Between two tries to reach the node. */
-const PAUSES_MS = [250, 1000, 2000, 4000];
+/** Delays between successive reconnection attempts. */
+const RETRY_DELAYS_MS = [250, 1000, 2000, 4000];
 
-/** Pages come and go: the stream is opened again once for all views that change together. */
-const SETTLED_MS = 20;
+/** Delay before reopening the stream, so that views added together cause only one restart. */
+const DEBOUNCE_MS = 20;
 
-/** How long a view goes on that nobody shows: users go back and forth. */
+/** How long a view stays open without listeners, in case the user navigates back. */
 const IDLE_MS = 15_000;
 
 /** @type {Map<string, View>} */
 const views = new Map();
 
-/** Whether the node answers, and when it last did. The event `change` tells of changes. */
+/** State of the connection to the node, and the time of its last event. Dispatches `change`. */
 export const contact = Object.assign(new EventTarget(), {
   /** @type {'connecting' | 'live' | 'lost'} */
   state: 'connecting',
@@ -53,18 +53,19 @@ let idle = 0;
 let release = '';
 
 /**
- * Calls `onChange` with all rows of a view by key, once they are there and after each change, at most once a frame.
+ * Calls `onChange` with all rows of a view, by key, when they first arrive and after each change, at most
+ * once per frame.
  * @param {string} name as in `GET /v1/live?view=NAME`
  * @param {Listener} onChange
- * @param {AbortSignal} [signal] ends it
- * @returns {() => void} ends it
+ * @param {AbortSignal} [signal] unsubscribes when aborted
+ * @returns {() => void} a function that unsubscribes
  */
 export function rows(name, onChange, signal) {
   const view = views.get(name) ?? { rows: new Map(), listeners: new Set(), isDue: false, isKnown: false, sent: null };
   const isNew = !views.has(name);
   views.set(name, view);
   view.listeners.add(onChange);
-  if (isNew) restart(stream ? SETTLED_MS : 0);
+  if (isNew) restart(stream ? DEBOUNCE_MS : 0);
   else if (view.isKnown) queueMicrotask(() => view.listeners.has(onChange) && onChange(view.rows, view));
   const stop = () => {
     view.listeners.delete(onChange);
@@ -84,37 +85,37 @@ function restart(after) {
 async function open() {
   stream?.abort();
   stream = null;
-  // Views that nobody shows any more end with the stream that had them.
+  // Drop views that have no listeners.
   for (const [name, view] of views) if (!view.listeners.size) views.delete(name);
   if (document.hidden || !views.size) return;
   const own = (stream = new AbortController());
-  const leave = await takeSeat('tables');
-  if (own !== stream) return leave?.();
+  const freeSlot = await acquireSlot('tables');
+  if (own !== stream) return freeSlot?.();
   const names = [...views.keys()];
   const missing = new Set(names);
   let silence = 0;
   const heard = () => {
     contact.heard = Date.now();
     clearTimeout(silence);
-    silence = window.setTimeout(() => own.abort('silent'), SILENCE_MAX_MS);
+    silence = window.setTimeout(() => own.abort('silent'), IDLE_TIMEOUT_MS);
   };
-  silence = window.setTimeout(() => own.abort('silent'), SILENCE_MAX_MS);
+  silence = window.setTimeout(() => own.abort('silent'), IDLE_TIMEOUT_MS);
   try {
     await textLines('/v1/live', { view: names }, (line) => {
       heard();
       if (own !== stream || !line.startsWith('data: ')) return;
       const event = JSON.parse(line.slice(6));
-      take(event);
+      handleEvent(event);
       if (!event.more) missing.delete(event.view);
-      if (!leave && !missing.size) own.abort(SEEN);
+      if (!freeSlot && !missing.size) own.abort(POLL_DONE);
     }, own.signal);
-    throw new ApiError({ code: 'closed', message: 'the node ended the connection' }, 0);
+    throw new ApiError({ code: 'closed', message: 'the node closed the connection' }, 0);
   } catch (error) {
     clearTimeout(silence);
-    leave?.();
+    freeSlot?.();
     if (own !== stream) return;
-    if (own.signal.reason === SEEN) return restart(LOOK_MS);
-    // A node that hangs may well take another connection.
+    if (own.signal.reason === POLL_DONE) return restart(POLL_MS);
+    // Count a timeout twice, because a hung node may still accept the next connection.
     if (own.signal.aborted) failures += 1;
     fail(error instanceof ApiError ? error : null);
   }
@@ -122,39 +123,39 @@ async function open() {
 
 /** @param {ApiError | null} error */
 function fail(error) {
-  // Whoever signs in loads the page anew.
+  // No retry is needed: signing in reloads the page.
   if (error?.status === 401) return;
-  restart(PAUSES_MS[Math.min(failures, PAUSES_MS.length - 1)]);
+  restart(RETRY_DELAYS_MS[Math.min(failures, RETRY_DELAYS_MS.length - 1)]);
   failures += 1;
-  if (contact.state !== 'lost' && (failures > 1 || contact.state === 'connecting')) turn('lost', error);
+  if (contact.state !== 'lost' && (failures > 1 || contact.state === 'connecting')) setState('lost', error);
 }
 
 /**
  * @param {'connecting' | 'live' | 'lost'} state
  * @param {ApiError | null} error
  */
-function turn(state, error = null) {
+function setState(state, error = null) {
   if (contact.state === state) return;
   Object.assign(contact, { state, error });
   contact.dispatchEvent(new Event('change'));
 }
 
 /** @param {any} event */
-function take(event) {
+function handleEvent(event) {
   failures = 0;
   if (event.event === 'hello') {
     setNodeTime(event.at_ms);
-    // The node was started again with another release: this page is of the old one.
+    // Reload if the node restarted with a different release of the console.
     if (release && release !== event.web) location.reload();
     release = event.web;
-    return turn('live');
+    return setState('live');
   }
   const view = views.get(event.view);
   if (!view) return;
-  // What changes together is drawn at once, but for the first rows, which do not wait for the others.
+  // Render a multi-part update once it is complete, but show the first rows of a new view immediately.
   if (!view.isDue && !(event.more && view.isKnown)) {
     view.isDue = true;
-    requestAnimationFrame(() => tell(view));
+    requestAnimationFrame(() => notify(view));
   }
   view.isKnown = true;
   view.error = event.event === 'failed' ? new ApiError(event.error, 200) : undefined;
@@ -169,7 +170,7 @@ function take(event) {
 }
 
 /** @param {View} view */
-function tell(view) {
+function notify(view) {
   view.isDue = false;
   for (const listener of view.listeners) listener(view.rows, view);
 }

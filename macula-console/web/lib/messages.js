@@ -1,4 +1,4 @@
-// Messages as they arrive: the latest ones, with pause, filter and details.
+// Live list of a topic's latest messages, with pause, filter and details.
 
 import { del } from './api.js';
 import { content, headerList, line } from './contents.js';
@@ -15,8 +15,8 @@ import { button, empty, facts, failure, toast } from './ui.js';
 /** @typedef {import('../types.d.ts').Context} Context */
 /** @typedef {import('../types.d.ts').Message & {at: number, number: number}} Received */
 
-/** Messages that are kept. Older ones go. */
-const KEPT_MAX = 500;
+/** Maximum number of buffered messages. The oldest are discarded first. */
+const BUFFERED_MAX = 500;
 
 /**
  * @param {string} pattern
@@ -26,29 +26,29 @@ export function messages(pattern, context) {
   const { params, signal } = context;
   /** @type {Received[]} newest first */
   let received = [];
-  let [isPaused, came, lost, number] = [false, 0, 0, 0];
+  let [isPaused, total, lost, number] = [false, 0, 0, 0];
   let streams = 0;
   const note = h('div', { class: 'about' });
   const list = messageTable(pattern, [filterField(pattern, context), realmChoice('topics', context),
     button('Pause', (event) => {
       isPaused = !isPaused;
-      draw(/** @type {HTMLElement} */ (event.currentTarget), isPaused ? 'Go on' : 'Pause');
+      draw(/** @type {HTMLElement} */ (event.currentTarget), isPaused ? 'Resume' : 'Pause');
       show();
     }),
     button('Clear', () => {
-      [received, came, lost] = [[], 0, 0];
+      [received, total, lost] = [[], 0, 0];
       streams = Math.min(streams, 1);
       list.update(received);
       show();
     })]);
   const show = () => {
     if (!isPaused) list.update(received);
-    draw(note, isPaused ? 'Paused: what arrives is kept, and not shown. ' : 'Listening. ', count(came, 'message'), ' so far',
-      lost > 0 && `, and ${count(lost, 'message')} lost, as this page reads too slowly`, '.',
+    draw(note, isPaused ? 'Paused: new messages are buffered. ' : 'Listening. ', count(total, 'message'), ' so far',
+      lost > 0 && `, and ${count(lost, 'message')} dropped because this page could not keep up`, '.',
       streams > 1 && ' The subscription was interrupted: messages published in the meantime are missing.');
   };
   draw(note, 'Subscribing…');
-  const query = { pattern, realm: params.get('realm'), filter: params.get('filter'), retained: true, queue: KEPT_MAX, look: true };
+  const query = { pattern, realm: params.get('realm'), filter: params.get('filter'), retained: true, queue: BUFFERED_MAX, look: true };
   follow('/v1/subscribe', query, {
     begin: () => (streams += 1),
     take(events) {
@@ -56,11 +56,11 @@ export function messages(pattern, context) {
       for (const event of events) {
         if (event.event === 'lagged') lost += event.lost;
         if (event.event === 'message') {
-          came += 1;
+          total += 1;
           received.push({ ...event, at, number: number++ });
         }
       }
-      received = received.slice(-KEPT_MAX);
+      received = received.slice(-BUFFERED_MAX);
       show();
     },
     fail: (error) => draw(note, failure(error)),
@@ -68,7 +68,7 @@ export function messages(pattern, context) {
   return h('div', { class: 'messages' }, note, list.element);
 }
 
-/** What is searched in a message. @param {Received} message */
+/** Returns the searchable text of a message. @param {Received} message */
 const searched = (message) => [line(message), ...Object.entries(message.headers ?? {}).flat()].join(' ');
 
 /**
@@ -85,13 +85,13 @@ function messageTable(pattern, tools) {
   ];
   if (hasTopics) columns.splice(1, 0, { title: 'Topic', show: (row) => row.topic, kind: 'mono', width: '25%' });
   return table({
-    label: 'Messages', columns, tools, key: (row) => String(row.number), open: details, filter: 'Search in messages', sort: [0, 'descending'],
-    empty: empty('No message yet.', h('a', { href: to('trace', ['publish'], { name: hasTopics ? '' : pattern }) }, 'Why does nothing arrive?')),
+    label: 'Messages', columns, tools, key: (row) => String(row.number), open: details, filter: 'Search messages', sort: [0, 'descending'],
+    empty: empty('No messages yet.', h('a', { href: to('trace', ['publish'], { name: hasTopics ? '' : pattern }) }, 'Trace a message')),
   });
 }
 
 /**
- * The node filters, so that only what is wanted travels.
+ * Renders the filter input. The node applies the filter, so only matching messages reach the browser.
  * @param {string} pattern
  * @param {Context} context
  */
@@ -100,8 +100,8 @@ function filterField(pattern, { params }) {
     const filter = /** @type {HTMLInputElement} */ (event.target).value.trim();
     location.hash = to('topics', [pattern], { ...Object.fromEntries(params), filter });
   };
-  const attributes = { type: 'text', placeholder: 'json.amount > 10', title: 'as in: header.kind == "order" && json.amount > 10', onchange };
-  return h('label', {}, 'Only if ', input('filter', params.get('filter') ?? '', attributes));
+  const attributes = { type: 'text', placeholder: 'json.amount > 10', title: 'Example: header.kind == "order" && json.amount > 10', onchange };
+  return h('label', {}, 'Filter ', input('filter', params.get('filter') ?? '', attributes));
 }
 
 /** @param {Received} message */
@@ -112,10 +112,10 @@ function details(message) {
     h('div', { class: 'inside' },
       h('header', {}, h('h2', { class: 'mono' }, message.topic), button('Close', close)),
       facts([
-        [message.retained ? 'Retained value, read' : 'Received', time(message.at)],
+        [message.retained ? 'Retained value read at' : 'Received', time(message.at)],
         ['Publisher', node(message.publisher)],
         ['Realm', message.realm],
-        ['Number', message.sequence],
+        ['Sequence number', message.sequence],
         ['Content', `${message.encoding}, ${bytes(new Blob([typeof message.payload === 'string' ? message.payload : (message.text ?? JSON.stringify(message.payload))]).size)}`],
       ]),
       headers.length > 0 && facts(headers),
@@ -125,8 +125,8 @@ function details(message) {
   dialog.showModal();
 }
 
-/** From then on, new subscribers do not get it. @param {Received} message */
+/** Clears a retained value, so that new subscribers no longer receive it. @param {Received} message */
 async function clear({ topic, realm }) {
   const { cleared } = await del('/v1/retained', { topic, realm });
-  toast(cleared ? 'Cleared' : 'This topic has no value that this node may clear');
+  toast(cleared ? 'Cleared' : 'This topic has no retained value that this node can clear');
 }

@@ -1,4 +1,4 @@
-// Nodes by the names that operators gave them.
+// Display names of nodes.
 
 import { draw, h } from './dom.js';
 import { id as short } from './format.js';
@@ -10,7 +10,7 @@ import { to } from './route.js';
 /** @type {Map<string, LiveName>} */
 let names = new Map();
 
-/** Keeps the names of nodes current everywhere. */
+/** Keeps all node names on the page up to date. */
 export function followNames() {
   rows('names', (all) => {
     names = all;
@@ -19,26 +19,26 @@ export function followNames() {
 }
 
 /**
- * What a node is called: its name, or the beginning of its id.
+ * Returns a node's name, or its shortened id if it has no name.
  * @param {string} id
  */
 export const nameOf = (id) => names.get(id)?.name ?? short(id);
 
-/** All nodes that are there or were lately, by id. */
-export const everybody = () => names;
+/** Returns all current and recent members by id. */
+export const knownNodes = () => names;
 
 /**
- * A node's name and whether it is there, where the link is another one.
+ * Renders a node's name and status without a link, for use inside another link.
  * @param {string} id
  */
-export function face(id) {
+export function nodeLabel(id) {
   const element = h('span', { class: 'node', 'data-node': id, title: id });
   fill(element);
   return element;
 }
 
 /**
- * A link to a node, with its name and whether it is there.
+ * Renders a link to a node, with its name and status.
  * @param {string} id
  */
 export function node(id) {

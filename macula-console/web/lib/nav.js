@@ -1,4 +1,4 @@
-// The menu: the pages, the node's name and health, and what concerns the console itself.
+// The navigation menu: page links, the node's name and health, and console settings.
 
 import { groups, pages } from '../pages/index.js';
 import { draw, h } from './dom.js';
@@ -15,12 +15,12 @@ import { button, healthOf } from './ui.js';
 
 export const nav = h('nav', { 'aria-label': 'Pages', id: 'pages' });
 
-/** Opens the menu where there is no room for it beside the page. */
+/** Opens the menu on screens that are too narrow for a sidebar. */
 export const menuButton = button(icon('menu'), () => openMenu(), {
   class: 'plain', 'aria-label': 'Pages', 'aria-controls': 'pages', 'aria-expanded': 'false',
 });
 
-/** @param {boolean} [isOpen] by default, the other way round */
+/** @param {boolean} [isOpen] toggles the menu if omitted */
 export function openMenu(isOpen = !document.body.classList.contains('navigating')) {
   document.body.classList.toggle('navigating', isOpen);
   menuButton.setAttribute('aria-expanded', String(isOpen));
@@ -29,7 +29,7 @@ export function openMenu(isOpen = !document.body.classList.contains('navigating'
 const brand = h('a', { class: 'brand', href: to('overview') });
 const foot = h('div', { class: 'foot' });
 
-/** Made once: only what changes is drawn again. */
+/** Links are created once and updated in place. */
 const links = pages.map((page) => {
   const amount = h('span', { class: 'amount', 'aria-hidden': 'true' });
   return { page, amount, link: h('a', { href: to(page.name) }, icon(page.icon ?? page.name), page.title, amount) };
@@ -54,17 +54,17 @@ export function drawMenu(current, status) {
   }
   draw(foot,
     button([icon('search'), 'Go to …', h('kbd', {}, 'Ctrl K')], openPalette, { class: 'plain' }),
-    button([icon('theme'), 'Light or dark'], turnTheme, { class: 'plain' }),
+    button([icon('theme'), 'Toggle theme'], toggleTheme, { class: 'plain' }),
     session.canSignOut && button([icon('out'), 'Sign out'], signOut, { class: 'plain', title: `You are signed in as ${session.name}` }));
 }
 
-function turnTheme() {
+function toggleTheme() {
   const root = document.documentElement;
   const isDark = root.dataset.theme ? root.dataset.theme === 'dark' : matchMedia('(prefers-color-scheme: dark)').matches;
   root.dataset.theme = isDark ? 'light' : 'dark';
   try {
     localStorage.setItem('macula.theme', root.dataset.theme);
   } catch {
-    // The choice holds until the page is closed.
+    // Storage is unavailable, so the theme lasts only until the page is closed.
   }
 }

@@ -1,4 +1,4 @@
-// "Go to …": pages, nodes and whatever pages find, by a few letters.
+// The "Go to …" palette, which searches pages, nodes and topics.
 
 import { pages } from '../pages/index.js';
 import { draw, h } from './dom.js';
@@ -13,24 +13,24 @@ const SHOWN_MAX = 12;
 let found = [];
 let chosen = 0;
 
-const list = h('ul', { role: 'listbox', id: 'found', 'aria-label': 'Places' });
+const list = h('ul', { role: 'listbox', id: 'found', 'aria-label': 'Results' });
 const input = h('input', {
-  type: 'text', role: 'combobox', placeholder: 'A page, a node, a topic …', 'aria-label': 'Go to', 'aria-controls': 'found', 'aria-expanded': 'true', autocomplete: 'off', spellcheck: 'false',
-  oninput: () => look(), onkeydown: press,
+  type: 'text', role: 'combobox', placeholder: 'Search pages, nodes and topics', 'aria-label': 'Go to', 'aria-controls': 'found', 'aria-expanded': 'true', autocomplete: 'off', spellcheck: 'false',
+  oninput: () => search(), onkeydown: press,
 });
 const dialog = h('dialog', { class: 'palette', 'aria-label': 'Go to', onclick: (/** @type {Event} */ event) => event.target === dialog && dialog.close() }, input, list,
-  h('p', { class: 'about' }, h('kbd', {}, '↑'), ' ', h('kbd', {}, '↓'), ' choose, ', h('kbd', {}, 'Enter'), ' goes there. On a page, ', h('kbd', {}, '/'), ' filters its table.'));
+  h('p', { class: 'about' }, h('kbd', {}, '↑'), ' ', h('kbd', {}, '↓'), ' to select, ', h('kbd', {}, 'Enter'), ' to open. On a page, ', h('kbd', {}, '/'), ' focuses the table filter.'));
 
 export function openPalette() {
   if (!dialog.isConnected) document.body.append(dialog);
   if (dialog.open) return;
   input.value = '';
-  look();
+  search();
   dialog.showModal();
   input.focus();
 }
 
-/** Keys that work everywhere. @param {KeyboardEvent} event */
+/** Handles global keyboard shortcuts. @param {KeyboardEvent} event */
 export function pressed(event) {
   const isTyping = event.target instanceof Element && event.target.closest('input, textarea, select, dialog');
   if ((event.ctrlKey || event.metaKey) && event.key.toLowerCase() === 'k') {
@@ -43,7 +43,7 @@ export function pressed(event) {
   }
 }
 
-function look() {
+function search() {
   const text = input.value.trim();
   const matches = (/** @type {string} */ title) => title.toLowerCase().includes(text.toLowerCase());
   const places = pages.filter(({ title }) => matches(title)).map(({ name, title, icon }) => ({ title, icon: icon ?? name, href: to(name) }));
@@ -56,7 +56,7 @@ function drawFound() {
   const option = (/** @type {Found} */ place, /** @type {number} */ at) =>
     h('li', { role: 'option', id: `found-${at}`, 'aria-selected': String(at === chosen), onclick: () => go(at) },
       icon(place.icon ?? 'search'), h('span', {}, place.title), place.hint && h('small', {}, place.hint));
-  draw(list, found.length ? found.map(option) : h('li', { role: 'option', 'aria-disabled': 'true', 'aria-selected': 'false' }, 'Nothing has this name.'));
+  draw(list, found.length ? found.map(option) : h('li', { role: 'option', 'aria-disabled': 'true', 'aria-selected': 'false' }, 'No results.'));
   input.setAttribute('aria-activedescendant', found.length ? `found-${chosen}` : '');
   list.querySelector('[aria-selected=true]')?.scrollIntoView({ block: 'nearest' });
 }

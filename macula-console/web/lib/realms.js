@@ -1,4 +1,4 @@
-// The realm that a page is about: nodes may be in several.
+// Realm selection for nodes that belong to several realms.
 
 import { draw, h } from './dom.js';
 import { rows } from './live.js';
@@ -7,12 +7,12 @@ import { to } from './route.js';
 /** @typedef {import('../types.d.ts').Context} Context */
 
 /**
- * A choice of realms that opens the page again. It is empty where the node is in one realm only.
+ * Renders a realm selector that reopens the page. It is empty if the node has only one realm.
  * @param {string} page
  * @param {Context} context
  */
 export function realmChoice(page, { path, params, signal }) {
-  const place = h('span', { class: 'realms' });
+  const container = h('span', { class: 'realms' });
   const others = Object.fromEntries(params);
   const onchange = (/** @type {Event} */ event) => {
     location.hash = to(page, path, { ...others, realm: /** @type {HTMLSelectElement} */ (event.target).value });
@@ -22,13 +22,13 @@ export function realmChoice(page, { path, params, signal }) {
     const realms = all.get('node')?.realms ?? [];
     const chosen = params.get('realm') ?? realms[0];
     const option = (/** @type {string} */ realm) => h('option', { value: realm, selected: realm === chosen }, realm);
-    draw(place, realms.length > 1 && h('label', {}, 'Realm ', h('select', { onchange }, realms.map(option))));
+    draw(container, realms.length > 1 && h('label', {}, 'Realm ', h('select', { onchange }, realms.map(option))));
   }, signal);
-  return place;
+  return container;
 }
 
 /**
- * The name of a live view of one realm.
+ * Returns the name of a live view, scoped to the selected realm.
  * @param {string} view
  * @param {URLSearchParams} params
  */

@@ -1,4 +1,4 @@
-// Addresses of this console: `#/members/ID?q=kitchen` is the page `members`, with the path `['ID']` and the parameter `q`.
+// Hash routing: `#/members/ID?q=kitchen` is the page `members` with the path `['ID']` and the parameter `q`.
 
 /** @typedef {{page: string, path: string[], params: URLSearchParams}} Route */
 
@@ -21,7 +21,7 @@ function decode(part) {
 /**
  * @param {string} page
  * @param {string[]} [path]
- * @param {Record<string, string | undefined>} [params] those that are empty are left out
+ * @param {Record<string, string | undefined>} [params] empty values are omitted
  */
 export function to(page, path = [], params = {}) {
   const pairs = Object.entries(params).filter(([, value]) => value);
@@ -30,7 +30,7 @@ export function to(page, path = [], params = {}) {
 }
 
 /**
- * Notes something in the address, so that reloading, going back and sending the address to somebody bring it back.
+ * Stores a parameter in the URL, so that it survives reloading, going back and sharing the link.
  * @param {string} name
  * @param {string} value
  */
@@ -40,15 +40,15 @@ export function note(name, value) {
   history.replaceState(history.state, '', to(page, path, { ...Object.fromEntries(params), [name]: value }));
 }
 
-/** How long after the last movement the place on a page is noted. */
+/** Debounce delay for saving the scroll position. */
 const SCROLLED_MS = 150;
 
-/** Frames within which a page is tall enough to scroll to where it was. */
+/** Maximum number of frames to wait for a page to grow tall enough to restore its scroll position. */
 const FRAMES_MAX = 40;
 
 let timer = 0;
 
-/** Notes how far a page is scrolled with its place in the browser's history. */
+/** Saves the scroll position in the current history entry. */
 export function followScrolling() {
   history.scrollRestoration = 'manual';
   addEventListener('scroll', () => {
@@ -57,7 +57,7 @@ export function followScrolling() {
   }, { passive: true });
 }
 
-/** Scrolls to where the page was when the user left it; a page that was not open before begins at its top. */
+/** Restores the saved scroll position, or scrolls to the top of a newly opened page. */
 export function scrollBack() {
   clearTimeout(timer);
   const y = history.state?.y ?? 0;

@@ -1,46 +1,47 @@
-// Streams of lines that last as long as somebody sees the page.
+// Streaming and polling that run only while the tab is visible.
 
 import { ApiError, lines } from './api.js';
-import { takeSeat } from './seats.js';
+import { acquireSlot } from './slots.js';
 
-/** Between two tries to open a stream again. */
-const PAUSE_MS = 2000;
+/** Delay before reopening a stream. */
+const RETRY_DELAY_MS = 2000;
 
-/** What a page says that finds no place for its stream. */
-const CROWDED = { code: 'overloaded', message: 'three other windows of this browser follow something already',
-  hint: 'this one goes on once one of them is closed, hidden, or shows another page' };
+/** Error shown when no stream slot is free. */
+const NO_FREE_SLOT = { code: 'overloaded', message: 'three other windows of this browser are already streaming',
+  hint: 'close or hide one of them, or open a different page in it, and this window will resume' };
 
-/** Lines that are read before they are drawn. */
+/** Number of buffered lines at which reading pauses until the next frame. */
 const FRAME_MAX = 500;
 
 /**
- * Runs `work` while the tab is visible: each time with a signal of its own, which ends when the tab is hidden or `signal` does.
+ * Runs `work` each time the tab becomes visible. Its signal is aborted when the tab is hidden or `signal` is
+ * aborted.
  * @param {(signal: AbortSignal) => void} work
  * @param {AbortSignal} signal
  */
-export function whileSeen(work, signal) {
+export function whileVisible(work, signal) {
   let ends = new AbortController();
-  const turn = () => {
+  const restart = () => {
     ends.abort();
     if (document.hidden || signal.aborted) return;
     ends = new AbortController();
     work(ends.signal);
   };
-  document.addEventListener('visibilitychange', turn, { signal });
+  document.addEventListener('visibilitychange', restart, { signal });
   signal.addEventListener('abort', () => ends.abort());
-  turn();
+  restart();
 }
 
 /**
- * Reads lines, and opens the stream again when it ends. The lines of a frame come together, so that a page draws once for all of them.
+ * Reads a stream of JSON lines and reopens it when it ends. Lines are delivered in one batch per frame.
  * @param {string} path
  * @param {Record<string, any>} query
  * @param {{begin?: () => void, take: (documents: any[]) => void, fail: (error: unknown) => void}} reader `begin` is called before the first
- *   lines of each stream, `fail` when it ended
+ *   lines of each stream, `fail` when a stream ends
  * @param {AbortSignal} signal
  */
 export function follow(path, query, { begin, take, fail }, signal) {
-  whileSeen(async (seen) => {
+  whileVisible(async (seen) => {
     while (!seen.aborted) {
       /** @type {any[]} */
       let waiting = [];
@@ -59,32 +60,32 @@ export function follow(path, query, { begin, take, fail }, signal) {
         if (!waiting.length) drawn = new Promise((done) => requestAnimationFrame(() => done(flush())));
         return waiting.push(document) >= FRAME_MAX ? drawn : undefined;
       };
-      const leave = await takeSeat('lines');
+      const freeSlot = await acquireSlot('lines');
       try {
-        if (!leave) throw new ApiError(CROWDED, 0);
+        if (!freeSlot) throw new ApiError(NO_FREE_SLOT, 0);
         await lines(path, query, onLine, seen);
-        throw new ApiError({ code: 'closed', message: 'the node ended the stream' }, 0);
+        throw new ApiError({ code: 'closed', message: 'the node closed the stream' }, 0);
       } catch (error) {
         if (seen.aborted) return;
         fail(error);
       } finally {
-        leave?.();
+        freeSlot?.();
       }
-      await new Promise((end) => setTimeout(end, PAUSE_MS));
+      await new Promise((end) => setTimeout(end, RETRY_DELAY_MS));
     }
   }, signal);
 }
 
 /**
- * Reads something again and again.
+ * Calls `read` periodically while the tab is visible.
  * @template T
- * @param {number} ms between two reads
+ * @param {number} ms delay between reads
  * @param {(signal: AbortSignal) => Promise<T>} read
  * @param {{take: (answer: T) => void, fail: (error: unknown) => void}} reader
  * @param {AbortSignal} signal
  */
 export function poll(ms, read, { take, fail }, signal) {
-  whileSeen(async (seen) => {
+  whileVisible(async (seen) => {
     while (!seen.aborted) {
       try {
         const answer = await read(seen);

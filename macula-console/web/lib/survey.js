@@ -1,4 +1,4 @@
-// What all nodes subscribe to and offer.
+// Subscriptions and procedures of all nodes in a realm.
 
 import { draw, h } from './dom.js';
 import { count, number } from './format.js';
@@ -13,11 +13,12 @@ import { failure } from './ui.js';
 /** @typedef {import('../types.d.ts').Context} Context */
 /** @typedef {import('../types.d.ts').SurveyEntry & {node: string, key: string}} Found */
 
-/** Most nodes that a note names. */
+/** Maximum number of nodes named in a warning. */
 const NAMED_MAX = 3;
 
 /**
- * Calls `take` with all subscriptions or procedures of the realm that the page is about, and returns a note that says what is missing.
+ * Calls `take` with all subscriptions or procedures in the selected realm. Returns an element that warns if
+ * the list is incomplete.
  * @param {Context} context
  * @param {boolean} procedures
  * @param {(found: Found[]) => void} take
@@ -30,10 +31,10 @@ export function survey({ params, signal }, procedures, take) {
     take(found.filter((entry) => entry.procedure === procedures));
     const [silent, cut] = [nodes.filter((each) => each.silent), nodes.filter((each) => each.cut)];
     draw(note, error ? failure(error) : [
-      cut.length > 0 && h('p', {}, 'There may be more at ', cut.slice(0, NAMED_MAX).map((each) => [node(each.node), ' ']),
-        cut.length > NAMED_MAX && `and ${count(cut.length - NAMED_MAX, 'other node')} `, 'than is listed here. ',
-        h('a', { href: to('trace', [procedures ? 'call' : 'publish']) }, 'Ask about one name'), ' to see all that has to do with it.'),
-      silent.length > 0 && h('p', {}, `There may be more: ${count(silent.length, 'node')} of ${number(nodes.length)} did not say. `,
+      cut.length > 0 && h('p', {}, 'The lists from ', cut.slice(0, NAMED_MAX).map((each) => [node(each.node), ' ']),
+        cut.length > NAMED_MAX && `and ${count(cut.length - NAMED_MAX, 'other node')} `, 'may be truncated. ',
+        h('a', { href: to('trace', [procedures ? 'call' : 'publish']) }, 'Trace a name'), ' to see all of its matches.'),
+      silent.length > 0 && h('p', {}, `The list may be incomplete: ${number(silent.length)} of ${count(nodes.length, 'node')} did not report. `,
         silent.slice(0, NAMED_MAX).map((each) => [node(each.node), ': ', each.silent, '. '])),
     ]);
   }, signal);
@@ -41,7 +42,7 @@ export function survey({ params, signal }, procedures, take) {
 }
 
 /**
- * Who listens to what, and whether they keep up.
+ * Renders all subscriptions with their queue lengths and losses.
  * @param {Context} context
  */
 export function subscriptions(context) {
@@ -53,14 +54,14 @@ export function subscriptions(context) {
       { title: 'Node', show: (row) => node(row.node), by: (row) => nameOf(row.node), width: '11rem' },
       { title: 'Filter', show: (row) => row.filter, kind: 'mono', wide: true },
       { title: 'Group', show: (row) => row.group, wide: true, width: '8rem' },
-      { title: 'Waiting', show: (row) => number(row.waiting), by: (row) => row.waiting, kind: 'number', width: '6rem', wide: true },
+      { title: 'Queued', show: (row) => number(row.waiting), by: (row) => row.waiting, kind: 'number', width: '6rem', wide: true },
       { title: 'Lost', show: (row) => (row.lost ? h('strong', { class: 'bad' }, number(row.lost)) : 0), by: (row) => row.lost, kind: 'number', width: '5.5rem' },
     ]),
     key: (row) => row.key,
     href: (row) => to('topics', [row.name], { realm, filter: row.filter }),
     filter: 'Filter subscriptions',
     tools: realmChoice('topics', context),
-    empty: 'No node subscribes to anything.',
+    empty: 'No subscriptions.',
   });
   return [survey(context, false, (found) => list.update(found)), list.element];
 }

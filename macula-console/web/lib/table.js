@@ -1,4 +1,5 @@
-// Tables: sorted, filtered, usable by keyboard, and quick with 10,000 rows, as only those in sight are drawn.
+// Sortable, filterable tables with keyboard navigation. Only visible rows are rendered, which keeps tables
+// with 10,000 rows fast.
 
 import { draw, h } from './dom.js';
 import { number } from './format.js';
@@ -12,10 +13,10 @@ import { here, note } from './route.js';
  * @typedef {object} Column
  * @property {string} title
  * @property {(row: R) => Child} show
- * @property {(row: R) => string | number} [by] what it is sorted by and, if that is text, searched in; by default the text that it shows
+ * @property {(row: R) => string | number} [by] sort key, also searched if it is a string; defaults to the cell's text
  * @property {'number' | 'mono' | 'wrap'} [kind]
- * @property {string} [width] as in CSS; columns without one share the rest
- * @property {boolean} [wide] left out on narrow screens
+ * @property {string} [width] CSS width; columns without one share the remaining space
+ * @property {boolean} [wide] hidden on narrow screens
  */
 
 /**
@@ -23,21 +24,21 @@ import { here, note } from './route.js';
  * @typedef {object} Options
  * @property {Column<R>[]} columns
  * @property {(row: R) => string} key
- * @property {Iterable<R>} [rows] the first ones; `update` brings others
- * @property {string} label what the table is, for those who do not see it
- * @property {string | false} [filter] what stands in the empty field for words to look for; without it there is no field
- * @property {string} [param] the parameter of the address that keeps these words; by default `q`
- * @property {(row: R) => string} [href] the address that a row leads to
- * @property {(row: R) => void} [open] what happens when a row is chosen, if it has no address
- * @property {[number, 'ascending' | 'descending']} [sort] the column that it is sorted by at first
- * @property {Child} [empty] what is shown when there are no rows
- * @property {Child} [tools] what stands beside the field
+ * @property {Iterable<R>} [rows] initial rows; `update` replaces them
+ * @property {string} label accessible name of the table
+ * @property {string | false} [filter] placeholder of the filter input; omit it to hide the input
+ * @property {string} [param] URL parameter that stores the filter; defaults to `q`
+ * @property {(row: R) => string} [href] link target of a row
+ * @property {(row: R) => void} [open] click handler for rows without `href`
+ * @property {[number, 'ascending' | 'descending']} [sort] initial sort column and order
+ * @property {Child} [empty] content shown when there are no rows
+ * @property {Child} [tools] controls shown next to the filter input
  */
 
-/** Tables with fewer rows are drawn whole. */
-const WHOLE_MAX = 120;
+/** Maximum number of rows rendered without virtual scrolling. */
+const FULL_RENDER_MAX = 120;
 
-/** Rows that are drawn above and below those in sight. */
+/** Number of extra rows rendered above and below the viewport. */
 const MARGIN = 12;
 
 /**
@@ -58,18 +59,18 @@ export class Table {
     this.order = order;
     /** @type {R[]} */
     this.all = [];
-    /** @type {number[]} where those that match are among all, in order */
-    this.places = [];
-    /** @type {R[]} the same rows */
+    /** @type {number[]} indices into `all` of the matching rows, in display order */
+    this.indices = [];
+    /** @type {R[]} the matching rows, in display order */
     this.shown = [];
     /** @type {Map<string, {row: R, element: HTMLTableRowElement}>} */
     this.drawn = new Map();
-    /** @type {WeakMap<any, string | number>} by rows, for the column that it is sorted by */
+    /** @type {WeakMap<any, string | number>} cached sort keys for the current sort column */
     this.keys = new WeakMap();
-    /** @type {WeakMap<any, string>} by rows */
+    /** @type {WeakMap<any, string>} cached search text of each row */
     this.texts = new WeakMap();
     this.height = 34;
-    /** Whether `height` was measured: doing so makes the browser lay out the page. */
+    /** Whether `height` has been measured. Measuring forces a layout, so it is not repeated. */
     this.isMeasured = false;
     this.isKnown = false;
     const { columns, label, filter, param = 'q', tools } = options;
@@ -89,18 +90,18 @@ export class Table {
     if (options.rows) this.update(options.rows);
   }
 
-  /** Draws other rows when the page is scrolled, until the table has left it. */
+  /** Re-renders the visible rows on scroll and resize, until the table is removed from the page. */
   watch() {
-    let [wasThere, isWaiting] = [false, false];
+    let [wasConnected, isWaiting] = [false, false];
     const ends = new AbortController();
-    const look = () => {
+    const refresh = () => {
       isWaiting = false;
-      if (wasThere && !this.element.isConnected) ends.abort();
-      wasThere = this.element.isConnected;
-      if (wasThere && this.shown.length > WHOLE_MAX) this.drawBody();
+      if (wasConnected && !this.element.isConnected) ends.abort();
+      wasConnected = this.element.isConnected;
+      if (wasConnected && this.shown.length > FULL_RENDER_MAX) this.drawBody();
     };
     const onMove = () => {
-      if (!isWaiting) requestAnimationFrame(look);
+      if (!isWaiting) requestAnimationFrame(refresh);
       isWaiting = true;
     };
     document.addEventListener('scroll', onMove, { capture: true, passive: true, signal: ends.signal });
@@ -111,7 +112,7 @@ export class Table {
   }
 
   /**
-   * Takes new rows in place of the old ones. A row that is the same object is not drawn again.
+   * Replaces the rows. Row objects that were already displayed are not rendered again.
    * @param {Iterable<R>} rows
    */
   update(rows) {
@@ -120,12 +121,12 @@ export class Table {
     const isFirst = !this.isKnown;
     this.isKnown = true;
     if (isFirst || !this.isInOrder(before)) return this.arrange();
-    this.shown = this.places.map((at) => this.all[at]);
+    this.shown = this.indices.map((at) => this.all[at]);
     this.drawBody();
   }
 
   /**
-   * Whether all rows belong where those stood that they replace. Of thousands, most change without moving.
+   * Returns whether the new rows sort and filter exactly like the old ones. Most updates do not move any row.
    * @param {R[]} before
    */
   isInOrder(before) {
@@ -137,7 +138,7 @@ export class Table {
   }
 
   /**
-   * Shows the rows that contain all of these words, and none that begins with `-`.
+   * Shows only rows that contain all of `words`. A word starting with `-` excludes rows instead.
    * @param {string} words
    */
   search(words) {
@@ -147,7 +148,7 @@ export class Table {
     this.arrange();
   }
 
-  /** What a row is sorted by. @param {R} row */
+  /** Returns the sort key of a row. @param {R} row */
   keyOf(row) {
     let key = this.keys.get(row);
     if (key === undefined) {
@@ -158,7 +159,7 @@ export class Table {
     return key;
   }
 
-  /** What is searched in a row. @param {R} row */
+  /** Returns the searchable text of a row. @param {R} row */
   wordsOf(row) {
     let words = this.texts.get(row);
     if (words === undefined) {
@@ -177,7 +178,7 @@ export class Table {
     return by ? by(row) : plain(show(row));
   }
 
-  /** Tells which rows the words in the field let through. @returns {(row: R) => boolean} */
+  /** Returns a predicate for the current filter. @returns {(row: R) => boolean} */
   matcher() {
     const words = this.words.toLowerCase().split(/\s+/).filter(Boolean);
     if (!words.length) return () => true;
@@ -190,9 +191,9 @@ export class Table {
   /** Filters, sorts and draws. */
   arrange() {
     const matches = this.matcher();
-    const places = [...this.all.keys()].filter((at) => matches(this.all[at]));
-    this.places = sorted(places, (at) => this.keyOf(this.all[at]), this.order);
-    this.shown = this.places.map((at) => this.all[at]);
+    const indices = [...this.all.keys()].filter((at) => matches(this.all[at]));
+    this.indices = sorted(indices, (at) => this.keyOf(this.all[at]), this.order);
+    this.shown = this.indices.map((at) => this.all[at]);
     const [some, all] = [number(this.shown.length), number(this.all.length)];
     draw(this.count, this.shown.length === this.all.length ? all : `${some} of ${all}`);
     this.drawBody();
@@ -219,10 +220,10 @@ export class Table {
     this.arrange();
   }
 
-  /** The rows to draw: the first one, and the one after the last. */
+  /** Returns the half-open range of rows to render. */
   range() {
     const { length } = this.shown;
-    if (length <= WHOLE_MAX) return [0, length];
+    if (length <= FULL_RENDER_MAX) return [0, length];
     const above = -this.body.getBoundingClientRect().top / this.height;
     const first = Math.max(0, Math.min(Math.floor(above), length) - MARGIN);
     return [first, Math.min(length, first + Math.ceil(innerHeight / this.height) + 2 * MARGIN)];
@@ -236,7 +237,7 @@ export class Table {
     const space = (/** @type {number} */ rows, /** @type {string} */ key) =>
       rows > 0 && h('tr', { class: 'space', 'aria-hidden': 'true', 'data-key': key, style: { height: `${rows * this.height}px` } });
     draw(this.body, space(first, '\u0000above'), elements, space(this.shown.length - end, '\u0000below'));
-    if (!this.isMeasured && elements.length && this.shown.length > WHOLE_MAX) {
+    if (!this.isMeasured && elements.length && this.shown.length > FULL_RENDER_MAX) {
       this.height = elements[0].offsetHeight || this.height;
       this.isMeasured = elements[0].offsetHeight > 0;
     }
@@ -244,7 +245,7 @@ export class Table {
   }
 
   nothing() {
-    if (!this.all.length) return h('div', { class: 'empty' }, this.options.empty ?? 'Nothing here.');
+    if (!this.all.length) return h('div', { class: 'empty' }, this.options.empty ?? 'No entries.');
     return h('div', { class: 'empty' }, h('p', {}, 'Nothing matches ', h('q', {}, this.words), '.'));
   }
 
@@ -267,12 +268,12 @@ export class Table {
       });
       draw(element, ...cells);
     }
-    if (this.shown.length > WHOLE_MAX) element.setAttribute('aria-rowindex', String(at + 2));
+    if (this.shown.length > FULL_RENDER_MAX) element.setAttribute('aria-rowindex', String(at + 2));
     this.drawn.set(name, { row, element });
     return element;
   }
 
-  /** Moves from row to row. @param {KeyboardEvent} event */
+  /** Handles keyboard navigation between rows. @param {KeyboardEvent} event */
   press(event) {
     const row = /** @type {Element} */ (event.target).closest('tr');
     const name = row?.dataset.key;
@@ -300,7 +301,7 @@ export class Table {
   }
 }
 
-/** The whole row leads where its first cell does. @param {MouseEvent} event */
+/** Forwards a click anywhere in a row to the link in its first cell. @param {MouseEvent} event */
 function follow(event) {
   const target = /** @type {Element} */ (event.target);
   if (target.closest('a, button, input, summary') || getSelection()?.toString()) return;

@@ -1,4 +1,4 @@
-// Parts of a page that are shown one at a time, and forms that open when they are wanted.
+// Tabs and collapsible sections.
 
 import { h } from './dom.js';
 import { to } from './route.js';
@@ -6,10 +6,10 @@ import { to } from './route.js';
 /** @typedef {import('./dom.js').Child} Child */
 
 /**
- * Links to the parts of a page. The address keeps which one is shown; by default, it is the first.
+ * Renders tab links. The selected tab is stored in the URL and defaults to the first.
  * @param {string} page
  * @param {import('../types.d.ts').Context} context
- * @param {[string, string][]} parts names in the address, and titles
+ * @param {[string, string][]} parts pairs of URL name and title
  */
 export function tabs(page, { path, params }, parts) {
   const others = Object.fromEntries(params);
@@ -20,7 +20,7 @@ export function tabs(page, { path, params }, parts) {
 }
 
 /**
- * A part of a page that is closed at first.
+ * Renders a section that is initially collapsed.
  * @param {string} title
  * @param {...Child} children
  */

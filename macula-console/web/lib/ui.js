@@ -1,4 +1,4 @@
-// Small parts that all pages use.
+// Small components shared by all pages.
 
 import { ApiError } from './api.js';
 import { draw, h } from './dom.js';
@@ -6,7 +6,7 @@ import { icon } from './icons.js';
 
 /** @typedef {import('./dom.js').Child} Child */
 
-/** What states look like. Others look neutral. */
+/** Badge colour of each state. Unlisted states are neutral. */
 const TONES = new Map(Object.entries({
   alive: 'ok', ok: 'ok', healthy: 'ok', running: 'ok', leader: 'ok', arrived: 'ok', joined: 'ok',
   suspect: 'warning', warning: 'warning', degraded: 'warning', restarting: 'warning', missing: 'warning', alone: 'warning', partly: 'warning', warn: 'warning',
@@ -14,9 +14,9 @@ const TONES = new Map(Object.entries({
 }));
 
 /**
- * A state in colour: `ok`, `warning`, `failed`, or that of a member, check, task …
+ * Renders a coloured badge for a state, such as that of a member, health check or task.
  * @param {string} state
- * @param {Child} [text] by default, the state
+ * @param {Child} [text] defaults to the state
  */
 export const badge = (state, text = state) => h('span', { class: 'badge', 'data-tone': TONES.get(state) ?? 'none' }, text);
 
@@ -30,35 +30,35 @@ export function healthOf({ health }) {
 }
 
 /**
- * A part of a page with a heading.
+ * Renders a section with a heading.
  * @param {Child} title
  * @param {...Child} children
  */
 export const card = (title, ...children) => h('section', { class: 'card' }, h('h2', {}, title), ...children);
 
 /**
- * Names and what they stand for.
- * @param {[Child, Child][]} facts those without a value are left out
+ * Renders a description list.
+ * @param {[Child, Child][]} facts pairs of label and value; empty values are omitted
  */
 export const facts = (facts) =>
   h('dl', { class: 'facts' }, facts.filter(([, value]) => value !== undefined && value !== null && value !== '' && value !== false)
     .map(([name, value]) => h('div', {}, h('dt', {}, name), h('dd', {}, value))));
 
 /**
- * What stands where there is nothing to show, and how to change that.
+ * Renders an empty state with optional hints.
  * @param {Child} text
  * @param {...Child} more
  */
 export const empty = (text, ...more) => h('div', { class: 'empty' }, h('p', {}, text), ...more.map((part) => h('p', {}, part)));
 
 /**
- * Text whose parts between backticks are code, as the node writes its advice.
+ * Renders text from the node, formatting spans in backticks as code.
  * @param {string} text
  */
 export const prose = (text) => text.split('`').map((part, at) => (at % 2 ? h('code', {}, part) : part));
 
 /**
- * A failure and what to do about it.
+ * Renders an error and its hint.
  * @param {unknown} error
  */
 export function failure(error) {
@@ -77,9 +77,9 @@ const sentence = (text) => text.charAt(0).toUpperCase() + text.slice(1) + (/[.!?
 export const button = (text, onclick, attributes = {}) => h('button', { type: 'button', onclick, ...attributes }, text);
 
 /**
- * A button that copies a text.
+ * Renders a button that copies `text` to the clipboard.
  * @param {string} text
- * @param {string} [what] as in "Copy the id"
+ * @param {string} [what] completes the label, as in "Copy the id"
  */
 export const copy = (text, what = 'this') =>
   button(icon('copy'), () => copyText(text), { class: 'plain', title: `Copy ${what}`, 'aria-label': `Copy ${what}` });
@@ -90,12 +90,12 @@ async function copyText(text) {
     await navigator.clipboard.writeText(text);
     toast('Copied');
   } catch {
-    toast('This browser does not let the page copy');
+    toast('The browser denied access to the clipboard');
   }
 }
 
 /**
- * A field of a form with its label.
+ * Renders a labelled form field.
  * @param {Child} label
  * @param {HTMLElement} input
  * @param {Child} [hint]
@@ -105,7 +105,7 @@ export const field = (label, input, hint) => h('label', { class: 'field' }, h('s
 const toasts = h('div', { class: 'toasts', role: 'status' });
 
 /**
- * Says something for a few seconds.
+ * Shows a brief notification.
  * @param {string} text
  */
 export function toast(text) {

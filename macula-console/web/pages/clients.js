@@ -1,4 +1,4 @@
-// Clients that are no nodes: who is connected, by what, and what waits for them.
+// Clients page: gateway listeners, connected clients and links to other meshes.
 
 import { del } from '../lib/api.js';
 import { draw, h } from '../lib/dom.js';
@@ -17,7 +17,7 @@ export default {
   title: 'Clients',
   count: (status) => (status.doors ? status.clients : undefined),
   open(root, { signal }) {
-    const doors = h('div', {});
+    const listeners = h('div', {});
     const users = h('datalist', { id: 'users' });
     const clients = table({
       label: 'Clients',
@@ -26,28 +26,28 @@ export default {
       columns: [
         { title: 'User', show: ({ user }) => user, width: '9rem' },
         { title: 'Client', kind: 'mono', show: ({ client }) => client },
-        { title: 'By', width: '6rem', wide: true, show: ({ protocol }) => protocol },
-        { title: 'From', kind: 'mono', width: '9rem', wide: true, show: ({ from }) => from ?? badge('away') },
+        { title: 'Protocol', width: '6rem', wide: true, show: ({ protocol }) => protocol },
+        { title: 'Address', kind: 'mono', width: '9rem', wide: true, show: ({ from }) => from ?? badge('offline') },
         { title: 'Since', kind: 'number', by: ({ since_ms }) => -since_ms, width: '6.5rem', wide: true, show: ({ since_ms }) => ago(since_ms) },
         { title: 'Published', kind: 'number', by: ({ received }) => received, width: '6rem', wide: true, show: ({ received }) => received },
-        { title: 'Got', kind: 'number', by: ({ sent }) => sent, width: '6rem', wide: true, show: ({ sent }) => sent },
-        { title: 'Waiting', kind: 'number', by: ({ queued }) => queued, width: '5.5rem', wide: true, show: ({ queued }) => queued },
+        { title: 'Received', kind: 'number', by: ({ sent }) => sent, width: '6rem', wide: true, show: ({ sent }) => sent },
+        { title: 'Queued', kind: 'number', by: ({ queued }) => queued, width: '5.5rem', wide: true, show: ({ queued }) => queued },
         { title: 'Dropped', kind: 'number', by: ({ dropped }) => dropped, width: '5.5rem', show: ({ dropped }) => (dropped ? badge('warning', String(dropped)) : 0) },
       ],
       empty: 'No client is connected.',
     });
-    root.append(doors, clients.element, links(signal), card('Disconnect', leaving(), users));
+    root.append(listeners, clients.element, links(signal), card('Disconnect', disconnectForm(), users));
     rows('clients', (all) => {
       const found = /** @type {Client[]} */ ([...all.values()]);
       clients.update(found);
       draw(users, [...new Set(found.map(({ user }) => user))].map((user) => h('option', { value: user })));
     }, signal);
-    rows('node', (all) => draw(doors, card('Where they come in', places(all.get('node')?.doors))), signal);
+    rows('node', (all) => draw(listeners, card('Listeners', listenerList(all.get('node')?.doors))), signal);
   },
 };
 
 /**
- * Links to other meshes, if there are any.
+ * Renders the links to other meshes, if there are any.
  * @param {AbortSignal} signal
  */
 function links(signal) {
@@ -60,28 +60,28 @@ function links(signal) {
     key: (row) => `${row.name} ${row.with}`,
     columns: /** @type {import('../lib/table.js').Column<MeshLink>[]} */ ([
       { title: 'Link', show: ({ name }) => name, width: '9rem' },
-      { title: 'With', kind: 'mono', wide: true, show: (row) => row.with },
+      { title: 'Peer', kind: 'mono', wide: true, show: (row) => row.with },
       { title: 'State', kind: 'wrap', show: ({ trouble }) => (trouble ? [badge('failed', 'down'), ' ', prose(trouble)] : badge('ok', 'up')) },
       amount('Sent', ({ sent }) => sent), amount('Received', ({ received }) => received), amount('Calls', ({ calls }) => calls),
-      amount('Waiting', ({ waiting }) => waiting), amount('Dropped', ({ dropped }) => dropped, true), amount('Refused', ({ refused }) => refused, true),
+      amount('Queued', ({ waiting }) => waiting), amount('Dropped', ({ dropped }) => dropped, true), amount('Refused', ({ refused }) => refused, true),
     ]),
   });
-  const [place, shown] = [h('div', {}), card('Links to other meshes', list.element)];
+  const [container, shown] = [h('div', {}), card('Links to other meshes', list.element)];
   rows('links', (all) => {
     list.update(all.values());
-    draw(place, all.size > 0 && shown);
+    draw(container, all.size > 0 && shown);
   }, signal);
-  return place;
+  return container;
 }
 
-/** @param {import('../types.d.ts').Door[]} [open] */
-const places = (open) => (open?.length
+/** @param {import('../types.d.ts').GatewayListener[]} [open] */
+const listenerList = (open) => (open?.length
   ? facts(open.map(({ key, addr }) => [h('code', {}, key), h('span', { class: 'mono' }, addr)]))
   : empty('No port is open for MQTT or HTTP.', ['Open one with ', h('code', {}, 'macula_ctl config set gateway.mqtt 1883'), '.']));
 
-/** They may come back at once, unless their password is taken away. */
-const leaving = () => form('Disconnect',
-  field('All clients of', input('user', '', { required: true, list: 'users', placeholder: 'a user' })),
+/** Renders the disconnect form. Clients can reconnect immediately unless their password is revoked. */
+const disconnectForm = () => form('Disconnect',
+  field('Disconnect all clients of', input('user', '', { required: true, list: 'users', placeholder: 'user name' })),
   async ({ user }) => {
     const { clients } = await del('/v1/clients', {}, { user: user.trim() });
     return h('p', {}, `${count(clients, 'client')} disconnected`);

@@ -21,7 +21,7 @@ import { badge, card, empty, facts, failure, field } from '../lib/ui.js';
 /** @typedef {import('../types.d.ts').Log} Log */
 /** @typedef {import('../types.d.ts').LogEntry} LogEntry */
 
-/** Entries of a log that are shown. */
+/** Maximum number of log entries displayed. */
 const ENTRIES_MAX = 1000;
 
 /** @type {import('../types.d.ts').Page} */
@@ -81,11 +81,11 @@ function groupCard(group) {
  */
 function trouble({ foreign, stopped, unkept, recovering, grants_in_ms: wait, group, has_majority: works, silent }) {
   const found = /** @type {[string, string | false | undefined | null][]} */ ([
-    ['failed', foreign && `There is another group in this realm, ${short(foreign.group)}: one of the two must be abandoned. See macula_ctl groups.`],
-    ['failed', group && !works && `Elections, locks and logs wait until a majority of the voters answers: ${count(silent.length, 'voter')} cannot be reached.`],
-    ['failed', stopped && `This node has stopped taking part: ${stopped}`],
+    ['failed', foreign && `This realm has a second group, ${short(foreign.group)}. One of the two must be abandoned. See macula_ctl groups.`],
+    ['failed', group && !works && `Elections, locks and logs are unavailable until a majority of the voters responds: ${count(silent.length, 'voter')} cannot be reached.`],
+    ['failed', stopped && `This node no longer participates in the group: ${stopped}`],
     ['warning', unkept],
-    ['warning', recovering && `It was recovered, and grants nothing until earlier leases have expired${wait ? `, in ${duration(wait)}` : ''}.`],
+    ['warning', recovering && `The group was recovered and grants no leases until earlier ones have expired${wait ? `, in ${duration(wait)}` : ''}.`],
   ]);
   return /** @type {[string, string][]} */ (found.filter(([, text]) => text));
 }
@@ -96,12 +96,12 @@ function elections() {
     columns: /** @type {import('../lib/table.js').Column<Election>[]} */ ([
       { title: 'Election', show: (row) => row.election, kind: 'mono' },
       { title: 'Leader', show: (row) => node(row.leader), width: '12rem' },
-      { title: 'Its value', show: (row) => line(row.value), kind: 'mono', wide: true },
+      { title: 'Value', show: (row) => line(row.value), kind: 'mono', wide: true },
       { title: 'Fencing token', show: (row) => row.token, kind: 'mono', wide: true, width: '9rem' },
       { title: 'Waiting', show: (row) => row.waiting, by: (row) => row.waiting, kind: 'number', width: '6rem' },
     ]),
     key: (row) => row.election,
-    empty: empty('Nobody stands in an election.', h('code', {}, 'macula_ctl election campaign NAME')),
+    empty: empty('No active elections.', h('code', {}, 'macula_ctl election campaign NAME')),
   });
   return { view: 'elections', list };
 }
@@ -129,11 +129,11 @@ function logs(realm) {
       { title: 'Log', show: (row) => row.log, kind: 'mono' },
       { title: 'Entries', show: (row) => number(row.next - row.first), by: (row) => row.next - row.first, kind: 'number', width: '7rem' },
       { title: 'Size', show: (row) => bytes(row.bytes), by: (row) => row.bytes, kind: 'number', width: '7rem' },
-      { title: 'Kept', show: (row) => limits(row.retention), wide: true },
+      { title: 'Retention', show: (row) => limits(row.retention), wide: true },
     ]),
     key: (row) => row.log,
     href: (row) => to('coordination', ['log', row.log], { realm }),
-    empty: empty('There is no log. The first entry makes one.'),
+    empty: empty('No logs yet. Appending an entry creates one.'),
   });
   return { view: 'logs', list };
 }
@@ -141,7 +141,7 @@ function logs(realm) {
 /** @param {Log['retention']} retention */
 function limits({ entries, bytes: size, age_ms: age }) {
   const all = [entries && count(entries, 'entry', 'entries'), size && bytes(size), age && duration(age)].filter(Boolean);
-  return all.length ? `at most ${all.join(', ')}` : 'everything';
+  return all.length ? `at most ${all.join(', ')}` : 'unlimited';
 }
 
 /** @param {string} [realm] */
@@ -151,7 +151,7 @@ function createLog(realm) {
     await post('/v1/logs/append', { log: log.trim(), realm, entries: [typed(payload)] });
     location.hash = to('coordination', ['log', log.trim()], { realm });
     return null;
-  }, { label: 'Begin a log' });
+  }, { label: 'Create a log' });
 }
 
 /**
@@ -172,20 +172,20 @@ function openLog(root, log, { params, signal, heading }) {
       { title: 'Appended', show: (row) => time(row.at_ms), by: (row) => row.at_ms, width: '9rem', wide: true },
     ]),
     key: (row) => String(row.offset),
-    filter: 'Search in entries',
+    filter: 'Search entries',
     sort: [0, 'descending'],
   });
   const [about, note] = [h('p', { class: 'about' }), h('div', {})];
   const append = form('Append', [contentField('', 'Entry')], async ({ payload }) => {
     const { first } = await post('/v1/logs/append', { log, realm, entries: [typed(payload)] });
-    return h('p', {}, `It has offset ${first}, and is on the disks of a majority.`);
+    return h('p', {}, `Appended at offset ${first} and persisted by a majority of the voters.`);
   });
   draw(root, about, folded('Append an entry', append), note, list.element);
   let isFollowed = false;
   rows(inRealm('logs', params), (all, { error }) => {
     /** @type {Log | undefined} */
     const known = all.get(log);
-    draw(about, error ? failure(error) : known ? `${count(known.next - known.first, 'entry', 'entries')}, ${bytes(known.bytes)}; it keeps ${limits(known.retention)}.` : 'There is no such log. The first entry makes it.');
+    draw(about, error ? failure(error) : known ? `${count(known.next - known.first, 'entry', 'entries')}, ${bytes(known.bytes)}; retention: ${limits(known.retention)}.` : 'This log does not exist. Appending an entry creates it.');
     if (!known || isFollowed) return;
     isFollowed = true;
     tail(Math.max(known.first, known.next - ENTRIES_MAX));

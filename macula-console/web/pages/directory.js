@@ -1,4 +1,4 @@
-// The directory: whom this node knows, by distance; and a look-up, replayed round by round.
+// Directory page: the routing table by distance, and lookups replayed round by round.
 
 import { get } from '../lib/api.js';
 import { draw, h } from '../lib/dom.js';
@@ -13,8 +13,8 @@ import { badge, card, empty, failure, field } from '../lib/ui.js';
 /** @typedef {import('../types.d.ts').Lookup} Lookup */
 /** @typedef {import('../types.d.ts').LookupQuestion} Question */
 
-/** What can be looked up, by its name in the API. */
-const KINDS = { topic: 'Who subscribes to the topic or pattern', procedure: 'Who offers the procedure', key: 'What is at the key' };
+/** Lookup kinds by API parameter name. */
+const KINDS = { topic: 'Subscribers of a topic or pattern', procedure: 'Providers of a procedure', key: 'Records at a key' };
 
 /** How long each round is shown before the next one appears. */
 const ROUND_MS = 900;
@@ -29,9 +29,9 @@ export default {
     const kind = Object.keys(KINDS).find((kind) => params.has(kind)) ?? 'topic';
     const asked = params.get(kind) ?? '';
     root.append(
-      card('Look something up', form(kind, asked), result),
-      card('Whom this node knows', h('p', { class: 'about' },
-        'The more leading bits of its id a node shares with this one, the closer it is. Near nodes are all known; of far ones, a few of each distance.'), buckets));
+      card('Lookup', form(kind, asked), result),
+      card('Routing table', h('p', { class: 'about' },
+        'Nodes are closer the more leading id bits they share. This node knows all nearby nodes, and a few at each greater distance.'), buckets));
     rows('directory', (all) => draw(buckets, drawBuckets([...all.values()])), signal);
     if (asked) void lookUp(result, kind, asked, signal);
   },
@@ -48,11 +48,11 @@ function form(kind, asked) {
   const onsubmit = (/** @type {Event} */ event) => {
     event.preventDefault();
     const address = to('directory', [], { [select.value]: input.value.trim() });
-    // The same again: the address does not change, so nothing else would open the page.
+    // Repeating a lookup leaves the URL unchanged, so trigger the navigation explicitly.
     if (address === to('directory', [], Object.fromEntries(here().params))) dispatchEvent(new Event('hashchange'));
     else location.hash = address;
   };
-  return h('form', { class: 'line', onsubmit }, field('What', select), field('Name', input), h('button', { type: 'submit', class: 'main' }, 'Look up'));
+  return h('form', { class: 'line', onsubmit }, field('Type', select), field('Name', input), h('button', { type: 'submit', class: 'main' }, 'Look up'));
 }
 
 /**
@@ -62,7 +62,7 @@ function form(kind, asked) {
  * @param {AbortSignal} signal
  */
 async function lookUp(result, kind, asked, signal) {
-  draw(result, h('p', { class: 'about' }, 'Asking …'));
+  draw(result, h('p', { class: 'about' }, 'Looking up …'));
   try {
     const found = /** @type {Lookup} */ (await get('/v1/lookup', { [kind]: asked }, signal));
     replay(result, found, signal, kind === 'topic' ? asked : '');
@@ -72,16 +72,16 @@ async function lookUp(result, kind, asked, signal) {
 }
 
 /**
- * Shows the rounds of a look-up one after the other.
+ * Animates the rounds of a lookup.
  * @param {HTMLElement} result
  * @param {Lookup} found
  * @param {AbortSignal} signal
- * @param {string} topic what was looked up, if that is a topic or pattern
+ * @param {string} topic the topic or pattern that was looked up, or empty for other kinds
  */
 function replay(result, found, signal, topic) {
   const rounds = Math.max(0, ...found.questions.map(({ round }) => round));
-  const isCalm = matchMedia('(prefers-reduced-motion: reduce)').matches;
-  let shown = isCalm ? rounds : 1;
+  const reducesMotion = matchMedia('(prefers-reduced-motion: reduce)').matches;
+  let shown = reducesMotion ? rounds : 1;
   let timer = 0;
   const tick = () => {
     clearInterval(timer);
@@ -97,21 +97,21 @@ function replay(result, found, signal, topic) {
     tick();
   };
   const show = () => draw(result, drawLookup(found, shown, rounds),
-    shown > rounds || isCalm ? [drawRecords(found, topic), rounds > 1 && h('p', {}, h('button', { type: 'button', onclick: again }, icon('play'), 'Replay'))] : null);
+    shown > rounds || reducesMotion ? [drawRecords(found, topic), rounds > 1 && h('p', {}, h('button', { type: 'button', onclick: again }, icon('play'), 'Replay'))] : null);
   signal.addEventListener('abort', () => clearInterval(timer));
-  if (isCalm) shown = rounds + 1;
+  if (reducesMotion) shown = rounds + 1;
   show();
-  if (!isCalm) tick();
+  if (!reducesMotion) tick();
 }
 
 /**
- * The rounds, from the first to `shown`: the further to the right a node stands, the closer it is to the key.
+ * Renders rounds 1 to `shown`. Nodes further to the right are closer to the key.
  * @param {Lookup} found
  * @param {number} shown
  * @param {number} rounds
  */
 function drawLookup({ questions, took_us }, shown, rounds) {
-  if (!questions.length) return h('p', {}, 'No other node had to be asked.');
+  if (!questions.length) return h('p', {}, 'No other node had to be queried.');
   const bits = questions.map(({ shared_bits }) => shared_bits);
   const [least, most] = [Math.min(...bits), Math.max(...bits)];
   const lines = questions.filter(({ round }) => round <= shown).map((question, at, all) => {
@@ -120,7 +120,7 @@ function drawLookup({ questions, took_us }, shown, rounds) {
     return h('li', { 'data-key': at, class: isFirst && 'first' }, h('span', { class: 'about' }, isFirst && `Round ${question.round}`), drawQuestion(question, near));
   });
   return [
-    h('p', {}, `${count(questions.length, 'question')} in ${count(rounds, 'round')}, ${duration(took_us / 1000)}.`),
+    h('p', {}, `${count(questions.length, 'query', 'queries')} in ${count(rounds, 'round')}, ${duration(took_us / 1000)}.`),
     h('div', { class: 'lookup' }, h('div', { class: 'scale about', 'aria-hidden': 'true' }, h('span', {}, `far from the key: ${count(least, 'shared bit')}`), h('span', {}, `near: ${most}`)),
       h('ol', {}, lines)),
   ];
@@ -128,21 +128,22 @@ function drawLookup({ questions, took_us }, shown, rounds) {
 
 /**
  * @param {Question} question
- * @param {number} near from 0, the farthest, to 1
+ * @param {number} near closeness to the key, from 0 (farthest) to 1 (closest)
  */
 function drawQuestion({ asked, answer, took_us }, near) {
   const said = answer.outcome === 'answered'
-    ? [answer.records > 0 ? badge('ok', count(answer.records, 'record')) : `named ${count(answer.contacts, 'node')}`, took_us !== undefined && ` in ${duration(took_us / 1000)}`]
-    : [badge(answer.outcome === 'failed' ? 'failed' : 'none', answer.outcome === 'failed' ? 'no answer' : 'not waited for')];
+    ? [answer.records > 0 ? badge('ok', count(answer.records, 'record')) : `returned ${count(answer.contacts, 'node')}`, took_us !== undefined && ` in ${duration(took_us / 1000)}`]
+    : [badge(answer.outcome === 'failed' ? 'failed' : 'none', answer.outcome === 'failed' ? 'no response' : 'not awaited')];
   const parts = [node(asked), h('small', {}, said)];
-  // What is said about a node stands where there is room for it.
+  // Put the label on the side that has room for it.
   return near > 0.5
     ? h('div', { class: 'asked near', style: { 'padding-right': `${(1 - near) * 100}%` } }, parts.reverse())
     : h('div', { class: 'asked', style: { 'padding-left': `${near * 100}%` } }, parts);
 }
 
 /**
- * Patterns that match a topic, and are announced elsewhere: `home.kitchen.#`, `home.#` and `#`.
+ * Returns the wildcard patterns that match a topic but are announced under other keys, such as
+ * `home.kitchen.#`, `home.#` and `#`.
  * @param {string} topic
  */
 function patterns(topic) {
@@ -157,8 +158,8 @@ function patterns(topic) {
  */
 function drawRecords({ key, records, records_estimate }, topic) {
   const others = patterns(topic).map((pattern) => [' ', h('a', { class: 'chip', href: to('directory', [], { topic: pattern }) }, pattern)]);
-  const about = [others.length > 0 && h('p', {}, 'Subscribers with a pattern are announced elsewhere:', others), h('p', { class: 'about' }, 'Key ', h('span', { class: 'mono wrap' }, key))];
-  if (!records.length) return [empty('Nobody has announced anything there.'), about];
+  const about = [others.length > 0 && h('p', {}, 'Wildcard subscribers are announced under other keys:', others), h('p', { class: 'about' }, 'Key ', h('span', { class: 'mono wrap' }, key))];
+  if (!records.length) return [empty('No announcements found.'), about];
   const more = records_estimate > records.length && `, of about ${number(records_estimate)}`;
   return [h('h3', {}, 'Found ', count(records.length, 'announcement'), more),
     h('ul', { class: 'faces' }, records.map(({ announcer, value_bytes }) => h('li', {}, node(announcer), h('small', {}, bytes(value_bytes))))), about];
@@ -167,15 +168,15 @@ function drawRecords({ key, records, records_estimate }, topic) {
 /** @param {Bucket[]} buckets */
 function drawBuckets(buckets) {
   const used = buckets.filter(({ contacts, waiting }) => contacts.length || waiting);
-  if (!used.length) return empty('This node knows no other node yet.');
+  if (!used.length) return empty('The routing table is empty.');
   const row = (/** @type {Bucket} */ { shared_bits, contacts, waiting }) => h('tr', { 'data-key': shared_bits },
     h('th', { scope: 'row', class: 'number' }, shared_bits),
     h('td', { class: 'number wide' }, shared_bits < 20 ? `1/${number(2 ** (shared_bits + 1))}` : 'less than a millionth'),
     h('td', { class: 'number' }, contacts.length, waiting > 0 && h('small', {}, ` +${waiting}`)),
     h('td', { class: 'wrap' }, h('ul', { class: 'faces' }, contacts.map(({ id, rtt_us }) =>
-      h('li', { 'data-key': id, title: `${nameOf(id)}${rtt_us === undefined ? '' : `, ${duration(rtt_us / 1000)} away`}` }, node(id))))));
+      h('li', { 'data-key': id, title: `${nameOf(id)}${rtt_us === undefined ? '' : `, ${duration(rtt_us / 1000)} round trip`}` }, node(id))))));
   return h('table', { class: 'buckets' },
     h('thead', {}, h('tr', {}, h('th', { scope: 'col', class: 'number' }, 'Shared bits'), h('th', { scope: 'col', class: 'number wide' }, 'Share of all nodes'),
-      h('th', { scope: 'col', class: 'number' }, 'Known'), h('th', { scope: 'col' }, 'Nodes'))),
+      h('th', { scope: 'col', class: 'number' }, 'Contacts'), h('th', { scope: 'col' }, 'Nodes'))),
     h('tbody', {}, used.map(row)));
 }

@@ -1,20 +1,20 @@
-// What happened to the node, the latest first.
+// Events page: the node's event log, newest first.
 
 import { draw, h } from '../lib/dom.js';
 import { ago, count, id, time } from '../lib/format.js';
 import { rows } from '../lib/live.js';
-import { everybody, node } from '../lib/names.js';
+import { knownNodes, node } from '../lib/names.js';
 import { note } from '../lib/route.js';
 import { table } from '../lib/table.js';
 import { badge, button, card, facts } from '../lib/ui.js';
 
 /** @typedef {import('../types.d.ts').NodeEvent} NodeEvent */
 
-/** Levels, from the least important one. A choice is for events of that level and above. */
+/** Levels in increasing severity. Selecting one also shows all higher levels. */
 const LEVELS = ['debug', 'info', 'warn', 'error'];
-const CHOICES = ['Everything', 'Info', 'Warnings', 'Errors'];
+const CHOICES = ['All', 'Info', 'Warnings', 'Errors'];
 
-/** Whoever has scrolled down reads: new events wait. */
+/** Scroll offset beyond which new events are held back, so that rows do not move while being read. */
 const READING_PX = 200;
 
 /** @type {import('../types.d.ts').Page} */
@@ -31,16 +31,16 @@ export default {
       label: 'Events',
       key: (/** @type {NodeEvent} */ event) => String(event.number),
       open: (event) => draw(detail, drawDetail(event, () => draw(detail))),
-      filter: 'Filter by words',
+      filter: 'Filter events',
       sort: [0, 'descending'],
       tools: levels,
       columns: [
         { title: 'Time', width: '7.5rem', by: ({ number }) => number, show: ({ at_ms }) => time(at_ms) },
         { title: 'Level', width: '5rem', wide: true, by: ({ level }) => LEVELS.indexOf(level), show: (event) => (isTrouble(event) ? badge(event.level) : h('small', {}, event.level)) },
         { title: 'Layer', width: '8.5rem', wide: true, show: ({ layer }) => layer },
-        { title: 'What', by: ({ text, event, fields }) => [text, event, ...Object.values(fields)].join(' '), show: (event) => [isTrouble(event) && h('span', { class: 'small' }, badge(event.level), ' '), event.text, ' ', drawFields(event)] },
+        { title: 'Event', by: ({ text, event, fields }) => [text, event, ...Object.values(fields)].join(' '), show: (event) => [isTrouble(event) && h('span', { class: 'small' }, badge(event.level), ' '), event.text, ' ', drawFields(event)] },
       ],
-      empty: 'Nothing has happened yet.',
+      empty: 'No events yet.',
     });
     root.append(detail, events.element, waiting);
     const show = () => {
@@ -70,24 +70,24 @@ export default {
 /** @param {NodeEvent} event */
 const isTrouble = ({ level }) => level === 'warn' || level === 'error';
 
-/** What ids of nodes, and keys of the directory, look like. */
+/** Matches node ids and directory keys. */
 const ID = /^[a-z2-7]{52}$/;
 
 /**
- * An id is shown as the node that has it.
+ * Renders a field value, showing node ids as links.
  * @param {string} name
  * @param {string} value
  */
 function valueOf(name, value) {
   if (!ID.test(value)) return value;
-  return name !== 'key' || everybody().has(value) ? node(value) : h('span', { class: 'mono', title: value }, id(value));
+  return name !== 'key' || knownNodes().has(value) ? node(value) : h('span', { class: 'mono', title: value }, id(value));
 }
 
 /** @param {NodeEvent} event */
 const drawFields = ({ fields }) =>
   Object.entries(fields).map(([name, value]) => h('span', { class: 'fact' }, h('small', {}, name), ' ', valueOf(name, value)));
 
-/** A short list, the latest first. @param {NodeEvent[]} events */
+/** Renders a compact list of events, newest first. @param {NodeEvent[]} events */
 export const latest = (events) => h('ol', { class: 'latest' }, [...events].sort((a, b) => b.number - a.number).map((event) =>
   h('li', { 'data-key': event.number }, h('small', {}, ago(event.at_ms)), h('span', {}, event.text, ' ', drawFields(event)))));
 

@@ -1,4 +1,4 @@
-// The pages, in the order of the menu. Another page is a file in this folder and a line here.
+// All pages, in menu order. To add a page, create a file in this folder and list it here.
 
 import access from './access.js';
 import clients from './clients.js';

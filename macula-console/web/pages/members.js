@@ -1,9 +1,9 @@
-// Who is in the mesh: names, states, tags and since when; and all about one member.
+// Members page: the member list and the details of one member.
 
 import { draw, h } from '../lib/dom.js';
 import { ago, count, duration, id as short } from '../lib/format.js';
 import { rows } from '../lib/live.js';
-import { everybody, face, nameOf } from '../lib/names.js';
+import { knownNodes, nodeLabel, nameOf } from '../lib/names.js';
 import { to } from '../lib/route.js';
 import { table } from '../lib/table.js';
 import { badge, card, copy, empty, facts } from '../lib/ui.js';
@@ -13,16 +13,16 @@ import { latest } from './events.js';
 /** @typedef {import('../types.d.ts').Peer} Peer */
 /** @typedef {import('../types.d.ts').Context} Context */
 
-/** Tags that tell where a node is, in this order. */
-const PLACES = ['zone', 'region', 'site', 'rack'];
+/** Tags that describe a node's location, in order of preference. */
+const LOCATION_TAGS = ['zone', 'region', 'site', 'rack'];
 
-/** Most values of a tag that are offered as filters. */
+/** Maximum number of tag values offered as filters. */
 const ZONES_MAX = 12;
 
-/** Most events that are shown about a member. */
+/** Maximum number of events shown for a member. */
 const EVENTS_MAX = 20;
 
-/** Who needs attention comes first. */
+/** Sort order of states. Members that need attention come first. */
 const URGENCY = { suspect: 0, dead: 1, alive: 2, left: 3 };
 
 /** @type {import('../types.d.ts').Page} */
@@ -30,7 +30,7 @@ export default {
   name: 'members',
   title: 'Members',
   count: (status) => status.members,
-  search: (text) => [...everybody()]
+  search: (text) => [...knownNodes()]
     .filter(([id, { name }]) => id.startsWith(text.toLowerCase()) || name?.toLowerCase().includes(text.toLowerCase()))
     .slice(0, 8)
     .map(([id, { state }]) => ({ title: nameOf(id), hint: state === 'alive' ? short(id) : state, href: to('members', [id]), icon: 'members' })),
@@ -56,7 +56,7 @@ function openAll(root, { signal }) {
     filter: 'Filter by name, id, state, tag, address',
     sort: [1, 'ascending'],
     columns: [
-      { title: 'Node', by: ({ id, name }) => `${name ?? '~'} ${id}`, width: '14rem', show: ({ id, is_self }) => [face(id), is_self && h('small', {}, ' this node')] },
+      { title: 'Node', by: ({ id, name }) => `${name ?? '~'} ${id}`, width: '14rem', show: ({ id, is_self }) => [nodeLabel(id), is_self && h('small', {}, ' this node')] },
       { title: 'State', by: ({ state }) => `${URGENCY[state]} ${state}`, width: '7rem',
         show: ({ state, certificate }) => [badge(state), certificate && badge(certificate, certificate === 'revoked' ? 'revoked' : 'no certificate')] },
       { title: 'Since', kind: 'number', by: ({ since_ms }) => -since_ms, width: '7rem', show: ({ since_ms }) => ago(since_ms) },
@@ -75,13 +75,13 @@ function openAll(root, { signal }) {
 }
 
 /**
- * How many members there are in each zone, as filters.
+ * Renders a filter button for each zone, with its member count.
  * @param {Member[]} all
  * @param {import('../lib/table.js').Table<Member>} members
  */
 function zones(all, members) {
   const here = all.filter(({ state }) => state === 'alive' || state === 'suspect');
-  const tag = PLACES.find((place) => here.some(({ tags }) => tags[place]));
+  const tag = LOCATION_TAGS.find((place) => here.some(({ tags }) => tags[place]));
   if (!tag) return null;
   /** @type {Map<string, number>} */
   const sizes = new Map();
@@ -118,19 +118,19 @@ function openOne(root, { signal, heading }, id) {
         ['Id', h('span', { class: 'mono wrap' }, id, copy(id, 'the id'))],
         ['Addresses', addrs.map((addr) => h('div', { class: 'mono' }, addr))],
         ['Tags', Object.keys(tags).length > 0 && shownTags(tags)],
-        ['Certificate', certificate && badge(certificate, certificate === 'missing' ? 'has none' : certificate)],
+        ['Certificate', certificate && badge(certificate)],
       ])),
       card('Connection', is_self ? h('p', {}, 'This is the node that serves this page.') : peer ? facts([
         ['Round trip', duration(peer.rtt_us / 1000)],
-        ['From', h('span', { class: 'mono' }, peer.remote)],
-        ['Opened by', peer.direction === 'out' ? 'this node' : 'that node'],
+        ['Remote address', h('span', { class: 'mono' }, peer.remote)],
+        ['Opened by', peer.direction === 'out' ? 'this node' : 'the peer'],
         ['Sent', count(peer.frames_sent, 'frame')],
         ['Received', count(peer.frames_received, 'frame')],
         ['Software', peer.agent],
       ]) : h('p', {}, state === 'alive'
-        ? 'There is none at the moment, which is usual in a large mesh: nodes connect when they have something to say to each other.'
-        : 'There is none.'))),
-      about.length > 0 && card('What happened with it', latest(about)));
+        ? 'Not connected. This is normal in a large mesh, where nodes connect on demand.'
+        : 'Not connected.'))),
+      about.length > 0 && card('Recent events', latest(about)));
   };
   rows('members', (all) => {
     [member, isKnown] = [all.get(id), true];

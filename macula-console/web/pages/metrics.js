@@ -10,20 +10,23 @@ import { empty } from '../lib/ui.js';
 /** @typedef {{about: string, kind: string, lines: number}} Metric */
 /** @typedef {{about: string, kind: string, step_ms: number, end_ms: number, lines: {labels: string, values: (number | null)[]}[]}} History */
 
-/** What most people want to know: titles, metrics, and what their lines are called. @type {[string, Record<string, string>][]} */
+/**
+ * Default charts: each has a title and maps metric names to line labels.
+ * @type {[string, Record<string, string>][]}
+ */
 export const CHARTS = [
   ['Messages', { macula_pubsub_published: 'published', macula_pubsub_delivered: 'delivered' }],
   ['Messages dropped', { macula_pubsub_dropped: 'dropped' }],
   ['Calls', { macula_rpc_calls_completed: 'completed' }],
-  ['Duration of calls', { macula_rpc_call_seconds: '' }],
+  ['Call duration', { macula_rpc_call_seconds: '' }],
   ['Traffic', { macula_transport_sent_bytes: 'sent', macula_transport_received_bytes: 'received' }],
-  ['Round trips to members', { macula_membership_round_trip_seconds: '' }],
+  ['Member round-trip time', { macula_membership_round_trip_seconds: '' }],
   ['Members', { macula_membership_members: 'members' }],
   ['Connections', { macula_transport_connections: 'connections' }],
-  ['Duration of look-ups', { macula_dht_lookup_seconds: '' }],
-  ['Requests to groups', { macula_group_requests: 'requests' }],
-  ['Time until groups answer', { macula_group_request_seconds: '' }],
-  ['Writes of groups to the disk', { macula_group_store_sync_seconds: '' }],
+  ['Lookup duration', { macula_dht_lookup_seconds: '' }],
+  ['Group requests', { macula_group_requests: 'requests' }],
+  ['Group request duration', { macula_group_request_seconds: '' }],
+  ['Group disk sync duration', { macula_group_store_sync_seconds: '' }],
 ];
 
 /** @type {import('../types.d.ts').Page} */
@@ -48,7 +51,7 @@ export default {
       filter: 'Filter all metrics',
       columns: [
         { title: 'Metric', width: '24rem', show: ([name]) => h('span', { class: 'mono' }, name), by: ([name]) => name },
-        { title: 'What it is', wide: true, show: ([, { about }]) => about },
+        { title: 'Description', wide: true, show: ([, { about }]) => about },
         { title: 'Kind', width: '8rem', show: ([, { kind }]) => kind },
       ],
     });
@@ -70,7 +73,7 @@ function openOne(root, metric, range, signal) {
 }
 
 /**
- * Charts that are kept current.
+ * Renders charts that update live.
  * @param {[string, Record<string, string>][]} wanted titles, metrics and the names of their lines
  * @param {string} range `short` or `long`
  * @param {AbortSignal} signal
@@ -79,7 +82,7 @@ export function charts(wanted, range, signal) {
   const drawn = wanted.map(([title, names]) => ({ names, chart: chart(title) }));
   const metrics = wanted.flatMap(([, names]) => Object.keys(names));
   rows(`history ${range} ${metrics.join(' ')}`, (/** @type {Map<string, History>} */ found) => {
-    // What was never counted has no history, though time has passed: others tell.
+    // A metric that was never recorded has no history, so take the time axis from another metric.
     const old = [...found.values()].find(({ lines }) => lines.some(({ values }) => values.length > 1));
     for (const { names, chart } of drawn) {
       const known = Object.entries(names).flatMap(([metric, name]) => (found.has(metric) ? [{ name, history: /** @type {History} */ (found.get(metric)) }] : []));
@@ -93,7 +96,7 @@ export function charts(wanted, range, signal) {
 }
 
 /**
- * Names say their unit; and of what is counted, the rate is shown.
+ * Derives the unit from the metric's name. Counters are shown as rates.
  * @param {string} metric
  * @param {string} kind
  */
@@ -103,7 +106,7 @@ function unitOf(metric, kind) {
 }
 
 /**
- * `reason="full",p50` → `full, p50`
+ * Builds a line's name from its labels: `reason="full",p50` becomes `full, p50`.
  * @param {string} name
  * @param {string} labels
  */

@@ -1,9 +1,9 @@
-// How the node is, at a glance: what is wrong, who is there, and what it does.
+// Overview page: health, key figures, members and recent events.
 
 import { draw, h } from '../lib/dom.js';
 import { ago, compact, number } from '../lib/format.js';
 import { rows } from '../lib/live.js';
-import { face } from '../lib/names.js';
+import { nodeLabel } from '../lib/names.js';
 import { sortable, sorted } from '../lib/order.js';
 import { to } from '../lib/route.js';
 import { badge, card, copy, facts, prose } from '../lib/ui.js';
@@ -13,18 +13,18 @@ import { CHARTS, charts } from './metrics.js';
 /** @typedef {import('../types.d.ts').Status} Status */
 /** @typedef {import('../types.d.ts').Member} Member */
 
-/** Larger meshes are shown by their numbers alone. */
-const FACES_MAX = 200;
+/** Maximum number of live members listed by name. Larger meshes get a link to the members page. */
+const LISTED_NODES_MAX = 200;
 
-/** Most members that are named as lost: the page of members has all. */
+/** Maximum number of unreachable members listed. The members page shows all of them. */
 const LOST_MAX = 20;
 
 const EVENTS_MAX = 8;
 
-/** They are found among so many: most events are details, such as look-ups. */
+/** Number of events to fetch. Most are debug events, such as lookups, and are filtered out. */
 const EVENTS_READ = 200;
 
-/** Charts that stand here, of those of the metrics page. */
+/** Titles of the charts reused from the metrics page. */
 const SHOWN = ['Messages', 'Calls', 'Traffic'];
 
 /** @type {import('../types.d.ts').Page} */
@@ -46,7 +46,7 @@ export default {
   },
 };
 
-/** What is wrong, and what to do about it. @param {import('../types.d.ts').HealthCheck} check */
+/** Renders a health problem and its suggested fix. @param {import('../types.d.ts').HealthCheck} check */
 const notice = ({ name, status, message, mend }) => h('div', { class: 'notice', 'data-key': name, 'data-tone': status },
   badge(status, name.replaceAll('_', ' ')), h('div', {}, h('p', {}, prose(message)), mend && h('p', { class: 'about' }, prose(mend))));
 
@@ -55,7 +55,7 @@ const matters = ({ level, layer }) => level !== 'debug' || layer === 'membership
 
 /** @param {import('../types.d.ts').NodeEvent[]} events */
 const eventsCard = (events) => card(h('a', { href: to('events') }, 'Latest events'),
-  events.length ? latest(events) : h('p', { class: 'about' }, 'Nothing has happened yet.'));
+  events.length ? latest(events) : h('p', { class: 'about' }, 'No events yet.'));
 
 /** @param {Status} status */
 function figuresOf(status) {
@@ -65,8 +65,8 @@ function figuresOf(status) {
     figure(status.members === 1 ? 'member' : 'members', status.members, 'members'),
     figure(status.connections === 1 ? 'connection' : 'connections', status.connections, 'members'),
     figure(status.routing_contacts === 1 ? 'contact in the directory' : 'contacts in the directory', status.routing_contacts, 'directory'),
-    figure(status.subscriptions === 1 ? 'subscription here' : 'subscriptions here', status.subscriptions, 'topics'),
-    figure(status.registrations === 1 ? 'procedure here' : 'procedures here', status.registrations, 'procedures'),
+    figure(status.subscriptions === 1 ? 'local subscription' : 'local subscriptions', status.subscriptions, 'topics'),
+    figure(status.registrations === 1 ? 'local procedure' : 'local procedures', status.registrations, 'procedures'),
   ];
 }
 
@@ -74,21 +74,21 @@ function figuresOf(status) {
 function meshCard(members) {
   const lost = members.filter(({ state }) => state === 'suspect' || state === 'dead');
   const there = members.filter(({ state }) => state === 'alive');
-  if (there.length === 1 && !lost.length) return card('Mesh', ...lonely(there[0]));
-  const shown = there.length > FACES_MAX ? [] : sorted(there, ({ name }) => (name ? sortable(name) : '~'));
+  if (there.length === 1 && !lost.length) return card('Mesh', ...joinHint(there[0]));
+  const shown = there.length > LISTED_NODES_MAX ? [] : sorted(there, ({ name }) => (name ? sortable(name) : '~'));
   const link = (/** @type {Member} */ { id, is_self }) =>
-    h('li', { 'data-key': id }, h('a', { href: to('members', [id]) }, face(id)), is_self && h('small', {}, ' this node'));
+    h('li', { 'data-key': id }, h('a', { href: to('members', [id]) }, nodeLabel(id)), is_self && h('small', {}, ' this node'));
   return card('Mesh',
-    lost.length > 0 && [h('p', {}, 'These do not answer:'), h('ul', { class: 'faces' }, lost.slice(0, LOST_MAX).map(link)),
+    lost.length > 0 && [h('p', {}, 'Not responding:'), h('ul', { class: 'faces' }, lost.slice(0, LOST_MAX).map(link)),
       lost.length > LOST_MAX && h('p', {}, h('a', { href: to('members') }, `and ${number(lost.length - LOST_MAX)} others`))],
     shown.length > 0 ? h('ul', { class: 'faces' }, shown.map(link)) : h('p', {}, h('a', { href: to('members') }, 'All members')));
 }
 
-/** What a newcomer does next. @param {Member} member the only one */
-const lonely = ({ addrs }) => [
-  h('p', {}, 'This node is alone. Another one joins it with:'),
+/** Explains how to add a second node. @param {Member} member the only member */
+const joinHint = ({ addrs }) => [
+  h('p', {}, 'This node is the only member. To add another, run:'),
   h('p', { class: 'command' }, h('code', {}, joinCommand(addrs[0])), copy(joinCommand(addrs[0]), 'the command')),
-  h('p', { class: 'about' }, 'It appears here as soon as it runs.'),
+  h('p', { class: 'about' }, 'The new node appears here once it has started.'),
 ];
 
 /** @param {string} addr */
@@ -102,10 +102,10 @@ function nodeCard(status) {
   return card('This node', facts([
     ['Id', h('span', { class: 'mono wrap' }, status.id, copy(status.id, 'the id'))],
     ['Listens on', mono(status.listen)],
-    ['Others reach it at', String(status.advertise) !== String(status.listen) && mono(status.advertise)],
+    ['Advertised addresses', String(status.advertise) !== String(status.listen) && mono(status.advertise)],
     ['Realms', mono(status.realms)],
-    ['Lets in', access && (access.closed ? `nodes with a certificate of ${access.name ? `“${access.name}”` : 'its authority'}` : 'every node')],
-    ['Running', [ago(status.started_ms), `, version ${status.version}, process ${status.pid}`]],
+    ['Admits', access && (access.closed ? `nodes with a certificate from ${access.name ? `“${access.name}”` : 'its authority'}` : 'any node')],
+    ['Uptime', [ago(status.started_ms), `, version ${status.version}, process ${status.pid}`]],
     ['Tasks', broken.length > 0 && broken.map(({ name, state, last_failure }) => h('div', {}, name, ' ', badge(state), ' ', last_failure ?? ''))],
   ]));
 }

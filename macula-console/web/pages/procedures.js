@@ -1,11 +1,11 @@
-// Procedures that nodes offer, and one of them to try.
+// Procedures page: lists registered procedures and lets the user call them.
 
 import { get, post } from '../lib/api.js';
 import { content, contentField, headersField, typed, typedHeaders } from '../lib/contents.js';
 import { draw, h } from '../lib/dom.js';
 import { form, input, select } from '../lib/form.js';
 import { duration, number } from '../lib/format.js';
-import { face, nameOf, node } from '../lib/names.js';
+import { nodeLabel, nameOf, node } from '../lib/names.js';
 import { realmChoice } from '../lib/realms.js';
 import { to } from '../lib/route.js';
 import { poll } from '../lib/stream.js';
@@ -17,15 +17,15 @@ import { badge, card, empty, failure, field } from '../lib/ui.js';
 /** @typedef {import('../lib/survey.js').Found} Found */
 /** @typedef {import('../types.d.ts').Provider} Provider */
 
-/** Nodes that are named in a row. */
-const FACES_MAX = 5;
+/** Maximum number of providers named in a row. */
+const LISTED_NODES_MAX = 5;
 
-/** Between two looks at who offers a procedure. */
+/** Interval between refreshes of the provider list. */
 const PERIOD_MS = 3000;
 
 const STRATEGIES = /** @type {[string, string][]} */ ([
-  ['', 'as configured'], ['local-first', 'this node, if it can'], ['round-robin', 'each in turn'], ['random', 'any'], ['nearest', 'the nearest'],
-  ['least-loaded', 'the one with the fewest calls'],
+  ['', 'as configured'], ['local-first', 'local first'], ['round-robin', 'round robin'], ['random', 'random'], ['nearest', 'nearest'],
+  ['least-loaded', 'least loaded'],
 ]);
 
 /** @type {import('../types.d.ts').Page} */
@@ -46,7 +46,7 @@ function openList(root, context) {
     columns: /** @type {import('../lib/table.js').Column<Procedure>[]} */ ([
       { title: 'Procedure', show: (row) => row.name, kind: 'mono' },
       { title: 'Description', show: (row) => row.description, wide: true },
-      { title: 'Offered by', show: (row) => row.offers.slice(0, FACES_MAX).map((offer) => [face(offer.node), ' ']), width: '35%' },
+      { title: 'Providers', show: (row) => row.offers.slice(0, LISTED_NODES_MAX).map((offer) => [nodeLabel(offer.node), ' ']), width: '35%' },
       { title: 'Running', show: (row) => number(row.running), by: (row) => row.running, kind: 'number', width: '6.5rem', wide: true },
       { title: 'Failed', show: (row) => number(row.failed), by: (row) => row.failed, kind: 'number', width: '6rem', wide: true },
     ]),
@@ -54,7 +54,7 @@ function openList(root, context) {
     href: (row) => to('procedures', [row.name], { realm }),
     filter: 'Filter procedures',
     tools: realmChoice('procedures', context),
-    empty: empty('No node offers a procedure.', ['In a terminal: ', h('code', {}, 'macula_ctl serve text.upper --exec tr -- a-z A-Z')]),
+    empty: empty('No procedures are registered.', ['In a terminal: ', h('code', {}, 'macula_ctl serve text.upper --exec tr -- a-z A-Z')]),
   });
   draw(root, survey(context, true, (found) => list.update(byName(found))), list.element);
 }
@@ -85,23 +85,23 @@ function openProcedure(root, { path: [procedure], params, signal, heading }) {
   const realm = params.get('realm') ?? undefined;
   heading(h('span', { class: 'mono' }, procedure));
   const list = table({
-    label: 'Nodes that offer it',
+    label: 'Providers',
     columns: /** @type {import('../lib/table.js').Column<Provider>[]} */ ([
       { title: 'Node', show: (row) => [node(row.id), row.is_self && ' (this node)'] },
       { title: 'Description', show: (row) => row.description },
       { title: 'Running', show: (row) => (row.concurrency_max ? `${number(row.load)} of ${number(row.concurrency_max)}` : number(row.load)), by: (row) => row.load, kind: 'number', width: '8rem' },
-      { title: 'Health', show: (row) => (row.penalised ? badge('warning', 'failed lately') : 'ok'), width: '8rem', wide: true },
+      { title: 'Health', show: (row) => (row.penalised ? badge('warning', 'failed recently') : 'ok'), width: '8rem', wide: true },
     ]),
     key: (row) => row.id,
-    empty: empty('No node offers it.', h('a', { href: to('trace', ['call'], { name: procedure, realm }) }, 'Why not?')),
+    empty: empty('This procedure has no providers.', h('a', { href: to('trace', ['call'], { name: procedure, realm }) }, 'Trace a call')),
   });
-  const [note, whom] = [h('div', {}), select('to', [['', 'any']])];
-  draw(root, note, list.element, card('Try it', callForm(procedure, realm, whom)));
+  const [note, targetNode] = [h('div', {}), select('to', [['', 'any']])];
+  draw(root, note, list.element, card('Try it', callForm(procedure, realm, targetNode)));
   poll(PERIOD_MS, (seen) => get('/v1/providers', { procedure, realm }, seen), {
     take(/** @type {Provider[]} */ providers) {
       draw(note);
       list.update(providers);
-      draw(whom, h('option', { value: '' }, 'any'), providers.map(({ id }) => h('option', { value: id }, nameOf(id))));
+      draw(targetNode, h('option', { value: '' }, 'any'), providers.map(({ id }) => h('option', { value: id }, nameOf(id))));
     },
     fail: (error) => draw(note, failure(error)),
   }, signal);
@@ -110,24 +110,24 @@ function openProcedure(root, { path: [procedure], params, signal, heading }) {
 /**
  * @param {string} procedure
  * @param {string | undefined} realm
- * @param {HTMLElement} whom
+ * @param {HTMLElement} targetNode
  */
-function callForm(procedure, realm, whom) {
+function callForm(procedure, realm, targetNode) {
   const fields = [
     contentField('', 'Arguments'),
-    h('details', {}, h('summary', {}, 'Who answers, and how long it may take'), h('div', { class: 'fields' },
-      field('Node', whom), field('Choose', select('strategy', STRATEGIES)), field('Deadline in seconds', input('timeout', '', { inputmode: 'decimal', placeholder: 'as configured' })), headersField())),
+    h('details', {}, h('summary', {}, 'Routing, deadline and headers'), h('div', { class: 'fields' },
+      field('Node', targetNode), field('Strategy', select('strategy', STRATEGIES)), field('Deadline in seconds', input('timeout', '', { inputmode: 'decimal', placeholder: 'as configured' })), headersField())),
   ];
   return form('Call', fields, async (values) => {
     const seconds = Number(values.timeout);
-    if (values.timeout && !(seconds > 0)) throw new Error(`“${values.timeout}” is no number of seconds`);
+    if (values.timeout && !(seconds > 0)) throw new Error(`“${values.timeout}” is not a positive number of seconds`);
     const body = { procedure, realm, to: values.to || undefined, strategy: values.strategy || undefined, headers: typedHeaders(values.headers), fresh: true, ...typed(values.payload) };
     try {
       const result = await post('/v1/call', { ...body, timeout_ms: seconds ? Math.round(seconds * 1000) : undefined });
       return [h('p', {}, badge('ok', 'Answered'), ` after ${duration(result.took_us / 1000)}`), content(result)];
     } catch (error) {
       const why = to('trace', ['call'], { name: procedure, realm, payload: values.payload, headers: values.headers });
-      return [failure(error), h('p', {}, h('a', { href: why }, 'Why does it not work?'))];
+      return [failure(error), h('p', {}, h('a', { href: why }, 'Trace this call'))];
     }
   }, { label: `Call ${procedure}` });
 }

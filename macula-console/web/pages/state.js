@@ -1,4 +1,4 @@
-// Shared state: what there is, and one object with what is in it, to look at and to change.
+// Shared state page: lists objects and lets the user view and edit them.
 
 import { get, lines, post } from '../lib/api.js';
 import { content, contentField, line, typed } from '../lib/contents.js';
@@ -17,16 +17,16 @@ import { badge, button, card, empty, failure, field, toast } from '../lib/ui.js'
 /** @typedef {import('../types.d.ts').StateContent} StateContent */
 /** @typedef {import('../types.d.ts').Payload} Payload */
 
-/** What the kinds are, in words. */
+/** Object kinds and their labels. */
 const KINDS = /** @type {[string, string][]} */ ([
-  ['lww', 'value: the last one written counts'], ['mv', 'value: all that were written at the same time are kept'],
+  ['lww', 'value (last write wins)'], ['mv', 'value (keeps concurrent writes)'],
   ['counter', 'counter'], ['set', 'set'], ['map', 'map'],
 ]);
 
-/** Objects that the list has at most. */
+/** Maximum number of objects listed. */
 const LISTED_MAX = 5000;
 
-/** The list asks the whole mesh, so it is not read more often. */
+/** Refresh interval of the list. It is long because each refresh queries the whole mesh. */
 const PERIOD_MS = 5000;
 
 /** @type {import('../types.d.ts').Page} */
@@ -43,7 +43,7 @@ export default {
 function openList(root, context) {
   const realm = context.params.get('realm') ?? undefined;
   const list = table({
-    label: 'Objects of shared state',
+    label: 'Shared state objects',
     columns: /** @type {import('../lib/table.js').Column<StateObject>[]} */ ([
       { title: 'Name', show: (row) => row.name, kind: 'mono' },
       { title: 'Kind', show: (row) => row.kind, width: '6rem' },
@@ -54,7 +54,7 @@ function openList(root, context) {
     href: (row) => to('state', [row.name], { kind: row.kind, realm }),
     filter: 'Filter objects',
     tools: realmChoice('state', context),
-    empty: empty('There is no shared state yet.', 'Every node may create some, at any moment.'),
+    empty: empty('There is no shared state yet.', 'Any node can create an object at any time.'),
   });
   const note = h('div', {});
   draw(root, folded('New object', createForm(realm)), note, list.element);
@@ -66,13 +66,13 @@ function openList(root, context) {
   }, {
     take(objects) {
       list.update(objects);
-      draw(note, objects.length >= LISTED_MAX && h('p', { class: 'about' }, `There are more than ${number(LISTED_MAX)}: these are the first.`));
+      draw(note, objects.length >= LISTED_MAX && h('p', { class: 'about' }, `Showing the first ${number(LISTED_MAX)} objects.`));
     },
     fail: (error) => draw(note, failure(error)),
   }, context.signal);
 }
 
-/** What is in an object, on one line. @param {Partial<StateObject>} object @returns {string} */
+/** Summarizes an object's content on one line. @param {Partial<StateObject>} object @returns {string} */
 function summary(object) {
   if (object.encoding) return line(/** @type {Payload} */ (object));
   if (object.values) return object.values.map(line).join(' | ');
@@ -90,11 +90,11 @@ function createForm(realm) {
   ];
   return form('Create', fields, async (values) => {
     const { kind, name, payload } = values;
-    const place = { name: name.trim(), realm };
+    const target = { name: name.trim(), realm };
     if (kind === 'map') {
-      for (const [key, value] of fieldsOf(payload)) await post('/v1/state/change', { ...place, path: [key], change: 'set', encoding: 'json', payload: value });
+      for (const [key, value] of fieldsOf(payload)) await post('/v1/state/change', { ...target, path: [key], change: 'set', encoding: 'json', payload: value });
     } else {
-      await post('/v1/state/change', { ...place, kind, ...firstChange(kind, payload) });
+      await post('/v1/state/change', { ...target, kind, ...firstChange(kind, payload) });
     }
     location.hash = to('state', [name.trim()], { kind, realm });
     return null;
@@ -115,7 +115,7 @@ function firstChange(kind, text) {
 function fieldsOf(text) {
   const first = typed(text).encoding === 'json' ? JSON.parse(text) : null;
   if (!first || typeof first !== 'object' || Array.isArray(first) || !Object.keys(first).length) {
-    throw new Error('a map begins with a JSON object, as in {"mode": "eco"}: each of its fields becomes one of the map');
+    throw new Error('the initial value of a map must be a non-empty JSON object, such as {"mode": "eco"}');
   }
   return Object.entries(first);
 }
@@ -132,38 +132,38 @@ function whole(text) {
  * @param {Context} context
  */
 function openObject(root, { path: [name, ...path], params, signal, heading }) {
-  const place = { name, path, realm: params.get('realm') ?? undefined, kind: path.length ? undefined : (params.get('kind') ?? undefined) };
+  const target = { name, path, realm: params.get('realm') ?? undefined, kind: path.length ? undefined : (params.get('kind') ?? undefined) };
   const query = Object.fromEntries(params);
   const crumbs = path.map((part, at) => [' › ', h('a', { href: to('state', [name, ...path.slice(0, at + 1)], query) }, part)]);
   heading(h('span', { class: 'mono' }, h('a', { href: to('state', [name], query) }, name), crumbs));
   const [shown, editing] = [h('div', { class: 'object' }), h('div', {})];
   draw(root, shown, editing);
   let kind = '';
-  const change = async (/** @type {object} */ what) => void (await post('/v1/state/change', { ...place, kind: kind || undefined, ...what }));
+  const change = async (/** @type {object} */ what) => void (await post('/v1/state/change', { ...target, kind: kind || undefined, ...what }));
   const read = async () => {
     try {
-      const object = /** @type {StateObject} */ (await get('/v1/state/get', place, signal));
-      draw(shown, card([`${object.kind} `, h('small', {}, bytes(object.bytes))], whatIsIn(object, change, (part) => to('state', [name, ...path, part], query))));
+      const object = /** @type {StateObject} */ (await get('/v1/state/get', target, signal));
+      draw(shown, card([`${object.kind} `, h('small', {}, bytes(object.bytes))], objectContent(object, change, (part) => to('state', [name, ...path, part], query))));
       if (object.kind !== kind) draw(editing, editor((kind = object.kind), path, change, () => (location.hash = to('state', path.length ? [name, ...path.slice(0, -1)] : [], query))));
     } catch (error) {
       if (!signal.aborted) draw(shown, failure(error));
     }
   };
-  // Watching says nothing of an object that does not exist.
+  // Read once up front, because the watch reports nothing for an object that does not exist.
   void read();
-  follow('/v1/state/watch', place, { take: read, fail: (error) => draw(shown, failure(error)) }, signal);
+  follow('/v1/state/watch', target, { take: read, fail: (error) => draw(shown, failure(error)) }, signal);
 }
 
 /**
  * @param {StateContent} object
  * @param {(change: object) => Promise<void>} change
- * @param {(field: string) => string} inside the address of a field
+ * @param {(field: string) => string} inside returns the URL of a field
  * @returns {import('../lib/dom.js').Child}
  */
-function whatIsIn(object, change, inside) {
+function objectContent(object, change, inside) {
   if (object.encoding) return content(/** @type {Payload} */ (object));
   if (object.values) {
-    return [object.values.length > 1 && h('p', { class: 'about' }, 'Several nodes wrote at the same time. Writing again settles it.'), object.values.map(content)];
+    return [object.values.length > 1 && h('p', { class: 'about' }, 'Several nodes wrote concurrently. Write a new value to resolve the conflict.'), object.values.map(content)];
   }
   if (object.count !== undefined) return h('p', { class: 'big' }, number(object.count));
   if (object.elements) return object.elements.length ? h('ul', { class: 'elements' }, object.elements.map((element) => elementItem(element, change))) : 'The set is empty.';
@@ -193,12 +193,12 @@ function elementItem(element, change) {
 function editor(kind, path, change, leave) {
   const done = (/** @type {string} */ text) => badge('ok', text);
   const forms = {
-    counter: () => form('Count', [field('By', input('by', '1', { inputmode: 'numeric' }))], async ({ by }) => change({ change: 'incr', by: whole(by) }).then(() => done('Counted'))),
+    counter: () => form('Increment', [field('Amount', input('by', '1', { inputmode: 'numeric' }))], async ({ by }) => change({ change: 'incr', by: whole(by) }).then(() => done('Incremented'))),
     set: () => form('Add', [contentField('', 'Element')], async ({ payload }) => change({ change: 'add', elements: [typed(payload)] }).then(() => done('Added'))),
     map: () => form('Set field', [field('Field', input('field', '', { required: true })), contentField()], async ({ field: name, payload }) =>
       change({ path: [...path, name], kind: undefined, change: 'set', ...typed(payload) }).then(() => done('Set'))),
     value: () => form('Write', [contentField()], async ({ payload }) => change({ change: 'set', ...typed(payload) }).then(() => done('Written'))),
   };
-  const remove = form('Delete it for all nodes', [], async () => change({ change: 'delete' }).then(leave).then(() => null));
-  return card('Change it', (forms[/** @type {keyof typeof forms} */ (kind)] ?? forms.value)(), h('details', {}, h('summary', {}, 'Delete it'), remove));
+  const remove = form('Delete on all nodes', [], async () => change({ change: 'delete' }).then(leave).then(() => null));
+  return card('Edit', (forms[/** @type {keyof typeof forms} */ (kind)] ?? forms.value)(), h('details', {}, h('summary', {}, 'Delete'), remove));
 }

@@ -1,4 +1,4 @@
-// The topics in use, and one of them with its messages.
+// Topics page: lists active topics and shows the messages of one topic.
 
 import { contentField, headerList, headersField, line, typed, typedHeaders } from '../lib/contents.js';
 import { draw, h } from '../lib/dom.js';
@@ -26,7 +26,7 @@ export default {
     const [topic] = context.path;
     return topic ? openTopic(root, topic, context) : openList(root, context);
   },
-  search: (text) => (/^[\w-]+(\.[\w*#-]+)+$/.test(text) ? [{ title: text, href: to('topics', [text]), hint: 'messages of this topic', icon: 'topics' }] : []),
+  search: (text) => (/^[\w-]+(\.[\w*#-]+)+$/.test(text) ? [{ title: text, href: to('topics', [text]), hint: 'view messages', icon: 'topics' }] : []),
 };
 
 /**
@@ -34,7 +34,7 @@ export default {
  * @param {Context} context
  */
 function openList(root, context) {
-  const parts = tabs('topics', context, [['', 'In use'], ['subscriptions', 'Who subscribes to what']]);
+  const parts = tabs('topics', context, [['', 'In use'], ['subscriptions', 'Subscriptions']]);
   const isOfNodes = context.params.get('show') === 'subscriptions';
   const publish = publishForm({ topic: '', realm: context.params.get('realm') ?? undefined, watched: isOfNodes ? '' : context.params.get('pattern') || '#' });
   draw(root, parts, folded('Publish a message', publish), isOfNodes ? subscriptions(context) : topicsInUse(context));
@@ -54,14 +54,14 @@ function topicsInUse(context) {
       { title: 'Size', show: (row) => bytes(row.bytes), by: (row) => row.bytes, kind: 'number', width: '6rem', wide: true },
       { title: 'Publisher', show: (row) => node(row.publisher), by: (row) => nameOf(row.publisher), width: '10rem', wide: true },
       { title: 'Messages', show: (row) => number(row.messages), by: (row) => row.messages, kind: 'number', width: '7rem', wide: true },
-      { title: 'Last', show: (row) => ago(row.at_ms), by: (row) => row.at_ms, kind: 'number', width: '6.5rem' },
+      { title: 'Last seen', show: (row) => ago(row.at_ms), by: (row) => row.at_ms, kind: 'number', width: '6.5rem' },
     ]),
     key: (row) => row.topic,
     href: (row) => href(row.topic),
     filter: 'Filter topics and values',
     tools: [patternField(pattern, context), realmChoice('topics', context)],
-    empty: empty('Nothing was published since you opened this page, and no topic has a retained value.',
-      'Publish something, or wait.'),
+    empty: empty('Nothing has been published since you opened this page, and no topic has a retained value.',
+      'Topics appear here as messages are published.'),
   });
   const note = h('div', { class: 'about' });
   const view = ['topics', realm ?? '', pattern].join(' ');
@@ -74,14 +74,14 @@ function topicsInUse(context) {
 }
 
 /** @param {import('../types.d.ts').TopicsSeen} seen */
-const explain = ({ messages: came, lost, forgotten }) => [
-  `${count(came, 'message')} since somebody opened this page. While it is open, this node subscribes to all that it lists.`,
-  lost > 0 && ` ${count(lost, 'message')} came faster than the node could count.`,
-  forgotten > 0 && ` ${count(forgotten, 'silent topic')} left out: there are more than 10,000.`,
+const explain = ({ messages: total, lost, forgotten }) => [
+  `${count(total, 'message')} since this page was first opened. While it is open, the node subscribes to every listed topic.`,
+  lost > 0 && ` ${count(lost, 'message')} arrived too fast to be counted.`,
+  forgotten > 0 && ` ${count(forgotten, 'inactive topic')} omitted because the list is limited to 10,000.`,
 ];
 
 /**
- * Fewer topics cost this node less.
+ * Renders the pattern input. A narrower pattern reduces the load on the node.
  * @param {string} pattern
  * @param {Context} context
  */
@@ -90,13 +90,13 @@ function patternField(pattern, { params }) {
     const value = /** @type {HTMLInputElement} */ (event.target).value.trim();
     location.hash = to('topics', [], { ...Object.fromEntries(params), pattern: value === '#' ? '' : value });
   };
-  const title = '# is any number of segments, * exactly one';
+  const title = '# matches any number of segments, * matches exactly one';
   return h('label', { title }, 'Pattern ', input('pattern', pattern, { class: 'short', onchange }));
 }
 
 /**
  * @param {HTMLElement} root
- * @param {string} topic also a pattern
+ * @param {string} topic a topic or pattern
  * @param {Context} context
  */
 function openTopic(root, topic, context) {
@@ -108,13 +108,13 @@ function openTopic(root, topic, context) {
 }
 
 /**
- * @param {{topic: string, realm?: string, isFixed?: boolean, watched: string}} place `watched` is what this page subscribes to itself
+ * @param {{topic: string, realm?: string, isFixed?: boolean, watched: string}} options `watched` is the pattern that this page subscribes to
  */
 function publishForm({ topic, realm, isFixed = false, watched }) {
   const fields = [
     isFixed ? h('input', { type: 'hidden', name: 'topic', value: topic })
       : field('Topic', input('topic', topic, { required: true, placeholder: 'home.kitchen.temperature' })),
-    contentField(), headersField(), checkbox('retain', 'Keep it for those who subscribe later'),
+    contentField(), headersField(), checkbox('retain', 'Retain for future subscribers'),
   ];
   return form('Publish', fields, async (values) => {
     const body = { topic: values.topic.trim(), realm, headers: typedHeaders(values.headers), ...typed(values.payload) };
@@ -125,32 +125,32 @@ function publishForm({ topic, realm, isFixed = false, watched }) {
 }
 
 /**
- * Who got a message, and who may miss it.
+ * Renders the delivery report of a published message.
  * @param {any} sent
- * @param {string} why where that is explained
+ * @param {string} why URL of the trace page for this message
  */
 function outcome(sent, why) {
   const missed = /** @type {[number, string, string][]} */ ([
-    [sent.dropped, 'copy', 'dropped, as a queue was full'],
-    [sent.failed, 'node', 'missed it, for lack of a connection'],
-    [sent.unserved ?? 0, 'queue group', 'missed it, as no member was reached or had room'],
-    [sent.unnamed, 'node', 'may miss it, as the directory does not name them'],
-    [sent.silent?.length ?? 0, 'node', 'may miss it, as it does not answer'],
+    [sent.dropped, 'copy', 'dropped because a queue was full'],
+    [sent.failed, 'node', 'missed it because there was no connection'],
+    [sent.unserved ?? 0, 'queue group', 'missed it because every member was unreachable or full'],
+    [sent.unnamed, 'node', 'may miss it (not listed in the directory)'],
+    [sent.silent?.length ?? 0, 'node', 'may miss it (not responding)'],
   ]).filter(([amount]) => amount > 0);
   const reached = [
-    sent.peers && count(sent.peers, 'remote node'), sent.by_trees && `${count(sent.by_trees, 'node')} by way of others`,
-    sent.groups && `a member of ${count(sent.groups, 'queue group')}`, sent.local && `${count(sent.local, 'subscription')} of this node`,
+    sent.peers && count(sent.peers, 'remote node'), sent.by_trees && `${count(sent.by_trees, 'node')} via relays`,
+    sent.groups && `a member of ${count(sent.groups, 'queue group')}`, sent.local && `${count(sent.local, 'subscription')} on this node`,
   ].filter(Boolean);
   const isWhole = reached.length > 0 && !missed.length;
   return h('div', { class: isWhole ? 'sent' : 'sent partly' },
-    h('p', {}, reached.length ? `Sent to ${reached.join(', ')}.` : 'Nobody gets it, besides this page.',
-      sent.holders !== undefined && ` ${count(sent.holders, 'node')} keep the value.`),
+    h('p', {}, reached.length ? `Sent to ${reached.join(', ')}.` : 'No subscribers other than this page.',
+      sent.holders !== undefined && ` Retained on ${count(sent.holders, 'node')}.`),
     missed.map(([amount, one, what]) => h('p', {}, `${count(amount, one, one === 'copy' ? 'copies' : `${one}s`)} ${what}.`)),
-    h('p', {}, isWhole && 'Does it not arrive everywhere? ', h('a', { href: why }, 'See why')));
+    h('p', {}, isWhole && 'Did a subscriber miss it? ', h('a', { href: why }, 'Trace this message')));
 }
 
 /**
- * Whether a pattern matches a topic.
+ * Returns whether `pattern` matches `topic`.
  * @param {string} pattern
  * @param {string} topic
  */

@@ -1,4 +1,4 @@
-// One message or call, followed across nodes: where it went, and why it did not arrive.
+// Trace page: follows a message or call across nodes and explains delivery failures.
 
 import { ApiError, post } from '../lib/api.js';
 import { content, contentField, headersField, typed, typedHeaders } from '../lib/contents.js';
@@ -18,13 +18,13 @@ import { badge, card, failure, field, prose } from '../lib/ui.js';
 /** @typedef {import('../types.d.ts').TraceStep} Step */
 /** @typedef {'publish' | 'call'} Kind */
 
-/** What stands on the outcome's badge, and its colour. */
-const OUTCOMES = { arrived: ['ok', 'Arrives'], partly: ['warning', 'Arrives in part'], lost: ['failed', 'Does not arrive'], nobody: ['failed', 'Reaches nobody'] };
+/** Badge colour and label of each outcome. */
+const OUTCOMES = { arrived: ['ok', 'Delivered'], partly: ['warning', 'Partly delivered'], lost: ['failed', 'Not delivered'], nobody: ['failed', 'No recipients'] };
 
-/** Short names of causes. */
+/** Badge label of each cause. */
 const CAUSES = {
-  name: 'Other name', filter: 'Filter', right: 'Not allowed', realm: 'Other realm', full: 'Queue full', dead: 'Node gone', alone: 'No mesh',
-  handler: 'Handler failed', nobody: 'Nobody', other: 'Other',
+  name: 'Name mismatch', filter: 'Filter', right: 'Not allowed', realm: 'Realm mismatch', full: 'Queue full', dead: 'Node down', alone: 'No mesh',
+  handler: 'Handler failed', nobody: 'No recipients', other: 'Other',
 };
 
 /** @type {import('../types.d.ts').Page} */
@@ -33,14 +33,14 @@ export default {
   title: 'Trace',
   open(root, { path, params, heading }) {
     const kind = path[0] === 'call' ? 'call' : 'publish';
-    heading(kind === 'call' ? 'Follow a call' : 'Follow a message');
+    heading(kind === 'call' ? 'Trace a call' : 'Trace a message');
     const tab = (/** @type {Kind} */ own, /** @type {string} */ text) =>
       h('a', { href: to('trace', [own]), 'aria-current': own === kind && 'page' }, text);
     const asking = traceForm(kind, params);
     draw(root,
-      h('div', { class: 'tabs' }, tab('publish', 'A message'), tab('call', 'A call')),
-      card(kind === 'call' ? 'Why does it not work?' : 'Why does it not arrive?', asking));
-    // Who comes here from another page has said what it is about. Nothing is sent for that.
+      h('div', { class: 'tabs' }, tab('publish', 'Message'), tab('call', 'Call')),
+      card(kind === 'call' ? 'Diagnose a failing call' : 'Diagnose a missing message', asking));
+    // Links from other pages fill in the name. Submitting is safe because the default is a dry run.
     if (params.get('name')) asking.requestSubmit();
   },
 };
@@ -57,31 +57,31 @@ function traceForm(kind, params) {
     h('div', { class: 'fields' }, field(isCall ? 'Procedure' : 'Topic', name), realmField(value('realm'))),
     h('details', { open: Boolean(value('payload') || value('headers')) }, h('summary', {}, 'Content and headers'),
       h('div', { class: 'fields' }, contentField(value('payload')), headersField(value('headers')))),
-    session.isOperator && checkbox('real', isCall ? 'Call it for real' : 'Publish it for real'),
+    session.isOperator && checkbox('real', isCall ? 'Make a real call' : 'Publish a real message'),
   ];
-  const asks = isCall ? 'the providers are asked, and their handlers do not run.' : 'all nodes are asked, and nothing is published.';
-  const explain = h('small', {}, session.isOperator ? `Without that, ${asks}` : asks.charAt(0).toUpperCase() + asks.slice(1));
-  return form('Follow it', fields, async (values) => {
+  const asks = isCall ? 'the providers are queried, but their handlers do not run.' : 'all nodes are queried, but nothing is published.';
+  const explain = h('small', {}, session.isOperator ? `Otherwise, ${asks}` : asks.charAt(0).toUpperCase() + asks.slice(1));
+  return form('Trace', fields, async (values) => {
     const body = { realm: values.realm || undefined, dry_run: !values.real, headers: typedHeaders(values.headers), ...typed(values.payload) };
     const wanted = values.name.trim();
     const trace = await post(`/v1/trace/${kind}`, isCall ? { ...body, procedure: wanted } : { ...body, topic: wanted });
     const again = (/** @type {Record<string, string>} */ changes) =>
       to('trace', [kind], { name: wanted, realm: values.realm, payload: values.payload, headers: values.headers, ...changes });
     return report(kind, trace, again);
-  }, { more: explain, isForViewers: true, label: isCall ? 'Follow a call' : 'Follow a message' });
+  }, { more: explain, isForViewers: true, label: isCall ? 'Trace a call' : 'Trace a message' });
 }
 
 /** @param {string} chosen */
 function realmField(chosen) {
   const list = h('datalist', { id: 'realms' });
   rows('node', (all) => draw(list, (all.get('node')?.realms ?? []).map((/** @type {string} */ realm) => h('option', { value: realm }))));
-  return field('Realm', h('span', {}, input('realm', chosen, { list: 'realms', placeholder: 'the first one of this node' }), list));
+  return field('Realm', h('span', {}, input('realm', chosen, { list: 'realms', placeholder: 'default: first realm' }), list));
 }
 
 /**
  * @param {Kind} kind
  * @param {Trace} trace
- * @param {(changes: Record<string, string>) => string} again the address of this page for something else
+ * @param {(changes: Record<string, string>) => string} again returns the URL of this trace with some parameters changed
  */
 function report(kind, trace, again) {
   const [tone, text] = OUTCOMES[trace.outcome];
@@ -89,32 +89,32 @@ function report(kind, trace, again) {
     h('p', { class: 'verdict' }, badge(tone, text), ' ', prose(trace.summary)),
     trace.error && failure(new ApiError(trace.error, 200)),
     trace.reasons.length > 0 && h('ol', { class: 'reasons' }, trace.reasons.map((reason) => reasonItem(reason, again, listOf(kind, trace.realm)))),
-    kind === 'publish' && trace.outcome === 'arrived' && h('p', {}, 'That is so for what this node publishes. If messages of another node do not come, see ',
-      h('a', { href: to('topics', [], { realm: trace.realm }) }, 'to which topics they go'), ', or ask the same in the console of that node.'),
-    trace.reply && h('div', {}, h('h3', {}, `Answer after ${duration(trace.reply.took_us / 1000)}`), content(trace.reply)),
-    trace.nodes.length > 0 && h('div', {}, h('h3', {}, 'Who was asked, and what they have'), h('ul', { class: 'asked-nodes' }, trace.nodes.map(nodeItem))),
-    trace.steps.length > 0 && h('div', {}, h('h3', {}, 'What happened when'), timeline(trace)),
-    h('p', { class: 'about' }, `${trace.asked} of ${count(trace.members, 'member')} ${trace.asked === 1 ? 'was' : 'were'} asked, in ${duration(trace.took_us / 1000)}. `,
+    kind === 'publish' && trace.outcome === 'arrived' && h('p', {}, 'This result applies to messages published by this node. If messages from another node are missing, check ',
+      h('a', { href: to('topics', [], { realm: trace.realm }) }, 'which topics they use'), ', or run this trace in the console of that node.'),
+    trace.reply && h('div', {}, h('h3', {}, `Reply after ${duration(trace.reply.took_us / 1000)}`), content(trace.reply)),
+    trace.nodes.length > 0 && h('div', {}, h('h3', {}, 'Queried nodes'), h('ul', { class: 'asked-nodes' }, trace.nodes.map(nodeItem))),
+    trace.steps.length > 0 && h('div', {}, h('h3', {}, 'Timeline'), timeline(trace)),
+    h('p', { class: 'about' }, `${trace.asked} of ${count(trace.members, 'member')} ${trace.asked === 1 ? 'was' : 'were'} queried in ${duration(trace.took_us / 1000)}. `,
       trace.dry_run ? 'Nothing was sent.' : ''));
 }
 
 /**
- * All that there is, for those who look for another name.
+ * Returns a link to all procedures or subscriptions, to help the user find the right name.
  * @param {Kind} kind
  * @param {string} realm
  */
 const listOf = (kind, realm) => (kind === 'call' ? h('a', { href: to('procedures', [], { realm }) }, 'See all procedures')
-  : h('a', { href: to('topics', [], { realm, show: 'subscriptions' }) }, 'See who subscribes to what'));
+  : h('a', { href: to('topics', [], { realm, show: 'subscriptions' }) }, 'See all subscriptions'));
 
 /**
  * @param {Reason} reason
  * @param {(changes: Record<string, string>) => string} again
- * @param {HTMLElement} list a link to all that there is
+ * @param {HTMLElement} list link to all procedures or subscriptions
  */
 function reasonItem({ cause, text, mend, node: id, instead }, again, list) {
   const change = instead && { [cause === 'realm' ? 'realm' : 'name']: instead };
   return h('li', {}, badge('warning', CAUSES[cause]), h('div', {},
-    h('p', {}, prose(text)), mend && h('p', { class: 'mend' }, h('strong', {}, 'Mend it: '), prose(mend)),
+    h('p', {}, prose(text)), mend && h('p', { class: 'mend' }, h('strong', {}, 'Fix: '), prose(mend)),
     h('p', { class: 'links' }, id && node(id), change && h('a', { href: again(change) }, 'Try ', h('span', { class: 'mono' }, instead)), cause === 'nobody' && list)));
 }
 
@@ -128,9 +128,9 @@ function nodeItem({ id, is_self, rtt_us, note, entries }) {
 
 /** @param {TraceNode['entries'][number]} entry */
 const entryItem = ({ name, realm, filter, group, waiting, lost, cause }) => h('li', {},
-  badge(cause ? 'warning' : 'ok', cause ? CAUSES[cause] : 'gets it'), ' ', h('span', { class: 'mono' }, name), ' ',
-  h('small', {}, [filter && `only if ${filter}`, group && `queue group ${group}`, `realm ${realm}`,
-    waiting > 0 && `${waiting} waiting`, lost > 0 && `${lost} lost`].filter(Boolean).join(' · ')));
+  badge(cause ? 'warning' : 'ok', cause ? CAUSES[cause] : 'matches'), ' ', h('span', { class: 'mono' }, name), ' ',
+  h('small', {}, [filter && `filter ${filter}`, group && `queue group ${group}`, `realm ${realm}`,
+    waiting > 0 && `${waiting} queued`, lost > 0 && `${lost} lost`].filter(Boolean).join(' · ')));
 
 /** @param {Trace} trace */
 function timeline({ steps, took_us }) {

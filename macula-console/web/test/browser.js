@@ -1,4 +1,4 @@
-// A browser without a window, and what every page of the console must pass in it.
+// Headless browser setup, and the checks that every console page must pass.
 
 import assert from 'node:assert/strict';
 import { mkdirSync, readFileSync } from 'node:fs';
@@ -7,33 +7,33 @@ import { join } from 'node:path';
 
 import { chromium } from 'playwright-core';
 
-/** The accessibility checker, as it runs inside of a page. */
+/** Source of the accessibility checker, for injection into pages. */
 const axe = readFileSync(createRequire(import.meta.url).resolve('axe-core/axe.min.js'), 'utf8');
 
-/** Where pictures go, if they are wanted. */
+/** Directory for screenshots. None are taken if it is unset. */
 const pictures = process.env.MACULA_PICTURES;
 
-/** The browser looks for nothing outside of this machine. */
-const ALONE = ['--disable-quic', '--disable-background-networking', '--disable-component-update', '--disable-sync'];
+/** Flags that keep the browser from contacting other hosts. */
+const OFFLINE_FLAGS = ['--disable-quic', '--disable-background-networking', '--disable-component-update', '--disable-sync'];
 
-/** Longest time that a page may take to show something. */
-const PATIENCE_MS = 15_000;
+/** Maximum time to wait for an element. */
+const TIMEOUT_MS = 15_000;
 
 export const WIDE = { width: 1280, height: 800 };
 export const PHONE = { width: 360, height: 740 };
 
 export async function openBrowser() {
-  return chromium.launch({ executablePath: process.env.MACULA_BROWSER ?? '/usr/bin/chromium', args: ALONE });
+  return chromium.launch({ executablePath: process.env.MACULA_BROWSER ?? '/usr/bin/chromium', args: OFFLINE_FLAGS });
 }
 
 /**
- * A tab that notes what goes wrong in it.
+ * Opens a tab that records errors and unexpected dialogs.
  * @param {import('playwright-core').Browser} browser
  * @param {{colorScheme?: 'light' | 'dark', viewport?: {width: number, height: number}}} [options]
  */
 export async function openTab(browser, options = {}) {
   const context = await browser.newContext({ viewport: WIDE, reducedMotion: 'reduce', ...options });
-  context.setDefaultTimeout(PATIENCE_MS);
+  context.setDefaultTimeout(TIMEOUT_MS);
   const tab = await context.newPage();
   /** @type {string[]} */
   const faults = [];
@@ -47,12 +47,12 @@ export async function openTab(browser, options = {}) {
 }
 
 /**
- * Fails if the page has faults that a checker can see: for those who do not see well, and at this width.
+ * Fails if the page overflows horizontally or has accessibility violations.
  * @param {import('playwright-core').Page} tab
  * @param {string} name
  */
-export async function checkLook(tab, name) {
-  await savePicture(tab, name);
+export async function checkAccessibility(tab, name) {
+  await saveScreenshot(tab, name);
   const overflow = await tab.evaluate(() => {
     const wide = document.documentElement.clientWidth;
     if (document.documentElement.scrollWidth <= wide) return null;
@@ -60,33 +60,33 @@ export async function checkLook(tab, name) {
     return outside.slice(0, 5).map((element) => `${element.tagName}.${element.className}`);
   });
   assert.equal(overflow, null, `${name} is wider than the screen`);
-  // By the tab's own debugger, as the page's security policy lets no other script in.
+  // Inject through the debugger, because the page's content security policy blocks other scripts.
   await tab.evaluate(axe);
   const { violations } = await tab.evaluate(() => /** @type {any} */ (globalThis).axe.run(document, { resultTypes: ['violations'] }));
   const found = violations.map((/** @type {any} */ { id, help, nodes }) => {
     const places = nodes.slice(0, 3).map((/** @type {any} */ node) => `${node.target}: ${node.failureSummary}`);
     return `${id} (${help})\n  ${places.join('\n  ')}`;
   });
-  assert.deepEqual(found, [], `${name} is hard to use for some people`);
+  assert.deepEqual(found, [], `${name} has accessibility violations`);
 }
 
 /**
  * @param {import('playwright-core').Page} tab
  * @param {string} name
  */
-export async function savePicture(tab, name) {
+export async function saveScreenshot(tab, name) {
   if (!pictures) return;
   mkdirSync(pictures, { recursive: true });
   await tab.screenshot({ path: join(pictures, `${name}.png`) });
 }
 
-/** More controls than any page has before the one that is looked for. */
+/** Maximum number of Tab presses when looking for a control. */
 const TABS_MAX = 120;
 
 /**
- * Moves to a control as people do who have no mouse, and fails if that is not possible.
+ * Focuses a control using only the Tab key, and fails if it is unreachable.
  * @param {import('playwright-core').Page} tab
- * @param {string} name what a screen reader calls it, or how that begins
+ * @param {string} name the control's accessible name, or a prefix of it
  */
 export async function reach(tab, name) {
   /** @type {string[]} */

@@ -1,14 +1,14 @@
-// A mesh that is too large for one machine: a real node's console, with invented tables of members and topics.
+// Simulates a large mesh by serving a real node's console with generated member and topic tables.
 
 import { createServer, request } from 'node:http';
 
 export const MEMBERS = 1_000;
 export const TOPICS = 10_000;
 
-/** Topics that change each second. */
+/** Number of topics that change each second. */
 export const CHANGING = 2_000;
 
-/** Rows in an event, as the node sends them. */
+/** Maximum number of rows per event, matching the node. */
 const PART_MAX = 500;
 
 /** @param {number} number */
@@ -29,7 +29,7 @@ const topic = (number, messages) => ({
   payload: { encoding: 'json', payload: { celsius: messages + number / 10, battery: 97 } }, headers: {},
 });
 
-/** @type {Record<string, () => [string, any][]>} the first rows of each view */
+/** @type {Record<string, () => [string, any][]>} initial rows of each view */
 const VIEWS = {
   members: () => Array.from({ length: MEMBERS }, (_, number) => [id(number), member(number)]),
   names: () => Array.from({ length: MEMBERS }, (_, number) => [id(number), { name: `node-${number}`, state: 'alive' }]),
@@ -37,7 +37,7 @@ const VIEWS = {
 };
 
 /**
- * The topics that have a message in this second; in the first one, all have.
+ * Returns the topics that receive a message in the given second. In second 0, all of them do.
  * @param {number} second
  * @returns {[string, any][]}
  */
@@ -50,7 +50,7 @@ function changed(second) {
 }
 
 /**
- * Sends tables to a page as `GET /v1/live` does.
+ * Streams the tables in the format of `GET /v1/live`.
  * @param {string[]} views
  * @param {import('node:http').ServerResponse} response
  */
@@ -71,7 +71,7 @@ function live(views, response) {
 }
 
 /**
- * Serves a node's console with these tables, and returns where.
+ * Starts a proxy for a node's console that substitutes the generated tables, and returns its address.
  * @param {import('./mesh.js').Node} node
  */
 export async function serveLarge(node) {

@@ -1,15 +1,15 @@
-// The web console in a real browser, with a mesh of real nodes.
+// End-to-end tests of the web console, using a real browser and real nodes.
 
 import assert from 'node:assert/strict';
 import { after, before, test } from 'node:test';
 
-import { checkLook, openBrowser, openTab, PHONE, reach, savePicture } from './browser.js';
+import { checkAccessibility, openBrowser, openTab, PHONE, reach, saveScreenshot } from './browser.js';
 import { Mesh, until } from './mesh.js';
-import { CONTROLS, fill, hinder, MARKUP, NODES } from './scene.js';
+import { CONTROLS, fill, injectFaults, MARKUP, NODES } from './scene.js';
 
 /** @typedef {import('playwright-core').Page} Page */
 
-/** Where each page of the menu leads, and what it shows of this mesh. */
+/** Routes to visit, and text that each must show for the test mesh. */
 const PAGES = /** @type {Record<string, string>} */ ({
   overview: 'kitchen',
   members: 'attic',
@@ -42,14 +42,14 @@ before(async () => {
 after(() => Promise.all([browser?.close(), mesh?.stop()]));
 
 /**
- * Opens the console as a user does: by the address that `macula_ctl console` prints.
+ * Opens the console at the URL that `macula_ctl console` prints.
  * @param {Parameters<typeof openTab>[1]} [options]
- * @param {import('./mesh.js').Node} [node] by default the first one
+ * @param {import('./mesh.js').Node} [node] defaults to the first node
  */
 async function openConsole(options, node = mesh.nodes[0]) {
   const opened = await openTab(browser, options);
   const address = /^http\S+/m.exec(await node.run('console', '--print'));
-  assert.ok(address, 'an address is printed');
+  assert.ok(address, 'no URL was printed');
   await opened.tab.goto(address[0]);
   await opened.tab.locator('nav').waitFor({ state: 'attached' });
   return opened;
@@ -58,7 +58,7 @@ async function openConsole(options, node = mesh.nodes[0]) {
 /**
  * @param {Page} tab
  * @param {string} page
- * @param {string} [text] that it shows in the end; by default, anything
+ * @param {string} [text] text to wait for; by default, any content
  */
 async function show(tab, page, text = PAGES[page]) {
   await tab.evaluate((hash) => void (location.hash = hash), `#/${page}`);
@@ -66,34 +66,34 @@ async function show(tab, page, text = PAGES[page]) {
   await (text ? content.getByText(text) : content.locator('section, table, svg')).first().waitFor();
 }
 
-for (const [name, options] of Object.entries({ 'on a wide screen': { colorScheme: 'light' }, 'in the dark on a phone': { colorScheme: 'dark', viewport: PHONE } })) {
-  test(`each page can be used by everybody ${name}`, async () => {
+for (const [name, options] of Object.entries({ 'on a wide screen': { colorScheme: 'light' }, 'in dark mode on a phone': { colorScheme: 'dark', viewport: PHONE } })) {
+  test(`every page is accessible ${name}`, async () => {
     const { tab, faults, close } = await openConsole(/** @type {any} */ (options));
     const listed = await tab.locator('nav ul a').evaluateAll((links) => links.map((link) => link.getAttribute('href')?.slice(2) ?? ''));
-    assert.ok(listed.length >= 8, `the menu has ${listed}`);
+    assert.ok(listed.length >= 8, `too few menu entries: ${listed}`);
     for (const page of new Set([...listed, ...Object.keys(PAGES)])) {
       await show(tab, page);
-      await checkLook(tab, `${page.replace(/\W+/g, '-')}-${options.colorScheme}`);
+      await checkAccessibility(tab, `${page.replace(/\W+/g, '-')}-${options.colorScheme}`);
     }
     assert.deepEqual(faults, []);
     await close();
   });
 }
 
-test('what others write is shown, and never run', async () => {
+test('user content is displayed and never executed', async () => {
   const { tab, faults, close } = await openConsole();
   for (const page of ['members', 'topics', 'topics/home.hostile', 'procedures/text.upper', 'clients', 'coordination', 'coordination/log/home.history', 'state', 'state/home.mode', 'state/home.rooms']) {
     await show(tab, page, '<img src=x onerror=');
-    assert.equal(await tab.locator('img, iframe, object, embed, #planted, script:not([src]):not([type])').count(), 0, page);
+    assert.equal(await tab.locator('img, iframe, object, embed, #injected, script:not([src]):not([type])').count(), 0, page);
   }
   await show(tab, 'topics/home.hostile', MARKUP);
   const shown = await tab.locator('tbody').innerText();
-  for (const character of CONTROLS.replace(/[\w[]/g, '')) assert.ok(!shown.includes(character), `${character.codePointAt(0)} is sent to the screen`);
+  for (const character of CONTROLS.replace(/[\w[]/g, '')) assert.ok(!shown.includes(character), `control character ${character.codePointAt(0)} is not escaped`);
   assert.deepEqual(faults, []);
   await close();
 });
 
-test('a message is published and seen with the keyboard alone', async () => {
+test('messages can be published and read using only the keyboard', async () => {
   const { tab, faults, close } = await openConsole();
   await reach(tab, 'Topics');
   await tab.keyboard.press('Enter');
@@ -112,7 +112,7 @@ test('a message is published and seen with the keyboard alone', async () => {
   await close();
 });
 
-test('a procedure is tried, and its failure shown with its words', async () => {
+test('calling a procedure shows its result or error message', async () => {
   const { tab, close } = await openConsole();
   await show(tab, 'procedures/lights.switch', 'Turns the lights on or off');
   const answer = tab.locator('form .answer');
@@ -125,7 +125,7 @@ test('a procedure is tried, and its failure shown with its words', async () => {
   await close();
 });
 
-test('shared state and logs are changed from their pages', async () => {
+test('shared state and logs can be edited from their pages', async () => {
   const { tab, close } = await openConsole();
   const press = (/** @type {string} */ name) => tab.getByRole('button', { name, exact: true }).click();
   await show(tab, 'state', 'New object');
@@ -139,8 +139,8 @@ test('shared state and logs are changed from their pages', async () => {
   await tab.locator('.elements').getByText('bob').waitFor();
   await press('Remove ada');
   await tab.locator('.elements').getByText('ada').waitFor({ state: 'detached' });
-  await tab.getByText('Delete it', { exact: true }).click();
-  await press('Delete it for all nodes');
+  await tab.getByText('Delete', { exact: true }).click();
+  await press('Delete on all nodes');
   await tab.getByRole('heading', { name: 'Shared state' }).waitFor();
   await show(tab, 'coordination/log/home.history');
   await tab.getByText('Append an entry').click();
@@ -150,7 +150,7 @@ test('shared state and logs are changed from their pages', async () => {
   await close();
 });
 
-test('ages are right on a machine whose clock is wrong', async () => {
+test('ages are correct despite browser clock skew', async () => {
   const { tab, close } = await openConsole();
   await tab.addInitScript(() => {
     const now = Date.now;
@@ -163,9 +163,9 @@ test('ages are right on a machine whose clock is wrong', async () => {
   await close();
 });
 
-test('windows side by side do not keep each other from the node', async () => {
+test('multiple windows do not exhaust the connection limit', async () => {
   const { tab, close } = await openConsole();
-  // Three of them have lines of their own to read.
+  // Windows 2 to 4 each open a message stream.
   for (let window = 2; window <= 8; window += 1) {
     const other = await tab.context().newPage();
     await other.goto(tab.url());
@@ -176,7 +176,7 @@ test('windows side by side do not keep each other from the node', async () => {
   await close();
 });
 
-test('a node that is gone is shown as lost', async () => {
+test('a banner appears when the node stops', async () => {
   const porch = await mesh.add('porch');
   const { tab, close } = await openConsole({}, porch);
   await show(tab, 'members', 'attic');
@@ -185,36 +185,36 @@ test('a node that is gone is shown as lost', async () => {
   await close();
 });
 
-/** Why a message does not arrive: where it is published, what it says, and what the console answers. */
+/** Test case for each cause of a lost message: topic, payload and expected explanation. */
 const REASONS = /** @type {Record<string, [string, string, RegExp]>} */ ({
-  'Other name': ['home.kitchen.temperature', '21.5', /home\.kitchen\.temp\b/],
+  'Name mismatch': ['home.kitchen.temperature', '21.5', /home\.kitchen\.temp\b/],
   Filter: ['shop.orders', '{"amount": 3}', /json\.amount > 10/],
   'Not allowed': ['secret.door', 'open', /secret\.door/],
-  'Other realm': ['pumps.state', 'on', /garden/],
+  'Realm mismatch': ['pumps.state', 'on', /garden/],
   'Queue full': ['shop.slow', 'x', /cellar/],
-  'Node gone': ['home.roof', 'rain', /roof/],
+  'Node down': ['home.roof', 'rain', /roof/],
 });
 
 /**
- * As a newcomer: publishes, misses an answer, and asks why.
+ * Publishes a message from the topic page, follows the trace link and checks the reported cause.
  * @param {Page} tab
  * @param {string} cause
  */
-async function askWhy(tab, cause) {
+async function traceMessage(tab, cause) {
   const [topic, content, text] = REASONS[cause];
   await show(tab, `topics/${topic}`, 'Publish here');
   await tab.getByText('Publish here').click();
   await tab.getByLabel('Content').fill(content);
   await tab.getByRole('button', { name: 'Publish', exact: true }).click();
-  await tab.getByRole('link', { name: 'See why' }).click();
+  await tab.getByRole('link', { name: 'Trace this message' }).click();
   const reason = tab.locator('.reasons li').first();
   await reason.waitFor().catch(async () => assert.fail(`${cause}: ${await tab.locator('.page').innerText()}`));
   assert.match(await reason.innerText(), text);
   assert.equal(await reason.locator('.badge').innerText(), cause);
-  await savePicture(tab, `reason-${cause.replace(/\W/g, '-')}`);
+  await saveScreenshot(tab, `reason-${cause.replace(/\W/g, '-')}`);
 }
 
-test('whoever may only look finds out why a message does not arrive, and sends none', async () => {
+test('viewers can trace a message but not publish it', async () => {
   const [kitchen] = mesh.nodes;
   const { tab, faults, close } = await openTab(browser);
   const address = /^http[^#\s]+/m.exec(await kitchen.run('console', '--print'))?.[0] ?? '';
@@ -223,22 +223,22 @@ test('whoever may only look finds out why a message does not arrive, and sends n
   await tab.getByRole('button', { name: 'Sign in' }).click();
   await tab.locator('nav').waitFor();
   await show(tab, 'trace/publish?name=home.kitchen.temperature', 'home.kitchen.temp');
-  assert.equal(await tab.getByLabel('Publish it for real').count(), 0);
-  // Before anybody has signed in, the browser is refused.
+  assert.equal(await tab.getByLabel('Publish a real message').count(), 0);
+  // Requests made before signing in fail with status 401.
   assert.deepEqual(faults.filter((fault) => !fault.includes('401')), []);
   await close();
 });
 
-test('the console shows each reason why a message does not arrive', async () => {
+test('tracing reports each cause of a lost message', async () => {
   const roof = await mesh.add('roof');
-  await Promise.all([hinder(mesh), roof.hold('/v1/subscribe?pattern=home.roof')]);
+  await Promise.all([injectFaults(mesh), roof.hold('/v1/subscribe?pattern=home.roof')]);
   const { tab, faults, close } = await openConsole();
   for (const cause of Object.keys(REASONS)) {
-    if (cause === 'Node gone') {
+    if (cause === 'Node down') {
       await roof.kill();
-      await until('the others know that it is dead', async () => !(await mesh.nodes[0].get('/v1/members')).some((/** @type {any} */ row) => row.id === roof.id));
+      await until('the node is declared dead', async () => !(await mesh.nodes[0].get('/v1/members')).some((/** @type {any} */ row) => row.id === roof.id));
     }
-    await askWhy(tab, cause);
+    await traceMessage(tab, cause);
   }
   assert.deepEqual(faults, []);
   await close();

@@ -1,4 +1,4 @@
-// A mesh of real nodes on this machine, each a process with a folder of its own.
+// A local mesh of real nodes, each running as a process with its own data directory.
 
 import { execFile, spawn } from 'node:child_process';
 import { createWriteStream, mkdtempSync, readFileSync, rmSync } from 'node:fs';
@@ -8,36 +8,36 @@ import { join } from 'node:path';
 import { setTimeout as pause } from 'node:timers/promises';
 import { promisify } from 'node:util';
 
-/** Longest time that a node may take to start, or a mesh to agree. */
-const PATIENCE_MS = 20_000;
+/** Maximum time for a node to start or the mesh to converge. */
+const TIMEOUT_MS = 20_000;
 
-/** Between two looks at something that takes time. */
+/** Polling interval of `until`. */
 const PERIOD_MS = 50;
 
 /**
- * Waits until `look` returns something, and returns that.
+ * Polls `probe` until it returns a truthy value, and returns that value.
  * @template T
- * @param {string} what for the error if it never does
- * @param {() => T | Promise<T>} look
+ * @param {string} what description of the condition, for the timeout error
+ * @param {() => T | Promise<T>} probe
  * @returns {Promise<NonNullable<T>>}
  */
-export async function until(what, look) {
-  const deadline = Date.now() + PATIENCE_MS;
+export async function until(what, probe) {
+  const deadline = Date.now() + TIMEOUT_MS;
   for (;;) {
-    const found = await look();
+    const found = await probe();
     if (found) return found;
-    if (Date.now() > deadline) throw new Error(`waited ${PATIENCE_MS / 1000} s in vain: ${what}`);
+    if (Date.now() > deadline) throw new Error(`timed out after ${TIMEOUT_MS / 1000} s waiting until: ${what}`);
     await pause(PERIOD_MS);
   }
 }
 
-/** `macula_ctl` as it was built. */
+/** Path of the `macula_ctl` binary under test. */
 const program = process.env.MACULA_CTL ?? 'macula_ctl';
 
 export class Node {
   /** @type {import('node:child_process').ChildProcess | undefined} */
   #process;
-  /** Streams that stay open until the node ends: subscriptions, served procedures. */
+  /** Streams that stay open until the node stops, such as subscriptions and served procedures. */
   #held = /** @type {import('node:http').ClientRequest[]} */ ([]);
 
   /**
@@ -53,7 +53,7 @@ export class Node {
     this.address = '';
   }
 
-  /** @param {string[]} options of `macula_ctl start` */
+  /** @param {string[]} options arguments for `macula_ctl start` */
   async start(...options) {
     const folder = join(this.home, this.name);
     const listen = this.address || '127.0.0.1:0';
@@ -64,7 +64,7 @@ export class Node {
     this.#process = started;
     let failure = '';
     started.once('error', (error) => (failure = error.message));
-    const status = await until(`the start of ${this.name}`, async () => {
+    const status = await until(`${this.name} has started`, async () => {
       if (failure || started.exitCode !== null) throw new Error(`${this.name} did not start: ${failure || readFileSync(this.log)}`);
       return this.get('/v1/status').catch(() => null);
     });
@@ -72,7 +72,7 @@ export class Node {
     this.address = status.advertise[0];
   }
 
-  /** What `macula_ctl` needs to find this node and no other. */
+  /** Returns an environment in which `macula_ctl` finds only this node. */
   environment() {
     return { ...process.env, HOME: this.home, XDG_RUNTIME_DIR: this.home, MACULA_ADMIN_SOCKET: this.socket };
   }
@@ -111,10 +111,10 @@ export class Node {
   }
 
   /**
-   * Opens a stream of lines that goes on until the node ends, and returns once its first line is there.
+   * Opens a stream that stays open until the node stops, and resolves with its first line.
    * @param {string} path
    * @param {(line: any) => void} [onLine]
-   * @param {boolean} [isStuck] whether nothing is read after the first line
+   * @param {boolean} [isStuck] whether to stop reading after the first line
    */
   hold(path, onLine, isStuck = false) {
     return new Promise((begun, fail) => {
@@ -138,9 +138,9 @@ export class Node {
   }
 
   /**
-   * Offers a procedure for as long as the node runs.
+   * Serves a procedure until the node stops.
    * @param {string} procedure
-   * @param {(request: string) => string} handler its error is the caller's
+   * @param {(request: string) => string} handler errors that it throws are returned to the caller
    * @param {string} [description]
    */
   async serve(procedure, handler, description = '') {
@@ -160,7 +160,7 @@ export class Node {
   }
 
   /**
-   * Runs a command of `macula_ctl` on this node, and returns what it prints.
+   * Runs a `macula_ctl` command against this node and returns its output.
    * @param {...string} words
    */
   async run(...words) {
@@ -168,12 +168,12 @@ export class Node {
     return stdout.trim();
   }
 
-  /** @param {NodeJS.Signals} signal as `kill` sends it */
+  /** @param {NodeJS.Signals} signal */
   signal(signal) {
     this.#process?.kill(signal);
   }
 
-  /** Ends the process without a word to the others. */
+  /** Kills the process without leaving the mesh. */
   async kill() {
     this.#held.forEach((sent) => sent.destroy());
     this.#held = [];
@@ -202,7 +202,7 @@ export class Mesh {
 
   /**
    * Starts nodes, and returns once all of them know each other.
-   * @param {Record<string, string[]>} nodes their names, and options of `macula_ctl start`
+   * @param {Record<string, string[]>} nodes `macula_ctl start` arguments by node name
    */
   static async start(nodes) {
     const mesh = new Mesh();
@@ -225,7 +225,7 @@ export class Mesh {
     return mesh;
   }
 
-  /** Starts one more node. @param {string} name */
+  /** Adds a node to the mesh. @param {string} name */
   async add(name) {
     const node = new Node(this.home, name);
     this.nodes.push(node);

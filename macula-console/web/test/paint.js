@@ -1,20 +1,20 @@
-// Measures how long the console takes to show something, and what its updates cost. It prints that, and judges nothing.
+// Benchmark of the console's load time and update cost. It prints results and asserts nothing.
 
 import { openBrowser, openTab } from './browser.js';
 import { CHANGING, MEMBERS, serveLarge, TOPICS } from './large.js';
 import { Mesh } from './mesh.js';
 
-/** Visits of each kind. */
+/** Number of measured visits per scenario. */
 const VISITS = 15;
 
-/** How long updates are watched. */
+/** Duration of the update measurement. */
 const WATCHED_S = 10;
 
-/** What is there once the overview shows the node's figures, or the page that it is compared with shows its word. */
+/** Selector for the main content of both the overview and the baseline page. */
 const CONTENT = '.figure, pre';
 
 /**
- * Runs in the page: notes when it has first shown an element.
+ * Records when an element is first painted. Runs inside the page.
  * @param {string} wanted
  */
 function noteShown(wanted) {
@@ -27,7 +27,7 @@ function noteShown(wanted) {
 }
 
 /**
- * Returns when a page first showed anything, and when it showed its content, in ms since the navigation began.
+ * Returns the times of first paint and of the main content, in ms since navigation started.
  * @param {import('playwright-core').Page} tab
  * @param {string} address
  */
@@ -52,9 +52,9 @@ const figure = (values) => `${Math.round(median(values))} (${Math.round(Math.min
  * @param {import('./mesh.js').Node} node
  */
 async function measureVisits(browser, node) {
-  const visits = /** @type {Record<string, {painted: number, shown: number}[]>} */ ({ 'a page with one word': [], 'a new browser that signs in': [], 'the same one, again': [] });
+  const visits = /** @type {Record<string, {painted: number, shown: number}[]>} */ ({ 'baseline (one word)': [], 'first visit with sign-in': [], 'repeat visit': [] });
   const [word, first, again] = Object.values(visits);
-  // One visit more than are counted: the first one starts parts of the browser.
+  // The first visit warms up the browser and is not counted.
   for (let at = 0; at <= VISITS; at += 1) {
     const address = /^http\S+/m.exec(await node.run('console', '--print'))?.[0] ?? '';
     const plain = await openTab(browser);
@@ -67,7 +67,7 @@ async function measureVisits(browser, node) {
     again.push(await visit(tab, new URL('/', address).href));
     await close();
   }
-  console.log(`ms until something is shown, and until the content is: median (fastest) of ${VISITS}`);
+  console.log(`ms to first paint and to content: median (fastest) of ${VISITS}`);
   for (const [name, all] of Object.entries(visits)) {
     const counted = all.slice(1);
     console.log(name.padEnd(30), figure(counted.map(({ painted }) => painted)), figure(counted.map(({ shown }) => shown)));
@@ -80,7 +80,7 @@ async function measureVisits(browser, node) {
  */
 async function measureUpdates(browser, node) {
   const large = await serveLarge(node);
-  console.log(`ms of the page's main thread in each second, with ${MEMBERS} members and ${TOPICS} topics, of which ${CHANGING} change`);
+  console.log(`main thread ms per second, with ${MEMBERS} members and ${TOPICS} topics, of which ${CHANGING} change`);
   for (const page of ['members', 'topics']) {
     const { tab, close } = await openTab(browser);
     await tab.goto(`${large.address}#/${page}`);

@@ -1,4 +1,4 @@
-// What the mesh of the tests has: something on every page, some of it by people who mean harm.
+// Test data for every page, including malicious content.
 
 import { writeFileSync } from 'node:fs';
 import { connect } from 'node:net';
@@ -8,20 +8,20 @@ import { until } from './mesh.js';
 
 /** @typedef {import('./mesh.js').Mesh} Mesh */
 
-/** Runs, if anything reads it as markup. */
-export const MARKUP = '<img src=x onerror="alert(1)"><script>alert(2)</script><b id=planted>bold</b>';
+/** Executes a script if it is ever parsed as HTML. */
+export const MARKUP = '<img src=x onerror="alert(1)"><script>alert(2)</script><b id=injected>bold</b>';
 
-/** What a terminal or a browser could take for an order, and text that runs backwards. */
+/** Control characters, a terminal escape sequence and a right-to-left override. */
 export const CONTROLS = 'a\u0007b\u001b[31mc\u202ed';
 
 const json = (/** @type {unknown} */ payload) => ({ encoding: 'json', payload });
 const text = (/** @type {string} */ payload) => ({ encoding: 'text', payload });
 
-/** The nodes, and how they are started. */
+/** Start arguments of each node. */
 export const NODES = { kitchen: [], cellar: ['--realm', 'default', '--realm', 'garden'], attic: [] };
 
 /**
- * Connects an MQTT client, which stays until the node ends.
+ * Connects an MQTT client that stays connected until the node stops.
  * @param {import('./mesh.js').Node} node
  * @param {string} name
  */
@@ -29,7 +29,8 @@ async function connectClient(node, name) {
   await node.ask('PUT', '/v1/config/gateway.mqtt', { value: '127.0.0.1:0' });
   const [{ addr }] = (await node.get('/v1/status')).doors;
   const socket = connect(Number(addr.split(':')[1]), '127.0.0.1');
-  // CONNECT of MQTT 3.1.1 with a clean session and no keep-alive, then the client's name. All of it is shorter than 128 bytes.
+  // An MQTT 3.1.1 CONNECT with a clean session and no keep-alive. It is under 128 bytes, so the length fits
+  // in one byte.
   const id = Buffer.from(name);
   socket.write(Buffer.concat([Buffer.from([0x10, 12 + id.length, 0, 4]), Buffer.from('MQTT'), Buffer.from([4, 2, 0, 0, 0, id.length]), id]));
   await new Promise((answered, fail) => socket.once('data', answered).once('error', fail).once('close', fail));
@@ -55,27 +56,27 @@ export async function fill({ nodes: [kitchen, cellar, attic] }) {
     kitchen.post('/v1/state/change', { name: 'home.rooms', kind: 'set', change: 'add', elements: [text('kitchen'), text(MARKUP)] }),
     attic.post('/v1/state/change', { name: 'home.settings', path: ['theme'], change: 'set', ...json({ dark: true }) }),
   ]);
-  await until('the group takes commands', () => kitchen.post('/v1/logs/append', { log: 'home.history', entries: [text('the first'), text(MARKUP)] }).catch(() => null));
+  await until('the group accepts commands', () => kitchen.post('/v1/logs/append', { log: 'home.history', entries: [text('the first'), text(MARKUP)] }).catch(() => null));
   await Promise.all([
     kitchen.hold(`/v1/elections/campaign?${new URLSearchParams({ name: 'heating.controller', value: MARKUP })}`),
     cellar.hold('/v1/locks/hold?name=boiler'),
   ]);
 }
 
-/** What the attic allows: nobody may publish to it what is secret. */
+/** Policy of the attic node, which does not allow publishing to `secret.#`. */
 const POLICY = `[everybody]
 publish = ["home.#", "shop.#"]
 ${['subscribe', 'call', 'register', 'elect', 'lock', 'log', 'state'].map((right) => `${right} = ["#"]`).join('\n')}
 `;
 
-/** Messages that fill a queue, and all that lies between it and its reader. */
+/** Enough data to fill a subscription's queue and the buffers between it and its reader. */
 const FLOOD = { messages: 130, bytes: 50_000 };
 
 /**
- * Makes what keeps messages from arriving: each of the six reasons, but for a dead node.
+ * Sets up five of the six causes of a lost message. The test kills a node for the sixth.
  * @param {Mesh} mesh
  */
-export async function hinder({ home, nodes: [kitchen, cellar, attic] }) {
+export async function injectFaults({ home, nodes: [kitchen, cellar, attic] }) {
   const policy = join(home, 'policy.toml');
   writeFileSync(policy, POLICY);
   await Promise.all([
