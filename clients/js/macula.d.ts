@@ -3,28 +3,28 @@ export type Options = {
     user?: string;
     password?: string;
     /**
-     * for Node.js before 22, which has none: that of the package `ws`
+     * WebSocket implementation; before Node.js 22, pass the one from the `ws` package
      */
     WebSocket?: typeof globalThis.WebSocket;
     /**
-     * called when listeners may have missed messages; by default, a warning goes to the console
+     * called when listeners may have missed messages; logs a warning by default
      */
     onGap?: (gap: Gap) => unknown;
 };
 export type Gap = {
     /**
-     * how many messages were dropped; null if the gateway no longer had the session, so that nobody knows
+     * number of dropped messages, or null if the session was lost and the number is unknown
      */
     lost: number | null;
 };
 export type Message = {
     topic: string;
     /**
-     * text, bytes (Uint8Array), or what the JSON says
+     * a string, a `Uint8Array` or a parsed JSON value
      */
     content: any;
     /**
-     * where it does not follow from the content
+     * media type, if it is not implied by the content
      */
     contentType?: string;
     headers: Record<string, string>;
@@ -36,15 +36,15 @@ export type Message = {
 export type Listener = (message: Message) => unknown;
 export type Call = {
     /**
-     * the id of the node that calls, or of the client's gateway
+     * id of the calling node, or of the calling client's gateway
      */
     caller: string;
     /**
-     * how long the caller waits
+     * the caller's timeout
      */
     timeoutMs: number;
     /**
-     * aborted when the caller has given up
+     * aborted when the call is cancelled
      */
     signal: AbortSignal;
 };
@@ -65,42 +65,43 @@ export type Interest = {
     onEnd: Map<Listener, (error: MaculaError) => unknown>;
 };
 /**
- * What is published, called with and answered. Strings are sent as text, bytes as they are, and everything else as JSON.
+ * Payload of a message, call or reply. Strings are sent as text, `Uint8Array`s as bytes, and all other values
+ * as JSON.
  * @typedef {string | number | boolean | null | undefined | object | Uint8Array} Content
  */
 /**
  * @typedef {object} Options
  * @property {string} [user]
  * @property {string} [password]
- * @property {typeof globalThis.WebSocket} [WebSocket] for Node.js before 22, which has none: that of the package `ws`
- * @property {(gap: Gap) => unknown} [onGap] called when listeners may have missed messages; by default, a warning goes to the console
+ * @property {typeof globalThis.WebSocket} [WebSocket] WebSocket implementation; before Node.js 22, pass the one from the `ws` package
+ * @property {(gap: Gap) => unknown} [onGap] called when listeners may have missed messages; logs a warning by default
  */
 /**
  * @typedef {object} Gap
- * @property {number | null} lost how many messages were dropped; null if the gateway no longer had the session, so that nobody knows
+ * @property {number | null} lost number of dropped messages, or null if the session was lost and the number is unknown
  */
 /**
  * @typedef {object} Message
  * @property {string} topic
- * @property {any} content text, bytes (Uint8Array), or what the JSON says
- * @property {string} [contentType] where it does not follow from the content
+ * @property {any} content a string, a `Uint8Array` or a parsed JSON value
+ * @property {string} [contentType] media type, if it is not implied by the content
  * @property {Record<string, string>} headers
  * @property {boolean} isRetained whether it was published before the subscription was made
  */
-/** @typedef {(message: Message) => unknown} Listener what it returns is awaited before the message counts as handled */
+/** @typedef {(message: Message) => unknown} Listener a message is acknowledged once the returned promise settles */
 /**
  * @typedef {object} Call
- * @property {string} caller the id of the node that calls, or of the client's gateway
- * @property {number} timeoutMs how long the caller waits
- * @property {AbortSignal} signal aborted when the caller has given up
+ * @property {string} caller id of the calling node, or of the calling client's gateway
+ * @property {number} timeoutMs the caller's timeout
+ * @property {AbortSignal} signal aborted when the call is cancelled
  */
 /** @typedef {(content: any, call: Call) => Content | Promise<Content>} Handler */
 /** @typedef {{resolve: (answer: any) => void, reject: (error: Error) => void, leftMs: number, sentBytes: number}} Waiting */
 /** @typedef {{ids: Set<number>, isActive: boolean, pattern: string, group?: string, retained: boolean, listeners: Map<Listener, number>, onEnd: Map<Listener, (error: MaculaError) => unknown>}} Interest */
-/** Why something did not work. `code` is for programs, the message for people. */
+/** An error from the client or gateway. Match on `code`; the message is meant for humans. */
 export declare class MaculaError extends Error {
     code: string;
-    /** Whether a call may have reached its handler, so that repeating it could do the same twice. */
+    /** Whether the call may have reached its handler, in which case a retry could run it twice. */
     mayHaveRun: boolean;
     /** @param {{code: string, message: string, hint?: string, may_have_run?: boolean}} error */
     constructor({ code, message, hint, may_have_run: mayHaveRun }: {
@@ -111,21 +112,21 @@ export declare class MaculaError extends Error {
     });
 }
 /**
- * Connects to a gateway: the address of `gateway.http`, as in `ws://127.0.0.1:8081`, or `wss://…` for that of `gateway.http_tls`.
- * Fails if it cannot be reached or does not let the user in.
+ * Connects to a gateway. `address` is its `gateway.http` listener, such as `ws://127.0.0.1:8081`, or a
+ * `wss://` URL for `gateway.http_tls`. Rejects if the gateway is unreachable or refuses the user.
  * @param {string | URL} address
  * @param {Options} [options]
  * @returns {Promise<Mesh>}
  */
 export declare function connect(address: string | URL, options?: Options): Promise<Mesh>;
-/** A connection to a mesh. The event `change` tells of changes of `state`. */
+/** A connection to a mesh. Dispatches a `change` event whenever `state` changes. */
 export declare class Mesh extends EventTarget {
     #private;
-    /** Settled by the first try to connect. */
+    /** Settles when the first connection attempt succeeds or fails. */
     opened: Promise<void>;
     /** @type {'connecting' | 'open' | 'closed'} */
     state: 'connecting' | 'open' | 'closed';
-    /** @type {Error | null} why it is not open */
+    /** @type {Error | null} the reason why the connection is not open */
     error: Error | null;
     /**
      * @param {string | URL} address
@@ -133,9 +134,12 @@ export declare class Mesh extends EventTarget {
      */
     constructor(address: string | URL, options: Options);
     /**
-     * Calls `listener` with each message of a topic, or of all that a pattern matches: `*` is one segment, `#` any number. Returns what ends
-     * that. With `retained`, the last values of these topics come first. Of the listeners of a `group` in the whole mesh, one gets each message.
-     * `onEnd` is called if the gateway ends the subscription, as when the user loses the right; by default, the reason goes to the console.
+     * Subscribes `listener` to a topic or pattern, and returns a function that unsubscribes it. In a pattern,
+     * `*` matches one segment and `#` any number.
+     *
+     * With `retained`, the retained values of matching topics are delivered first. With `group`, each message
+     * goes to only one member of that queue group in the mesh. `onEnd` is called if the gateway ends the
+     * subscription, for example because the user lost access. By default, the error is logged.
      * @param {string} pattern
      * @param {Listener} listener
      * @param {{retained?: boolean, group?: string, onEnd?: (error: MaculaError) => unknown}} [options]
@@ -147,12 +151,12 @@ export declare class Mesh extends EventTarget {
         onEnd?: (error: MaculaError) => unknown;
     }): Promise<() => Promise<void>>;
     /**
-     * Publishes to a topic. With `retained`, later subscribers get it as well, for `lifetimeMs` if given. With `acknowledged`, waits until all
-     * subscribers have it.
+     * Publishes a message. With `retained`, future subscribers also receive it, for `lifetimeMs` if that is
+     * set. With `acknowledged`, waits until all subscribers have acknowledged it.
      * @param {string} topic
      * @param {Content} [content]
      * @param {{retained?: boolean, lifetimeMs?: number, acknowledged?: boolean, headers?: Record<string, string>, contentType?: string}} [options]
-     * @returns {Promise<{reached: number, missed: number}>} how many nodes and subscriptions got it, and how many should have
+     * @returns {Promise<{reached: number, missed: number}>} the number of nodes and subscriptions that received or missed it
      */
     publish(topic: string, content?: Content, { retained, lifetimeMs, acknowledged, headers, contentType }?: {
         retained?: boolean;
@@ -165,7 +169,7 @@ export declare class Mesh extends EventTarget {
         missed: number;
     }>;
     /**
-     * Calls a procedure, and returns its result. Aborting `signal` stops it.
+     * Calls a procedure and returns its result. Aborting `signal` cancels the call.
      * @param {string} procedure
      * @param {Content} [content]
      * @param {{timeoutMs?: number, idempotent?: boolean, signal?: AbortSignal}} [options]
@@ -177,8 +181,9 @@ export declare class Mesh extends EventTarget {
         signal?: AbortSignal;
     }): Promise<any>;
     /**
-     * Answers calls of a procedure, from this and any other node, until the returned function is called. What `handler` throws is the caller's
-     * error. With `concurrency`, it works on so many calls at once, and others wait.
+     * Registers a handler for a procedure, and returns a function that unregisters it. Errors thrown by
+     * `handler` are returned to the caller. `concurrency` limits the number of simultaneous calls; further
+     * calls are queued.
      * @param {string} procedure
      * @param {Handler} handler
      * @param {{concurrency?: number}} [options]
@@ -187,6 +192,6 @@ export declare class Mesh extends EventTarget {
     serve(procedure: string, handler: Handler, { concurrency }?: {
         concurrency?: number;
     }): Promise<() => Promise<void>>;
-    /** Ends the connection, and everything on it. */
+    /** Closes the connection, ending all subscriptions, procedures and pending requests. */
     close(): void;
 }

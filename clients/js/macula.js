@@ -1,90 +1,99 @@
-// A client of a Macula mesh for browsers and Node.js: publish, subscribe, call and answer over one WebSocket.
+// Macula client for browsers and Node.js: publish/subscribe and RPC over one WebSocket.
 //
 //   const mesh = await connect('ws://127.0.0.1:8081', { user: 'anna', password: 'secret' });
 //   await mesh.subscribe('home.#', ({ topic, content }) => console.log(topic, content));
 //   await mesh.publish('home.light', 'on');
 //
-// A lost connection is opened again, and goes on where it was: each listener gets what was published meanwhile, once,
-// or else `onGap` is called.
+// The client reconnects automatically and resumes its session. Each listener then receives the messages that
+// it missed exactly once. If that is not possible, `onGap` is called.
 
-/** Interval of the watchdog. It counts ticks and reads no clock, so a device that was asleep does not give up on a good connection. */
+/**
+ * Watchdog interval. The watchdog counts ticks instead of reading the clock, so that a device waking from
+ * sleep does not drop a healthy connection.
+ */
 const TICK_MS = 5_000;
 
-/** Ticks until a connection must be signed in, until a quiet gateway is pinged, and until a connection without progress is lost. */
+/**
+ * Limits in ticks: for signing in, before pinging an idle gateway, and before dropping a stalled connection.
+ */
 const SIGN_IN_TICKS = 3;
 const PING_TICKS = 3;
 const STALLED_TICKS = 6;
 
-/** So many received bytes explain why the answer to a ping is late: it waits behind them. */
+/** Number of bytes that indicates a transfer in progress, which may delay the reply to a ping. */
 const PROGRESS_BYTES = 4_096;
 
-/** The slowest upload that is waited for. */
+/** Minimum upload rate that the watchdog tolerates. */
 const UPLOAD_BYTES_PER_TICK = 5_000;
 
-/** How long the gateway may take to answer a request that it has received, and how much longer than its timeout to answer a call. */
-const ANSWER_MS = 30_000;
+/** Time for the gateway to respond to a request it has received, and the margin added to a call's timeout. */
+const RESPONSE_TIMEOUT_MS = 30_000;
 const CALL_GRACE_MS = 5_000;
 
-/** The gateway closes a connection on which a longer message comes. */
+/** Maximum message size. The gateway closes the connection if it is exceeded. */
 const MESSAGE_BYTES_MAX = 8 * 1024 * 1024;
 
-/** The pause before the first try to reconnect; it doubles with each further one. */
-const PAUSE_MIN_MS = 500;
-const PAUSE_MAX_MS = 30_000;
+/** Bounds of the reconnection delay, which doubles after each failed attempt. */
+const BACKOFF_MIN_MS = 500;
+const BACKOFF_MAX_MS = 30_000;
 
-/** How long requests wait for a lost connection to return. */
-const PATIENCE_MS = 10_000;
+/** Maximum time that a request waits for the client to reconnect. */
+const RECONNECT_WAIT_MS = 10_000;
 
-/** The gateway is told at least this often what was handled: every so many messages, and after this time. */
-const TAKEN_EVERY = 100;
-const TAKEN_AFTER_MS = 100;
+/** Handled messages are acknowledged after this many messages or this delay, whichever comes first. */
+const ACK_BATCH = 100;
+const ACK_DELAY_MS = 100;
 
-/** Close codes: signed out by an operator or not let in; another connection took over the session. */
+/**
+ * Close codes: the user was rejected or disconnected by an operator; another connection took over the
+ * session.
+ */
 const REFUSED = 1008;
 const REPLACED = 4001;
 
 /**
- * What is published, called with and answered. Strings are sent as text, bytes as they are, and everything else as JSON.
+ * Payload of a message, call or reply. Strings are sent as text, `Uint8Array`s as bytes, and all other values
+ * as JSON.
  * @typedef {string | number | boolean | null | undefined | object | Uint8Array} Content
  */
 /**
  * @typedef {object} Options
  * @property {string} [user]
  * @property {string} [password]
- * @property {typeof globalThis.WebSocket} [WebSocket] for Node.js before 22, which has none: that of the package `ws`
- * @property {(gap: Gap) => unknown} [onGap] called when listeners may have missed messages; by default, a warning goes to the console
+ * @property {typeof globalThis.WebSocket} [WebSocket] WebSocket implementation; before Node.js 22, pass the one from the `ws` package
+ * @property {(gap: Gap) => unknown} [onGap] called when listeners may have missed messages; logs a warning by default
  */
 /**
  * @typedef {object} Gap
- * @property {number | null} lost how many messages were dropped; null if the gateway no longer had the session, so that nobody knows
+ * @property {number | null} lost number of dropped messages, or null if the session was lost and the number is unknown
  */
 /**
  * @typedef {object} Message
  * @property {string} topic
- * @property {any} content text, bytes (Uint8Array), or what the JSON says
- * @property {string} [contentType] where it does not follow from the content
+ * @property {any} content a string, a `Uint8Array` or a parsed JSON value
+ * @property {string} [contentType] media type, if it is not implied by the content
  * @property {Record<string, string>} headers
  * @property {boolean} isRetained whether it was published before the subscription was made
  */
-/** @typedef {(message: Message) => unknown} Listener what it returns is awaited before the message counts as handled */
+/** @typedef {(message: Message) => unknown} Listener a message is acknowledged once the returned promise settles */
 /**
  * @typedef {object} Call
- * @property {string} caller the id of the node that calls, or of the client's gateway
- * @property {number} timeoutMs how long the caller waits
- * @property {AbortSignal} signal aborted when the caller has given up
+ * @property {string} caller id of the calling node, or of the calling client's gateway
+ * @property {number} timeoutMs the caller's timeout
+ * @property {AbortSignal} signal aborted when the call is cancelled
  */
 /** @typedef {(content: any, call: Call) => Content | Promise<Content>} Handler */
 /** @typedef {{resolve: (answer: any) => void, reject: (error: Error) => void, leftMs: number, sentBytes: number}} Waiting */
 /** @typedef {{ids: Set<number>, isActive: boolean, pattern: string, group?: string, retained: boolean, listeners: Map<Listener, number>, onEnd: Map<Listener, (error: MaculaError) => unknown>}} Interest */
 
-/** Why something did not work. `code` is for programs, the message for people. */
+/** An error from the client or gateway. Match on `code`; the message is meant for humans. */
 export class MaculaError extends Error {
   /** @param {{code: string, message: string, hint?: string, may_have_run?: boolean}} error */
   constructor({ code, message, hint, may_have_run: mayHaveRun = false }) {
     super(hint ? `${message} (${hint})` : message);
     this.name = 'MaculaError';
     this.code = code;
-    /** Whether a call may have reached its handler, so that repeating it could do the same twice. */
+    /** Whether the call may have reached its handler, in which case a retry could run it twice. */
     this.mayHaveRun = mayHaveRun;
   }
 }
@@ -99,8 +108,8 @@ const unreachable = (message, mayHaveRun = false) => new MaculaError({ code: 'un
 const invalid = (message) => new MaculaError({ code: 'invalid', message });
 
 /**
- * Connects to a gateway: the address of `gateway.http`, as in `ws://127.0.0.1:8081`, or `wss://…` for that of `gateway.http_tls`.
- * Fails if it cannot be reached or does not let the user in.
+ * Connects to a gateway. `address` is its `gateway.http` listener, such as `ws://127.0.0.1:8081`, or a
+ * `wss://` URL for `gateway.http_tls`. Rejects if the gateway is unreachable or refuses the user.
  * @param {string | URL} address
  * @param {Options} [options]
  * @returns {Promise<Mesh>}
@@ -111,11 +120,11 @@ export async function connect(address, options = {}) {
   return mesh;
 }
 
-/** A connection to a mesh. The event `change` tells of changes of `state`. */
+/** A connection to a mesh. Dispatches a `change` event whenever `state` changes. */
 export class Mesh extends EventTarget {
   /** @type {'connecting' | 'open' | 'closed'} */
   state = 'connecting';
-  /** @type {Error | null} why it is not open */
+  /** @type {Error | null} the reason why the connection is not open */
   error = null;
 
   #address;
@@ -124,34 +133,34 @@ export class Mesh extends EventTarget {
   #socket = null;
   #session = '';
   #lastId = 0;
-  /** How many connections there were. */
+  /** Number of successful connections so far. */
   #connections = 0;
   #failures = 0;
-  /** Why the gateway ended the last connection that was signed in, if it did. */
-  #dismissal = '';
-  /** What the runtime said of the last connection that broke, if it says anything. */
+  /** The gateway's reason for closing the last authenticated connection, if it gave one. */
+  #closeReason = '';
+  /** The runtime's error message for the last failed connection, if any. */
   #cause = '';
-  /** @type {(() => void)[]} called at the next change of `state` */
+  /** @type {(() => void)[]} callbacks waiting for the next change of `state` */
   #waiting = [];
   /** @type {ReturnType<typeof setTimeout> | undefined} */
-  #pause;
+  #reconnectTimer;
   /** @type {Watchdog | undefined} */
   #watchdog;
   /** Whether the session is new and may still lack subscriptions. */
   #mustSubscribe = false;
-  /** How many of the messages that the session has dropped were reported. */
+  /** Number of dropped messages already reported for this session. */
   #lostTotal = 0;
-  /** The gateway's timeout for calls that have none. Gateways before 0.2 do not tell it. */
+  /** The gateway's default call timeout. Gateways before 0.2 do not report it. */
   #callTimeoutMs = 60_000;
   /** @type {Map<number, Waiting>} */
   #requests = new Map();
   /** @type {Map<string, Interest>} */
   #interests = new Map();
-  /** @type {Map<string, {handler: Handler, turns: Turns}>} */
+  /** @type {Map<string, {handler: Handler, permits: Semaphore}>} */
   #procedures = new Map();
   /** @type {Map<number, AbortController>} */
   #calls = new Map();
-  #handled = new Handled((number) => this.#send({ do: 'taken', number }));
+  #acks = new AckTracker((number) => this.#send({ do: 'taken', number }));
 
   /**
    * @param {string | URL} address
@@ -161,8 +170,8 @@ export class Mesh extends EventTarget {
     super();
     this.#address = socketAddress(address);
     this.#options = options;
-    if (!(options.WebSocket ?? globalThis.WebSocket)) throw new TypeError('this runtime has no WebSocket: pass that of the package `ws`');
-    /** Settled by the first try to connect. */
+    if (!(options.WebSocket ?? globalThis.WebSocket)) throw new TypeError('this runtime has no WebSocket: pass the one from the `ws` package as the `WebSocket` option');
+    /** Settles when the first connection attempt succeeds or fails. */
     this.opened = this.#changed().then(() => {
       if (this.error) throw this.error;
     });
@@ -171,9 +180,12 @@ export class Mesh extends EventTarget {
   }
 
   /**
-   * Calls `listener` with each message of a topic, or of all that a pattern matches: `*` is one segment, `#` any number. Returns what ends
-   * that. With `retained`, the last values of these topics come first. Of the listeners of a `group` in the whole mesh, one gets each message.
-   * `onEnd` is called if the gateway ends the subscription, as when the user loses the right; by default, the reason goes to the console.
+   * Subscribes `listener` to a topic or pattern, and returns a function that unsubscribes it. In a pattern,
+   * `*` matches one segment and `#` any number.
+   *
+   * With `retained`, the retained values of matching topics are delivered first. With `group`, each message
+   * goes to only one member of that queue group in the mesh. `onEnd` is called if the gateway ends the
+   * subscription, for example because the user lost access. By default, the error is logged.
    * @param {string} pattern
    * @param {Listener} listener
    * @param {{retained?: boolean, group?: string, onEnd?: (error: MaculaError) => unknown}} [options]
@@ -192,14 +204,14 @@ export class Mesh extends EventTarget {
       interest.onEnd.delete(listener);
       if (interest.listeners.size || this.#interests.get(key) !== interest) return;
       this.#interests.delete(key);
-      if (this.state === 'open') await this.#ask({ do: 'unsubscribe', pattern, group });
+      if (this.state === 'open') await this.#request({ do: 'unsubscribe', pattern, group });
     };
     if (interest.isActive && !retained) {
       interest.listeners.set(listener, Infinity);
       return stop;
     }
     try {
-      await this.#insist(() => this.#announce(interest, retained, listener));
+      await this.#retry(() => this.#sendSubscribe(interest, retained, listener));
     } catch (error) {
       interest.listeners.delete(listener);
       interest.onEnd.delete(listener);
@@ -210,22 +222,22 @@ export class Mesh extends EventTarget {
   }
 
   /**
-   * Publishes to a topic. With `retained`, later subscribers get it as well, for `lifetimeMs` if given. With `acknowledged`, waits until all
-   * subscribers have it.
+   * Publishes a message. With `retained`, future subscribers also receive it, for `lifetimeMs` if that is
+   * set. With `acknowledged`, waits until all subscribers have acknowledged it.
    * @param {string} topic
    * @param {Content} [content]
    * @param {{retained?: boolean, lifetimeMs?: number, acknowledged?: boolean, headers?: Record<string, string>, contentType?: string}} [options]
-   * @returns {Promise<{reached: number, missed: number}>} how many nodes and subscriptions got it, and how many should have
+   * @returns {Promise<{reached: number, missed: number}>} the number of nodes and subscriptions that received or missed it
    */
   async publish(topic, content, { retained, lifetimeMs, acknowledged, headers, contentType } = {}) {
     checkDuration('lifetimeMs', lifetimeMs);
-    await this.#isOpen();
-    const how = { retain: retained, for_ms: lifetimeMs, acknowledged, headers, content_type: contentType };
-    return this.#ask({ do: 'publish', topic, ...encode(content), ...how });
+    await this.#waitUntilOpen();
+    const fields = { retain: retained, for_ms: lifetimeMs, acknowledged, headers, content_type: contentType };
+    return this.#request({ do: 'publish', topic, ...encode(content), ...fields });
   }
 
   /**
-   * Calls a procedure, and returns its result. Aborting `signal` stops it.
+   * Calls a procedure and returns its result. Aborting `signal` cancels the call.
    * @param {string} procedure
    * @param {Content} [content]
    * @param {{timeoutMs?: number, idempotent?: boolean, signal?: AbortSignal}} [options]
@@ -233,7 +245,7 @@ export class Mesh extends EventTarget {
    */
   async call(procedure, content, { timeoutMs, idempotent, signal } = {}) {
     checkDuration('timeoutMs', timeoutMs);
-    await this.#isOpen(signal);
+    await this.#waitUntilOpen(signal);
     signal?.throwIfAborted();
     const id = this.#newId();
     const request = { id, do: 'call', procedure, ...encode(content), timeout_ms: timeoutMs, idempotent };
@@ -243,15 +255,16 @@ export class Mesh extends EventTarget {
     };
     signal?.addEventListener('abort', cancel);
     try {
-      return decode(await this.#ask(request, (timeoutMs ?? this.#callTimeoutMs) + CALL_GRACE_MS));
+      return decode(await this.#request(request, (timeoutMs ?? this.#callTimeoutMs) + CALL_GRACE_MS));
     } finally {
       signal?.removeEventListener('abort', cancel);
     }
   }
 
   /**
-   * Answers calls of a procedure, from this and any other node, until the returned function is called. What `handler` throws is the caller's
-   * error. With `concurrency`, it works on so many calls at once, and others wait.
+   * Registers a handler for a procedure, and returns a function that unregisters it. Errors thrown by
+   * `handler` are returned to the caller. `concurrency` limits the number of simultaneous calls; further
+   * calls are queued.
    * @param {string} procedure
    * @param {Handler} handler
    * @param {{concurrency?: number}} [options]
@@ -260,12 +273,12 @@ export class Mesh extends EventTarget {
   async serve(procedure, handler, { concurrency } = {}) {
     if (typeof handler !== 'function') throw invalid('the handler must be a function');
     if (concurrency !== undefined && !(concurrency > 0)) throw invalid('`concurrency` must be 1 or more');
-    await this.#isOpen();
-    if (this.#procedures.has(procedure)) throw new MaculaError({ code: 'conflict', message: `${procedure} is served already` });
-    const served = { handler, turns: new Turns(concurrency) };
+    await this.#waitUntilOpen();
+    if (this.#procedures.has(procedure)) throw new MaculaError({ code: 'conflict', message: `${procedure} is already being served` });
+    const served = { handler, permits: new Semaphore(concurrency) };
     this.#procedures.set(procedure, served);
     try {
-      await this.#insist(() => this.#ask({ do: 'serve', procedure }), () => this.#connections);
+      await this.#retry(() => this.#request({ do: 'serve', procedure }), () => this.#connections);
     } catch (error) {
       this.#procedures.delete(procedure);
       throw error;
@@ -273,11 +286,11 @@ export class Mesh extends EventTarget {
     return async () => {
       if (this.#procedures.get(procedure) !== served) return;
       this.#procedures.delete(procedure);
-      if (this.state === 'open') await this.#ask({ do: 'unserve', procedure });
+      if (this.state === 'open') await this.#request({ do: 'unserve', procedure });
     };
   }
 
-  /** Ends the connection, and everything on it. */
+  /** Closes the connection, ending all subscriptions, procedures and pending requests. */
   close() {
     this.#end(null);
   }
@@ -298,13 +311,13 @@ export class Mesh extends EventTarget {
     const watchdog = new Watchdog({
       isWaiting: () => this.#requests.size > 0,
       ping: () => this.#ping(),
-      giveUp: () => this.#drop(`${this.#address.host} does not answer`),
+      giveUp: () => this.#drop(`${this.#address.host} is not responding`),
     });
     this.#watchdog = watchdog;
-    // A long message comes as binary parts, and its last part as text.
+    // Large messages arrive as binary fragments, followed by a final text fragment.
     const decoder = new TextDecoder('utf-8', { ignoreBOM: true });
     let beginning = '';
-    socket.onopen = () => this.#greet().catch((error) => isCurrent() && this.#refused(error));
+    socket.onopen = () => this.#signIn().catch((error) => isCurrent() && this.#refused(error));
     socket.onmessage = ({ data }) => {
       if (!isCurrent()) return;
       try {
@@ -312,32 +325,32 @@ export class Mesh extends EventTarget {
         watchdog.received(part.length);
         const text = beginning + part;
         beginning = typeof data === 'string' ? '' : text;
-        if (text.length > MESSAGE_BYTES_MAX) throw new Error('a message is too long');
+        if (text.length > MESSAGE_BYTES_MAX) throw new Error('received an oversized message');
         if (typeof data === 'string') this.#receive(JSON.parse(text));
       } catch (error) {
-        this.#drop(`${this.#address.host} does not speak the protocol of a gateway: ${describe(error)}`);
+        this.#drop(`${this.#address.host} does not speak the gateway protocol: ${describe(error)}`);
       }
     };
     socket.onclose = ({ code, reason }) => isCurrent() && this.#lost(code, reason);
     socket.onerror = (event) => {
       if (!isCurrent()) return;
       this.#cause = /** @type {any} */ (event).message ?? '';
-      // Some versions of Node.js send no `close` after a failed attempt to connect.
+      // Some Node.js versions emit no `close` event after a failed connection attempt.
       if (socket.readyState === 0) this.#drop('');
     };
   }
 
-  /** Signs in, and takes up everything where it was. */
-  async #greet() {
+  /** Signs in, then resumes the session or restores subscriptions, and registers procedures again. */
+  async #signIn() {
     const { user, password } = this.#options;
-    const resume = this.#session ? { session: this.#session, after: this.#handled.upTo } : undefined;
-    const welcome = await this.#ask({ do: 'hello', user, password, confirm: true, resume });
-    if (typeof welcome?.session !== 'string') throw unreachable(`${this.#address.host} does not speak the protocol of a gateway`);
+    const resume = this.#session ? { session: this.#session, after: this.#acks.upTo } : undefined;
+    const welcome = await this.#request({ do: 'hello', user, password, confirm: true, resume });
+    if (typeof welcome?.session !== 'string') throw unreachable(`${this.#address.host} does not speak the gateway protocol`);
     this.#watchdog?.signedIn();
     this.#session = welcome.session;
     this.#callTimeoutMs = welcome.call_timeout_ms ?? this.#callTimeoutMs;
     if (!welcome.resumed) {
-      this.#handled.reset();
+      this.#acks.reset();
       this.#lostTotal = 0;
       this.#mustSubscribe = true;
       for (const { ids } of this.#interests.values()) ids.clear();
@@ -345,19 +358,19 @@ export class Mesh extends EventTarget {
     this.#noteLostTotal(welcome.lost_total ?? 0);
     const hasGap = this.#mustSubscribe && this.#interests.size > 0;
     for (const interest of hasGap ? this.#interests.values() : []) {
-      // One whose `subscribe` has not returned yet is made by that call, which also reports a refusal.
+      // A pending `subscribe` call retries by itself, and reports any refusal to its caller.
       if (!interest.isActive) continue;
-      await this.#again(this.#announce(interest, interest.retained), (error) => this.#withdraw(interest, error));
+      await this.#restore(this.#sendSubscribe(interest, interest.retained), (error) => this.#withdraw(interest, error));
     }
     this.#mustSubscribe = false;
     if (hasGap && resume) this.#reportGap(null);
-    for (const procedure of this.#procedures.keys()) await this.#again(this.#ask({ do: 'serve', procedure }));
+    for (const procedure of this.#procedures.keys()) await this.#restore(this.#request({ do: 'serve', procedure }));
     this.#failures = 0;
     this.#connections++;
     this.#change('open', null);
   }
 
-  /** @param {number} total how many messages the session has dropped since it began */
+  /** @param {number} total number of messages dropped since the session began */
   #noteLostTotal(total) {
     if (total <= this.#lostTotal) return;
     const lost = total - this.#lostTotal;
@@ -372,24 +385,26 @@ export class Mesh extends EventTarget {
   }
 
   /**
-   * The answer to a ping shows that the gateway has all earlier requests, and that none of their answers is still on its way. Only such
-   * rounds count against a request, so a slow connection lets none expire.
+   * Pings the gateway and advances request timeouts. The reply proves that the gateway has received all
+   * earlier requests and that no response is still in transit. Only completed pings count towards a timeout,
+   * so requests do not expire on a slow connection.
    */
   async #ping() {
     const earlier = [...this.#requests];
-    await this.#ask({ do: 'ping' }, Infinity);
+    await this.#request({ do: 'ping' }, Infinity);
     for (const [id, waiting] of earlier) {
       if (waiting.leftMs > 0) waiting.leftMs -= TICK_MS;
-      else this.#settle(id)?.reject(new MaculaError({ code: 'timeout', message: 'the gateway did not answer the request', may_have_run: true }));
+      else this.#settle(id)?.reject(new MaculaError({ code: 'timeout', message: 'the gateway did not respond to the request', may_have_run: true }));
     }
   }
 
   /**
-   * What the user may no longer do must not keep the rest from going on.
+   * Awaits a request made while restoring a session. A refusal goes to `onRefusal` instead of being thrown,
+   * so that one revoked permission does not block the rest.
    * @param {Promise<unknown>} request
    * @param {(error: MaculaError) => unknown} [onRefusal]
    */
-  async #again(request, onRefusal = (error) => console.error(error)) {
+  async #restore(request, onRefusal = (error) => console.error(error)) {
     try {
       await request;
     } catch (error) {
@@ -399,7 +414,7 @@ export class Mesh extends EventTarget {
   }
 
   /**
-   * The gateway has ended a subscription, or refuses to make it again.
+   * Removes a subscription that the gateway ended or refused to restore, and calls its `onEnd` callbacks.
    * @param {Interest} interest
    * @param {MaculaError} error
    */
@@ -409,28 +424,29 @@ export class Mesh extends EventTarget {
   }
 
   /**
-   * Subscribes under a new number, which is in each message. Retained values are for the listener that asked for them; others have theirs.
+   * Sends a subscribe request under a new id, which the gateway includes in each message. The id routes
+   * retained values only to the listeners that requested them.
    * @param {Interest} interest
    * @param {boolean} retained
    * @param {Listener} [listener]
    */
-  async #announce(interest, retained, listener) {
+  async #sendSubscribe(interest, retained, listener) {
     const id = this.#newId();
     if (listener) interest.listeners.set(listener, id);
     else for (const known of interest.listeners.keys()) interest.listeners.set(known, id);
-    // Messages that are queued or on their way still have an earlier number.
+    // Keep the old ids, because queued and in-flight messages still carry them.
     interest.ids.add(id);
     interest.retained ||= retained;
-    await this.#ask({ id, do: 'subscribe', pattern: interest.pattern, group: interest.group, retained });
+    await this.#request({ id, do: 'subscribe', pattern: interest.pattern, group: interest.group, retained });
     interest.isActive = true;
   }
 
-  /** @param {Error} error why the gateway did not let this user in */
+  /** @param {Error} error the reason why signing in failed */
   #refused(error) {
     if (!this.#session) return this.#end(error);
-    if (this.#dismissal && error instanceof MaculaError && error.code === 'forbidden') {
-      // The gateway has revoked these credentials, so further attempts are useless.
-      const revoked = new MaculaError({ code: 'forbidden', message: this.#dismissal });
+    if (this.#closeReason && error instanceof MaculaError && error.code === 'forbidden') {
+      // The credentials were revoked, so do not retry.
+      const revoked = new MaculaError({ code: 'forbidden', message: this.#closeReason });
       for (const interest of [...this.#interests.values()]) this.#withdraw(interest, revoked);
       return this.#end(revoked);
     }
@@ -438,11 +454,11 @@ export class Mesh extends EventTarget {
     this.error = error;
   }
 
-  /** Gives the connection up without waiting for the other side. @param {string} reason */
+  /** Drops the connection without waiting for the close handshake. @param {string} reason */
   #drop(reason) {
     const socket = this.#socket;
     this.#lost(0, reason);
-    // The package `ws` would keep Node.js running while it waits for an answer to `close`.
+    // With the `ws` package, `close` would keep Node.js running until the peer responds.
     if (socket && 'terminate' in socket) /** @type {any} */ (socket).terminate();
     else socket?.close();
   }
@@ -461,16 +477,16 @@ export class Mesh extends EventTarget {
     this.#requests.clear();
     for (const call of this.#calls.values()) call.abort();
     this.#calls.clear();
-    // Who was never let in has a wrong address or password.
+    // Do not retry if the session was taken over, or if the first attempt failed (wrong address or password).
     if (code === REPLACED || !this.#session) return this.#end(error);
     const wasOpen = this.state === 'open';
-    if (wasOpen) this.#dismissal = code === REFUSED ? reason : '';
-    // Whether credentials were revoked shows at the next attempt. A client that an operator disconnected stays away for a while.
+    if (wasOpen) this.#closeReason = code === REFUSED ? reason : '';
+    // Retry promptly to detect revoked credentials, but back off after an operator disconnected the client.
     const mustWait = code === REFUSED && (!wasOpen || reason === 'signed out');
-    const pause = mustWait ? PAUSE_MAX_MS : Math.min(PAUSE_MIN_MS * 2 ** this.#failures++, PAUSE_MAX_MS);
-    // Not all clients of a gateway that restarts come in the same moment.
-    this.#pause = setTimeout(() => this.#open(), pause * (0.75 + Math.random() / 2));
-    // Last, because a listener may call `close`.
+    const pause = mustWait ? BACKOFF_MAX_MS : Math.min(BACKOFF_MIN_MS * 2 ** this.#failures++, BACKOFF_MAX_MS);
+    // Add jitter, so that clients do not all reconnect at once after a gateway restart.
+    this.#reconnectTimer = setTimeout(() => this.#open(), pause * (0.75 + Math.random() / 2));
+    // Notify last, because an event listener may call `close`.
     this.#change('connecting', error);
   }
 
@@ -478,9 +494,9 @@ export class Mesh extends EventTarget {
   #end(error) {
     const socket = this.#socket;
     this.#socket = null;
-    clearTimeout(this.#pause);
+    clearTimeout(this.#reconnectTimer);
     this.#watchdog?.stop();
-    this.#handled.stop();
+    this.#acks.stop();
     for (const { reject } of this.#requests.values()) reject(error ?? unreachable('the connection was closed', true));
     this.#requests.clear();
     for (const call of this.#calls.values()) call.abort();
@@ -511,7 +527,7 @@ export class Mesh extends EventTarget {
   /** @param {any} message */
   #deliver(message) {
     const { number, subscriptions, topic, headers = {}, content_type: contentType, retained: isRetained = false } = message;
-    const handled = this.#handled.begin(number);
+    const handled = this.#acks.begin(number);
     if (!handled) return;
     const given = { topic, content: decode(message), contentType, headers, isRetained };
     const listeners = [...this.#interests.values()].flatMap(({ ids, listeners }) => {
@@ -529,13 +545,13 @@ export class Mesh extends EventTarget {
     const written = (/** @type {object} */ answer) => serialize({ do: 'answer', call: number, ...answer });
     let answer;
     try {
-      // JSON cannot hold everything: that is an error of the handler as well.
+      // Encoding is inside the `try`, because an unserializable result is also a handler error.
       answer = written(encode(await this.#handle(call, stopped.signal)));
     } catch (error) {
       answer = written({ error: describe(error) });
     }
     if (this.#calls.get(number) === stopped) this.#calls.delete(number);
-    if (!stopped.signal.aborted) this.#say(answer);
+    if (!stopped.signal.aborted) this.#sendText(answer);
   }
 
   /**
@@ -546,12 +562,12 @@ export class Mesh extends EventTarget {
     const { procedure, caller, timeout_ms: timeoutMs } = call;
     const served = this.#procedures.get(procedure);
     if (!served) throw new Error(`${procedure} is not served here`);
-    await served.turns.take();
+    await served.permits.acquire();
     try {
       signal.throwIfAborted();
       return await served.handler(decode(call), { caller, timeoutMs, signal });
     } finally {
-      served.turns.leave();
+      served.permits.release();
     }
   }
 
@@ -569,37 +585,37 @@ export class Mesh extends EventTarget {
 
   /**
    * @param {{id?: number, do: string, [field: string]: unknown}} request
-   * @param {number} [answerMs] how long the gateway may take
+   * @param {number} [answerMs] time allowed for the gateway to respond
    * @returns {Promise<any>}
    */
-  #ask(request, answerMs = ANSWER_MS) {
+  #request(request, answerMs = RESPONSE_TIMEOUT_MS) {
     const id = request.id ?? this.#newId();
     const text = serialize({ ...request, id });
     return new Promise((resolve, reject) => {
-      if (this.#say(text)) this.#requests.set(id, { resolve, reject, leftMs: answerMs, sentBytes: this.#watchdog?.sentBytes ?? 0 });
-      else reject(unreachable('there is no connection'));
+      if (this.#sendText(text)) this.#requests.set(id, { resolve, reject, leftMs: answerMs, sentBytes: this.#watchdog?.sentBytes ?? 0 });
+      else reject(unreachable('not connected'));
     });
   }
 
   /** @param {object} message */
   #send(message) {
-    return this.#say(JSON.stringify(message));
+    return this.#sendText(JSON.stringify(message));
   }
 
   /** @param {string} text */
-  #say(text) {
+  #sendText(text) {
     if (this.#socket?.readyState !== 1) return false;
     this.#socket.send(text);
     this.#watchdog?.sent(text.length);
     return true;
   }
 
-  /** Waits for a lost connection to return. @param {AbortSignal} [signal] */
-  async #isOpen(signal) {
-    const until = performance.now() + PATIENCE_MS;
-    // A socket that closes says so before its end is known.
-    const isBetween = () => this.state === 'connecting' || (this.state === 'open' && this.#socket?.readyState !== 1);
-    while (isBetween() && performance.now() < until) {
+  /** Waits until the client has reconnected, and throws if it does not. @param {AbortSignal} [signal] */
+  async #waitUntilOpen(signal) {
+    const until = performance.now() + RECONNECT_WAIT_MS;
+    // A closing socket changes `readyState` before its `close` event fires.
+    const isReconnecting = () => this.state === 'connecting' || (this.state === 'open' && this.#socket?.readyState !== 1);
+    while (isReconnecting() && performance.now() < until) {
       signal?.throwIfAborted();
       await this.#changed(until - performance.now(), signal);
     }
@@ -607,20 +623,21 @@ export class Mesh extends EventTarget {
   }
 
   /**
-   * Asks, up to 5 times if the connection breaks before the answer comes. If the next one has taken it up by itself, `begun` has grown.
-   * @param {() => Promise<unknown>} ask
-   * @param {() => number} [begun]
+   * Runs `attempt`, making up to 5 attempts if the connection breaks before the response. Stops early if
+   * `generation` changes, which means that the reconnection already repeated the request.
+   * @param {() => Promise<unknown>} attempt
+   * @param {() => number} [generation]
    */
-  async #insist(ask, begun = () => 0) {
-    for (let tries = 1, before = -1; before === -1 || begun() === before; tries++) {
-      await this.#isOpen();
-      before = begun();
+  async #retry(attempt, generation = () => 0) {
+    for (let tries = 1, before = -1; before === -1 || generation() === before; tries++) {
+      await this.#waitUntilOpen();
+      before = generation();
       try {
-        return void (await ask());
+        return void (await attempt());
       } catch (error) {
         if (!(error instanceof MaculaError) || error.code !== 'unreachable' || tries === 5) throw error;
       }
-      await this.#isOpen();
+      await this.#waitUntilOpen();
     }
   }
 
@@ -655,13 +672,16 @@ export class Mesh extends EventTarget {
   }
 }
 
-/** Notices a connection that makes no progress. Browsers do not notice when a network goes away. */
+/** Detects stalled connections. Browsers do not report when the network disappears. */
 class Watchdog {
-  /** Bytes that were sent on this connection. */
+  /** Total bytes sent on this connection. */
   sentBytes = 0;
-  /** How many of them the gateway must have by now. */
+  /** Number of sent bytes that the gateway should have received by now. */
   #arrivedBytes = 0;
-  /** How many of them are in front of the ping that is not answered yet; null if there is none. @type {number | null} */
+  /**
+   * Value of `sentBytes` when the outstanding ping was sent, or null if there is none.
+   * @type {number | null}
+   */
   #pingAt = null;
   /** Ticks and received bytes since the last progress. */
   #ticks = 0;
@@ -686,7 +706,8 @@ class Watchdog {
   }
 
   /**
-   * Anything counts as progress, unless a ping is overdue: then there must be a download or an upload that holds it up.
+   * Records received bytes. While a ping is outstanding, they only count as progress if a download or upload
+   * explains the delay.
    * @param {number} bytes
    */
   received(bytes) {
@@ -695,7 +716,7 @@ class Watchdog {
     if (this.#pingAt === null || this.#receivedBytes >= PROGRESS_BYTES || this.#pingAt - this.#arrivedBytes >= PROGRESS_BYTES) this.#progress();
   }
 
-  /** @param {number} sentBytes what had been sent with the request that is answered now */
+  /** @param {number} sentBytes value of `sentBytes` after the answered request was sent */
   answered(sentBytes) {
     this.#arrivedBytes = Math.max(this.#arrivedBytes, sentBytes);
     this.#progress();
@@ -722,8 +743,8 @@ class Watchdog {
   }
 }
 
-/** Who may work at the same time; others wait, in order. */
-class Turns {
+/** A FIFO semaphore that limits concurrent calls. */
+class Semaphore {
   #free;
   /** @type {(() => void)[]} */
   #waiting = [];
@@ -732,42 +753,44 @@ class Turns {
     this.#free = max;
   }
 
-  async take() {
+  async acquire() {
     if (this.#free > 0) this.#free--;
     else await new Promise((/** @type {(value: void) => void} */ resolve) => this.#waiting.push(resolve));
   }
 
-  leave() {
+  release() {
     const next = this.#waiting.shift();
     if (next) next();
     else this.#free++;
   }
 }
 
-/** Which messages were handled: the gateway keeps the others, and sends them again over the next connection. */
-class Handled {
-  /** The highest number that came. */
+/**
+ * Tracks which messages have been handled. The gateway redelivers unacknowledged ones after a reconnection.
+ */
+class AckTracker {
+  /** Highest sequence number received. */
   #last = 0;
-  #told = 0;
-  /** Numbers of messages whose listeners are at work, in order. */
+  #acknowledged = 0;
+  /** Sequence numbers of the messages being handled, in order. */
   #open = new Set();
   /** @type {ReturnType<typeof setTimeout> | undefined} */
   #timer;
-  #tell;
+  #sendAck;
 
-  /** @param {(number: number) => void} tell */
-  constructor(tell) {
-    this.#tell = tell;
+  /** @param {(number: number) => void} sendAck */
+  constructor(sendAck) {
+    this.#sendAck = sendAck;
   }
 
-  /** All messages up to this one were handled. */
+  /** Highest sequence number up to which all messages have been handled. */
   get upTo() {
     const [first] = this.#open;
     return first === undefined ? this.#last : first - 1;
   }
 
   /**
-   * Returns what to call once this message was handled; null: it came before.
+   * Starts tracking a message. Returns a function that marks it as handled, or null for a duplicate.
    * @param {number} number
    */
   begin(number) {
@@ -778,16 +801,16 @@ class Handled {
     return () => {
       open.delete(number);
       if (open !== this.#open) return;
-      if (this.upTo - this.#told >= TAKEN_EVERY) this.#report();
-      else this.#timer ??= setTimeout(() => this.#report(), TAKEN_AFTER_MS);
+      if (this.upTo - this.#acknowledged >= ACK_BATCH) this.#report();
+      else this.#timer ??= setTimeout(() => this.#report(), ACK_DELAY_MS);
     };
   }
 
-  /** Another session begins to count anew. */
+  /** Resets the state for a new session, whose sequence numbers start again. */
   reset() {
     this.stop();
     this.#open = new Set();
-    [this.#last, this.#told] = [0, 0];
+    [this.#last, this.#acknowledged] = [0, 0];
   }
 
   stop() {
@@ -797,12 +820,12 @@ class Handled {
 
   #report() {
     this.stop();
-    if (this.upTo > this.#told) this.#tell((this.#told = this.upTo));
+    if (this.upTo > this.#acknowledged) this.#sendAck((this.#acknowledged = this.upTo));
   }
 }
 
 /**
- * Returns the URL of the gateway's WebSocket. Errors do not repeat the address, which may hold a password.
+ * Returns the URL of the gateway's WebSocket. Errors omit the address, because it may contain a password.
  * @param {string | URL} address
  */
 function socketAddress(address) {
@@ -810,12 +833,12 @@ function socketAddress(address) {
   try {
     return new URL('/v1/socket?parts=true', base);
   } catch {
-    throw new TypeError('the address is not like ws://127.0.0.1:8081, with a port up to 65535');
+    throw new TypeError('invalid address: expected a URL such as ws://127.0.0.1:8081, with a port up to 65535');
   }
 }
 
 /**
- * JSON would send NaN and Infinity as null, which means no value.
+ * Rejects invalid durations. JSON would encode NaN and Infinity as null, which the gateway treats as unset.
  * @param {string} name
  * @param {number | undefined | null} ms
  */
@@ -824,7 +847,7 @@ function checkDuration(name, ms) {
 }
 
 /**
- * Calls the application. What it throws must not keep anything else from going on.
+ * Runs an application callback, logging its errors instead of propagating them.
  * @template T
  * @param {(value: T) => unknown} callback
  * @param {T} value
@@ -840,15 +863,15 @@ async function notify(callback, value) {
 /** @param {object} message */
 function serialize(message) {
   const text = JSON.stringify(message);
-  if (text.length > MESSAGE_BYTES_MAX) throw invalid('the content is too long: it may have up to 1 MiB');
+  if (text.length > MESSAGE_BYTES_MAX) throw invalid('the content is too large: the limit is 1 MiB');
   return text;
 }
 
-/** Returns a short text for anything that can be thrown. @param {unknown} error */
+/** Returns a length-limited description of any thrown value. @param {unknown} error */
 function describe(error) {
   try {
     const text = String(error instanceof Error ? error.message : error).slice(0, 65_536);
-    // The gateway takes no JSON with half a surrogate pair.
+    // The gateway rejects JSON that contains unpaired surrogates.
     return text.replace(/\p{Surrogate}/gu, '\ufffd');
   } catch {
     return 'unknown error';

@@ -1,4 +1,5 @@
-// Shows the last message of each topic below `home`, and publishes. `dashboard.html?gateway=ws://HOST:PORT` takes another gateway.
+// Shows the last message of each topic under `home`, with a form for publishing. To use another gateway, open
+// `dashboard.html?gateway=ws://HOST:PORT`.
 
 import { connect } from '../macula.js';
 
@@ -22,13 +23,13 @@ function show({ topic, content }) {
 try {
   const gateway = new URLSearchParams(location.search).get('gateway') ?? 'ws://127.0.0.1:8081';
   const mesh = await connect(gateway);
-  const tell = () => (status.textContent = mesh.error?.message ?? mesh.state);
-  mesh.addEventListener('change', tell);
-  tell();
+  const showStatus = () => (status.textContent = mesh.error?.message ?? mesh.state);
+  mesh.addEventListener('change', showStatus);
+  showStatus();
   form.addEventListener('submit', async (event) => {
     event.preventDefault();
     const { topic, content } = Object.fromEntries(new FormData(form));
-    await mesh.publish(String(topic), String(content), { retained: true }).then(tell, (error) => (status.textContent = error.message));
+    await mesh.publish(String(topic), String(content), { retained: true }).then(showStatus, (error) => (status.textContent = error.message));
   });
   await mesh.subscribe('home.#', show, { retained: true });
 } catch (error) {

@@ -1,4 +1,4 @@
-// The client with a scripted gateway and a mocked watchdog timer: slow connections, silent gateways and gaps.
+// Tests against a scripted gateway with a mocked watchdog timer: slow connections, silent gateways and gaps.
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
@@ -6,7 +6,7 @@ import { setImmediate as settled } from 'node:timers/promises';
 
 import { connect } from '../macula.js';
 
-/** Returns a gateway that answers the requests in `answers` and no others, and the promise of a client for it. */
+/** Returns a gateway that responds only to the requests in `answers`, and a promise of its client. */
 function scripted(context, answers, options = {}) {
   context.mock.timers.enable({ apis: ['setInterval'] });
   const gateway = {
@@ -14,7 +14,7 @@ function scripted(context, answers, options = {}) {
     requests: [],
     send: (message) => gateway.socket.onmessage({ data: JSON.stringify(message) }),
     sendPart: (text) => gateway.socket.onmessage({ data: new TextEncoder().encode(text).buffer }),
-    /** Lets time pass in steps of 5 s, and calls `each` after each one. */
+    /** Advances time in steps of 5 s, calling `each` after every step. */
     async pass(seconds, each = () => {}) {
       for (let passed = 0; passed < seconds; passed += 5) {
         context.mock.timers.tick(5_000);
@@ -50,7 +50,7 @@ function scripted(context, answers, options = {}) {
 const hello = () => ({ session: 'first', resumed: false });
 const done = () => ({});
 
-/** Returns an object that shows how a promise has ended so far. */
+/** Returns an object that records the promise's value or error once it settles. */
 function watched(promise) {
   const outcome = {};
   promise.then((value) => (outcome.value = value)).catch((error) => (outcome.error = error));
@@ -59,7 +59,7 @@ function watched(promise) {
 
 const reconnected = (mesh) => new Promise((resolve) => mesh.addEventListener('change', () => mesh.state === 'open' && resolve()));
 
-test('a download that takes minutes is waited for, and silence after it is noticed', async (context) => {
+test('a slow download completes and a later stall is detected', async (context) => {
   const [gateway, connecting] = scripted(context, { hello, subscribe: done });
   const mesh = await connecting;
   const contents = [];
@@ -74,7 +74,7 @@ test('a download that takes minutes is waited for, and silence after it is notic
   assert.equal(mesh.state, 'connecting');
 });
 
-test('an upload that takes minutes is waited for', async (context) => {
+test('a slow upload completes', async (context) => {
   const [gateway, connecting] = scripted(context, { hello });
   const published = watched((await connecting).publish('picture', 'x'.repeat(1_000_000)));
   await gateway.pass(300, () => gateway.sendPart(''));
@@ -83,17 +83,17 @@ test('an upload that takes minutes is waited for', async (context) => {
   assert.deepEqual(published, { value: { reached: 1 } });
 });
 
-test('a gateway that talks but does not sign the client in is given up', async (context) => {
+test('sign-in times out even if the gateway sends other messages', async (context) => {
   const [gateway, connecting] = scripted(context, {});
   const connected = watched(connecting);
   await gateway.pass(15, () => gateway.send({}));
   assert.equal(connected.error.code, 'unreachable');
 });
 
-test('what is no gateway is reported', async (context) => {
+test('connecting to a server that is not a gateway fails', async (context) => {
   const [gateway, connecting] = scripted(context, {});
   gateway.socket.onmessage({ data: '<html>' });
-  await assert.rejects(connecting, /does not speak the protocol/);
+  await assert.rejects(connecting, /does not speak the gateway protocol/);
 });
 
 for (const [what, answers, code] of [['nothing', { hello }, 'unreachable'], ['only pings', { hello, ping: done }, 'timeout']]) {
@@ -106,7 +106,7 @@ for (const [what, answers, code] of [['nothing', { hello }, 'unreachable'], ['on
   });
 }
 
-test('arguments that cannot work, and calls after close, are refused at once', async (context) => {
+test('invalid arguments and calls after close are rejected immediately', async (context) => {
   const [, connecting] = scripted(context, { hello, subscribe: done });
   const mesh = await connecting;
   await mesh.subscribe('a', done);
@@ -125,14 +125,14 @@ test('arguments that cannot work, and calls after close, are refused at once', a
   await Promise.all(late.map((promise) => assert.rejects(promise, { code: 'unreachable' })));
 });
 
-test('each gap is reported once, also before the first message and if subscribing again is interrupted', async (context) => {
+test('each gap is reported once, even before the first message or if resubscribing is interrupted', async (context) => {
   const gaps = [];
   const [gateway, connecting] = scripted(context, { hello, subscribe: done }, { onGap: ({ lost }) => gaps.push(lost) });
   const mesh = await connecting;
   await mesh.subscribe('a', done);
   gateway.send({ lost: 3, total: 3 });
 
-  // The notice of two further messages is lost with the connection.
+  // The report of two more dropped messages is lost with the connection.
   gateway.answers.hello = () => ({ session: 'first', resumed: true, lost_total: 5 });
   gateway.socket.onclose({ code: 1006 });
   await reconnected(mesh);
@@ -149,7 +149,7 @@ test('each gap is reported once, also before the first message and if subscribin
   assert.deepEqual(gateway.requests.slice(-4).map((request) => request.do), ['hello', 'subscribe', 'hello', 'subscribe']);
 });
 
-test('a subscription that the gateway ends says why', async (context) => {
+test('onEnd receives the error when the gateway ends a subscription', async (context) => {
   const [gateway, connecting] = scripted(context, { hello, subscribe: done });
   const codes = [];
   await (await connecting).subscribe('a', done, { onEnd: ({ code }) => codes.push(code) });

@@ -1,4 +1,4 @@
-// The client with a gateway of real nodes.
+// Tests of the client against real nodes.
 
 import assert from 'node:assert/strict';
 import { once } from 'node:events';
@@ -12,7 +12,7 @@ import { WebSocket } from 'ws';
 import { Mesh, until } from '../../../macula-console/web/test/mesh.js';
 import { connect } from '../macula.js';
 import './faults.js';
-import { Line } from './line.js';
+import { TcpProxy } from './proxy.js';
 
 const PAGES = new URL('../', import.meta.url);
 const TYPES = { html: 'text/html', js: 'text/javascript' };
@@ -44,56 +44,56 @@ const origin = () => `http://127.0.0.1:${pages.address().port}`;
 
 const address = async (node) => (await node.get('/v1/status')).doors.find(({ key }) => key === 'gateway.http').addr;
 
-/** A client that ends with its test. */
+/** Connects a client that is closed when the test ends. */
 async function client(context, where = `ws://${gateway}`, options = {}) {
   const connected = await connect(where, { WebSocket, ...options });
   context.after(() => connected.close());
   return connected;
 }
 
-test('what a node publishes reaches a client, and the other way round', async (context) => {
+test('messages flow between nodes and clients in both directions', async (context) => {
   const [kitchen, attic] = mesh.nodes;
   const home = await client(context);
   const messages = [];
   await home.subscribe('home.#', (message) => messages.push(message));
   await attic.run('publish', 'home.door', '{"open":true}', '--header', 'by=anna');
-  await until('the message of a node', () => messages.length === 1);
+  await until('the message arrives', () => messages.length === 1);
   assert.deepEqual(messages[0], { topic: 'home.door', content: { open: true }, contentType: undefined, headers: { by: 'anna' }, isRetained: false });
 
   const bytes = Uint8Array.from({ length: 256 }, (_, byte) => byte);
   for (const content of ['on', 21.5, [null, 'ü'], bytes, undefined]) await home.publish('home.light', content, { acknowledged: true });
-  await until('all contents', () => messages.length === 6);
+  await until('all messages arrive', () => messages.length === 6);
   assert.deepEqual(messages.slice(1).map(({ content }) => content), ['on', 21.5, [null, 'ü'], bytes, '']);
 
   await home.publish('home.heating', 'off', { retained: true });
   assert.match(await kitchen.run('retained', 'home.#'), /home\.heating.*off/);
 });
 
-test('the largest message passes both ways', async (context) => {
+test('the largest message can be sent and received', async (context) => {
   const home = await client(context);
   const contents = [];
   await home.subscribe('large', ({ content }) => contents.push(content));
   const large = '\ufeff😀'.repeat(149_000);
   await home.publish('large', large);
-  await until('the message', () => contents.length === 1);
+  await until('the message arrives', () => contents.length === 1);
   assert.ok(contents[0] === large);
 });
 
-test('each listener gets its own retained values, and stops by itself', async (context) => {
+test('each listener gets its own retained values and unsubscribes independently', async (context) => {
   const home = await client(context);
   await home.publish('rooms.attic', 'cold', { retained: true });
   const [first, second] = [[], []];
   const stop = await home.subscribe('rooms.*', ({ content }) => first.push(content), { retained: true });
-  await until('the value', () => first.length === 1);
+  await until('the first listener has the value', () => first.length === 1);
   await home.subscribe('rooms.*', ({ content }) => second.push(content), { retained: true });
-  await until('the value again', () => second.length === 1);
+  await until('the second listener has the value', () => second.length === 1);
   await stop();
   await home.publish('rooms.attic', 'warm');
-  await until('the message', () => second.length === 2);
+  await until('the message arrives', () => second.length === 2);
   assert.deepEqual([first, second], [['cold'], ['cold', 'warm']]);
 });
 
-test('clients and nodes answer each other', async (context) => {
+test('clients and nodes call each other', async (context) => {
   const [home, other] = [await client(context), await client(context)];
   const stopped = Promise.withResolvers?.() ?? deferred();
   await home.serve('math.add', ([a, b]) => a + b);
@@ -109,7 +109,7 @@ test('clients and nodes answer each other', async (context) => {
   await stopped.promise;
 });
 
-test('a handler works on as many calls at once as it is told, and may return what JSON cannot hold', async (context) => {
+test('concurrency is limited and unserializable results are handler errors', async (context) => {
   const [home, other] = [await client(context), await client(context)];
   let [busy, most] = [0, 0];
   const work = async (number) => {
@@ -126,10 +126,10 @@ test('a handler works on as many calls at once as it is told, and may return wha
   await assert.rejects(other.call('work.odd'), { code: 'handler', message: /BigInt/ });
 });
 
-test('a lost connection goes on where it was', async (context) => {
-  const line = new Line(gateway);
-  context.after(() => line.close());
-  const home = await client(context, await line.open());
+test('the session resumes after a lost connection', async (context) => {
+  const proxy = new TcpProxy(gateway);
+  context.after(() => proxy.close());
+  const home = await client(context, await proxy.open());
   const numbers = [];
   await home.subscribe('count', async ({ content }) => numbers.push(content));
   await home.serve('count.last', () => numbers.at(-1));
@@ -138,38 +138,38 @@ test('a lost connection goes on where it was', async (context) => {
     for (let number = from; number < to; number++) await other.publish('count', number);
   };
   await publish(0, 20);
-  line.cut();
-  await until('the loss', () => home.state === 'connecting');
+  proxy.cut();
+  await until('the client disconnects', () => home.state === 'connecting');
   await publish(20, 40);
-  line.mend();
+  proxy.restore();
   await publish(40, 60);
-  await until('all numbers', () => numbers.length >= 60);
+  await until('all numbers arrive', () => numbers.length >= 60);
   assert.deepEqual(numbers, Array.from({ length: 60 }, (_, n) => n));
   assert.equal(await home.call('count.last'), 59);
 });
 
-test('what is asked for while the connection breaks waits for the next one', async (context) => {
-  const line = new Line(gateway);
-  context.after(() => line.close());
-  const home = await client(context, await line.open());
+test('requests made while disconnected wait for the reconnection', async (context) => {
+  const proxy = new TcpProxy(gateway);
+  context.after(() => proxy.close());
+  const home = await client(context, await proxy.open());
   const [numbers, late] = [[], []];
   await home.subscribe('break', ({ content }) => numbers.push(content));
-  line.cut();
+  proxy.cut();
   const subscribed = home.subscribe('break.late', ({ content }) => late.push(content));
   const served = home.serve('break.add', ([a, b]) => a + b);
-  await until('the loss', () => home.state === 'connecting');
-  // More than there may be listeners of an event before Node.js warns.
+  await until('the client disconnects', () => home.state === 'connecting');
+  // Exceeds the number of event listeners at which Node.js warns.
   const sent = Array.from({ length: 20 }, (_, number) => home.publish('break', number));
-  line.mend();
+  proxy.restore();
   await Promise.all([...sent, subscribed, served]);
   const other = await client(context);
   await other.publish('break.late', 'on');
   assert.equal(await other.call('break.add', [1, 2]), 3);
-  await until('all messages', () => numbers.length >= 20 && late.length);
+  await until('all messages arrive', () => numbers.length >= 20 && late.length);
   assert.deepEqual([numbers, late], [Array.from({ length: 20 }, (_, n) => n), ['on']]);
 });
 
-test('who has no right address or password is told at once', async () => {
+test('a wrong address or password fails immediately', async () => {
   await mesh.nodes[0].ask('PUT', '/v1/users', { name: 'anna', password: 'secret' });
   await assert.rejects(connect('ws://127.0.0.1:1', { WebSocket }), { code: 'unreachable' });
   await assert.rejects(connect(`ws://${gateway}`, { WebSocket, user: 'anna', password: 'wrong' }), { code: 'forbidden' });
@@ -182,11 +182,11 @@ test('removing the user ends the client and its subscriptions', async (context) 
   let ended;
   await ben.subscribe('home.#', () => {}, { onEnd: (error) => (ended = error) });
   await kitchen.run('user', 'remove', 'ben');
-  await until('the end of the subscription', () => ended);
+  await until('the subscription ends', () => ended);
   assert.deepEqual([ended.code, ended.message, ben.state], ['forbidden', 'the user was removed', 'closed']);
 });
 
-test('the dashboard shows what is there and what comes, as text', async (context) => {
+test('the dashboard shows retained and new messages as text', async (context) => {
   const browser = await chromium.launch({ executablePath: process.env.MACULA_BROWSER ?? '/usr/bin/chromium' });
   context.after(() => browser.close());
   const [kitchen] = mesh.nodes;

@@ -1,4 +1,4 @@
-"""Answers calls of `math.sum`, from any node and client of the mesh: `macula_ctl call math.sum '[1, 2, 3]'`."""
+"""Serves `math.sum` to the mesh. Try it with `macula_ctl call math.sum '[1, 2, 3]'`."""
 
 import asyncio
 import sys
@@ -7,14 +7,14 @@ import macula
 
 
 def add(call: macula.Call) -> float:
-    """What is not a list of numbers is the caller's error."""
+    """Returns the sum of a list of numbers. Any exception is reported to the caller."""
     return float(sum(call.content))
 
 
 async def main(address: str) -> None:
     async with macula.connect(address) as mesh:
         await mesh.serve("math.sum", add)
-        print("answering math.sum; Ctrl-C ends this", flush=True)
+        print("answering math.sum; press Ctrl-C to stop", flush=True)
         await mesh.closed()
 
 

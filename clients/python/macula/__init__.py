@@ -1,12 +1,12 @@
-"""A client of a Macula mesh: publish, subscribe, call and answer over one WebSocket.
+"""Macula client for asyncio: publish/subscribe and RPC over one WebSocket.
 
     async with macula.connect("ws://127.0.0.1:8081", user="anna", password="secret") as mesh:
         await mesh.publish("home.light", "on")
         async for message in await mesh.subscribe("home.#"):
             print(message.topic, message.content)
 
-A lost connection is opened again, and goes on where it was: each subscription gets what was published meanwhile, once,
-or else `on_gap` is called.
+The client reconnects automatically and resumes its session. Each subscription then receives the messages that
+it missed exactly once. If that is not possible, `on_gap` is called.
 """
 
 from ._content import Content

@@ -1,4 +1,4 @@
-"""Contents of messages, calls and answers, as the gateway writes them."""
+"""Encoding of payloads and messages in the gateway's JSON format."""
 
 import base64
 import json
@@ -7,10 +7,10 @@ from typing import Any
 from ._errors import MaculaError
 
 MESSAGE_BYTES_MAX = 8 * 1024 * 1024
-"""The gateway closes a connection on which a longer message comes."""
+"""Maximum message size. The gateway closes the connection if it is exceeded."""
 
 Content = Any
-"""Text (`str`), bytes, or whatever JSON can hold."""
+"""A payload: `str`, bytes, or any JSON-serializable value."""
 
 
 def encode(content: Content) -> dict[str, Any]:
@@ -27,18 +27,18 @@ def decode(message: dict[str, Any]) -> Content:
 
 
 def serialize(message: dict[str, Any]) -> str:
-    """Raises for what the gateway could not read, and so could not answer."""
+    """Encodes a message as JSON. Raises if the gateway would be unable to parse it and respond."""
     try:
         text = json.dumps(message, allow_nan=False)
     except ValueError as error:
-        raise MaculaError("invalid", f"this cannot be sent as JSON: {error}") from error
+        raise MaculaError("invalid", f"the content cannot be encoded as JSON: {error}") from error
     if len(text) > MESSAGE_BYTES_MAX:
-        raise MaculaError("invalid", "the content is too long: it may have up to 1 MiB")
+        raise MaculaError("invalid", "the content is too large: the limit is 1 MiB")
     return text
 
 
 def parse(text: str | bytes) -> Any:
-    """Reads a message of the gateway. One that raised would be sent again after each reconnect."""
+    """Parses a message, tolerating huge integers. A failure would recur each time the message is redelivered."""
     try:
         return json.loads(text)
     except ValueError:
@@ -46,7 +46,7 @@ def parse(text: str | bytes) -> Any:
 
 
 def _integer(digits: str) -> int | float:
-    """Python refuses to convert integers with thousands of digits."""
+    """Parses an integer, falling back to a float if it exceeds Python's limit on digits."""
     try:
         return int(digits)
     except ValueError:

@@ -1,16 +1,16 @@
-"""What can go wrong."""
+"""Error types."""
 
 from typing import Any
 
 
 class MaculaError(Exception):
-    """Why something did not work. `code` is for programs, the text for people."""
+    """An error from the client or gateway. Match on `code`; the message is meant for humans."""
 
     def __init__(self, code: str, message: str, hint: str | None = None, may_have_run: bool = False) -> None:
         super().__init__(f"{message} ({hint})" if hint else message)
         self.code = code
         self.may_have_run = may_have_run
-        """Whether a call may have reached its handler, so that repeating it could do the same twice."""
+        """Whether the call may have reached its handler, in which case a retry could run it twice."""
 
     @classmethod
     def read(cls, error: dict[str, Any]) -> "MaculaError":
@@ -18,10 +18,10 @@ class MaculaError(Exception):
 
 
 class Unsent(MaculaError):
-    """There is no connection for a request. Nobody has seen it, so it may be sent over the next one."""
+    """The request was not sent because there is no connection, so it is safe to retry."""
 
     def __init__(self) -> None:
-        super().__init__("unreachable", "there is no connection")
+        super().__init__("unreachable", "not connected")
 
 
 def unreachable(message: str, may_have_run: bool = False) -> MaculaError:

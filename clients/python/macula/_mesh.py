@@ -1,4 +1,4 @@
-"""The connection: requests, what is resumed, and calls that are answered here."""
+"""The gateway connection: requests, session resumption and incoming calls."""
 
 import asyncio
 import inspect
@@ -19,68 +19,69 @@ from websockets.protocol import State
 from . import _watchdog
 from ._content import MESSAGE_BYTES_MAX, Content, decode, encode, parse, serialize
 from ._errors import MaculaError, Unsent, unreachable
-from ._subscription import Handled, Message, Subscription
+from ._subscription import AckTracker, Message, Subscription
 from ._watchdog import WatchedConnection
 
 log = logging.getLogger("macula")
 
-PAUSE_MIN = 0.5
-"""Seconds before the first try to reconnect; they double with each further one."""
-PAUSE_MAX = 30.0
+BACKOFF_MIN = 0.5
+"""Initial reconnection delay in seconds. It doubles after each failed attempt."""
+BACKOFF_MAX = 30.0
 
-PATIENCE = 10.0
-"""How many seconds requests wait for a lost connection to return."""
+RECONNECT_WAIT = 10.0
+"""Maximum number of seconds that a request waits for the client to reconnect."""
 
 TRIES_MAX = 5
-"""How often the same is asked for if the connection breaks each time."""
+"""Maximum number of attempts for a request that is interrupted by disconnections."""
 
-TAKEN_EVERY = 0.1
-"""Seconds between two reports to the gateway of what was handled."""
+ACK_INTERVAL = 0.1
+"""Seconds between acknowledgements of handled messages."""
 
 SIGN_IN_TIMEOUT = 15.0
-"""Seconds that the gateway may take to answer `hello`."""
+"""Seconds allowed for the gateway to respond to `hello`."""
 
 ANSWER_TIMEOUT = 30.0
-"""Seconds that the gateway may take to answer a request that it has received."""
+"""Seconds allowed for the gateway to respond to a request that it has received."""
 
 CALL_GRACE = 5.0
-"""Seconds that it may take beyond the timeout of a call."""
+"""Seconds added to a call's timeout when waiting for the gateway's response."""
 
 CLOSE_TIMEOUT = 2.0
 """Seconds that `close` waits for the gateway."""
 
 REPLACED = 4001
+"""Close code sent when another connection takes over the session."""
 REFUSED = 1008
-"""The close code that says: another connection took over the session."""
+"""Close code sent when the gateway rejects or disconnects the user."""
 
 
 @dataclass(frozen=True)
 class Call:
-    """A call that is to be answered."""
+    """An incoming call, passed to its handler."""
 
     content: Content
     caller: str
-    """The id of the node that calls, or of the client's gateway."""
+    """Id of the calling node, or of the calling client's gateway."""
     timeout: float
-    """How many seconds the caller waits."""
+    """The caller's timeout in seconds."""
 
 
 @dataclass(frozen=True)
 class Published:
-    """Who got a message."""
+    """Delivery report of a published message."""
 
     reached: int
-    """How many nodes and subscriptions."""
+    """Number of nodes and subscriptions that received the message."""
     missed: int
-    """How many others should have."""
+    """Number of nodes and subscriptions that should have received it but did not."""
 
 
 @dataclass(frozen=True)
 class Gap:
-    """Subscriptions may have missed messages."""
+    """A notification that subscriptions may have missed messages."""
 
     lost: int | None
-    """How many were dropped; `None` if the gateway no longer had the session, so that nobody knows."""
+    """Number of dropped messages, or `None` if the session was lost and the number is unknown."""
 
 
 Handler = Callable[[Call], Content | Awaitable[Content]]
@@ -88,18 +89,18 @@ Handler = Callable[[Call], Content | Awaitable[Content]]
 
 @dataclass
 class _Interest:
-    """What is subscribed to at the gateway, for one or more subscriptions here."""
+    """One subscription at the gateway, shared by all local subscriptions with the same pattern and group."""
 
     ids: set[int] = field(default_factory=set)
-    """The requests that subscribed in this session. Messages that are on their way may still name an earlier one."""
+    """Ids of this session's subscribe requests. In-flight messages may still carry an older id."""
     is_active: bool = False
     subscriptions: dict[Subscription, int] = field(default_factory=dict)
-    """Each with the request that brings its retained values."""
+    """Maps each local subscription to the id of the request that delivers its retained values."""
 
 
 @dataclass
 class _Request:
-    """A request that waits for its answer."""
+    """A request awaiting its response."""
 
     answer: asyncio.Future[Any]
     seconds_left: float
@@ -107,23 +108,23 @@ class _Request:
 
 
 class _Served:
-    """A procedure that is answered here."""
+    """A procedure served by this client."""
 
     def __init__(self, handler: Handler, concurrency: int | None) -> None:
         self._handler = handler
-        self._turns = asyncio.Semaphore(concurrency) if concurrency else nullcontext()
+        self._permits = asyncio.Semaphore(concurrency) if concurrency else nullcontext()
 
     async def answer(self, call: Call) -> Content:
-        async with self._turns:
+        async with self._permits:
             result = self._handler(call)
             return await result if inspect.isawaitable(result) else result
 
 
 class connect:
-    """Connects to a gateway: the address of `gateway.http`, as in `ws://127.0.0.1:8081`.
+    """Connects to a gateway's `gateway.http` listener, such as `ws://127.0.0.1:8081`.
 
-    Use it as `async with connect(…) as mesh`, or `mesh = await connect(…)` and `await mesh.close()`.
-    `on_gap` is called when subscriptions may have missed messages; by default, a warning is logged.
+    Use `async with connect(…) as mesh`, or `mesh = await connect(…)` followed by `await mesh.close()`.
+    `on_gap` is called when subscriptions may have missed messages. By default, a warning is logged.
     """
 
     def __init__(
@@ -154,7 +155,7 @@ class Mesh:
     def __init__(
         self, address: str, user: str | None, password: str | None, on_gap: Callable[[Gap], object] | None = None
     ) -> None:
-        # Whoever has the address of the HTTP port has this one, too.
+        # Accept `http://` URLs too, because HTTP and WebSocket share a port.
         self._address = re.sub("^http", "ws", address).rstrip("/") + "/v1/socket"
         self._login = {"user": user, "password": password}
         self._on_gap = on_gap
@@ -168,11 +169,11 @@ class Mesh:
         self._interests: dict[tuple[str, str | None], _Interest] = {}
         self._procedures: dict[str, _Served] = {}
         self._calls: dict[int, asyncio.Task[None]] = {}
-        self._handled = Handled()
-        self._told = 0
+        self._acks = AckTracker()
+        self._acknowledged = 0
         # Whether the session is new and may still lack subscriptions.
         self._must_subscribe = False
-        # How many of the messages that the session has dropped were reported.
+        # Number of dropped messages already reported for this session.
         self._lost_total = 0
         self._background: set[asyncio.Task[Any]] = set()
         self._opened = asyncio.Event()
@@ -181,18 +182,18 @@ class Mesh:
         self._runner: asyncio.Task[None] | None = None
 
     async def subscribe(self, pattern: str, *, retained: bool = False, group: str | None = None) -> Subscription:
-        """Subscribes to a topic, or to all that a pattern matches: `*` is one segment, `#` any number.
+        """Subscribes to a topic or pattern. In a pattern, `*` matches one segment and `#` any number.
 
-        With `retained`, the last values of these topics come first. Of all subscribers of a `group`, one gets each
-        message.
+        With `retained`, the retained values of matching topics are delivered first. With `group`, each
+        message goes to only one member of that queue group.
         """
-        await self._is_open()
+        await self._wait_until_open()
         subscription = Subscription(pattern, group, retained, self._leave)
         interest = self._interests.setdefault((pattern, group), _Interest())
         interest.subscriptions[subscription] = 0
         try:
             if retained or not interest.is_active:
-                await self._insist(lambda: self._announce(interest, subscription), lambda: self._sessions)
+                await self._retry(lambda: self._send_subscribe(interest, subscription), lambda: self._sessions)
         except BaseException:
             self._forget(subscription)
             subscription.release()
@@ -210,58 +211,58 @@ class Mesh:
         headers: dict[str, str] | None = None,
         content_type: str | None = None,
     ) -> Published:
-        """Publishes to a topic.
+        """Publishes a message.
 
-        With `retained`, later subscribers get it as well, for `lifetime` seconds if given. With `acknowledged`, it
-        returns when all subscribers have the message.
+        With `retained`, future subscribers also receive it, for `lifetime` seconds if that is set. With
+        `acknowledged`, waits until all subscribers have acknowledged it.
         """
-        how: dict[str, Any] = {"retain": retained, "acknowledged": acknowledged, "headers": headers}
-        how |= {"content_type": content_type, "for_ms": None if lifetime is None else _ms("lifetime", lifetime)}
-        answer = await self._ask_once_open("publish", topic=topic, **encode(content), **how)
+        options: dict[str, Any] = {"retain": retained, "acknowledged": acknowledged, "headers": headers}
+        options |= {"content_type": content_type, "for_ms": None if lifetime is None else _ms("lifetime", lifetime)}
+        answer = await self._request_once_open("publish", topic=topic, **encode(content), **options)
         return Published(answer["reached"], answer["missed"])
 
     async def call(
         self, procedure: str, content: Content = b"", *, timeout: float = 5.0, idempotent: bool = False
     ) -> Content:
-        """Calls a procedure, and returns its result. Cancelling this stops it."""
+        """Calls a procedure and returns its result. Cancelling the task cancels the call."""
         request = self._new_id()
-        how: dict[str, Any] = {"timeout_ms": _ms("timeout", timeout), "idempotent": idempotent}
+        options: dict[str, Any] = {"timeout_ms": _ms("timeout", timeout), "idempotent": idempotent}
         try:
-            answer = await self._ask_once_open("call", request, procedure=procedure, **encode(content), **how)
+            answer = await self._request_once_open("call", request, procedure=procedure, **encode(content), **options)
         except asyncio.CancelledError:
-            # Sending may have to wait, and the caller must not.
+            # Send in the background, so that a full socket buffer does not block the caller.
             self._spawn(self._send({"do": "cancel", "id": request}))
             raise
         return decode(answer)
 
     async def serve(self, procedure: str, handler: Handler, *, concurrency: int | None = None) -> None:
-        """Answers calls of a procedure, from this and any other node. What `handler` raises is the caller's error.
+        """Registers a handler for a procedure. Exceptions raised by `handler` are returned to the caller.
 
-        With `concurrency`, it works on so many calls at once, and others wait.
+        `concurrency` limits the number of simultaneous calls. Further calls are queued.
         """
         if concurrency and not concurrency >= 1:
             raise ValueError("`concurrency` must be 1 or more")
-        await self._is_open()
+        await self._wait_until_open()
         if procedure in self._procedures:
-            raise MaculaError("conflict", f"{procedure} is served already")
+            raise MaculaError("conflict", f"{procedure} is already being served")
         self._procedures[procedure] = _Served(handler, concurrency)
         try:
-            await self._insist(lambda: self._ask("serve", procedure=procedure), lambda: self._connections)
+            await self._retry(lambda: self._request("serve", procedure=procedure), lambda: self._connections)
         except BaseException:
             self._procedures.pop(procedure, None)
             raise
 
     async def unserve(self, procedure: str) -> None:
-        """Answers no further calls of this procedure."""
+        """Unregisters a procedure."""
         if self._procedures.pop(procedure, None) and self._opened.is_set():
-            await self._ask("unserve", procedure=procedure)
+            await self._request("unserve", procedure=procedure)
 
     async def closed(self) -> None:
-        """Waits until the connection has ended for good, and raises why, if it was not closed here."""
+        """Waits until the client has closed permanently. Raises the cause unless `close` was called."""
         await asyncio.shield(self._ended)
 
     async def close(self) -> None:
-        """Ends the connection, and everything on it."""
+        """Closes the connection, ending all subscriptions, procedures and pending requests."""
         try:
             with suppress(TimeoutError):
                 async with asyncio.timeout(CLOSE_TIMEOUT):
@@ -278,10 +279,10 @@ class Mesh:
             await asyncio.wait([self._runner], timeout=CLOSE_TIMEOUT)
 
     async def _start(self) -> "Mesh":
-        """Fails if the gateway cannot be reached or does not let the user in."""
+        """Makes the first connection. Raises if the gateway is unreachable or refuses the user."""
         if not self._runner:
             self._runner = asyncio.create_task(self._run())
-            # However it ends, nobody is left waiting for it.
+            # Wake all waiters, regardless of how the task ends.
             self._runner.add_done_callback(lambda _: self._end(None))
         try:
             await self._settled(None)
@@ -293,9 +294,9 @@ class Mesh:
         return self
 
     async def _run(self) -> None:
-        """Connects, again and again."""
-        # Why the gateway ended the last connection that was signed in, if it did.
-        dismissal = ""
+        """Connects, and reconnects with backoff until the client closes."""
+        # The gateway's reason for closing the last authenticated connection, if it gave one.
+        close_reason = ""
         while True:
             connections = self._connections
             try:
@@ -304,37 +305,39 @@ class Mesh:
             except MaculaError as error:
                 lost = error
             except Exception as error:
-                # A bad port is a ValueError, a proxy may need a missing module, and so on.
+                # For example, an invalid port raises ValueError, and a proxy may need a missing module.
                 lost = self._unreachable(str(error) or type(error).__name__)
             if self._is_closing:
                 return
-            farewell = self._socket.protocol.close_rcvd if self._socket else None
-            if farewell and farewell.reason and lost.code == "unreachable":
-                lost = self._unreachable(farewell.reason)
+            close_frame = self._socket.protocol.close_rcvd if self._socket else None
+            if close_frame and close_frame.reason and lost.code == "unreachable":
+                lost = self._unreachable(close_frame.reason)
             if self._connections > connections:
-                dismissal = farewell.reason if farewell and farewell.code == REFUSED else ""
-            elif dismissal and lost.code == "forbidden":
-                # The gateway has revoked these credentials, so further attempts are useless.
-                return self._end(MaculaError("forbidden", dismissal))
+                close_reason = close_frame.reason if close_frame and close_frame.code == REFUSED else ""
+            elif close_reason and lost.code == "forbidden":
+                # The credentials were revoked, so do not retry.
+                return self._end(MaculaError("forbidden", close_reason))
             self._lost(lost)
-            # Who was never let in has a wrong address or password.
-            if (farewell and farewell.code == REPLACED) or not self._connections:
+            # Give up if the session was taken over, or if the first attempt failed (wrong address or
+            # password).
+            if (close_frame and close_frame.code == REPLACED) or not self._connections:
                 return self._end(lost)
             level = logging.WARNING if lost.code == "forbidden" else logging.INFO
             log.log(level, "lost the connection; reconnecting: %s", lost, extra={"error": lost})
-            pause = min(PAUSE_MIN * 2 ** min(self._failures, 16), PAUSE_MAX)
+            pause = min(BACKOFF_MIN * 2 ** min(self._failures, 16), BACKOFF_MAX)
             self._failures += 1
-            # Not all clients of a gateway that restarts come in the same moment.
+            # Add jitter, so that clients do not all reconnect at once after a gateway restart.
             await asyncio.sleep(pause * random.uniform(0.75, 1.25))
 
     def _unreachable(self, cause: str) -> MaculaError:
-        """The address, and that of a proxy, may hold a password."""
+        """Builds an `unreachable` error, removing any credentials from gateway and proxy URLs."""
         hidden = [re.sub(r"(//|^)\S*@", r"\1", text) for text in (self._address, cause)]
         return unreachable(": ".join(hidden), bool(self._session))
 
     async def _connect(self) -> None:
-        """Signs in, and handles all that comes until the connection is lost."""
-        # The library's pings keep the gateway's side alive. Their answers may wait behind a large message.
+        """Signs in and handles incoming messages until the connection is lost."""
+        # WebSocket pings are only keep-alives. They get no timeout, because a large message can delay the
+        # pong.
         opened = await open_socket(
             self._address, max_size=MESSAGE_BYTES_MAX, ping_timeout=None, create_connection=WatchedConnection
         )
@@ -346,21 +349,21 @@ class Mesh:
             done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
             done.pop().result()
         finally:
-            # This also wakes tasks that wait to send.
+            # Aborting also wakes tasks that are blocked on sending.
             socket.transport.abort()
             for task in tasks:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
 
     async def _sign_in(self, socket: WatchedConnection) -> None:
-        resume = {"session": self._session, "after": self._handled.up_to} if self._session else None
+        resume = {"session": self._session, "after": self._acks.up_to} if self._session else None
         hello = {"id": self._new_id(), "do": "hello", **self._login, "confirm": True, "resume": resume}
         try:
             async with asyncio.timeout(SIGN_IN_TIMEOUT):
                 await socket.send(serialize({name: value for name, value in hello.items() if value is not None}))
                 text = await socket.recv()
         except TimeoutError:
-            raise self._unreachable("it does not answer") from None
+            raise self._unreachable("the gateway is not responding") from None
         try:
             answer = parse(text)
             if "error" in answer:
@@ -368,11 +371,11 @@ class Mesh:
             welcome = answer["ok"]
             self._session, is_resumed = welcome["session"], welcome["resumed"]
         except (ValueError, TypeError, KeyError):
-            raise self._unreachable("it does not speak the protocol of a gateway") from None
+            raise self._unreachable("the server does not speak the gateway protocol") from None
         if not is_resumed:
-            # What is left of the former session is done with; this one begins to count anew.
-            self._handled = Handled()
-            self._told = 0
+            # Discard the old session's state. Sequence numbers start again in the new one.
+            self._acks = AckTracker()
+            self._acknowledged = 0
             self._lost_total = 0
             self._sessions += 1
             self._must_subscribe = True
@@ -385,7 +388,7 @@ class Mesh:
             self._receive(parse(text))
 
     async def _watch(self, socket: WatchedConnection) -> None:
-        """Raises once the connection makes no progress."""
+        """Raises when the connection stalls."""
         watchdog = socket.watchdog
         while not watchdog.is_stalled:
             if watchdog.ping_at is None and (watchdog.is_quiet or self._requests):
@@ -393,65 +396,68 @@ class Mesh:
                 self._spawn(self._ping(socket))
             await asyncio.sleep(_watchdog.TICK)
             watchdog.tick()
-        raise self._unreachable("it does not answer")
+        raise self._unreachable("the gateway is not responding")
 
     async def _ping(self, socket: WatchedConnection) -> None:
-        """The answer shows that the gateway has all earlier requests, and that none of their answers is on its way.
+        """Pings the gateway and advances request timeouts.
 
-        Only such rounds count against a request, so a slow connection lets none expire.
+        The reply proves that the gateway has received all earlier requests and that no response is still in
+        transit. Only completed pings count towards a timeout, so requests do not expire on a slow connection.
         """
         earlier = list(self._requests.items())
         with suppress(MaculaError):
-            await self._ask("ping")
+            await self._request("ping")
         socket.watchdog.ping_at = None
         for number, request in earlier:
             if request.seconds_left > 0:
                 request.seconds_left -= _watchdog.TICK
             elif number in self._requests:
-                self._settle(number, MaculaError("timeout", "the gateway did not answer the request", None, True))
+                self._settle(number, MaculaError("timeout", "the gateway did not respond to the request", None, True))
 
     async def _maintain(self) -> None:
         await self._restore()
         while True:
-            await asyncio.sleep(TAKEN_EVERY)
+            await asyncio.sleep(ACK_INTERVAL)
             await self._report()
 
     async def _restore(self) -> None:
-        """Takes up everything where it was."""
+        """Restores subscriptions and procedures after connecting."""
         if self._must_subscribe:
             interests = list(self._interests.values())
             for interest in interests:
-                if interest.subscriptions and (refusal := await self._again(self._announce(interest, None))):
+                if interest.subscriptions and (
+                    refusal := await self._try_restore(self._send_subscribe(interest, None))
+                ):
                     self._withdraw(interest, refusal)
             self._must_subscribe = False
             if interests:
                 self._report_gap(None)
         for procedure in list(self._procedures):
-            await self._again(self._ask("serve", procedure=procedure))
+            await self._try_restore(self._request("serve", procedure=procedure))
         self._connections += 1
         self._failures = 0
         self._opened.set()
 
     @staticmethod
-    async def _again(request: Awaitable[Any]) -> MaculaError | None:
-        """Returns a refusal: what the user may no longer do must not keep the rest from going on."""
+    async def _try_restore(request: Awaitable[Any]) -> MaculaError | None:
+        """Awaits a request, returning a refusal instead of raising it so that the rest can still be restored."""
         try:
             await request
         except MaculaError as error:
             if error.code in ("unreachable", "timeout", "overloaded"):
                 raise
-            log.error("could not go on with everything: %s", error)
+            log.error("failed to restore a subscription or procedure: %s", error)
             return error
         return None
 
     def _withdraw(self, interest: _Interest, error: MaculaError) -> None:
-        """The gateway has ended a subscription, or refuses to make it again."""
+        """Stops the local subscriptions of a pattern that the gateway ended or refused to restore."""
         for subscription in list(interest.subscriptions):
             self._forget(subscription)
             subscription.stop(error)
 
     def _note_lost_total(self, total: int) -> None:
-        """The session has dropped `total` messages since it began."""
+        """Reports a gap if `total`, the number of messages dropped in this session, has increased."""
         if total > self._lost_total:
             self._report_gap(total - self._lost_total)
             self._lost_total = total
@@ -472,13 +478,15 @@ class Mesh:
         self._spawn(report())
 
     def _spawn(self, work: Coroutine[Any, Any, Any]) -> None:
-        """The event loop keeps only weak references to tasks."""
+        """Runs `work` in the background, holding a reference because the event loop only keeps weak ones."""
         task = asyncio.create_task(work)
         self._background.add(task)
         task.add_done_callback(self._background.discard)
 
-    async def _announce(self, interest: _Interest, newest: Subscription | None) -> None:
-        """Subscribes under a new number, which is in each message. Retained values are only for those who asked now."""
+    async def _send_subscribe(self, interest: _Interest, newest: Subscription | None) -> None:
+        """Subscribes under a new request id, which routes retained values only to the requesting
+        subscriptions.
+        """
         request = self._new_id()
         asking = [newest] if newest else list(interest.subscriptions)
         interest.subscriptions.update({subscription: request for subscription in asking})
@@ -486,15 +494,15 @@ class Mesh:
         subscription = asking[0]
         retained = any(asking.retained for asking in asking)
         names = {"pattern": subscription.pattern, "group": subscription.group}
-        await self._ask("subscribe", request, **names, retained=retained)
+        await self._request("subscribe", request, **names, retained=retained)
         interest.is_active = True
 
     async def _leave(self, subscription: Subscription) -> None:
         if self._forget(subscription) and self._opened.is_set():
-            await self._ask("unsubscribe", pattern=subscription.pattern, group=subscription.group)
+            await self._request("unsubscribe", pattern=subscription.pattern, group=subscription.group)
 
     def _forget(self, subscription: Subscription) -> bool:
-        """Whether it was the last with this pattern."""
+        """Removes a subscription and returns whether it was the last one with its pattern and group."""
         key = (subscription.pattern, subscription.group)
         interest = self._interests.get(key)
         if not interest or interest.subscriptions.pop(subscription, None) is None or interest.subscriptions:
@@ -543,7 +551,7 @@ class Mesh:
             for subscription, asked in interest.subscriptions.items()
             if not is_retained or (subscription.retained and asked in ids)
         ]
-        handled = self._handled
+        handled = self._acks
         if not handled.begin(number, len(subscriptions)):
             return
         headers, content_type = message.get("headers", {}), message.get("content_type")
@@ -555,92 +563,92 @@ class Mesh:
         about = {"do": "answer", "call": call["number"]}
         try:
             asked = Call(decode(call), call["caller"], call["timeout_ms"] / 1000)
-            # JSON cannot hold everything: that is an error of the handler as well.
+            # Encoding is inside the `try`, because an unserializable result is also a handler error.
             answer = serialize(about | encode(await self._procedures[call["procedure"]].answer(asked)))
         except Exception as error:
-            # The gateway takes no JSON with half a surrogate pair, which names of files may have.
+            # The gateway rejects unpaired surrogates, which can occur in file names.
             text = str(error)[:65536].encode(errors="replace").decode()
             answer = serialize(about | {"error": text or type(error).__name__})
-        await self._say(answer)
+        await self._send_text(answer)
 
     async def _report(self) -> None:
-        """Tells the gateway which messages it need not keep."""
-        if self._handled.up_to > self._told:
-            self._told = self._handled.up_to
-            await self._send({"do": "taken", "number": self._told})
+        """Acknowledges handled messages, so that the gateway can discard them."""
+        if self._acks.up_to > self._acknowledged:
+            self._acknowledged = self._acks.up_to
+            await self._send({"do": "taken", "number": self._acknowledged})
 
     def _new_id(self) -> int:
         self._last_id += 1
         return self._last_id
 
-    async def _ask(self, what: str, request: int | None = None, **fields: Any) -> Any:
+    async def _request(self, what: str, request: int | None = None, **fields: Any) -> Any:
         request = request or self._new_id()
-        said = {name: value for name, value in fields.items() if value is not None or name == "payload"}
-        text = serialize({"id": request, "do": what, **said})
+        present = {name: value for name, value in fields.items() if value is not None or name == "payload"}
+        text = serialize({"id": request, "do": what, **present})
         socket = self._socket
         if not socket or socket.state is not State.OPEN:
-            # It closes, and its end is not known yet.
+            # The socket is closing, but the connection task has not noticed yet.
             self._opened.clear()
             raise Unsent
         seconds = fields["timeout_ms"] / 1000 + CALL_GRACE if what == "call" else ANSWER_TIMEOUT
         answer = asyncio.get_running_loop().create_future()
         self._requests[request] = _Request(answer, seconds, socket.watchdog.sent_bytes + len(text))
         try:
-            # If this fails, the end of the connection settles the request.
-            await self._say(text)
+            # If sending fails, the disconnection fails the request.
+            await self._send_text(text)
             return await answer
         finally:
             self._requests.pop(request, None)
             answer.cancel()
 
     async def _send(self, message: dict[str, Any]) -> None:
-        await self._say(serialize(message))
+        await self._send_text(serialize(message))
 
-    async def _ask_once_open(self, what: str, request: int | None = None, **fields: Any) -> Any:
+    async def _request_once_open(self, what: str, request: int | None = None, **fields: Any) -> Any:
         while True:
-            await self._is_open()
+            await self._wait_until_open()
             with suppress(Unsent):
-                return await self._ask(what, request, **fields)
+                return await self._request(what, request, **fields)
 
-    async def _insist(self, ask: Callable[[], Awaitable[Any]], begun: Callable[[], int]) -> None:
-        """Asks, and does so again if the connection breaks before the answer comes.
+    async def _retry(self, attempt: Callable[[], Awaitable[Any]], generation: Callable[[], int]) -> None:
+        """Runs `attempt`, retrying if the connection breaks before the response arrives.
 
-        If the next connection has taken it up by itself, `begun` returns another number.
+        Stops early if `generation` changes, which means that the reconnection already repeated the request.
         """
         for tries in range(1, TRIES_MAX + 1):
-            await self._is_open()
-            before = begun()
+            await self._wait_until_open()
+            before = generation()
             try:
-                await ask()
+                await attempt()
                 return
             except MaculaError as error:
                 if error.code != "unreachable" or tries == TRIES_MAX:
                     raise
-            await self._is_open()
-            if begun() != before:
+            await self._wait_until_open()
+            if generation() != before:
                 return
 
-    async def _say(self, text: str) -> None:
+    async def _send_text(self, text: str) -> None:
         if self._socket:
             self._socket.watchdog.sent_bytes += len(text)
             with suppress(ConnectionClosed):
                 await self._socket.send(text)
 
-    async def _is_open(self) -> None:
-        await self._settled(PATIENCE)
+    async def _wait_until_open(self) -> None:
+        await self._settled(RECONNECT_WAIT)
         if self._ended.done():
             raise self._ended.exception() or unreachable("the connection was closed")
         if not self._opened.is_set():
-            raise unreachable(str(self._unreachable("it does not answer")))
+            raise unreachable(str(self._unreachable("the gateway is not responding")))
 
-    async def _settled(self, patience: float | None) -> None:
-        """Waits until there is a connection, or will be none any more."""
+    async def _settled(self, timeout: float | None) -> None:
+        """Waits until the client is connected or permanently closed, or until `timeout` expires."""
         if self._opened.is_set():
             return
         opened = asyncio.ensure_future(self._opened.wait())
         either: set[asyncio.Future[Any]] = {opened, self._ended}
         try:
-            await asyncio.wait(either, timeout=patience, return_when=asyncio.FIRST_COMPLETED)
+            await asyncio.wait(either, timeout=timeout, return_when=asyncio.FIRST_COMPLETED)
         finally:
             opened.cancel()
 
@@ -661,7 +669,7 @@ class Mesh:
                 subscription.stop(error)
         if error:
             self._ended.set_exception(error)
-            # Not everybody waits for it.
+            # Mark the exception as retrieved, so that asyncio does not warn if `closed` is never awaited.
             self._ended.exception()
         else:
             self._ended.set_result(None)

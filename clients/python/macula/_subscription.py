@@ -1,4 +1,4 @@
-"""Subscriptions, and which of their messages were handled."""
+"""Subscriptions and acknowledgement tracking."""
 
 import asyncio
 from collections.abc import Callable
@@ -10,33 +10,33 @@ from ._errors import MaculaError
 
 @dataclass(frozen=True)
 class Message:
-    """What was published."""
+    """A received message."""
 
     topic: str
     content: Content
-    """Text, bytes, or what the JSON says."""
+    """A `str`, bytes, or a parsed JSON value."""
     headers: dict[str, str] = field(default_factory=dict)
     content_type: str | None = None
-    """Where it does not follow from the content."""
+    """Media type, if it is not implied by the content."""
     is_retained: bool = False
     """Whether it was published before the subscription was made."""
 
 
-class Handled:
-    """Which messages were handled: the gateway keeps the others, and sends them again over the next connection."""
+class AckTracker:
+    """Tracks handled messages. The gateway redelivers unacknowledged ones after a reconnection."""
 
     def __init__(self) -> None:
         self._last = 0
-        # Those that somebody has or waits for, in order, and with how many subscriptions.
+        # Unhandled messages in order, each with the number of subscriptions that have yet to handle it.
         self._open: dict[int, int] = {}
 
     @property
     def up_to(self) -> int:
-        """All messages up to this one were handled."""
+        """Highest sequence number up to which all messages have been handled."""
         return next(iter(self._open), self._last + 1) - 1
 
     def begin(self, number: int, subscriptions: int) -> bool:
-        """Whether this message is new."""
+        """Starts tracking a message. Returns `False` for a duplicate."""
         if number <= self._last:
             return False
         self._last = number
@@ -45,7 +45,7 @@ class Handled:
         return True
 
     def end(self, number: int) -> None:
-        """One subscription is done with this message."""
+        """Records that one subscription has handled the message."""
         if number in self._open:
             self._open[number] -= 1
             if not self._open[number]:
@@ -53,9 +53,9 @@ class Handled:
 
 
 class Subscription:
-    """Messages of a topic or pattern: `async for message in subscription`.
+    """An async iterator over the messages of a topic or pattern.
 
-    A message counts as handled when the next one is asked for. `await subscription.end()` ends it.
+    A message is acknowledged when the next one is requested. Call `await subscription.end()` to unsubscribe.
     """
 
     def __init__(
@@ -68,18 +68,18 @@ class Subscription:
         self._waiting: asyncio.Queue[tuple[Message, Callable[[], None]] | None] = asyncio.Queue()
         self._done: Callable[[], None] | None = None
         self.error: MaculaError | None = None
-        """Why it ended by itself."""
+        """The error that ended the subscription, if any."""
 
     def put(self, message: Message, done: Callable[[], None]) -> None:
         self._waiting.put_nowait((message, done))
 
     def stop(self, error: MaculaError | None) -> None:
-        """No more messages come."""
+        """Ends the iteration after the queued messages, raising `error` if it is set."""
         self.error = error
         self._waiting.put_nowait(None)
 
     def release(self) -> None:
-        """Counts all its messages as handled. Otherwise the gateway would stop sending to the other subscriptions."""
+        """Acknowledges all queued messages, so that the gateway keeps sending to the other subscriptions."""
         self._settle()
         for _ in range(self._waiting.qsize()):
             waiting = self._waiting.get_nowait()
@@ -102,12 +102,12 @@ class Subscription:
         self._settle()
         waiting = await self._waiting.get()
         if waiting is None:
-            # Whoever asks again gets the same answer.
+            # Put the end marker back, so that later calls also see it.
             self._waiting.put_nowait(None)
             if self.error:
                 raise self.error
             raise StopAsyncIteration
-        # Another task may have taken a message meanwhile.
+        # Another task may have taken a message while this one was waiting.
         self._settle()
         message, self._done = waiting
         return message

@@ -1,35 +1,37 @@
-"""Liveness of a connection, measured in bytes: a gateway that is still sending a large message is not silent."""
+"""Stall detection. Progress is measured in bytes, so a large message in transit is not mistaken for silence."""
 
 from typing import Any
 
 from websockets.asyncio.client import ClientConnection
 
 TICK = 5.0
-"""Seconds between two checks. Counting them, not the time, keeps a blocked event loop from ending a good connection."""
+"""Seconds between checks. Ticks are counted, not timed, so a blocked event loop does not cause a
+disconnection.
+"""
 
 PING_TICKS = 3
-"""Ticks until a quiet gateway is pinged."""
+"""Number of idle ticks before the gateway is pinged."""
 
 STALLED_TICKS = 7
-"""Ticks without progress until the connection counts as lost. The gateway sends a WebSocket ping every 20 s."""
+"""Number of ticks without progress before disconnecting. The gateway sends a WebSocket ping every 20 s."""
 
 PROGRESS_BYTES = 4096
-"""So many received bytes explain why the answer to a ping is late: it waits behind them."""
+"""Number of bytes that indicates a transfer in progress, which may delay the reply to a ping."""
 
 UPLOAD_BYTES_PER_TICK = 5000
-"""The slowest upload that is waited for."""
+"""Minimum upload rate that the watchdog tolerates."""
 
 
 class Watchdog:
-    """Notices a connection that makes no progress."""
+    """Detects a stalled connection."""
 
     def __init__(self) -> None:
         self.sent_bytes = 0
         self.ping_at: int | None = None
-        """How many sent bytes are in front of the ping that is not answered yet."""
-        # How many sent bytes the gateway must have by now.
+        """Value of `sent_bytes` when the outstanding ping was sent."""
+        # Number of sent bytes that the gateway should have received by now.
         self._arrived_bytes = 0
-        # Both since the last progress.
+        # Both counters are reset on progress.
         self._ticks = 0
         self._received_bytes = 0
 
@@ -46,13 +48,13 @@ class Watchdog:
         self._arrived_bytes = min(self._arrived_bytes + UPLOAD_BYTES_PER_TICK, self.sent_bytes)
 
     def received(self, count: int) -> None:
-        """Anything is progress, unless a ping is overdue: then a download or an upload must be holding it up."""
+        """Records received bytes. While a ping is outstanding, only a large transfer counts as progress."""
         self._received_bytes += count
         if self.ping_at is None or max(self._received_bytes, self.ping_at - self._arrived_bytes) >= PROGRESS_BYTES:
             self._progress()
 
     def answered(self, sent_bytes: int) -> None:
-        """A request is answered, with which `sent_bytes` had been sent."""
+        """Records a response, which proves that the gateway received the first `sent_bytes` bytes."""
         self._arrived_bytes = max(self._arrived_bytes, sent_bytes)
         self._progress()
 

@@ -1,4 +1,4 @@
-"""A real node with a gateway, and a connection to it that a test can cut."""
+"""Test fixtures: a real node with a gateway, and a proxy that can interrupt connections."""
 
 import asyncio
 import json
@@ -9,14 +9,14 @@ from pathlib import Path
 
 import pytest
 
-PATIENCE = 20
+TIMEOUT = 20
 PROGRAM = os.environ.get("MACULA_CTL", "macula_ctl")
 
 
-async def until(what, look):
-    """Waits until `look` returns something, and returns that."""
-    async with asyncio.timeout(PATIENCE):
-        while not (found := look()):
+async def until(what, probe):
+    """Polls `probe` until it returns a truthy value, and returns that value."""
+    async with asyncio.timeout(TIMEOUT):
+        while not (found := probe()):
             await asyncio.sleep(0.02)
     assert found, what
     return found
@@ -31,14 +31,14 @@ class Node:
         folder = str(self.home / "data")
         started = ["start", "--listen", "127.0.0.1:0", "--data-dir", folder]
         self.process = await self._spawn(*started, stderr=asyncio.subprocess.DEVNULL)
-        async with asyncio.timeout(PATIENCE):
-            while not (doors := await self._doors()):
+        async with asyncio.timeout(TIMEOUT):
+            while not (listeners := await self._listeners()):
                 await asyncio.sleep(0.05)
-        self.gateway = doors["gateway.http"]
+        self.gateway = listeners["gateway.http"]
 
-    async def _doors(self):
+    async def _listeners(self):
         shown = json.loads(await self.run("status", "-o", "json", check=False) or "{}")
-        return {door["key"]: door["addr"] for door in shown.get("doors", [])}
+        return {listener["key"]: listener["addr"] for listener in shown.get("doors", [])}
 
     async def run(self, *words, typed="", check=True):
         process = await self._spawn(*words)
@@ -62,20 +62,20 @@ class Node:
         )
 
 
-class Line:
-    """Leads to a gateway, until it is cut."""
+class TcpProxy:
+    """A TCP proxy that tests can use to interrupt connections."""
 
     def __init__(self, target):
         self.target = target.split(":")
         self.ends = set()
-        self.is_whole = True
+        self.is_up = True
 
     async def open(self):
         self.server = await asyncio.start_server(self._serve, "127.0.0.1", 0)
         return f"ws://127.0.0.1:{self.server.sockets[0].getsockname()[1]}"
 
     async def _serve(self, reader, writer):
-        if not self.is_whole:
+        if not self.is_up:
             return writer.close()
         far_reader, far_writer = await asyncio.open_connection(*self.target)
         self.ends |= {writer, far_writer}
@@ -92,13 +92,13 @@ class Line:
         writer.close()
 
     def cut(self):
-        self.is_whole = False
+        self.is_up = False
         for end in self.ends:
             end.transport.abort()
         self.ends.clear()
 
-    def mend(self):
-        self.is_whole = True
+    def restore(self):
+        self.is_up = True
 
 
 @pytest.fixture

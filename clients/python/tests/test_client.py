@@ -1,4 +1,4 @@
-"""The client with a gateway of a real node."""
+"""Tests of the client against a real node."""
 
 import asyncio
 import sys
@@ -8,7 +8,7 @@ import pytest
 
 import macula
 
-from .conftest import Line, until
+from .conftest import TcpProxy, until
 
 
 async def test_messages_go_both_ways(node):
@@ -71,7 +71,7 @@ async def test_calls_go_both_ways(node):
         await asyncio.wait_for(stopped.wait(), 5)
 
 
-async def test_a_handler_works_on_as_many_calls_at_once_as_it_is_told(node):
+async def test_handler_concurrency_is_limited(node):
     busy, most = 0, 0
 
     async def work(call):
@@ -88,49 +88,49 @@ async def test_a_handler_works_on_as_many_calls_at_once_as_it_is_told(node):
         assert most == 2
 
 
-async def test_what_json_cannot_hold_is_an_error_of_the_handler(node):
+async def test_unserializable_result_is_a_handler_error(node):
     async with macula.connect(f"ws://{node.gateway}") as mesh:
         await mesh.serve("work.odd", lambda _: {1, 2})
         with pytest.raises(macula.MaculaError, match="not JSON serializable"):
             await mesh.call("work.odd")
 
 
-async def test_a_lost_connection_goes_on_where_it_was(node):
-    line = Line(node.gateway)
+async def test_session_resumes_after_lost_connection(node):
+    proxy = TcpProxy(node.gateway)
     numbers = []
 
     async def collect(messages):
         async for message in messages:
             numbers.append(message.content)
 
-    async with macula.connect(await line.open()) as mesh, macula.connect(f"ws://{node.gateway}") as other:
+    async with macula.connect(await proxy.open()) as mesh, macula.connect(f"ws://{node.gateway}") as other:
         collecting = asyncio.create_task(collect(await mesh.subscribe("count")))
         await mesh.serve("count.last", lambda _: numbers[-1])
         for number in range(60):
             await other.publish("count", number)
             if number == 20:
-                line.cut()
+                proxy.cut()
             elif number == 40:
-                line.mend()
+                proxy.restore()
         await until("all numbers", lambda: len(numbers) >= 60)
         assert numbers == list(range(60))
-        # It is offered again before anything else is asked for.
+        # Publishing waits for the reconnection, which registers the procedure again first.
         await mesh.publish("count", 60)
         assert await other.call("count.last") in (59, 60)
         collecting.cancel()
 
 
-async def test_what_is_asked_for_while_the_connection_breaks_waits_for_the_next_one(node):
-    line = Line(node.gateway)
-    async with macula.connect(await line.open()) as mesh, macula.connect(f"http://{node.gateway}") as other:
+async def test_requests_wait_for_reconnection(node):
+    proxy = TcpProxy(node.gateway)
+    async with macula.connect(await proxy.open()) as mesh, macula.connect(f"http://{node.gateway}") as other:
         messages = await mesh.subscribe("break")
-        line.cut()
+        proxy.cut()
         serving = asyncio.create_task(mesh.serve("break.sum", lambda call: sum(call.content)))
         subscribing = asyncio.create_task(mesh.subscribe("break.late"))
         await until("the loss", lambda: not mesh._opened.is_set())
         sending = asyncio.gather(*(mesh.publish("break", number) for number in range(20)))
         await asyncio.sleep(0)
-        line.mend()
+        proxy.restore()
         await sending
         await serving
         late = await subscribing
@@ -140,7 +140,7 @@ async def test_what_is_asked_for_while_the_connection_breaks_waits_for_the_next_
         assert await other.call("break.sum", [1, 2]) == 3
 
 
-async def test_a_gateway_that_restarts_is_found_again(node):
+async def test_reconnects_after_gateway_restart(node):
     gaps = []
     async with macula.connect(f"ws://{node.gateway}", on_gap=gaps.append) as mesh:
         messages = await mesh.subscribe("home.#", retained=True)
@@ -148,12 +148,12 @@ async def test_a_gateway_that_restarts_is_found_again(node):
         assert (await anext(messages)).content == "on"
         await node.kill()
         await node.start()
-        # What was missed shows in the last value.
+        # The new session starts with the retained value.
         assert (await anext(messages)).content == "on"
         assert await until("the gap", lambda: gaps) == [macula.Gap(None)]
 
 
-async def test_errors_come_at_once():
+async def test_unreachable_gateway_fails_immediately():
     with pytest.raises(macula.MaculaError) as caught:
         await macula.connect("ws://127.0.0.1:1")
     assert caught.value.code == "unreachable"

@@ -1,4 +1,4 @@
-"""The client with a scripted gateway: slow connections, silent gateways, bad arguments and gaps."""
+"""Tests against a scripted gateway: slow connections, silent gateways, invalid arguments and gaps."""
 
 import asyncio
 import json
@@ -11,13 +11,13 @@ from websockets.asyncio.server import serve
 import macula
 from macula import _mesh, _watchdog
 
-from .conftest import PATIENCE, until
+from .conftest import TIMEOUT, until
 
 WELCOME = {"session": "first", "resumed": False}
 
 
 class Gateway:
-    """Answers the requests in `answers`, and no others."""
+    """A fake gateway that responds only to the requests in `answers`."""
 
     def __init__(self, **answers):
         self.answers = answers
@@ -25,7 +25,7 @@ class Gateway:
 
     @asynccontextmanager
     async def open(self):
-        async with asyncio.timeout(PATIENCE), serve(self._serve, "127.0.0.1", 0, compression=None) as server:
+        async with asyncio.timeout(TIMEOUT), serve(self._serve, "127.0.0.1", 0, compression=None) as server:
             yield f"ws://127.0.0.1:{server.sockets[0].getsockname()[1]}"
 
     async def _serve(self, socket):
@@ -65,7 +65,7 @@ def test_a_ping_may_wait_behind_a_transfer_that_makes_progress(uploaded, bytes_p
     assert ticks_until_stalled(watchdog, bytes_per_tick) == expected
 
 
-async def test_part_of_a_message_is_progress():
+async def test_partial_message_counts_as_progress():
     gateway = Gateway(hello=WELCOME)
     async with gateway.open() as address, macula.connect(address) as mesh:
         watchdog = mesh._socket.watchdog
@@ -79,22 +79,22 @@ async def test_part_of_a_message_is_progress():
 @pytest.mark.parametrize("address", ["ws://anna:secret@127.0.0.1:80811", "ws://", "ftp://127.0.0.1", "ws://[", ""])
 async def test_a_bad_address_raises(address):
     with pytest.raises(macula.MaculaError) as caught:
-        await asyncio.wait_for(macula.connect(address), PATIENCE)
+        await asyncio.wait_for(macula.connect(address), TIMEOUT)
     assert "secret" not in str(caught.value)
 
 
 @pytest.mark.parametrize("proxy", ["socks5://127.0.0.1:1", "http://127.0.0.1:80811", "gopher://anna:secret@127.0.0.1"])
-async def test_a_proxy_that_cannot_be_used_raises(monkeypatch, proxy):
+async def test_unusable_proxy_raises(monkeypatch, proxy):
     for name in ["no_proxy", "NO_PROXY"]:
         monkeypatch.delenv(name, raising=False)
     monkeypatch.setenv("https_proxy", proxy)
     with pytest.raises(macula.MaculaError) as caught:
-        await asyncio.wait_for(macula.connect("ws://127.0.0.1:1"), PATIENCE)
+        await asyncio.wait_for(macula.connect("ws://127.0.0.1:1"), TIMEOUT)
     assert "secret" not in str(caught.value)
 
 
-@pytest.mark.parametrize(("answers", "cause"), [({}, "does not answer"), ({"hello": []}, "does not speak")])
-async def test_a_server_that_does_not_sign_the_client_in_raises(monkeypatch, answers, cause):
+@pytest.mark.parametrize(("answers", "cause"), [({}, "not responding"), ({"hello": []}, "does not speak")])
+async def test_failed_handshake_raises(monkeypatch, answers, cause):
     if not answers:
         monkeypatch.setattr(_mesh, "SIGN_IN_TIMEOUT", 0.05)
     async with Gateway(**answers).open() as address:
@@ -147,7 +147,7 @@ async def test_cancel_and_close_return_while_the_gateway_reads_nothing(monkeypat
         gateway.socket.transport.abort()
 
 
-async def test_an_ended_subscription_holds_up_no_other():
+async def test_ended_subscription_does_not_block_others():
     gateway = Gateway(hello=WELCOME, subscribe={}, unsubscribe={})
     async with gateway.open() as address, macula.connect(address) as mesh:
         ended, other = await mesh.subscribe("a"), await mesh.subscribe("b")
@@ -165,20 +165,20 @@ async def test_each_gap_is_reported_once_even_if_the_callback_raises():
 
     def on_gap(gap):
         gaps.append(gap.lost)
-        raise RuntimeError("a bug of the application")
+        raise RuntimeError("application bug")
 
     gateway = Gateway(hello=WELCOME, subscribe={})
     async with gateway.open() as address, macula.connect(address, on_gap=on_gap) as mesh:
         await mesh.subscribe("a")
         await gateway.send({"lost": 3, "total": 3})
 
-        # The notice of two further messages is lost with the connection.
+        # The report of two more dropped messages is lost with the connection.
         gateway.answers["hello"] = {"session": "first", "resumed": True, "lost_total": 5}
         await gateway.socket.close()
         await until("the second gap", lambda: len(gaps) == 2)
         await gateway.send({"lost": 2, "total": 5})
 
-        # The session is gone, and the connection breaks again before the client has subscribed.
+        # The session expires, and the connection breaks again before the client has resubscribed.
         gateway.answers = {"hello": {"session": "second", "resumed": False}}
         await gateway.socket.close()
         await until("the request", lambda: [request["do"] for request in gateway.requests].count("subscribe") == 2)

@@ -1,18 +1,18 @@
-// A connection that a test can cut.
+// A TCP proxy that tests can use to interrupt connections.
 
 import { createServer, connect } from 'node:net';
 
-export class Line {
+export class TcpProxy {
   /** Both ends of each connection. */
   #ends = new Set();
-  #isWhole = true;
+  #isUp = true;
   #server;
 
-  /** @param {string} target where it leads, as host:port */
+  /** @param {string} target upstream address, as host:port */
   constructor(target) {
     const [host, port] = target.split(':');
     this.#server = createServer((near) => {
-      if (!this.#isWhole) return near.destroy();
+      if (!this.#isUp) return near.destroy();
       const far = connect(Number(port), host);
       for (const [end, other] of [[near, far], [far, near]]) {
         this.#ends.add(end);
@@ -22,20 +22,20 @@ export class Line {
     });
   }
 
-  /** Returns its address. */
+  /** Starts listening and returns the proxy's URL. */
   async open() {
     await new Promise((listening) => this.#server.listen(0, '127.0.0.1', listening));
     return `ws://127.0.0.1:${this.#server.address().port}`;
   }
 
-  /** Breaks all connections, and lets none in until it is mended. */
+  /** Drops all connections and refuses new ones until `restore` is called. */
   cut() {
-    this.#isWhole = false;
+    this.#isUp = false;
     this.#ends.forEach((end) => end.destroy());
   }
 
-  mend() {
-    this.#isWhole = true;
+  restore() {
+    this.#isUp = true;
   }
 
   close() {
