@@ -1,4 +1,4 @@
-# `promtool test rules alerts_test.yml`: who is woken up, and who is not.
+# Unit tests for the alerting rules. Run them with `promtool test rules alerts_test.yml`.
 rule_files: [alerts.yml]
 evaluation_interval: 1m
 
@@ -8,11 +8,11 @@ tests:
       - { series: 'up{job="macula", instance="a"}', values: "1 1 0x20" }
       - { series: 'macula_health{instance="b", check="group"}', values: "0 1x40" }
       - { series: 'macula_health{instance="c", check="disk"}', values: "0 2x20" }
-      # It restarts, and joins within a minute.
+      # The node restarts and rejoins within a minute.
       - { series: 'macula_ready{instance="b"}', values: "1 0 1x20" }
       - { series: 'macula_group_has_leader{instance="a", realm="home"}', values: "0x20" }
       - { series: 'macula_group_has_leader{instance="b", realm="home"}', values: "1x5 0x15" }
-      # Somebody sees the leader all the while.
+      # One node of this realm always sees a leader.
       - { series: 'macula_group_has_leader{instance="a", realm="work"}', values: "0x20" }
       - { series: 'macula_group_has_leader{instance="b", realm="work"}', values: "1x20" }
       - { series: 'macula_membership_members{instance="a"}', values: "10x5 4x15" }
@@ -23,23 +23,23 @@ tests:
         exp_alerts:
           - exp_labels: { severity: page, job: macula, instance: a }
             exp_annotations:
-              summary: "a does not answer"
-              description: "Its process has ended, hangs, or cannot be reached. The end of its log says why."
+              summary: "a  is down"
+              description: "The process has exited, is hung or is unreachable. Check the end of its log."
       - eval_time: 10m
         alertname: MaculaNodeUnhealthy
         exp_alerts:
           - exp_labels: { severity: page, instance: c, check: disk }
             exp_annotations:
-              summary: "c: the check `disk` fails"
-              description: "`macula_ctl health` on that machine says what is wrong and what to do about it."
+              summary: "c: health check `disk` is failing"
+              description: "Run `macula_ctl health` on that machine for the cause and a suggested fix."
       - { eval_time: 10m, alertname: MaculaNodeDegraded, exp_alerts: [] }
       - eval_time: 35m
         alertname: MaculaNodeDegraded
         exp_alerts:
           - exp_labels: { severity: ticket, instance: b, check: group }
             exp_annotations:
-              summary: "b: the check `group` warns"
-              description: "`macula_ctl health` on that machine says what is wrong and what to do about it."
+              summary: "b: health check `group` reports a warning"
+              description: "Run `macula_ctl health` on that machine for the cause and a suggested fix."
       - { eval_time: 10m, alertname: MaculaNodeNotReady, exp_alerts: [] }
       - eval_time: 10m
         alertname: MaculaGroupWithoutLeader
@@ -47,14 +47,14 @@ tests:
           - exp_labels: { severity: page, realm: home }
             exp_annotations:
               summary: "The group of realm home has no leader"
-              description: "Elections, locks and logs stand still. Start the voters that are down; `macula_ctl raft status` names them."
+              description: "Elections, locks and logs are unavailable. Run `macula_ctl raft status` to find the voters that are down, and start them."
       - eval_time: 15m
         alertname: MaculaMeshSplit
         exp_alerts:
           - exp_labels: { severity: page, instance: a }
             exp_annotations:
               summary: "a sees only 4 members"
-              description: "It has lost more than half of those that it saw within the last hour: they are down, or the network is cut."
+              description: "The node has lost more than half of the members it saw in the last hour. They are down, or the network is partitioned."
 
   - interval: 1m
     input_series:
@@ -68,5 +68,5 @@ tests:
         exp_alerts:
           - exp_labels: { severity: page, instance: a }
             exp_annotations:
-              summary: "More than 5 % of the calls that a makes fail"
-              description: "The label `outcome` of macula_rpc_calls_completed_total says how."
+              summary: "More than 5 % of the calls from a are failing"
+              description: "See the `outcome` label of macula_rpc_calls_completed_total for the cause."
