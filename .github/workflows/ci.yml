@@ -16,17 +16,17 @@ concurrency:
 jobs:
   ci:
     runs-on: ubuntu-24.04
-    # On two cores, the steps take 45 minutes, after the build of cargo-nextest.
+    # The steps take 45 minutes on two cores, plus the time to build cargo-nextest.
     timeout-minutes: 120
     steps:
       - uses: actions/checkout@v6
-      - name: The toolchain that Cargo.toml asks for
+      - name: Install the Rust toolchain
         run: |
           version=$(sed -n 's/^rust-version = "\(.*\)"$/\1/p' Cargo.toml)
           rustup toolchain install "$version" --profile minimal --component rustfmt,clippy
           rustup default "$version"
-      # `.ci/run` installs it only as root, and the tests that need it pass without it.
-      - name: Another broker for MQTT
+      # The MQTT interoperability tests need Mosquitto, and `.ci/run` installs it only when run as root.
+      - name: Install Mosquitto
         run: |
           sudo apt-get update
           sudo apt-get install --yes --no-install-recommends mosquitto mosquitto-clients
@@ -36,6 +36,6 @@ jobs:
             ~/.cargo/registry
             ~/.cargo/bin/cargo-nextest
             target
-          # No older cache takes its place: cargo deletes nothing, so `target` would grow with each change.
+          # No restore keys: cargo never deletes stale artifacts, so `target` would grow with every change.
           key: ${{ runner.os }}-${{ hashFiles('Cargo.lock', 'Cargo.toml') }}
       - run: .ci/run

@@ -3,7 +3,7 @@ name: release
 on:
   push:
     tags: ["v*"]
-  # On a branch, a rehearsal: all but publishing.
+  # A manual run on a branch does everything except publishing.
   workflow_dispatch:
 
 permissions:
@@ -23,15 +23,15 @@ jobs:
     timeout-minutes: 120
     steps:
       - uses: actions/checkout@v6
-      - name: The tag is the version
+      - name: Check that the tag matches the version
         if: github.ref_type == 'tag'
         run: grep -Fqx "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
-      - name: The toolchain that Cargo.toml asks for
+      - name: Install the Rust toolchain
         run: |
           version=$(sed -n 's/^rust-version = "\(.*\)"$/\1/p' Cargo.toml)
           rustup toolchain install "$version" --profile minimal
           rustup default "$version"
-      - name: Tools, and the C library in the version whose source code can be downloaded
+      - name: Install tools and update glibc to a version with downloadable sources
         run: |
           sudo apt-get update
           sudo apt-get install --yes debian-archive-keyring debootstrap libc6-dev podman runc skopeo systemd-container
@@ -39,12 +39,12 @@ jobs:
         env:
           DEBFULLNAME: ${{ vars.DEBFULLNAME }}
           DEBEMAIL: ${{ vars.DEBEMAIL }}
-      - name: The source code of the C library, as its licence asks
+      - name: Download the glibc sources, as required by its licence
         working-directory: target/artifacts/${{ matrix.machine }}
         run: apt-get download "glibc-source=$(dpkg-query --show --showformat "\${Version}" libc6-dev)"
-      - name: It installs on a bare Debian
+      - name: Test installation on a fresh Debian
         run: sudo target/debug/xtask bare
-      - name: The crates and new projects build
+      - name: Build the packaged crates and project templates
         run: cargo xtask installed
       - uses: actions/upload-artifact@v7
         with:
@@ -62,10 +62,10 @@ jobs:
       - uses: actions/download-artifact@v8
         with:
           path: packages
-      - name: One list of checksums
+      - name: Merge the artifacts and checksums
         run: |
           mkdir all
-          # Both folders have the crates, the chart and the source code of the C library.
+          # The crates, the chart and the glibc sources are in both folders.
           for folder in packages/*; do cp "$folder"/* all; done
           rm all/SHA256SUMS
           cd all && sha256sum -- * > SHA256SUMS

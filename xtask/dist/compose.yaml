@@ -1,4 +1,4 @@
-# Three nodes on one machine: `docker compose up`. Each keeps its key and state in a volume of its own.
+# Runs three nodes on one machine with `docker compose up`. Each stores its key and state in its own volume.
 name: macula
 
 x-node: &node
@@ -11,7 +11,7 @@ x-node: &node
     interval: 5s
     start_period: 30s
 
-# No node is the first one: one that has lost its volume joins the others, and founds no second group.
+# All nodes are configured alike, so a node that loses its volume rejoins instead of founding a second group.
 x-mesh: &mesh
   MACULA_SEEDS: one:4000,two:4000,three:4000
   MACULA_PLATFORM_FOUNDERS_EXPECTED: 3
@@ -30,7 +30,7 @@ services:
     environment: {<<: *mesh, MACULA_NODE_NAME: three, MACULA_NODE: three}
     volumes: ["three:/data"]
 
-# Compose takes a name of one letter for a drive of Windows.
+# Avoid one-letter names, which Compose treats as Windows drive letters.
 volumes:
   one:
   two:

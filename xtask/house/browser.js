@@ -1,4 +1,5 @@
-// A page that shows the house and switches a light: node browser.js NAME ADDRESS. Each line that it prints is JSON.
+// Simulates a web page that watches the house and toggles a light. Prints one JSON object per line.
+// Usage: node browser.js NAME ADDRESS
 
 import { createRequire } from 'node:module';
 
@@ -9,17 +10,17 @@ const SWITCHED_EVERY_MS = 3000;
 
 const [name, address] = process.argv.slice(2);
 const topic = `home.lights.${name}`;
-const tell = (line) => console.log(JSON.stringify(line));
+const report = (line) => console.log(JSON.stringify(line));
 
 const mesh = await connect(address, { WebSocket });
-mesh.addEventListener('change', () => tell({ state: mesh.state }));
-await mesh.subscribe('home.#', ({ topic, content }) => tell({ topic, content }));
-tell({ state: 'open' });
+mesh.addEventListener('change', () => report({ state: mesh.state }));
+await mesh.subscribe('home.#', ({ topic, content }) => report({ topic, content }));
+report({ state: 'open' });
 
 for (let number = 1; ; number++) {
   await new Promise((resolve) => setTimeout(resolve, SWITCHED_EVERY_MS));
   const content = `${name} 1 ${number}`;
-  // What fails may have arrived, or not: nothing was promised.
+  // A failed publish may or may not have arrived, so it is not recorded as acknowledged.
   const { missed } = await mesh.publish(topic, content, { acknowledged: true }).catch(() => ({ missed: 1 }));
-  if (!missed) tell({ acknowledged: content, topic });
+  if (!missed) report({ acknowledged: content, topic });
 }

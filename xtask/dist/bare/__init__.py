@@ -1,8 +1,8 @@
-"""Installs a release on a fresh Debian, with the very commands of docs/INSTALL.md, and starts a mesh there.
+"""Installs a release on a fresh Debian using the exact commands in docs/INSTALL.md, then starts a mesh.
 
 ```text
   roots ──► system ─┬► installs    Debian package, archive, pip, npm, npx: two nodes in under a minute
-                    └► upgrade     data of the first release; the package upgraded, removed, purged
-  image                            two containers, and SIGTERM at many moments
+                    └► upgrade     migrates data from the first release, then upgrades, removes and purges
+  image                            two containers, and SIGTERM at various points during startup
 ```
 """

@@ -6,13 +6,13 @@ import shutil
 from pathlib import Path
 
 from . import installs
-from .commands import Failed, typed
+from .commands import Failed, documented_commands
 from .image import image
 from .roots import Roots
 from .system import booted
 from .upgrade import upgrade
 
-# What each trial's system has before, and what is done there.
+# Root file system and test function of each trial.
 ON_DEBIAN = {
     "deb": (Roots.bare, installs.deb),
     "archive": (Roots.bare, installs.archive),
@@ -21,13 +21,13 @@ ON_DEBIAN = {
     "npx": (Roots.with_installers, installs.npx),
     "upgrade": (Roots.bare, upgrade),
 }
-# Programs that are needed, and the packages of Debian that have them.
+# Required programs and the Debian packages that provide them.
 TOOLS_FOR_DEBIAN = {"debootstrap": "debootstrap", "systemd-nspawn": "systemd-container"}
 TOOLS_FOR_IMAGE = {"podman": "podman", "runc": "runc", "skopeo": "skopeo"}
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(prog="bare", description="Try a release on a fresh Debian.")
+    parser = argparse.ArgumentParser(prog="bare", description="Test a release on a fresh Debian.")
     parser.add_argument("trials", nargs="*", default=[*ON_DEBIAN, "image"])
     parser.add_argument("--release", type=Path, required=True)
     parser.add_argument("--cache", type=Path, required=True)
@@ -51,7 +51,7 @@ def need(release: Path, trials: list[str]) -> None:
     if not (release / "SHA256SUMS").is_file():
         raise SystemExit(f"error: {release} has no release: run `cargo xtask dist`")
     if os.geteuid() != 0:
-        raise SystemExit("error: only root can boot a system: run this with sudo")
+        raise SystemExit("error: booting a container requires root: run this with sudo")
     tools = [TOOLS_FOR_IMAGE if name == "image" else TOOLS_FOR_DEBIAN for name in trials]
     missing = {package for some in tools for tool, package in some.items() if not shutil.which(tool)}
     if missing:
@@ -63,7 +63,7 @@ def attempt(name: str, roots: Roots, release: Path) -> str:
         return image(release)
     root, trial = ON_DEBIAN[name]
     with booted(root(roots), release) as system:
-        system.shell(typed("Check the files"))
+        system.shell(documented_commands("Check the files"))
         try:
             return trial(system)
         except Failed as problem:

@@ -1,4 +1,4 @@
-"""Running commands, and saying why a trial failed."""
+"""Command execution and failure reporting."""
 
 import subprocess
 import time
@@ -8,13 +8,13 @@ from typing import TypeVar
 
 ROOT = Path(__file__).resolve().parents[3]
 PAGE = ROOT / "docs/INSTALL.md"
-PATIENCE_SECONDS = 60
+TIMEOUT_SECONDS = 60
 
 T = TypeVar("T")
 
 
 class Failed(Exception):
-    """A trial did not end as it should."""
+    """A trial failed."""
 
 
 def expect(holds: bool, what: str) -> None:
@@ -22,21 +22,23 @@ def expect(holds: bool, what: str) -> None:
         raise Failed(f"expected that {what}")
 
 
-def run(*command: str | Path, seconds: float = 2 * PATIENCE_SECONDS) -> str:
-    """Returns what the command printed."""
+def run(*command: str | Path, seconds: float = 2 * TIMEOUT_SECONDS) -> str:
+    """Runs a command and returns its standard output."""
     shown = " ".join(map(str, command))
     try:
-        ended = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=seconds)
+        result = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=seconds)
     except subprocess.TimeoutExpired:
-        raise Failed(f"`{shown}` did not end within {seconds} s") from None
-    if ended.returncode != 0:
-        raise Failed(f"`{shown}` ended with {ended.returncode}:\n{ended.stdout[-2000:]}{ended.stderr[-2000:]}")
-    return ended.stdout.strip()
+        raise Failed(f"`{shown}` timed out after {seconds} s") from None
+    if result.returncode != 0:
+        raise Failed(
+            f"`{shown}` exited with status {result.returncode}:\n{result.stdout[-2000:]}{result.stderr[-2000:]}"
+        )
+    return result.stdout.strip()
 
 
 def eventually(attempt: Callable[[], T]) -> T:
-    """Tries again until it does not fail, for a minute at most."""
-    deadline = time.monotonic() + PATIENCE_SECONDS
+    """Retries `attempt` until it succeeds, for at most a minute."""
+    deadline = time.monotonic() + TIMEOUT_SECONDS
     while True:
         try:
             return attempt()
@@ -46,8 +48,8 @@ def eventually(attempt: Callable[[], T]) -> T:
             time.sleep(0.1)
 
 
-def typed(heading: str) -> str:
-    """The commands in the first block of a section of the page, one a line."""
+def documented_commands(heading: str) -> str:
+    """Returns the commands of the first code block under `heading` in docs/INSTALL.md, one per line."""
     section = PAGE.read_text().partition(f"# {heading}\n")[2].partition("\n#")[0]
     block = section.partition("```console untested\n")[2].partition("```")[0]
     commands = [line.removeprefix("$ ") for line in block.splitlines() if line.startswith("$ ")]

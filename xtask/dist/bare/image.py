@@ -1,4 +1,4 @@
-"""The image, as skopeo reads it and podman runs it: two containers make a mesh, and SIGTERM ends one at any moment."""
+"""Tests the image with skopeo and podman: two containers form a mesh, and SIGTERM stops one at any time."""
 
 import json
 import os
@@ -10,32 +10,34 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from . import mesh
-from .commands import eventually, expect, run, typed
+from .commands import documented_commands, eventually, expect, run
 
-# When SIGTERM comes, counted from the end of `podman start`.
-MOMENTS_MS = [0, 0, 0, 1, 2, 3, 5, 7, 10, 15, 20, 30, 50, 70, 100, 200, 500, 1000]
+# Delays between the return of `podman start` and SIGTERM.
+SIGTERM_DELAYS_MS = [0, 0, 0, 1, 2, 3, 5, 7, 10, 15, 20, 30, 50, 70, 100, 200, 500, 1000]
 STOP_SECONDS_MAX = 5
-# The node has left in order, or had not started yet.
+# Either a graceful shutdown, or termination before the node started.
 EXIT_CODES = {0, 128 + signal.SIGTERM}
 
 
 @dataclass(frozen=True)
 class Podman:
-    """With images and containers of its own."""
+    """Runs podman with isolated storage for images and containers."""
 
     folder: Path
 
     def __call__(self, *arguments: str | Path) -> str:
-        places = [f"--{kind}={self.folder / kind}" for kind in ["root", "runroot", "tmpdir"]]
-        # These work with any file system, and without systemd.
+        paths = [f"--{kind}={self.folder / kind}" for kind in ["root", "runroot", "tmpdir"]]
+        # These settings work on any file system and without systemd.
         plain = ["--storage-driver=vfs", "--runtime=runc", "--cgroup-manager=cgroupfs", "--events-backend=none"]
-        return run("podman", *places, *plain, *arguments)
+        return run("podman", *paths, *plain, *arguments)
 
     def create(self, name: str, *command: str, network: str = "none") -> None:
-        # Podman's own limits are higher than some machines allow.
+        # Podman's default limits exceed the hard limits of some hosts.
         limits = ["--ulimit=nofile=1024:1024", "--ulimit=nproc=4096:4096"]
-        # By the name that readers type.
-        image = next(line for line in typed("Image").splitlines() if line.startswith("podman run")).split()[-1]
+        # Use the image name from the documentation.
+        image = next(
+            line for line in documented_commands("Image").splitlines() if line.startswith("podman run")
+        ).split()[-1]
         self("create", f"--name={name}", f"--network={network}", "--pull=never", *limits, image, *command)
 
     def ctl(self, name: str) -> mesh.Ctl:
@@ -53,18 +55,18 @@ def image(release: Path) -> str:
             podman("load", "--input", files[0])
             ticket = two_nodes(podman)
             podman.create("alone")
-            # The node that made its ticket is gone, so this one waits and never finishes its start.
+            # The ticket's issuer has stopped, so this node never finishes starting.
             podman.create("waiting", "start", "--join", ticket)
-            slowest = max(stop(podman, name, moment) for name in ["alone", "waiting"] for moment in MOMENTS_MS)
+            slowest = max(stop(podman, name, delay) for name in ["alone", "waiting"] for delay in SIGTERM_DELAYS_MS)
         finally:
-            # The newest first: one may use the network of an older one.
+            # Remove the newest first, because it may share an older container's network.
             for container in reversed(podman("ps", "--all", "--quiet", "--sort=created").split()):
                 podman("rm", "--force", "--time=0", container)
-    return f"a healthy mesh of two containers; {2 * len(MOMENTS_MS)} stops by SIGTERM, the slowest in {slowest:.2f} s"
+    return f"healthy two-container mesh; {2 * len(SIGTERM_DELAYS_MS)} SIGTERM stops, the slowest in {slowest:.2f} s"
 
 
 def two_nodes(podman: Podman) -> str:
-    """Returns a ticket of their mesh."""
+    """Checks a mesh of two containers and returns an invitation ticket for it."""
     podman.create("a")
     podman.create("b", "start", "--listen", "[::]:4001", "--join", "localhost:4000", network="container:a")
     podman("start", "a", "b")
@@ -80,21 +82,21 @@ def two_nodes(podman: Podman) -> str:
     return ticket
 
 
-def stop(podman: Podman, name: str, moment_ms: int) -> float:
-    """Starts a container, and returns the seconds from the one signal to its end."""
+def stop(podman: Podman, name: str, delay_ms: int) -> float:
+    """Starts a container, sends one SIGTERM, and returns the number of seconds until it exits."""
     podman("init", name)
     process = os.pidfd_open(int(podman("inspect", "--format={{.State.Pid}}", name)))
     try:
         podman("start", name)
-        time.sleep(moment_ms / 1000)
+        time.sleep(delay_ms / 1000)
         began = time.monotonic()
         signal.pidfd_send_signal(process, signal.SIGTERM)
         has_ended = bool(select.select([process], [], [], STOP_SECONDS_MAX)[0])
         seconds = time.monotonic() - began
     finally:
         os.close(process)
-    expect(has_ended, f"SIGTERM after {moment_ms} ms ends the container `{name}` within {STOP_SECONDS_MAX} s")
+    expect(has_ended, f"SIGTERM after {delay_ms} ms stops the container `{name}` within {STOP_SECONDS_MAX} s")
     code = int(podman("wait", name))
-    expect(code in EXIT_CODES, f"SIGTERM after {moment_ms} ms is no failure for `{name}`, but its exit code is {code}")
+    expect(code in EXIT_CODES, f"SIGTERM after {delay_ms} ms stops `{name}` cleanly (exit code {code})")
     podman("container", "cleanup", name)
     return seconds

@@ -1,11 +1,11 @@
-"""What each trial ends with: two nodes that know each other, are healthy, and pass a message."""
+"""The final check of every trial: two healthy nodes see each other and exchange a message."""
 
 import json
 from collections.abc import Callable
 
 from .commands import eventually, expect
 
-# Runs `macula_ctl` with these arguments for one node, and returns what it printed.
+# Runs `macula_ctl` against one node with the given arguments and returns its output.
 Ctl = Callable[[str], str]
 
 

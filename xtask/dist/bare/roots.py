@@ -1,4 +1,4 @@
-"""Root file systems of Debian, made once and kept. Trials never change them."""
+"""Debian root file systems, built once and cached. Trials never modify them."""
 
 import shutil
 import subprocess
@@ -8,11 +8,11 @@ from pathlib import Path
 
 from .commands import run
 
-# Who installs: not root, but may become root.
+# The unprivileged user who installs the release, with sudo access.
 USER = "ada"
-# The last two are on most machines, and crash a static program that loads them: see macula-ctl/static.c.
+# The two NSS modules are common and crash a static binary that loads them. See macula-ctl/static.c.
 PACKAGES = ["systemd", "systemd-sysv", "dbus", "sudo", "libnss-myhostname", "libnss-systemd"]
-MAKING_SECONDS = 1800
+BUILD_TIMEOUT_SECONDS = 1800
 
 
 @dataclass(frozen=True)
@@ -22,17 +22,17 @@ class Roots:
     mirror: str | None
 
     def bare(self) -> Path:
-        """The least that Debian installs, with systemd, sudo and the usual ways to look up names."""
-        return self.kept(self.suite, self.bootstrap)
+        """Returns a minimal Debian with systemd, sudo and the common NSS modules."""
+        return self.cached(self.suite, self.bootstrap)
 
     def with_installers(self) -> Path:
-        """The same with pip and npm."""
-        return self.kept(f"{self.suite}-pip-npm", self.add_installers)
+        """Returns the minimal system plus pip and npm."""
+        return self.cached(f"{self.suite}-pip-npm", self.add_installers)
 
-    def kept(self, name: str, make: Callable[[Path], None]) -> Path:
+    def cached(self, name: str, make: Callable[[Path], None]) -> Path:
         root, unfinished = self.cache / name, self.cache / f"{name}.unfinished"
         if not root.exists():
-            print(f"making {root}, which takes minutes")
+            print(f"building {root}; this takes several minutes")
             self.cache.mkdir(parents=True, exist_ok=True)
             shutil.rmtree(unfinished, ignore_errors=True)
             make(unfinished)
@@ -42,8 +42,16 @@ class Roots:
     def bootstrap(self, root: Path) -> None:
         mirror = self.mirror or mirror_of_apt()
         what = ["--variant=minbase", f"--include={','.join(PACKAGES)}", self.suite]
-        # What it mounts goes with its namespace, also if it is interrupted.
-        run("unshare", "--mount", "debootstrap", *what, root, *([mirror] if mirror else []), seconds=MAKING_SECONDS)
+        # A private mount namespace releases debootstrap's mounts even if it is interrupted.
+        run(
+            "unshare",
+            "--mount",
+            "debootstrap",
+            *what,
+            root,
+            *([mirror] if mirror else []),
+            seconds=BUILD_TIMEOUT_SECONDS,
+        )
         run("chroot", root, "useradd", "--create-home", USER)
         (root / "etc/sudoers.d" / USER).write_text(f"{USER} ALL=NOPASSWD: ALL\nDefaults !fqdn\n")
         run("chroot", root, "apt-get", "clean")
@@ -52,11 +60,11 @@ class Roots:
         run("cp", "--archive", self.bare(), root)
         inside = ["unshare", "--mount", "--pid", "--fork", f"--root={root}", "--mount-proc"]
         script = "apt-get update && apt-get install --yes --no-install-recommends python3-venv npm && apt-get clean"
-        run(*inside, "env", "DEBIAN_FRONTEND=noninteractive", "sh", "-c", script, seconds=MAKING_SECONDS)
+        run(*inside, "env", "DEBIAN_FRONTEND=noninteractive", "sh", "-c", script, seconds=BUILD_TIMEOUT_SECONDS)
 
 
 def mirror_of_apt() -> str | None:
-    """Where this machine has Debian's packages from, if it does."""
+    """Returns the host's Debian mirror, if it has one."""
     if not shutil.which("apt-get"):
         return None
     command = ["apt-get", "indextargets", "--format", "$(REPO_URI)", "Label: Debian"]

@@ -1,6 +1,6 @@
 apiVersion: v2
 name: macula
-description: A mesh in which applications find each other, publish and subscribe, call each other and coordinate
+description: A peer-to-peer mesh for service discovery, publish/subscribe, RPC and coordination
 type: application
 version: 0.2.0
 appVersion: "0.2.0"

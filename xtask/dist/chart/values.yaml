@@ -1,41 +1,42 @@
-# Nodes of the mesh. The first three keep elections, locks and logs; one of these may be lost.
+# Number of nodes. The first three vote on elections, locks and logs, and tolerate the loss of one.
 replicaCount: 3
 
 image:
   repository: macula/macula
-  # By default the chart's own version.
+  # Defaults to the chart's appVersion.
   tag: ""
   pullPolicy: IfNotPresent
 
-# For a registry that needs a password, as in `[{name: registry}]`.
+# Credentials for a private registry, for example `[{name: registry}]`.
 imagePullSecrets: []
 
 service:
-  # What other nodes join through. Close the mesh before you make it a LoadBalancer: see `ticket`.
+  # The service through which other nodes join. Close the mesh (see `ticket`) before using a LoadBalancer.
   type: ClusterIP
   port: 4000
   annotations: {}
 
-# Sections and keys of docs/CONFIGURATION.md, as in `membership: {protocol_period: 1s}`.
+# Node configuration (see docs/CONFIGURATION.md), for example `membership: {protocol_period: 1s}`.
 config: {}
 
-# With a ticket of `macula_ctl invite --count N`, the nodes join the closed mesh in which it was made.
+# Joins an existing closed mesh, using a ticket from `macula_ctl invite --count N`.
 ticket:
-  # The secret that has it, under this key.
+  # Name of the Secret that holds the ticket, and the key within it.
   secretName: ""
   key: ticket
 
-# Certificates of an authority that you have already: a secret with `ca.crt`, and `POD.crt` and `POD.key` for each pod.
+# Certificates from your own CA: a Secret with `ca.crt`, plus `POD.crt` and `POD.key` for each pod.
 certificates:
   secretName: ""
 
-# Who may do what, as in docs/POLICY.md. Without a policy, all is allowed. A change needs no restart.
+# Access control policy (see docs/POLICY.md). If empty, everything is allowed. Changes apply without a
+# restart.
 policy: ""
 
-# Kubernetes lets no upgrade change these: see docs/KUBERNETES.md.
+# Kubernetes does not allow changing these values in an upgrade. See docs/KUBERNETES.md.
 persistence:
   size: 1Gi
-  # By default the cluster's own.
+  # Defaults to the cluster's default storage class.
   storageClass: ""
 
 resources:
@@ -45,20 +46,20 @@ resources:
   limits:
     memory: 512Mi
 
-# Pods that may be down at once when machines are emptied.
+# Maximum number of pods that may be unavailable while machines are drained.
 disruptionBudget:
   maxUnavailable: 1
 
 # Time for a pod to hand its data over and stop. Keep it 30 s above `config.state.handover_timeout`, which is 30 s by default.
 terminationGracePeriodSeconds: 60
 
-# Where the cluster chooses user and group itself, as OpenShift does, set the three ids to null.
+# On clusters that assign user and group ids, such as OpenShift, set the three ids to null.
 podSecurityContext:
   runAsNonRoot: true
   runAsUser: 65532
   runAsGroup: 65532
   fsGroup: 65532
-  # Otherwise each start would make the node's keys readable for the group.
+  # Without this, every start would make the node's keys group-readable.
   fsGroupChangePolicy: OnRootMismatch
   seccompProfile:
     type: RuntimeDefault
@@ -66,5 +67,5 @@ podSecurityContext:
 podAnnotations: {}
 nodeSelector: {}
 tolerations: []
-# By default, pods prefer different machines.
+# By default, pods are spread across machines where possible.
 affinity: {}

@@ -1,11 +1,11 @@
-"""Packs what people install, from programs that are built already.
+"""Builds the release packages from prebuilt binaries.
 
 ```text
-  programs, libc, licences ──► release ─┬► archive        for anywhere
+  programs, libc, licences ──► release ─┬► archive        for any distribution
                                         ├► debian         with a service, a user, man pages
                                         ├► image, chart   for containers
                                         └► wheel, npm     `pip install`, `npx`
 ```
 
-The same commit and programs make the same bytes.
+The output is reproducible for a given commit and set of binaries.
 """

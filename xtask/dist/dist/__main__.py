@@ -13,7 +13,7 @@ from .release import MACHINES, Release
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(prog="dist", description="Pack the programs of a folder.")
+    parser = argparse.ArgumentParser(prog="dist", description="Build release packages from a folder of binaries.")
     parser.add_argument("programs", type=Path, help="folder with macula_ctl, cargo-macula, man and completions")
     parser.add_argument("--machine", choices=MACHINES, default="x86_64")
     parser.add_argument("--out", type=Path, required=True)
@@ -43,17 +43,19 @@ def main() -> None:
 
 def version_of(root: Path) -> str:
     version: str = tomllib.loads((root / "Cargo.toml").read_text())["workspace"]["package"]["version"]
-    # With `-rc.1`, pip would refuse the wheel's name, and apt would take the package for newer than the release.
+    # With a suffix like `-rc.1`, pip would reject the wheel's name and apt would sort it after the release.
     if not re.fullmatch(r"\d+\.\d+\.\d+", version):
-        raise SystemExit(f"error: the version of a release is three numbers, and not {version}")
+        raise SystemExit(f"error: a release version must be MAJOR.MINOR.PATCH, not {version}")
     return version
 
 
 def changed_at(root: Path) -> int:
-    """When the commit was made, or what the caller says: https://reproducible-builds.org/specs/source-date-epoch/"""
-    said = os.environ.get("SOURCE_DATE_EPOCH")
-    if said:
-        return int(said)
+    """Returns `SOURCE_DATE_EPOCH` or the commit time:
+    https://reproducible-builds.org/specs/source-date-epoch/
+    """
+    epoch = os.environ.get("SOURCE_DATE_EPOCH")
+    if epoch:
+        return int(epoch)
     command = ["git", "log", "-1", "--format=%ct"]
     return int(subprocess.run(command, cwd=root, check=True, capture_output=True, text=True).stdout)
 

@@ -1,4 +1,4 @@
-"""An archive to unpack anywhere."""
+"""Builds the portable tar archive."""
 
 from .files import File, compressed, program, tar
 from .release import Release

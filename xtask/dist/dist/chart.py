@@ -1,4 +1,4 @@
-"""The chart for Kubernetes: `helm install NAME FILE`."""
+"""Packages the Helm chart, for `helm install NAME FILE`."""
 
 from .files import File, compressed, tar
 from .release import Release

@@ -1,4 +1,4 @@
-"""A Debian package: the program, a service with a user of its own, completions and man pages."""
+"""Builds the Debian package: binary, systemd service and its user, shell completions and man pages."""
 
 import hashlib
 import os
@@ -8,7 +8,7 @@ from email.utils import formatdate, parseaddr
 from .files import File, compressed, program, tar
 from .release import DESCRIPTION, SUMMARY, Release
 
-# Where each shell looks for them.
+# Install path of each shell's completion script.
 COMPLETIONS = {
     "bash": "usr/share/bash-completion/completions/macula_ctl",
     "fish": "usr/share/fish/vendor_completions.d/macula_ctl.fish",
@@ -74,18 +74,20 @@ macula ({release.version}) stable; urgency=medium
 
 
 def maintainer() -> str:
-    """Whoever makes the release, named as for Debian's own tools. The field needs an address: nobody can own this."""
+    """Returns the maintainer from `DEBFULLNAME` and `DEBEMAIL`. The required address defaults to a reserved
+    domain.
+    """
     name, address = parseaddr(os.environ.get("DEBEMAIL", ""))
     name = os.environ.get("DEBFULLNAME") or name or "The Macula authors"
     return f"{name} <{address or 'nobody@macula.invalid'}>"
 
 
 def checksum(file: File) -> str:
-    """A line for `dpkg --verify`."""
+    """Returns a file's line in `md5sums`, which `dpkg --verify` checks."""
     return f"{hashlib.md5(file.content, usedforsecurity=False).hexdigest()}  {file.path}\n"
 
 
 def member(name: str, content: bytes, time: int) -> bytes:
-    """One file of an `ar` archive, which Debian packages are."""
+    """Encodes one member of an `ar` archive, the container format of Debian packages."""
     header = f"{name:<16}{time:<12}{0:<6}{0:<6}{'100644':<8}{len(content):<10}`\n"
     return header.encode() + content + b"\n" * (len(content) % 2)

@@ -1,4 +1,4 @@
-"""Files and archives of them, the same bytes each time."""
+"""Reproducible tar archives."""
 
 import gzip
 import io
@@ -10,7 +10,7 @@ from pathlib import PurePosixPath
 
 @dataclass(frozen=True)
 class File:
-    # Without a slash at the front.
+    # Relative path, without a leading slash.
     path: str
     content: bytes
     mode: int = 0o644
@@ -18,7 +18,7 @@ class File:
 
 @dataclass(frozen=True)
 class Folder:
-    """One that is empty, or not root's."""
+    """An explicit directory entry, needed if the directory is empty or not owned by root."""
 
     path: str
     mode: int = 0o755
@@ -30,7 +30,7 @@ def program(path: str, content: bytes) -> File:
 
 
 def tar(entries: Iterable[File | Folder], time: int, prefix: str = "") -> bytes:
-    """An archive of these files and all folders around them."""
+    """Returns a tar archive of the entries and their parent directories."""
     buffer = io.BytesIO()
     known: set[str] = set()
     with tarfile.open(fileobj=buffer, mode="w", format=tarfile.GNU_FORMAT) as archive:

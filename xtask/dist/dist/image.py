@@ -1,4 +1,4 @@
-"""An image for containers, with nothing in it but the program. Both `docker load` and `podman load` take it."""
+"""Builds a minimal container image that both `docker load` and `podman load` accept."""
 
 import hashlib
 import json
@@ -8,7 +8,7 @@ from typing import Any
 from .files import File, Folder, compressed, program, tar
 from .release import DESCRIPTION, Release
 
-# Not root, and nobody else either.
+# An unprivileged id that does not collide with real users.
 USER = 65532
 
 
@@ -56,23 +56,23 @@ def build(release: Release) -> tuple[str, bytes]:
         {
             "schemaVersion": 2,
             "mediaType": "application/vnd.oci.image.manifest.v1+json",
-            "config": described("application/vnd.oci.image.config.v1+json", config),
-            "layers": [described("application/vnd.oci.image.layer.v1.tar+gzip", packed)],
+            "config": descriptor("application/vnd.oci.image.config.v1+json", config),
+            "layers": [descriptor("application/vnd.oci.image.layer.v1.tar+gzip", packed)],
         }
     )
     name = f"macula/macula:{release.version}"
-    index = described("application/vnd.oci.image.manifest.v1+json", manifest)
+    index = descriptor("application/vnd.oci.image.manifest.v1+json", manifest)
     index["annotations"] = {
         "io.containerd.image.name": f"docker.io/{name}",
         "org.opencontainers.image.ref.name": release.version,
     }
-    # Docker before version 25 reads this file, and not the index.
-    older = [{"Config": place(config), "RepoTags": [name], "Layers": [place(packed)]}]
+    # Docker before version 25 reads `manifest.json` instead of the OCI index.
+    older = [{"Config": blob_path(config), "RepoTags": [name], "Layers": [blob_path(packed)]}]
     files = [
         File("oci-layout", encoded({"imageLayoutVersion": "1.0.0"})),
         File("index.json", encoded({"schemaVersion": 2, "manifests": [index]})),
         File("manifest.json", encoded(older)),
-        *(File(place(blob), blob) for blob in (config, manifest, packed)),
+        *(File(blob_path(blob), blob) for blob in (config, manifest, packed)),
     ]
     return f"macula-{release.version}-image-{release.machine.debian}.tar", tar(files, release.time)
 
@@ -85,9 +85,9 @@ def digest(blob: bytes) -> str:
     return f"sha256:{hashlib.sha256(blob).hexdigest()}"
 
 
-def place(blob: bytes) -> str:
+def blob_path(blob: bytes) -> str:
     return f"blobs/{digest(blob).replace(':', '/')}"
 
 
-def described(kind: str, blob: bytes) -> dict[str, Any]:
+def descriptor(kind: str, blob: bytes) -> dict[str, Any]:
     return {"mediaType": kind, "digest": digest(blob), "size": len(blob)}

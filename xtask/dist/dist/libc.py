@@ -1,4 +1,4 @@
-"""The GNU C Library that is linked into the programs: the one that this machine has for their processor."""
+"""Finds the version and licence of the glibc that is statically linked into the binaries."""
 
 import platform
 import re
@@ -13,22 +13,24 @@ LGPL = Path("/usr/share/common-licenses/LGPL-2.1")
 
 @dataclass(frozen=True)
 class Libc:
-    # That of the system's source package `glibc`.
+    # Version of the distribution's `glibc` source package.
     version: str
-    # Where its source code is, its notices and its licence.
+    # Source location, copyright notices and licence text.
     licence: str
 
 
 def find(machine: Machine) -> Libc:
     package = "libc6-dev" if machine.rust == platform.machine() else f"libc6-dev-{machine.debian}-cross"
-    # A package for cross-compiling is made of several source packages.
+    # Cross-compilation packages name their glibc source in `Built-Using`.
     sources = "${source:Package} (= ${source:Version}), ${Built-Using}"
     try:
-        said = subprocess.check_output(["dpkg-query", "--show", "--showformat", sources, package], text=True)
+        output = subprocess.check_output(["dpkg-query", "--show", "--showformat", sources, package], text=True)
         notices = Path("/usr/share/doc", package, "copyright").read_text()
     except (OSError, subprocess.CalledProcessError):
-        raise SystemExit(f"error: make releases on Debian or Ubuntu, with the package {package}") from None
-    version = re.findall(r"\bglibc \(= (.+?)\)", said)[0]
+        raise SystemExit(
+            f"error: releases must be built on Debian or Ubuntu with the package {package} installed"
+        ) from None
+    version = re.findall(r"\bglibc \(= (.+?)\)", output)[0]
     source = (
         "The GNU C Library (LGPL-2.1-or-later)\n\n"
         f"Its source code is the package glibc-source {version} of {platform.freedesktop_os_release()['NAME']}.\n"

@@ -1,21 +1,21 @@
-"""The licences of everything that is compiled into the programs."""
+"""Collects the licences of all code that is compiled into the binaries."""
 
 import json
 import subprocess
 from pathlib import Path
 from typing import Any
 
-# Ways in which packages call such files.
+# Common prefixes of licence file names.
 NAMES = ("license", "licence", "copying", "copyright", "notice", "unlicense")
 
-# What the compiler links into a static program, and cargo does not list.
+# Libraries that the compiler links statically and that `cargo metadata` does not list.
 TOOLCHAIN = """\
-The standard library of Rust (MIT OR Apache-2.0)
-The runtime library of GCC (GPL-3.0-or-later WITH GCC-exception-3.1)"""
+The Rust standard library (MIT OR Apache-2.0)
+The GCC runtime library (GPL-3.0-or-later WITH GCC-exception-3.1)"""
 
 
 def collect(root: Path, machine: str, libc: str) -> bytes:
-    """All texts, each once, with the packages that it holds for. `libc` is the text for the C library."""
+    """Returns each distinct licence text with the packages that use it. `libc` is the text for the C library."""
     platform = f"{machine}-unknown-linux-gnu"
     command = ["cargo", "metadata", "--format-version", "1", "--locked", "--filter-platform", platform]
     metadata = json.loads(subprocess.run(command, cwd=root, check=True, capture_output=True).stdout)
@@ -26,9 +26,9 @@ def collect(root: Path, machine: str, libc: str) -> bytes:
         name = f"{package['name']} {package['version']} ({package['license'] or 'see its file'})"
         files = files_in(Path(package["manifest_path"]).parent)
         if not files and not package["license"]:
-            raise SystemExit(f"error: {name} does not say what its licence is")
+            raise SystemExit(f"error: {name} does not declare a licence")
         for text in [file.read_text(errors="replace").strip() for file in files] or [
-            "Its package has no licence file."
+            "This package has no licence file."
         ]:
             texts.setdefault(text, []).append(name)
     parts = ["\n".join(names) + "\n\n" + text for text, names in texts.items()]
@@ -39,13 +39,13 @@ def collect(root: Path, machine: str, libc: str) -> bytes:
 
 
 def files_in(package: Path) -> list[Path]:
-    """Those in its folders too: code that a package has taken from elsewhere has its licence beside it."""
+    """Returns a package's licence files, including those of vendored code in subdirectories."""
     named = (file for file in package.rglob("*") if file.name.lower().startswith(NAMES))
     return sorted(file for file in named if file.is_file() and file.suffix != ".rs")
 
 
 def compiled_in(metadata: dict[str, Any], program: str) -> list[dict[str, Any]]:
-    """What a program is made of: not what only its build or its tests need, and not the project's own."""
+    """Returns a program's transitive third-party dependencies, excluding build and dev dependencies."""
     packages = {package["id"]: package for package in metadata["packages"]}
     nodes = {node["id"]: node for node in metadata["resolve"]["nodes"]}
     waiting = [identity for identity, package in packages.items() if package["name"] == program]

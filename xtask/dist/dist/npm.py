@@ -1,4 +1,4 @@
-"""An npm package that brings the program along: `npx macula-ctl start`."""
+"""Builds an npm package that bundles the binary, for `npx macula-ctl start`."""
 
 import json
 
@@ -12,7 +12,7 @@ def build(release: Release) -> tuple[str, bytes]:
         "version": release.version,
         "description": SUMMARY,
         "license": "Apache-2.0",
-        # `npx` runs the command that is called as the package is.
+        # `npx` runs the command that has the same name as the package.
         "bin": {"macula-ctl": "bin/macula_ctl", "macula_ctl": "bin/macula_ctl"},
         "os": ["linux"],
         "cpu": [release.machine.node],

@@ -1,4 +1,4 @@
-"""Whether the programs are what the packages promise: for their kind of processor, and without libraries."""
+"""Checks that the binaries are statically linked and built for the target architecture."""
 
 import struct
 
@@ -6,9 +6,9 @@ from .release import Release
 
 NAMES = ["macula_ctl", "cargo-macula"]
 
-# ELF, with 64 bits, the least significant byte first.
+# Magic bytes of a 64-bit little-endian ELF file.
 MAGIC = b"\x7fELF\x02\x01"
-# The kind of segment that names the loader of shared libraries.
+# Type of the segment that names the dynamic loader.
 PT_INTERP = 3
 
 
@@ -25,7 +25,7 @@ def check(release: Release) -> None:
 
 
 def segments(content: bytes) -> list[int]:
-    """The kind of each."""
+    """Returns the type of each ELF program header."""
     (first,) = struct.unpack_from("<Q", content, 32)
     size, count = struct.unpack_from("<HH", content, 54)
     return [struct.unpack_from("<I", content, first + number * size)[0] for number in range(count)]

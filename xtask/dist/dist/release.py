@@ -1,4 +1,4 @@
-"""What is packed, and for which machines."""
+"""Release metadata and supported architectures."""
 
 from dataclasses import dataclass
 from pathlib import Path
@@ -6,7 +6,7 @@ from pathlib import Path
 
 @dataclass(frozen=True)
 class Machine:
-    """One kind of processor, as each world calls it."""
+    """A CPU architecture, as identified by Rust, Debian, Node.js and ELF."""
 
     rust: str
     debian: str
@@ -19,10 +19,10 @@ MACHINES = {
     "aarch64": Machine("aarch64", "arm64", "arm64", 183),
 }
 
-SUMMARY = "Runs a node of a Macula mesh, and talks to running ones"
+SUMMARY = "Runs and manages the nodes of a Macula mesh"
 DESCRIPTION = (
-    "Applications and devices at the edge find each other, publish and subscribe, call each other and coordinate, "
-    "over one encrypted UDP port, with no broker."
+    "A peer-to-peer mesh for edge applications and devices. It provides discovery, publish/subscribe, RPC and "
+    "coordination over one encrypted UDP port, without a broker."
 )
 
 
@@ -30,15 +30,15 @@ DESCRIPTION = (
 class Release:
     version: str
     machine: Machine
-    # When all files were changed, in seconds since 1970.
+    # Modification time of all files, in seconds since the Unix epoch.
     time: int
     # A folder with `macula_ctl`, `cargo-macula`, `man/` and `completions/`.
     programs: Path
-    # The repository.
+    # Root of the repository.
     root: Path
-    # The licences of all that is compiled in.
+    # Licence texts of all compiled-in code.
     licences: bytes
-    # The version of the source package `glibc` that is compiled in. Only the Debian package needs it.
+    # Version of the linked `glibc` source package. Only the Debian package uses it.
     libc: str = ""
 
     def program(self, name: str) -> bytes:

@@ -1,4 +1,4 @@
-"""A Python package that brings the program along: `pip install macula-ctl`."""
+"""Builds a Python wheel that bundles the binary, for `pip install macula-ctl`."""
 
 import base64
 import hashlib
@@ -9,7 +9,8 @@ import zipfile
 from .files import File, program
 from .release import DESCRIPTION, SUMMARY, Release
 
-# The program needs no library of the system, so it runs with glibc and with musl. A wheel's name has these sorted.
+# The binary is static, so it runs on both glibc and musl systems. Wheel names require the tags in sorted
+# order.
 SYSTEMS = ["manylinux2014", "manylinux_2_17", "musllinux_1_1"]
 
 

@@ -1,4 +1,4 @@
-"""What Kubernetes gets from the chart: rendered by Helm's own engine, checked against Kubernetes' own schema."""
+"""Renders the chart with Helm's engine and validates the result against the Kubernetes schema."""
 
 import json
 import os
@@ -15,7 +15,7 @@ import yaml
 
 CHART = Path(__file__).resolve().parents[1] / "chart"
 
-# As the values of the specification.
+# The example values from the product specification.
 SPECIFIED = """
 replicaCount: 3
 image:
@@ -46,7 +46,7 @@ INVITED = {"ticket": {"secretName": "invitation"}}
 
 
 def rendered(values: dict[str, Any], name: str = "edge") -> dict[str, Any]:
-    """Manifests by kind and name; all are valid."""
+    """Renders and validates the chart, and returns the manifests by kind and name."""
     with helm.Chart.load(CHART) as chart:
         files = chart.render(values, name=name, namespace="home")
     found = {}
@@ -63,7 +63,7 @@ def pod_of(manifests: dict[str, Any]) -> Any:
 
 
 def variables(manifests: dict[str, Any]) -> dict[str, str]:
-    """Those that the chart spells out."""
+    """Returns the container's environment variables that have literal values."""
     listed = pod_of(manifests)["containers"][0]["env"]
     assert len({variable["name"] for variable in listed}) == len(listed)
     return {variable["name"]: variable["value"] for variable in listed if "value" in variable}
@@ -72,7 +72,7 @@ def variables(manifests: dict[str, Any]) -> dict[str, str]:
 @pytest.mark.parametrize(
     "values", [{}, yaml.safe_load(SPECIFIED), CLOSED, INVITED], ids=["defaults", "specified", "closed", "invited"]
 )
-def test_kubernetes_and_the_program_take_what_is_rendered(values: dict[str, Any], tmp_path: Path) -> None:
+def test_rendered_manifests_and_configuration_are_valid(values: dict[str, Any], tmp_path: Path) -> None:
     manifests = rendered(values)
     assert set(manifests) == {
         "ConfigMap/edge-macula",
@@ -89,7 +89,7 @@ def test_kubernetes_and_the_program_take_what_is_rendered(values: dict[str, Any]
         assert settings["MACULA_MEMBERSHIP_PROTOCOL_PERIOD"] == "1000"
         assert settings["MACULA_NODE_ADDRESS"] == "0.0.0.0:4000"
 
-    # The files that the settings name are elsewhere here.
+    # Redirect the paths in the settings to a temporary directory.
     for name, text in manifests["ConfigMap/edge-macula"]["data"].items():
         (tmp_path / name).write_text(text)
     environment = {
@@ -103,7 +103,7 @@ def test_kubernetes_and_the_program_take_what_is_rendered(values: dict[str, Any]
     assert not [name for name in settings if name in checked.stdout + checked.stderr], "a variable is ignored"
 
 
-def test_each_kind_of_setting_is_written_as_the_program_reads_it() -> None:
+def test_settings_of_each_type_are_encoded_as_variables() -> None:
     config = {
         "state": {"memory_max": 268435456, "keep": False},
         "node": {"tags": ["zone=süd", "rack=a: b"], "realms": None},
@@ -115,21 +115,21 @@ def test_each_kind_of_setting_is_written_as_the_program_reads_it() -> None:
     assert "MACULA_NODE_REALMS" not in settings
 
 
-def test_config_has_the_keys_of_the_reference() -> None:
+def test_schema_lists_the_documented_keys() -> None:
     reference = (CHART.parents[2] / "docs/CONFIGURATION.md").read_text()
     documented = set(re.findall(r"^### (\w+\.\w+)$", reference, re.MULTILINE))
     sections = json.loads((CHART / "values.schema.json").read_text())["properties"]["config"]["properties"]
     allowed = {f"{name}.{key}" for name, section in sections.items() for key in section["propertyNames"]["enum"]}
-    # The pod gives the one, and a secret the other.
+    # The node name comes from the pod, and the ticket from a Secret.
     assert allowed == documented - {"node.name", "bootstrap.ticket"}, "update chart/values.schema.json"
 
 
-def test_settings_do_not_change_the_files_of_pods_that_are_not_updated_yet() -> None:
+def test_settings_do_not_change_the_config_map() -> None:
     changed = {"config": {"routing": {"k": 100}}, "certificates": {"secretName": "authority"}}
     assert rendered(changed)["ConfigMap/edge-macula"] == rendered({})["ConfigMap/edge-macula"]
 
 
-def test_a_policy_arrives_as_it_was_written() -> None:
+def test_policy_is_copied_verbatim() -> None:
     policy = '  # Indented.\n[everybody]\npublish = ["a"]'
     assert rendered({"policy": policy})["ConfigMap/edge-macula"]["data"]["policy.toml"] == policy
 
@@ -140,7 +140,7 @@ def test_the_cluster_may_choose_user_and_group() -> None:
     assert context["runAsNonRoot"] and not context.keys() & ids.keys()
 
 
-def test_probes_ask_the_pod_s_own_node() -> None:
+def test_probes_query_the_local_node() -> None:
     pod = pod_of(rendered({}))["containers"][0]
     names = {variable["name"]: variable for variable in pod["env"]}
     assert names["MACULA_NODE"]["value"] == "$(MACULA_NODE_NAME)"
@@ -167,12 +167,12 @@ def test_the_first_pods_vote_and_found_the_group(values: dict[str, Any], parts: 
     assert found == {f"edge-macula-{ordinal}.toml": part for ordinal, part in enumerate(parts)}
 
 
-def test_config_wins_over_a_pod_s_part() -> None:
+def test_config_overrides_per_pod_defaults() -> None:
     settings = variables(rendered({"config": {"platform": {"founders_expected": 0}}}))
     assert settings["MACULA_PLATFORM_FOUNDERS_EXPECTED"] == "0"
 
 
-def test_settings_restart_the_pods_but_their_number_and_the_policy_do_not() -> None:
+def test_settings_restart_pods_but_replicas_and_policy_do_not() -> None:
     def pod(**values: Any) -> Any:
         return rendered({"policy": "[everybody]"} | values)["StatefulSet/edge-macula"]["spec"]["template"]
 
@@ -181,7 +181,7 @@ def test_settings_restart_the_pods_but_their_number_and_the_policy_do_not() -> N
     assert pod(config={"routing": {"k": 12}}) != before
 
 
-def test_each_release_has_names_of_its_own_that_fit_a_node_and_a_service() -> None:
+def test_release_names_are_unique_and_valid() -> None:
     releases = ["a" * 40 + "-one", "a" * 40 + "-two", "a" * 20 + "-long-one", "my.mesh", "my-mesh", "1st", "12", "true"]
     names = {name for release in releases for name in rendered({}, release) if name.startswith("StatefulSet/")}
     assert len(names) == len(releases)
@@ -189,16 +189,16 @@ def test_each_release_has_names_of_its_own_that_fit_a_node_and_a_service() -> No
         assert re.fullmatch("StatefulSet/[a-z][-a-z0-9]{0,26}[a-z0-9]", name)
 
 
-def test_names_that_look_like_numbers_stay_names() -> None:
+def test_numeric_names_are_quoted() -> None:
     rendered({"ticket": {"secretName": "1", "key": "2"}, "persistence": {"storageClass": "3"}})
     rendered({"certificates": {"secretName": "1"}})
 
 
 @pytest.mark.parametrize(
-    ("values", "says"),
+    ("values", "message"),
     [
         ({"config": {"node": {"address": "0.0.0.0:5000"}}}, "service.port"),
-        (CLOSED | INVITED, "one kind of certificate"),
+        (CLOSED | INVITED, "not both"),
         ({"replicas": 5}, "replicas"),
         ({"ticket": {"secretname": "invitation"}}, "secretname"),
         ({"config": {"security": {"rules": "/rules"}}}, "rules"),
@@ -206,13 +206,13 @@ def test_names_that_look_like_numbers_stay_names() -> None:
         ({"podAnnotations": {"scrape": True}}, "scrape"),
     ],
 )
-def test_values_that_cannot_work_as_meant_are_refused(values: dict[str, Any], says: str) -> None:
-    with pytest.raises(helm.HelmError, match=says):
+def test_invalid_values_are_rejected(values: dict[str, Any], message: str) -> None:
+    with pytest.raises(helm.HelmError, match=message):
         rendered(values)
 
 
-def test_compose_takes_each_volume_by_its_name() -> None:
+def test_compose_uses_named_volumes() -> None:
     compose = yaml.safe_load((CHART.parent / "compose.yaml").read_text())
     names = [volume.split(":")[0] for service in compose["services"].values() for volume in service["volumes"]]
     assert names == list(compose["volumes"])
-    assert all(len(name) > 1 for name in names), "`a:/data` is a path of Windows"
+    assert all(len(name) > 1 for name in names), "Compose would read `a:/data` as a Windows path"

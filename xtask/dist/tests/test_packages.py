@@ -1,4 +1,4 @@
-"""What is in the packages, made of small stand-ins for the programs."""
+"""Tests of the package contents, using small stubs in place of the binaries."""
 
 import hashlib
 import io
@@ -36,12 +36,12 @@ def release(tmp_path: Path) -> Release:
 
 
 def names(packed: bytes) -> dict[str, int]:
-    """Files of an archive, and their modes."""
+    """Returns the mode of each file in a tar archive."""
     with tarfile.open(fileobj=io.BytesIO(packed)) as opened:
         return {member.name: member.mode for member in opened if member.isfile()}
 
 
-def test_the_archive_has_all_in_one_folder(release: Release) -> None:
+def test_archive_has_one_top_level_folder(release: Release) -> None:
     name, content = archive.build(release)
     assert name == "macula-1.2.3-linux-x86_64.tar.gz"
     files = names(content)
@@ -51,7 +51,7 @@ def test_the_archive_has_all_in_one_folder(release: Release) -> None:
 
 
 def members(package: bytes) -> dict[str, bytes]:
-    """Files of an `ar` archive."""
+    """Returns the members of an `ar` archive."""
     assert package.startswith(b"!<arch>\n")
     found, at = {}, 8
     while at < len(package):
@@ -61,7 +61,7 @@ def members(package: bytes) -> dict[str, bytes]:
     return found
 
 
-def test_the_debian_package_has_a_service_and_keeps_what_operators_change(release: Release) -> None:
+def test_debian_package_has_service_and_conffiles(release: Release) -> None:
     name, package = debian.build(release)
     assert name == "macula_1.2.3_amd64.deb"
     parts = members(package)
@@ -103,7 +103,7 @@ def test_the_debian_package_names_its_maintainer_and_its_c_library(
     assert f" -- {maintainer}  " in debian.changelog(release)
 
 
-def test_the_image_is_what_its_digests_say(release: Release) -> None:
+def test_image_blobs_match_their_digests(release: Release) -> None:
     _, content = image.build(release)
     with tarfile.open(fileobj=io.BytesIO(content)) as opened:
         blobs = {member.name: file.read() for member in opened if (file := opened.extractfile(member))}
@@ -139,7 +139,7 @@ def test_pip_installs_the_program(release: Release, tmp_path: Path, system: str)
     assert subprocess.check_output([tmp_path / "there/bin/macula_ctl"]) == b"it runs\n"
 
 
-def test_npm_finds_a_command_of_the_package_s_name(release: Release) -> None:
+def test_npm_package_has_a_default_command(release: Release) -> None:
     _, content = npm.build(release)
     with tarfile.open(fileobj=io.BytesIO(content)) as opened:
         manifest = opened.extractfile("package/package.json")
@@ -148,8 +148,8 @@ def test_npm_finds_a_command_of_the_package_s_name(release: Release) -> None:
     assert names(content)[f"package/{described['bin'][described['name']]}"] == 0o755
 
 
-def test_the_chart_is_of_the_program_s_version() -> None:
-    """Cargo.toml has the version of both."""
+def test_chart_version_matches_workspace() -> None:
+    """The chart, the Compose file and the install guide must match the version in Cargo.toml."""
     manifest = tomllib.loads((ROOT / "Cargo.toml").read_text())
     version = manifest["workspace"]["package"]["version"]
     described = (ROOT / "xtask/dist/chart/Chart.yaml").read_text()
@@ -162,11 +162,11 @@ def test_a_version_that_pip_and_apt_would_misread_is_refused(tmp_path: Path) -> 
     (tmp_path / "Cargo.toml").write_text('workspace.package.version = "1.2.3"')
     assert version_of(tmp_path) == "1.2.3"
     (tmp_path / "Cargo.toml").write_text('workspace.package.version = "1.2.3-rc.1"')
-    with pytest.raises(SystemExit, match="three numbers"):
+    with pytest.raises(SystemExit, match="release version must be"):
         version_of(tmp_path)
 
 
-def test_only_static_programs_for_the_processor_are_packed(release: Release) -> None:
+def test_binaries_must_be_static_and_match_the_architecture(release: Release) -> None:
     def compile_with(name: str, *options: str) -> None:
         command = ["cc", *options, "-x", "c", "-", "-o", str(release.programs / name)]
         subprocess.run(command, input=b"int main(void) { return 0; }", check=True)
@@ -185,7 +185,7 @@ def test_only_static_programs_for_the_processor_are_packed(release: Release) -> 
         programs.check(replace(release, machine=other))
 
 
-def test_licences_are_found_beside_code_from_elsewhere(tmp_path: Path) -> None:
+def test_licences_of_vendored_code_are_found(tmp_path: Path) -> None:
     (tmp_path / "src/spin").mkdir(parents=True)
     for file in ["LICENSE-MIT", "README.md", "src/notice.rs", "src/spin/LICENSE"]:
         (tmp_path / file).touch()
@@ -200,6 +200,6 @@ def test_the_c_library_is_named_with_its_version_and_all_its_notices() -> None:
         assert words in found.licence
 
 
-def test_the_same_files_make_the_same_bytes(release: Release) -> None:
+def test_packages_are_reproducible(release: Release) -> None:
     for kind in (archive, debian, image, chart, wheel, npm):
         assert kind.build(release) == kind.build(release)

@@ -1,4 +1,4 @@
-"""The scripts of the Debian package, on a system of stand-ins. `cargo xtask bare` runs them on a real one."""
+"""Tests the Debian maintainer scripts with stub commands. `cargo xtask bare` runs them on a real system."""
 
 import shutil
 import subprocess
@@ -8,7 +8,7 @@ import pytest
 
 DEBIAN = Path(__file__).resolve().parents[1] / "debian"
 
-# As the real ones, these refuse to make a group twice, or a user for a missing group.
+# Like the real commands, these stubs fail on a duplicate group and on a user whose group is missing.
 COMMANDS = {
     "getent": 'test -e "$1"',
     "groupadd": "test ! -e group && : >group",
@@ -20,7 +20,7 @@ COMMANDS = {
 
 
 def run(system: Path, script: str, action: str) -> None:
-    """The folder `system` has the data in `data`, and no systemd."""
+    """Runs a script in the directory `system`, which has no systemd and stores its data in `data`."""
     commands = system / "bin"
     commands.mkdir(exist_ok=True)
     for name, body in COMMANDS.items():
@@ -33,7 +33,7 @@ def run(system: Path, script: str, action: str) -> None:
 
 
 @pytest.mark.parametrize("present", [[], ["group"], ["group", "passwd"]])
-def test_the_user_and_its_folder_are_made_whatever_is_left_of_them(present: list[str], tmp_path: Path) -> None:
+def test_postinst_creates_missing_user_and_directory(present: list[str], tmp_path: Path) -> None:
     for name in present:
         (tmp_path / name).touch()
     run(tmp_path, "postinst", "configure")
@@ -41,7 +41,7 @@ def test_the_user_and_its_folder_are_made_whatever_is_left_of_them(present: list
 
 
 @pytest.mark.parametrize("is_mounted", [False, True])
-def test_a_purge_deletes_the_key_but_no_mount_point(is_mounted: bool, tmp_path: Path) -> None:
+def test_purge_deletes_data_but_keeps_mount_point(is_mounted: bool, tmp_path: Path) -> None:
     (tmp_path / "data/node").mkdir(parents=True)
     (tmp_path / "data/node/node.key").touch()
     if is_mounted:

@@ -1,8 +1,9 @@
-"""A web page, with the client for JavaScript: `browser.js`. It belongs to one gateway, and is back when that is.
+"""A simulated web page (`browser.js`) that uses the JavaScript client and always connects to the same
+gateway.
 
-A gateway keeps what a page has missed for a minute, but not on a disk. So when its node is killed, a page may miss
-messages, or get the last ones again. Over one connection they come once and in order, and what a page published with an
-acknowledgement is lost nowhere.
+The gateway buffers missed messages for a minute, in memory only. When its node is killed, the page may
+therefore miss messages or receive duplicates. Within one connection, messages arrive exactly once and in
+order, and a publish that was acknowledged is never lost.
 """
 
 import asyncio
@@ -16,9 +17,9 @@ PROGRAM = Path(__file__).parent.parent / "browser.js"
 
 
 class Browser:
-    def __init__(self, name: str, gateway: int, ledger: Ledger, tell: Callable[[str], None]) -> None:
-        self.name, self.gateway, self.ledger, self.tell = name, gateway, ledger, tell
-        # Not one of the ledger's, which have to get everything.
+    def __init__(self, name: str, gateway: int, ledger: Ledger, log: Callable[[str], None]) -> None:
+        self.name, self.gateway, self.ledger, self.log = name, gateway, ledger, log
+        # Not registered with the ledger, because the ledger's inboxes must receive every message.
         self.inbox = Inbox(name, EXACTLY_ONCE)
         self.openings = 0
         self.faults: list[str] = []
@@ -28,20 +29,20 @@ class Browser:
         return max(self.openings - 1, 0)
 
     async def run(self) -> None:
-        """Shows the page, until cancelled."""
+        """Runs the page's process until cancelled."""
         words = [str(PROGRAM), self.name, f"ws://127.0.0.1:{self.gateway}"]
         process = await asyncio.create_subprocess_exec("node", *words, stdout=asyncio.subprocess.PIPE)
         assert process.stdout
         try:
             async for line in process.stdout:
-                self._hear(json.loads(line))
-            self._fail(f"{self.name} has ended")
+                self._handle_line(json.loads(line))
+            self._fail(f"{self.name} exited unexpectedly")
         finally:
             if process.returncode is None:
                 process.kill()
             await process.wait()
 
-    def _hear(self, line: dict[str, str]) -> None:
+    def _handle_line(self, line: dict[str, str]) -> None:
         if "state" in line:
             self.openings += line["state"] == "open"
             if line["state"] == "connecting":
@@ -55,4 +56,4 @@ class Browser:
 
     def _fail(self, fault: str) -> None:
         self.faults.append(fault)
-        self.tell(fault)
+        self.log(fault)

@@ -1,4 +1,4 @@
-"""What publishers were promised, what subscribers got, and each difference."""
+"""Records acknowledged and received messages, and detects losses, duplicates and reordering."""
 
 from collections import Counter
 from dataclasses import dataclass, field
@@ -12,37 +12,37 @@ class Message(NamedTuple):
 
     publisher: str
     topic: str
-    quality: int
+    qos: int
     number: int
 
     def __str__(self) -> str:
-        return f"message {self.number} of {self.publisher} to {self.topic} (QoS {self.quality})"
+        return f"message {self.number} of {self.publisher} to {self.topic} (QoS {self.qos})"
 
     def payload(self) -> str:
-        return f"{self.publisher} {self.quality} {self.number}"
+        return f"{self.publisher} {self.qos} {self.number}"
 
     @classmethod
     def read(cls, topic: str, payload: str) -> "Message":
-        publisher, quality, number = payload.split()
-        return cls(publisher, topic, int(quality), int(number))
+        publisher, qos, number = payload.split()
+        return cls(publisher, topic, int(qos), int(number))
 
 
 @dataclass
 class Inbox:
-    """What a subscriber got that keeps its session, and asked for at most this quality."""
+    """Messages received by a subscriber with a persistent session and a maximum QoS of `qos`."""
 
     subscriber: str
-    quality: int
+    qos: int
     copies: Counter[Message] = field(default_factory=Counter)
     latest: dict[tuple[str, str], int] = field(default_factory=dict)
 
     def take(self, message: Message) -> str | None:
-        """Returns what is wrong with its arrival."""
+        """Records a message. Returns a fault if it is out of order or a forbidden duplicate."""
         self.copies[message] += 1
         stream = (message.publisher, message.topic)
         latest = self.latest.get(stream, 0)
         if self.copies[message] > 1:
-            is_once = min(self.quality, message.quality) == EXACTLY_ONCE
+            is_once = min(self.qos, message.qos) == EXACTLY_ONCE
             return f"{self.subscriber} got {message} again" if is_once else None
         if message.number < latest:
             return f"{self.subscriber} got {message} after message {latest}"
@@ -56,17 +56,17 @@ class Ledger:
         self.acknowledged: set[Message] = set()
         self.inboxes: list[Inbox] = []
 
-    def send(self, publisher: str, topic: str, quality: int) -> Message:
-        """The next message of a publisher to a topic."""
+    def send(self, publisher: str, topic: str, qos: int) -> Message:
+        """Allocates the next message from a publisher to a topic."""
         self.sent[publisher, topic] += 1
-        return Message(publisher, topic, quality, self.sent[publisher, topic])
+        return Message(publisher, topic, qos, self.sent[publisher, topic])
 
-    def open(self, subscriber: str, quality: int) -> Inbox:
-        self.inboxes.append(Inbox(subscriber, quality))
+    def open(self, subscriber: str, qos: int) -> Inbox:
+        self.inboxes.append(Inbox(subscriber, qos))
         return self.inboxes[-1]
 
     def missing(self) -> list[str]:
-        """Each message that was acknowledged and did not reach a subscriber."""
+        """Returns a fault for each acknowledged message that a subscriber did not receive."""
         return [
             f"{inbox.subscriber} did not get {message}"
             for inbox in self.inboxes

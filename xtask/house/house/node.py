@@ -1,4 +1,4 @@
-"""A node with a gateway, in a process of its own."""
+"""A node process with a gateway."""
 
 import asyncio
 import contextlib
@@ -7,10 +7,10 @@ import random
 import socket
 from pathlib import Path
 
-# A busy machine may take long.
-PATIENCE_SECS = 180
+# Generous, because startup can be slow on a loaded machine.
+START_TIMEOUT_SECS = 180
 
-# The system gives connections ports from 32768 on, so none takes one of these while its node is dead.
+# These ports are below the ephemeral range (32768 and up), so no connection takes one while its node is down.
 PORTS = iter(random.sample(range(20000, 30000), 1000))
 
 
@@ -23,7 +23,7 @@ def free_port(kind: socket.SocketKind) -> int:
 
 
 class Node:
-    """Its ports stay the same when it is started again."""
+    """A node that keeps its ports across restarts."""
 
     def __init__(self, name: str, program: Path, home: Path) -> None:
         self.name, self.program, self.home = name, program, home
@@ -33,7 +33,7 @@ class Node:
         self.process: asyncio.subprocess.Process | None = None
 
     async def start(self, seed: "Node | None" = None) -> None:
-        """Returns once it serves clients."""
+        """Starts the node and waits until it accepts MQTT connections."""
         words = ["start", "--name", self.name, "--listen", self.address, "--data-dir", str(self.home / self.name)]
         if seed:
             words += ["--join", seed.address]
@@ -47,7 +47,7 @@ class Node:
             self.process = await asyncio.create_subprocess_exec(
                 self.program, *words, env=os.environ | own, stdin=asyncio.subprocess.DEVNULL, stdout=log, stderr=log
             )
-        async with asyncio.timeout(PATIENCE_SECS):
+        async with asyncio.timeout(START_TIMEOUT_SECS):
             while not await self._serves():
                 if self.process.returncode is not None:
                     raise RuntimeError(f"{self.name} did not start: see {log.name}")
@@ -62,7 +62,7 @@ class Node:
         return True
 
     async def kill(self) -> None:
-        """As `kill -9` does."""
+        """Kills the process with SIGKILL."""
         if self.process and self.process.returncode is None:
             self.process.kill()
             await self.process.wait()

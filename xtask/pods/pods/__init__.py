@@ -1,8 +1,8 @@
 """Runs the pods of the Kubernetes chart as processes in namespaces, without Kubernetes. `python -m pods --help`
 
 __main__ ──► release      the image and the chart, as they are shipped
-    └──────► scenarios, closed, compose      what operators do, and what must hold then
-                ├─► mesh      asks the nodes: members, their group, what they have kept
+    └──────► scenarios, closed, compose      operator actions and their expected results
+                ├─► mesh      checks the nodes' members, group and stored data
                 └─► cluster   Helm and the StatefulSet controller
                        └─► pod     the kubelet: environment, probes, restarts, termination
                              ├─► container   a process in the image

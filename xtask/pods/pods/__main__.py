@@ -1,4 +1,4 @@
-"""The command line."""
+"""Command-line entry point."""
 
 import argparse
 import os
@@ -25,13 +25,14 @@ SCENARIOS = {
     ]
 }
 
-# Each scenario has namespaces of its own: its links, mounts and processes end with it.
-APART = ["setpriv", "--pdeathsig=KILL", "unshare", "--net", "--mount", "--pid", "--fork", "--kill-child"]
-# A shell is process 1 there, and reaps orphans: a container cannot end while a probe that timed out is a zombie in it.
-APART += ["--mount-proc", "sh", "-c", '"$@"; exit', "sh"]
+# Each scenario runs in its own namespaces, which clean up its network links, mounts and processes.
+UNSHARE = ["setpriv", "--pdeathsig=KILL", "unshare", "--net", "--mount", "--pid", "--fork", "--kill-child"]
+# A shell runs as PID 1 to reap orphans. Otherwise the zombie of a timed-out probe would keep its container
+# alive.
+UNSHARE += ["--mount-proc", "sh", "-c", '"$@"; exit', "sh"]
 
 
-def play(name: str, home: Path) -> None:
+def run_scenario(name: str, home: Path) -> None:
     folder = home / name
     folder.mkdir()
     cluster = Cluster(Machine(folder, Image(home), Network(folder)), home / "chart.tgz")
@@ -40,16 +41,18 @@ def play(name: str, home: Path) -> None:
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="pods", description="Run the pods of the chart as processes in namespaces")
-    parser.add_argument("scenarios", nargs="*", metavar="SCENARIO", help=f"of {', '.join(SCENARIOS)} [default: all]")
-    parser.add_argument("--program", type=Path, required=True, help="the macula_ctl to use")
+    parser.add_argument(
+        "scenarios", nargs="*", metavar="SCENARIO", help=f"any of {', '.join(SCENARIOS)} [default: all]"
+    )
+    parser.add_argument("--program", type=Path, required=True, help="path of the macula_ctl binary")
     parser.add_argument("--inside", type=Path, help=argparse.SUPPRESS)
     options = parser.parse_args()
     if unknown := set(options.scenarios) - SCENARIOS.keys():
-        parser.error(f"no scenario is called {', '.join(unknown)}; there are {', '.join(SCENARIOS)}")
+        parser.error(f"unknown scenario {', '.join(unknown)}; choose from {', '.join(SCENARIOS)}")
     if os.geteuid() != 0:
-        parser.error("only root can make the namespaces")
+        parser.error("creating namespaces requires root")
     if options.inside:
-        play(options.scenarios[0], options.inside)
+        run_scenario(options.scenarios[0], options.inside)
         return 0
     home = Path(tempfile.mkdtemp(prefix="pods-"))
     release.unpack(options.program, home)
@@ -57,7 +60,7 @@ def main() -> int:
     for name in dict.fromkeys(options.scenarios or SCENARIOS):
         print(f"{name}: {SCENARIOS[name].__doc__}", flush=True)
         again = [sys.executable, "-m", "pods", name, f"--program={options.program}", f"--inside={home}"]
-        if subprocess.run([*APART, *again]).returncode != 0:
+        if subprocess.run([*UNSHARE, *again]).returncode != 0:
             failed.append(name)
     if failed:
         print(f"failed: {', '.join(failed)}; logs and volumes are in {home}")

@@ -1,4 +1,4 @@
-"""Closed meshes in a cluster."""
+"""Scenarios with closed meshes."""
 
 import re
 from pathlib import Path
@@ -15,7 +15,9 @@ TICKET = {"ticket": {"secretName": "macula-ticket"}}
 
 
 def tickets(cluster: Cluster, mesh: Mesh) -> None:
-    """Pod 0 closes the mesh. Its ticket lets in new pods after it has moved, and another pod's when it is lost."""
+    """Pod 0 closes the mesh. Its ticket admits pods after it moves; another pod's ticket readmits it after
+    data loss.
+    """
     cluster.apply({})
     mesh.check("installed")
     cluster.pods[0].run("mesh", "create", "home")
@@ -37,7 +39,7 @@ def tickets(cluster: Cluster, mesh: Mesh) -> None:
     cluster.machine.incidents[:] = others
     mesh.check("pod 0 lost its volume, and got a new ticket")
     for pod in cluster.pods:
-        expect("could not use the ticket" not in pod.log.read_text(), f"{pod.name} waited for an issuer in vain")
+        expect("could not use the ticket" not in pod.log.read_text(), f"{pod.name} failed to reach an issuer")
 
 
 def invite(cluster: Cluster, issuer: Pod) -> None:
@@ -46,7 +48,7 @@ def invite(cluster: Cluster, issuer: Pod) -> None:
 
 
 def invited(cluster: Cluster, _: Mesh) -> None:
-    """The pods join the closed mesh of a node outside of the cluster."""
+    """The pods join the closed mesh of a node outside the cluster."""
     outside = run_container(cluster.machine, "outside", {"command": ["start"], "volumes": ["outside:/data"]})
     until(lambda: outside.run("mesh", "create", "home"))
     cluster.secret("macula-ticket", {"ticket": outside.run("invite", "--count", "4")})
@@ -68,11 +70,11 @@ def certificates(cluster: Cluster, mesh: Mesh) -> None:
     ids = mesh.ids()
     lose_volume(cluster, 0)
     mesh.check("pod 0 lost its volume")
-    expect(mesh.ids() == ids, "a node has another id")
+    expect(mesh.ids() == ids, "a node's id changed")
 
 
 def certify(folder: Path) -> dict[str, str]:
-    """The files of the secret, made by the commands of the manual."""
+    """Generates the Secret's files with the commands from docs/KUBERNETES.md."""
     blocks = re.findall(r"```sh\n(.*?)```", (ROOT / "docs/KUBERNETES.md").read_text(), re.DOTALL)
     [commands] = [block for block in blocks if "openssl" in block]
     folder.mkdir()
@@ -82,7 +84,7 @@ def certify(folder: Path) -> dict[str, str]:
 
 def expect_closed(cluster: Cluster) -> None:
     service = {"command": ["start", "--join", "macula-nodes.home.svc"], "volumes": ["stranger:/data"]}
-    stranger = run_container(cluster.machine, "stranger", service, SEARCH)
-    until(lambda: expect("configured authority" in stranger.refusal("health", "--ready"), "nobody refused a stranger"))
-    stranger.delete()
-    stranger.wait_until_gone()
+    outsider = run_container(cluster.machine, "stranger", service, SEARCH)
+    until(lambda: expect("configured authority" in outsider.refusal("health", "--ready"), "the outsider was admitted"))
+    outsider.delete()
+    outsider.wait_until_gone()

@@ -1,4 +1,4 @@
-"""What Helm and Kubernetes' controllers do with the chart."""
+"""Emulates Helm and the Kubernetes controllers."""
 
 import shutil
 from functools import partial
@@ -16,7 +16,7 @@ SEARCH = f"search {ZONE} svc.cluster.local cluster.local\noptions ndots:5\n"
 
 
 def records(service: Manifest, stateful_set: Manifest, addresses: dict[str, str]) -> list[str]:
-    """The DNS records of a headless service, as options of dnsmasq."""
+    """Returns the DNS records of a headless service as dnsmasq options."""
     spec, name = service["spec"], service["metadata"]["name"]
     labels = stateful_set["spec"]["template"]["metadata"]["labels"]
     if spec.get("clusterIP") != "None" or not spec["selector"].items() <= labels.items():
@@ -33,13 +33,13 @@ def records(service: Manifest, stateful_set: Manifest, addresses: dict[str, str]
 
 
 class Cluster:
-    """One release of the chart, called `macula`."""
+    """A release of the chart, named `macula`."""
 
     def __init__(self, machine: Machine, chart: Path) -> None:
         self.machine, self._chart = machine, chart
         self._manifests: list[Manifest] = []
         self._set: Manifest = {}
-        # By ordinal, with the template that each was made from.
+        # Pods by ordinal, each with the template that it was created from.
         self._pods: dict[int, tuple[Pod, Manifest]] = {}
 
     @property
@@ -51,7 +51,7 @@ class Cluster:
         self._refresh_volumes()
 
     def apply(self, values: Manifest, is_awaited: bool = True) -> None:
-        """`helm upgrade --install --wait`."""
+        """Emulates `helm upgrade --install --wait`."""
         self.submit(values)
         for ordinal in sorted(self._pods, reverse=True):
             if self._pods[ordinal][1] != self._set["spec"]["template"]:
@@ -65,7 +65,7 @@ class Cluster:
             self.wait_until_ready()
 
     def submit(self, values: Manifest) -> None:
-        """The same, but no pod is updated yet."""
+        """Applies the manifests and scales the set, without updating existing pods."""
         with helm.Chart.load(self._chart) as chart:
             files = chart.render(values, name="macula", namespace=NAMESPACE)
         texts = [text for path, text in files.items() if path.endswith(".yaml")]
@@ -84,7 +84,7 @@ class Cluster:
             until(pod.expect_available, 120)
 
     def delete(self, *ordinals: int, with_claims: bool = False) -> None:
-        """Terminates these pods at the same time."""
+        """Terminates the given pods simultaneously."""
         pods = [self._pods.pop(ordinal)[0] for ordinal in ordinals]
         for pod in pods:
             pod.delete()
@@ -108,7 +108,7 @@ class Cluster:
         return [manifest for manifest in self._manifests if manifest["kind"] == kind]
 
     def _claims(self, pod: str) -> dict[str, str]:
-        """The names of a pod's claims, by those of their volumes."""
+        """Returns a pod's claim names by volume name."""
         names = [template["metadata"]["name"] for template in self._set["spec"]["volumeClaimTemplates"]]
         return {name: f"{name}-{pod}" for name in names}
 

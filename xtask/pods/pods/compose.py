@@ -1,4 +1,4 @@
-"""The services of the Compose file, each as a pod."""
+"""Runs each service of the Compose file as a pod."""
 
 import shutil
 
@@ -10,7 +10,7 @@ from .pod import Machine, Pod
 from .release import ROOT
 from .system import Manifest, run
 
-# Fields that are obeyed here, and those that mean nothing without Docker.
+# Fields that are either emulated or irrelevant without Docker.
 FIELDS = {"command", "environment", "volumes", "healthcheck", "stop_grace_period", "read_only", "image", "restart"}
 
 
@@ -19,7 +19,7 @@ def run_container(machine: Machine, name: str, service: Manifest, search: str = 
         raise NotImplementedError(unknown)
     targets = dict(volume.split(":") for volume in service["volumes"])
     for volume, target in targets.items():
-        # A new volume is a copy of the image's folder.
+        # As in Docker, a new volume starts as a copy of the image's directory.
         if not machine.claim(volume).exists():
             machine.claim(volume).parent.mkdir(exist_ok=True)
             run("cp", "--archive", f"{machine.image.folder}/root{target}", machine.claim(volume))
@@ -40,7 +40,7 @@ def run_container(machine: Machine, name: str, service: Manifest, search: str = 
 
 
 def compose(cluster: Cluster, _: Mesh) -> None:
-    """The Compose file: up, down and up again, and the first service loses its volume."""
+    """The Compose services start, restart, and recover when the first one loses its volume."""
     machine = cluster.machine
     services = yaml.safe_load((ROOT / "xtask/dist/compose.yaml").read_text())["services"]
     pods: dict[str, Pod] = {}

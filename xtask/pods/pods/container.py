@@ -1,4 +1,4 @@
-"""A process in the image, as a container runtime starts it."""
+"""A minimal container runtime."""
 
 import json
 import os
@@ -34,7 +34,7 @@ class Image:
         return config
 
     def mount(self, root: Path, mounts: list[Mount], sandbox: Sandbox, search: str, is_read_only: bool) -> None:
-        """Makes a container's root file system."""
+        """Assembles a container's root file system."""
         run("cp", "--archive", "--link", self.folder / "root", root)
         (root / "proc").mkdir()
         (root / "etc/hosts").write_text(f"127.0.0.1 localhost\n{sandbox.address} {sandbox.hostname}\n")
@@ -60,7 +60,7 @@ class Process:
 
 
 class Container:
-    """Process 1 of its own PID namespace, without capabilities or a way to get any."""
+    """A process that runs as PID 1 of its own namespace, has no capabilities and cannot gain any."""
 
     def __init__(self, process: Process, sandbox: Sandbox, log: Path) -> None:
         self._environment = process.environment
@@ -75,12 +75,12 @@ class Container:
         self._pid = until(self._started)
 
     def _started(self) -> int | None:
-        """The id of the process once it has become the image's program; `None` if it has ended already."""
+        """Returns the PID once the image's program is running, or `None` if it has already exited."""
         if self.exit_code() is not None:
             return None
         with suppress(OSError, ValueError):
             pid = int(Path(f"/proc/{self._parent.pid}/task/{self._parent.pid}/children").read_text())
-            expect(Path(f"/proc/{pid}/comm").read_text() != "unshare\n", "the container does not start")
+            expect(Path(f"/proc/{pid}/comm").read_text() != "unshare\n", "the container has not started")
             return pid
         raise Fault("the container has no process")
 
@@ -88,14 +88,14 @@ class Container:
         return self._parent.poll()
 
     def execute(self, command: list[str], seconds: float) -> subprocess.CompletedProcess[str]:
-        """As `kubectl exec` and probes do."""
+        """Runs a command in the container, like `kubectl exec` or a probe."""
         enter = [tool("nsenter"), f"--target={self._pid}", "--all", "--root", "--wd", *self._user]
         try:
             return subprocess.run(
                 [*enter, *command], env=self._environment, input="", capture_output=True, text=True, timeout=seconds
             )
         except subprocess.TimeoutExpired:
-            return subprocess.CompletedProcess(command, -1, "", f"no end within {seconds:.0f} s")
+            return subprocess.CompletedProcess(command, -1, "", f"timed out after {seconds:.0f} s")
 
     def send(self, number: signal.Signals) -> None:
         if self._pid and self.exit_code() is None:
@@ -103,7 +103,7 @@ class Container:
                 os.kill(self._pid, number)
 
     def stop(self, seconds: float) -> int:
-        """SIGTERM, and SIGKILL when the time is over. Returns the exit code."""
+        """Sends SIGTERM, then SIGKILL after `seconds`. Returns the exit code."""
         self.send(signal.SIGTERM)
         with suppress(subprocess.TimeoutExpired):
             return self._parent.wait(seconds)
@@ -115,5 +115,5 @@ class Container:
 
 
 def tool(name: str) -> str:
-    """Where a tool of this machine is: it is started with the container's `PATH`."""
+    """Resolves a host tool to an absolute path, because it is started with the container's `PATH`."""
     return shutil.which(name) or name

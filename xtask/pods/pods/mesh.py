@@ -1,4 +1,4 @@
-"""What must hold for the nodes in some pods, whatever was done to them."""
+"""Invariants that the nodes must satisfy after every step of a scenario."""
 
 import itertools
 import threading
@@ -13,9 +13,11 @@ VOTERS = 3
 
 
 def lost_or_repeated(acknowledged: list[str], read: list[str]) -> str | None:
-    """What is wrong with a log. It may have entries whose append failed, but each only once."""
+    """Returns a log's fault, if any. An entry whose append failed may be present, but no entry may appear
+    twice.
+    """
     if len(set(read)) < len(read):
-        return f"an entry is there twice: {read}"
+        return f"duplicate entry: {read}"
     wanted = set(acknowledged)
     if [entry for entry in read if entry in wanted] != acknowledged:
         return f"acknowledged {acknowledged}, but read {read}"
@@ -23,7 +25,7 @@ def lost_or_repeated(acknowledged: list[str], read: list[str]) -> str | None:
 
 
 class Mesh:
-    """Remembers the group's id and all that was written, and holds the nodes to it."""
+    """Records the group id and all writes, and checks the nodes against them."""
 
     def __init__(self, machine: Machine, pods: Callable[[], list[Pod]]) -> None:
         self._machine, self._pods = machine, pods
@@ -34,31 +36,33 @@ class Mesh:
         self._since = time.monotonic()
 
     def ids(self) -> dict[str, str]:
-        """Node ids, by the names of pods."""
-        return {pod.name: next(row["id"] for row in pod.ask("members") if row["is_self"]) for pod in self._pods()}
+        """Returns the node ids by pod name."""
+        return {pod.name: next(row["id"] for row in pod.query("members") if row["is_self"]) for pod in self._pods()}
 
     def expect_members(self) -> set[str]:
-        """Each pod is ready, and has all of them as its members, and no others. Returns their ids."""
+        """Checks that each pod is ready and sees exactly these pods as members. Returns their ids."""
         ids = set(self.ids().values())
         for pod in self._pods():
             pod.expect_available()
-            members = {row["id"]: row["state"] for row in pod.ask("members")}
+            members = {row["id"]: row["state"] for row in pod.query("members")}
             expect(members == dict.fromkeys(ids, "alive"), f"{pod.name} has the members {members}, not {ids}")
         return ids
 
     def expect_group(self) -> None:
-        """The same, and all have the group that there was at first, with a leader and all its voters."""
+        """Checks membership, and that every pod is in the original group, with a leader and all voters."""
         ids = self.expect_members()
         for pod in self._pods():
-            [group] = pod.ask("raft", "status")
+            [group] = pod.query("raft", "status")
             self._group = self._group or group["group"]
             voters = set(group["voters"])
-            expect(group["group"] == self._group and not group["foreign"], f"{pod.name} has another group: {group}")
+            expect(
+                group["group"] == self._group and not group["foreign"], f"{pod.name} is in a different group: {group}"
+            )
             expect(group["leader"] and not group["silent"], f"{pod.name} lacks a leader or voters: {group}")
             expect(voters <= ids and len(voters) == (VOTERS if len(ids) >= VOTERS else 1), f"{pod.name}: {group}")
 
     def check(self, after: str) -> None:
-        """Waits until the pods are ready and agree. Then each writes, and each must have all that was ever written."""
+        """Waits until the pods agree, writes through each one, and checks that each has all writes so far."""
         until(self.expect_group)
         took = time.monotonic() - self._since
         for pod in self._pods():
@@ -66,7 +70,7 @@ class Mesh:
             pod.run("state", "incr", "visits")
             self._visits += 1
         for pod in self._pods():
-            fault = lost_or_repeated(self._entries, [entry["payload"] for entry in pod.ask("log", "read", "orders")])
+            fault = lost_or_repeated(self._entries, [entry["payload"] for entry in pod.query("log", "read", "orders")])
             expect(not fault, f"{pod.name}: {fault}")
         until(self._count_all_visits)
         founded = sum(log.read_text().count("founded the realm's group") for log in self._machine.folder.glob("*.log"))
@@ -77,7 +81,7 @@ class Mesh:
 
     @contextmanager
     def in_use(self) -> Iterator[None]:
-        """Appends all the while, at each ready pod in turn, as a client of the service would."""
+        """Appends continuously through the ready pods in turn, like a client of the service."""
         done, times = threading.Event(), [time.monotonic()]
 
         def append() -> None:
@@ -85,7 +89,7 @@ class Mesh:
                 if done.wait(0.2):
                     return
                 ready = [pod for pod in self._pods() if pod.ready_since]
-                # The pod may be told to stop meanwhile.
+                # The pod may be terminated during the append.
                 with suppress(Fault):
                     expect(ready, "no pod is ready")
                     self._append(ready[turn % len(ready)])
@@ -100,7 +104,7 @@ class Mesh:
             client.join()
         gap = max(later - earlier for earlier, later in itertools.pairwise([*times, time.monotonic()]))
         print(f"           {len(times) - 1} appends meanwhile, at most {gap:.1f} s apart", flush=True)
-        expect(gap < 10, "the log was out of service")
+        expect(gap < 10, "the log was unavailable for 10 s or more")
 
     def _append(self, pod: Pod) -> None:
         entry = f"order {next(self._numbers)}"

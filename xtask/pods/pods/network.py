@@ -13,7 +13,8 @@ from .system import run
 
 GATEWAY = IPv4Address("10.42.0.1")
 
-# A cluster's DNS server hears late of pods: a new one finds its own name missing, or at its former address.
+# Cluster DNS lags behind pod changes, so a new pod may find its own name missing or pointing to its old
+# address.
 DNS_LAG_SECONDS = 2
 
 
@@ -24,11 +25,11 @@ class Sandbox:
     hostname: str
     address: IPv4Address
     link: str
-    # Options with which `nsenter` gets in.
+    # `nsenter` options for entering the namespaces.
     namespaces: tuple[str, ...]
 
     def isolate(self, is_isolated: bool) -> None:
-        """Isolated pods reach the DNS server, but not each other."""
+        """Sets whether the pod is isolated. Isolated pods can reach the DNS server but not each other."""
         run("bridge", "link", "set", "dev", self.link, "isolated", "on" if is_isolated else "off")
 
     def unplug(self) -> None:
@@ -41,13 +42,14 @@ class Network:
         self._numbers = itertools.count(1)
         self._changes: queue.Queue[tuple[float, list[str]]] = queue.Queue()
         run("ip", "link", "set", "lo", "up")
-        # Without an address of its own, a bridge takes that of a port, and loses it with the port.
+        # Fix the MAC address. Otherwise the bridge borrows a port's address and loses it when that port is
+        # removed.
         run("ip", "link", "add", "pods", "address", "02:00:00:00:00:01", "up", "type", "bridge")
         run("ip", "address", "add", f"{GATEWAY}/16", "dev", "pods")
-        threading.Thread(target=self._answer, daemon=True).start()
+        threading.Thread(target=self._serve_dns, daemon=True).start()
 
     def sandbox(self, hostname: str, folder: Path) -> Sandbox:
-        """New namespaces on the bridge, with an address that nobody had before."""
+        """Creates namespaces attached to the bridge, with a previously unused address."""
         number = next(self._numbers)
         address, link = GATEWAY + number, f"pod{number}"
         net, uts = folder / "net", folder / "uts"
@@ -65,16 +67,16 @@ class Network:
         return Sandbox(hostname, address, link, namespaces)
 
     def publish(self, records: list[str]) -> None:
-        """Has the DNS server answer with these records alone, given as options of dnsmasq."""
+        """Replaces all DNS records after the lag. `records` are dnsmasq options."""
         self._changes.put((time.monotonic() + DNS_LAG_SECONDS, records))
 
-    def _answer(self) -> None:
-        # It knows no other servers, and says so of every name that it has no record for.
+    def _serve_dns(self) -> None:
+        # There are no upstream servers, so every unknown name gets NXDOMAIN.
         options = ["--keep-in-foreground", "--conf-file=", "--pid-file=", "--no-resolv", "--no-hosts", "--local=/#/"]
         options += ["--log-queries", f"--log-facility={self._folder / 'dns.txt'}", "--user=root"]
         records: list[str] = []
         while True:
-            # It reads SRV records only when it starts.
+            # dnsmasq reads SRV records only at startup, so restart it for each change.
             with subprocess.Popen(["dnsmasq", *options, *records]) as server:
                 due, records = self._changes.get()
                 time.sleep(max(0, due - time.monotonic()))

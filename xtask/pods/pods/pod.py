@@ -1,4 +1,4 @@
-"""What the kubelet does with a pod's specification."""
+"""Emulates the kubelet."""
 
 import json
 import re
@@ -15,7 +15,7 @@ from .container import Container, Image, Mount, Process
 from .network import Network
 from .system import Fault, Manifest, expect, until
 
-# Fields that are obeyed here, and those that mean nothing on one machine. A chart with any other is refused.
+# Fields that are either emulated or irrelevant on a single machine. Any other field is rejected.
 POD_FIELDS = {"containers", "volumes", "securityContext", "terminationGracePeriodSeconds"}
 POD_FIELDS |= {"automountServiceAccountToken", "enableServiceLinks", "imagePullSecrets", "affinity"}
 CONTAINER_FIELDS = {"args", "env", "volumeMounts", "securityContext"}
@@ -27,14 +27,14 @@ RESTART_PAUSE_SECONDS = 10
 
 @dataclass
 class Machine:
-    """What all pods of a scenario share."""
+    """Resources shared by all pods of a scenario."""
 
     folder: Path
     image: Image
     network: Network
     # Config maps and secrets, by kind and name.
     data: dict[tuple[str, str], dict[str, str]] = field(default_factory=dict)
-    # Containers that ended by themselves, failed a probe that restarts them, or did not stop in order.
+    # Unexpected exits, failed startup or liveness probes, and unclean shutdowns.
     incidents: list[str] = field(default_factory=list)
 
     def claim(self, name: str) -> Path:
@@ -42,7 +42,7 @@ class Machine:
 
 
 def expand(text: str, variables: dict[str, str]) -> str:
-    """Replaces `$(NAME)`; an unknown one stays."""
+    """Expands `$(NAME)` references, leaving unknown names unchanged."""
     return re.sub(r"\$\((\w+)\)", lambda found: variables.get(found[1], found[0]), text)
 
 
@@ -67,53 +67,53 @@ class Probe:
         self._spec = spec
         self._due = 0.0
         self._failures = 0
-        # `None` until it has passed once, or failed often enough.
+        # `None` until the probe passes or reaches its failure threshold.
         self.verdict: bool | None = None if spec else True
 
-    def look(self, container: Container) -> None:
+    def poll(self, container: Container) -> None:
         if not self._spec or time.monotonic() < self._due:
             return
         self._due = time.monotonic() + self._spec.get("periodSeconds", 10)
-        ended = container.execute(self._spec["exec"]["command"], self._spec.get("timeoutSeconds", 1))
-        self._failures = self._failures + 1 if ended.returncode else 0
+        result = container.execute(self._spec["exec"]["command"], self._spec.get("timeoutSeconds", 1))
+        self._failures = self._failures + 1 if result.returncode else 0
         if not 0 < self._failures < self._spec.get("failureThreshold", 3):
             self.verdict = self._failures == 0
 
 
 class Pod:
-    """A pod with one container, which runs until it is deleted. `search` ends its `resolv.conf`."""
+    """A single-container pod that runs until it is deleted. `search` is appended to its `resolv.conf`."""
 
     def __init__(self, machine: Machine, name: str, spec: Manifest, search: str = "") -> None:
-        [self._described] = spec["containers"]
-        if unknown := (spec.keys() - POD_FIELDS) | (self._described.keys() - CONTAINER_FIELDS):
+        [self._container_spec] = spec["containers"]
+        if unknown := (spec.keys() - POD_FIELDS) | (self._container_spec.keys() - CONTAINER_FIELDS):
             raise NotImplementedError(unknown)
         self.name, self._machine, self._spec = name, machine, spec
-        self._security = spec.get("securityContext", {}) | self._described.get("securityContext", {})
+        self._security = spec.get("securityContext", {}) | self._container_spec.get("securityContext", {})
         self._folder = Path(tempfile.mkdtemp(prefix=f"{name}.", dir=machine.folder))
         self.sandbox = machine.network.sandbox(name, self._folder)
         self.log = machine.folder / f"{name}.log"
         self.ready_since: float | None = None
         self._deleted = threading.Event()
         self.refresh_volumes()
-        mounts = [self._mount(mount) for mount in self._described["volumeMounts"]]
+        mounts = [self._mount(mount) for mount in self._container_spec["volumeMounts"]]
         is_read_only = self._security.get("readOnlyRootFilesystem", False)
         machine.image.mount(self._folder / "root", mounts, self.sandbox, search, is_read_only)
         self._container = self._start()
-        self._keeper = threading.Thread(target=self._keep, daemon=True)
-        self._keeper.start()
+        self._supervisor = threading.Thread(target=self._supervise, daemon=True)
+        self._supervisor.start()
 
     def run(self, *arguments: str) -> str:
-        """`kubectl exec POD -- macula_ctl …`. Returns what it printed; a fault if it fails."""
-        ended = self._container.execute(["macula_ctl", *arguments], 60)
-        expect(ended.returncode == 0, f"{self.name}: `{' '.join(arguments)}`: {ended.stderr.strip()}")
-        return ended.stdout
+        """Runs `macula_ctl` in the container and returns its output. Raises `Fault` if it fails."""
+        result = self._container.execute(["macula_ctl", *arguments], 60)
+        expect(result.returncode == 0, f"{self.name}: `{' '.join(arguments)}`: {result.stderr.strip()}")
+        return result.stdout
 
-    def ask(self, *arguments: str) -> list[Any]:
-        """The same, for the documents that it prints as JSON."""
+    def query(self, *arguments: str) -> list[Any]:
+        """Runs `macula_ctl` and returns its output as parsed JSON documents."""
         return [json.loads(line) for line in self.run("-o", "ndjson", *arguments).splitlines()]
 
     def refusal(self, *arguments: str) -> str:
-        """The same for a command that must fail. Returns why it did."""
+        """Runs a `macula_ctl` command that must fail, and returns its error."""
         try:
             printed = self.run(*arguments)
         except Fault as fault:
@@ -124,9 +124,9 @@ class Pod:
         self._container.send(number)
 
     def crash(self) -> None:
-        """Kills the container, which is no incident."""
+        """Kills the container without recording an incident."""
         incident = f"{self.name}: ended with exit code {self._container.kill()}"
-        until(lambda: expect(incident in self._machine.incidents, "nobody noticed the crash"))
+        until(lambda: expect(incident in self._machine.incidents, "the crash was not detected"))
         self._machine.incidents.remove(incident)
 
     def expect_available(self, seconds: float = 0) -> None:
@@ -134,14 +134,14 @@ class Pod:
         expect(since and time.monotonic() - since >= seconds, f"{self.name} is not ready")
 
     def delete(self) -> None:
-        """Begins to terminate it."""
+        """Starts terminating the pod."""
         self._deleted.set()
 
     def wait_until_gone(self) -> None:
-        self._keeper.join()
+        self._supervisor.join()
 
     def refresh_volumes(self) -> None:
-        """Shows the container what is in its config maps and secrets."""
+        """Updates the mounted ConfigMaps and Secrets."""
         for volume in self._spec["volumes"]:
             for source, kind, key in [("configMap", "ConfigMap", "name"), ("secret", "Secret", "secretName")]:
                 if named := volume.get(source):
@@ -160,11 +160,11 @@ class Pod:
 
     def _start(self) -> Container:
         image = self._machine.image.config
-        variables = environment(self.name, self._described.get("env", []), self._machine.data)
+        variables = environment(self.name, self._container_spec.get("env", []), self._machine.data)
         user, group = map(int, image["User"].split(":"))
         process = Process(
             root=self._folder / "root",
-            command=[*image["Entrypoint"], *(expand(word, variables) for word in self._described["args"])],
+            command=[*image["Entrypoint"], *(expand(word, variables) for word in self._container_spec["args"])],
             environment=dict(line.split("=", 1) for line in image["Env"]) | {"HOSTNAME": self.name} | variables,
             directory=image["WorkingDir"],
             user=self._security.get("runAsUser", user),
@@ -172,7 +172,7 @@ class Pod:
         )
         return Container(process, self.sandbox, self.log)
 
-    def _keep(self) -> None:
+    def _supervise(self) -> None:
         while True:
             incident = self._watch()
             self.ready_since = None
@@ -184,22 +184,24 @@ class Pod:
         self.sandbox.unplug()
 
     def _watch(self) -> str:
-        """Probes the container until it has to go. Returns why, unless the pod was deleted."""
+        """Probes the container until it must stop. Returns the reason, or an empty string if the pod was
+        deleted.
+        """
         startup, live, ready = (
-            Probe(self._described.get(f"{kind}Probe", {})) for kind in ("startup", "liveness", "readiness")
+            Probe(self._container_spec.get(f"{kind}Probe", {})) for kind in ("startup", "liveness", "readiness")
         )
         while not self._deleted.wait(0.1):
             if (code := self._container.exit_code()) is not None:
                 return f"ended with exit code {code}"
             for probe in (live, ready) if startup.verdict else (startup,):
-                probe.look(self._container)
+                probe.poll(self._container)
             if False in (startup.verdict, live.verdict):
                 return "is not live. "
             self.ready_since = (self.ready_since or time.monotonic()) if startup.verdict and ready.verdict else None
         return ""
 
     def _terminate(self) -> str:
-        """Returns what went wrong."""
+        """Stops the container. Returns a description if the shutdown was unclean."""
         if self._container.exit_code() is not None:
             return ""
         code = self._container.stop(self._spec.get("terminationGracePeriodSeconds", 30))

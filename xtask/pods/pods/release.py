@@ -1,4 +1,4 @@
-"""The image and the chart, made as for a release."""
+"""Builds the image and the chart with the release tooling."""
 
 import io
 import json
@@ -18,7 +18,7 @@ ROOT = Path(__file__).resolve().parents[3]
 def unpack(program: Path, folder: Path) -> None:
     """Writes `chart.tgz`, and the image as `root/` and `config.json`."""
     version = tomllib.loads((ROOT / "Cargo.toml").read_text())["workspace"]["package"]["version"]
-    # The program is put in afterwards: compressing a debug build takes longer than a scenario.
+    # Add the binary afterwards, because compressing a debug build takes longer than a scenario.
     (folder / "macula_ctl").touch()
     release = Release(version, MACHINES["x86_64"], time=0, programs=folder, root=ROOT, licences=b"")
     (folder / "chart.tgz").write_bytes(chart.build(release)[1])
@@ -30,7 +30,7 @@ def unpack(program: Path, folder: Path) -> None:
         with tarfile.open(fileobj=io.BytesIO(files[layer])) as archive:
             archive.extractall(folder / "root", numeric_owner=True)
     shutil.copy(program, folder / "root/macula_ctl")
-    # A release needs no libraries, but other builds do.
+    # Release builds are static, but other builds need their shared libraries.
     for library in re.findall(r"(/\S+) \(0x", subprocess.run(["ldd", program], capture_output=True, text=True).stdout):
         copy = folder / "root" / library.lstrip("/")
         copy.parent.mkdir(parents=True, exist_ok=True)

@@ -1,4 +1,4 @@
-"""What happens to an open mesh in a cluster."""
+"""Scenarios with an open mesh."""
 
 import signal
 from collections.abc import Iterator
@@ -10,12 +10,12 @@ from .mesh import Mesh
 from .pod import Pod
 from .system import expect, until
 
-# From the range that OpenShift gives to a namespace.
+# A user id from the range that OpenShift assigns to a namespace.
 ASSIGNED_ID = 1_000_680_000
 
 
 def start(cluster: Cluster, mesh: Mesh) -> None:
-    """Three pods start at once; later all are deleted at once, and come back at other addresses."""
+    """Three pods start together, are all deleted, and return with new addresses."""
     cluster.apply({})
     mesh.check("installed")
     pod, ids = cluster.pods[0], mesh.ids()
@@ -26,13 +26,13 @@ def start(cluster: Cluster, mesh: Mesh) -> None:
     mesh.check("all deleted at once")
     cluster.pods[1].crash()
     mesh.check("a container killed")
-    expect(mesh.ids() == ids, "a node has another id")
+    expect(mesh.ids() == ids, "a node's id changed")
     warnings = [line for pod in cluster.pods for line in pod.log.read_text().splitlines() if "other users can" in line]
     expect(not warnings, f"{warnings}")
 
 
 def specified(cluster: Cluster, mesh: Mesh) -> None:
-    """Values with a load balancer, an address for IPv4 alone and a duration without a unit."""
+    """The chart works with a load balancer, an IPv4-only address and a duration without a unit."""
     cluster.apply(
         {
             "replicaCount": 3,
@@ -46,11 +46,11 @@ def specified(cluster: Cluster, mesh: Mesh) -> None:
         }
     )
     mesh.check("installed")
-    expect("0.0.0.0:4000" in cluster.pods[0].run("config", "get", "node.address"), "the address is not in force")
+    expect("0.0.0.0:4000" in cluster.pods[0].run("config", "get", "node.address"), "the address was not applied")
 
 
 def scale(cluster: Cluster, mesh: Mesh) -> None:
-    """3, 5, 3 and 5 pods. The votes stay with the first three, also when one of them dies."""
+    """The set scales to 3, 5, 3 and 5 pods. The first three remain the voters, even when one crashes."""
     cluster.apply({})
     mesh.check("installed")
     first = cluster.pods
@@ -78,7 +78,9 @@ def many(cluster: Cluster, mesh: Mesh) -> None:
 
 
 def single(cluster: Cluster, mesh: Mesh) -> None:
-    """One pod becomes three before anybody has used the group. Then two give up their votes, go, and return."""
+    """One pod scales to three before the group is used. Two voters are then removed, scaled away and added
+    back.
+    """
     cluster.apply({"replicaCount": 1})
     cluster.apply({"replicaCount": 3})
     mesh.check("installed with 1, scaled to 3")
@@ -93,26 +95,28 @@ def single(cluster: Cluster, mesh: Mesh) -> None:
 
 
 def roll(cluster: Cluster, mesh: Mesh) -> None:
-    """A changed configuration restarts the pods one after the other, while a log is in use."""
+    """A configuration change restarts the pods one at a time while a log is in use."""
     cluster.apply({})
     mesh.check("installed")
     ids, before = mesh.ids(), cluster.pods
     with mesh.in_use():
         cluster.apply({"config": {"routing": {"k": 12}}})
     mesh.check("rolled")
-    expect(mesh.ids() == ids, "a node has another id")
+    expect(mesh.ids() == ids, "a node's id changed")
     for pod in cluster.pods:
-        expect(pod not in before and "12" in pod.run("config", "get", "routing.k"), f"{pod.name} is as before")
+        expect(pod not in before and "12" in pod.run("config", "get", "routing.k"), f"{pod.name} was not updated")
 
 
 def mistake(cluster: Cluster, mesh: Mesh) -> None:
-    """An update with a wrong value stops at its first pod. Another pod is killed meanwhile, and starts again."""
+    """A rollout with an invalid value stops at its first pod. Another pod that is killed meanwhile still
+    restarts.
+    """
     cluster.apply({})
     mesh.check("installed")
     cluster.submit({"config": {"routing": {"k": 100}}})
     cluster.delete(2)
     cluster.create_missing()
-    until(lambda: expect("from 1 to 64" in cluster.pods[2].log.read_text(), "pod 2 does not say what is wrong"))
+    until(lambda: expect("from 1 to 64" in cluster.pods[2].log.read_text(), "pod 2 did not log the error"))
     cluster.pods[0].crash()
     until(partial(cluster.pods[0].run, "log", "list"))
     cluster.apply({})
@@ -122,50 +126,50 @@ def mistake(cluster: Cluster, mesh: Mesh) -> None:
 
 
 def assigned(cluster: Cluster, mesh: Mesh) -> None:
-    """The pods run as a user that the image does not know. All are scaled away, and come back."""
+    """The pods run as a user that is not defined in the image, and scale to zero and back."""
     values = {"podSecurityContext": dict.fromkeys(["runAsUser", "runAsGroup", "fsGroup"], ASSIGNED_ID)}
     cluster.apply(values)
     mesh.check("installed")
     key = cluster.machine.claim("data-macula-0") / "node/node.key"
-    expect(key.stat().st_uid == ASSIGNED_ID, "the node runs as another user")
+    expect(key.stat().st_uid == ASSIGNED_ID, "the node runs as the wrong user")
     cluster.apply(values | {"replicaCount": 0})
     cluster.apply(values)
     mesh.check("scaled to 0 and 3")
 
 
 def blocked(cluster: Cluster, mesh: Mesh) -> None:
-    """The network lets no pod reach another one. Each gets ready alone, and they meet once it lets them."""
+    """Isolated pods become ready on their own, and form one mesh once the network is restored."""
     cluster.apply({}, is_awaited=False)
     for pod in cluster.pods:
         pod.sandbox.isolate(True)
     cluster.wait_until_ready()
     for pod in cluster.pods:
-        expect(len(pod.ask("members")) == 1, f"{pod.name} has met another pod")
+        expect(len(pod.query("members")) == 1, f"{pod.name} reached another pod despite isolation")
     for pod in cluster.pods:
         pod.sandbox.isolate(False)
-    mesh.check("let through")
+    mesh.check("network restored")
 
 
 def lose(cluster: Cluster, mesh: Mesh) -> None:
-    """Pod 0 loses its volume: once while the others answer, once while they do not."""
+    """Pod 0 loses its volume, first while the others are running and then while they are paused."""
     cluster.apply({})
     mesh.check("installed")
     before = mesh.ids()
     with mesh.in_use():
         lose_volume(cluster, 0)
     mesh.check("pod 0 lost its volume")
-    expect(mesh.ids()["macula-0"] != before["macula-0"], "the node has kept its key")
+    expect(mesh.ids()["macula-0"] != before["macula-0"], "the node still has its old key")
     with paused(cluster.pods[1:]):
         lose_volume(cluster, 0, is_awaited=False)
         until(partial(cluster.pods[0].run, "health", "--live"))
-        # Each waits for a group for some seconds.
+        # Each attempt waits several seconds for a group.
         for _ in range(2):
             cluster.pods[0].refusal("log", "append", "orders", "to a second group")
     mesh.check("the same while the others were paused")
 
 
 def lose_volume(cluster: Cluster, ordinal: int, is_awaited: bool = True) -> None:
-    """The node dies with its disk, and says nothing to the others."""
+    """Kills a node and deletes its volume, without notifying the others."""
     cluster.pods[ordinal].crash()
     cluster.delete(ordinal, with_claims=True)
     cluster.create_missing()
@@ -174,14 +178,14 @@ def lose_volume(cluster: Cluster, ordinal: int, is_awaited: bool = True) -> None
 
 
 def halves(cluster: Cluster, mesh: Mesh) -> None:
-    """Two new pods find each other while the old ones do not answer: that must not remain a mesh of its own."""
+    """Two new pods meet while the old ones are paused, and must merge with the original mesh afterwards."""
     cluster.apply({})
     mesh.check("installed")
     with paused(cluster.pods):
         cluster.apply({"replicaCount": 5}, is_awaited=False)
         new = cluster.pods[3]
-        until(lambda: expect(len(new.ask("members")) == 2, "pods 3 and 4 have not met"))
-        # Meanwhile, what they sent to the old ones becomes too old to be answered.
+        until(lambda: expect(len(new.query("members")) == 2, "pods 3 and 4 have not met"))
+        # These attempts also give the requests sent to the paused pods time to expire.
         for _ in range(2):
             new.refusal("log", "append", "orders", "to a second group")
     mesh.check("scaled to 5 while the others were paused")
@@ -202,7 +206,7 @@ def policy(cluster: Cluster, mesh: Mesh) -> None:
     def allow(topics: str) -> None:
         cluster.apply({"policy": f'[everybody]\nlog = ["#"]\nstate = ["#"]\npublish = ["{topics}"]\n'})
 
-    def in_force(pod: Pod, allowed: str, forbidden: str) -> None:
+    def expect_policy(pod: Pod, allowed: str, forbidden: str) -> None:
         pod.run("publish", allowed, "on")
         why = pod.refusal("publish", forbidden, "on")
         expect("may not publish" in why, why)
@@ -210,10 +214,10 @@ def policy(cluster: Cluster, mesh: Mesh) -> None:
     allow("home.#")
     pods = cluster.pods
     for pod in pods:
-        in_force(pod, "home.light", "office.light")
+        expect_policy(pod, "home.light", "office.light")
     mesh.check("installed")
     allow("office.#")
     for pod in pods:
-        until(partial(in_force, pod, "office.light", "home.light"))
+        until(partial(expect_policy, pod, "office.light", "home.light"))
     expect(cluster.pods == pods, "pods were restarted")
     mesh.check("policy changed")

@@ -1,4 +1,4 @@
-"""Running the system's tools, and waiting."""
+"""Assertions, command execution and polling."""
 
 import subprocess
 import time
@@ -13,7 +13,7 @@ Manifest = dict[str, Any]
 
 
 class Fault(Exception):
-    """Something is not as it must be."""
+    """A scenario's expectation was not met."""
 
 
 def expect(holds: object, otherwise: str) -> None:
@@ -22,17 +22,17 @@ def expect(holds: object, otherwise: str) -> None:
 
 
 def run(*command: str | Path) -> None:
-    ended = subprocess.run(command, capture_output=True, text=True)
-    if ended.returncode != 0:
-        raise RuntimeError(f"`{' '.join(map(str, command))}` failed: {ended.stderr.strip()}")
+    result = subprocess.run(command, capture_output=True, text=True)
+    if result.returncode != 0:
+        raise RuntimeError(f"`{' '.join(map(str, command))}` failed: {result.stderr.strip()}")
 
 
-def until(look: Callable[[], T], seconds: float = 60) -> T:
-    """Looks again until there is no fault, and raises the last one when the time is over."""
+def until(probe: Callable[[], T], seconds: float = 60) -> T:
+    """Retries `probe` until it raises no `Fault`. Raises the last fault after `seconds`."""
     deadline = time.monotonic() + seconds
     while True:
         try:
-            return look()
+            return probe()
         except Fault as fault:
             if time.monotonic() > deadline:
                 raise Fault(f"after {seconds:.0f} s: {fault}") from None

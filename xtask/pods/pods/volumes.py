@@ -1,4 +1,4 @@
-"""Folders that are mounted into containers, filled and owned as the kubelet does it."""
+"""Populates volumes and sets their ownership like the kubelet."""
 
 import os
 import shutil
@@ -7,7 +7,7 @@ from pathlib import Path
 
 
 def project(folder: Path, files: dict[str, str], mode: int, group: int) -> None:
-    """Shows a config map or a secret. Each file is a link through `..data`, which changes them all at once."""
+    """Writes a ConfigMap or Secret. Files are symlinks through `..data`, so updates are atomic."""
     folder.mkdir(exist_ok=True)
     version = Path(tempfile.mkdtemp(prefix="..", dir=folder))
     version.chmod(0o755)
@@ -28,7 +28,7 @@ def project(folder: Path, files: dict[str, str], mode: int, group: int) -> None:
 
 
 def give_to_group(folder: Path, group: int, policy: str) -> None:
-    """What `fsGroup` does to a claim each time that a pod mounts it."""
+    """Applies `fsGroup` to a claim, as the kubelet does on every mount."""
     top = folder.stat()
     if policy == "OnRootMismatch" and top.st_gid == group and top.st_mode & 0o2770 == 0o2770:
         return

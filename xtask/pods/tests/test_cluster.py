@@ -1,4 +1,4 @@
-"""The parts of the cluster that need no namespaces."""
+"""Tests of the cluster emulation that need no namespaces."""
 
 import os
 from pathlib import Path
@@ -13,15 +13,15 @@ from pods.volumes import give_to_group, project
 
 
 @pytest.mark.parametrize("read", [["a"], ["b", "a"], ["a", "b", "b"], ["a", "failed", "failed", "b"]])
-def test_a_log_that_lost_swapped_or_repeated_an_entry_is_found(read: list[str]) -> None:
+def test_lost_reordered_and_duplicate_entries_are_detected(read: list[str]) -> None:
     assert lost_or_repeated(["a", "b"], read)
 
 
-def test_an_append_that_failed_may_have_been_made() -> None:
+def test_failed_append_may_appear_in_the_log() -> None:
     assert lost_or_repeated(["a", "b"], ["a", "failed", "b"]) is None
 
 
-def test_a_variable_knows_only_those_before_it() -> None:
+def test_variables_expand_only_earlier_ones() -> None:
     variables: list[dict[str, Any]] = [
         {"name": "EARLY", "value": "$(NAME)"},
         {"name": "NAME", "valueFrom": {"fieldRef": {"fieldPath": "metadata.name"}}},
@@ -32,7 +32,7 @@ def test_a_variable_knows_only_those_before_it() -> None:
     assert values == {"EARLY": "$(NAME)", "NAME": "pod-0", "LATE": "pod-0.crt", "TICKET": "text"}
 
 
-def test_a_config_map_changes_behind_its_links(tmp_path: Path) -> None:
+def test_config_map_update_keeps_symlinks(tmp_path: Path) -> None:
     project(tmp_path, {"kept": "old", "dropped": "old"}, 0o644, os.getgid())
     link = (tmp_path / "kept").lstat().st_ino
     project(tmp_path, {"kept": "new"}, 0o644, os.getgid())
@@ -41,7 +41,7 @@ def test_a_config_map_changes_behind_its_links(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(("policy", "mode"), [("Always", 0o660), ("OnRootMismatch", 0o600)])
-def test_a_second_mount_opens_files_to_the_group_unless_told_otherwise(policy: str, mode: int, tmp_path: Path) -> None:
+def test_remount_follows_fs_group_change_policy(policy: str, mode: int, tmp_path: Path) -> None:
     give_to_group(tmp_path, os.getgid(), policy)
     (tmp_path / "key").touch(0o600)
     give_to_group(tmp_path, os.getgid(), policy)

@@ -1,10 +1,10 @@
-{{- /* A node has the name of its pod, which is this one and a number, in at most 32 characters. */}}
+{{- /* Nodes are named after their pods: this name plus an ordinal, at most 32 characters in total. */}}
 {{- define "macula.name" -}}
 {{- $name := ternary .Release.Name (printf "%s-%s" .Release.Name .Chart.Name) (contains .Chart.Name .Release.Name) }}
 {{- if regexMatch "^[a-z][-a-z0-9]{0,27}$" $name }}
 {{- $name }}
 {{- else }}
-{{- /* A service's name begins with a letter and has no dots. The hash keeps similar releases apart. */}}
+{{- /* Service names must start with a letter and contain no dots. The hash prevents collisions. */}}
 {{- $start := regexFind "[a-z].*" $name | replace "." "-" | trunc 21 | trimAll "-" }}
 {{- printf "%s-%s" $start (sha256sum $name | trunc 6) }}
 {{- end }}

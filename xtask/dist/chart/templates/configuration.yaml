@@ -1,7 +1,7 @@
 {{- $settings := include "macula.settings" . | fromJson }}
-{{- /* Only the first pods vote. Scaling down stops the last ones all at once, and must not take a majority with them. */}}
+{{- /* Only the first pods vote. Scaling down stops the last pods simultaneously, which must not break the quorum. */}}
 {{- $voters := min .Values.replicaCount (($settings.platform).voters | default 3) }}
-{{- /* With a ticket, the pods join a mesh that is there already, and leave the founding of its group to it. */}}
+{{- /* With a ticket, the pods join an existing mesh and must not found a group of their own. */}}
 {{- $founders := ternary $voters 0 (empty .Values.ticket.secretName) }}
 apiVersion: v1
 kind: ConfigMap

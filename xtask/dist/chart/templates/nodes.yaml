@@ -7,9 +7,9 @@ metadata:
 spec:
   replicas: {{ .Values.replicaCount }}
   serviceName: {{ include "macula.name" . }}-nodes
-  # No node waits for another one to be ready: they need each other for that.
+  # Start all pods in parallel, because nodes need each other to become ready.
   podManagementPolicy: Parallel
-  # A pod is ready before it has caught up with the group: the next one waits for that.
+  # A pod reports ready before it has caught up with the group, so delay the next update.
   minReadySeconds: 10
   selector:
     matchLabels: {{- include "macula.selector" . | nindent 6 }}
@@ -22,7 +22,7 @@ spec:
     spec:
       terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds | default 60 | int }}
       automountServiceAccountToken: false
-      # Their variables would begin with MACULA_, as those of the configuration do.
+      # Service link variables would start with MACULA_ and be mistaken for configuration.
       enableServiceLinks: false
       {{- with .Values.imagePullSecrets }}
       imagePullSecrets: {{- toYaml . | nindent 8 }}
@@ -38,7 +38,7 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.name
-            # The node that the probes ask.
+            # Selects the node that the probes query.
             - name: MACULA_NODE
               value: $(MACULA_NODE_NAME)
             {{- with .Values.ticket }}
@@ -108,7 +108,7 @@ spec:
         {{- with .Values.affinity }}
         {{- toYaml . | nindent 8 }}
         {{- else }}
-        # Voters that share a machine are lost together.
+        # Spread the pods, so that one machine failure does not take down several voters.
         podAntiAffinity:
           preferredDuringSchedulingIgnoredDuringExecution:
             - weight: 100

@@ -1,4 +1,4 @@
-# What the nodes find each other by: its SRV records name all of them, also those that are not ready.
+# Headless service for discovery. Its SRV records list all nodes, including those that are not ready.
 apiVersion: v1
 kind: Service
 metadata:
