@@ -38,8 +38,8 @@ const DESCRIBE: &str = "-Zunstable-options --document-private-items --document-h
 /// admin API. Their readers skip what they do not know, and whoever builds one takes the rest from `Default`.
 const GROWING: [&str; 4] = [
     "macula.v1.rs:",
-    "macula-platform/src/objects/command.rs:",
-    "macula-platform/src/group/plant.rs:",
+    "/objects/command.rs:",
+    "/group/plant.rs:",
     "macula-console/src/api",
 ];
 
