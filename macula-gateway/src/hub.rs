@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use macula::Node;
 use macula::config::Anonymous;
-use macula_http::Line;
+use macula_http::ConnectionInfo;
 use macula_proto::{Events, report};
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
@@ -58,7 +58,7 @@ pub(crate) struct Login<'a> {
     pub(crate) name: Option<&'a str>,
     pub(crate) password: Option<&'a [u8]>,
     /// The connection on which the client arrived.
-    pub(crate) line: &'a Line,
+    pub(crate) line: &'a ConnectionInfo,
     pub(crate) protocol: Protocol,
     /// MQTT client identifier, or empty. It is not authenticated.
     pub(crate) client_id: &'a str,

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use macula::config::GatewaySection;
+use macula_proto::{RateLimit, RateLimiter, Timestamp};
 use parking_lot::Mutex;
 use tokio::time::{Instant, Sleep, sleep_until};
 
@@ -25,44 +26,53 @@ const PAUSE_MIN: Duration = Duration::from_millis(50);
 /// Maximum number of tracked HTTP clients. The table is cleared when it is full.
 const REQUESTERS_MAX: usize = 65_536;
 
-/// Messages and bytes allowed per second.
+/// Limits on a client's messages and bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Rate {
-    messages: usize,
-    bytes: usize,
+    messages: RateLimit,
+    bytes: RateLimit,
 }
 
 impl Rate {
     pub(crate) const fn of(config: &GatewaySection) -> Self {
-        Self { messages: config.rate_messages_max, bytes: config.rate_bytes_max }
+        Self::per_second(config.rate_messages_max, config.rate_bytes_max)
+    }
+
+    const fn per_second(messages: usize, bytes: usize) -> Self {
+        Self { messages: RateLimit::new(messages as u64, BURST), bytes: RateLimit::new(bytes as u64, BURST) }
     }
 }
 
-/// The times at which a client's traffic would have finished if sent at the allowed rate.
+/// The part of its [`Rate`] that a client has used.
 #[derive(Clone, Copy, Debug, Default)]
 struct RateBudget {
-    messages: Option<Instant>,
-    bytes: Option<Instant>,
+    /// Time of the first message, from which the limiters' timestamps count.
+    start: Option<Instant>,
+    messages: RateLimiter,
+    bytes: RateLimiter,
 }
 
 impl RateBudget {
     fn add(&mut self, rate: Rate, bytes: usize, now: Instant) {
-        let add = |until: &mut Option<Instant>, count: usize, a_second: usize| {
-            let took = Duration::from_secs(1).mul_f64(count as f64 / a_second as f64);
-            *until = Some(until.map_or(now, |until| until.max(now)) + took);
-        };
-        add(&mut self.messages, 1, rate.messages);
-        add(&mut self.bytes, bytes, rate.bytes);
+        self.start.get_or_insert(now);
+        let now = self.timestamp(now);
+        self.messages.charge(rate.messages, 1, now);
+        self.bytes.charge(rate.bytes, bytes as u64, now);
     }
 
     /// Returns the time for which the client must pause, if any.
-    fn wait(&self, now: Instant) -> Option<Duration> {
-        let until = self.messages.max(self.bytes)?;
-        until.checked_duration_since(now + BURST).filter(|wait| !wait.is_zero())
+    fn wait(&self, rate: Rate, now: Instant) -> Option<Duration> {
+        let now = self.timestamp(now);
+        self.messages.delay(rate.messages, now).max(self.bytes.delay(rate.bytes, now))
     }
 
-    fn is_over(&self, now: Instant) -> bool {
-        self.messages.max(self.bytes).is_none_or(|until| until <= now)
+    fn is_idle(&self, now: Instant) -> bool {
+        let now = self.timestamp(now);
+        self.messages.is_idle(now) && self.bytes.is_idle(now)
+    }
+
+    fn timestamp(&self, now: Instant) -> Timestamp {
+        Timestamp::from_start(self.start.map_or(Duration::ZERO, |start| now - start))
     }
 }
 
@@ -76,8 +86,9 @@ pub(crate) struct Throttle {
 impl Throttle {
     /// Counts an incoming message, and [pauses](Self::is_paused) the connection if it exceeds the limit.
     pub(crate) fn count(&mut self, client: &Client, bytes: usize, now: Instant) {
-        self.spent.add(client.rate(), bytes, now);
-        if let Some(wait) = self.spent.wait(now) {
+        let rate = client.rate();
+        self.spent.add(rate, bytes, now);
+        if let Some(wait) = self.spent.wait(rate, now) {
             let wait = wait.max(PAUSE_MIN);
             client.count_pause(wait);
             self.pause = Some(Box::pin(sleep_until(now + wait)));
@@ -107,7 +118,7 @@ impl Requesters {
     /// Fails with the time to wait if the client has exceeded its limit.
     pub(crate) fn check(&self, client: &Client, now: Instant) -> Result<(), Duration> {
         let requesters = self.0.lock();
-        let wait = requesters.get(&requester_key(client)).and_then(|spent| spent.wait(now));
+        let wait = requesters.get(&requester_key(client)).and_then(|spent| spent.wait(client.rate(), now));
         wait.map_or(Ok(()), Err)
     }
 
@@ -117,7 +128,7 @@ impl Requesters {
         if requesters.len() >= REQUESTERS_MAX {
             requesters.clear();
         } else if requesters.len().is_power_of_two() {
-            requesters.retain(|_, spent| !spent.is_over(now));
+            requesters.retain(|_, spent| !spent.is_idle(now));
         }
         requesters.entry(requester_key(client)).or_default().add(client.rate(), bytes, now);
     }
@@ -131,26 +142,26 @@ fn requester_key(client: &Client) -> (Arc<str>, IpAddr) {
 mod tests {
     use super::*;
 
-    const RATE: Rate = Rate { messages: 100, bytes: 10_000 };
+    const RATE: Rate = Rate::per_second(100, 10_000);
 
     #[test]
     fn rate_applies_after_burst() {
         let mut spent = RateBudget::default();
         let start = Instant::now();
         let mut sent = 0;
-        while spent.wait(start).is_none() {
+        while spent.wait(RATE, start).is_none() {
             spent.add(RATE, 1, start);
             sent += 1;
         }
         assert_eq!(sent, 501, "a 5 s burst, plus the message that exceeds it");
         let mut now = start;
         for _ in 0..300 {
-            now += spent.wait(now).unwrap_or_default();
+            now += spent.wait(RATE, now).unwrap_or_default();
             spent.add(RATE, 1, now);
         }
         let took = (now - start).as_secs_f64();
         assert!((2.9..3.1).contains(&took), "300 more messages should take 3 s, but took {took}");
-        assert!(spent.wait(now + BURST).is_none() && spent.is_over(now + 2 * BURST));
+        assert!(spent.wait(RATE, now + BURST).is_none() && spent.is_idle(now + 2 * BURST));
     }
 
     #[test]
@@ -158,9 +169,9 @@ mod tests {
         let mut spent = RateBudget::default();
         let now = Instant::now();
         spent.add(RATE, 50_000, now);
-        assert_eq!(spent.wait(now), None);
+        assert_eq!(spent.wait(RATE, now), None);
         spent.add(RATE, 20_000, now);
-        let wait = spent.wait(now).unwrap().as_secs_f64();
+        let wait = spent.wait(RATE, now).unwrap().as_secs_f64();
         assert!((1.99..2.01).contains(&wait), "{wait}");
     }
 }

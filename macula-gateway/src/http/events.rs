@@ -207,7 +207,7 @@ impl Writer {
                 events.send(report.into()).await.ok()?;
             }
             match timeout(KEEP_ALIVE_INTERVAL, self.attached.next(&mut deliveries, WAITING_MAX)).await {
-                Err(_) => events.send(": still there\n\n".into()).await.ok()?,
+                Err(_) => macula_http::answer::send_keep_alive(&events).await?,
                 Ok(0) => return None,
                 Ok(_) => {}
             }

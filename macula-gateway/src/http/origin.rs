@@ -11,8 +11,8 @@ use axum::http::header::{
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode};
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
-use macula_http::headers::{check_host, check_origin, check_page, harmless, text};
-use macula_http::{Failure, Line};
+use macula_http::headers::{add_security_headers, check_host, check_origin, check_page, text};
+use macula_http::{ConnectionInfo, Failure};
 
 use crate::hub::Hub;
 
@@ -27,7 +27,7 @@ pub(super) async fn guard(State(hub): State<Arc<Hub>>, mut request: Request, nex
     let is_host_known = check_host(headers, names).is_ok();
     let cross_origin =
         text(headers, ORIGIN.as_str()).filter(|_| check_origin(headers, names).is_err()).map(str::to_owned);
-    let Some(line) = request.extensions_mut().get_mut::<Line>() else {
+    let Some(line) = request.extensions_mut().get_mut::<ConnectionInfo>() else {
         return Failure::from(macula::Error::Closed).into_response();
     };
     if let Some(origin) = cross_origin {
@@ -50,7 +50,7 @@ pub(super) async fn guard(State(hub): State<Arc<Hub>>, mut request: Request, nex
         response.headers_mut().insert(ACCESS_CONTROL_EXPOSE_HEADERS, HeaderValue::from_static("*"));
         response.headers_mut().append(VARY, HeaderValue::from_static("origin"));
     }
-    harmless(response.headers_mut());
+    add_security_headers(response.headers_mut());
     if is_unknown {
         let scheme = HeaderValue::from_static("Basic realm=\"macula\", charset=\"UTF-8\"");
         response.headers_mut().insert(WWW_AUTHENTICATE, scheme);

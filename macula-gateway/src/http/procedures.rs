@@ -1,11 +1,9 @@
 //! Procedure calls over HTTP. The call is cancelled if the client disconnects.
 
-use std::time::Duration;
-
 use macula::authorization::Right;
-use macula::{CallRequest, Payload, Reply};
+use macula::{Payload, Reply};
 use macula_http::input::{Path, Query};
-use macula_http::{Failure, whole_if_any};
+use macula_http::{Failure, messaging, whole_if_any};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
@@ -38,10 +36,10 @@ impl CallOptions {
     ) -> Result<Reply, Failure> {
         let procedure = name(procedure)?;
         client.may(Right::Call, procedure.as_str())?;
-        let mut call = CallRequest::new(procedure).realm(hub.node.realm()).idempotent(self.idempotent);
-        call.headers = text_headers(&payload);
-        call.timeout = self.timeout_ms.map(Duration::from_millis);
-        call = call.content_type(&*payload.content_type).payload(payload.bytes);
+        let headers = text_headers(&payload);
+        let options = messaging::CallOptions { timeout_ms: self.timeout_ms, idempotent: self.idempotent };
+        let mut call = options.request(hub.node.realm(), procedure, payload.bytes, &payload.content_type);
+        call.headers = headers;
         hub.node.call_with(call).await.map_err(of_call)
     }
 }

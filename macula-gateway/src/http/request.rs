@@ -10,7 +10,7 @@ use axum::http::{HeaderMap, StatusCode};
 use data_encoding::BASE64;
 use macula::{Error, Name, Pattern};
 use macula_http::headers::credentials;
-use macula_http::{ErrorCode, Failure, Line, Received};
+use macula_http::{ConnectionInfo, ErrorCode, Failure, Received};
 use tokio::time::Instant;
 
 use crate::client::Client;
@@ -74,7 +74,7 @@ impl Request {
         let client = match users {
             Users::Anybody => None,
             Users::Clients => {
-                let line = request.extensions().get::<Line>().ok_or(Error::Closed)?;
+                let line = request.extensions().get::<ConnectionInfo>().ok_or(Error::Closed)?;
                 let given = Credentials::of(request.headers())?;
                 let client = sign_in(&hub, line, &given, Protocol::Http).await?;
                 hub.clients.requesters.check(&client, Instant::now()).map_err(|wait| too_fast(&hub, wait))?;
@@ -134,7 +134,7 @@ impl Credentials {
 /// Authenticates a client with `given`, or with the certificate of its connection.
 pub(super) async fn sign_in(
     hub: &Hub,
-    line: &Line,
+    line: &ConnectionInfo,
     given: &Credentials,
     protocol: Protocol,
 ) -> Result<Arc<Client>, Failure> {

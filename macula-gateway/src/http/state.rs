@@ -1,12 +1,9 @@
 //! HTTP access to shared state.
 
-use std::time::Duration;
-
 use macula::authorization::Right;
-use macula::{Edit, Kind};
 use macula_http::answer::{Document, json};
 use macula_http::input::{Path, Query};
-use macula_http::state::{self, StateChanged, StateObject, StatePlace};
+use macula_http::state::{self, StateChanged, StateLocation, StateObject, StateUpdate};
 use macula_http::{Failure, whole_if_any};
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -51,9 +48,9 @@ pub(super) struct WhichKind {
 }
 
 /// Checks that the client may access the object, and returns its address.
-fn place(request: &Request, name: String, kind: Option<String>) -> Result<StatePlace, Failure> {
+fn place(request: &Request, name: String, kind: Option<String>) -> Result<StateLocation, Failure> {
     request.client()?.may(Right::State, &name)?;
-    Ok(StatePlace { name, kind, ..StatePlace::default() })
+    Ok(StateLocation { name, kind, ..StateLocation::default() })
 }
 
 pub(super) async fn read(
@@ -76,20 +73,19 @@ pub(super) async fn change(
         return Err(Failure::invalid(format!("shared state has no headers: leave out `Macula-{name}`")));
     }
     let bytes = payload.bytes;
-    let (kinds, edit): (&[Kind], _) = match (options.change, options.for_ms) {
-        (Change::Set, None) => (&[Kind::Lww, Kind::Mv], Edit::Write(bytes)),
-        (Change::Set, Some(millis)) => (&[Kind::Lww], Edit::WriteFor(bytes, Duration::from_millis(millis))),
+    let update = match (options.change, options.for_ms) {
+        (Change::Set, for_ms) => StateUpdate::Write { value: bytes, for_ms },
         (_, Some(_)) => return Err(Failure::invalid("`for_ms` applies only to `change=set`")),
-        (Change::Add, None) => (&[Kind::Set], Edit::Insert(vec![bytes])),
-        (Change::Remove, None) => (&[Kind::Set], Edit::Remove(vec![bytes])),
+        (Change::Add, None) => StateUpdate::Add(vec![bytes]),
+        (Change::Remove, None) => StateUpdate::Remove(vec![bytes]),
         (Change::Incr, None) => {
             let by = std::str::from_utf8(&bytes).ok().and_then(|text| text.trim().parse().ok());
             let by =
                 by.ok_or_else(|| Failure::invalid("a counter increment must be an integer, such as `-1`"))?;
-            (&[Kind::Counter], Edit::Count(by))
+            StateUpdate::Increment(by)
         }
     };
-    json(state::edit(&request.hub.node, &place, kinds, edit, 0).await?)
+    json(state::apply(&request.hub.node, &place, update, 0).await?)
 }
 
 pub(super) async fn delete(

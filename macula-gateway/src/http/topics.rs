@@ -52,10 +52,8 @@ impl From<Reached> for PublishResult {
 impl PublishOptions {
     /// Validates the options and builds the message.
     pub(super) fn message(&self, topic: &str, payload: Payload) -> Result<Outgoing, Failure> {
-        if self.for_ms.is_some() && !self.retain {
-            return Err(Failure::invalid("`for_ms` applies only to retained messages")
-                .hint(Some("add `retain`, or leave it out")));
-        }
+        macula_http::messaging::check_lifetime(self.for_ms, self.retain)
+            .map_err(|failure| failure.hint(Some("add `retain`, or leave it out")))?;
         let topic = name(topic)?;
         let lifetime = self.for_ms.map(Duration::from_millis);
         let quality = if self.acknowledged { Quality::AtLeastOnce } else { Quality::AtMostOnce };

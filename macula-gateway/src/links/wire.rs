@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::stream::{SplitSink, SplitStream};
 use futures_util::{SinkExt as _, StreamExt as _};
-use macula_http::LAST_WORDS;
+use macula_http::SHUTDOWN_GRACE;
 use prost::Message as _;
 use tokio::time::timeout;
 use tokio_tungstenite::tungstenite::{Error, Message};
@@ -82,7 +82,7 @@ impl Writer {
     /// Sends the close reason to the peer and returns it.
     pub(super) async fn refuse(&mut self, why: String) -> String {
         // Best effort, since the peer may have disconnected.
-        let _ = timeout(LAST_WORDS, self.write(&mut Frame::refusal(&why))).await;
+        let _ = timeout(SHUTDOWN_GRACE, self.write(&mut Frame::refusal(&why))).await;
         why
     }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use macula::config::GatewaySection;
-use macula_http::Plain;
+use macula_http::PlaintextPolicy;
 
 use super::Connection;
 use crate::hub::Hub;
@@ -48,10 +48,10 @@ impl ListenerKind {
     }
 
     /// Returns which clients may connect without TLS. Every listener accepts TLS.
-    pub(super) const fn plain(self) -> Plain {
+    pub(super) const fn plain(self) -> PlaintextPolicy {
         match self {
-            Self::Http | Self::Mqtt | Self::MqttWebSocket => Plain::Everybody,
-            Self::HttpTls | Self::MqttTls => Plain::Nobody,
+            Self::Http | Self::Mqtt | Self::MqttWebSocket => PlaintextPolicy::Everybody,
+            Self::HttpTls | Self::MqttTls => PlaintextPolicy::Nobody,
         }
     }
 

@@ -14,12 +14,12 @@
 mod kind;
 mod ports;
 
-pub(crate) use macula_http::{Line, Stream};
+pub(crate) use macula_http::{ConnectionInfo, Stream};
 
 pub(crate) use ports::Ports;
 
 /// An accepted connection, ready for a protocol handler.
 pub(crate) struct Connection {
     pub(crate) stream: Box<dyn Stream>,
-    pub(crate) line: Line,
+    pub(crate) line: ConnectionInfo,
 }

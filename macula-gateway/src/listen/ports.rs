@@ -9,7 +9,7 @@ use macula::config::GatewaySection;
 use macula::file::is_pipe;
 use macula::tls_files::{self, TlsFileError};
 use macula::{Node, OpenDoor};
-use macula_http::{Certificates, Places, Plain, Port, Tls};
+use macula_http::{Certificates, ConnectionLimits, PlaintextPolicy, Port, Tls};
 use macula_proto::report;
 use parking_lot::Mutex;
 use tokio::net::{TcpListener, TcpSocket};
@@ -45,7 +45,7 @@ struct Listener {
 /// All listeners of the gateway.
 pub(crate) struct Ports {
     hub: Arc<Hub>,
-    places: Places,
+    places: ConnectionLimits,
     http_tls: Arc<Tls>,
     mqtt_tls: Arc<Tls>,
     open: Mutex<Vec<Listener>>,
@@ -83,7 +83,7 @@ impl Ports {
     }
 
     /// Returns the connection limits that all listeners share.
-    pub(crate) const fn places(&self) -> &Places {
+    pub(crate) const fn places(&self) -> &ConnectionLimits {
         &self.places
     }
 
@@ -150,7 +150,7 @@ impl Ports {
                 // until then.
                 let _ = tls.load_configured();
             }
-            troubles.extend(tls.follow().err().map(|cause| GatewayError::Certificate { key, cause }));
+            troubles.extend(tls.reload().err().map(|cause| GatewayError::Certificate { key, cause }));
         }
         let now = troubles.iter().map(|error| (error.to_string(), error.hint().to_owned())).collect();
         let known = std::mem::replace(&mut *self.troubles.lock(), now);
@@ -212,7 +212,7 @@ impl Ports {
         let key = kind.key();
         let hub = self.hub.clone();
         let tls = if kind.speaks_http() { &self.http_tls } else { &self.mqtt_tls };
-        if kind.plain() == Plain::Nobody {
+        if kind.plain() == PlaintextPolicy::Nobody {
             // Report certificate errors now rather than on the first connection.
             tls.config().map_err(|cause| GatewayError::Certificate { key, cause })?;
         } else {
@@ -266,9 +266,9 @@ fn bind(addr: SocketAddr) -> io::Result<TcpListener> {
     socket.listen(BACKLOG)
 }
 
-fn places(node: &Node) -> Places {
+fn places(node: &Node) -> ConnectionLimits {
     let (max, of_one) = connection_limits(node);
-    Places::new(max, of_one).with_trusted_proxies(node)
+    ConnectionLimits::new(max, of_one).with_trusted_proxies(node)
 }
 
 /// Returns the connection limits: in total, and per remote address or proxy.

@@ -12,7 +12,7 @@ use super::transport::Transport;
 use crate::client::Client;
 use crate::error::SignInError;
 use crate::hub::{Hub, Login};
-use crate::listen::Line;
+use crate::listen::ConnectionInfo;
 use crate::metrics::Protocol;
 use crate::session::{AttachError, Promise, SessionName, SessionOptions};
 
@@ -29,7 +29,7 @@ const REASON_BYTES_MAX: u32 = 512;
 pub(super) async fn open(
     hub: &Arc<Hub>,
     mut transport: Transport,
-    line: &Line,
+    line: &ConnectionInfo,
 ) -> Result<Box<ClientConnection>, CloseReason> {
     let frame = loop {
         if !transport.may_begin_with(CONNECT) {
@@ -108,7 +108,7 @@ async fn sign_in(
     hub: &Hub,
     connect: &Connect<'_>,
     client_id: &str,
-    line: &Line,
+    line: &ConnectionInfo,
 ) -> Result<(ConnectOptions, Arc<Client>), Fault> {
     let opening = ConnectOptions::of(connect)?;
     let login =

@@ -6,7 +6,7 @@ use std::time::Duration;
 use axum::http::HeaderMap;
 use futures_util::stream::SplitStream;
 use futures_util::{SinkExt as _, StreamExt as _};
-use macula_http::{ErrorCode, Failure, LAST_WORDS, Line, whole};
+use macula_http::{ConnectionInfo, ErrorCode, Failure, SHUTDOWN_GRACE, whole};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::sync::mpsc;
@@ -129,7 +129,7 @@ struct AcceptedClient {
 
 pub(super) async fn serve(
     hub: Arc<Hub>,
-    line: Line,
+    line: ConnectionInfo,
     headers: HeaderMap,
     allowance: Allowance,
     socket: WebSocket,
@@ -154,12 +154,12 @@ pub(super) async fn serve(
         while reader.stream.next().await.transpose()?.is_some() {}
         Ok::<(), SocketError>(())
     };
-    let _ = timeout(LAST_WORDS, close).await;
+    let _ = timeout(SHUTDOWN_GRACE, close).await;
 }
 
 async fn authenticate(
     hub: &Hub,
-    line: &Line,
+    line: &ConnectionInfo,
     headers: &HeaderMap,
     sink: &mut Sink,
     reader: &mut Reader,
@@ -190,7 +190,7 @@ async fn authenticate(
 
 async fn hello(
     hub: &Hub,
-    line: &Line,
+    line: &ConnectionInfo,
     headers: &HeaderMap,
     command: Command<'_>,
 ) -> Result<(Welcome, AcceptedClient), Failure> {

@@ -20,7 +20,7 @@ mod writer;
 
 use macula::Error;
 use macula_http::input::Query;
-use macula_http::{Failure, Line};
+use macula_http::{ConnectionInfo, Failure};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
@@ -83,8 +83,8 @@ pub(super) async fn open_mqtt(mut request: Request) -> Result<UpgradeResponse, F
     Ok(UpgradeResponse(upgrade.on_upgrade(serve)))
 }
 
-fn upgrade(request: &mut Request) -> Result<(Handshake, Upgraded, Line), Failure> {
-    let line = request.head.extensions.get::<Line>().cloned().ok_or(Error::Closed)?;
+fn upgrade(request: &mut Request) -> Result<(Handshake, Upgraded, ConnectionInfo), Failure> {
+    let line = request.head.extensions.get::<ConnectionInfo>().cloned().ok_or(Error::Closed)?;
     let upgraded = request.head.extensions.get::<Upgrades>().ok_or(Error::Closed)?.begin();
     Ok((Handshake::read(&mut request.head)?, upgraded, line))
 }
