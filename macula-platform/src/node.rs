@@ -1,4 +1,4 @@
-//! Non-generic wrappers that the `macula` crate uses, fixed to QUIC and on-disk storage.
+//! Non-generic wrappers that the `macula` crate uses, fixed to one transport type and one store type.
 //!
 //! The compiler instantiates generic code again in every crate that uses it, which here would include all of
 //! Raft. These wrappers are compiled once, with this crate. The same applies to the bodies of `async fn`s, so
@@ -25,6 +25,8 @@ macro_rules! forward_async {
 
 mod consensus;
 mod state;
+mod store;
 
 pub use self::consensus::{Coordination, Election, ElectionChanges, Lock, LockGuard, Log, LogTail};
 pub use self::state::{SharedObject, SharedState};
+pub use self::store::NodeStore;

@@ -65,6 +65,7 @@
 //! This crate must not depend on topics, SWIM or procedures. It treats a frame as a kind and opaque bytes.
 
 mod address_book;
+mod any;
 mod authority;
 mod batch;
 mod claims;
@@ -90,6 +91,7 @@ pub mod tls_files;
 mod transport;
 
 pub use address_book::AddressBook;
+pub use any::{AnyRx, AnyTransport, AnyTx};
 pub use authority::{Authority, AuthorityError};
 pub use batch::FrameBatch;
 pub use claims::{Claims, ClaimsError};

@@ -209,6 +209,13 @@ pub trait Transport: Clone + Send + Sync + 'static {
         let _ = id;
         None
     }
+
+    /// Returns whether all peers are in this process and the transport reads only tokio's clock.
+    ///
+    /// Higher layers then measure leases on tokio's clock too, so that they work while it is paused.
+    fn is_in_process(&self) -> bool {
+        false
+    }
 }
 
 /// Returns whether an acknowledgement is overdue.

@@ -149,6 +149,11 @@ pub enum MeshError {
     /// The node has reached its limit of valid tickets.
     #[error("this node has too many valid tickets: withdraw one that is no longer needed")]
     Full,
+
+    // Unsupported setups.
+    /// The node runs on a custom transport, membership or directory, as named.
+    #[error("a node with a custom {0} cannot be in a closed mesh: use the default {0} instead")]
+    CustomLayer(&'static str),
 }
 
 impl MeshError {

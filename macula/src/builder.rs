@@ -9,6 +9,10 @@ use macula_proto::{AllowAll, Gate};
 
 use crate::authorization::Policy;
 use crate::config::{Raw, RawConfig};
+use crate::layers::{
+    AnyDirectory, AnyMembership, AnyTransport, BoxError, CustomLayers, DirectoryLayer, HangUp, LayerContext,
+    MembershipLayer, TransportContext,
+};
 use crate::thread::{self, Extras};
 use crate::{Node, StartError};
 
@@ -49,6 +53,7 @@ pub struct NodeBuilder {
     gate: Arc<dyn Gate>,
     policy: Option<Policy>,
     on_start: Vec<OnStart>,
+    layers: CustomLayers,
     #[cfg(feature = "testing")]
     injected: crate::testing::Injected,
 }
@@ -69,6 +74,7 @@ impl NodeBuilder {
             gate: Arc::new(AllowAll),
             policy: None,
             on_start: Vec::new(),
+            layers: CustomLayers::default(),
             #[cfg(feature = "testing")]
             injected: Default::default(),
         }
@@ -196,6 +202,36 @@ impl NodeBuilder {
         self
     }
 
+    /// Replaces QUIC with a custom transport. `create` runs on the node's runtime during
+    /// [`start`](Self::start). See [`layers`](crate::layers) for the limitations.
+    pub fn transport<T: HangUp>(
+        mut self,
+        create: impl FnOnce(TransportContext<'_>) -> Result<T, BoxError> + Send + Sync + 'static,
+    ) -> Self {
+        self.layers.transport = Some(Box::new(|context| create(context).map(AnyTransport::custom)));
+        self
+    }
+
+    /// Replaces SWIM with a custom membership. `create` runs on the node's runtime during
+    /// [`start`](Self::start). See [`layers`](crate::layers) for the limitations.
+    pub fn membership<M: MembershipLayer>(
+        mut self,
+        create: impl FnOnce(LayerContext) -> Result<M, BoxError> + Send + Sync + 'static,
+    ) -> Self {
+        self.layers.membership = Some(Box::new(|context| create(context).map(AnyMembership::custom)));
+        self
+    }
+
+    /// Replaces Kademlia with a custom directory. `create` runs on the node's runtime during
+    /// [`start`](Self::start). See [`layers`](crate::layers) for an example and the limitations.
+    pub fn directory<D: DirectoryLayer>(
+        mut self,
+        create: impl FnOnce(LayerContext) -> Result<D, BoxError> + Send + Sync + 'static,
+    ) -> Self {
+        self.layers.directory = Some(Box::new(|context| create(context).map(AnyDirectory::custom)));
+        self
+    }
+
     /// Runs `act` once the node is up, before [`start`](Self::start) returns. Other crates use it to attach
     /// something to a node, such as its admin socket. If `act` fails, the node is shut down and `start`
     /// fails.
@@ -254,6 +290,7 @@ impl NodeBuilder {
             policy: self.policy,
             here: self.here,
             is_older: self.is_older,
+            layers: self.layers,
             #[cfg(feature = "testing")]
             injected: self.injected,
         };

@@ -4,15 +4,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use macula_dht::Kademlia;
+
 use macula_proto::{Key, Name, Realm};
 use macula_rpc::{
     Caching, Call, CallRequest, Handler, HandlerFuture, PartSender, Procedures, ProviderInfo,
     RegisterOptions, Registration, RegistrationInfo, Reply, ResultStream,
 };
-use macula_transport::QuicTransport;
+use macula_transport::AnyTransport;
 
 use crate::join::Presence;
+use crate::layers::AnyDirectory;
+
 use crate::{Answer, CodecError, Error, IntoPayload, Node, spans};
 
 /// So long whoever looks for providers waits at most until its node has joined.
@@ -287,15 +289,11 @@ impl Node {
     }
 }
 
-type Rpc = macula_rpc::Rpc<QuicTransport, Kademlia<QuicTransport>>;
+type Rpc = macula_rpc::Rpc<AnyTransport, AnyDirectory>;
 
 /// A node that has met nobody yet joins first, within the call's time: it cannot know who offers the procedure, unless it
 /// does so itself.
-async fn once_joined(
-    presence: &Presence<QuicTransport>,
-    rpc: &Rpc,
-    mut request: CallRequest,
-) -> Result<CallRequest, Error> {
+async fn once_joined(presence: &Presence, rpc: &Rpc, mut request: CallRequest) -> Result<CallRequest, Error> {
     let is_own = |own: &RegistrationInfo| own.procedure == request.procedure && own.realm == request.realm;
     if presence.has_arrived() || rpc.registrations().iter().any(is_own) {
         return Ok(request);
@@ -318,13 +316,13 @@ async fn once_joined(
 /// A handle for calling one procedure often: see [`Node::caller`]. Clones share its cache.
 #[derive(Clone)]
 pub struct Caller {
-    caller: Arc<macula_rpc::Caller<QuicTransport, Kademlia<QuicTransport>>>,
+    caller: Arc<macula_rpc::Caller<AnyTransport, AnyDirectory>>,
     /// For calls before the node has joined.
     early: Arc<Early>,
 }
 
 struct Early {
-    presence: Arc<Presence<QuicTransport>>,
+    presence: Arc<Presence>,
     rpc: Rpc,
     request: CallRequest,
 }

@@ -18,7 +18,7 @@ use macula_membership::{Event, EventError, MemberState, Membership, Swim, SwimCo
 use macula_proto::{Clock, Ed25519Verifier, Events, Frame, Gate, Liveness, NodeId, Signer};
 use macula_pubsub::{PubSub, PubSubConfig};
 use macula_rpc::{Rpc, RpcConfig};
-use macula_transport::{AddressBook, HangUp, PeerEvent, Transport};
+use macula_transport::{AddressBook, AnyRx, AnyTransport, AnyTx, HangUp as _, PeerEvent, Transport as _};
 use parking_lot::RwLock;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::Registry;
@@ -27,7 +27,8 @@ use tokio_util::sync::CancellationToken;
 use crate::answer::BoxFuture;
 use crate::boot_clock::DatedClock;
 use crate::events::{Feed, Layer};
-use crate::mesh::notices::{Admission, NoticeExchange, Notices};
+use crate::layers::{self, AnyDirectory, AnyMembership, CustomLayers, LayerContext, LayerError};
+use crate::mesh::notices::{NoticeExchange, Notices};
 use crate::names::Names;
 use crate::news::News;
 use crate::router::Router;
@@ -53,32 +54,34 @@ pub(crate) struct Environment {
     pub(crate) seed: u64,
     /// Drawn anew at each start of the process.
     pub(crate) epoch: u64,
+    /// The name of the lowest custom layer, if there is one.
+    pub(crate) custom_layer: Option<&'static str>,
 }
 
 /// One node's layers. Cheap to clone; all clones are the same node.
 #[derive(Clone)]
-pub(crate) struct Core<T: Transport> {
-    pub(crate) transport: T,
+pub(crate) struct Core {
+    pub(crate) transport: AnyTransport,
     pub(crate) book: Arc<AddressBook>,
-    pub(crate) swim: Swim<T>,
-    pub(crate) directory: Kademlia<T>,
-    pub(crate) pubsub: PubSub<T, Kademlia<T>>,
-    pub(crate) rpc: Rpc<T, Kademlia<T>>,
-    pub(crate) traces: TraceExchange<T>,
-    pub(crate) around: Arc<Around<T>>,
+    pub(crate) membership: AnyMembership,
+    pub(crate) directory: AnyDirectory,
+    pub(crate) pubsub: PubSub<AnyTransport, AnyDirectory>,
+    pub(crate) rpc: Rpc<AnyTransport, AnyDirectory>,
+    pub(crate) traces: TraceExchange,
+    pub(crate) around: Arc<Around>,
     pub(crate) names: Arc<Names>,
     pub(crate) feed: Feed,
     /// What happens to the node, and in none of its layers.
     pub(crate) events: Events,
-    notices: NoticeExchange<T>,
+    /// The name of the lowest custom layer, if there is one.
+    pub(crate) custom_layer: Option<&'static str>,
+    notices: NoticeExchange,
     gone: Arc<Gone>,
     misplaced: Counter,
 }
 
 /// Serves the streams of coordination, which is no part of the core: programs may do without it.
-pub(crate) type Streams<T> = Arc<
-    dyn Fn(NodeId, Frame, <T as Transport>::Tx, <T as Transport>::Rx) -> BoxFuture<'static, ()> + Send + Sync,
->;
+pub(crate) type Streams = Arc<dyn Fn(NodeId, Frame, AnyTx, AnyRx) -> BoxFuture<'static, ()> + Send + Sync>;
 
 /// Takes in what other nodes say about shared state.
 pub(crate) trait StateFrames: Send + Sync {
@@ -92,15 +95,10 @@ pub(crate) trait StateFrames: Send + Sync {
 }
 
 /// What coordination and shared state serve.
-pub(crate) struct Platform<T: Transport> {
-    pub(crate) streams: Streams<T>,
+#[derive(Clone)]
+pub(crate) struct Platform {
+    pub(crate) streams: Streams,
     pub(crate) state: Arc<dyn StateFrames>,
-}
-
-impl<T: Transport> Clone for Platform<T> {
-    fn clone(&self) -> Self {
-        Self { streams: self.streams.clone(), state: self.state.clone() }
-    }
 }
 
 /// The names of the supervised tasks.
@@ -124,26 +122,62 @@ pub(crate) mod task {
     pub(crate) const CERTIFICATES: &str = "certificates";
 }
 
-impl<T: HangUp + Admission> Core<T> {
-    pub(crate) fn new(transport: T, book: Arc<AddressBook>, config: CoreConfig, env: Environment) -> Self {
-        let Environment { signer, clock, gate, notices, feed, seed, epoch } = env;
+impl Core {
+    pub(crate) fn new(
+        transport: AnyTransport,
+        book: Arc<AddressBook>,
+        config: CoreConfig,
+        env: Environment,
+        custom: CustomLayers,
+    ) -> Result<Self, LayerError> {
+        let Environment { signer, clock, gate, notices, feed, seed, epoch, custom_layer } = env;
         let verifier = Arc::new(Ed25519Verifier);
-        // Drivers are made anew for each start of their tasks: see `spawn`.
-        let (swim, _) =
-            Swim::new(transport.clone(), config.swim, signer.clone(), verifier.clone(), clock.clone(), seed);
-        let (directory, _) = Kademlia::new(
-            transport.clone(),
-            KademliaConfig { life: swim.local().instance, ..config.directory },
-            signer.clone(),
-            verifier.clone(),
-            clock.clone(),
-            gate.clone(),
-            seed.wrapping_add(1),
-        );
+        let context = |seed| LayerContext {
+            transport: transport.clone(),
+            signer: signer.clone(),
+            clock: clock.clone(),
+            gate: gate.clone(),
+            seed,
+        };
+        // The drivers are discarded here, because each start of a task creates its own.
+        let membership = match custom.membership {
+            Some(create) => {
+                create(context(seed)).map_err(|cause| LayerError::Create { layer: "membership", cause })?
+            }
+            None => {
+                let (swim, _driver) = Swim::new(
+                    transport.clone(),
+                    config.swim,
+                    signer.clone(),
+                    verifier.clone(),
+                    clock.clone(),
+                    seed,
+                );
+                AnyMembership::Swim(swim)
+            }
+        };
+        layers::check_id("membership", transport.local().id, membership.local().id())?;
+        let directory = match custom.directory {
+            Some(create) => create(context(seed.wrapping_add(1)))
+                .map_err(|cause| LayerError::Create { layer: "directory", cause })?,
+            None => {
+                let (kademlia, _driver) = Kademlia::new(
+                    transport.clone(),
+                    KademliaConfig { life: membership.local().instance, ..config.directory },
+                    signer.clone(),
+                    verifier.clone(),
+                    clock.clone(),
+                    gate.clone(),
+                    seed.wrapping_add(1),
+                );
+                feed.follow(Layer::Directory, kademlia.events());
+                AnyDirectory::Kademlia(kademlia)
+            }
+        };
         let gone = Arc::new(Gone::default());
         let realms = config.pubsub.realms.clone();
         let around = Arc::new(Around {
-            swim: swim.clone(),
+            membership: membership.clone(),
             transport: transport.clone(),
             directory: directory.clone(),
             gone: gone.clone(),
@@ -163,17 +197,17 @@ impl<T: HangUp + Admission> Core<T> {
         let rpc =
             Rpc::new(transport.clone(), directory.clone(), gate.clone(), around.clone(), clock, config.rpc);
         let traces = TraceExchange::new(transport.clone(), pubsub.clone(), rpc.clone(), gate, realms);
-        let notices = NoticeExchange::new(transport.clone(), swim.clone(), notices);
+        let notices = NoticeExchange::new(transport.clone(), membership.clone(), notices);
         let names = Arc::default();
         let misplaced = Counter::default();
-        feed.follow(Layer::Directory, directory.events());
+
         feed.follow(Layer::PubSub, pubsub.events());
         feed.follow(Layer::Rpc, rpc.events());
         let events = feed.events(Layer::Node);
-        Self {
+        Ok(Self {
             transport,
             book,
-            swim,
+            membership,
             directory,
             pubsub,
             rpc,
@@ -182,10 +216,11 @@ impl<T: HangUp + Admission> Core<T> {
             names,
             feed,
             events,
+            custom_layer,
             notices,
             gone,
             misplaced,
-        }
+        })
     }
 
     /// Starts a supervised task for each layer. A layer's state lives in its handle, so a task that is restarted
@@ -193,7 +228,7 @@ impl<T: HangUp + Admission> Core<T> {
     pub(crate) fn spawn(
         &self,
         supervisor: &Supervisor,
-        platform: Option<Platform<T>>,
+        platform: Option<Platform>,
     ) -> Result<(), SpawnError> {
         self.feed.follow(Layer::Node, supervisor.reports());
         let core = self.clone();
@@ -204,18 +239,15 @@ impl<T: HangUp + Admission> Core<T> {
         })?;
         let notices = self.notices.clone();
         supervisor.spawn(task::NOTICES, move |stop| notices.clone().run(stop))?;
-        let swim = self.swim.clone();
-        supervisor.spawn(task::MEMBERSHIP, move |stop| swim.driver().run(stop))?;
+        let membership = self.membership.clone();
+        supervisor.spawn(task::MEMBERSHIP, move |stop| membership.clone().run(stop))?;
         let directory = self.directory.clone();
         let replay = self.clone();
         let replay = move || {
             let core = replay.clone();
             async move { core.replay().await }
         };
-        supervisor
-            .task(task::DIRECTORY)
-            .on_restart(replay)
-            .spawn(move |stop| directory.driver().run(stop))?;
+        supervisor.task(task::DIRECTORY).on_restart(replay).spawn(move |stop| directory.clone().run(stop))?;
         let pubsub = self.pubsub.clone();
         supervisor.spawn(task::PUBSUB, move |stop| {
             let pubsub = pubsub.clone();
@@ -236,8 +268,12 @@ impl<T: HangUp + Admission> Core<T> {
     /// Adds every layer's metrics.
     pub(crate) fn register_metrics(&self, registry: &mut Registry) {
         self.notices.notices().metrics().register(registry);
-        self.swim.metrics().register(registry);
-        self.directory.metrics().register(registry);
+        if let Some(swim) = self.membership.as_swim() {
+            swim.metrics().register(registry);
+        }
+        if let Some(kademlia) = self.directory.as_kademlia() {
+            kademlia.metrics().register(registry);
+        }
         self.pubsub.register_metrics(registry);
         self.rpc.register_metrics(registry);
         registry.register(
@@ -247,11 +283,11 @@ impl<T: HangUp + Admission> Core<T> {
         );
     }
 
-    fn router(&self, platform: Option<Platform<T>>) -> Router<T> {
+    fn router(&self, platform: Option<Platform>) -> Router {
         Router {
             notices: self.notices.clone(),
             traces: self.traces.clone(),
-            swim: self.swim.clone(),
+            membership: self.membership.clone(),
             directory: self.directory.clone(),
             pubsub: self.pubsub.clone(),
             rpc: self.rpc.clone(),
@@ -274,7 +310,7 @@ impl<T: HangUp + Admission> Core<T> {
     /// Tells the address book and the routing table what membership learns.
     async fn bridge(&self, stop: CancellationToken) {
         let mut news = News::telling(self.feed.events(Layer::Membership));
-        let mut events = self.swim.subscribe();
+        let mut events = self.membership.subscribe();
         let mut have_gone = false;
         self.learn_all();
         loop {
@@ -299,10 +335,12 @@ impl<T: HangUp + Admission> Core<T> {
     }
 
     fn learn_all(&self) {
-        for member in self.swim.members().iter() {
+        let members = self.membership.members();
+        self.membership.record_snapshot(&members);
+        for member in members.iter() {
             self.book.learn(&member.contact);
             self.names.learn(member);
-            self.directory.peer_is(member.contact.id, member.instance);
+            self.directory.on_known_member(member);
             self.gone.note_suspect(member.contact.id, member.state == MemberState::Suspect);
         }
         self.note_gone();
@@ -314,66 +352,50 @@ impl<T: HangUp + Admission> Core<T> {
         news.tell(event, self.gone.is_gone(&member.contact.id));
         self.gone.note_suspect(member.contact.id, matches!(event, Event::Suspected(_)));
         self.names.learn(member);
+        self.membership.record(event);
+        if !matches!(event, Event::Confirmed(_) | Event::Left(_)) {
+            self.book.learn(&member.contact);
+        }
+        if let Event::Joined(_) = event {
+            self.transport.is_back(&member.contact.id);
+        }
+        self.directory.on_member(event);
         match event {
-            // Nobody waits for it from now on, but it may still be there.
-            Event::Suspected(_) => {
-                self.directory.peer_suspected(member.contact.id);
-                self.book.learn(&member.contact);
-                false
-            }
             Event::Confirmed(_) => {
-                self.directory.peer_lost(member.contact.id);
-                // What waits for the dead fails now, not when the connection notices.
+                // Fail pending operations now, instead of when the connection times out.
                 self.transport.hang_up(&member.contact.id);
                 true
             }
-            // It still receives what is on its way.
-            Event::Left(_) => {
-                self.directory.peer_lost(member.contact.id);
-                true
-            }
-            Event::Joined(_) => {
-                self.book.learn(&member.contact);
-                self.transport.is_back(&member.contact.id);
-                self.directory.peer_back(member.contact.id, member.instance);
-                // Most who join were never here.
-                self.gone.is_gone(&member.contact.id)
-            }
-            Event::Updated(_) => {
-                self.directory.peer_is(member.contact.id, member.instance);
-                self.book.learn(&member.contact);
-                false
-            }
-            _ => {
-                self.book.learn(&member.contact);
-                false
-            }
+            // The connection stays open, so that the member receives the frames in flight.
+            Event::Left(_) => true,
+            Event::Joined(_) => self.gone.is_gone(&member.contact.id),
+            _ => false,
         }
     }
 
     fn note_gone(&self) {
-        self.gone.gone.store(Arc::new(self.swim.gone()));
+        self.gone.gone.store(Arc::new(self.membership.gone()));
         self.pubsub.liveness_changed();
     }
 }
 
 /// What layers want to know of the mesh.
-pub(crate) struct Around<T: Transport> {
-    pub(crate) swim: Swim<T>,
+pub(crate) struct Around {
+    pub(crate) membership: AnyMembership,
     #[cfg_attr(not(feature = "coordination"), expect(dead_code, reason = "only coordination asks for it"))]
-    pub(crate) transport: T,
-    directory: Kademlia<T>,
+    pub(crate) transport: AnyTransport,
+    directory: AnyDirectory,
     gone: Arc<Gone>,
     pub(crate) notices: Notices,
 }
 
-impl<T: HangUp> Liveness for Around<T> {
+impl Liveness for Around {
     fn is_gone(&self, id: &NodeId) -> bool {
         self.gone.is_gone(id)
     }
 
     fn is_present(&self, id: &NodeId) -> bool {
-        self.swim.is_member(id)
+        self.membership.is_member(id)
     }
 
     fn is_suspect(&self, id: &NodeId) -> bool {

@@ -9,7 +9,7 @@ use macula_pubsub::{Payload, PublishOptions, Published, SubscribeOptions, Subscr
 use macula_rpc::{
     Call, CallError, CallRequest, HandlerError, Procedures, RegisterOptions, Registration, Reply, Strategy,
 };
-use macula_transport::memory::{Faults, MemoryConfig, MemoryNetwork, MemoryTransport};
+use macula_transport::memory::{Faults, MemoryConfig, MemoryNetwork};
 use macula_transport::{Authority, Claims, Target, TokioClock, Trust};
 use tokio::time::{Duration, Instant, timeout};
 
@@ -27,7 +27,7 @@ struct Mesh {
 
 /// A node, and what keeps it running.
 struct Whole {
-    core: Core<MemoryTransport>,
+    core: Core,
     _supervisor: Supervisor,
 }
 
@@ -59,6 +59,7 @@ impl Mesh {
             feed: Feed::default(),
             seed: n.into(),
             epoch: rand::random(),
+            custom_layer: None,
         };
         let config = CoreConfig {
             swim: SwimConfig::default(),
@@ -67,7 +68,8 @@ impl Mesh {
             rpc: RpcConfig::default(),
         };
         let book = transport.book().clone();
-        let core = Core::new(transport, book, config, env);
+        let core =
+            Core::new(AnyTransport::custom(transport), book, config, env, CustomLayers::default()).unwrap();
         let supervisor =
             Supervisor::new(RestartPolicy::default(), clock, n.into(), SupervisorMetrics::default());
         core.spawn(&supervisor, None).unwrap();
@@ -76,11 +78,11 @@ impl Mesh {
 
     async fn join(&self, at: usize, through: usize) {
         let seed = Target::Contact(self.core(through).transport.local());
-        self.core(at).swim.join(vec![seed.clone()]).await.unwrap();
-        self.core(at).directory.bootstrap(vec![seed]).await.unwrap();
+        self.core(at).membership.join(vec![seed]).await.unwrap();
+        self.core(at).directory.bootstrap(self.id(through)).await.unwrap();
     }
 
-    fn core(&self, at: usize) -> &Core<MemoryTransport> {
+    fn core(&self, at: usize) -> &Core {
         &self.nodes[at].core
     }
 
@@ -98,7 +100,7 @@ impl Mesh {
         let begun = Instant::now();
         for at in among {
             let sees = || {
-                let members = self.core(*at).swim.members();
+                let members = self.core(*at).membership.members();
                 members.iter().map(Member::id).collect::<BTreeSet<_>>()
             };
             while sees() != expected {
@@ -258,8 +260,8 @@ async fn who_has_left_is_alone_and_is_asked_for_nothing_until_it_is_back() {
     let mut at_two = mesh.subscribe(2, "t").await;
     let _offer = mesh.offer(2, "who").await;
     assert_eq!(mesh.call(0, "who").await.unwrap(), "2");
-    mesh.core(2).swim.leave(PATIENCE).await.unwrap();
-    let members = mesh.core(2).swim.members();
+    mesh.core(2).membership.leave(PATIENCE).await.unwrap();
+    let members = mesh.core(2).membership.members();
     assert_eq!(
         members.iter().map(|m| (m.id(), m.state)).collect::<Vec<_>>(),
         [(mesh.id(2), MemberState::Left)]
@@ -302,7 +304,7 @@ async fn a_revoked_node_is_gone_everywhere_also_where_that_is_heard_later() {
     let notice = Notice::statement(authority.secret(), TokioClock::default().unix(), &statement).unwrap();
     let begun = Instant::now();
     mesh.core(0).notices.notices().announce(&notice).unwrap();
-    while [0, 2, 3].iter().any(|at| mesh.core(*at).swim.is_member(&mesh.id(1))) {
+    while [0, 2, 3].iter().any(|at| mesh.core(*at).membership.is_member(&mesh.id(1))) {
         assert!(begun.elapsed() < Duration::from_secs(1), "news travel at once");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }

@@ -250,6 +250,9 @@ pub enum StartError {
     /// The system could not create the node's thread or event loop.
     #[error("no thread for the node: {0}")]
     Thread(io::Error),
+    /// A custom layer cannot be created, or cannot enforce a security setting.
+    #[error("{0}")]
+    Layer(#[from] crate::layers::LayerError),
 }
 
 impl StartError {

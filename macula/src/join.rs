@@ -2,16 +2,17 @@
 
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 pub use macula_discovery::Joined;
 pub(crate) use macula_discovery::SavedFiles as KeptFiles;
 use macula_discovery::{Joiner, Mesh, PeerSources, Seed, SeedList, SeedOrigin, TargetStatus};
-use macula_membership::{EventReceiver, Membership, MembershipError};
+use macula_membership::{Event, EventReceiver, Membership, MembershipError};
 use macula_proto::{Clock, Contact, NodeId, report};
-use macula_transport::{AddressBook, Target, Transport};
+use macula_transport::{AddressBook, AnyTransport, Target, Transport as _};
 use parking_lot::Mutex;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::coordination::Groups;
@@ -29,13 +30,13 @@ const MULTICAST_JOIN_TIMEOUT: Duration = Duration::from_secs(3);
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Joins and leaves the mesh on behalf of a node. Dereferences to the node's [`PeerSources`].
-pub(crate) struct Presence<T: Transport> {
-    joiner: Joiner<Layers<T>>,
+pub(crate) struct Presence {
+    joiner: Joiner<Layers>,
 }
 
-impl<T: Transport> Presence<T> {
+impl Presence {
     pub(crate) fn new(
-        core: Core<T>,
+        core: Core,
         groups: Groups,
         clock: Arc<dyn Clock>,
         seeds: SeedList,
@@ -47,7 +48,7 @@ impl<T: Transport> Presence<T> {
         Self { joiner: Joiner::new(Layers { core, groups }, sources, files, clock, events, rng_seed) }
     }
 
-    pub(crate) fn core(&self) -> &Core<T> {
+    pub(crate) fn core(&self) -> &Core {
         &self.joiner.mesh().core
     }
 
@@ -131,24 +132,26 @@ impl<T: Transport> Presence<T> {
         self.joiner.begin_leave();
         // Groups go first, because peers ignore a node once it has announced its departure.
         groups.leave_mesh().await;
-        let members: Vec<NodeId> = core.swim.members().iter().map(|member| member.contact.id).collect();
+        let members = core.membership.members();
         self.say_goodbye().await;
-        for id in members {
-            core.directory.peer_lost(id);
-            groups.peer_lost(&id);
+        for member in members.iter() {
+            core.directory.on_member(&Event::Left(member.clone()));
+            groups.peer_lost(&member.id());
         }
     }
 
     /// Cancels all join attempts and announces the node's departure to the other members.
     pub(crate) async fn say_goodbye(&self) {
         self.joiner.leave();
-        if let Err(MembershipError::GoodbyeUnheard(timeout)) = self.core().swim.leave(LEAVE_TIMEOUT).await {
+        if let Err(MembershipError::GoodbyeUnheard(timeout)) =
+            self.core().membership.leave(LEAVE_TIMEOUT).await
+        {
             tracing::debug!(patience = ?timeout, "no peer acknowledged the leave announcement");
         }
     }
 }
 
-impl<T: Transport> Deref for Presence<T> {
+impl Deref for Presence {
     type Target = PeerSources;
 
     fn deref(&self) -> &PeerSources {
@@ -156,23 +159,23 @@ impl<T: Transport> Deref for Presence<T> {
     }
 }
 
-impl<T: Transport> DerefMut for Presence<T> {
+impl DerefMut for Presence {
     fn deref_mut(&mut self) -> &mut PeerSources {
         &mut self.joiner.sources
     }
 }
 
 /// Adapts a node's layers to [`Mesh`].
-struct Layers<T: Transport> {
-    core: Core<T>,
+struct Layers {
+    core: Core,
     groups: Groups,
 }
 
-impl<T: Transport> Mesh for Layers<T> {
-    type Transport = T;
+impl Mesh for Layers {
+    type Transport = AnyTransport;
     type Subscription = EventReceiver;
 
-    fn transport(&self) -> &T {
+    fn transport(&self) -> &AnyTransport {
         &self.core.transport
     }
 
@@ -181,12 +184,12 @@ impl<T: Transport> Mesh for Layers<T> {
     }
 
     fn peer_count(&self) -> usize {
-        self.core.swim.members_len() - 1
+        self.core.membership.members_len() - 1
     }
 
     fn peers(&self) -> Vec<Contact> {
         let local = self.core.transport.local().id;
-        let members = self.core.swim.members();
+        let members = self.core.membership.members();
         let peers = members.iter().filter(|member| member.state.is_present() && member.contact.id != local);
         peers.map(|member| Contact::clone(&member.contact)).collect()
     }
@@ -197,7 +200,7 @@ impl<T: Transport> Mesh for Layers<T> {
     }
 
     fn subscribe(&self) -> EventReceiver {
-        self.core.swim.subscribe()
+        self.core.membership.subscribe()
     }
 
     async fn next_change(events: &mut EventReceiver) {
@@ -207,8 +210,8 @@ impl<T: Transport> Mesh for Layers<T> {
 
     async fn sync(&self, peer: NodeId) -> Result<(), String> {
         let was_alone = self.peer_count() == 0;
-        self.core.swim.join(vec![Target::Id(peer)]).await.map_err(|error| error.to_string())?;
-        self.core.directory.bootstrap(vec![Target::Id(peer)]).await.map_err(|error| error.to_string())?;
+        self.core.membership.join(vec![Target::Id(peer)]).await.map_err(|error| error.to_string())?;
+        self.core.directory.bootstrap(peer).await.map_err(|error| error.to_string())?;
         if was_alone {
             self.core.pubsub.mesh_joined();
         }
@@ -220,11 +223,11 @@ impl<T: Transport> Mesh for Layers<T> {
     }
 
     async fn export_table(&self) -> Option<Bytes> {
-        self.core.directory.export_table().await.ok()
+        self.core.directory.as_kademlia()?.export_table().await.ok()
     }
 
     fn import_table(&self, table: Bytes) -> usize {
-        self.core.directory.import_table(table)
+        self.core.directory.as_kademlia().map_or(0, |kademlia| kademlia.import_table(table))
     }
 }
 

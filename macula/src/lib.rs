@@ -119,6 +119,7 @@ mod events;
 mod followed;
 mod health;
 mod join;
+pub mod layers;
 mod life;
 pub mod mesh;
 mod message;

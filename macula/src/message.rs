@@ -3,13 +3,14 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use macula_dht::Kademlia;
+
 use macula_proto::{Name, Realm};
 use macula_pubsub::{Message, Payload, PublishError, PublishOptions, Published, Sending};
 use macula_rpc::{Call, HandlerError, Reply};
-use macula_transport::QuicTransport;
+use macula_transport::AnyTransport;
 
 use crate::answer::BoxFuture;
+use crate::layers::AnyDirectory;
 use crate::payload::CodecError;
 use crate::{Error, FromPayload, IntoPayload, spans};
 
@@ -118,12 +119,12 @@ impl Publish {
 /// A topic to publish to often: see [`Node::publisher`](crate::Node::publisher).
 #[derive(Debug)]
 pub struct Publisher {
-    inner: macula_pubsub::Publisher<QuicTransport, Kademlia<QuicTransport>>,
+    inner: macula_pubsub::Publisher<AnyTransport, AnyDirectory>,
     options: PublishOptions,
 }
 
 impl Publisher {
-    pub(crate) fn new(inner: macula_pubsub::Publisher<QuicTransport, Kademlia<QuicTransport>>) -> Self {
+    pub(crate) fn new(inner: macula_pubsub::Publisher<AnyTransport, AnyDirectory>) -> Self {
         Self { inner, options: PublishOptions::default() }
     }
 

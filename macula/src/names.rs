@@ -67,7 +67,7 @@ impl Node {
     pub fn names(&self) -> BTreeMap<NodeId, Arc<str>> {
         let mut names = self.inner.core.names.known.lock().clone();
         // The newest word of those who are there may not have been told yet.
-        for member in self.inner.core.swim.members().iter() {
+        for member in self.inner.core.membership.members().iter() {
             match tags::claimed_name(&member.tags) {
                 Some(name) => _ = names.insert(member.id(), name.into()),
                 None => _ = names.remove(&member.id()),

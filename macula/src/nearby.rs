@@ -11,7 +11,7 @@ pub(crate) use macula_discovery::multicast as beacon;
 pub(crate) use macula_discovery::multicast::NearbyNodes;
 use macula_discovery::multicast::{self, LocalNode, MulticastConfig, MulticastDiscovery};
 use macula_membership::Membership as _;
-use macula_transport::{QuicTransport, TokioClock, Transport as _};
+use macula_transport::{TokioClock, Transport as _};
 
 use crate::config::Config;
 use crate::core::task;
@@ -19,13 +19,13 @@ use crate::join::Presence;
 use crate::supervisor::Supervisor;
 
 /// Adapts a node to [`LocalNode`].
-pub(crate) struct Nearby(Arc<Presence<QuicTransport>>);
+pub(crate) struct Nearby(Arc<Presence>);
 
 impl Nearby {
     /// Spawns multicast discovery as a supervised task, if `bootstrap.multicast` is enabled.
     pub(crate) fn spawn(
         config: &Config,
-        presence: &Arc<Presence<QuicTransport>>,
+        presence: &Arc<Presence>,
         clock: &Arc<TokioClock>,
         seed: u64,
         supervisor: &Supervisor,
@@ -44,7 +44,7 @@ impl Nearby {
 
 impl LocalNode for Nearby {
     fn instance(&self) -> u64 {
-        self.0.core().swim.local().instance
+        self.0.core().membership.local().instance
     }
 
     fn port(&self) -> u16 {
@@ -56,11 +56,16 @@ impl LocalNode for Nearby {
     }
 
     fn authorities(&self) -> Vec<[u8; 32]> {
-        self.0.core().transport.authorities()
+        self.0
+            .core()
+            .transport
+            .as_quic()
+            .map(macula_transport::QuicTransport::authorities)
+            .unwrap_or_default()
     }
 
     fn is_member(&self, instance: u64) -> bool {
-        self.0.core().swim.members().iter().any(|member| member.instance == instance)
+        self.0.core().membership.members().iter().any(|member| member.instance == instance)
     }
 
     fn is_alone(&self) -> bool {

@@ -4,7 +4,7 @@ use std::future::{Ready, ready};
 use std::sync::Arc;
 
 use macula_proto::NodeId;
-use macula_transport::QuicTransport;
+
 use prometheus_client::registry::Registry;
 
 use crate::config::Config;
@@ -20,7 +20,7 @@ pub(crate) struct Groups;
 
 impl Groups {
     pub(crate) const fn new(
-        _core: &Core<QuicTransport>,
+        _core: &Core,
         _config: &Config,
         _extras: &mut Extras,
         _data: Option<&DataDir>,
@@ -32,7 +32,7 @@ impl Groups {
     pub(crate) const fn spawn(
         &self,
         _supervisor: &Supervisor,
-        _presence: &Arc<Presence<QuicTransport>>,
+        _presence: &Arc<Presence>,
     ) -> Result<(), SpawnError> {
         Ok(())
     }
@@ -41,7 +41,7 @@ impl Groups {
         ready(())
     }
 
-    pub(crate) const fn platform(&self) -> Option<Platform<QuicTransport>> {
+    pub(crate) const fn platform(&self) -> Option<Platform> {
         None
     }
 

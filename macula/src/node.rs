@@ -8,11 +8,11 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use macula_dht::Found;
 use macula_dht::kademlia::{LookupTrace, TableSnapshot};
+use macula_dht::{Directory as _, Found};
 use macula_membership::{EventError, Member, MemberState, Membership};
 use macula_proto::{Contact, Key, NodeId, Realm, Timestamp};
-use macula_transport::{PeerInfo, QuicTransport, Transport};
+use macula_transport::{PeerInfo, Transport};
 use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
 use tokio::runtime::Handle;
@@ -67,7 +67,7 @@ pub struct Node {
 }
 
 pub(crate) struct Inner {
-    pub(crate) core: Core<QuicTransport>,
+    pub(crate) core: Core,
     #[cfg_attr(not(feature = "coordination"), allow(dead_code, reason = "only coordination asks for it"))]
     pub(crate) groups: Groups,
     pub(crate) supervisor: Supervisor,
@@ -77,7 +77,7 @@ pub(crate) struct Inner {
     pub(crate) realm: Realm,
     /// Serialises changes of `config`.
     pub(crate) changing: Mutex<()>,
-    pub(crate) presence: Arc<Presence<QuicTransport>>,
+    pub(crate) presence: Arc<Presence>,
     pub(crate) authorization: Arc<Authorization>,
     pub(crate) registry: Registry,
     /// Those that the program added, by what they are about.
@@ -327,7 +327,7 @@ impl Node {
 
     /// Whether it was told to [`leave`](Self::leave), and has not joined since.
     pub fn has_left(&self) -> bool {
-        self.inner.core.swim.local().state == MemberState::Left
+        self.inner.core.membership.local().state == MemberState::Left
     }
 
     /// The members that are alive or suspect, this node included. After [`leave`](Self::leave), the list
@@ -344,13 +344,13 @@ impl Node {
     /// # }
     /// ```
     pub fn members(&self) -> Arc<[Member]> {
-        self.inner.core.names.apart(self.inner.core.swim.members())
+        self.inner.core.names.apart(self.inner.core.membership.members())
     }
 
     /// The members that are dead or have left, until this node forgets them. Each has its last known
     /// addresses. A member that left has no tags.
     pub fn gone_members(&self) -> Vec<Member> {
-        let mut gone = self.inner.core.swim.gone_members();
+        let mut gone = self.inner.core.membership.gone_members();
         for member in gone.iter_mut().filter(|member| member.contact.addrs.is_empty()) {
             let id = member.id();
             member.contact = Arc::new(Contact { id, addrs: self.inner.core.book.addrs(&id) });
@@ -377,7 +377,7 @@ impl Node {
     /// # }
     /// ```
     pub fn member_events(&self) -> EventReceiver {
-        EventReceiver::of(self.inner.core.swim.subscribe())
+        EventReceiver::of(self.inner.core.membership.subscribe())
     }
 
     /// The open connections.
@@ -391,7 +391,16 @@ impl Node {
     /// [`Error::Directory`] if the directory's task is down.
     pub fn routing_table(&self) -> Answer<TableSnapshot> {
         let node = self.clone();
-        Answer::new(async move { Ok(node.inner.core.directory.routing_table().await?) })
+        Answer::new(async move {
+            let Some(kademlia) = node.inner.core.directory.as_kademlia() else {
+                return Ok(TableSnapshot {
+                    own: node.node_id().into(),
+                    at: node.inner.clock.now(),
+                    buckets: Vec::new(),
+                });
+            };
+            Ok(kademlia.routing_table().await?)
+        })
     }
 
     /// Looks a key up in the directory. Returns each query on the way to the nodes closest to the key, and
@@ -401,7 +410,17 @@ impl Node {
     /// [`Error::Directory`] if nobody answers.
     pub fn lookup(&self, key: Key) -> Answer<(LookupTrace, Found)> {
         let directory = self.inner.core.directory.clone();
-        self.on_node(async move { Ok(directory.lookup_trace(key).await?) })
+        self.on_node(async move {
+            if let Some(kademlia) = directory.as_kademlia() {
+                return Ok(kademlia.lookup_trace(key).await?);
+            }
+            let started = tokio::time::Instant::now();
+            let found = directory.find(key).await?;
+            Ok((
+                LookupTrace { key, took: started.elapsed(), steps: Vec::new(), closest: Vec::new(), hops: 0 },
+                found,
+            ))
+        })
     }
 
     /// All addresses through which the node may join, each with its origin and the result of trying it:

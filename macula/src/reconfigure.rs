@@ -93,20 +93,17 @@ impl Node {
     fn apply_config(&self, config: Config, changed: &[Entry]) -> Result<(), ConfigError> {
         let is_changed = |key: &str| changed.iter().any(|entry| entry.key.name == key);
         // Run the fallible steps first, so that an error leaves the node unchanged.
+        tags::check_supported(&self.inner.core, &config)?;
         let own_file = OWN_FILES.into_iter().find(|key| is_changed(key));
         let identity = own_file.map(|key| self.replacement_identity(&config, key)).transpose()?;
         if is_changed("security.policy_file") {
             let used = self.inner.authorization.use_file(config.security.policy_file.as_deref());
             used.map_err(|errors| check::invalid(&config, "security.policy_file", &errors))?;
         }
-        if let Some(identity) = identity {
+        if let Some((identity, quic)) = identity.zip(self.inner.core.transport.as_quic()) {
             self.inner.credentials.use_own_files(&config);
             let _runtime = self.inner.runtime.enter();
-            self.inner
-                .core
-                .transport
-                .reload_identity(identity)
-                .expect("the key was checked to be this node's");
+            quic.reload_identity(identity).expect("the key was checked to be this node's");
         }
         if is_changed("bootstrap.seeds") {
             self.inner.presence.set_configured_seeds(&config.bootstrap.seeds);

@@ -71,7 +71,9 @@ pub(crate) async fn shutdown(node: &Node) {
         })
         // The application may keep its `Node` for a long time, and start a new one meanwhile. If a disk hangs, the lock stays held.
         .stage("release", CLOSE, async {
-            core.transport.release_socket();
+            if let Some(quic) = core.transport.as_quic() {
+                quic.release_socket();
+            }
             inner.groups.close_stores().await;
             if let Some(data) = &inner.data {
                 data.unlock();

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use macula_config::is_valid_node_name;
 use macula_membership::{Member, Membership, TAGS_BYTES_MAX, TAGS_MAX, Tags};
-use macula_transport::Transport;
 
 use crate::Node;
 use crate::authorization::Authorization;
@@ -49,7 +48,7 @@ pub(crate) fn apart(mut member: Member) -> Member {
 impl Node {
     /// Returns this node's tags.
     pub fn tags(&self) -> Arc<Tags> {
-        Arc::new(configured_tags(&self.inner.core.swim.local().tags))
+        Arc::new(configured_tags(&self.inner.core.membership.local().tags))
     }
 
     /// Replaces this node's tags, which is equivalent to setting `node.tags`. Other members see the change
@@ -96,33 +95,49 @@ impl Node {
 }
 
 /// Publishes the configured tags, the node's name and the tag that marks it as a replica of shared state.
-pub(crate) fn apply<T: Transport>(
-    core: &Core<T>,
-    config: &Config,
-    replica_tag: Option<(&'static str, String)>,
-) {
+pub(crate) fn apply(core: &Core, config: &Config, replica_tag: Option<(&'static str, String)>) {
+    if !core.membership.supports_tags() {
+        return;
+    }
     let mut tags = published_tags(config, replica_tag);
-    if let Some(policy) = core.swim.local().tags.get(POLICY_TAG) {
+    if let Some(policy) = core.membership.local().tags.get(POLICY_TAG) {
         add(&mut tags, POLICY_TAG, policy.clone());
     }
-    let result = core.swim.set_tags(tags);
-    result.expect("the configuration enforces the membership limits");
+    set(core, tags);
 }
 
 /// Publishes the digest of the current policy, and updates it when the policy changes.
-pub(crate) fn follow_policy<T: Transport>(core: &Core<T>, authorization: &Authorization) {
+pub(crate) fn follow_policy(core: &Core, authorization: &Authorization) {
+    if !core.membership.supports_tags() {
+        return;
+    }
     let core = core.clone();
     authorization.tell(move |digest| publish_policy(&core, digest));
 }
 
 /// If the policy tag does not fit, the node appears to have no policy.
-fn publish_policy<T: Transport>(core: &Core<T>, digest: Option<[u8; 8]>) {
-    let mut tags = Tags::clone(&core.swim.local().tags);
+fn publish_policy(core: &Core, digest: Option<[u8; 8]>) {
+    let mut tags = Tags::clone(&core.membership.local().tags);
     tags.remove(POLICY_TAG);
     if let Some(digest) = digest {
         add(&mut tags, POLICY_TAG, format!("{:016x}", u64::from_be_bytes(digest)));
     }
-    core.swim.set_tags(tags).expect("the policy tag is added only if it fits");
+    set(core, tags);
+}
+
+/// Sets tags that are within the limits, so that only a custom membership can reject them.
+fn set(core: &Core, tags: Tags) {
+    if let Err(error) = core.membership.set_tags(tags) {
+        tracing::warn!(%error, "the membership rejected this node's tags");
+    }
+}
+
+/// Fails if `config` has tags that the node's membership cannot publish.
+pub(crate) fn check_supported(core: &Core, config: &Config) -> Result<(), ConfigError> {
+    if config.node.tags.is_empty() || core.membership.supports_tags() {
+        return Ok(());
+    }
+    Err(crate::check::invalid(config, KEY, &"the custom membership does not support tags"))
 }
 
 /// Returns the policy digest in a member's raw tags.

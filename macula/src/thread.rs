@@ -14,7 +14,10 @@ use macula_membership::SwimConfig;
 use macula_proto::{AllowAll, Capabilities, Clock, Gate, Signer, SystemClock, report};
 use macula_pubsub::PubSubConfig;
 use macula_rpc::RpcConfig;
-use macula_transport::{AddressBook, BindError, Identity, QuicConfig, QuicTransport, TokioClock, Trust};
+use macula_transport::{
+    AddressBook, AnyTransport, BindError, Identity, QuicConfig, QuicTransport, TokioClock, Transport as _,
+    Trust,
+};
 use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
 use tokio::runtime::Handle;
@@ -32,6 +35,7 @@ use crate::data_dir::{DataDir, Places};
 use crate::events::{Feed, Layer};
 use crate::health::Vitals;
 use crate::join::{KeptFiles, Presence};
+use crate::layers::{self, CustomLayers, LayerError, TransportContext};
 use crate::life::AdminSocket;
 use crate::mesh::notices::{Notices, NoticesFile};
 use crate::mesh::{self, Keeper, MeshError};
@@ -65,6 +69,7 @@ pub(crate) struct Extras {
     /// Whether it keeps retained values in the directory alone, and says nothing of shared state.
     #[cfg_attr(not(feature = "coordination"), allow(dead_code, reason = "without coordination, it does"))]
     pub(crate) is_older: bool,
+    pub(crate) layers: CustomLayers,
     #[cfg(feature = "testing")]
     pub(crate) injected: crate::testing::Injected,
 }
@@ -77,6 +82,7 @@ impl Extras {
             policy: None,
             here: false,
             is_older: false,
+            layers: CustomLayers::default(),
             #[cfg(feature = "testing")]
             injected: Default::default(),
         }
@@ -160,6 +166,9 @@ async fn enter_and_open(
     config.warnings().iter().for_each(|warning| tracing::warn!("{warning}"));
     let places = Places::from_environment();
     let data = extras.kept.then(|| places.data_dir(&config).and_then(DataDir::open)).transpose()?;
+    if let Some(layer) = extras.layers.lowest() {
+        mesh::check_open(&config, data.as_ref(), layer)?;
+    }
     mesh::enter(&config, data.as_ref()).await?;
     open(config, extras, (places, data), handlers_on, over)
 }
@@ -186,8 +195,26 @@ fn open(
     let standings = Arc::new(notices.clone());
     let authorization = Authorization::open(&config, &mut extras, standings, clock.clone(), told.clone())?;
     let trust = credentials.trust(&identity)?;
-    let transport = bind(&config, &extras, (identity, trust), &book, (data.as_ref(), &feed))?;
-    mesh::note_if_open(&notices, transport.local_addr());
+    let custom_layer = extras.layers.lowest();
+    let mut custom = std::mem::take(&mut extras.layers);
+    if let Some(layer) = custom_layer
+        && !notices.authorities().is_empty()
+    {
+        return Err(LayerError::Certificates {
+            layer,
+            setting: "the authority in the data directory".into(),
+        }
+        .into());
+    }
+    let transport: AnyTransport = match custom.transport.take() {
+        Some(create) => create(TransportContext { identity: &identity, book: &book, config: &config })
+            .map_err(|cause| LayerError::Create { layer: "transport", cause })?,
+        None => bind(&config, &extras, (identity, trust), &book, (data.as_ref(), &feed))?.into(),
+    };
+    layers::check_id("transport", id, transport.local().id)?;
+    if !transport.is_in_process() {
+        mesh::note_if_open(&notices, transport.local_addr());
+    }
 
     let seed = rand::random();
     let env = Environment {
@@ -198,9 +225,11 @@ fn open(
         feed,
         seed,
         epoch: rand::random(),
+        custom_layer,
     };
     let vitals = Vitals::of(Handle::current(), handlers_on.clone());
-    let core = Core::new(transport, book, core_config(&config, seed, handlers_on)?, env);
+    let core = Core::new(transport, book, core_config(&config, seed, handlers_on)?, env, custom)?;
+    tags::check_supported(&core, &config)?;
     core.feed.follow(Layer::Node, credentials.events());
     let groups = Groups::new(&core, &config, &mut extras, data.as_ref(), seed.wrapping_add(5))?;
     tags::apply(&core, &config, groups.keeper_tag(&config));
@@ -274,12 +303,14 @@ fn restarts(config: &Config) -> RestartPolicy {
 }
 
 fn registry(
-    (core, groups, supervision): (&Core<QuicTransport>, &Groups, &SupervisorMetrics),
+    (core, groups, supervision): (&Core, &Groups, &SupervisorMetrics),
     authorization: &Authorization,
     keeper: Option<&Keeper>,
 ) -> Registry {
     let mut registry = Registry::with_prefix("macula");
-    core.transport.metrics().register(&mut registry);
+    if let Some(quic) = core.transport.as_quic() {
+        quic.metrics().register(&mut registry);
+    }
     core.register_metrics(&mut registry);
     groups.register_metrics(&mut registry);
     supervision.register(&mut registry);
@@ -290,11 +321,11 @@ fn registry(
 
 fn presence(
     config: &Config,
-    (core, groups): (&Core<QuicTransport>, &Groups),
+    (core, groups): (&Core, &Groups),
     clock: Arc<dyn Clock>,
     data: Option<&DataDir>,
     seed: u64,
-) -> Arc<Presence<QuicTransport>> {
+) -> Arc<Presence> {
     let kept = data.map(kept_files);
     let mut presence = Presence::new(core.clone(), groups.clone(), clock, seeds(config), kept, seed);
     presence.resolver = Resolver::new(&config.bootstrap.dns_servers);
@@ -307,15 +338,15 @@ fn kept_files(data: &DataDir) -> KeptFiles {
 }
 
 fn spawn(
-    core: &Core<QuicTransport>,
+    core: &Core,
     groups: &Groups,
-    presence: &Arc<Presence<QuicTransport>>,
+    presence: &Arc<Presence>,
     (credentials, notices, keeper): (CredentialFiles, Notices, &Result<Arc<Keeper>, MeshError>),
     authorization: &Arc<Authorization>,
     supervisor: &Supervisor,
 ) {
     let keeping = presence.clone();
-    let transport = core.transport.clone();
+    let quic = core.transport.as_quic().cloned();
     let authorization = authorization.clone();
     core.spawn(supervisor, groups.platform())
         .and_then(|()| groups.spawn(supervisor, presence))
@@ -326,11 +357,11 @@ fn spawn(
             Err(_) => Ok(()),
         })
         // A node that can be taken into a mesh may have certificates later.
-        .and_then(|()| match credentials.are_certified() || keeper.is_ok() {
-            true => supervisor.spawn(task::CERTIFICATES, move |stop| {
+        .and_then(|()| match quic.filter(|_| credentials.are_certified() || keeper.is_ok()) {
+            Some(transport) => supervisor.spawn(task::CERTIFICATES, move |stop| {
                 credentials.clone().follow(transport.clone(), notices.clone(), stop)
             }),
-            false => Ok(()),
+            None => Ok(()),
         })
         .expect("the supervisor is new, and every task has a name of its own");
 }

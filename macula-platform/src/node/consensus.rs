@@ -6,25 +6,26 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use macula_proto::{Events, Frame, NodeId, Realm};
-use macula_transport::{QuicRx, QuicTransport, QuicTx};
+use macula_transport::{AnyRx, AnyTransport, AnyTx};
 use tokio_util::sync::CancellationToken;
 
+use super::NodeStore;
 use crate::consensus::{
     self, CallbackId, CandidateInfo, CoordinationConfig, CoordinationEnvironment, CoordinationError,
     ElectionInfo, ElectionName, ElectionView, FencingToken, GroupId, GroupMetrics, GroupStatus, Leader,
     LockInfo, LockMode, LockName, LogEntry, LogInfo, LogName, LogOffset, LogPage, Manage, RealmStatus,
-    Recovered, RedbStore, RequestInfo, Retention, SessionId, SessionInfo, Standing, StoreError,
+    Recovered, RequestInfo, Retention, SessionId, SessionInfo, Standing, StoreError,
 };
 
 type Outcome<T> = Result<T, CoordinationError>;
 
 /// See [`consensus::Coordination`].
 #[derive(Clone)]
-pub struct Coordination(consensus::Coordination<QuicTransport, RedbStore>);
+pub struct Coordination(consensus::Coordination<AnyTransport, NodeStore>);
 
 impl Coordination {
     pub fn new(
-        environment: CoordinationEnvironment<QuicTransport, RedbStore>,
+        environment: CoordinationEnvironment<AnyTransport, NodeStore>,
         realms: Vec<Realm>,
         config: &CoordinationConfig,
     ) -> Self {
@@ -33,7 +34,7 @@ impl Coordination {
 
     /// Returns the wrapped value, for tests that also use other instantiations.
     #[cfg(feature = "testing")]
-    pub fn generic(&self) -> consensus::Coordination<QuicTransport, RedbStore> {
+    pub fn generic(&self) -> consensus::Coordination<AnyTransport, NodeStore> {
         self.0.clone()
     }
 
@@ -72,7 +73,7 @@ impl Coordination {
         locks(realm: &'a Realm, after: Option<LockName>) -> Outcome<Vec<LockInfo>>;
         logs(realm: &'a Realm, after: Option<LogName>) -> Outcome<Vec<LogInfo>>;
         manage(realm: &'a Realm, change: Manage) -> Outcome<()>;
-        on_stream(from: NodeId, first: Frame, tx: QuicTx, rx: QuicRx) -> ();
+        on_stream(from: NodeId, first: Frame, tx: AnyTx, rx: AnyRx) -> ();
         recover(realm: &'a Realm, force: bool) -> Outcome<Recovered>;
         run(stop: CancellationToken) -> ();
         sessions(realm: &'a Realm, after: Option<SessionId>) -> Outcome<Vec<SessionInfo>>;
@@ -82,7 +83,7 @@ impl Coordination {
 
 /// See [`consensus::Election`].
 #[derive(Clone)]
-pub struct Election(consensus::Election<QuicTransport, RedbStore>);
+pub struct Election(consensus::Election<AnyTransport, NodeStore>);
 
 impl Election {
     pub fn changes(&self) -> ElectionChanges {
@@ -117,7 +118,7 @@ impl Election {
 }
 
 /// See [`consensus::ElectionChanges`].
-pub struct ElectionChanges(consensus::ElectionChanges<QuicTransport, RedbStore>);
+pub struct ElectionChanges(consensus::ElectionChanges<AnyTransport, NodeStore>);
 
 impl ElectionChanges {
     pub fn next_view(&mut self) -> BoxFuture<'_, ElectionView> {
@@ -127,7 +128,7 @@ impl ElectionChanges {
 
 /// See [`consensus::Lock`].
 #[derive(Clone)]
-pub struct Lock(consensus::Lock<QuicTransport, RedbStore>);
+pub struct Lock(consensus::Lock<AnyTransport, NodeStore>);
 
 impl Lock {
     pub fn acquire(&self, timeout: Duration) -> BoxFuture<'_, Outcome<LockGuard>> {
@@ -150,10 +151,10 @@ impl Lock {
 /// See [`consensus::LockGuard`].
 // The `Arc` is never cloned. Its drop code is compiled once, which keeps the code that releases a lock out of
 // other crates.
-pub struct LockGuard(Arc<consensus::LockGuard<QuicTransport, RedbStore>>);
+pub struct LockGuard(Arc<consensus::LockGuard<AnyTransport, NodeStore>>);
 
 impl LockGuard {
-    fn new(guard: consensus::LockGuard<QuicTransport, RedbStore>) -> Self {
+    fn new(guard: consensus::LockGuard<AnyTransport, NodeStore>) -> Self {
         Self(Arc::new(guard))
     }
 
@@ -180,7 +181,7 @@ impl LockGuard {
 
 /// See [`consensus::Log`].
 #[derive(Clone)]
-pub struct Log(consensus::Log<QuicTransport, RedbStore>);
+pub struct Log(consensus::Log<AnyTransport, NodeStore>);
 
 impl Log {
     pub fn tail(&self, from: LogOffset) -> LogTail {
@@ -198,7 +199,7 @@ impl Log {
 }
 
 /// See [`consensus::LogTail`].
-pub struct LogTail(consensus::LogTail<QuicTransport, RedbStore>);
+pub struct LogTail(consensus::LogTail<AnyTransport, NodeStore>);
 
 impl LogTail {
     pub fn next_entry(&mut self) -> BoxFuture<'_, Outcome<LogEntry>> {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use macula_proto::{Events, Frame, Name, NodeId, Realm, UnixMillis};
-use macula_transport::{PeerEvent, QuicTransport};
+use macula_transport::{AnyTransport, PeerEvent};
 use prometheus_client::registry::Registry;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -18,11 +18,11 @@ use crate::state::{
 
 /// See [`state::SharedState`].
 #[derive(Clone)]
-pub struct SharedState(state::SharedState<QuicTransport>);
+pub struct SharedState(state::SharedState<AnyTransport>);
 
 impl SharedState {
     pub fn new(
-        environment: StateEnvironment<QuicTransport>,
+        environment: StateEnvironment<AnyTransport>,
         realms: Vec<Realm>,
         config: &StateConfig,
     ) -> Self {
@@ -64,7 +64,7 @@ impl SharedState {
 
 /// See [`state::SharedObject`].
 #[derive(Clone)]
-pub struct SharedObject(Arc<state::SharedObject<QuicTransport>>);
+pub struct SharedObject(Arc<state::SharedObject<AnyTransport>>);
 
 impl SharedObject {
     forward! {

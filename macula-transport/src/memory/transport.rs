@@ -100,6 +100,10 @@ impl Transport for MemoryTransport {
     fn silent_for(&self, id: &NodeId) -> Option<Duration> {
         self.live(*id).ok()?.silent_for()
     }
+
+    fn is_in_process(&self) -> bool {
+        true
+    }
 }
 
 impl HangUp for MemoryTransport {

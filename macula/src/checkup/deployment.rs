@@ -23,9 +23,9 @@ impl Node {
         let anonymous: Principal = "user:anonymous".parse().expect("the literal is a valid principal");
         let config = self.config();
         let members = self.members();
-        let transport = &self.inner.core.transport;
+        let quic = self.inner.core.transport.as_quic();
         Deployment {
-            is_closed: !transport.authorities().is_empty(),
+            is_closed: quic.is_some_and(|quic| !quic.authorities().is_empty()),
             policy_rules: self.policy().policy.map(|policy| policy.len()),
             anonymous_may_publish: self
                 .realms()
@@ -42,7 +42,7 @@ impl Node {
             admin_addr: config.admin.http,
             has_admin_certificate: config.admin.https_cert_file.is_some(),
             files_max: descriptors::limit(),
-            buffer_bytes: host::udp_buffer_bytes(transport.local_addr()).ok(),
+            buffer_bytes: quic.and_then(|quic| host::udp_buffer_bytes(quic.local_addr()).ok()),
             unsaved_keys: self.unsaved_keys(),
         }
     }

@@ -77,31 +77,39 @@ impl Node {
     async fn network_findings(&self, addr: Option<&str>) -> Vec<CheckupFinding> {
         let core = &self.inner.core;
         let presence = &self.inner.presence;
-        let certificate = check_certificate(&core.transport);
-        let mut findings = vec![certificate.clone(), self.check_mesh()];
+        let quic = core.transport.as_quic();
+        let certificate = quic.map(check_certificate);
+        let mut findings: Vec<_> = certificate.iter().cloned().chain([self.check_mesh()]).collect();
         let seeds = presence.seeds.lock().entries().into_iter().map(|entry| entry.seed).collect();
         findings.extend(resolve::check_names(&presence.resolver, seeds).await);
 
         let mut reports = Vec::new();
-        if let Some(addr) = addr {
-            let probed =
-                resolve::probe_address(&core.transport, &presence.resolver, addr, &mut findings).await;
-            reports.extend(probed.map(|(_, report)| report));
+        if let Some((quic, certificate)) = quic.zip(certificate) {
+            if let Some(addr) = addr {
+                let probed = resolve::probe_address(quic, &presence.resolver, addr, &mut findings).await;
+                reports.extend(probed.map(|(_, report)| report));
+            }
+            reports.extend(self.probe_members(quic).await);
+            findings.push(network::defer_to_certificate(network::udp(&reports), &certificate));
+            findings.extend(network::advertised(quic.local_addr(), &quic.local().addrs));
+            findings.extend(network::mtu(&reports));
+            findings.extend(network::clock(&reports));
+        } else {
+            findings.push(Finding::ok(
+                super::Subject::Udp,
+                "not checked, because this node has a custom transport",
+            ));
         }
-        reports.extend(self.probe_members().await);
-
-        findings.push(network::defer_to_certificate(network::udp(&reports), &certificate));
-        findings.extend(network::advertised(core.transport.local_addr(), &core.transport.local().addrs));
-        findings.extend(network::mtu(&reports));
-        findings.extend(network::clock(&reports));
         findings.push(network::multicast(&MulticastFacts {
             is_enabled: self.config().bootstrap.multicast,
             error: presence.nearby.failure(),
             beacons: presence.nearby.heard(),
             is_alone: presence.is_alone(),
         }));
-        if let Ok(table) = core.directory.routing_table().await {
-            let others = core.swim.members_len() - 1;
+        if let Some(kademlia) = core.directory.as_kademlia()
+            && let Ok(table) = kademlia.routing_table().await
+        {
+            let others = core.membership.members_len() - 1;
             findings.push(network::buckets(
                 table.len(),
                 table.buckets.len(),
@@ -111,22 +119,22 @@ impl Node {
         }
         findings.extend(self.check_quorum().await);
         findings.extend(network::versions(&reports, LOCAL_BUILD));
-        findings.push(check_policies(&core.swim.members(), &core.names));
+        findings.push(check_policies(&core.membership.members(), &core.names));
         findings.insert(0, network::node(&health::evaluate(&self.health_facts()).findings));
         findings
     }
 
     /// Probes a few other members, starting at a random position in the member list.
-    async fn probe_members(&self) -> Vec<PeerReport> {
+    async fn probe_members(&self, quic: &QuicTransport) -> Vec<PeerReport> {
         let core = &self.inner.core;
         let local = self.node_id();
         let mut others: Vec<_> =
-            core.swim.members().iter().map(Member::id).filter(|id| *id != local).collect();
+            core.membership.members().iter().map(Member::id).filter(|id| *id != local).collect();
         let first = rand::random::<u64>() as usize % others.len().max(1);
         others.rotate_left(first);
         let targets =
             others.into_iter().take(PROBED_MAX).map(|id| (display_name(&core.names, id), Target::Id(id)));
-        probe_all(&core.transport, targets.collect()).await
+        probe_all(quic, targets.collect()).await
     }
 
     fn check_mesh(&self) -> CheckupFinding {

@@ -5,17 +5,17 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use macula_membership::{Member, Membership as _};
-use macula_platform::node::{Coordination, SharedState};
+use macula_platform::node::{Coordination, NodeStore, SharedState};
 use macula_platform::{
     CoordinationConfig, CoordinationEnvironment, Founding, HandoverError, Peers, RedbStore, StoreMetrics,
     StoreOptions, Timing,
 };
 use macula_proto::{Clock, Liveness as _, NodeId, Realm};
-use macula_transport::{HangUp, QuicTransport, Transport as _};
+use macula_transport::{HangUp as _, TokioClock, Transport as _};
 use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
 
-use crate::boot_clock::BootClock;
+use crate::boot_clock::{BootClock, DatedClock};
 use crate::config::{Config, GroupTiming};
 use crate::core::{Around, Core, Platform, Streams, task};
 use crate::data_dir::DataDir;
@@ -45,7 +45,7 @@ pub(crate) struct Groups {
 
 impl Groups {
     pub(crate) fn new(
-        core: &Core<QuicTransport>,
+        core: &Core,
         config: &Config,
         extras: &mut Extras,
         data: Option<&DataDir>,
@@ -55,9 +55,9 @@ impl Groups {
         let store = Arc::new(store(data, extras, metrics.clone())?);
         let environment = CoordinationEnvironment {
             transport: core.transport.clone(),
-            store: store.clone(),
+            store: Arc::new(NodeStore::new(store.clone(), core.transport.is_in_process())),
             peers: core.around.clone(),
-            clock: boot_clock(extras),
+            clock: boot_clock(core, extras),
             gate: extras.gate.clone(),
             seed,
         };
@@ -86,11 +86,7 @@ impl Groups {
         })
     }
 
-    pub(crate) fn spawn(
-        &self,
-        supervisor: &Supervisor,
-        presence: &Arc<Presence<QuicTransport>>,
-    ) -> Result<(), SpawnError> {
+    pub(crate) fn spawn(&self, supervisor: &Supervisor, presence: &Arc<Presence>) -> Result<(), SpawnError> {
         let layer = self.layer.clone();
         let presence = presence.clone();
         let realms = self.founded_early.clone();
@@ -126,9 +122,9 @@ impl Groups {
     }
 
     /// Serves what other nodes want of groups and of shared state.
-    pub(crate) fn platform(&self) -> Option<Platform<QuicTransport>> {
+    pub(crate) fn platform(&self) -> Option<Platform> {
         let layer = self.layer.clone();
-        let streams: Streams<QuicTransport> = Arc::new(move |from, first, tx, rx| {
+        let streams: Streams = Arc::new(move |from, first, tx, rx| {
             let layer = layer.clone();
             Box::pin(async move { layer.on_stream(from, first, tx, rx).await })
         });
@@ -167,11 +163,11 @@ impl Groups {
     }
 }
 
-impl<T: HangUp> Peers for Around<T> {
+impl Peers for Around {
     /// Certificates may tell who is in the realm. Otherwise, who is in another one says so when it is asked.
     fn others(&self, realm: &Realm) -> Vec<NodeId> {
         let me = self.transport.local().id;
-        let members = self.swim.members();
+        let members = self.membership.members();
         let mut others: Vec<_> = members
             .iter()
             .map(Member::id)
@@ -204,10 +200,13 @@ async fn ask_for_groups(layer: &Coordination, realms: &[Realm]) {
 }
 
 /// The clock that leases are counted on.
-fn boot_clock(_extras: &Extras) -> Arc<dyn Clock> {
+fn boot_clock(core: &Core, _extras: &Extras) -> Arc<dyn Clock> {
     #[cfg(feature = "testing")]
     if let Some(clock) = &_extras.injected.boot_clock {
         return clock.clone();
+    }
+    if core.transport.is_in_process() {
+        return Arc::new(DatedClock(Arc::new(TokioClock::default())));
     }
     Arc::new(BootClock::default())
 }

@@ -8,6 +8,8 @@ use macula_diagnostics::probe::runtime::RuntimeProbe;
 use macula_diagnostics::probe::{descriptors, host};
 use macula_membership::{Member, MemberState, Membership as _};
 
+use macula_transport::QuicTransport;
+
 use super::HealthCheck;
 use crate::Node;
 use crate::core::task;
@@ -24,6 +26,7 @@ impl Node {
         let listen_addr = core.transport.local_addr();
         let handlers = probes.handlers.as_ref().filter(|_| !self.registrations().is_empty());
         let components = self.platform_checks().into_iter().chain(self.door_checks());
+        let kademlia = core.directory.as_kademlia();
         HealthFacts {
             uptime: self.uptime(),
             is_shutting_down: self.is_shutting_down(),
@@ -38,10 +41,12 @@ impl Node {
             },
             duplicate: self.duplicate_identity(),
             listen_addr,
-            has_listen_addr: host::has_address(listen_addr),
+            has_listen_addr: core.transport.as_quic().is_none() || host::has_address(listen_addr),
             mesh: self.mesh_facts(),
-            contacts: usize::try_from(core.directory.metrics().table_size.get()).unwrap_or(0),
-            settled_members: self.settled_members(),
+            contacts: kademlia
+                .map_or(0, |kademlia| usize::try_from(kademlia.metrics().table_size.get()).unwrap_or(0)),
+            // A custom directory has no routing table in which members could be missing.
+            settled_members: kademlia.map_or(0, |_| self.settled_members()),
             bucket_size: config.routing.k,
             node_delay: probes.node.delay(),
             handler_delay: handlers.map(RuntimeProbe::delay),
@@ -76,12 +81,15 @@ impl Node {
 
     fn duplicate_identity(&self) -> Option<DuplicateIdentity> {
         let core = &self.inner.core;
-        if let Some(original) = core.transport.stands_by_for() {
+        if let Some(original) = core.transport.as_quic().and_then(QuicTransport::stands_by_for) {
             let key_file =
                 self.config().quic.key_file.clone().or(self.inner.data.as_ref().map(DataDir::key_file));
             return Some(DuplicateIdentity::Standby { original, key_file });
         }
-        core.swim.rival().map(|rival| DuplicateIdentity::Active { addrs: rival.addrs.clone() })
+        core.membership
+            .as_swim()?
+            .rival()
+            .map(|rival| DuplicateIdentity::Active { addrs: rival.addrs.clone() })
     }
 
     fn settled_members(&self) -> usize {
@@ -91,7 +99,7 @@ impl Node {
                 && member.id() != local
                 && self.since(member.since) > HealthFacts::SETTLED_AFTER
         };
-        self.inner.core.swim.members().iter().filter(is_settled).count()
+        self.inner.core.membership.members().iter().filter(is_settled).count()
     }
 
     /// Loads each configured certificate that an open listener uses.
@@ -115,7 +123,9 @@ impl Node {
     }
 
     fn certificate_facts(&self) -> CertificateFacts {
-        let transport = &self.inner.core.transport;
+        let Some(transport) = self.inner.core.transport.as_quic() else {
+            return CertificateFacts { is_refused: false, health: health::Health::Healthy };
+        };
         let files = &self.inner.credentials;
         let warnings = transport.certificate_warnings();
         let refusal = files.refusal(&warnings, transport);

@@ -108,7 +108,7 @@ impl Mesh {
         let authority = store.authorities().pop()?;
         let own = core.transport.local().id;
         let is_stranger = |id: &NodeId| *id != own && self.lacks_certificate(id);
-        let members = core.swim.members();
+        let members = core.membership.members();
         let manager = self.node.manager().ok();
         Some(MeshInfo {
             name: certificate_name(&authority),
@@ -124,7 +124,7 @@ impl Mesh {
 
     /// Returns this node's certificate, if an authority issued it.
     pub fn certificate(&self) -> Option<CertificateInfo> {
-        let own = self.node.inner.core.transport.identity();
+        let own = self.node.inner.core.transport.as_quic()?.identity();
         let summary = own.certificate().filter(|summary| summary.issuer != own.id().to_string())?;
         let claims = Claims::of(own.chain().first()?)?;
         Some(CertificateInfo {

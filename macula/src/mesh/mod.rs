@@ -23,5 +23,5 @@ pub use offline::{create, import};
 pub(crate) use macula_trust::MeshFiles;
 #[cfg(feature = "testing")]
 pub(crate) use macula_trust::fuzzing;
-pub(crate) use startup::{enter, enter_realms, note_if_open, read_passphrase};
+pub(crate) use startup::{check_open, enter, enter_realms, note_if_open, read_passphrase};
 pub(crate) use wiring::CertificateTask as Keeper;

@@ -3,11 +3,12 @@
 use std::ops::Deref;
 use std::sync::Arc;
 
-use macula_membership::Swim;
 use macula_proto::NodeId;
-use macula_transport::{CertificateDer, QuicTransport, Transport};
+use macula_transport::{AnyTransport, CertificateDer};
 use macula_trust::gossip::{self, AdmissionRules, CertificateGossip, TrustStore};
 use tokio_util::sync::CancellationToken;
+
+use crate::layers::AnyMembership;
 
 #[cfg(feature = "testing")]
 pub(crate) use macula_trust::fuzzing;
@@ -15,57 +16,42 @@ pub(crate) use macula_trust::fuzzing;
 pub(crate) use macula_trust::gossip::{Notice, Statement, TrustAnchors as Base};
 pub(crate) use macula_trust::gossip::{NoticesFile, TrustStore as Notices};
 
-/// A transport that may authenticate its peers with certificates.
-pub(crate) trait Admission {
-    /// Returns the transport's certificate handling, or `None` if it does not use certificates.
-    fn admission(&self) -> Option<&dyn gossip::Admission>;
-}
-
-impl Admission for QuicTransport {
-    fn admission(&self) -> Option<&dyn gossip::Admission> {
-        Some(self)
-    }
-}
-
-#[cfg(test)]
-impl Admission for macula_transport::memory::MemoryTransport {
-    fn admission(&self) -> Option<&dyn gossip::Admission> {
-        None
-    }
-}
-
 /// Applies admission rules to both the transport and membership.
-struct Layers<T: Transport> {
-    transport: T,
-    swim: Swim<T>,
+struct Layers {
+    transport: AnyTransport,
+    membership: AnyMembership,
 }
 
-impl<T: Transport + Admission> gossip::Admission for Layers<T> {
+impl gossip::Admission for Layers {
     fn own_chain(&self) -> Vec<CertificateDer<'static>> {
-        self.transport.admission().map(gossip::Admission::own_chain).unwrap_or_default()
+        self.transport.as_quic().map(gossip::Admission::own_chain).unwrap_or_default()
     }
 
     fn chain_of(&self, id: &NodeId) -> Vec<CertificateDer<'static>> {
-        self.transport.admission().map(|transport| transport.chain_of(id)).unwrap_or_default()
+        self.transport.as_quic().map(|transport| transport.chain_of(id)).unwrap_or_default()
     }
 
     fn enforce(&self, rules: &AdmissionRules) {
-        if let Some(transport) = self.transport.admission() {
+        if let Some(transport) = self.transport.as_quic() {
             transport.enforce(rules);
         }
-        self.swim.set_expelled(rules.barred.clone());
+        if let Some(swim) = self.membership.as_swim() {
+            swim.set_expelled(rules.barred.clone());
+        }
     }
 }
 
 /// A node's certificate gossip. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct NoticeExchange<T: Transport>(CertificateGossip<T>);
+pub(crate) struct NoticeExchange(CertificateGossip<AnyTransport>);
 
-impl<T: Transport + Admission> NoticeExchange<T> {
-    pub(crate) fn new(transport: T, swim: Swim<T>, store: TrustStore) -> Self {
+impl NoticeExchange {
+    pub(crate) fn new(transport: AnyTransport, membership: AnyMembership, store: TrustStore) -> Self {
         let voucher = store.clone();
-        swim.set_voucher(Arc::new(move |id: &NodeId| voucher.vouches_for(id)));
-        let layers = Arc::new(Layers { transport: transport.clone(), swim });
+        if let Some(swim) = membership.as_swim() {
+            swim.set_voucher(Arc::new(move |id: &NodeId| voucher.vouches_for(id)));
+        }
+        let layers = Arc::new(Layers { transport: transport.clone(), membership });
         Self(CertificateGossip::new(transport, layers, store))
     }
 
@@ -78,8 +64,8 @@ impl<T: Transport + Admission> NoticeExchange<T> {
     }
 }
 
-impl<T: Transport> Deref for NoticeExchange<T> {
-    type Target = CertificateGossip<T>;
+impl Deref for NoticeExchange {
+    type Target = CertificateGossip<AnyTransport>;
 
     fn deref(&self) -> &Self::Target {
         &self.0

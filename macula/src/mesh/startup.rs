@@ -14,6 +14,26 @@ use crate::bootstrap::Resolver;
 use crate::config::{Config, ConfigError, first_line};
 use crate::credentials::CredentialFiles;
 use crate::data_dir::DataDir;
+use crate::layers::LayerError;
+
+/// Fails if the node is set up for a closed mesh, which a custom `layer` cannot enforce.
+pub(crate) fn check_open(
+    config: &Config,
+    data: Option<&DataDir>,
+    layer: &'static str,
+) -> Result<(), LayerError> {
+    let settings = [
+        ("`bootstrap.ticket`", config.bootstrap.ticket.is_some()),
+        ("`quic.cert_file`", config.quic.cert_file.is_some()),
+        ("`quic.ca_file`", config.quic.ca_file.is_some()),
+        ("`quic.crl_file`", config.quic.crl_file.is_some()),
+        ("the mesh in the data directory", data.is_some_and(|data| MeshFiles::of(data.path()).is_member())),
+    ];
+    match settings.into_iter().find(|(_, is_set)| *is_set) {
+        Some((setting, _)) => Err(LayerError::Certificates { layer, setting: setting.into() }),
+        None => Ok(()),
+    }
+}
 
 /// Enrols the node before it starts, if it is configured with a ticket that it has not used yet.
 pub(crate) async fn enter(config: &Config, data: Option<&DataDir>) -> Result<(), StartError> {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use macula_membership::Membership as _;
 use macula_proto::{Clock, NodeId};
-use macula_transport::QuicTransport;
+
 use macula_trust::gossip::TrustStore;
 use macula_trust::policy::NodeGate;
 use macula_trust::{CertificateManager, CertificateSettings, MeshError, MeshFiles, NodeHooks, NodeParts};
@@ -33,11 +33,14 @@ impl CertificateTask {
     pub(crate) fn of_node(
         config: &Config,
         data: Option<&DataDir>,
-        core: &Core<QuicTransport>,
+        core: &Core,
         (store, clock): (&TrustStore, Arc<dyn Clock>),
         credentials: &CredentialFiles,
-        (presence, gate): (&Arc<Presence<QuicTransport>>, &Arc<NodeGate>),
+        (presence, gate): (&Arc<Presence>, &Arc<NodeGate>),
     ) -> Result<Result<Arc<Self>, MeshError>, MeshError> {
+        let (Some(transport), None) = (core.transport.as_quic(), core.custom_layer) else {
+            return Ok(Err(MeshError::CustomLayer(core.custom_layer.unwrap_or("transport"))));
+        };
         let Some(data) = data else { return Ok(Err(MeshError::NoDirectory)) };
         let files = MeshFiles::of(data.path());
         if let Some(key) = credentials.configured() {
@@ -52,7 +55,7 @@ impl CertificateTask {
             passphrase: config.security.passphrase_file.as_deref().map(read_passphrase),
         };
         let parts = NodeParts {
-            transport: core.transport.clone(),
+            transport: transport.clone(),
             store: store.clone(),
             credentials: (**credentials).clone(),
             gate: gate.clone(),
@@ -74,21 +77,21 @@ impl CertificateTask {
 }
 
 struct Hooks {
-    core: Core<QuicTransport>,
-    presence: Arc<Presence<QuicTransport>>,
+    core: Core,
+    presence: Arc<Presence>,
 }
 
 impl NodeHooks for Hooks {
     fn members(&self) -> Vec<NodeId> {
-        self.core.swim.members().iter().map(|member| member.contact.id).collect()
+        self.core.membership.members().iter().map(|member| member.contact.id).collect()
     }
 
     fn member_count(&self) -> usize {
-        self.core.swim.members_len()
+        self.core.membership.members_len()
     }
 
     fn is_member(&self, id: &NodeId) -> bool {
-        self.core.swim.is_member(id)
+        self.core.membership.is_member(id)
     }
 
     fn is_alone(&self) -> bool {

@@ -37,7 +37,7 @@ impl Node {
         }
         let groups = &self.inner.groups;
         let outcome = groups.state.hand_over(self.config().state.handover_timeout).await;
-        let members = self.inner.core.swim.members();
+        let members = self.inner.core.membership.members();
         let has_dependents =
             members.iter().any(|member| member.id() != self.node_id() && !is_keeper(&member.tags));
         let failure =

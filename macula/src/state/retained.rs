@@ -3,19 +3,19 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use macula_dht::{DirectoryError, Kademlia};
+use macula_dht::DirectoryError;
 use macula_membership::{Member, Membership as _};
 use macula_platform::node::SharedState;
 use macula_platform::{Proofs, SealedValue, StateError, Written};
 use macula_proto::{Ed25519Verifier, Gate, Name, Realm, UnixMillis, wire};
 use macula_pubsub::{FoundValue, Keeping, KeptFound, KeptMark, KeptReader, KeptValue, LastValues};
-use macula_transport::QuicTransport;
 
 use super::KEEPER_TAG;
 use crate::core::{Around, Core};
+use crate::layers::AnyDirectory;
 
 /// Has retained values kept in shared state.
-pub(crate) fn share_retained(core: &Core<QuicTransport>, state: &SharedState, gate: Arc<dyn Gate>) {
+pub(crate) fn share_retained(core: &Core, state: &SharedState, gate: Arc<dyn Gate>) {
     let reader = KeptReader::new(gate, Arc::new(Ed25519Verifier));
     state.with_proofs(Arc::new(Signatures(reader.clone())));
     let state = state.clone();
@@ -47,8 +47,8 @@ fn written(mark: KeptMark) -> Written {
 
 struct RetainedValues {
     state: SharedState,
-    around: Arc<Around<QuicTransport>>,
-    directory: Kademlia<QuicTransport>,
+    around: Arc<Around>,
+    directory: AnyDirectory,
 }
 
 impl LastValues for RetainedValues {
@@ -91,12 +91,15 @@ impl LastValues for RetainedValues {
     /// All that know shared state say so, whether or not they keep any.
     fn has_older_members(&self) -> bool {
         let is_older = |member: &Member| member.state.is_present() && !member.tags.contains_key(KEEPER_TAG);
-        self.around.swim.members().iter().any(is_older)
+        self.around.membership.supports_tags() && self.around.membership.members().iter().any(is_older)
     }
 
     fn directory_records(&self) -> Keeping<'_, Vec<wire::Signed>> {
         // A directory that is shut down has none.
-        Box::pin(async { self.directory.lasting_records().await.unwrap_or_default() })
+        Box::pin(async {
+            let Some(kademlia) = self.directory.as_kademlia() else { return Vec::new() };
+            kademlia.persistent_records().await.unwrap_or_default()
+        })
     }
 
     fn is_ahead(&self, at: UnixMillis) -> bool {
@@ -108,7 +111,9 @@ impl LastValues for RetainedValues {
     }
 
     fn rely_on_directory(&self, is_so: bool) {
-        self.directory.keep_abandoned(is_so);
+        if let Some(kademlia) = self.directory.as_kademlia() {
+            kademlia.keep_abandoned(is_so);
+        }
     }
 }
 

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use macula_membership::{Member, Membership as _, Tags};
+use macula_membership::{Member, MemberState, Membership as _, Tags};
 use macula_platform::node::SharedState;
 use macula_platform::{Keeper, StateConfig, StateEnvironment, StatePeers, StateStore};
 use macula_proto::{Frame, Key, NodeId, Realm};
-use macula_transport::{HangUp, PeerEvent, QuicTransport, TokioClock};
+use macula_transport::{PeerEvent, TokioClock, Transport as _};
 
 use crate::boot_clock::DatedClock;
 use crate::config::Config;
@@ -26,7 +26,7 @@ const NOT_KEPT: &str = "n";
 const REALM_CHARS: usize = 4;
 
 pub(crate) fn layer(
-    core: &Core<QuicTransport>,
+    core: &Core,
     config: &Config,
     extras: &Extras,
     data: Option<&DataDir>,
@@ -76,23 +76,28 @@ pub(super) fn is_keeper(tags: &Tags) -> bool {
     tags.get(KEEPER_TAG).is_some_and(|said| said != NOT_KEPT)
 }
 
-impl<T: HangUp> StatePeers for Around<T> {
+impl StatePeers for Around {
     fn keepers(&self, realm: &Realm) -> Vec<(Keeper, u64)> {
         let realm = short(realm);
         let keeper = |member: &Member| {
-            let is_durable = keeps(&member.tags, &realm)?;
+            // Without tags, all nodes assume that every member stores replicas, in memory only.
+            let is_durable = self.membership.supports_tags() && keeps(&member.tags, &realm)?;
             // Whoever has left is alone, and keeps what it has.
             let is_there = member.state.is_present() || member.id() == self.transport.local().id;
             is_there.then(|| (Keeper { node: member.id(), is_durable }, member.instance))
         };
-        self.swim.members().iter().filter_map(keeper).collect()
+        self.membership.members().iter().filter_map(keeper).collect()
     }
 
     fn failed_keepers(&self, realm: &Realm) -> Vec<NodeId> {
         let realm = short(realm);
         // A member that left in order has no tags.
-        let gone = self.swim.gone_members();
-        gone.iter().filter(|member| keeps(&member.tags, &realm).is_some()).map(Member::id).collect()
+        let gone = self.membership.gone_members();
+        let was_replica = |member: &&Member| match self.membership.supports_tags() {
+            true => keeps(&member.tags, &realm).is_some(),
+            false => member.state == MemberState::Dead,
+        };
+        gone.iter().filter(was_replica).map(Member::id).collect()
     }
 }
 

@@ -6,7 +6,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use macula_dht::Kademlia;
 #[cfg(feature = "testing")]
 pub(crate) use macula_diagnostics::trace::fuzzing;
 use macula_diagnostics::trace::{MeshView, TraceService, TracedMessage};
@@ -19,9 +18,12 @@ use macula_proto::{NodeId, Realm};
 use macula_pubsub::PublishError;
 use macula_rpc::CallRequest;
 
+use macula_transport::AnyTransport;
+
+use crate::layers::AnyDirectory;
 use crate::{Answer, Node, Publish, Subscription};
 
-pub(crate) type TraceExchange<T> = TraceService<T, Kademlia<T>>;
+pub(crate) type TraceExchange = TraceService<AnyTransport, AnyDirectory>;
 
 /// Tracing and surveys.
 impl Node {
