@@ -342,7 +342,6 @@ fn paths_are_relative_to_file_and_variables_need_a_section() {
 }
 
 proptest! {
-    /// The two crates cannot depend on each other, so each has its own ticket detection.
     #[test]
     fn seed_parser_rejects_exactly_the_text_that_is_redacted(text in "(macula1|[a-z2-7]{9}|[a-z2-7]{30}|[.:]|\n|> ){0,12}") {
         let is_redacted = Ticket::redact(text.trim()) != text.trim();

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use macula_proto::{Clock, Contact, Frame, NodeId, Signer, Timestamp, Verifier};
-use macula_transport::{PeerEvent, ResetCode, StreamTx as _, Target, Transport, TransportError, Turns};
+use macula_transport::{FairLimiter, PeerEvent, ResetCode, StreamTx as _, Target, Transport, TransportError};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, broadcast, watch};
 use tokio::task::JoinSet;
@@ -77,7 +77,7 @@ pub(crate) struct Shared<T> {
     /// Serialises syncs with seeds, so that later ones only transfer the remaining differences.
     joining: tokio::sync::Mutex<()>,
     /// Limits concurrent inbound syncs.
-    answering: Turns,
+    answering: FairLimiter,
 }
 
 /// The members at one version of the member list, in order of id.
@@ -157,7 +157,7 @@ impl<T: Transport> Swim<T> {
             departed: watch::channel(false).0,
             seeds: Mutex::default(),
             joining: tokio::sync::Mutex::default(),
-            answering: Turns::new(config.syncs_max, SYNCS_PER_PEER_MAX),
+            answering: FairLimiter::new(config.syncs_max, SYNCS_PER_PEER_MAX),
             metrics,
             clock,
             config,

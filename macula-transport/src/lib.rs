@@ -87,6 +87,7 @@ mod metrics;
 mod quic;
 mod realm_key;
 mod shared_task;
+mod ticket_search;
 pub mod tls_files;
 mod transport;
 
@@ -119,6 +120,7 @@ pub use quic::{BareQuic, LineFaults, MemoryUdp};
 pub use realm_key::RealmKey;
 pub use rustls::pki_types::CertificateDer;
 pub use shared_task::{run_here, spawn_shared};
+pub use ticket_search::find_ticket;
 pub use transport::{
     CloseReason, HangUp, Inbound, LaneMemory, PeerEvent, PeerInfo, ResetCode, StreamRx, StreamTx, Target,
     Transport,

@@ -17,9 +17,7 @@ use data_encoding::BASE32_NOPAD;
 use macula_proto::{Contact, NodeId, SecretKey};
 use sha2::{Digest as _, Sha256};
 
-use self::search::find;
-
-mod search;
+use macula_transport::find_ticket;
 
 /// Replacement for a ticket in messages.
 const REDACTED: &str = "[ticket]";
@@ -96,7 +94,8 @@ impl Ticket {
     pub fn is_meant(text: &str) -> bool {
         let bare = normalize(text);
         let has_prefix = bare.starts_with(NAME) && bare.len() >= CHARS_MIN;
-        has_prefix && (!text.contains([':', '.']) || text.parse::<Self>().is_ok()) || find(text).is_some()
+        has_prefix && (!text.contains([':', '.']) || text.parse::<Self>().is_ok())
+            || find_ticket(text).is_some()
     }
 
     /// Replaces every ticket in `text` with `[ticket]`, including damaged and line-wrapped ones.
@@ -110,7 +109,7 @@ impl Ticket {
     pub fn redact(text: &str) -> Cow<'_, str> {
         let mut redacted = String::new();
         let mut rest = text;
-        while let Some(ticket) = find(rest) {
+        while let Some(ticket) = find_ticket(rest) {
             redacted.push_str(&rest[..ticket.start]);
             redacted.push_str(REDACTED);
             rest = &rest[ticket.end..];

@@ -74,6 +74,7 @@ macro_rules! keyword_enum {
 
 keyword_enum! {
     /// The value of `platform.timing`, which controls how quickly a group detects a failed leader.
+    #[non_exhaustive]
     GroupTiming {
         /// Short timeouts, for nodes on one local network.
         Lan = "lan",
@@ -113,6 +114,7 @@ impl From<RoutingStrategy> for macula_rpc::Strategy {
 
 keyword_enum! {
     /// The value of `gateway.anonymous`, which selects the clients that may connect without a password.
+    #[non_exhaustive]
     Anonymous {
         /// All clients must authenticate.
         Never = "never",

@@ -1,15 +1,13 @@
 //! Seeds: the addresses that a node contacts first to join a mesh.
 
-mod ticket;
-
 use std::collections::BTreeMap;
 use std::fmt;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::str::FromStr;
 
-use self::ticket::contains_ticket;
 use crate::Resolver;
+use macula_transport::find_ticket;
 
 /// Maximum number of seeds in a [`SeedList`].
 pub const SEEDS_MAX: usize = 64;
@@ -97,7 +95,8 @@ impl FromStr for Seed {
         let text = text.trim();
         let quoted: String = text.chars().take(HOST_BYTES_MAX).collect();
         // Part of a ticket may be a valid host name, which would be listed and sent to a DNS server.
-        if contains_ticket(text) {
+        // A ticket's secret must never be logged or sent to a DNS server.
+        if find_ticket(text).is_some() {
             return Err(SeedError::Ticket);
         }
         let Some((host, port)) = text.rsplit_once(':') else {

@@ -57,7 +57,8 @@ impl Node {
             anonymous: match config.gateway.anonymous {
                 Anonymous::Never => AnonymousAccess::Never,
                 Anonymous::Local => AnonymousAccess::Local,
-                Anonymous::Always => AnonymousAccess::Always,
+                // Assume the worst for any mode that the checklist does not know.
+                _ => AnonymousAccess::Always,
             },
             has_certificate: config.gateway.cert_file.is_some(),
             has_local_proxy: has_local_proxy(config),

@@ -1,6 +1,7 @@
 //! Finds tickets in arbitrary text, so that they are recognised when pasted and never repeated in a message.
 //!
 //! The search does not rely on the checksum, because a damaged or truncated ticket still contains its secret.
+//! It lives in this crate because both `macula-trust` and `macula-discovery` need it.
 
 use std::ops::Range;
 
@@ -23,7 +24,7 @@ const SPACED_PART_CHARS_MIN: usize = 16;
 const UNPREFIXED_CHARS_MIN: usize = 64;
 
 /// Returns the byte range of the first ticket in `text`, including any line breaks and quote marks within it.
-pub(super) fn find(text: &str) -> Option<Range<usize>> {
+pub fn find_ticket(text: &str) -> Option<Range<usize>> {
     let mut start = 0;
     while let Some(offset) = text[start..].find(|c: char| c.is_ascii_alphanumeric()) {
         start += offset;
