@@ -1,4 +1,4 @@
-//! [`Answer`]: what a node was asked for, to be awaited.
+//! [`Answer`], the future that a node's methods return.
 
 use std::fmt;
 use std::pin::Pin;
@@ -12,8 +12,9 @@ use crate::{Error, Node};
 
 pub(crate) type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
-/// The future that most methods of a [`Node`] return. Awaiting it gives a `Result<T, Error>`. The work begins
-/// when it is first polled, and dropping it cancels the work.
+/// A future that resolves to `Result<T, Error>`, returned by most methods of [`Node`].
+///
+/// The operation starts when the future is first polled, and is cancelled when it is dropped.
 ///
 /// ```no_run
 /// # async fn example(node: macula::Node) -> Result<(), macula::Error> {
@@ -22,30 +23,29 @@ pub(crate) type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 /// # Ok(())
 /// # }
 /// ```
-// The body of an `async fn` is compiled in each crate that awaits it. If the node's methods were such functions, every program
-// would compile the directory, the groups and all else that they wait for anew, for minutes. So they are plain functions, and
-// this type says nothing about the work: it is compiled once, with this crate. Nor do the futures of programs, which hold this
-// one, get nested too deep for the compiler.
-#[must_use = "nothing happens before it is awaited"]
+// The body of an `async fn` is compiled in every crate that awaits it, which here would add minutes to an
+// application's build. Boxing the future compiles it once, in this crate, and keeps the application's future
+// types within the compiler's recursion limit.
+#[must_use = "the operation does not start until it is awaited"]
 pub struct Answer<T>(BoxFuture<'static, Result<T, Error>>);
 
 impl<T> Answer<T> {
-    /// Comes from work that is done wherever it is awaited.
+    /// Wraps a future that runs on the caller's task.
     pub(crate) fn new(work: impl Future<Output = Result<T, Error>> + Send + 'static) -> Self {
         Self(Box::pin(work))
     }
 }
 
 impl<T: Send + 'static> Answer<T> {
-    /// Comes from work that is done on the node's own thread. The node lives at least until the answer is there.
+    /// Wraps a future that runs on the node's thread, and keeps the node alive until it completes.
     pub(crate) fn from_node(node: Node, work: BoxFuture<'static, Result<T, Error>>) -> Self {
         Self::new(async move {
-            // The answer does not come from the task itself: so all tasks are of one type, and their code is compiled once.
+            // Returning the result through a slot gives all tasks one type, so `spawn` is instantiated once.
             let answer = Arc::new(Mutex::new(None));
             let place = answer.clone();
             let task: BoxFuture<'static, ()> = Box::pin(async move { *place.lock() = Some(work.await) });
             match AbortOnDropHandle::new(node.inner.runtime.spawn(task)).await {
-                Ok(()) => answer.lock().take().expect("the task puts it there before it ends"),
+                Ok(()) => answer.lock().take().expect("the task stores its result before it ends"),
                 Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
                 Err(_) => Err(Error::Closed),
             }
@@ -92,7 +92,7 @@ mod tests {
         node.on_node(async { Ok(()) }).await.unwrap();
         assert!(has_begun.try_recv().is_err());
         tokio::select! {
-            _ = &mut answer => unreachable!("it never ends"),
+            _ = &mut answer => unreachable!("the future is always pending"),
             begun = &mut has_begun => begun.unwrap(),
         }
         drop(answer);
@@ -109,8 +109,8 @@ mod tests {
     }
 
     #[tokio::test]
-    #[should_panic(expected = "as it was")]
+    #[should_panic(expected = "original message")]
     async fn a_panic_goes_on_where_the_answer_is_awaited() {
-        let _ = node().await.on_node::<()>(async { panic!("as it was") }).await;
+        let _ = node().await.on_node::<()>(async { panic!("original message") }).await;
     }
 }

@@ -1,16 +1,16 @@
-//! Clocks that say what time it is now: the ordinary one reads the wall clock once, at the start.
+//! Clocks that read the wall clock on every call, unlike the timer clock, which reads it once at startup.
 
 use std::sync::Arc;
 
 use macula_proto::{Clock, SystemClock, Timestamp, UnixMillis};
 
-/// For leases, stamps of log entries and epochs: it goes on while the machine sleeps.
+/// A clock that keeps running while the machine is suspended. Used for leases, log timestamps and epochs.
 ///
-/// Linux stops `CLOCK_MONOTONIC`, and with it `Instant`, while the machine is suspended; a holder that slept for an
-/// hour would take its lease for valid after that. `CLOCK_BOOTTIME` goes on. Elsewhere the ordinary clock has to do.
+/// Linux stops `CLOCK_MONOTONIC`, and with it `Instant`, during suspend, so a lease would still look valid
+/// after an hour of sleep. `CLOCK_BOOTTIME` keeps counting. Other platforms fall back to `Instant`.
 ///
-/// The wall clock is read each time: it may be set long after the node has started, as on a board that boots in 1970. The directory
-/// and the members have another clock, which does not leap: there the clocks of the peers put right what is wrong.
+/// The wall clock is read on every call, because it may be set long after startup, as on a board that boots
+/// in 1970. The directory and membership use a clock that never jumps, and correct it from their peers.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct BootClock(SystemClock);
 
@@ -20,7 +20,7 @@ impl Clock for BootClock {
         let now = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
         let seconds = u64::try_from(now.tv_sec);
         let nanos = u32::try_from(now.tv_nsec);
-        // It counts from the start of the machine, upwards.
+        // The time since boot is never negative.
         Timestamp::from_start(std::time::Duration::new(seconds.unwrap_or(0), nanos.unwrap_or(0)))
     }
 
@@ -34,7 +34,7 @@ impl Clock for BootClock {
     }
 }
 
-/// The clock of timers, and beside it what the wall clock says now: for what people read, as when a value was published.
+/// A timer clock combined with the current wall clock, for dates that are shown to users.
 pub(crate) struct DatedClock(pub(crate) Arc<dyn Clock>);
 
 impl Clock for DatedClock {
@@ -62,7 +62,7 @@ mod tests {
         assert!(clock.now() >= before && before > Timestamp::ZERO);
     }
 
-    /// A wall clock that is set leaps beside the clock of timers, as it does here the other way round.
+    /// Advancing the timer clock alone simulates a wall clock that was set.
     #[tokio::test(start_paused = true)]
     async fn it_says_what_the_wall_clock_says_now() {
         let boot = BootClock::default();
@@ -72,7 +72,7 @@ mod tests {
         tokio::time::advance(Duration::from_secs(3_600)).await;
         for clock in [&boot as &dyn Clock, &dated] {
             let passed = clock.unix().0 - before.0;
-            assert!(passed < 1_800_000, "{passed} ms of the wall clock");
+            assert!(passed < 1_800_000, "the wall clock advanced by {passed} ms");
         }
         assert_eq!(dated.now() - begun, Duration::from_secs(3_600));
     }

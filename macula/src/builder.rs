@@ -1,4 +1,4 @@
-//! Starting a node from a program.
+//! [`NodeBuilder`], which configures and starts a node.
 
 use std::error::Error;
 use std::net::SocketAddr;
@@ -16,14 +16,14 @@ use crate::layers::{
 use crate::thread::{self, Extras};
 use crate::{Node, StartError};
 
-/// Configures and starts a [`Node`]. [`Node::builder`] creates one.
+/// A builder for a [`Node`], returned by [`Node::builder`].
 ///
-/// By default the node gets a new identity at each start, and listens on a free port. With
-/// [`data_dir`](Self::data_dir) or [`kept`](Self::kept) it keeps its identity, and may vote in the groups
-/// that keep elections, locks and logs.
+/// By default the node gets a new identity on every start and listens on a free port. With
+/// [`data_dir`](Self::data_dir) or [`persistent`](Self::persistent), it saves its identity and can vote in
+/// the Raft groups behind elections, locks and logs.
 ///
-/// The builder's methods take precedence over the [environment](Self::environment), and that over
-/// [files](Self::file), in whatever order they are called. [`start`](Self::start) reports invalid values.
+/// Values set on the builder override the [environment](Self::environment), which overrides
+/// [files](Self::file), regardless of the order of calls. [`start`](Self::start) reports invalid values.
 ///
 /// ```no_run
 /// # async fn example() -> Result<(), macula::StartError> {
@@ -40,7 +40,7 @@ use crate::{Node, StartError};
 /// # Ok(())
 /// # }
 /// ```
-#[must_use = "nothing starts before `start`"]
+#[must_use = "the node does not run until `start` is called"]
 pub struct NodeBuilder {
     raw: RawConfig,
     seeds: Vec<String>,
@@ -91,15 +91,15 @@ impl NodeBuilder {
         self.set("node.address", addr)
     }
 
-    /// Advertises this address instead of the one that the node listens on, as needed behind a NAT. Call it
-    /// once for each address, at most 8.
+    /// Adds an address to advertise instead of the listen address, for example behind a NAT. A node can
+    /// advertise up to 8 addresses.
     pub fn advertise(mut self, addr: SocketAddr) -> Self {
         self.advertise.push(addr.to_string());
         self
     }
 
-    /// Puts the node in this realm. Call it once for each realm; methods that take no realm use the first.
-    /// Without it, the node is in the realm `default`.
+    /// Adds a realm for the node to join. Methods without a realm parameter use the first one. If none is
+    /// added, the node joins the realm `default`.
     pub fn realm(mut self, realm: &str) -> Self {
         self.realms.push(realm.into());
         self
@@ -133,24 +133,26 @@ impl NodeBuilder {
         self.set("bootstrap.ticket", ticket)
     }
 
-    /// Keeps the node's identity, its peers and its copy of elections, locks and logs in this directory. Only
-    /// a node with a data directory can become a voter. Give one to at least three nodes, so that
+    /// Stores the node's identity, peers, and replica of elections, locks and logs in this directory.
+    ///
+    /// Only nodes with a data directory can become voters. Give one to at least three nodes, so that
     /// coordination survives the loss of any one.
     pub fn data_dir(self, path: impl AsRef<Path>) -> Self {
         self.set("node.data_dir", path.as_ref().display().to_string()).kept()
     }
 
-    /// As [`data_dir`](Self::data_dir), in the directory that `node.data_dir` names. Default
-    /// `$XDG_STATE_HOME/macula/NAME`, else `~/.local/state/macula/NAME`.
+    /// Like [`data_dir`](Self::data_dir), but uses the directory configured in `node.data_dir`. That defaults
+    /// to `$XDG_STATE_HOME/macula/NAME`, or else `~/.local/state/macula/NAME`.
     pub fn kept(mut self) -> Self {
         self.kept = true;
         self
     }
 
-    /// Runs the node on the tokio runtime that starts it, instead of on its own thread. Use it in programs
-    /// that do little else on a current-thread runtime: nothing crosses threads, so a call takes half the
-    /// time and messages cost less. But anything that blocks that runtime also blocks the node, and other
-    /// members then consider it slow or dead.
+    /// Runs the node on the tokio runtime that starts it, instead of on its own thread.
+    ///
+    /// On a lightly loaded current-thread runtime, this halves the latency of calls and makes messages
+    /// cheaper, because nothing crosses threads. However, anything that blocks the runtime also blocks the
+    /// node, and other members may then consider it dead.
     pub fn on_this_runtime(mut self) -> Self {
         self.here = true;
         self
@@ -168,7 +170,7 @@ impl NodeBuilder {
         self
     }
 
-    /// Sets any key of the configuration: see [`config::KEYS`](crate::config::KEYS).
+    /// Sets a configuration key. [`config::KEYS`](crate::config::KEYS) lists them all.
     pub fn set(mut self, key: &str, value: impl Into<Raw>) -> Self {
         self.raw = self.raw.set(key, value);
         self
@@ -195,8 +197,8 @@ impl NodeBuilder {
         self
     }
 
-    /// Adds a check of your own. The gate is asked about each action, of a peer or of this node, that the
-    /// [policy](Self::policy) allows. With neither policy nor gate, everything is allowed.
+    /// Adds custom access control. The gate is consulted for every local or remote action that the
+    /// [policy](Self::policy) allows. Without a policy or a gate, everything is allowed.
     pub fn gate(mut self, gate: Arc<dyn Gate>) -> Self {
         self.gate = gate;
         self
@@ -252,14 +254,15 @@ impl NodeBuilder {
         self
     }
 
-    /// Replaces parts of the machine with those of a test.
+    /// Injects test doubles and faults.
     #[cfg(feature = "testing")]
     pub fn injected(mut self, injected: crate::testing::Injected) -> Self {
         self.injected = injected;
         self
     }
 
-    /// Keeps retained values in the directory alone, as the first release and programs without the feature `coordination` do.
+    /// Stores retained values only in the directory, like version 0.1.0 and builds without the `coordination`
+    /// feature.
     #[cfg(feature = "testing")]
     pub fn without_shared_values(mut self) -> Self {
         self.is_older = true;

@@ -1,4 +1,6 @@
-//! Procedures and calls of a [`Node`].
+//! Remote procedure calls.
+//!
+//! A node offers a procedure with [`Node::register`], and any node of the realm calls it with [`Node::call`].
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,16 +19,16 @@ use crate::layers::AnyDirectory;
 
 use crate::{Answer, CodecError, Error, IntoPayload, Node, spans};
 
-/// So long whoever looks for providers waits at most until its node has joined.
+/// Maximum time that a provider lookup waits for the node to join.
 const JOINING_MAX: Duration = Duration::from_secs(10);
 
 /// Procedures and calls.
 impl Node {
-    /// Offers a procedure until the [`Registration`] is dropped. [`Registration::keep`] offers it for as long
-    /// as the node runs.
+    /// Offers a procedure until the returned [`Registration`] is dropped.
     ///
-    /// At most 64 calls of it run at once; further ones are refused. [`register_in`](Self::register_in) takes
-    /// another limit.
+    /// Use [`Registration::keep`] to offer it for the lifetime of the node. At most 64 calls run
+    /// concurrently, and further ones are refused. [`register_in`](Self::register_in) accepts a different
+    /// limit.
     ///
     /// ```
     /// # #[tokio::main]
@@ -81,8 +83,8 @@ impl Node {
         })
     }
 
-    /// Withdraws a procedure, and returns once the directory knows. Dropping the registration does the same
-    /// in the background.
+    /// Withdraws a procedure and waits for the directory to be updated. Dropping the registration does the
+    /// same in the background.
     ///
     /// # Errors
     /// [`Error::Closed`] if the node is shut down.
@@ -93,11 +95,11 @@ impl Node {
         })
     }
 
-    /// Calls a procedure on any node that offers it, with a payload of at most 1 MiB. Dropping the future
-    /// cancels the call and stops its handler.
+    /// Calls a procedure on any node that offers it.
     ///
-    /// The call has `rpc.default_timeout` (default 5 s). `rpc.routing_strategy` chooses the provider
-    /// (default: this node if it offers the procedure, else any).
+    /// The payload is limited to 1 MiB. Dropping the future cancels the call and stops its handler. The
+    /// timeout is `rpc.default_timeout` (5 s by default). `rpc.routing_strategy` selects the provider, and by
+    /// default prefers this node.
     ///
     /// ```no_run
     /// # async fn example(node: macula::Node) -> Result<(), macula::Error> {
@@ -120,8 +122,9 @@ impl Node {
         Answer::new(async move { node.call_now(request?.realm(node.realm())).await })
     }
 
-    /// As [`call`](Self::call), with a timeout, a strategy, headers or a target: see [`CallRequest`]. A
-    /// request is for the realm `default` unless it names another, whatever the node's first realm is.
+    /// Makes a call with the timeout, strategy, headers and target of a [`CallRequest`].
+    ///
+    /// A request without a realm uses the realm `default`, even if that is not the node's first realm.
     ///
     /// ```no_run
     /// # async fn example(node: macula::Node) -> Result<(), macula::Error> {
@@ -151,8 +154,8 @@ impl Node {
         Ok(spans::call(request, |request| self.inner.core.rpc.call(request)).await?)
     }
 
-    /// Returns a handle for calling one procedure often. It caches what the node knows of the procedure, so
-    /// each call costs less.
+    /// Returns a handle for calling one procedure repeatedly. It caches the provider lookup, which makes each
+    /// call cheaper.
     ///
     /// ```no_run
     /// # async fn example(node: macula::Node) -> Result<(), macula::Error> {
@@ -171,9 +174,10 @@ impl Node {
         Ok(self.caller_with(CallRequest::new(procedure.parse()?).realm(self.realm())))
     }
 
-    /// As [`caller`](Self::caller), with the options of a [`CallRequest`]. Each call brings its own payload.
-    /// Options that the request leaves open are taken from the node's configuration now, and do not follow
-    /// later changes.
+    /// Like [`caller`](Self::caller), with the options of a [`CallRequest`].
+    ///
+    /// The request's payload is ignored. Unset options are copied from the current configuration and do not
+    /// follow later changes.
     pub fn caller_with(&self, request: CallRequest) -> Caller {
         let request = self.with_defaults(request);
         let presence = self.inner.presence.clone();
@@ -209,7 +213,7 @@ impl Node {
         })
     }
 
-    /// As [`call_stream`](Self::call_stream), for a request that comes in parts as well.
+    /// Like [`call_stream`](Self::call_stream), but also streams the request in parts.
     ///
     /// ```no_run
     /// # async fn example(node: macula::Node) -> Result<(), Box<dyn std::error::Error>> {
@@ -277,7 +281,7 @@ impl Node {
         once_joined(&inner.presence, &inner.core.rpc, self.with_defaults(request)).await
     }
 
-    /// Deadline, strategy and whether answers are kept may change while the node runs, so they are read at each call.
+    /// Fills in unset options from the configuration, which may change between calls.
     pub(crate) fn with_defaults(&self, mut request: CallRequest) -> CallRequest {
         let config = self.inner.config.load();
         request.timeout.get_or_insert(config.rpc.default_timeout);
@@ -291,8 +295,8 @@ impl Node {
 
 type Rpc = macula_rpc::Rpc<AnyTransport, AnyDirectory>;
 
-/// A node that has met nobody yet joins first, within the call's time: it cannot know who offers the procedure, unless it
-/// does so itself.
+/// Waits for the node to join, unless it offers the procedure itself. The wait counts towards the call's
+/// timeout.
 async fn once_joined(presence: &Presence, rpc: &Rpc, mut request: CallRequest) -> Result<CallRequest, Error> {
     let is_own = |own: &RegistrationInfo| own.procedure == request.procedure && own.realm == request.realm;
     if presence.has_arrived() || rpc.registrations().iter().any(is_own) {
@@ -307,17 +311,17 @@ async fn once_joined(presence: &Presence, rpc: &Rpc, mut request: CallRequest) -
     let within = request.timeout.unwrap_or_default();
     tokio::select! {
         left = presence.arrived_within(within) => request.timeout = Some(left?),
-        // The layer below knows how to say that.
+        // The RPC layer reports the cancellation.
         () = cancelled => {}
     }
     Ok(request)
 }
 
-/// A handle for calling one procedure often: see [`Node::caller`]. Clones share its cache.
+/// A handle for calling one procedure repeatedly, returned by [`Node::caller`]. Clones share its cache.
 #[derive(Clone)]
 pub struct Caller {
     caller: Arc<macula_rpc::Caller<AnyTransport, AnyDirectory>>,
-    /// For calls before the node has joined.
+    /// Used until the node has joined, and while tracing is enabled.
     early: Arc<Early>,
 }
 
@@ -337,9 +341,9 @@ impl Caller {
         let payload = payload.into_payload();
         Answer::new(async move {
             let (bytes, content_type) = payload?;
-            // What is kept at hand knows nothing of traces.
+            // The cached path does not create spans.
             if !caller.early.presence.has_arrived() || spans::are_on() {
-                // Boxed, so that the others do not carry its state.
+                // Boxed to keep the future of the cached path small.
                 return Box::pin(caller.early.call(bytes, content_type)).await;
             }
             Ok(caller.caller.call(bytes, content_type).await?)
@@ -361,7 +365,7 @@ impl std::fmt::Debug for Caller {
     }
 }
 
-/// A request with a payload, if both name and payload are good.
+/// Builds a request, or fails if the name is invalid or the payload could not be encoded.
 pub(crate) fn request(
     procedure: &str,
     payload: Result<(Bytes, &'static str), CodecError>,
@@ -370,7 +374,7 @@ pub(crate) fn request(
     Ok(CallRequest::new(procedure.parse()?).payload(bytes).content_type(content_type))
 }
 
-/// A handler of any type, so that offering one is compiled once: see [`Answer`].
+/// A type-erased handler, so that registration is compiled only once. See [`Answer`].
 struct AnyHandler(Box<dyn Handler>);
 
 impl Handler for AnyHandler {

@@ -1,12 +1,12 @@
-//! The layers of one node, wired together over any transport. It decides nothing.
+//! Creates a node's layers and connects them to each other.
 //!
 //! ```text
-//!   transport ──► router ──┬─► notices ──► who is let in
-//!                          ├─► swim ── events ──► bridge ──► address book, routing table, …
+//!   transport ──► router ──┬─► certificate gossip ──► admission rules
+//!                          ├─► membership ── events ──► bridge ──► address book, directory, …
 //!                          ├─► directory ◄──┬── announce, watch
 //!                          ├─► pubsub ──────┤
 //!                          ├─► rpc ─────────┘
-//!                          └─► coordination, if it is there
+//!                          └─► coordination (optional)
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -36,7 +36,7 @@ use crate::spans;
 use crate::supervisor::{SpawnError, Supervisor};
 use crate::trace::TraceExchange;
 
-/// What the layers need to know.
+/// The settings of the default layers.
 pub(crate) struct CoreConfig {
     pub(crate) swim: SwimConfig,
     pub(crate) directory: KademliaConfig,
@@ -44,7 +44,7 @@ pub(crate) struct CoreConfig {
     pub(crate) rpc: RpcConfig,
 }
 
-/// What is injected: key, time, policy, randomness.
+/// The key, clock, access control and randomness that the layers depend on.
 pub(crate) struct Environment {
     pub(crate) signer: Arc<dyn Signer>,
     pub(crate) clock: Arc<dyn Clock>,
@@ -52,13 +52,13 @@ pub(crate) struct Environment {
     pub(crate) notices: Notices,
     pub(crate) feed: Feed,
     pub(crate) seed: u64,
-    /// Drawn anew at each start of the process.
+    /// A random value that differs for each start of the process.
     pub(crate) epoch: u64,
     /// The name of the lowest custom layer, if there is one.
     pub(crate) custom_layer: Option<&'static str>,
 }
 
-/// One node's layers. Cheap to clone; all clones are the same node.
+/// A node's layers. Clones are cheap and refer to the same node.
 #[derive(Clone)]
 pub(crate) struct Core {
     pub(crate) transport: AnyTransport,
@@ -71,7 +71,7 @@ pub(crate) struct Core {
     pub(crate) around: Arc<Around>,
     pub(crate) names: Arc<Names>,
     pub(crate) feed: Feed,
-    /// What happens to the node, and in none of its layers.
+    /// The source of events that belong to no particular layer.
     pub(crate) events: Events,
     /// The name of the lowest custom layer, if there is one.
     pub(crate) custom_layer: Option<&'static str>,
@@ -80,21 +80,21 @@ pub(crate) struct Core {
     misplaced: Counter,
 }
 
-/// Serves the streams of coordination, which is no part of the core: programs may do without it.
+/// A handler for coordination streams. It is type-erased because coordination is an optional feature.
 pub(crate) type Streams = Arc<dyn Fn(NodeId, Frame, AnyTx, AnyRx) -> BoxFuture<'static, ()> + Send + Sync>;
 
-/// Takes in what other nodes say about shared state.
+/// A handler for inbound shared state frames.
 pub(crate) trait StateFrames: Send + Sync {
-    /// Returns whether others should have a turn before the next one. Some frames may be held back until a pause.
+    /// Handles a frame, possibly buffering it until the next pause. Returns whether the caller should yield.
     fn on_frame(&self, from: NodeId, frame: &Frame) -> bool;
 
-    /// No more frames are at hand.
+    /// Processes buffered frames, because no more are available for now.
     fn on_pause(&self);
 
     fn on_peer(&self, event: &PeerEvent);
 }
 
-/// What coordination and shared state serve.
+/// The inbound handlers of coordination and shared state.
 #[derive(Clone)]
 pub(crate) struct Platform {
     pub(crate) streams: Streams,
@@ -113,12 +113,12 @@ pub(crate) mod task {
     pub(crate) const BRIDGE: &str = "bridge";
     pub(crate) const BOOTSTRAP: &str = "bootstrap";
     pub(crate) const POLICY: &str = "policy";
-    /// Only where the node looks for others on the local network.
+    /// Runs only if `bootstrap.multicast` is enabled.
     pub(crate) const MULTICAST: &str = "multicast";
     pub(crate) const NOTICES: &str = "notices";
-    /// Only where the node has a data directory for its certificate.
+    /// Runs only if the node can store a certificate in its data directory.
     pub(crate) const RENEWAL: &str = "renewal";
-    /// Only where an authority certifies nodes.
+    /// Runs only if the node has a certificate or may obtain one.
     pub(crate) const CERTIFICATES: &str = "certificates";
 }
 
@@ -223,8 +223,8 @@ impl Core {
         })
     }
 
-    /// Starts a supervised task for each layer. A layer's state lives in its handle, so a task that is restarted
-    /// goes on where the failed one stopped.
+    /// Starts a supervised task for each layer. The state lives in the layer's handle, so it survives a
+    /// restart of the task.
     pub(crate) fn spawn(
         &self,
         supervisor: &Supervisor,
@@ -265,7 +265,7 @@ impl Core {
         })
     }
 
-    /// Adds every layer's metrics.
+    /// Registers the metrics of all layers.
     pub(crate) fn register_metrics(&self, registry: &mut Registry) {
         self.notices.notices().metrics().register(registry);
         if let Some(swim) = self.membership.as_swim() {
@@ -278,7 +278,7 @@ impl Core {
         self.rpc.register_metrics(registry);
         registry.register(
             "frames_misplaced",
-            "Frames skipped because nobody serves their kind on the verb that they came on",
+            "Frames skipped because no layer handles their kind on the channel where they arrived",
             self.misplaced.clone(),
         );
     }
@@ -297,7 +297,7 @@ impl Core {
         }
     }
 
-    /// After the directory's task was restarted: subscriptions and procedures are announced again.
+    /// Announces all subscriptions and procedures again after the directory's task has restarted.
     async fn replay(&self) {
         if let Err(error) = self.pubsub.replay().await {
             tracing::warn!(%error, "could not announce all subscriptions again; retrying");
@@ -307,7 +307,7 @@ impl Core {
         }
     }
 
-    /// Tells the address book and the routing table what membership learns.
+    /// Forwards membership events to the address book, the directory and the liveness cache.
     async fn bridge(&self, stop: CancellationToken) {
         let mut news = News::telling(self.feed.events(Layer::Membership));
         let mut events = self.membership.subscribe();
@@ -318,7 +318,7 @@ impl Core {
                 biased;
                 () = stop.cancelled() => return,
                 event = events.recv() => event,
-                // Thousands may go at once: who is gone is listed when no further event is at hand.
+                // Thousands of members may fail at once, so rebuild the set only when no event is pending.
                 () = std::future::ready(()), if have_gone => {
                     have_gone = false;
                     self.note_gone();
@@ -328,7 +328,7 @@ impl Core {
             match event {
                 Ok(event) => have_gone |= self.learn(&event, &mut news),
                 Err(EventError::Closed) => return,
-                // The snapshot has whatever the lost events said.
+                // Recover from lost events with a snapshot.
                 Err(_) => self.learn_all(),
             }
         }
@@ -346,7 +346,7 @@ impl Core {
         self.note_gone();
     }
 
-    /// Whether others may be gone now than before.
+    /// Applies a membership event. Returns whether the set of gone members may have changed.
     fn learn(&self, event: &Event, news: &mut News) -> bool {
         let member = event.member();
         news.tell(event, self.gone.is_gone(&member.contact.id));
@@ -379,10 +379,10 @@ impl Core {
     }
 }
 
-/// What layers want to know of the mesh.
+/// The view of the other members that the upper layers use.
 pub(crate) struct Around {
     pub(crate) membership: AnyMembership,
-    #[cfg_attr(not(feature = "coordination"), expect(dead_code, reason = "only coordination asks for it"))]
+    #[cfg_attr(not(feature = "coordination"), expect(dead_code, reason = "only coordination uses it"))]
     pub(crate) transport: AnyTransport,
     directory: AnyDirectory,
     gone: Arc<Gone>,
@@ -407,11 +407,10 @@ impl Liveness for Around {
     }
 }
 
-/// Who is gone, as membership last said. Publications and calls read it, and never wait for membership.
+/// A cache of gone and suspected members, so that messages and calls never wait for the membership's lock.
 #[derive(Default)]
 struct Gone {
     gone: ArcSwap<BTreeMap<NodeId, MemberState>>,
-    /// Those that may be dead.
     suspects: RwLock<BTreeSet<NodeId>>,
 }
 

@@ -1,4 +1,4 @@
-//! Whole nodes on the in-memory network, under paused time: all layers, wired as in production, minutes in milliseconds.
+//! Tests of all layers together, on the in-memory network under paused time.
 
 use std::collections::BTreeSet;
 
@@ -17,7 +17,7 @@ use super::*;
 use crate::mesh::notices::{Base, Notice, Statement};
 use crate::supervisor::{RestartPolicy, SupervisorMetrics};
 
-/// Long enough for every suspicion, back-off and repair.
+/// Longer than any suspicion, backoff or repair takes.
 const PATIENCE: Duration = Duration::from_secs(180);
 
 struct Mesh {
@@ -25,14 +25,14 @@ struct Mesh {
     nodes: Vec<Whole>,
 }
 
-/// A node, and what keeps it running.
+/// A node's layers and the supervisor that runs them.
 struct Whole {
     core: Core,
     _supervisor: Supervisor,
 }
 
 impl Mesh {
-    /// So many nodes that joined through the first.
+    /// Starts `count` nodes, which join through the first.
     async fn of(count: u8, faults: Faults) -> Self {
         let mut mesh = Self { network: MemoryNetwork::new(u64::from(count)), nodes: Vec::new() };
         mesh.network.set_faults(faults);
@@ -94,7 +94,7 @@ impl Mesh {
         of.iter().map(|at| self.id(*at)).collect()
     }
 
-    /// Waits until each of these sees these, and nobody else.
+    /// Waits until the given nodes see exactly each other as members.
     async fn settled(&self, among: &[usize]) {
         let expected: BTreeSet<NodeId> = self.ids(among).into_iter().collect();
         let begun = Instant::now();
@@ -121,14 +121,14 @@ impl Mesh {
         self.core(at).pubsub.publish(&Realm::default(), &topic, Payload::new(text.to_owned())).await.unwrap()
     }
 
-    /// Publishes until it arrives.
+    /// Publishes repeatedly until the subscription receives the message.
     async fn reaches(&self, from: usize, topic: &str, subscription: &mut Subscription, text: &str) {
         let begun = Instant::now();
         loop {
             self.publish(from, topic, text).await;
             match timeout(Duration::from_millis(500), subscription.recv()).await {
                 Ok(Some(message)) if message.payload == text => return,
-                _ => assert!(begun.elapsed() < PATIENCE, "{text} does not arrive"),
+                _ => assert!(begun.elapsed() < PATIENCE, "{text} did not arrive"),
             }
         }
     }
@@ -141,7 +141,7 @@ impl Mesh {
             .unwrap()
     }
 
-    /// Who answers.
+    /// Calls a procedure and returns the index of the provider that replied.
     async fn call(&self, from: usize, procedure: &str) -> Result<String, CallError> {
         let request = CallRequest::new(procedure.parse().unwrap()).strategy(Strategy::RoundRobin);
         let reply = self.core(from).rpc.call(request).await?;
@@ -152,7 +152,7 @@ impl Mesh {
 async fn texts(subscription: &mut Subscription, count: usize) -> Vec<String> {
     let mut texts = Vec::new();
     while texts.len() < count {
-        let message = timeout(PATIENCE, subscription.recv()).await.expect("in time").expect("open");
+        let message = timeout(PATIENCE, subscription.recv()).await.unwrap().unwrap();
         texts.push(String::from_utf8_lossy(&message.payload).into_owned());
     }
     texts
@@ -189,11 +189,11 @@ async fn halves_that_were_cut_apart_work_alone_and_then_together() {
     mesh.network.partition_sides(&mesh.ids(&left), &mesh.ids(&right));
     mesh.settled(&left).await;
     mesh.settled(&right).await;
-    // Each half goes on.
+    // Each side keeps working.
     mesh.reaches(5, "before", &mut before, "half").await;
     let mut during = mesh.subscribe(2, "during").await;
     mesh.reaches(0, "during", &mut during, "half").await;
-    assert_eq!(mesh.publish(1, "before", "nobody").await.peers, 0, "those beyond the cut count as dead");
+    assert_eq!(mesh.publish(1, "before", "nobody").await.peers, 0, "the other side should count as dead");
 
     mesh.network.heal_all();
     mesh.settled(&[0, 1, 2, 3, 4, 5]).await;
@@ -207,15 +207,15 @@ async fn a_crashed_provider_is_called_last_and_its_successor_is_found() {
     let _offers = [mesh.offer(1, "who").await, mesh.offer(2, "who").await];
     let answers: BTreeSet<String> =
         [mesh.call(4, "who").await.unwrap(), mesh.call(4, "who").await.unwrap()].into();
-    assert_eq!(answers, BTreeSet::from(["1".to_owned(), "2".to_owned()]), "in turn");
+    assert_eq!(answers, BTreeSet::from(["1".to_owned(), "2".to_owned()]), "calls should alternate");
     mesh.network.crash(mesh.id(1));
     mesh.settled(&[0, 2, 3, 4]).await;
     for from in [0, 3, 4] {
         let begun = Instant::now();
         assert_eq!(mesh.call(from, "who").await.unwrap(), "2");
-        assert!(begun.elapsed() < Duration::from_secs(1), "nobody waits for the dead");
+        assert!(begun.elapsed() < Duration::from_secs(1), "the call should not wait for the dead node");
     }
-    // The same node, started again, is one of the mesh again, with what it offers now.
+    // After a restart, the node rejoins and its new procedure is found.
     mesh.nodes[1] = mesh.start(1);
     mesh.join(1, 3).await;
     mesh.settled(&[0, 1, 2, 3, 4]).await;
@@ -230,7 +230,7 @@ async fn nobody_waits_twice_for_a_node_that_has_just_died() {
     for _ in 0..2 {
         mesh.call(0, "who").await.unwrap();
     }
-    // Its connections stand, and nobody suspects it yet.
+    // The paused node is still connected and not yet suspected.
     mesh.network.pause(mesh.id(1));
     let begun = Instant::now();
     let _offer = mesh.offer(0, "new").await;
@@ -305,7 +305,7 @@ async fn a_revoked_node_is_gone_everywhere_also_where_that_is_heard_later() {
     let begun = Instant::now();
     mesh.core(0).notices.notices().announce(&notice).unwrap();
     while [0, 2, 3].iter().any(|at| mesh.core(*at).membership.is_member(&mesh.id(1))) {
-        assert!(begun.elapsed() < Duration::from_secs(1), "news travel at once");
+        assert!(begun.elapsed() < Duration::from_secs(1), "the revocation should spread immediately");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     mesh.network.heal_all();
@@ -314,7 +314,7 @@ async fn a_revoked_node_is_gone_everywhere_also_where_that_is_heard_later() {
 
 #[tokio::test(start_paused = true)]
 async fn a_newcomer_knows_all_members_before_it_hears_that_the_mesh_is_closed() {
-    // Their certificates take several round trips.
+    // Enough certificates to need several round trips.
     const MEMBERS: u32 = 1_500;
     let mesh = Mesh::of(2, Faults::lan()).await;
     let authority = Authority::generate("home");

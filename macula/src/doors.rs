@@ -1,4 +1,7 @@
-//! Doors for clients that are no nodes: whoever serves these beside a node shows them to its operators here.
+//! Hooks through which a gateway for MQTT, HTTP and WebSocket clients attaches to a node.
+//!
+//! The `macula-gateway` crate implements [`GatewayHooks`]. The node uses them to include the gateway in its
+//! health, metrics, admin API and shutdown.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -11,28 +14,30 @@ use crate::answer::BoxFuture;
 use crate::health::GATEWAY;
 use crate::{HealthCheck, Layer, Node};
 
-/// The procedure by which gateways hand the sessions of their clients to each other. Whatever the policy says, each node of a realm may
-/// offer and call it: a gateway that is asked judges itself what is for whom. Clients may not.
+/// The procedure that gateways use to transfer client sessions.
+///
+/// Any node of a realm may register and call it regardless of the policy, because the gateway authorizes each
+/// request itself. Clients may not.
 pub const SESSIONS_PROCEDURE: &str = "-_24gateway.sessions";
 
-/// Serves clients that are no nodes, beside a [`Node`], as the crate `macula-gateway` does.
+/// The interface of a gateway that serves external clients next to a [`Node`].
 pub trait Doors: Send + Sync + 'static {
-    /// Where clients can come in.
+    /// Returns the open listeners.
     fn open(&self) -> Vec<OpenDoor>;
 
-    /// Who is connected, and who is away and has something kept.
+    /// Returns the connected clients, and the disconnected ones that have a persistent session.
     fn clients(&self) -> Vec<ClientInfo>;
 
-    /// The links to other meshes.
+    /// Returns the links to other meshes.
     fn links(&self) -> Vec<MeshLink> {
         Vec::new()
     }
 
-    /// Ends the connections of a user, or of one of its clients. `forgets`: also their subscriptions, and the messages that wait for them.
-    /// Returns how many there were.
+    /// Disconnects all clients of a user, or only `client`, and returns how many there were. If `forgets` is
+    /// set, also discards their subscriptions and queued messages.
     fn disconnect(&self, user: &str, client: Option<&str>, forgets: bool) -> usize;
 
-    /// What does not work as it should, and what helps.
+    /// Returns the current problems, each as a description and a suggested fix.
     fn troubles(&self) -> Vec<(String, String)>;
 
     /// Returns those of the [`troubles`](Self::troubles) that make the node unhealthy. The others are warnings.
@@ -40,13 +45,13 @@ pub trait Doors: Send + Sync + 'static {
         Vec::new()
     }
 
-    /// Adds its metrics. It is called each time that somebody reads them.
+    /// Registers the gateway's metrics. Called on every scrape.
     fn register(&self, registry: &mut Registry);
 
-    /// Takes over what has changed in the configuration.
+    /// Applies changes of the node's configuration.
     ///
     /// # Errors
-    /// What does not work any more. It is tried again later.
+    /// Returns a description of the settings that could not be applied. They are retried later.
     fn follow(&self) -> BoxFuture<'_, Result<(), String>>;
 
     /// Keeps [`follow`](Self::follow) from ending connections and sessions while a change of the configuration may still be undone.
@@ -55,134 +60,137 @@ pub trait Doors: Send + Sync + 'static {
         Box::new(())
     }
 
-    /// The names of those who have a password.
+    /// Returns the names of the users that have a password.
     ///
     /// # Errors
-    /// [`UserError::Unavailable`] if they cannot be read.
+    /// [`UserError::Unavailable`] if the users file cannot be read.
     fn users(&self) -> Result<Vec<String>, UserError>;
 
-    /// Gives a user a password, or takes it away, which also ends the user's connections. Returns whether there was such a user. It may take
-    /// a second, and blocks for that time.
+    /// Sets a user's password, or with `None` removes and disconnects the user. Returns whether the user
+    /// existed. May block for about a second.
     ///
     /// # Errors
-    /// [`UserError`]; then nothing has changed.
+    /// Returns a [`UserError`], and leaves the users unchanged.
     fn set_user(&self, name: &str, password: Option<&str>) -> Result<bool, UserError>;
 
-    /// Closes in order: clients are told, and what they sent is passed on. It has three seconds.
+    /// Shuts down gracefully by notifying the clients and forwarding their pending messages. The node waits
+    /// up to three seconds for this.
     fn close(&self) -> BoxFuture<'_, ()>;
 }
 
-/// Why the users cannot be read or changed.
+/// An error from reading or changing the gateway's users.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum UserError {
-    /// No user can have this name or password.
+    /// The name or password is invalid.
     #[error("{0}")]
     Invalid(String),
-    /// The file of the users cannot be read or written.
+    /// The users file cannot be read or written.
     #[error("{0}")]
     Unavailable(String),
 }
 
-/// A port for clients.
+/// An open listener of the gateway.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct OpenDoor {
-    /// The key that opens it, as in `gateway.mqtt`.
+    /// The configuration key that enables it, such as `gateway.mqtt`.
     pub key: &'static str,
-    /// Where it is.
+    /// The bound address.
     pub addr: SocketAddr,
 }
 
 impl OpenDoor {
-    /// A port, and the key that opens it.
+    /// Creates the description of a listener.
     pub const fn new(key: &'static str, addr: SocketAddr) -> Self {
         Self { key, addr }
     }
 }
 
-/// A client that is no node.
+/// The status of a gateway client.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClientInfo {
-    /// Its name in the policy, without `user:`.
+    /// The user name as it appears in the policy, without the `user:` prefix.
     pub user: String,
-    /// What it calls itself, such as MQTT's client id.
+    /// The identifier that the client chose, such as its MQTT client id.
     pub client: String,
-    /// How it talks: `mqtt`, `http` or `websocket`.
+    /// The protocol: `mqtt`, `http` or `websocket`.
     pub protocol: &'static str,
-    /// Where it is; `None` while it is away.
+    /// The remote address, or `None` while the client is disconnected.
     pub from: Option<IpAddr>,
-    /// Since when it has been connected, or away.
+    /// Time of the last connect or disconnect.
     pub since: UnixMillis,
-    /// Messages that it published.
+    /// Number of messages that the client published.
     pub received: u64,
-    /// Messages that it got.
+    /// Number of messages delivered to the client.
     pub sent: u64,
-    /// Messages of it that were not taken: too large, say, or forbidden.
+    /// Number of the client's messages that were rejected, for example as too large or forbidden.
     pub refused: u64,
-    /// For how long it was not read from, as it sent more than it may.
+    /// Total time for which reading was paused because the client exceeded its rate limit.
     pub paused: Duration,
-    /// Messages that wait for it.
+    /// Number of messages queued for the client.
     pub queued: u64,
-    /// Their size in bytes.
+    /// Total size of the queued messages in bytes.
     pub queued_bytes: u64,
-    /// Messages that it did not get, as too many waited.
+    /// Number of messages dropped because the queue was full.
     pub dropped: u64,
-    /// The number of its subscriptions.
+    /// Number of subscriptions.
     pub subscriptions: usize,
 }
 
-/// A link to another mesh: see docs/LINKS.md.
+/// The status of a link to another mesh. See docs/LINKS.md.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct MeshLink {
-    /// Its name here, or the user that it is if it was dialled from there.
+    /// The configured name of an outbound link, or the user name of an inbound one.
     pub name: String,
-    /// The door that it leads to, or the address from which it was dialled.
+    /// The target of an outbound link, or the remote address of an inbound one.
     pub with: String,
-    /// Why it is down; `None`: it is up.
+    /// The reason why the link is down, or `None` if it is up.
     pub trouble: Option<String>,
-    /// How long it has been so.
+    /// Time since the link last went up or down.
     pub since: Duration,
-    /// Messages that went to the other mesh.
+    /// Number of messages sent to the other mesh.
     pub sent: u64,
-    /// Messages that came from there and were published here.
+    /// Number of messages received from the other mesh and published here.
     pub received: u64,
-    /// Calls that went or came.
+    /// Number of calls in both directions.
     pub calls: u64,
-    /// Messages for the other mesh that wait until the link is up.
+    /// Number of outbound messages that are queued until the link is up.
     pub waiting: u64,
-    /// Messages for the other mesh for which there was no room, or that had taken too many links.
+    /// Number of outbound messages dropped because the queue was full or they exceeded the hop limit.
     pub dropped: u64,
-    /// Messages and calls that came from there and may not pass.
+    /// Number of inbound messages and calls that were not permitted.
     pub refused: u64,
 }
 
 impl MeshLink {
-    /// A link that has not carried anything yet.
+    /// Creates the status of a link that has carried no traffic.
     pub fn new(name: &str, with: &str) -> Self {
         Self { name: name.into(), with: with.into(), ..Self::default() }
     }
 }
 
-/// Clients that are no nodes.
+/// Gateway integration.
 impl Node {
-    /// The doors through which they come, if anybody opened some.
+    /// Returns the attached gateway, if any.
     pub fn doors(&self) -> Option<&Arc<dyn Doors>> {
         self.inner.doors.get()
     }
 
-    /// For whoever serves them: shows them to operators of this node, and closes them with it. Returns `false` if there are others already.
+    /// Attaches a gateway, which then appears in the admin API and shuts down with the node. Returns `false`
+    /// if one is already attached.
     pub fn opens_doors(&self, doors: Arc<dyn Doors>) -> bool {
         self.inner.doors.set(doors).is_ok()
     }
 
-    /// For whoever serves them: what is reported there is one of this node's [`events`](Self::events).
+    /// Returns an event source whose reports appear in this node's [`events`](Self::events), for use by a
+    /// gateway.
     pub fn door_events(&self) -> Events {
         self.inner.core.feed.events(Layer::Gateway)
     }
 
-    /// How they are, if there are any.
+    /// Returns the gateway's health checks, if one is attached.
     pub(crate) fn door_checks(&self) -> Vec<HealthCheck> {
         let Some(doors) = self.doors() else { return Vec::new() };
         let failures = doors.failures();

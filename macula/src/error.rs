@@ -1,4 +1,4 @@
-//! What can go wrong at the facade: the layers' errors under one roof.
+//! The errors of a node, which wrap those of its layers.
 
 use std::io;
 use std::net::SocketAddr;
@@ -18,11 +18,10 @@ use crate::data_dir::DataDirError;
 use crate::mesh::MeshError;
 use crate::payload::CodecError;
 
-/// Why an operation of a [`Node`](crate::Node) failed. Most variants wrap the error of one layer, which has
-/// the details.
+/// An error from an operation of a [`Node`](crate::Node). Most variants wrap the error of one layer.
 ///
-/// After a shutdown, operations fail with [`Closed`](Self::Closed), or with their layer's error for it, such
-/// as [`PublishError::Closed`]. The methods do not each repeat that.
+/// After a shutdown, any operation can fail with [`Closed`](Self::Closed) or its layer's equivalent, such as
+/// [`PublishError::Closed`]. The documentation of each method does not repeat this.
 ///
 /// ```
 /// # #[tokio::main]
@@ -43,21 +42,21 @@ use crate::payload::CodecError;
 #[derive(Debug, Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    // The caller's doing.
-    /// The name of a topic, procedure, election, lock, log or shared object breaks a rule of
+    // Caller errors.
+    /// The name of a topic, procedure, election, lock, log or shared object is not a valid
     /// [`Name`](crate::Name).
     #[error("{0}")]
     Name(#[from] NameError),
-    /// A subscription pattern breaks a rule.
+    /// A subscription pattern is invalid.
     #[error("{0}")]
     Pattern(#[from] PatternError),
-    /// A subscription's filter breaks a rule.
+    /// A subscription filter is invalid.
     #[error("{0}")]
     Filter(#[from] FilterError),
-    /// The name of a queue group breaks a rule.
+    /// The name of a queue group is invalid.
     #[error("{0}")]
     Group(#[from] GroupError),
-    /// A realm name breaks a rule.
+    /// A realm name is invalid.
     #[error("{0}")]
     Realm(#[from] RealmError),
     /// A value cannot be encoded, or a payload cannot be decoded.
@@ -72,11 +71,11 @@ pub enum Error {
     NotJoined {
         /// How long the operation waited.
         waited: Duration,
-        /// Why the last attempt to join failed, if one has ended.
+        /// The error of the last join attempt, if one has completed.
         cause: Option<Box<JoinError>>,
     },
 
-    // The layers'.
+    // Errors of the layers.
     /// Joining failed.
     #[error("{0}")]
     Join(#[from] JoinError),
@@ -198,7 +197,7 @@ fn explained(addr: &str, cause: &TransportError) -> String {
     }
 }
 
-/// Why a node could not start.
+/// An error from starting a node.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StartError {
@@ -226,7 +225,7 @@ pub enum StartError {
     File {
         /// The file's path.
         path: PathBuf,
-        /// What the system says.
+        /// The I/O error.
         cause: io::Error,
     },
     /// The store for elections, locks and logs cannot be opened.
@@ -239,16 +238,16 @@ pub enum StartError {
     /// No port of the default range is free.
     #[error("no UDP port from {} to {} is free", first.port(), last.port())]
     NoPort {
-        /// Where the search began.
+        /// The first address that was tried.
         first: SocketAddr,
-        /// Where it ended.
+        /// The last address that was tried.
         last: SocketAddr,
     },
     /// An action given to [`NodeBuilder::on_start`](crate::NodeBuilder::on_start) failed.
     #[error("{0}")]
     OnStart(Box<dyn std::error::Error + Send + Sync>),
     /// The system could not create the node's thread or event loop.
-    #[error("no thread for the node: {0}")]
+    #[error("cannot start the node's thread: {0}")]
     Thread(io::Error),
     /// A custom layer cannot be created, or cannot enforce a security setting.
     #[error("{0}")]
@@ -256,7 +255,7 @@ pub enum StartError {
 }
 
 impl StartError {
-    /// Whether something that the node needs is in use by another process: its directory, or its port.
+    /// Returns whether another process is using the node's data directory or port.
     pub const fn is_in_use(&self) -> bool {
         matches!(
             self,

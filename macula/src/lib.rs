@@ -1,17 +1,21 @@
-//! Macula: a mesh for applications at the edge. Nodes find each other, know who is alive, publish and subscribe, call
-//! each other, and elect leaders, take locks and keep logs – over one encrypted UDP port, with no broker.
+//! A brokerless mesh for applications at the edge. Nodes discover each other, detect failures, publish and
+//! subscribe, call procedures, share state, and coordinate through elections, locks and logs, all over one
+//! encrypted UDP port.
+//!
+//! [`Node`] is the entry point. The crate root has the types that most applications need, the modules have
+//! the rest, and [`Node::operator`] gives access to monitoring and administration.
 //!
 //! ```text
-//!            your application
-//!                  │ Node: join, publish, subscribe, register, call, campaign, lock, append
-//!   ┌──────────────▼───────────────────────────────────────────────┐
-//!   │ config · bootstrap · supervision · shutdown · typed payloads   │  this crate
-//!   ├───────────────────┬──────────────────────────────────────────┤
-//!   │ platform          │ who leads, who holds a lock, what is noted │
-//!   │ pubsub · rpc      │ who wants what, who offers what            │
-//!   │ membership · dht  │ who is alive, who has what                 │
-//!   │ transport         │ QUIC, mutual TLS 1.3, one UDP port         │
-//!   └───────────────────┴──────────────────────────────────────────┘
+//!                 your application
+//!                        │ Node
+//!   ┌────────────────────▼───────────────────────────────────────┐
+//!   │ configuration, supervision, shutdown, typed payloads       │  this crate
+//!   ├──────────────────┬─────────────────────────────────────────┤
+//!   │ platform         │ elections, locks, logs, shared state    │
+//!   │ pubsub, rpc      │ topics and procedures                   │
+//!   │ membership, dht  │ failure detection and the directory     │
+//!   │ transport        │ QUIC, mutual TLS 1.3, one UDP port      │
+//!   └──────────────────┴─────────────────────────────────────────┘
 //! ```
 //!
 //! # Publish and subscribe
@@ -65,11 +69,12 @@
 //! }
 //! ```
 //!
-//! [`Node`] tells which of `arrived`, `joined` and `join` a program waits for.
+//! See [`Node`] for the differences between `arrived`, `joined` and `join`.
 //!
 //! # Elections, locks and logs
-//! A group of nodes keeps them on its disks, so a node needs a data directory to vote: give one to three nodes, and any one of them may be
-//! lost. Without any, all of it ends with the process that used it first, and the log says so.
+//! A Raft group stores these on disk, so only nodes with a data directory can vote. With three such nodes,
+//! the group survives the loss of any one. With none, the data lives in the memory of the founding node,
+//! which logs a warning.
 //! ```
 //! use std::time::Duration;
 //! use macula::{Decode, Json, Node};
@@ -91,11 +96,15 @@
 //! }
 //! ```
 //!
-//! # Seen by operators
-//! `macula_ctl` talks to a program's node once the program has opened its admin socket: `NodeBuilder::admin()`, from the crate
-//! `macula-console`. A [`Visitor`] looks at a mesh without a node in it.
+//! # Administration
+//! `macula_ctl` can manage an application's node once it has opened its admin socket with
+//! `NodeBuilder::admin()`, from the `macula-console` crate. A [`MeshInspector`](diagnostics::MeshInspector)
+//! examines a mesh without joining it.
 //!
-//! This crate must not know about HTML, HTTP or terminals.
+//! # Custom layers
+//! The transport, membership and directory can be replaced. See [`layers`].
+//!
+//! This crate must not depend on HTML, HTTP or terminals.
 
 mod answer;
 pub mod authorization;
@@ -213,22 +222,22 @@ pub use state::{Changes, Counter, Map, Register, Set, Shared, State, Values};
 pub use tags::{NAME_TAG, claimed_name, configured_tags};
 pub use visitor::Visitor;
 
-/// The programs of docs/LIBRARY.md, compiled and run.
+/// Runs the examples in docs/LIBRARY.md as doctests.
 #[cfg(doctest)]
 #[doc = include_str!("../../docs/LIBRARY.md")]
 struct LibraryPage;
 
-/// That of README.md.
+/// Runs the examples in README.md as doctests.
 #[cfg(doctest)]
 #[doc = include_str!("../../README.md")]
 struct Readme;
 
-/// That of docs/POLICY.md.
+/// Runs the examples in docs/POLICY.md as doctests.
 #[cfg(doctest)]
 #[doc = include_str!("../../docs/POLICY.md")]
 struct PolicyPage;
 
-/// Those of the guide.
+/// Runs the examples in the guide as doctests.
 #[cfg(doctest)]
 #[doc = include_str!("../../docs/guide/1-getting-started.md")]
 #[doc = include_str!("../../docs/guide/5-api.md")]

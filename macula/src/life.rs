@@ -1,4 +1,4 @@
-//! How long a node lives, and what goes with it: its admin socket.
+//! Ties a node and its admin socket to the lifetime of its handles.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use crate::Node;
 use crate::node::Inner;
 
-/// Shared by all clones of a [`Node`]. When the last one is dropped, the node stops.
+/// A guard shared by all clones of a [`Node`], which stops the node when the last clone is dropped.
 pub(crate) struct Life(Weak<Inner>);
 
 impl Life {
@@ -28,8 +28,8 @@ impl Drop for Life {
     }
 }
 
-/// A handle to a [`Node`] that does not keep it running. Use it in tasks that serve a node for as long as the
-/// program uses it.
+/// A handle to a [`Node`] that does not keep it running. Use it in background tasks that should end when the
+/// application drops the node.
 ///
 /// ```
 /// # #[tokio::main]
@@ -46,8 +46,7 @@ impl Drop for Life {
 pub struct WeakNode(Weak<Inner>);
 
 impl WeakNode {
-    /// The node, if it still exists. The result does not keep it running either: it stops when the last other
-    /// [`Node`] is dropped.
+    /// Returns the node if it still exists. The returned handle does not keep it running either.
     pub fn upgrade(&self) -> Option<Node> {
         Some(Node { _life: None, inner: self.0.upgrade()? })
     }
@@ -59,16 +58,16 @@ impl fmt::Debug for WeakNode {
     }
 }
 
-/// The admin socket of a node, open or not.
+/// The location and state of a node's admin socket.
 pub(crate) struct AdminSocket {
-    /// Where `macula_ctl` looks for it.
+    /// The path at which `macula_ctl` expects the socket.
     place: PathBuf,
     open: OnceLock<Open>,
 }
 
 struct Open {
     path: PathBuf,
-    /// Removes it, when the node ends.
+    /// Removes the socket when the node stops.
     close: Mutex<Option<Box<dyn FnOnce() + Send>>>,
 }
 
@@ -77,7 +76,7 @@ impl AdminSocket {
         Self { place, open: OnceLock::new() }
     }
 
-    /// The node is over: nobody shall find the socket any more.
+    /// Removes the socket if it is open.
     pub(crate) fn close(&self) {
         if let Some(close) = self.open.get().and_then(|open| open.close.lock().take()) {
             close();
@@ -91,26 +90,29 @@ impl Node {
         WeakNode(Arc::downgrade(&self.inner))
     }
 
-    /// Where this node's admin socket belongs, so that `macula_ctl --node NAME` finds it; once it is open, where it is.
+    /// Returns the path of the admin socket: the actual one if it is open, and otherwise the one at which
+    /// `macula_ctl --node NAME` expects it.
     ///
-    /// Nobody listens there unless the program opened it: `macula_ctl start` does, and so does a program with
-    /// `NodeBuilder::admin()` of the crate `macula-console`. [`open_admin_socket`](Self::open_admin_socket) tells.
+    /// The socket is opened by `macula_ctl start`, or by `NodeBuilder::admin()` from the `macula-console`
+    /// crate. Use [`open_admin_socket`](Self::open_admin_socket) to find out whether it is open.
     pub fn admin_socket(&self) -> &Path {
         self.inner.admin.open.get().map_or(&self.inner.admin.place, |open| &open.path)
     }
 
-    /// Where this node's admin API is served, if it is.
+    /// Returns the path of the admin socket if it is open.
     pub fn open_admin_socket(&self) -> Option<&Path> {
         let open = self.inner.admin.open.get()?;
         open.close.lock().is_some().then_some(open.path.as_path())
     }
 
-    /// For whoever serves this node's admin API: it is at `path` from now on. `close` is called when the node ends, and has to remove the
-    /// socket. Returns `false`, and forgets `close`, if the API is served elsewhere already.
+    /// Records that the admin API is served at `path`. The node calls `close` when it stops, which must
+    /// remove the socket.
+    ///
+    /// Returns `false` and drops `close` if an admin socket is already attached.
     pub fn serves_admin_at(&self, path: PathBuf, close: impl FnOnce() + Send + 'static) -> bool {
         let open = Open { path, close: Mutex::new(Some(Box::new(close))) };
         let is_first = self.inner.admin.open.set(open).is_ok();
-        // The node may have ended meanwhile.
+        // The node may have stopped concurrently.
         if self.inner.closed.is_cancelled() {
             self.inner.admin.close();
         }

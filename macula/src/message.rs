@@ -1,4 +1,4 @@
-//! Messages and replies with typed payloads.
+//! Outgoing messages, and the handle for publishing repeatedly.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use crate::layers::AnyDirectory;
 use crate::payload::CodecError;
 use crate::{Error, FromPayload, IntoPayload, spans};
 
-/// A message to be published: see [`Node::publish_with`](crate::Node::publish_with).
+/// A message with options, for [`Node::publish_with`](crate::Node::publish_with).
 #[derive(Clone, Debug)]
 pub struct Publish {
     pub(crate) topic: Name,
@@ -26,7 +26,7 @@ pub struct Publish {
 }
 
 impl Publish {
-    /// A message for a topic, in the node's first realm.
+    /// Creates a message for a topic in the node's first realm.
     ///
     /// # Errors
     /// [`Error::Name`] if the topic is invalid, [`Error::Codec`] if the payload cannot be encoded.
@@ -36,7 +36,7 @@ impl Publish {
         Ok(Self::to(topic, typed(bytes, content_type)))
     }
 
-    /// A message with an already encoded [`Payload`], in the node's first realm.
+    /// Creates a message from an encoded [`Payload`], in the node's first realm.
     ///
     /// ```
     /// use macula::{Payload, Publish};
@@ -57,18 +57,18 @@ impl Publish {
         self
     }
 
-    /// Adds a header. A message has at most 32, with 16 KiB in all.
+    /// Adds a header. A message can have up to 32 headers with a total of 16 KiB.
     #[must_use]
     pub fn header(mut self, name: &str, value: impl Into<Bytes>) -> Self {
         self.payload = self.payload.header(name, value);
         self
     }
 
-    /// Sets an id for deduplication. A node delivers only one message for each topic and id, whoever
-    /// publishes it and however often. So if you do not know whether a message was published, you can publish
-    /// it again, even from another node.
+    /// Sets an id for deduplication.
     ///
-    /// Each node remembers the last 100,000 ids until it stops. An empty id counts as none.
+    /// A node delivers only one message per topic and id, regardless of the publisher, so a message whose
+    /// fate is unknown can safely be published again, even from another node. Each node remembers the last
+    /// 100,000 ids until it stops. An empty id is ignored.
     ///
     /// ```no_run
     /// # async fn example(node: macula::Node) -> Result<(), macula::Error> {
@@ -85,9 +85,9 @@ impl Publish {
         self
     }
 
-    /// Lets the message wait up to `wait` for room: in the queue to a busy peer, and at a subscriber that
-    /// asked for [back-pressure](crate::LagPolicy::Wait). Default zero: a copy that finds no room is dropped
-    /// and counted.
+    /// Sets how long the message may wait for space in the queue of a busy peer, or of a subscriber with
+    /// [back-pressure](crate::LagPolicy::Wait). The default is zero, which drops and counts copies that do
+    /// not fit.
     #[must_use]
     pub const fn wait(mut self, wait: Duration) -> Self {
         self.options.wait = wait;
@@ -102,13 +102,12 @@ impl Publish {
         self
     }
 
-    /// Sends an [acknowledged](crate::Node::publish_acknowledged) message only once all subscribers are
-    /// looked up, which may take the whole time allowed for acknowledgements. If
-    /// [`unresolved`](crate::Acknowledged::unresolved) is not zero, nobody got the message, and you can
-    /// publish it again.
+    /// Holds back an [acknowledged](crate::Node::publish_acknowledged) message until all subscribers have
+    /// been looked up, which may take the whole timeout. If [`unresolved`](crate::Acknowledged::unresolved)
+    /// is not zero, the message was not sent and can be published again.
     ///
-    /// By default the message goes to the subscribers that are known by then, except for nodes that have
-    /// 4 MiB still to acknowledge.
+    /// By default the message is sent to the subscribers known at that point, except for nodes with 4 MiB of
+    /// unacknowledged messages.
     #[must_use]
     pub const fn all_or_none(mut self) -> Self {
         self.is_to_all = true;
@@ -116,7 +115,7 @@ impl Publish {
     }
 }
 
-/// A topic to publish to often: see [`Node::publisher`](crate::Node::publisher).
+/// A handle for publishing to one topic repeatedly, returned by [`Node::publisher`](crate::Node::publisher).
 #[derive(Debug)]
 pub struct Publisher {
     inner: macula_pubsub::Publisher<AnyTransport, AnyDirectory>,
@@ -128,7 +127,7 @@ impl Publisher {
         Self { inner, options: PublishOptions::default() }
     }
 
-    /// As [`Publish::wait`], for each message.
+    /// Applies [`Publish::wait`] to every message.
     #[must_use]
     pub const fn wait(mut self, wait: Duration) -> Self {
         self.options.wait = wait;
@@ -181,7 +180,7 @@ impl Publisher {
         }
     }
 
-    // These two are not generic, so that the layer below is compiled here: see `Answer`.
+    // These two are not generic, so that the pub/sub layer is compiled in this crate. See `Answer`.
 
     fn begin(&self, payload: Payload) -> Result<Sending<'_>, PublishError> {
         spans::publish(self.topic(), payload, |payload| self.inner.begin(payload, self.options))
@@ -219,7 +218,7 @@ pub trait Decode {
     /// The payload's bytes.
     fn bytes(&self) -> &Bytes;
 
-    /// The payload as a value.
+    /// Decodes the payload.
     ///
     /// # Errors
     /// [`CodecError`] if the bytes are not in the format.
@@ -227,7 +226,7 @@ pub trait Decode {
         P::from_payload(self.bytes())
     }
 
-    /// The payload as text.
+    /// Decodes the payload as UTF-8 text.
     ///
     /// # Errors
     /// [`CodecError`] if it is not UTF-8.

@@ -1,4 +1,4 @@
-//! What a node counts, as text for Prometheus and others.
+//! Export of a node's metrics in the OpenMetrics and Prometheus text formats.
 
 use std::fmt::Write as _;
 use std::sync::atomic::AtomicU64;
@@ -12,7 +12,7 @@ use prometheus_client::registry::{Registry, Unit};
 
 use crate::{Node, Verdict};
 
-/// How [`Node::metrics_as`] writes metrics.
+/// The output format of [`Node::metrics_as`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum MetricsFormat {
@@ -23,16 +23,17 @@ pub enum MetricsFormat {
     Prometheus,
 }
 
-/// What it counts.
+/// Metrics.
 impl Node {
-    /// All counters, gauges and histograms, in the OpenMetrics text format. docs/MONITORING.md says what they mean. A counter by reason
-    /// (`transport_refusals`, `transport_dropped`, `membership_refused`, `dht_stores_refused`, …) shows a reason once it has occurred. Datagrams
-    /// that are no QUIC, or cannot be decrypted, are discarded by QUIC itself before anything could count them.
+    /// Returns all metrics in the OpenMetrics text format. docs/MONITORING.md describes them.
+    ///
+    /// Counters that are labelled by reason, such as `transport_refusals`, list a reason only after it has
+    /// occurred. Packets that are not valid QUIC or cannot be decrypted are discarded without being counted.
     pub fn metrics(&self) -> String {
         self.metrics_as(MetricsFormat::OpenMetrics)
     }
 
-    /// The same in another format.
+    /// Returns all metrics in the given format.
     ///
     /// ```
     /// # #[tokio::main]
@@ -58,8 +59,8 @@ impl Node {
         }
     }
 
-    /// Shows metrics of the program among those of its node, such as `macula_shop_orders_total`. They take the place of those that were added
-    /// for the same part of the program before.
+    /// Adds application metrics to those of the node, with the prefix `macula_{part}`. Replaces any that were
+    /// added for the same `part`.
     ///
     /// ```
     /// use prometheus_client::metrics::counter::Counter;
@@ -82,7 +83,7 @@ impl Node {
 }
 
 impl Node {
-    /// What is looked at when somebody asks, and costs nothing otherwise.
+    /// Computes the gauges that are evaluated only on a scrape.
     fn levels(&self) -> Registry {
         let mut registry = Registry::with_prefix("macula");
         let build = [("version", env!("CARGO_PKG_VERSION").to_owned()), ("node", self.name())];
@@ -91,14 +92,14 @@ impl Node {
         start.set(self.inner.started.unix().0 as f64 / 1_000.0);
         registry.register_with_unit(
             "start_time",
-            "When the node was started, since 1970",
+            "Start time of the node since the Unix epoch",
             Unit::Seconds,
             start,
         );
         let report = self.health_now();
         let ready: Gauge = Gauge::default();
         ready.set(report.is_ready().into());
-        registry.register("ready", "Whether the node can be given work: 1 or 0", ready);
+        registry.register("ready", "Whether the node is ready for work: 1 or 0", ready);
         let checks = Family::<CheckLabel, Gauge>::default();
         for check in &report.checks {
             let value = match check.verdict {
@@ -108,10 +109,10 @@ impl Node {
             };
             checks.get_or_create(&CheckLabel { check: check.name }).set(value);
         }
-        registry.register("health", "How each part of the node is: 0 ok, 1 warning, 2 failed", checks);
+        registry.register("health", "Result of each health check: 0 ok, 1 warning, 2 failed", checks);
         let queued: Gauge = Gauge::default();
         queued.set(self.subscriptions().iter().map(|subscription| subscription.queued as i64).sum());
-        registry.register("pubsub_queued", "Messages that wait for this node's subscribers", queued);
+        registry.register("pubsub_queued", "Messages queued for this node's subscribers", queued);
         self.register_groups(&mut registry);
         if let Some(doors) = self.doors() {
             doors.register(&mut registry);
@@ -120,14 +121,14 @@ impl Node {
     }
 }
 
-/// Which part of a node's health.
+/// The label that identifies a health check.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct CheckLabel {
     check: &'static str,
 }
 
-/// From OpenMetrics to the older format. There, `# HELP` and `# TYPE` name a counter as its samples do, with `_total`; and the name says
-/// the unit.
+/// Converts OpenMetrics text to the Prometheus format, which has no `# UNIT` lines and includes the `_total`
+/// suffix in `# HELP` and `# TYPE`.
 fn plain(open: &str) -> String {
     let mut text = String::with_capacity(open.len());
     let mut help = None;
@@ -144,7 +145,7 @@ fn plain(open: &str) -> String {
                 kind => ("", kind),
             };
             let about = help.take().filter(|(of, _)| *of == name).map_or("", |(_, about)| about);
-            // The same goes for this string.
+            // Writing to a string cannot fail.
             let _ = writeln!(text, "# HELP {name}{suffix} {about}\n# TYPE {name}{suffix} {kind}");
         } else if !line.starts_with('#') {
             text.push_str(line);

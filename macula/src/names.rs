@@ -1,6 +1,6 @@
-//! The names that members give themselves, for people to read. Whoever may do what is never decided by a name.
+//! The display names of members. Names are not authenticated and never used for access control.
 //!
-//! A name travels among the tags, under a key that no tag can have. Applications see the two apart.
+//! A name is gossiped as a reserved tag, which is removed before members are shown to the application.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,25 +12,25 @@ use parking_lot::Mutex;
 
 use crate::{Node, tags};
 
-/// Most members whose names are known.
+/// Maximum number of cached names.
 const NAMES_MAX: usize = 16_384;
 
-/// What each member was last called, also once it is gone: then people ask who it was.
+/// The last known name of each member, including dead and departed ones.
 #[derive(Default)]
 pub(crate) struct Names {
     known: Mutex<BTreeMap<NodeId, Arc<str>>>,
-    /// The last list of members that an application asked for.
+    /// The most recent result of `apart`.
     shown: ArcSwapOption<Shown>,
 }
 
-/// Members as membership has them, and as applications see them.
+/// A member list with and without its reserved tags.
 struct Shown {
     whole: Arc<[Member]>,
     apart: Arc<[Member]>,
 }
 
 impl Names {
-    /// The members as applications see them. Most ask again before anything has changed.
+    /// Returns `members` without reserved tags. The result is cached until the list changes.
     pub(crate) fn apart(&self, members: Arc<[Member]>) -> Arc<[Member]> {
         if let Some(last) = self.shown.load_full().filter(|last| Arc::ptr_eq(&last.whole, &members)) {
             return last.apart.clone();
@@ -54,7 +54,7 @@ impl Names {
                 }
                 names.insert(member.id(), name.into());
             }
-            // Whoever left says nothing any more.
+            // A departed member has no tags, so keep its last name.
             None if member.state == MemberState::Left => {}
             None => _ = names.remove(&member.id()),
         }
@@ -66,7 +66,7 @@ impl Node {
     /// remembers. Each member chooses its own name: two may have the same, and a name proves nothing.
     pub fn names(&self) -> BTreeMap<NodeId, Arc<str>> {
         let mut names = self.inner.core.names.known.lock().clone();
-        // The newest word of those who are there may not have been told yet.
+        // The cache may lag behind the member list.
         for member in self.inner.core.membership.members().iter() {
             match tags::claimed_name(&member.tags) {
                 Some(name) => _ = names.insert(member.id(), name.into()),
@@ -82,8 +82,8 @@ impl Node {
     }
 }
 
-/// A bounded queue of [changes](Event) of the member list, from [`Node::member_events`]. A receiver that
-/// falls behind gets [`EventError::Lagged`].
+/// A bounded queue of membership [events](Event), returned by [`Node::member_events`]. A receiver that falls
+/// behind gets [`EventError::Lagged`].
 #[derive(Debug)]
 pub struct EventReceiver {
     events: macula_membership::EventReceiver,
@@ -105,7 +105,7 @@ impl EventReceiver {
         Ok(self.apart(event))
     }
 
-    /// The next event if there is one already.
+    /// Returns the next event without waiting, if there is one.
     ///
     /// # Errors
     /// [`EventError`], as for [`recv`](Self::recv).
@@ -162,7 +162,7 @@ mod tests {
         names.learn(&member(Some("core"), MemberState::Alive));
         assert_eq!(known(), ["core"]);
         names.learn(&member(None, MemberState::Alive));
-        assert!(known().is_empty(), "it has none any more");
+        assert!(known().is_empty(), "a live member without a name should be forgotten");
     }
 
     #[test]
@@ -171,7 +171,7 @@ mod tests {
         let members: Arc<[Member]> = [member(Some("edge"), MemberState::Alive)].into();
         let shown = names.apart(members.clone());
         assert!(shown[0].tags.is_empty() && shown[0].id() == members[0].id());
-        assert!(Arc::ptr_eq(&names.apart(members), &shown), "nothing has changed");
+        assert!(Arc::ptr_eq(&names.apart(members), &shown), "an unchanged list should be cached");
 
         let (events, receiver) = tokio::sync::broadcast::channel(2);
         let mut receiver = EventReceiver::of(receiver.into());

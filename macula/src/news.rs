@@ -1,4 +1,4 @@
-//! What the log and the node's events say of the other members. A mesh that falls apart, or comes together again, must not flood it.
+//! Logs membership changes, with a rate limit so that a partition or its healing does not flood the log.
 
 use std::time::Duration;
 
@@ -6,13 +6,14 @@ use macula_membership::Event;
 use macula_proto::{Events, LayerEvent, Severity};
 use tokio::time::Instant;
 
-/// So many members are named within [`SPAN`].
+/// Maximum number of changes logged at level info per [`SPAN`].
 const LINES_MAX: u32 = 20;
 
-/// See [`LINES_MAX`].
+/// Length of the rate limit's window.
 const SPAN: Duration = Duration::from_secs(10);
 
-/// Writes a line for each member that dies, leaves or comes back; what is less than that is for those who look closely.
+/// Reports membership changes as node events. Deaths, departures and returns are logged at level info, and
+/// other changes at level debug.
 #[derive(Debug, Default)]
 pub(crate) struct News {
     events: Events,
@@ -20,22 +21,22 @@ pub(crate) struct News {
     lines: u32,
 }
 
-/// What becomes of a line.
+/// The rate limiter's decision for one log line.
 #[derive(Debug, PartialEq, Eq)]
 enum Line {
     Written,
-    /// From here on there are too many.
+    /// The last line before the limit takes effect.
     Last,
     Left,
 }
 
 impl News {
-    /// Tells everything here, too.
+    /// Creates a log that also reports every change to `events`.
     pub(crate) fn telling(events: Events) -> Self {
         Self { events, ..Self::default() }
     }
 
-    /// Something happened to a member, which was gone before or not.
+    /// Reports a change. `was_gone` distinguishes a returning member from a new one.
     pub(crate) fn tell(&mut self, event: &Event, was_gone: bool) {
         use Severity::{Debug, Info, Warn};
         let member = event.member();
@@ -62,7 +63,7 @@ impl News {
         match self.line(Instant::now()) {
             Line::Written => tracing::info!(%member, %address, "{what}"),
             Line::Last => {
-                tracing::info!(%member, %address, "{what}; many others come and go, which is logged at level debug only");
+                tracing::info!(%member, %address, "{what}; further membership changes are logged at level debug for a few seconds");
             }
             Line::Left => tracing::debug!(%member, %address, "{what}"),
         }
@@ -92,6 +93,6 @@ mod tests {
         let lines: Vec<Line> = (0..100).map(|_| news.line(now)).collect();
         let count = |line: &Line| lines.iter().filter(|other| *other == line).count();
         assert_eq!((count(&Line::Written), count(&Line::Last)), (LINES_MAX as usize - 1, 1));
-        assert_eq!(news.line(now + SPAN), Line::Written, "it is quiet again");
+        assert_eq!(news.line(now + SPAN), Line::Written, "the limit should reset after the window");
     }
 }

@@ -1,4 +1,4 @@
-//! In the place of `coordination`, in programs without that feature: a node has no part in any group.
+//! No-op replacements for builds without the `coordination` feature.
 
 use std::future::{Ready, ready};
 use std::sync::Arc;
@@ -45,7 +45,6 @@ impl Groups {
         None
     }
 
-    /// It keeps no shared state either.
     pub(crate) const fn keeper_tag(&self, _config: &Config) -> Option<(&'static str, String)> {
         None
     }

@@ -1,4 +1,4 @@
-//! Stands in for `spans.rs` where the feature `otel` is off: nothing is done, and nothing is paid for.
+//! No-op replacements for `spans.rs` in builds without the `otel` feature.
 
 use macula_proto::{Name, NodeId};
 use macula_pubsub::{Headers, Payload};

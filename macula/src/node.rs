@@ -1,4 +1,4 @@
-//! [`Node`]: one node of a mesh, as an application sees it.
+//! [`Node`], and the code that starts, wires and stops its layers.
 
 use std::collections::BTreeMap;
 use std::future::ready;
@@ -38,53 +38,56 @@ use crate::started::Started;
 use crate::supervisor::{Supervisor, TaskStatus};
 use crate::{Answer, Error, JoinError, StartError, tags, thread};
 
-/// One node of a mesh. Clones are cheap, and all refer to the same node. If the last clone is dropped without
-/// [`shutdown`](Self::shutdown), the node stops without telling the other members.
+/// A running node of a mesh.
 ///
-/// A node runs on its own thread. Procedure handlers run on the tokio runtime that started it.
+/// Clones are cheap and refer to the same node. If the last clone is dropped without
+/// [`shutdown`](Self::shutdown), the node stops without notifying the other members. The node runs on its own
+/// thread, and procedure handlers run on the tokio runtime that started it.
 ///
-/// | to | begin with |
+/// | task | methods |
 /// |---|---|
 /// | start and stop | [`builder`](Self::builder), [`shutdown`](Self::shutdown) |
-/// | see the mesh | [`arrived`](Self::arrived), [`members`](Self::members) |
+/// | join and list members | [`arrived`](Self::arrived), [`members`](Self::members) |
 /// | send messages | [`publish`](Self::publish), [`subscribe`](Self::subscribe) |
-/// | keep a topic's last value | [`publish_retained`](Self::publish_retained) |
+/// | retain a topic's last value | [`publish_retained`](Self::publish_retained) |
 /// | call procedures | [`register`](Self::register), [`call`](Self::call) |
 /// | share values | [`state`](Self::state) |
 /// | coordinate | [`election`](Self::election), [`lock`](Self::lock), [`log`](Self::log) |
+/// | monitor and administer | [`operator`](Self::operator) |
 ///
 /// # Guarantees
-/// - A peer is who its certificate says; everything that leaves the machine is encrypted.
-/// - [`subscribe`](Self::subscribe) returns once the subscription is announced. What a publisher that watches
-///   the topic sends from then on arrives at most once, in order per publisher and topic.
+/// - Peers are authenticated by their keys, and the default transport encrypts all traffic.
+/// - [`subscribe`](Self::subscribe) returns once the subscription is announced. From then on, messages from
+///   publishers that watch the topic arrive at most once, in order per publisher and topic.
 /// - A handler never runs twice for one call, unless the call is marked idempotent.
-/// - A task that fails restarts alone. Subscriptions and registrations survive that.
+/// - A failed task is restarted on its own, and subscriptions and registrations survive the restart.
 #[derive(Clone)]
 pub struct Node {
-    /// `None` if this one does not keep the node running. Before `inner`, for it is dropped first, and needs that.
+    /// `None` if this handle does not keep the node running. Declared first, because its `Drop` needs
+    /// `inner`.
     pub(crate) _life: Option<Arc<Life>>,
     pub(crate) inner: Arc<Inner>,
 }
 
 pub(crate) struct Inner {
     pub(crate) core: Core,
-    #[cfg_attr(not(feature = "coordination"), allow(dead_code, reason = "only coordination asks for it"))]
+    #[cfg_attr(not(feature = "coordination"), allow(dead_code, reason = "only coordination uses it"))]
     pub(crate) groups: Groups,
     pub(crate) supervisor: Supervisor,
     pub(crate) vitals: Vitals,
     pub(crate) config: ArcSwap<Config>,
-    /// The first one configured.
+    /// The first configured realm.
     pub(crate) realm: Realm,
     /// Serialises changes of `config`.
     pub(crate) changing: Mutex<()>,
     pub(crate) presence: Arc<Presence>,
     pub(crate) authorization: Arc<Authorization>,
     pub(crate) registry: Registry,
-    /// Those that the program added, by what they are about.
+    /// The application's metrics, by name prefix.
     pub(crate) added: Mutex<BTreeMap<String, Registry>>,
     pub(crate) notices: Notices,
     pub(crate) credentials: CredentialFiles,
-    /// Keeps the node in its mesh; or why it can be in none that has an authority of its own.
+    /// The certificate manager's task, or the reason why this node cannot have one.
     pub(crate) keeper: Result<Arc<Keeper>, MeshError>,
     pub(crate) clock: Arc<dyn macula_proto::Clock>,
     pub(crate) admin: AdminSocket,
@@ -92,9 +95,9 @@ pub(crate) struct Inner {
     pub(crate) data: Option<DataDir>,
     pub(crate) started: Started,
     pub(crate) runtime: Handle,
-    /// Set once the node has shut down, or nobody uses it any more.
+    /// Cancelled once the node has shut down or its last handle was dropped.
     pub(crate) closed: CancellationToken,
-    /// Set when nobody uses the node any more: ends its thread.
+    /// Cancelled when the last handle is dropped, which ends the node's thread.
     pub(crate) over: CancellationToken,
     pub(crate) shutdown: tokio::sync::Mutex<()>,
 }
@@ -121,14 +124,16 @@ impl Node {
         Self { _life: Some(Life::of(&inner)), inner }
     }
 
-    /// Shuts the node down: it stops taking work, hands its shared state and retained values to the remaining
-    /// nodes, tells the mesh that it leaves, gives running handlers up to 5 s to finish, and closes its connections.
-    /// Each stage has a deadline. `handover_failure` reports data that could not be handed over.
+    /// Shuts the node down gracefully.
     ///
-    /// Returns when the node is down and has released its data directory and ports, so that a new node can use
-    /// them even while clones of this one exist. A second call waits for the same shutdown.
+    /// The node stops accepting work, hands its shared state and retained values to the remaining nodes,
+    /// announces its departure, gives running handlers up to 5 s to finish, and closes its connections. Each
+    /// stage has a deadline. `Operator::handover_failure` reports data that could not be handed over.
+    ///
+    /// On return, the data directory and ports are released, so a new node can use them even while clones of
+    /// this one exist. A second call waits for the same shutdown.
     pub async fn shutdown(&self) {
-        // The thread may already be gone, and the task with it: that is what was wanted.
+        // The task is cancelled if the node's thread has already ended.
         let _ = self.shutting_down().await;
         self.inner.closed.cancelled().await;
     }
@@ -153,7 +158,7 @@ impl Node {
         self.inner.closed.clone()
     }
 
-    /// Whether [`shutdown`](Self::shutdown) has begun or is done. Early in a shutdown, the node hands its
+    /// Returns whether [`shutdown`](Self::shutdown) has started. Early in a shutdown, the node hands its
     /// elections and locks to other nodes.
     pub fn is_shutting_down(&self) -> bool {
         self.inner.closed.is_cancelled() || self.inner.shutdown.try_lock().is_err()
@@ -162,7 +167,7 @@ impl Node {
 
 /// Identity and status.
 impl Node {
-    /// The node's id: the hash of its public key.
+    /// Returns the node's id, which is the hash of its public key.
     pub fn node_id(&self) -> NodeId {
         self.inner.core.transport.local().id
     }
@@ -177,7 +182,7 @@ impl Node {
         self.inner.core.transport.local()
     }
 
-    /// The address of the node's UDP socket, with the port that it actually got.
+    /// Returns the addresses that the node listens on, including the assigned port.
     pub fn listen_addrs(&self) -> Vec<SocketAddr> {
         vec![self.inner.core.transport.local_addr()]
     }
@@ -192,12 +197,12 @@ impl Node {
         self.config().node.realms.clone()
     }
 
-    /// Time since the node started, including time in which the machine was suspended.
+    /// Returns the time since the node started, including any time that the machine was suspended.
     pub fn uptime(&self) -> Duration {
         self.inner.started.elapsed()
     }
 
-    /// Time since a moment that this node recorded, such as [`Member::since`].
+    /// Returns the time since a timestamp recorded by this node, such as [`Member::since`].
     pub fn since(&self, moment: Timestamp) -> Duration {
         self.inner.clock.now().since(moment)
     }
@@ -213,22 +218,22 @@ impl Node {
         self.inner.supervisor.kill(name)
     }
 
-    /// The directory with the node's key and peers; `None` if it keeps nothing on disk.
+    /// Returns the data directory, or `None` if the node persists nothing.
     pub fn data_dir(&self) -> Option<&Path> {
         self.inner.data.as_ref().map(DataDir::path)
     }
 }
 
-/// Joining, leaving and members.
+/// Membership.
 ///
-/// A node with [seeds](NodeBuilder::seed) joins by itself, and retries until it succeeds. There are three
-/// ways to wait:
+/// A node with [seeds](NodeBuilder::seed) joins automatically, and retries until it succeeds. There are three
+/// ways to wait for a mesh:
 ///
-/// | | returns | use it |
+/// | method | completion | use |
 /// |---|---|---|
-/// | [`arrived`](Self::arrived) | once the node has joined, or has nobody to join through | before anything that depends on other members; also right for the first node of a mesh |
-/// | [`joined`](Self::joined) | once another member is known; at the first node, when the second one joins | if there is nothing to do alone, as in a test of two nodes |
-/// | [`join`](Self::join) | once the node at that address has admitted this one, or with an error | for an address that is known only at run time |
+/// | [`arrived`](Self::arrived) | the node has joined, or has no seeds | most applications, including the first node of a mesh |
+/// | [`joined`](Self::joined) | another member is known | applications that cannot work alone, and tests |
+/// | [`join`](Self::join) | the given address has admitted or refused the node | addresses that are known only at run time |
 impl Node {
     /// Joins a mesh through the node at `host:port`, in one attempt of at most 20 s. Use it for an address
     /// that is known only at run time. The builder's [seeds](NodeBuilder::seed) need no such call, and are
@@ -243,16 +248,17 @@ impl Node {
     /// ```
     ///
     /// # Errors
-    /// [`Error::Join`] if the address is invalid, nobody answers there in time, or that node refuses this
-    /// one. Its [`JoinError`] says which.
+    /// [`Error::Join`] if the address is invalid, the peer does not respond in time, or it refuses this node.
     pub fn join(&self, addr: &str) -> Answer<Joined> {
         let presence = self.inner.presence.clone();
         let addr = addr.to_owned();
         self.on_node(async move { Ok(presence.join(&addr).await?) })
     }
 
-    /// Waits until another member is known, whichever of the two joined the other. The first node of a mesh
-    /// waits for the second one, possibly for ever: add a timeout, or use [`arrived`](Self::arrived).
+    /// Waits until at least one other member is known.
+    ///
+    /// The first node of a mesh waits indefinitely for the second one, so add a timeout or use
+    /// [`arrived`](Self::arrived).
     ///
     /// ```no_run
     /// # async fn example(node: macula::Node) -> Result<(), Box<dyn std::error::Error>> {
@@ -279,12 +285,11 @@ impl Node {
         Ok(())
     }
 
-    /// Waits until the node has joined a mesh, or has nobody to join through. Before that, it cannot know who
-    /// subscribes or who offers a procedure. Most programs want this way to wait, as it also returns at the
-    /// first node of a mesh. It keeps waiting while no seed answers; [`join_failure`](Self::join_failure)
-    /// says why.
+    /// Waits until the node has joined a mesh, or returns immediately if it has no peers to join through.
     ///
-    /// Calls wait for this by themselves; [`publish`](Self::publish) does not.
+    /// Until then, the node does not know of remote subscribers or providers. Calls wait for this
+    /// automatically, but [`publish`](Self::publish) does not. While no seed responds, this keeps waiting and
+    /// [`join_failure`](Self::join_failure) reports the cause.
     ///
     /// ```no_run
     /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
@@ -298,20 +303,20 @@ impl Node {
         self.inner.presence.arrived().await;
     }
 
-    /// Why the last attempt to join failed, if none has succeeded since. Errors that [`join`](Self::join)
-    /// returned are not repeated here.
+    /// Returns the error of the last automatic join attempt, unless one has succeeded since. Errors returned
+    /// by [`join`](Self::join) are not included.
     pub fn join_failure(&self) -> Option<JoinError> {
         self.inner.presence.failure()
     }
 
-    /// Leaves the mesh and keeps running alone: other nodes stop calling it and publishing to it. Seeds are
-    /// not tried again until the next [`join`](Self::join).
+    /// Leaves the mesh, but keeps the node running. Seeds are not retried until the next
+    /// [`join`](Self::join).
     ///
-    /// First the node hands its shared state and retained values over, as in [`shutdown`](Self::shutdown). It
-    /// gives up its elections and locks, and other nodes replace it as a voter. Its copies of
-    /// logs stay on its disk. Until it joins again, elections, locks and logs fail with
-    /// [`CoordinationError::Left`](crate::CoordinationError::Left). The exception is a group whose only voter
-    /// is this node, with nobody to take over: that group keeps working here, and nowhere else.
+    /// The node first hands over its shared state and retained values, as in [`shutdown`](Self::shutdown). It
+    /// gives up its elections and locks and is replaced as a voter, but its copies of logs stay on disk.
+    /// Until it rejoins, elections, locks and logs fail with
+    /// [`CoordinationError::Left`](crate::CoordinationError::Left). The exception is a group in which this
+    /// node is the only voter and has no successor, which keeps working locally.
     ///
     /// # Errors
     /// [`Error::Closed`] if the node is shut down.
@@ -325,7 +330,7 @@ impl Node {
         })
     }
 
-    /// Whether it was told to [`leave`](Self::leave), and has not joined since.
+    /// Returns whether the node has called [`leave`](Self::leave) and has not rejoined since.
     pub fn has_left(&self) -> bool {
         self.inner.core.membership.local().state == MemberState::Left
     }
@@ -385,7 +390,7 @@ impl Node {
         self.inner.core.transport.peers()
     }
 
-    /// The directory's routing table.
+    /// Returns a snapshot of the directory's routing table, which is empty for a custom directory.
     ///
     /// # Errors
     /// [`Error::Directory`] if the directory's task is down.
@@ -403,11 +408,11 @@ impl Node {
         })
     }
 
-    /// Looks a key up in the directory. Returns each query on the way to the nodes closest to the key, and
-    /// the records found there.
+    /// Looks up a key in the directory, and returns a trace of the queries along with the records. The trace
+    /// is empty for a custom directory.
     ///
     /// # Errors
-    /// [`Error::Directory`] if nobody answers.
+    /// [`Error::Directory`] if no node responds.
     pub fn lookup(&self, key: Key) -> Answer<(LookupTrace, Found)> {
         let directory = self.inner.core.directory.clone();
         self.on_node(async move {
@@ -423,8 +428,8 @@ impl Node {
         })
     }
 
-    /// All addresses through which the node may join, each with its origin and the result of trying it:
-    /// seeds, nodes on the local network, and the peers of its last run that it has tried.
+    /// Returns the addresses through which the node can join, with their origin and the result of the last
+    /// attempt. They include seeds, nodes on the local network, and saved peers that have been tried.
     ///
     /// ```
     /// # #[tokio::main]
@@ -465,7 +470,7 @@ impl Node {
 
 /// Configuration.
 impl Node {
-    /// The configuration in force.
+    /// Returns the current configuration.
     pub fn config(&self) -> Arc<Config> {
         self.inner.config.load_full()
     }
@@ -502,14 +507,14 @@ impl Node {
         self.change_config(key, |_| value)
     }
 
-    /// Every configuration key with its value and the source that set it.
+    /// Returns every configuration key with its value and source.
     pub fn config_entries(&self) -> Vec<Entry> {
         self.inner.config.load().entries()
     }
 }
 
 impl Node {
-    /// Does something on the node's own thread, where its timers and tasks live.
+    /// Runs `work` on the node's thread, which drives its timers and tasks.
     pub(crate) fn on_node<T: Send + 'static>(
         &self,
         work: impl Future<Output = Result<T, Error>> + Send + 'static,
@@ -517,7 +522,7 @@ impl Node {
         Answer::from_node(self.clone(), Box::pin(work))
     }
 
-    /// The same with what was read from an argument. If that failed, the answer says so, and the node is not asked.
+    /// Like `on_node`, but fails immediately if `argument` could not be parsed.
     pub(crate) fn on_node_with<A, T, W>(
         &self,
         argument: Result<A, impl Into<Error>>,

@@ -1,7 +1,7 @@
-//! Typed payloads: what goes into a message or a call, and what comes out.
+//! Encoding and decoding of the payloads of messages, calls and log entries.
 //!
-//! The codec is the user's choice and goes along as a content type. [`Json`], [`MsgPack`](crate::MsgPack) and [`Protobuf`] wrap
-//! a value; strings and bytes go as they are.
+//! [`Json`], [`MsgPack`](crate::MsgPack) and [`Protobuf`] wrap a value and set the content type. Strings and
+//! bytes are sent unchanged.
 //!
 //! ```
 //! use macula::{FromPayload, IntoPayload, Json};
@@ -20,11 +20,11 @@ use serde::de::DeserializeOwned;
 /// A value that can be sent: text, bytes, or a value wrapped in [`Json`], [`MsgPack`](crate::MsgPack) or
 /// [`Protobuf`].
 #[diagnostic::on_unimplemented(
-    message = "`{Self}` cannot be sent as it is",
-    note = "text and bytes are taken whole: clone what is borrowed; other values go in `Json(…)`, `MsgPack(…)` or `Protobuf(…)`"
+    message = "`{Self}` cannot be used as a payload",
+    note = "pass owned text or bytes, or wrap the value in `Json(…)`, `MsgPack(…)` or `Protobuf(…)`"
 )]
 pub trait IntoPayload {
-    /// The bytes and their content type; an empty content type makes no claim.
+    /// Returns the encoded bytes and their content type, which is empty if unspecified.
     ///
     /// # Errors
     /// [`CodecError`] if the value cannot be written in its format.
@@ -33,17 +33,19 @@ pub trait IntoPayload {
 
 /// A value that can be decoded from a payload: see [`Decode`](crate::Decode).
 pub trait FromPayload: Sized {
-    /// Reads the bytes. The content type is not consulted: the caller says what it expects.
+    /// Decodes the bytes, regardless of their content type.
     ///
     /// # Errors
     /// [`CodecError`] if the bytes are not in the format.
     fn from_payload(bytes: &Bytes) -> Result<Self, CodecError>;
 }
 
-/// Something that a group keeps: the [value](crate::Election::campaign) of a candidate, an [entry](crate::Log::append) of a log.
+/// A value that can be stored as a [candidate's value](crate::Election::campaign) or a [log
+/// entry](crate::Log::append).
 ///
-/// Text, bytes and whatever else becomes [`Bytes`] are kept as they are; [`Json`], [`MsgPack`](crate::MsgPack) and [`Protobuf`] are
-/// written in their format. No content type is kept, so readers say what they expect: see [`Decode`](crate::Decode).
+/// Anything that converts into [`Bytes`] is stored unchanged, and [`Json`], [`MsgPack`](crate::MsgPack) and
+/// [`Protobuf`] are encoded. No content type is stored, so readers choose the format with
+/// [`Decode`](crate::Decode).
 ///
 /// ```
 /// use macula::{IntoEntry, Json};
@@ -52,9 +54,9 @@ pub trait FromPayload: Sized {
 /// assert_eq!(Json(("chair", 4)).into_entry()?, r#"["chair",4]"#);
 /// # Ok::<(), macula::CodecError>(())
 /// ```
-// `Into<Bytes>` comes first, since that is what programs implement for types of their own, and ask for in generic functions.
+// The blanket impl is for `Into<Bytes>`, because applications already implement and require that trait.
 pub trait IntoEntry {
-    /// The bytes to keep.
+    /// Returns the encoded bytes.
     ///
     /// # Errors
     /// [`CodecError`] if the value cannot be written in its format.
@@ -79,13 +81,13 @@ impl<T: prost::Message> IntoEntry for Protobuf<T> {
     }
 }
 
-/// A value cannot be encoded in its format, or bytes cannot be decoded as the requested type.
+/// An error from encoding or decoding a payload.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{format}: {cause}")]
 pub struct CodecError {
-    /// Which format.
+    /// The name of the format.
     format: &'static str,
-    /// What its library says.
+    /// The codec's error message.
     cause: String,
 }
 
@@ -149,7 +151,7 @@ as_it_is! {
     &'static str, "text/plain", |text| Bytes::from_static(text.as_bytes());
 }
 
-/// Bytes with a content type of one's own.
+/// Bytes with a custom content type.
 impl IntoPayload for (Bytes, &'static str) {
     fn into_payload(self) -> Result<(Bytes, &'static str), CodecError> {
         Ok(self)

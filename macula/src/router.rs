@@ -1,4 +1,4 @@
-//! Hands what arrives to the layer it is for. It decides nothing.
+//! Dispatches inbound traffic to the layer that handles it.
 
 use macula_proto::{Events, Frame, FrameKind, NodeId, Service, report};
 use macula_pubsub::PubSub;
@@ -11,7 +11,7 @@ use crate::layers::{AnyDirectory, AnyMembership, reject_stream};
 use crate::mesh::notices::NoticeExchange;
 use crate::trace::TraceExchange;
 
-/// The layers, as seen from the transport.
+/// The transport's inbound handler.
 pub(crate) struct Router {
     pub(crate) notices: NoticeExchange,
     pub(crate) membership: AnyMembership,
@@ -21,7 +21,7 @@ pub(crate) struct Router {
     pub(crate) rpc: Rpc<AnyTransport, AnyDirectory>,
     pub(crate) platform: Option<Platform>,
     pub(crate) events: Events,
-    /// Frames of a known layer on a verb that this layer does not use.
+    /// Counts frames that arrived on a channel (datagram, lane or stream) that their layer does not use.
     pub(crate) misplaced: Counter,
 }
 
@@ -85,7 +85,7 @@ impl Inbound<AnyTransport> for Router {
 
     async fn on_stream(&self, from: NodeId, first: Frame, tx: AnyTx, rx: AnyRx) {
         match (first.kind().service(), &self.platform) {
-            // Boxed, so that each call does not carry their state.
+            // Boxed to keep the future of each RPC stream small.
             (Service::Mesh, _) => Box::pin(self.notices.on_stream(from, first, tx, rx)).await,
             (Service::Trace, _) => Box::pin(self.traces.on_stream(from, first, tx, rx)).await,
             (Service::Membership, _) => Box::pin(self.membership.on_stream(from, first, tx, rx)).await,
@@ -103,6 +103,6 @@ impl Inbound<AnyTransport> for Router {
 impl Router {
     fn misplaced(&self, from: NodeId, frame: &Frame) {
         self.misplaced.inc();
-        tracing::debug!(peer = %from, kind = %frame.kind(), "skipped a frame that nobody here serves");
+        tracing::debug!(peer = %from, kind = %frame.kind(), "skipped a frame that has no handler");
     }
 }

@@ -1,4 +1,4 @@
-//! The end of a node, in order.
+//! Graceful shutdown of a node.
 
 use std::time::Duration;
 
@@ -7,16 +7,16 @@ use macula_proto::report;
 use crate::Node;
 use crate::supervisor::Shutdown;
 
-/// Handlers and deliveries that are under way may take so long to finish.
+/// Time allowed for running handlers and deliveries to finish.
 const DRAIN: Duration = Duration::from_secs(5);
 
-/// Telling neighbours and directory may take so long.
+/// Time allowed for each short stage, such as notifying the neighbours.
 const GOODBYE: Duration = Duration::from_secs(3);
 
-/// Connections may take so long to deliver what they accepted, and to close.
+/// Time allowed for connections to flush and close.
 const CLOSE: Duration = Duration::from_secs(7);
 
-/// Close doors → stop intake → hand over → hand over state → leave → drain → keep state → close → join, each with a deadline. The second caller waits for the first.
+/// Runs the shutdown stages in order, each with a deadline. A concurrent caller waits for the first.
 pub(crate) async fn shutdown(node: &Node) {
     let inner = &node.inner;
     let _first = inner.shutdown.lock().await;
@@ -30,33 +30,33 @@ pub(crate) async fn shutdown(node: &Node) {
         BOOTSTRAP, BRIDGE, COORDINATION, DIRECTORY, MEMBERSHIP, PUBSUB, RPC, STATE, TRANSPORT,
     };
     Shutdown::new()
-        // Clients that are no nodes go while all that they use is still there.
+        // Disconnect gateway clients while the layers that they use are still running.
         .stage("close doors", GOODBYE, async {
             if let Some(doors) = inner.doors.get() {
                 doors.close().await;
             }
         })
-        // No new joins.
+        // Stop joining.
         .stage("stop intake", GOODBYE, async {
             tasks.stop_task(BOOTSTRAP, GOODBYE).await;
         })
-        // Others lead what this node led before anybody takes it for gone.
+        // Transfer leadership before peers consider this node gone.
         .stage("hand over", GOODBYE, async {
             tasks.stop_task(COORDINATION, GOODBYE).await;
         })
-        // The handover has a timeout of its own, and reports what is left.
+        // The handover has its own timeout, and reports the objects that remain.
         .stage("hand over state", node.config().state.handover_timeout + GOODBYE, node.hand_over_state())
         .stage("leave", GOODBYE, async {
             inner.groups.say_goodbye();
             inner.presence.say_goodbye().await;
         })
-        // What was announced is withdrawn, by a directory that still knows whom to tell.
+        // Withdraw announcements while the directory is still running.
         .stage("drain", DRAIN, async {
             core.rpc.drain().await;
             tasks.stop_task(RPC, DRAIN).await;
             tasks.stop_task(PUBSUB, DRAIN).await;
         })
-        // What handlers changed last gets to the disk, and to others.
+        // Persist and replicate the last changes made by handlers.
         .stage("keep state", GOODBYE, async {
             tasks.stop_task(STATE, GOODBYE).await;
         })
@@ -69,7 +69,8 @@ pub(crate) async fn shutdown(node: &Node) {
             }
             tasks.stop(GOODBYE).await;
         })
-        // The application may keep its `Node` for a long time, and start a new one meanwhile. If a disk hangs, the lock stays held.
+        // The application may start a new node while it still holds this one. If the disk hangs, the
+        // directory stays locked.
         .stage("release", CLOSE, async {
             if let Some(quic) = core.transport.as_quic() {
                 quic.release_socket();

@@ -1,4 +1,4 @@
-//! The spans of messages and calls, and the context that travels with them.
+//! Spans for messages and calls, and propagation of their trace context.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -13,22 +13,21 @@ use opentelemetry_sdk::propagation::TraceContextPropagator;
 use tracing::{Instrument as _, Span, error_span};
 use tracing_opentelemetry::OpenTelemetrySpanExt as _;
 
-/// The headers of a trace's context.
+/// The W3C Trace Context headers.
 const HEADERS: [&str; 2] = ["traceparent", "tracestate"];
 
 static IS_ON: AtomicBool = AtomicBool::new(false);
 
-/// From now on there are spans.
+/// Enables spans for all nodes in this process.
 pub(crate) fn enable() {
     IS_ON.store(true, Relaxed);
 }
 
-/// Whether there are spans.
 pub(crate) fn are_on() -> bool {
     IS_ON.load(Relaxed)
 }
 
-/// A span of the highest level, so that no log level turns traces off.
+/// Creates a span at level error, so that no log filter disables tracing.
 macro_rules! span {
     ($what:literal, $kind:literal, $name:expr) => {{
         let name = format!(concat!($what, " {}"), $name);
@@ -36,9 +35,9 @@ macro_rules! span {
     }};
 }
 
-/// Publishes a message within a span of its own.
+/// Publishes a message within a new span.
 pub(crate) fn publish<R>(topic: &str, mut payload: Payload, begin: impl FnOnce(Payload) -> R) -> R {
-    // Whoever sets the context is not corrected.
+    // Preserve a context that the caller has set.
     let is_set = || payload.headers.get(HEADERS[0]).is_some();
     if !are_on() || is_set() || payload.headers.len() + HEADERS.len() > HEADERS_MAX {
         return begin(payload);
@@ -50,7 +49,7 @@ pub(crate) fn publish<R>(topic: &str, mut payload: Payload, begin: impl FnOnce(P
     span.in_scope(|| begin(payload))
 }
 
-/// Makes a call within a span of its own.
+/// Makes a call within a new span.
 pub(crate) async fn call<R, W>(
     mut request: CallRequest,
     make: impl FnOnce(CallRequest) -> W,
@@ -77,15 +76,15 @@ pub(crate) fn serve(mut call: Call, handle: impl FnOnce(Call) -> HandlerFuture) 
         return handle(call);
     }
     let span = span!("serve", "server", call.procedure);
-    // It fails if nobody takes spans, and then there is nothing to belong to.
+    // This fails only if no OpenTelemetry layer is installed.
     let _ = span.set_parent(context_of_call(&call.headers));
-    // Handlers that pass the headers on, such as a client of the admin API, do so for this span.
+    // Update the headers for handlers that forward them, such as clients of the admin API.
     call.headers.extend(context_headers(&span));
     let handler = span.in_scope(|| handle(call));
     Box::pin(handler.instrument(span))
 }
 
-/// Notes that a message of another node has reached subscribers here.
+/// Records a span for the local delivery of a remote message.
 pub(crate) fn delivered(topic: &Name, publisher: &NodeId, headers: &Headers) {
     if are_on() && headers.get(HEADERS[0]).is_some() {
         let span = span!("deliver", "consumer", topic);
@@ -95,13 +94,13 @@ pub(crate) fn delivered(topic: &Name, publisher: &NodeId, headers: &Headers) {
     }
 }
 
-/// The context that came with a message; empty if none did.
+/// Extracts the trace context from a message's headers. It is empty if there is none.
 pub(crate) fn context_of_message(headers: &Headers) -> Context {
     let text = |name: &str| Some((name.to_owned(), std::str::from_utf8(headers.get(name)?).ok()?.to_owned()));
     context(HEADERS.into_iter().filter_map(text).collect())
 }
 
-/// The same of a call.
+/// Extracts the trace context from a call's headers.
 pub(crate) fn context_of_call(headers: &macula_rpc::Headers) -> Context {
     let text = |name: &str| Some((name.to_owned(), headers.get(name)?.clone()));
     context(HEADERS.into_iter().filter_map(text).collect())
@@ -111,7 +110,7 @@ fn context(headers: HashMap<String, String>) -> Context {
     TraceContextPropagator::new().extract_with_context(&Context::new(), &headers)
 }
 
-/// The headers for what is sent within a span, or, if nobody takes that one, within the current one.
+/// Returns the headers that propagate `span`, or the current span if `span` is not recorded.
 fn context_headers(span: &Span) -> HashMap<String, String> {
     let mut context = span.context();
     if !context.span().span_context().is_valid() {

@@ -1,4 +1,4 @@
-//! When a node was started.
+//! A node's start time and uptime.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -7,15 +7,16 @@ use macula_proto::{Clock as _, Timestamp, UnixMillis};
 
 use crate::boot_clock::BootClock;
 
-/// The wall clock and the one that never goes back drift apart a little all the time. By more than this, somebody has set the former.
+/// A difference between the wall clock and the boot clock above this means that the wall clock was set,
+/// rather than that it drifted.
 const CLOCK_SET_MS: u64 = 60_000;
 
-/// A node's start, on two clocks.
+/// A node's start time on both the boot clock and the wall clock.
 #[derive(Debug)]
 pub(crate) struct Started {
     clock: BootClock,
     at: Timestamp,
-    /// In milliseconds since 1970, as it was last told.
+    /// The last reported start time, in milliseconds since the Unix epoch.
     told_ms: AtomicU64,
 }
 
@@ -25,13 +26,15 @@ impl Started {
         Self { at: clock.now(), told_ms: AtomicU64::new(clock.unix().0), clock }
     }
 
-    /// Time since then; that in which the machine slept counts, too.
+    /// Returns the uptime, including any time that the machine was suspended.
     pub(crate) fn elapsed(&self) -> Duration {
         self.clock.now().since(self.at)
     }
 
-    /// The moment on the wall clock. It is the same each time, or every look would seem to follow another start; unless somebody has set
-    /// that clock, as happens on a board that boots in 1970.
+    /// Returns the start time on the wall clock.
+    ///
+    /// The value ignores drift, which monitoring would mistake for a restart. It changes only if the wall
+    /// clock is set, as on a board that boots in 1970.
     pub(crate) fn unix(&self) -> UnixMillis {
         self.unix_at(self.clock.unix(), self.elapsed())
     }

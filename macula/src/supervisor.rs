@@ -1,4 +1,4 @@
-//! One-for-one supervision: a task that fails restarts alone, and its intent is replayed.
+//! One-for-one supervision, in which a failed task is restarted without affecting the others.
 //!
 //! ```text
 //!             spawn
@@ -13,8 +13,7 @@
 //!          └──▶ Stopped ◀──── stop ────┘                Failed: stays down, the node is unhealthy
 //! ```
 //!
-//! The window is counted for each task by itself: a task that fails now and then does not use up what its
-//! neighbours are forgiven.
+//! Each task has its own restart limit.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -43,18 +42,17 @@ pub use shutdown::{Shutdown, StageReport};
 
 use monitor::Monitor;
 
-/// Events that a subscriber may lag behind; then it misses the oldest.
+/// Capacity of each subscriber's event queue. The oldest events are dropped on overflow.
 const EVENTS_MAX: usize = 256;
 
-/// How long an aborted task may take to notice before it is left alone. It notices at its next await.
+/// Time to wait for an aborted task, which stops at its next await point.
 const ABORT_GRACE: Duration = Duration::from_secs(1);
 
 type Work = Pin<Box<dyn Future<Output = ()> + Send>>;
 type Factory = Arc<dyn Fn(CancellationToken) -> Work + Send + Sync>;
 type Hook = Arc<dyn Fn() -> Work + Send + Sync>;
 
-/// Runs a node's tasks and restarts those that fail. Cheap to clone; when the last clone goes, all tasks are
-/// aborted.
+/// Runs tasks and restarts those that fail. Clones are cheap, and dropping the last one aborts all tasks.
 ///
 /// ```
 /// use std::sync::Arc;
@@ -75,21 +73,21 @@ type Hook = Arc<dyn Fn() -> Work + Send + Sync>;
 #[derive(Clone, Debug)]
 pub struct Supervisor {
     shared: Arc<Shared>,
-    /// Aborts what still runs when the last clone goes.
+    /// Aborts the remaining tasks when the last clone is dropped.
     monitors: Arc<Mutex<JoinSet<()>>>,
 }
 
-/// What a task does now.
+/// The state of a supervised task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum TaskState {
-    /// It runs.
+    /// The task is running.
     Running,
-    /// It failed, and starts again after a pause.
+    /// The task failed, and will restart after a backoff.
     Restarting,
-    /// It failed too often and stays down.
+    /// The task exceeded its restart limit.
     Failed,
-    /// It was told to stop, and did.
+    /// The task was stopped on request.
     Stopped,
 }
 
@@ -104,74 +102,74 @@ impl fmt::Display for TaskState {
     }
 }
 
-/// How a task failed.
+/// The cause of a task's failure.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Failure {
-    /// It panicked, with this message.
+    /// The task panicked with this message.
     #[error("panicked: {0}")]
     Panicked(String),
-    /// It restarted, but what should have replayed its intent panicked.
-    #[error("replaying its intent panicked: {0}")]
+    /// The task's [restart hook](TaskBuilder::on_restart) panicked with this message.
+    #[error("its restart hook panicked: {0}")]
     HookPanicked(String),
-    /// It returned, though nobody had told it to stop.
-    #[error("ended though nobody stopped it")]
+    /// The task returned without being asked to stop.
+    #[error("ended unexpectedly")]
     Ended,
-    /// It was killed on purpose.
+    /// The task was aborted with [`Supervisor::kill`].
     #[error("killed")]
     Killed,
 }
 
-/// A task as operators see it.
+/// A snapshot of a supervised task.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TaskStatus {
-    /// Its name.
+    /// The task's name.
     pub name: Arc<str>,
-    /// What it does.
+    /// The task's current state.
     pub state: TaskState,
-    /// How often it was restarted so far.
+    /// Total number of restarts.
     pub restarts: u64,
-    /// Its latest failure, if any.
+    /// The most recent failure, if any.
     pub last_failure: Option<Failure>,
-    /// Since when it is in its state.
+    /// Time at which the task entered its current state.
     pub since: UnixMillis,
 }
 
-/// Something happened to a task.
+/// A failure or restart of a task.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TaskEvent {
     /// The task's name.
     pub task: Arc<str>,
-    /// What happened to it.
+    /// The kind of event.
     pub kind: TaskEventKind,
 }
 
-/// What happened to a task.
+/// The kind of a [`TaskEvent`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum TaskEventKind {
-    /// It failed.
+    /// The task failed.
     Failed(Failure),
-    /// It runs again.
+    /// The task was restarted.
     Restarted,
-    /// It failed too often and stays down: the node is unhealthy.
+    /// The task exceeded its restart limit, which makes the node unhealthy.
     GaveUp,
 }
 
-/// Why a task is not started.
+/// An error from spawning a task.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum SpawnError {
-    /// There is already a task of that name.
+    /// A task with this name already exists.
     #[error("there is already a task `{0}`")]
     Taken(Arc<str>),
-    /// The supervisor has been told to stop.
-    #[error("the supervisor has been told to stop")]
+    /// The supervisor is stopping.
+    #[error("the supervisor is stopping")]
     Stopping,
 }
 
-/// A task to be started: see [`Supervisor::task`].
-#[must_use = "nothing runs before `spawn`"]
+/// A builder for a supervised task, returned by [`Supervisor::task`].
+#[must_use = "the task does not run until `spawn` is called"]
 pub struct TaskBuilder<'a> {
     supervisor: &'a Supervisor,
     name: Arc<str>,
@@ -180,7 +178,7 @@ pub struct TaskBuilder<'a> {
 }
 
 impl Supervisor {
-    /// A supervisor without tasks. `seed` draws the pauses before restarts.
+    /// Creates a supervisor without tasks. `seed` initialises the jitter of the restart backoff.
     pub fn new(policy: RestartPolicy, clock: Arc<dyn Clock>, seed: u64, metrics: SupervisorMetrics) -> Self {
         let shared = Shared {
             policy,
@@ -196,11 +194,13 @@ impl Supervisor {
         Self { shared: Arc::new(shared), monitors: Arc::default() }
     }
 
-    /// Starts a task, within a tokio runtime. `factory` is called for each start; the task must run until the
-    /// token that it gets is cancelled, and then return soon.
+    /// Starts a task on the current tokio runtime.
+    ///
+    /// `factory` is called for every start. The task must run until its token is cancelled, and then return
+    /// promptly.
     ///
     /// # Errors
-    /// [`SpawnError`] if the name is taken or everything is being stopped.
+    /// [`SpawnError`] if the name is taken or the supervisor is stopping.
     pub fn spawn<F, Fut>(&self, name: impl Into<Arc<str>>, factory: F) -> Result<(), SpawnError>
     where
         F: Fn(CancellationToken) -> Fut + Send + Sync + 'static,
@@ -209,12 +209,12 @@ impl Supervisor {
         self.task(name).spawn(factory)
     }
 
-    /// Begins a task that needs more than [`Supervisor::spawn`] offers.
+    /// Returns a builder for a task with its own restart policy or a restart hook.
     pub fn task(&self, name: impl Into<Arc<str>>) -> TaskBuilder<'_> {
         TaskBuilder { supervisor: self, name: name.into(), policy: self.shared.policy, on_restart: None }
     }
 
-    /// Makes a running task fail, as if it had crashed; says whether there was one.
+    /// Aborts a running task as if it had crashed. Returns whether it was running.
     pub fn kill(&self, name: &str) -> bool {
         let tasks = self.shared.tasks.lock();
         let running = tasks.get(name).filter(|task| task.state == TaskState::Running);
@@ -223,7 +223,7 @@ impl Supervisor {
         true
     }
 
-    /// All tasks, by name.
+    /// Returns the status of all tasks, sorted by name.
     pub fn status(&self) -> Vec<TaskStatus> {
         let tasks = self.shared.tasks.lock();
         let status = tasks.iter().map(|(name, task)| TaskStatus {
@@ -236,22 +236,23 @@ impl Supervisor {
         status.collect()
     }
 
-    /// The tasks that failed too often. While there is one, the node is unhealthy.
+    /// Watches the names of the tasks that exceeded their restart limit. Any such task makes the node
+    /// unhealthy.
     pub fn failed(&self) -> watch::Receiver<Vec<Arc<str>>> {
         self.shared.failed.subscribe()
     }
 
-    /// What happens to tasks from now on. Whoever falls more than 256 events behind misses the oldest.
+    /// Subscribes to task events. A receiver that falls more than 256 events behind loses the oldest.
     pub fn events(&self) -> broadcast::Receiver<TaskEvent> {
         self.shared.events.subscribe()
     }
 
-    /// The same for the events of a node.
+    /// Returns the source that reports task events to the node's event stream.
     pub fn reports(&self) -> &Events {
         &self.shared.reports
     }
 
-    /// Stops one task; says whether it ended by itself within the deadline. It is aborted otherwise.
+    /// Stops one task, and aborts it at the deadline. Returns whether it stopped in time.
     pub async fn stop_task(&self, name: &str, deadline: Duration) -> bool {
         let stop = self.shared.tasks.lock().get(name).map(|task| task.stop.clone());
         if let Some(stop) = stop {
@@ -260,10 +261,10 @@ impl Supervisor {
         self.join(deadline, |task| task == name).await.is_empty()
     }
 
-    /// Stops all tasks at once, aborts those that have not ended at the deadline, and names them. Nothing can be
-    /// started afterwards.
+    /// Stops all tasks concurrently, and returns the names of those that were aborted at the deadline. No
+    /// tasks can be spawned afterwards.
     pub async fn stop(&self, deadline: Duration) -> Vec<Arc<str>> {
-        // Under the lock of `start`: a task is either told to stop here, or refused there.
+        // Hold the lock that `start` takes, so that every task is either stopped here or rejected there.
         {
             let _tasks = self.shared.tasks.lock();
             self.shared.stop.cancel();
@@ -271,7 +272,7 @@ impl Supervisor {
         self.join(deadline, |_| true).await
     }
 
-    /// Waits for tasks that were told to stop; aborts and names those that are late.
+    /// Waits for stopping tasks, aborts those that miss the deadline, and returns their names.
     async fn join(&self, deadline: Duration, which: impl Fn(&str) -> bool) -> Vec<Arc<str>> {
         let over = |names: &[Arc<str>]| {
             let tasks = self.shared.tasks.lock();
@@ -290,7 +291,7 @@ impl Supervisor {
             tracing::warn!(%task, ?deadline, "task did not stop in time; aborted");
         }
         if timeout(ABORT_GRACE, all_over(over(&late))).await.is_err() {
-            tracing::error!(tasks = ?late, "aborted tasks still run: something in them blocks its thread");
+            tracing::error!(tasks = ?late, "aborted tasks are still running, because they block their thread");
         }
         late
     }
@@ -340,14 +341,15 @@ async fn all_over(over: Vec<CancellationToken>) {
 }
 
 impl TaskBuilder<'_> {
-    /// Another policy than the supervisor's.
+    /// Overrides the supervisor's restart policy for this task.
     pub fn policy(mut self, policy: RestartPolicy) -> Self {
         self.policy = policy;
         self
     }
 
-    /// Runs beside the fresh task after each restart, to replay what the failed one had been asked to do. If it
-    /// panics, the task counts as failed; if the task fails first, it is aborted.
+    /// Sets a hook that runs alongside the task after each restart, for example to repeat earlier requests.
+    ///
+    /// A panic in the hook counts as a failure of the task. If the task fails first, the hook is aborted.
     pub fn on_restart<F, Fut>(mut self, hook: F) -> Self
     where
         F: Fn() -> Fut + Send + Sync + 'static,
@@ -357,10 +359,10 @@ impl TaskBuilder<'_> {
         self
     }
 
-    /// Starts the task: see [`Supervisor::spawn`].
+    /// Starts the task, like [`Supervisor::spawn`].
     ///
     /// # Errors
-    /// [`SpawnError`] if the name is taken or everything is being stopped.
+    /// [`SpawnError`] if the name is taken or the supervisor is stopping.
     pub fn spawn<F, Fut>(self, factory: F) -> Result<(), SpawnError>
     where
         F: Fn(CancellationToken) -> Fut + Send + Sync + 'static,
@@ -380,7 +382,7 @@ impl fmt::Debug for TaskBuilder<'_> {
     }
 }
 
-/// What the supervisor and its monitors know together.
+/// State shared by the supervisor and its monitors.
 struct Shared {
     policy: RestartPolicy,
     clock: Arc<dyn Clock>,
@@ -399,9 +401,9 @@ struct Task {
     last_failure: Option<Failure>,
     since: UnixMillis,
     abort: Option<AbortHandle>,
-    /// Tells it to stop.
+    /// Cancelled to ask the task to stop.
     stop: CancellationToken,
-    /// Cancelled once it will never run again.
+    /// Cancelled once the task has ended permanently.
     over: CancellationToken,
 }
 

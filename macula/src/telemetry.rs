@@ -1,7 +1,8 @@
-//! Distributed traces: one for all that a message or a call causes, on whatever nodes, sent to an OpenTelemetry collector.
+//! Distributed tracing of messages and calls, exported to an OpenTelemetry collector.
 //!
-//! Publishing, calling, delivering and serving have spans. The context travels in the headers `traceparent` and `tracestate`
-//! ([W3C Trace Context](https://www.w3.org/TR/trace-context/)), so that nodes and programs without this feature pass it on.
+//! Nodes create spans for publishing, delivering, calling and serving. The context is sent in the [W3C Trace
+//! Context](https://www.w3.org/TR/trace-context/) headers `traceparent` and `tracestate`, so nodes without
+//! this feature still forward it.
 //!
 //! ```no_run
 //! use macula::telemetry::{Exporter, Traced};
@@ -15,7 +16,7 @@
 //!
 //! let mut rooms = node.subscribe("home.*").await?;
 //! while let Some(message) = rooms.recv().await {
-//!     // What is done for a message belongs to the trace of whoever published it.
+//!     // Continue the publisher's trace.
 //!     let span = message.continued_by(tracing::info_span!("heat"));
 //!     async { /* … */ }.instrument(span).await;
 //! }
@@ -24,8 +25,8 @@
 //! # }
 //! ```
 //!
-//! A program that has a layer of `tracing_opentelemetry` already, or wants spans below the level `info`, needs no [`Exporter`]: it calls
-//! [`enable`].
+//! An application that already has a `tracing_opentelemetry` layer, or needs spans below level `info`, calls
+//! [`enable`] instead of creating an [`Exporter`].
 
 use std::future::ready;
 use std::io::{self, Read as _, Write as _};
@@ -47,49 +48,49 @@ use tracing_subscriber::registry::LookupSpan;
 
 use crate::{Call, Message, spans};
 
-/// The target of all spans that nodes make.
+/// The `tracing` target of the spans that nodes create.
 pub const TARGET: &str = "macula::traces";
 
-/// How long a collector may take for each step of an exchange.
+/// Timeout for connecting to a collector, and for each read and write.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// Longest answer of a collector that is read.
+/// Maximum number of bytes read from a collector's response.
 const ANSWER_BYTES_MAX: u64 = 64 * 1024;
 
-/// Where collectors take traces, unless the address says otherwise.
+/// The default path of a collector's trace endpoint.
 const TRACES_PATH: &str = "/v1/traces";
 
-/// Has nodes of this process make spans and pass on their context, for programs with a tracing layer of their own. [`Exporter::layer`]
-/// does so as well.
+/// Makes all nodes in this process create spans and propagate their context, for applications with their own
+/// tracing layer. [`Exporter::layer`] calls this.
 pub fn enable() {
     spans::enable();
 }
 
-/// Sends the spans of this process to a collector, by OTLP over HTTP.
+/// Exports this process's spans to a collector, using OTLP over HTTP.
 ///
-/// Which traces are sent is up to the variables `OTEL_TRACES_SAMPLER` and `OTEL_TRACES_SAMPLER_ARG`; by default, all are. Spans that find
-/// no room in the exporter's queue are dropped.
+/// `OTEL_TRACES_SAMPLER` and `OTEL_TRACES_SAMPLER_ARG` control sampling, and by default all traces are
+/// exported. Spans are dropped while the exporter's queue is full.
 #[derive(Debug)]
 pub struct Exporter {
     provider: SdkTracerProvider,
 }
 
-/// Why there is no exporter.
+/// An error from creating an [`Exporter`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("`{endpoint}` is no collector: {cause}")]
+#[error("`{endpoint}` is not a valid collector address: {cause}")]
 pub struct ExporterError {
     endpoint: String,
     cause: String,
 }
 
 impl Exporter {
-    /// To the collector at `endpoint`, as in `http://127.0.0.1:4318`. `service` is what the process is called in traces. Nothing is
-    /// connected yet.
+    /// Creates an exporter for the collector at `endpoint`, such as `http://127.0.0.1:4318`, without
+    /// connecting yet. `service` names this process in traces.
     ///
     /// # Errors
-    /// [`ExporterError`] if that is no address.
+    /// [`ExporterError`] if `endpoint` is not an `http://` URL without credentials.
     pub fn new(endpoint: &str, service: &str) -> Result<Self, ExporterError> {
-        // Errors are logged.
+        // Hide credentials, because the error may be logged.
         let shown = endpoint.rsplit_once('@').map_or(endpoint.into(), |(_, host)| format!("…@{host}"));
         let wrong = |cause: &str| ExporterError { endpoint: shown.clone(), cause: cause.into() };
         if endpoint.contains('@') {
@@ -111,8 +112,8 @@ impl Exporter {
         Ok(Self { provider })
     }
 
-    /// The layer that gives the exporter its spans, for a subscriber of `tracing`: those of the node, and the program's own from the level
-    /// `info` on. Those of libraries beneath the node are for their developers, and many.
+    /// Returns a `tracing` layer that exports the node's spans, and the application's spans at level `info`
+    /// and above. The verbose spans of the Raft library are excluded.
     pub fn layer<S>(&self) -> Filtered<OpenTelemetryLayer<S, SdkTracer>, Targets, S>
     where
         S: Subscriber + for<'span> LookupSpan<'span>,
@@ -122,22 +123,22 @@ impl Exporter {
         tracing_opentelemetry::layer().with_tracer(self.provider.tracer("macula")).with_filter(wanted)
     }
 
-    /// Sends what is left, and ends. It blocks for up to 5 s.
+    /// Flushes the remaining spans and stops the exporter. Blocks for up to 5 s.
     pub fn shutdown(&self) {
-        // It fails if it was called before, or the collector is gone: the log says so.
+        // This fails on a repeated call, or if the collector is unreachable, which is already logged.
         let _ = self.provider.shutdown();
     }
 }
 
-/// What may belong to a distributed trace: a message, or a call.
+/// A message or call that may carry a trace context.
 pub trait Traced {
-    /// Makes a span that has not begun yet belong to the same trace, if there is one.
+    /// Makes `span`, which must not have been entered yet, a part of the sender's trace if there is one.
     fn continued_by(&self, span: Span) -> Span;
 }
 
 impl Traced for Message {
     fn continued_by(&self, span: Span) -> Span {
-        // Without a layer for traces there is nothing to belong to.
+        // This fails only if no OpenTelemetry layer is installed.
         let _ = span.set_parent(spans::context_of_message(&self.headers));
         span
     }
@@ -150,7 +151,7 @@ impl Traced for Call {
     }
 }
 
-/// Speaks HTTP/1.1 with a collector, on the exporter's own thread, which may block.
+/// A blocking HTTP/1.1 client, which runs on the exporter's own thread.
 #[derive(Debug, Default)]
 struct Collector {
     is_lost: AtomicBool,
@@ -169,12 +170,13 @@ impl HttpClient for Collector {
 }
 
 impl Collector {
-    /// There may be a request every few seconds: the log says once that none is taken, and once that they are again.
+    /// Sends a request. Logs only the first failure and the recovery, because exports repeat every few
+    /// seconds.
     fn send(&self, request: &Request<Bytes>) -> Result<Response<Bytes>, HttpError> {
         let outcome = post(request);
         let trouble = match &outcome {
             Ok(answer) if answer.status().is_success() => None,
-            Ok(answer) => Some(format!("the answer was {}", answer.status())),
+            Ok(answer) => Some(format!("the collector responded with {}", answer.status())),
             Err(error) => Some(error.to_string()),
         };
         let was_lost = self.is_lost.swap(trouble.is_some(), Ordering::Relaxed);
@@ -212,8 +214,8 @@ fn post(request: &Request<Bytes>) -> Result<Response<Bytes>, HttpError> {
     {
         return Err(error.into());
     }
-    let status = status_of(&answer).ok_or("the answer is no HTTP")?;
-    // What it says besides is for people, and in the collector's own log.
+    let status = status_of(&answer).ok_or("the response is not HTTP")?;
+    // The body only repeats what the collector logs, so it is discarded.
     Ok(Response::builder().status(status).body(Bytes::new())?)
 }
 
@@ -231,7 +233,7 @@ fn connect(host: &str, port: u16) -> io::Result<TcpStream> {
     Ok(stream)
 }
 
-/// The number in `HTTP/1.1 200 OK`.
+/// Parses the status code from a line such as `HTTP/1.1 200 OK`.
 fn status_of(answer: &[u8]) -> Option<u16> {
     let line = answer.split(|byte| *byte == b'\r').next()?;
     let line = std::str::from_utf8(line).ok()?.strip_prefix("HTTP/1.")?;

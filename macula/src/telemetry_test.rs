@@ -11,7 +11,7 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 use super::*;
 use crate::{HandlerError, Node, Reply};
 
-/// What is read here of an OTLP request.
+/// The fields of an OTLP request that the tests inspect.
 #[derive(prost::Message)]
 struct Export {
     #[prost(message, repeated, tag = "1")]
@@ -38,7 +38,7 @@ struct ExportedSpan {
     name: String,
 }
 
-/// Answers requests, until one is empty; returns the name of each span that they had, with its trace.
+/// Serves requests until an empty one arrives. Returns the trace id of each span, by name.
 fn collector(listener: TcpListener) -> JoinHandle<BTreeMap<String, Vec<u8>>> {
     thread::spawn(move || {
         let mut spans = BTreeMap::new();
@@ -114,7 +114,7 @@ async fn what_one_span_causes_on_two_nodes_is_one_trace() {
         "serve text.echo",
         "visit",
     ];
-    assert_eq!(spans.keys().collect::<Vec<_>>(), names, "those of libraries are for their developers");
+    assert_eq!(spans.keys().collect::<Vec<_>>(), names, "library spans should be filtered out");
     assert!(spans.values().all(|trace| *trace == spans["visit"]), "{spans:?}");
 }
 
@@ -123,7 +123,7 @@ fn the_log_says_once_that_the_collector_is_gone() {
     let [listener, next] = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
     let [addr, next_addr] = [&listener, &next].map(|listener| listener.local_addr().unwrap());
     let client = Collector::default();
-    // An export with nothing in it.
+    // The body is an empty export.
     let send = |addr| {
         client.send(&Request::post(format!("http://{addr}/v1/traces")).body(vec![10, 0].into()).unwrap())
     };

@@ -1,4 +1,4 @@
-//! What tests put in the place of the machine's own: a network, lines, a clock, a disk; and bugs.
+//! Test doubles for a node's network, clock and disk, and fault injection.
 //!
 //! ```
 //! use macula::testing::{Injected, MemoryUdp};
@@ -31,22 +31,21 @@ use macula_transport::AnyTransport;
 pub use macula_transport::memory::{Faults, MemoryNetwork};
 pub use macula_transport::{LineFaults, MemoryUdp};
 
-/// Opens what a node keeps of groups.
+/// A function that opens the store of a node's groups.
 pub type OpenStore = Box<dyn FnOnce(StoreOptions, StoreMetrics) -> Result<RedbStore, StoreError> + Send>;
 
-/// What a node is started with in the place of the machine's own; see
-/// [`NodeBuilder::injected`](crate::NodeBuilder::injected). Nothing by default.
+/// Test doubles for [`NodeBuilder::injected`](crate::NodeBuilder::injected). The default replaces nothing.
 #[derive(Default)]
 pub struct Injected {
-    /// What goes wrong with packets on their way out.
+    /// Faults to apply to outgoing packets.
     pub line_faults: Option<LineFaults>,
-    /// A network in memory: nodes on it need no port, and reach no node elsewhere.
+    /// An in-memory UDP network. Nodes on it bind no port and can reach only each other.
     pub network: Option<MemoryUdp>,
-    /// The clock that leases are counted on.
+    /// The clock that measures leases.
     pub boot_clock: Option<Arc<dyn Clock>>,
-    /// The disk.
+    /// The store of the node's groups.
     pub store: Option<OpenStore>,
-    /// A bug.
+    /// A deliberate bug, to verify that a test detects it.
     pub plant: Option<Plant>,
 }
 
@@ -82,7 +81,7 @@ impl crate::NodeBuilder {
 }
 
 impl crate::Node {
-    /// The layer under the node's elections, locks and logs.
+    /// Returns the consensus layer behind the node's elections, locks and logs.
     pub fn coordination(&self) -> macula_platform::Coordination<AnyTransport, NodeStore> {
         self.inner.groups.layer.generic()
     }

@@ -1,4 +1,4 @@
-//! The thread that a node lives on: one current-thread runtime for its sockets, timers and tasks.
+//! Starts a node, by default on a dedicated thread with a current-thread runtime.
 
 use std::io;
 use std::net::SocketAddr;
@@ -45,29 +45,30 @@ use crate::started::Started;
 use crate::supervisor::{RestartPolicy, Supervisor, SupervisorMetrics};
 use crate::{Node, StartError, tags};
 
-/// Most nodes whose addresses are remembered.
+/// Capacity of the address book.
 const BOOK_NODES_MAX: usize = 65_536;
 
-/// Without a configured port, so many are tried from the default one on.
+/// Number of consecutive ports that are tried if none is configured.
 const PORTS_TRIED: u16 = 100;
 
-/// Without a shutdown, and without a thread that could just end, tasks may take so long to stop.
+/// Time allowed for tasks to stop when a node on a shared runtime is dropped without a shutdown.
 const STOP: Duration = Duration::from_secs(1);
 
-/// What is left on the runtime when the node is down may take so long to end.
+/// Time allowed for the tasks that remain on the runtime after the node has stopped.
 const LEFTOVERS: Duration = Duration::from_millis(200);
 
-/// What is not in the configuration.
+/// Startup options that are not part of the configuration.
 pub(crate) struct Extras {
-    /// Whether identity and peers are kept in the data directory.
+    /// Whether the node uses its data directory.
     pub(crate) kept: bool,
     pub(crate) gate: Arc<dyn Gate>,
-    /// In the place of the configured one.
+    /// Overrides the configured policy.
     pub(crate) policy: Option<Policy>,
-    /// Whether the node lives on the runtime that starts it, and has no thread of its own.
+    /// Whether the node runs on the caller's runtime instead of its own thread.
     pub(crate) here: bool,
-    /// Whether it keeps retained values in the directory alone, and says nothing of shared state.
-    #[cfg_attr(not(feature = "coordination"), allow(dead_code, reason = "without coordination, it does"))]
+    /// Whether to behave like version 0.1.0, which has no shared state and stores retained values in the
+    /// directory.
+    #[cfg_attr(not(feature = "coordination"), allow(dead_code, reason = "only coordination uses it"))]
     pub(crate) is_older: bool,
     pub(crate) layers: CustomLayers,
     #[cfg(feature = "testing")]
@@ -89,7 +90,7 @@ impl Extras {
     }
 }
 
-/// Starts the thread and waits until the node is up.
+/// Starts a node and waits until it is running.
 pub(crate) async fn start(config: Config, extras: Extras) -> Result<Node, StartError> {
     if extras.here {
         return start_here(config, extras).await;
@@ -130,13 +131,13 @@ fn live(
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {
-            // Nobody waiting any more is fine: then nobody misses the error.
+            // Sending fails only if the caller has stopped waiting.
             let _ = ready.send(Err(StartError::Thread(error)));
             return;
         }
     };
     runtime.block_on(async {
-        // Ends with the shutdown, or when the last `Node` is dropped.
+        // Cancelled when the last `Node` is dropped.
         let over = CancellationToken::new();
         match enter_and_open(config, extras, handlers_on, over.clone()).await {
             Ok(inner) => {
@@ -156,7 +157,7 @@ fn live(
     runtime.shutdown_timeout(LEFTOVERS);
 }
 
-/// Gets the node its certificate, if it was given a ticket, and opens everything.
+/// Opens the data directory, enrols the node if it has a ticket, and starts its layers.
 async fn enter_and_open(
     config: Config,
     extras: Extras,
@@ -173,7 +174,7 @@ async fn enter_and_open(
     open(config, extras, (places, data), handlers_on, over)
 }
 
-/// Opens everything, in the order in which each needs the one before.
+/// Creates and starts all components in dependency order.
 fn open(
     mut config: Config,
     mut extras: Extras,
@@ -235,7 +236,7 @@ fn open(
     tags::apply(&core, &config, groups.keeper_tag(&config));
     tags::follow_policy(&core, &authorization);
     let presence = presence(&config, (&core, &groups), clock.clone(), data.as_ref(), seed.wrapping_add(2));
-    // Certificates end by the machine's date, which may be set while the node runs, and goes on while the machine sleeps.
+    // Certificate expiry follows the system date, which may be set at run time and advances during suspend.
     let known: (&Notices, Arc<dyn Clock>) = (&notices, Arc::new(SystemClock::default()));
     let admission = (&presence, &authorization.gate);
     let keeper = Keeper::of_node(&config, data.as_ref(), &core, known, &credentials, admission)?;
@@ -282,7 +283,7 @@ fn open(
     })
 }
 
-/// What the node knows of its mesh's certificates, to begin with.
+/// Creates the trust store from the credential files and the saved notices.
 fn notices(
     credentials: &CredentialFiles,
     identity: &Identity,
@@ -356,14 +357,14 @@ fn spawn(
             Ok(keeper) => supervisor.spawn(task::RENEWAL, move |stop| keeper.clone().run(stop)),
             Err(_) => Ok(()),
         })
-        // A node that can be taken into a mesh may have certificates later.
+        // A node with a certificate manager may obtain a certificate later.
         .and_then(|()| match quic.filter(|_| credentials.are_certified() || keeper.is_ok()) {
             Some(transport) => supervisor.spawn(task::CERTIFICATES, move |stop| {
                 credentials.clone().follow(transport.clone(), notices.clone(), stop)
             }),
             None => Ok(()),
         })
-        .expect("the supervisor is new, and every task has a name of its own");
+        .expect("the supervisor is new and task names are unique");
 }
 
 fn bind(
@@ -403,8 +404,8 @@ fn bind(
     first_free_port(&quic, book, &data.port_file())
 }
 
-/// Nobody chose a port: several nodes on one machine take one after the other, and keep it, so that others find them again in
-/// whatever order they are started.
+/// Binds the first free port and saves it, so that several nodes on one machine keep their ports regardless
+/// of the order in which they restart.
 fn first_free_port(
     quic: &QuicConfig,
     book: &Arc<AddressBook>,
@@ -432,7 +433,7 @@ fn first_free_port(
     Err(StartError::NoPort { first, last: SocketAddr::new(first.ip(), first.port() + PORTS_TRIED - 1) })
 }
 
-/// The port of the last run, if there was one.
+/// Reads the port that the previous run saved, if any.
 fn port_in(kept: &Path) -> Option<u16> {
     let content = std::fs::read(kept).ok()?;
     let port = String::from_utf8_lossy(&content).trim().parse().ok();
@@ -443,7 +444,7 @@ fn port_in(kept: &Path) -> Option<u16> {
     port
 }
 
-/// Those that are tried: that of the last run before the others, if it is one of them.
+/// Returns the ports to try, starting with that of the previous run if it is in range.
 fn ports(first: u16, last_run: Option<u16>) -> impl Iterator<Item = u16> {
     let all = first..first.saturating_add(PORTS_TRIED);
     let again = last_run.filter(|port| all.contains(port));
@@ -498,7 +499,7 @@ fn seeds(config: &Config) -> SeedList {
     let mut list = SeedList::new();
     let issuer = config.bootstrap.ticket.iter().flat_map(|ticket| &ticket.issuer().addrs);
     for addr in issuer {
-        // An address is always one, and there is room for the first few.
+        // A socket address always parses, and addresses beyond the list's capacity can be skipped.
         let _ = addr.to_string().parse().map(|seed| list.add(seed, origin));
     }
     for seed in &config.bootstrap.seeds {
@@ -519,7 +520,7 @@ mod tests {
         let tried = |last_run| ports(4000, last_run).take(3).collect::<Vec<_>>();
         assert_eq!(tried(None), [4000, 4001, 4002]);
         assert_eq!(tried(Some(4001)), [4001, 4000, 4002]);
-        assert_eq!(tried(Some(5000)), [4000, 4001, 4002], "it was chosen then, and is not now");
+        assert_eq!(tried(Some(5000)), [4000, 4001, 4002], "a port outside the range should be ignored");
         assert_eq!(ports(4000, Some(4001)).count(), usize::from(PORTS_TRIED));
     }
 }

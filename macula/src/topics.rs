@@ -1,4 +1,6 @@
-//! Publish and subscribe.
+//! Publish/subscribe messaging.
+//!
+//! Start with [`Node::publish`] and [`Node::subscribe`].
 
 use std::time::Duration;
 
@@ -12,7 +14,7 @@ use macula_pubsub::{
 use crate::message::typed;
 use crate::{Answer, Error, IntoPayload, Node, Publish, Publisher, spans};
 
-/// So long whoever retains a value, or looks for some, waits at most until its node has joined.
+/// Maximum time that operations on retained values wait for the node to join.
 const JOINING_MAX: Duration = Duration::from_secs(10);
 
 /// Publish and subscribe.
@@ -130,20 +132,21 @@ impl Node {
         })
     }
 
-    /// Ends a subscription, and returns once the directory knows. Dropping it does the same in the background.
+    /// Ends a subscription and waits for the directory to be updated. Dropping the subscription does the same
+    /// in the background.
     ///
     /// # Errors
-    /// [`Error::Directory`] if the directory could not be told; the announcement then expires.
+    /// [`Error::Directory`] if the directory could not be updated. The announcement then expires.
     pub fn unsubscribe(&self, subscription: Subscription) -> Answer<()> {
         self.on_node(async move { Ok(subscription.unsubscribe().await?) })
     }
 
-    /// Publishes a payload of at most 1 MiB to a topic. Returns how many nodes and local subscriptions it was
-    /// handed to.
+    /// Publishes a payload of at most 1 MiB, and returns the number of nodes and local subscriptions that it
+    /// was sent to.
     ///
-    /// That does not mean that they received it. A broken connection takes up to 75 s to be noticed, and
-    /// messages sent over it are lost unless it recovers. To know who received a message, use
-    /// [`publish_acknowledged`](Self::publish_acknowledged).
+    /// This does not confirm delivery. A broken connection can take up to 75 s to detect, and messages sent
+    /// over it are lost unless it recovers. Use [`publish_acknowledged`](Self::publish_acknowledged) for
+    /// confirmation.
     ///
     /// ```no_run
     /// # async fn example(node: macula::Node) -> Result<(), macula::Error> {
@@ -163,8 +166,7 @@ impl Node {
         Ok(self.begin_to(topic, typed(bytes, content_type))?.end().await?)
     }
 
-    /// As [`publish`](Self::publish), with a realm, headers, an id or a time to wait for room: see
-    /// [`Publish`].
+    /// Like [`publish`](Self::publish), with the realm, headers, id and queueing options of a [`Publish`].
     ///
     /// # Errors
     /// [`Error::Publish`] as for [`publish`](Self::publish), or if the node is not in the realm.
@@ -172,7 +174,8 @@ impl Node {
         Ok(self.begin(message)?.end().await?)
     }
 
-    // These two are neither `async` nor generic, so that the layer below is compiled here: see `Answer`.
+    // These two are neither `async` nor generic, so that the pub/sub layer is compiled in this crate. See
+    // `Answer`.
 
     fn begin_to(&self, topic: &str, payload: Payload) -> Result<Sending<'_>, Error> {
         let pubsub = &self.inner.core.pubsub;
@@ -199,8 +202,8 @@ impl Node {
         Ok(self.inner.core.pubsub.silent_subscribers(realm, &topic.parse()?))
     }
 
-    /// Returns a handle for publishing to one topic often. It caches what the node knows of the topic, so
-    /// each message costs less.
+    /// Returns a handle for publishing to one topic repeatedly. It caches the subscriber lookup, which makes
+    /// each message cheaper.
     ///
     /// ```no_run
     /// # async fn example(node: macula::Node) -> Result<(), macula::Error> {
@@ -218,11 +221,11 @@ impl Node {
         Ok(Publisher::new(self.inner.core.pubsub.publisher(&self.realm(), &topic.parse()?)))
     }
 
-    /// Publishes a message and waits, for at most `within`, until all current subscribers have acknowledged
-    /// it. Returns who did and who did not. A subscriber acknowledges a message by dropping it, or with
-    /// [`Message::acknowledge`]. Copies that a broken connection may have lost are sent again.
+    /// Publishes a message and waits up to `within` for all current subscribers to acknowledge it.
     ///
-    /// A node with seeds first waits until it has joined; that time counts towards `within`.
+    /// The result lists the subscribers that did not. A subscriber acknowledges a message by dropping it, or
+    /// with [`Message::acknowledge`]. Copies that a broken connection may have lost are resent. A node with
+    /// seeds first waits until it has joined, which counts towards `within`.
     ///
     /// ```no_run
     /// # async fn example(node: macula::Node) -> Result<(), macula::Error> {
@@ -375,9 +378,11 @@ impl Node {
         })
     }
 
-    /// As [`retained`](Self::retained), for a feed that already has the pattern. Returns the values as
-    /// messages in order of topic, and the number of failed look-ups. Handle them before the feed's messages,
-    /// and skip those of the feed that one of them [already covers](Message::is_said_by).
+    /// Like [`retained`](Self::retained), for a feed that already subscribes to the pattern.
+    ///
+    /// Returns the values as messages sorted by topic, and the number of failed lookups. Handle them before
+    /// the feed's messages, and skip any feed message that one of them [already
+    /// covers](Message::is_covered_by).
     ///
     /// # Errors
     /// As [`retained`](Self::retained).
@@ -405,8 +410,8 @@ impl Node {
         self.inner.core.pubsub.routes()
     }
 
-    /// The fan-out trees that this node is in. The subscribers of a pattern form a tree when they are too
-    /// many for a publisher to send to each.
+    /// Returns the fan-out trees that this node belongs to. A pattern's subscribers form a tree when there
+    /// are too many for a publisher to send to each one.
     pub fn trees(&self) -> Vec<TreeInfo> {
         self.inner.core.pubsub.trees()
     }

@@ -1,4 +1,4 @@
-//! [`Election`]: who leads, as an application sees it.
+//! Leader elections.
 
 use std::time::Duration;
 
@@ -11,13 +11,13 @@ use crate::Error;
 use crate::answer::BoxFuture;
 use crate::{Answer, CodecError, IntoEntry, Node};
 
-/// A leader election, from [`Node::election`]. Clones refer to the same election.
+/// A leader election, returned by [`Node::election`]. Clones refer to the same election.
 ///
 /// # Guarantees
-/// At most one node of the realm gets `true` from [`is_leader`](Self::is_leader) at a time, as long as clock
-/// drift stays within the bound that [`macula_platform::Election`] names. But a process may be paused just
-/// after it asked. So send the [`token`](Self::token) along with each write, to a resource that refuses older
-/// tokens, such as a [`FencedStore`](crate::FencedStore).
+/// [`is_leader`](Self::is_leader) returns `true` on at most one node of the realm at a time, provided that
+/// clock drift stays within the bound documented for [`macula_platform::Election`]. A process can be paused
+/// right after that check, so send the [`token`](Self::token) with every write, to a resource that rejects
+/// older tokens, such as a [`FencedStore`](crate::FencedStore).
 #[derive(Clone)]
 pub struct Election {
     pub(crate) node: Node,
@@ -26,11 +26,11 @@ pub struct Election {
 }
 
 impl Election {
-    /// Becomes a candidate, or changes this candidate's value. Observers see the leader's value: text, bytes
-    /// or `Json(…)` of at most 1,024 bytes.
+    /// Makes this node a candidate, or updates its value.
     ///
-    /// Returns whether this node won or waits in line; it does not wait for its turn. The node stays a
-    /// candidate until it [resigns](Self::resign).
+    /// The value is text, bytes or `Json(…)` of at most 1,024 bytes, and observers see that of the leader.
+    /// Returns whether this node won or is queued, without waiting for it to become leader. The node remains
+    /// a candidate until it [resigns](Self::resign).
     ///
     /// ```no_run
     /// # async fn example(node: macula::Node) -> Result<(), Box<dyn std::error::Error>> {
@@ -63,45 +63,45 @@ impl Election {
     /// Withdraws this node's candidacy. If it leads, the next candidate takes over.
     ///
     /// # Errors
-    /// [`Error::Coordination`] if the group does not answer. [`is_leader`](Self::is_leader) is false anyway,
-    /// but the node's session keeps its place in the election.
+    /// [`Error::Coordination`] if the group does not respond. [`is_leader`](Self::is_leader) then returns
+    /// `false`, but the node's session remains in the election.
     pub fn resign(&self) -> Answer<()> {
         let inner = self.inner.clone();
         self.node.on_node(async move { Ok(inner.resign().await?) })
     }
 
-    /// Waits until the current candidacy ends because this node resigned, whoever asked for that. A later
-    /// candidacy does not affect this future.
+    /// Waits until this node resigns from its current candidacy, through any handle. Later candidacies do not
+    /// affect the future.
     pub fn resigned(&self) -> impl Future<Output = ()> + Send + 'static {
         self.inner.resigned()
     }
 
-    /// Whether this node is a candidate. The leader is one too.
+    /// Returns whether this node is a candidate, which includes being the leader.
     pub fn is_candidate(&self) -> bool {
         self.inner.is_candidate()
     }
 
-    /// Whether this node leads now. Compares its lease with the clock, and sends no request.
+    /// Returns whether this node is the leader, by checking its lease locally.
     pub fn is_leader(&self) -> bool {
         self.inner.is_leader()
     }
 
-    /// The fencing token of this node's leadership, if it leads now.
+    /// Returns this node's fencing token, or `None` if it is not the leader.
     pub fn token(&self) -> Option<FencingToken> {
         self.inner.token()
     }
 
-    /// How long this node's lease as leader lasts if the group does not renew it; zero if it does not lead.
+    /// Returns the time left on the leader's lease, or zero if this node is not the leader.
     pub fn valid_for(&self) -> Duration {
         self.inner.valid_for()
     }
 
-    /// The election as this node last heard of it. Sends no request.
+    /// Returns the last known state of the election, without sending a request.
     pub fn view(&self) -> ElectionView {
         self.inner.view()
     }
 
-    /// Asks the group who leads; `None` if nobody does.
+    /// Queries the group for the current leader, if there is one.
     ///
     /// # Errors
     /// [`Error::Coordination`] if the group does not answer.
@@ -110,7 +110,7 @@ impl Election {
         self.node.on_node(async move { Ok(inner.get_leader().await?) })
     }
 
-    /// All candidates, the leader first, then in the order of their turns; at most 256.
+    /// Returns up to 256 candidates in order of succession, starting with the leader.
     ///
     /// # Errors
     /// [`Error::Coordination`] if the group does not answer.
@@ -119,19 +119,19 @@ impl Election {
         self.node.on_node(async move { Ok(inner.get_members().await?) })
     }
 
-    /// The same as [`register_callback`](Self::register_callback).
+    /// An alias of [`register_callback`](Self::register_callback).
     pub fn on_change(&self, callback: impl FnMut(ElectionView) + Send + 'static) -> CallbackId {
         self.register_callback(callback)
     }
 
-    /// Calls `callback` with the current view, and again after each change, also when this node's lease runs
-    /// out before another node leads. The callback runs on the node's thread, and must not block.
+    /// Calls `callback` with the current view, and again after every change, including the expiry of this
+    /// node's lease. The callback runs on the node's thread and must not block.
     ///
     /// # Leadership can pause
-    /// A lease may run out while the group does not answer, for example while it elects its own leader. This
-    /// node must then stop acting as leader, since it cannot know whether another node leads. If its session
-    /// turns out to be alive, it resumes **under the same token**: nobody led in between. So `is_leader` may
-    /// turn false and true again. Only a new token marks a new leadership:
+    /// A lease can expire while the group is unavailable, for example during a Raft election. This node must
+    /// then stop acting as leader, because another one may have taken over. If its session has survived, it
+    /// resumes **with the same token**, and there was no other leader in between. So `is_leader` can become
+    /// false and then true again, and only a new token marks a new term:
     ///
     /// ```no_run
     /// # fn example(election: macula::Election) {
@@ -153,8 +153,8 @@ impl Election {
         self.inner.unregister_callback(id)
     }
 
-    /// Follows the election: first the current view, then each change. Leadership may pause and resume under
-    /// one token: see [`register_callback`](Self::register_callback).
+    /// Returns a stream of the current view and all later changes. Leadership can pause and resume with the
+    /// same token, as described for [`register_callback`](Self::register_callback).
     ///
     /// ```no_run
     /// # async fn example(node: macula::Node) -> Result<(), macula::Error> {
@@ -171,7 +171,7 @@ impl Election {
     }
 }
 
-/// Views of an election, see [`Election::changes`].
+/// A stream of election views, returned by [`Election::changes`].
 pub struct ElectionChanges(node::ElectionChanges);
 
 impl ElectionChanges {
@@ -180,7 +180,7 @@ impl ElectionChanges {
         self.upcoming().await
     }
 
-    /// Boxed for the reason that is given at [`Answer`].
+    /// Boxes the future so that it is compiled in this crate. See [`Answer`].
     fn upcoming(&mut self) -> BoxFuture<'_, ElectionView> {
         self.0.next_view()
     }

@@ -1,4 +1,4 @@
-//! [`Groups`]: what the rest of a node has to do with coordination.
+//! Connects consensus and shared state to the rest of a node.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ use crate::supervisor::{SpawnError, Supervisor};
 use crate::thread::Extras;
 use crate::{StartError, state};
 
-/// The node's part in the groups of its realms.
+/// A node's consensus and shared state layers.
 #[derive(Clone)]
 pub(crate) struct Groups {
     pub(crate) layer: Coordination,
@@ -34,12 +34,13 @@ pub(crate) struct Groups {
     is_durable: bool,
     /// The failure of the last handover of shared state.
     pub(crate) handover_failure: Arc<Mutex<Option<HandoverError>>>,
-    /// As [`Extras::is_older`].
+    /// See [`Extras::is_older`].
     is_older: bool,
-    /// Elections, locks or logs were used without a data directory, and the log has said what follows.
+    /// Whether the warning about coordination without a data directory has been logged.
     pub(super) is_noted: Arc<AtomicBool>,
     metrics: StoreMetrics,
-    /// Realms whose groups are founded before their first use: by then there may be more or fewer nodes than expected.
+    /// Realms whose groups are founded at startup, because the number of nodes may differ from the expected
+    /// one by the time of first use.
     founded_early: Vec<Realm>,
 }
 
@@ -95,7 +96,7 @@ impl Groups {
             let presence = presence.clone();
             let realms = realms.clone();
             async move {
-                // A group that is founded before the neighbours have answered is never merged with theirs.
+                // Wait for multicast discovery first, because separately founded groups never merge.
                 tokio::select! {
                     () = stop.cancelled() => {}
                     () = presence.met_neighbours() => {}
@@ -117,11 +118,11 @@ impl Groups {
     pub(crate) async fn close_stores(&self) {
         self.state.close_store().await;
         let store = self.store.clone();
-        // A panic has been logged, and has dropped the files.
+        // A panic has already been logged, and closes the files as it unwinds.
         let _ = tokio::task::spawn_blocking(move || store.release()).await;
     }
 
-    /// Serves what other nodes want of groups and of shared state.
+    /// Returns the handlers for inbound consensus streams and shared state frames.
     pub(crate) fn platform(&self) -> Option<Platform> {
         let layer = self.layer.clone();
         let streams: Streams = Arc::new(move |from, first, tx, rx| {
@@ -131,7 +132,7 @@ impl Groups {
         Some(Platform { streams, state: Arc::new(self.state.clone()) })
     }
 
-    /// The tag with which this node says that it knows shared state, and whether it keeps it.
+    /// Returns the tag that advertises support for shared state, and whether this node stores replicas.
     pub(crate) fn keeper_tag(&self, config: &Config) -> Option<(&'static str, String)> {
         (!self.is_older).then(|| (state::KEEPER_TAG, state::keeper_tag(config, self.is_durable)))
     }
@@ -143,7 +144,7 @@ impl Groups {
         self.state.register_metrics(registry.sub_registry_with_prefix("state"));
     }
 
-    /// Gives up what the node leads and holds, and its votes, as it leaves the mesh.
+    /// Gives up this node's leaderships, locks and votes before it leaves the mesh.
     pub(crate) async fn leave_mesh(&self) {
         self.layer.leave_mesh().await;
     }
@@ -152,19 +153,19 @@ impl Groups {
         self.layer.return_to_mesh();
     }
 
-    /// This node has left the mesh, and tells nobody any more what changes.
+    /// Stops sending state updates to a peer, after this node has left the mesh.
     pub(crate) fn peer_lost(&self, id: &NodeId) {
         self.state.lost(id);
     }
 
-    /// The last part of this node's life begins: what changes from now on is told to those who keep it now.
+    /// Prepares for shutdown, so that any further changes are sent to the current replicas.
     pub(crate) fn say_goodbye(&self) {
         self.state.say_goodbye();
     }
 }
 
 impl Peers for Around {
-    /// Certificates may tell who is in the realm. Otherwise, who is in another one says so when it is asked.
+    /// Omits members whose certificate excludes the realm. Other members outside the realm reject requests.
     fn others(&self, realm: &Realm) -> Vec<NodeId> {
         let me = self.transport.local().id;
         let members = self.membership.members();
@@ -173,7 +174,7 @@ impl Peers for Around {
             .map(Member::id)
             .filter(|id| *id != me && self.notices.may_be_in(id, realm))
             .collect();
-        // Connections come and go meanwhile, and a sort panics if its keys change.
+        // Cache the keys, because connections may change during the sort, which would make it panic.
         others.sort_by_cached_key(|id| !self.transport.is_connected(id));
         others
     }
@@ -190,16 +191,16 @@ impl Peers for Around {
     }
 }
 
-/// Has the groups of these realms looked for, as their first use would. Never returns.
+/// Starts the search for each realm's group, as its first use would. Never returns.
 async fn ask_for_groups(layer: &Coordination, realms: &[Realm]) {
     for realm in realms {
-        // Answered or not, the node goes on looking.
+        // The search continues even if this request fails.
         let _ = layer.logs(realm, None).await;
     }
     std::future::pending::<()>().await;
 }
 
-/// The clock that leases are counted on.
+/// Returns the clock that measures leases.
 fn boot_clock(core: &Core, _extras: &Extras) -> Arc<dyn Clock> {
     #[cfg(feature = "testing")]
     if let Some(clock) = &_extras.injected.boot_clock {
@@ -211,7 +212,7 @@ fn boot_clock(core: &Core, _extras: &Extras) -> Arc<dyn Clock> {
     Arc::new(BootClock::default())
 }
 
-/// Where groups are kept: in the data directory, or nowhere.
+/// Opens the store of the groups, in the data directory or else in memory.
 fn store(
     data: Option<&DataDir>,
     _extras: &mut Extras,
@@ -223,13 +224,13 @@ fn store(
         return Ok(open(options, metrics)?);
     }
     Ok(match data {
-        // What cannot be opened keeps the node from voting, and from nothing else.
+        // A store that cannot be opened only prevents the node from voting.
         Some(data) => RedbStore::open_when_possible(&data.groups_file(), options, metrics),
         None => RedbStore::in_memory(options, metrics),
     })
 }
 
-/// Who founds a group, and whether this node may be a voter.
+/// Derives the founding mode and voter settings from the configuration.
 fn settings(config: &Config, _extras: &Extras, me: NodeId, kept: bool) -> CoordinationConfig {
     let platform = &config.platform;
     let founders: BTreeSet<NodeId> = platform.founders.iter().copied().collect();
@@ -247,8 +248,8 @@ fn settings(config: &Config, _extras: &Extras, me: NodeId, kept: bool) -> Coordi
         replace_after: platform.replace_after,
         session_ttl: platform.session_ttl,
         timing: match platform.timing {
-            GroupTiming::Lan => Timing::LAN,
             GroupTiming::Wan => Timing::WAN,
+            _ => Timing::LAN,
         },
         #[cfg(feature = "testing")]
         plant: _extras.injected.plant,

@@ -1,4 +1,4 @@
-//! Calls to whoever leads an election.
+//! Calls to the leader of an election.
 
 use std::time::Duration;
 
@@ -10,9 +10,10 @@ use crate::calls::request;
 use crate::{Answer, Election, Error, IntoPayload};
 
 impl Election {
-    /// Calls a procedure on the leader of this election, which must offer it. The leader may change during
-    /// the call, so the handler should check [`is_leader`](Self::is_leader) before it does what only a leader
-    /// may do.
+    /// Calls a procedure on the election's leader, which must have registered it.
+    ///
+    /// The leader may change during the call, so the handler should check [`is_leader`](Self::is_leader)
+    /// before it acts as leader.
     ///
     /// ```no_run
     /// # async fn example(node: macula::Node) -> Result<(), macula::Error> {
@@ -22,7 +23,8 @@ impl Election {
     /// ```
     ///
     /// # Errors
-    /// [`CoordinationError::NoLeader`] if nobody leads. Otherwise as [`Node::call`](crate::Node::call).
+    /// [`CoordinationError::NoLeader`] if there is no leader. Otherwise as for
+    /// [`Node::call`](crate::Node::call).
     pub fn call(&self, procedure: &str, payload: impl IntoPayload) -> Answer<Reply> {
         let request = request(procedure, payload.into_payload());
         let election = self.clone();
@@ -63,7 +65,7 @@ impl Election {
         }
     }
 
-    /// Who leads as last heard, else as the group says.
+    /// Returns the last known leader, or queries the group if none is known.
     async fn some_leader(&self) -> Result<Leader, Error> {
         if let Some(leader) = self.view().leader {
             return Ok(leader);
@@ -82,10 +84,10 @@ impl Election {
     }
 }
 
-/// A call that is made at all gets so long.
+/// Minimum timeout of an attempt.
 const AT_LEAST: Duration = Duration::from_millis(1);
 
-/// Whether the next leader may be asked for the same.
+/// Returns whether the call can be retried on the next leader.
 fn may_go_on(error: &CallError, idempotent: bool) -> bool {
     match error {
         CallError::NoProviderReachable { .. } => idempotent || !error.may_have_run(),

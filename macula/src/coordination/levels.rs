@@ -1,4 +1,4 @@
-//! How the groups of a node's realms are, in numbers.
+//! Gauges that describe each realm's group.
 
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::family::Family;
@@ -7,14 +7,14 @@ use prometheus_client::registry::Registry;
 
 use crate::{Node, RealmStatus};
 
-/// Which group: a node is in as many realms as its configuration names.
+/// The label that identifies a group. Its cardinality is bounded by the configured realms.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct RealmLabel {
     realm: String,
 }
 
 impl Node {
-    /// Adds what there is to know of the groups now.
+    /// Registers gauges with the current status of each group.
     pub(crate) fn register_groups(&self, registry: &mut Registry) {
         let groups: Vec<_> = self.groups().into_iter().filter(|status| status.group.is_some()).collect();
         let mut add = |name: &str, help: &str, value: &dyn Fn(&RealmStatus) -> Option<u64>| {

@@ -1,4 +1,7 @@
-//! Elections, locks and logs.
+//! Leader elections, distributed locks and replicated logs.
+//!
+//! Each realm has a Raft group that stores them. Start with [`Node::election`], [`Node::lock`] or
+//! [`Node::log`].
 
 mod election;
 mod groups;
@@ -24,12 +27,12 @@ pub use election::{Election, ElectionChanges};
 pub(crate) use groups::Groups;
 pub use macula_platform::{CoordinationError, LogPage};
 
-/// What to do where no group of a realm is found, for none may ever be founded: the end of a sentence that says so.
+/// Advice to append to a message that says that a realm's group was not found.
 pub const FOUNDING_ADVICE: &str = "if all nodes were started with `--join`, none of them founds a group: restart one without `--join`, \
      or restart them with `platform.founders_expected` set to their number";
 
-/// Elections, locks and logs. In each realm, a Raft group of nodes keeps them (see [`RealmStatus`]). A node
-/// that was started without seeds founds the group when it is first needed; all others find it.
+/// Elections, locks and logs. Each realm stores them in a Raft group, which a node without seeds founds on
+/// first use.
 impl Node {
     /// Returns a handle to an election in the node's first realm. Any node may campaign, or just observe.
     ///
@@ -123,12 +126,13 @@ impl Node {
         Ok(Log { node: self.clone(), inner: self.inner.groups.layer.log(&realm, name)? })
     }
 
-    /// The group of each of the node's realms, as this node last heard of it.
+    /// Returns the last known status of each realm's group.
     pub fn groups(&self) -> Vec<RealmStatus> {
         self.inner.groups.layer.status()
     }
 
-    /// As [`groups`](Self::groups), which may be seconds old, but first asks each leader which voters answer.
+    /// Like [`groups`](Self::groups), but first queries each leader, because the cached status may be seconds
+    /// old.
     ///
     /// # Errors
     /// [`Error::Closed`] if the node is shut down.
@@ -136,13 +140,14 @@ impl Node {
         self.coordinate(|layer| async move { Ok(layer.status_asked().await) })
     }
 
-    /// Whether this node has a copy of a realm's group on its disk, usable or not.
+    /// Returns whether this node has a copy of a realm's group on disk, even an unusable one.
     /// [`recover_group`](Self::recover_group) starts from that copy.
     pub fn has_group_part(&self, realm: &Realm) -> bool {
         self.inner.groups.layer.has_part(realm)
     }
 
-    /// The status of this node's copy of a realm's group, if it is readable and the node takes no part.
+    /// Returns the status of this node's copy of a realm's group, if it is readable and the node is not an
+    /// active member.
     pub fn group_part_at_rest(&self, realm: &Realm) -> Option<GroupStatus> {
         self.inner.groups.layer.part_at_rest(realm)
     }
@@ -175,7 +180,7 @@ impl Node {
         self.coordinate(|layer| async move { layer.recover(&realm, force).await })
     }
 
-    /// A page of at most 256 elections that have a leader, by name, starting after `after`.
+    /// Lists up to 256 elections that have a leader, sorted by name and starting after `after`.
     ///
     /// # Errors
     /// [`CoordinationError`] if the group does not answer.
@@ -183,7 +188,7 @@ impl Node {
         self.coordinate(|layer| async move { layer.elections(&realm, after).await })
     }
 
-    /// A page of at most 256 locks that are held, by name, starting after `after`.
+    /// Lists up to 256 held locks, sorted by name and starting after `after`.
     ///
     /// # Errors
     /// [`CoordinationError`] if the group does not answer.
@@ -191,7 +196,7 @@ impl Node {
         self.coordinate(|layer| async move { layer.locks(&realm, after).await })
     }
 
-    /// A page of at most 256 logs, by name, starting after `after`.
+    /// Lists up to 256 logs, sorted by name and starting after `after`.
     ///
     /// # Errors
     /// [`CoordinationError`] if the group does not answer.
@@ -199,7 +204,7 @@ impl Node {
         self.coordinate(|layer| async move { layer.logs(&realm, after).await })
     }
 
-    /// A page of at most 256 sessions, by age, starting after `after`.
+    /// Lists up to 256 sessions, sorted by age and starting after `after`.
     ///
     /// # Errors
     /// [`CoordinationError`] if the group does not answer.
@@ -258,7 +263,7 @@ impl Lock {
         self.node.on_node(async move { Ok(lock.guard(lock.inner.try_lock(mode).await?)) })
     }
 
-    /// The holders, then the waiters in order; at most 256.
+    /// Lists up to 256 requests: first the holders, then the waiters in order.
     ///
     /// # Errors
     /// [`Error::Coordination`] if the group does not answer.
@@ -272,10 +277,10 @@ impl Lock {
     }
 }
 
-/// A held lock. Dropping the guard releases the lock in the background.
+/// A held lock, which is released in the background when dropped.
 ///
-/// While a lock is held exclusively, at most one node gets `true` from [`is_held`](Self::is_held). But a
-/// process may be paused just after it asked, so send the [`token`](Self::token) along with each write.
+/// For an exclusive lock, [`is_held`](Self::is_held) returns `true` on at most one node. A process can be
+/// paused right after that check, so send the [`token`](Self::token) with every write.
 ///
 /// ```no_run
 /// # async fn count_stock(_: macula::FencingToken) {}
@@ -289,14 +294,14 @@ impl Lock {
 /// ```
 pub struct LockGuard {
     node: Node,
-    /// `None` once given back. Only this type's own `drop` drops it: what the compiler would add for a field is compiled in every
-    /// program, and here that is all that giving back a lock takes.
+    /// `None` once released. `ManuallyDrop` keeps the drop glue, which includes all of the release logic,
+    /// from being compiled in every application.
     inner: ManuallyDrop<Option<node::LockGuard>>,
 }
 
 impl LockGuard {
     fn held(&self) -> &node::LockGuard {
-        self.inner.as_ref().expect("only `release` and `drop` take it, and they are the last")
+        self.inner.as_ref().expect("the guard is present until it is released or dropped")
     }
 
     /// The fencing token of this grant.
@@ -304,24 +309,25 @@ impl LockGuard {
         self.held().token()
     }
 
-    /// Whether the lock is held now. Compares the lease with the clock, and sends no request.
+    /// Returns whether the lock is still held, by checking the lease locally.
     pub fn is_held(&self) -> bool {
         self.held().is_held()
     }
 
-    /// How long the lease lasts if the group does not renew it; zero once the lock is lost.
+    /// Returns the time left on the lease, or zero if the lock is lost.
     pub fn valid_for(&self) -> Duration {
         self.held().valid_for()
     }
 
-    /// Waits until the lock is lost: this node's session ended, or its lease ran out. If only the lease ran
-    /// out, [`is_held`](Self::is_held) may become true again when the group answers. Nobody else held the
-    /// lock in between.
+    /// Waits until the lock is lost, because this node's session ended or its lease expired.
+    ///
+    /// If only the lease expired, [`is_held`](Self::is_held) may become true again once the group responds.
+    /// The lock had no other holder in between.
     pub async fn lost(&self) {
         self.losing().await;
     }
 
-    /// Boxed for the reason that is given at [`Answer`].
+    /// Boxes the future so that it is compiled in this crate. See [`Answer`].
     fn losing(&self) -> BoxFuture<'_, ()> {
         self.held().lost()
     }
@@ -333,9 +339,9 @@ impl LockGuard {
     /// ends.
     pub fn release(mut self) -> Answer<()> {
         let node = self.node.clone();
-        // The guard goes along: should nobody await this, dropping it gives the lock back.
+        // The future owns the guard, so the lock is released even if the future is never awaited.
         node.on_node(async move {
-            let inner = self.inner.take().expect("only `release` and `drop` take it, and they are the last");
+            let inner = self.inner.take().expect("the guard is present until it is released or dropped");
             Ok(inner.release().await?)
         })
     }
@@ -343,7 +349,7 @@ impl LockGuard {
 
 impl Drop for LockGuard {
     fn drop(&mut self) {
-        // It sends what it has to say from the node's thread.
+        // Releasing spawns a task, which must run on the node's runtime.
         let _on_node = self.node.inner.runtime.enter();
         if let Some(inner) = self.inner.take() {
             inner.give_back();
@@ -351,8 +357,8 @@ impl Drop for LockGuard {
     }
 }
 
-/// A replicated log, from [`Node::log`]: entries in one order, each appended once. Clones share one writer,
-/// so their appends run one after the other.
+/// A replicated, totally ordered log, returned by [`Node::log`]. Clones share one writer, so their appends
+/// run sequentially.
 #[derive(Clone)]
 pub struct Log {
     node: Node,
@@ -456,8 +462,8 @@ impl Log {
         self.append_read(Some(token), Ok(entries))
     }
 
-    /// Reads one page of entries, starting at `from` or at the oldest entry that is kept. A page holds at
-    /// most 256 entries, and is empty at the end of the log.
+    /// Reads up to 256 entries, starting at `from` or at the oldest retained entry. The page is empty at the
+    /// end of the log.
     ///
     /// # Errors
     /// [`Error::Coordination`] if the group does not answer.
@@ -466,7 +472,8 @@ impl Log {
         self.node.on_node(async move { Ok(inner.read(from).await?) })
     }
 
-    /// Follows the log from an offset: first the existing entries, then new ones as they are appended.
+    /// Returns a stream of the existing entries from offset `from`, followed by new ones as they are
+    /// appended.
     pub fn tail(&self, from: LogOffset) -> LogTail {
         LogTail { log: self.clone(), inner: None, position: from }
     }
@@ -480,7 +487,7 @@ impl Log {
         self.node.on_node(async move { Ok(inner.info().await?) })
     }
 
-    /// Sets how much of the log is kept. By default a log keeps everything.
+    /// Sets the log's retention limits. By default all entries are retained.
     ///
     /// ```no_run
     /// # async fn example(log: macula::Log) -> Result<(), macula::Error> {
@@ -506,10 +513,10 @@ impl Log {
     }
 }
 
-/// A log's entries as they come, see [`Log::tail`].
+/// A stream of log entries, returned by [`Log::tail`].
 pub struct LogTail {
     log: Log,
-    /// `None` at first, and after a call whose future was dropped: then it begins anew at its position.
+    /// `None` initially and after a cancelled call. The next call then restarts from `position`.
     inner: Option<node::LogTail>,
     position: LogOffset,
 }
@@ -549,14 +556,14 @@ impl Decode for LogEntry {
     }
 }
 
-/// What the leader of an election says of itself.
+/// Decodes the value that the leader campaigned with.
 impl Decode for Leader {
     fn bytes(&self) -> &Bytes {
         &self.value
     }
 }
 
-/// What a candidate of an election says of itself.
+/// Decodes the value that the candidate campaigned with.
 impl Decode for CandidateInfo {
     fn bytes(&self) -> &Bytes {
         &self.value

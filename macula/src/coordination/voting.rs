@@ -1,4 +1,4 @@
-//! What it means for coordination that a node has no data directory, or cannot use what is there.
+//! Voter eligibility, and the health checks of a node's groups.
 
 use std::sync::atomic::Ordering;
 
@@ -8,25 +8,26 @@ use crate::checkup::judge::count;
 use crate::health::{DISK, GROUP, HealthCheck, STORE, disk_of, worst};
 use crate::{FOUNDING_ADVICE, Node, REJOIN_ADVICE, Verdict};
 
-/// What to do about it.
-const REMEDY: &str = "give it one with `NodeBuilder::data_dir` or `node.data_dir`, or set `platform.eligible` to false if that is meant";
+/// Advice for a node without a data directory.
+const REMEDY: &str =
+    "set `NodeBuilder::data_dir` or `node.data_dir`, or set `platform.eligible` to false if this is intended";
 
-/// Where to look further.
+/// Advice for problems with a group.
 const SHOWN: &str = "`macula_ctl raft status` shows the group";
 
 impl Node {
-    /// Whether this node may become a voter of the groups that keep elections, locks and logs: it has a data directory
-    /// ([`NodeBuilder::data_dir`](crate::NodeBuilder::data_dir)), since a voter must not forget what it acknowledged, and
-    /// `platform.eligible` is on.
+    /// Returns whether this node can become a voter in the groups behind elections, locks and logs.
     ///
-    /// A group withstands the loss of a node only if at least three nodes may vote.
+    /// This requires `platform.eligible` and a [data directory](crate::NodeBuilder::data_dir), because a
+    /// voter must not forget acknowledged writes. A group needs three voters to survive the loss of one.
     pub fn can_vote(&self) -> bool {
         self.data_dir().is_some() && self.config().platform.eligible
     }
 
-    /// Explains why this node does not replicate one of its [`groups`](Self::groups) as it should, and what
-    /// to do. It may have left the mesh, be unable to use its data directory, or have none while the group is
-    /// short of voters. `None` if all is well, or if there are enough other voters.
+    /// Explains why this node is not replicating one of its [`groups`](Self::groups), and how to fix that.
+    ///
+    /// The node may have left the mesh, its data directory may be unusable, or it may have none while the
+    /// group is short of voters. Returns `None` if there is no problem, or if there are enough other voters.
     pub fn unkept_group(&self, group: &RealmStatus) -> Option<String> {
         if self.inner.groups.layer.has_left(&group.realm) {
             return Some(format!("{}; {REJOIN_ADVICE}", CoordinationError::Left(group.realm.clone())));
@@ -54,7 +55,7 @@ impl Node {
         })
     }
 
-    /// How the disk, this node's part in groups, the groups of its realms, and its shared state are.
+    /// Checks the disk, the group store, each realm's group, and shared state.
     pub(crate) fn platform_checks(&self) -> Vec<HealthCheck> {
         let groups = self.groups();
         let troubles: Vec<_> = groups.iter().filter_map(|group| self.group_trouble(group)).collect();
@@ -83,7 +84,7 @@ impl Node {
         HealthCheck::warning(DISK, found, mend)
     }
 
-    /// What is wrong with a realm's group, or with this node's part in it.
+    /// Returns the most important problem of a realm's group, if any.
     fn group_trouble(&self, status: &RealmStatus) -> Option<HealthCheck> {
         let realm = &status.realm;
         if let Some(why) = self.store_trouble(status) {
@@ -110,7 +111,7 @@ impl Node {
         silence(status).or_else(|| Some(HealthCheck::warning(GROUP, self.unkept_group(status)?, SHOWN)))
     }
 
-    /// What is wrong with what this node keeps of a group, and what to do.
+    /// Describes an error in this node's store for the group, if any.
     fn store_trouble(&self, group: &RealmStatus) -> Option<String> {
         let troubles = self.inner.groups.layer.troubles();
         let (realm, why) = troubles.into_iter().find(|(realm, _)| *realm == group.realm)?;
@@ -119,12 +120,12 @@ impl Node {
         Some(format!("this node {part} the group of realm `{realm}`: {why}"))
     }
 
-    /// Nobody chose that it never votes: without a data directory it does not.
+    /// Returns whether only a missing data directory prevents this node from voting.
     fn lacks_data_dir(&self) -> bool {
         self.data_dir().is_none() && self.config().platform.eligible
     }
 
-    /// This node is about to use elections, locks or logs. The log says once what they depend on.
+    /// Warns, once per node, if coordination is used without a data directory.
     pub(crate) fn note_coordination(&self) {
         if self.lacks_data_dir() && !self.inner.groups.is_noted.swap(true, Ordering::Relaxed) {
             tracing::warn!(
@@ -135,7 +136,7 @@ impl Node {
     }
 }
 
-/// What is wrong with a group of which some voters are silent.
+/// Returns a warning if some of the group's voters are unresponsive.
 fn silence(status: &RealmStatus) -> Option<HealthCheck> {
     let realm = &status.realm;
     let silent = status.silent.len();
@@ -169,7 +170,7 @@ mod tests {
     use super::*;
     use crate::{Health, NodeBuilder};
 
-    /// Keeps the warnings of one thread.
+    /// A subscriber that records the warnings of one thread.
     #[derive(Clone, Default)]
     struct Warnings(Arc<Mutex<Vec<String>>>);
 
@@ -186,7 +187,7 @@ mod tests {
             struct Text(String);
             impl Visit for Text {
                 fn record_debug(&mut self, _field: &Field, value: &dyn Debug) {
-                    write!(self.0, "{value:?} ").expect("a string takes all");
+                    write!(self.0, "{value:?} ").expect("writing to a string cannot fail");
                 }
             }
             let mut text = Text(String::new());
@@ -197,7 +198,7 @@ mod tests {
         fn exit(&self, _span: &Id) {}
     }
 
-    /// What the log says when the node is used for coordination in all ways.
+    /// Uses an election, a lock and a log, and returns the logged warnings.
     fn warnings(node: &Node) -> Vec<String> {
         let heard = Warnings::default();
         tracing::subscriber::with_default(heard.clone(), || {
@@ -225,9 +226,12 @@ mod tests {
         let client = start(Node::builder().seed(&founder.listen_addrs()[0].to_string())).await;
         client.joined().await.unwrap();
         assert!(!founder.can_vote());
-        assert_eq!(founder.health(), Health::Healthy, "it coordinates nothing");
+        assert_eq!(founder.health(), Health::Healthy, "coordination is not in use yet");
         let said = warnings(&founder);
-        assert!(said.len() == 1 && said[0].contains("NodeBuilder::data_dir"), "once: {said:?}");
+        assert!(
+            said.len() == 1 && said[0].contains("NodeBuilder::data_dir"),
+            "expected one warning: {said:?}"
+        );
 
         founder.log("orders").unwrap().append("one").await.unwrap();
         client.log("orders").unwrap().append("two").await.unwrap();

@@ -1,5 +1,7 @@
-//! The last events of a node. Each layer has a place of its own, so that one in which much happens, maybe because another node wants it to,
-//! does not push out what happened in others.
+//! A bounded history of a node's events.
+//!
+//! Each layer has its own buffer, so a flood in one layer, which a peer could cause, does not evict the
+//! events of the others.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -11,20 +13,20 @@ use tokio::sync::watch;
 
 use super::{Layer, NodeEvent};
 
-/// Events of each layer that are kept.
+/// Maximum number of events retained per layer.
 const KEPT_MAX: usize = 150;
 
-/// The longest value of a field, in bytes: it may come from another node.
+/// Maximum length of a field's value in bytes. Values may come from peers.
 const VALUE_BYTES_MAX: usize = 512;
 
-/// A node's events. Clones are the same.
+/// A node's recent events. Clones share the history.
 #[derive(Clone, Default)]
 pub(crate) struct Feed(Arc<Shared>);
 
 #[derive(Default)]
 struct Shared {
     kept: Mutex<Kept>,
-    /// The number of the next event: changes with each one.
+    /// The sequence number of the next event, which receivers watch for changes.
     latest: watch::Sender<u64>,
     clock: SystemClock,
 }
@@ -36,14 +38,14 @@ struct Kept {
 }
 
 impl Feed {
-    /// For what happens in a layer and is told outside of it.
+    /// Creates an event source whose events are attributed to `layer`.
     pub(crate) fn events(&self, layer: Layer) -> Events {
         let events = Events::default();
         self.follow(layer, &events);
         events
     }
 
-    /// Takes in all that happens in a layer from now on.
+    /// Records all future events of `events` under `layer`.
     pub(crate) fn follow(&self, layer: Layer, events: &Events) {
         let feed = self.clone();
         events.listen(move |event| feed.push(layer, event));
@@ -63,11 +65,11 @@ impl Feed {
             events.pop_front();
         }
         events.push_back(Arc::new(NodeEvent { number, at, layer, severity, name, text, fields }));
-        // Under the lock, so that it only grows.
+        // Publish under the lock, so that the number never decreases.
         self.0.latest.send_replace(number + 1);
     }
 
-    /// The kept events from a number on, in order, and the number of the next one.
+    /// Returns the retained events from `number` onwards in order, and the number of the next event.
     pub(super) fn since(&self, number: u64) -> (Vec<Arc<NodeEvent>>, u64) {
         let kept = self.0.kept.lock();
         let is_wanted = |event: &&Arc<NodeEvent>| event.number >= number;
@@ -118,7 +120,7 @@ mod tests {
         let (kept, next) = feed.since(0);
         assert_eq!((kept.len(), next), (KEPT_MAX + 2, 1_002));
         assert_eq!((kept[0].layer, kept[0].number), (Layer::Rpc, 0));
-        assert_eq!(kept[1].fields, [("peer", "850".to_owned())], "the last ones are kept");
+        assert_eq!(kept[1].fields, [("peer", "850".to_owned())], "the newest events should be retained");
         assert_eq!(kept[KEPT_MAX + 1].fields[0].1.len(), VALUE_BYTES_MAX);
     }
 
@@ -139,7 +141,7 @@ mod tests {
         }
         report!(quiet, Info, "last", "last");
         closed.cancel();
-        assert_eq!(events.recv().await.unwrap().name, "last", "nothing is lost at the end");
+        assert_eq!(events.recv().await.unwrap().name, "last", "pending events should survive closing");
         assert_eq!(events.recv().await.unwrap_err(), EventError::Closed);
     }
 }

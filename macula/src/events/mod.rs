@@ -1,4 +1,4 @@
-//! What happened to a node: the last events of each of its layers, and those that follow.
+//! A node's event stream, with a short history for each layer.
 //!
 //! ```text
 //!   transport ─┐
@@ -7,7 +7,7 @@
 //!   node ──────┘                           └─► the last 150 of each layer
 //! ```
 //!
-//! Single messages and calls are no events of a node: they are in the log at level `trace` or `debug`, and are counted.
+//! Individual messages and calls are not events. They are counted, and logged at level `trace` or `debug`.
 
 mod feed;
 
@@ -25,13 +25,13 @@ use crate::Node;
 
 pub(crate) use feed::Feed;
 
-/// The part of a node in which something happened.
+/// The layer that reported an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]
 pub enum Layer {
     /// Connections to other nodes.
     Transport,
-    /// Who is alive.
+    /// Failure detection and the member list.
     Membership,
     /// The distributed hash table.
     Directory,
@@ -43,14 +43,14 @@ pub enum Layer {
     Coordination,
     /// Shared state.
     State,
-    /// Clients that are no nodes.
+    /// MQTT, HTTP and WebSocket clients.
     Gateway,
-    /// Everything else: its tasks, policy, certificates, and its way into a mesh.
+    /// The node itself, including its tasks, policy, certificates and join attempts.
     Node,
 }
 
 impl Layer {
-    /// All of them.
+    /// All layers.
     pub const ALL: [Self; 9] = [
         Self::Transport,
         Self::Membership,
@@ -63,7 +63,7 @@ impl Layer {
         Self::Node,
     ];
 
-    /// Its name, as the node's tasks have it.
+    /// Returns the layer's name, which matches the name of its task.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Transport => "transport",
@@ -85,7 +85,7 @@ impl fmt::Display for Layer {
     }
 }
 
-/// There is no layer of this name.
+/// An error from parsing the name of a [`Layer`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "there is no layer `{0}`: expected transport, membership, directory, pubsub, rpc, coordination, state, gateway or node"
@@ -100,33 +100,33 @@ impl FromStr for Layer {
     }
 }
 
-/// Something that happened to a node.
+/// An event reported by one of a node's layers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct NodeEvent {
-    /// Its number among the node's events since the start. Whoever misses one misses an event.
+    /// Consecutive sequence number since the node started. A gap means that events were missed.
     pub number: u64,
-    /// When it happened, by this node's wall clock.
+    /// The time of the event on this node's wall clock.
     pub at: UnixMillis,
     /// The part of the node that reported it.
     pub layer: Layer,
-    /// How much it matters.
+    /// The event's severity.
     pub severity: Severity,
-    /// What programs know it by, as in `member_dead`. It stays the same in later releases.
+    /// A machine-readable name such as `member_dead`, which is stable across releases.
     pub name: &'static str,
-    /// The same for people.
+    /// A human-readable description.
     pub text: &'static str,
-    /// What it is about, by name. Some of it comes from other nodes and from users.
+    /// Named details of the event. Values may come from peers and users.
     pub fields: Vec<(&'static str, String)>,
 }
 
-/// A node's events: the last ones that it kept, then all that follow. Whoever reads too slowly is told how many were lost.
+/// A receiver of a node's recent and future events. A slow receiver gets [`EventError::Lagged`].
 #[derive(Debug)]
 pub struct NodeEvents {
     feed: Feed,
     latest: watch::Receiver<u64>,
     closed: CancellationToken,
-    /// The number of the first event that was not fetched.
+    /// The sequence number of the first event that has not been fetched.
     position: u64,
     at_hand: VecDeque<Arc<NodeEvent>>,
 }
@@ -141,8 +141,8 @@ impl NodeEvents {
     /// Waits for the next event. Cancel-safe.
     ///
     /// # Errors
-    /// [`EventError::Lagged`] if events were lost, after which others follow; [`EventError::Closed`] once the node is down and all were
-    /// received.
+    /// [`EventError::Lagged`] if events were lost, in which case more may follow. [`EventError::Closed`] once
+    /// the node has stopped and all events were received.
     pub async fn recv(&mut self) -> Result<Arc<NodeEvent>, EventError> {
         loop {
             if let Some(event) = self.try_recv()? {
@@ -153,16 +153,16 @@ impl NodeEvents {
             }
             tokio::select! {
                 () = self.closed.cancelled() => {}
-                // The sender lives as long as the feed, which this has.
+                // This cannot fail, because `self.feed` owns the sender.
                 _ = self.latest.changed() => {}
             }
         }
     }
 
-    /// The next event if there is one already.
+    /// Returns the next event without waiting, if there is one.
     ///
     /// # Errors
-    /// [`EventError::Lagged`] if events were lost, after which others follow.
+    /// [`EventError::Lagged`] if events were lost, in which case more may follow.
     pub fn try_recv(&mut self) -> Result<Option<Arc<NodeEvent>>, EventError> {
         if self.at_hand.is_empty() {
             let (events, next) = self.feed.since(self.position);
@@ -178,7 +178,7 @@ impl NodeEvents {
 }
 
 impl Node {
-    /// What happened to this node: the last 150 events of each [`Layer`], and then those that follow.
+    /// Returns a receiver of the last 150 events of each [`Layer`], followed by all future events.
     ///
     /// ```
     /// # #[tokio::main]

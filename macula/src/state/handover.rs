@@ -8,11 +8,11 @@ use super::wiring::is_keeper;
 use crate::Node;
 
 impl Node {
-    /// Returns the failure of the handover during the last [`shutdown`](Self::shutdown) or [`leave`](Self::leave), if there
-    /// was one.
+    /// Returns the error of the handover during the last [`shutdown`](Self::shutdown) or
+    /// [`leave`](Self::leave), if it failed.
     ///
-    /// The objects that it counts are still in this node's data directory, and return to the mesh with the node. It is no
-    /// failure if the node was alone, or if all members stopped together.
+    /// The affected objects remain in this node's data directory, and return to the mesh with the node. The
+    /// handover does not fail if the node was alone, or if all members stopped together.
     ///
     /// ```
     /// # #[tokio::main]
@@ -31,7 +31,7 @@ impl Node {
 
     /// Hands this node's objects to their next replicas, and records the outcome.
     pub(crate) async fn hand_over_state(&self) {
-        // It has nobody to hand anything to, and the outcome of its departure still applies.
+        // A node that has left has no peers, and the outcome of its earlier handover still applies.
         if self.has_left() {
             return;
         }

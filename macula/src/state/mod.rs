@@ -1,4 +1,6 @@
-//! Shared state, as applications use it.
+//! Shared state: registers, counters, sets and maps that are replicated as CRDTs.
+//!
+//! Start with [`Node::state`].
 
 mod handover;
 mod health;
@@ -18,7 +20,7 @@ pub(crate) use wiring::{KEEPER_TAG, keeper_tag, layer};
 
 use crate::{Answer, Error, Node};
 
-/// So long after its start, a node waits for others before it opens an object.
+/// Maximum time after startup for which opening an object waits for the node to join.
 const ARRIVAL_MAX: Duration = Duration::from_secs(2);
 
 /// Shared state: values that every node may change at any time, even while it is cut off. Replicas that have
@@ -64,8 +66,9 @@ impl Node {
     }
 }
 
-/// The shared state of a realm, from [`Node::state`]. Five nodes store each object: its *keepers*. Every node
-/// that has the object open holds a replica too.
+/// The shared state of a realm, returned by [`Node::state`].
+///
+/// Five replica nodes store each object. Every node that has the object open holds an additional copy.
 #[derive(Clone)]
 pub struct State {
     node: Node,
@@ -120,11 +123,10 @@ impl State {
         self.node.on_node_with(id, move |id| async move { Ok(of(state.open_here(id).await?)) })
     }
 
-    /// Opens an object of any kind. One that does not exist yet is empty. This node receives the object's
-    /// changes until the last clone of the handle is dropped.
+    /// Opens an object of any kind, which is empty if it does not exist yet. This node receives its changes
+    /// until the last clone of the handle is dropped.
     ///
-    /// Returns once this node has the keepers' state of the object. If they do not answer within 2 s, it
-    /// returns with the local state.
+    /// Waits up to 2 s for the replicas to send their state, and then continues with the local state.
     ///
     /// # Errors
     /// [`Error::State`] if the node is not in the realm, the policy forbids it, or the kind is
@@ -135,7 +137,7 @@ impl State {
     }
 
     async fn open_here(self, id: ObjectId) -> Result<Shared, Error> {
-        // Before it has met others, a node that was just started takes itself for the only one.
+        // Until it has joined, a new node would consider itself the only replica.
         self.node.inner.presence.arrived_at_best(ARRIVAL_MAX.saturating_sub(self.node.uptime())).await;
         let inner = self.node.inner.groups.state.open(self.realm, id).await?;
         Ok(Shared { node: self.node, inner, copies: 0 })
@@ -153,7 +155,7 @@ impl State {
         node.on_node(async move { Ok(layer.objects(&realm, &prefix, content_max).await?) })
     }
 
-    /// How much of the realm's shared state this node holds.
+    /// Returns statistics about this node's share of the realm's state.
     ///
     /// # Errors
     /// [`Error::State`] if the node is not in the realm.
@@ -171,13 +173,13 @@ pub struct Shared {
 }
 
 impl Shared {
-    /// Its name and kind.
+    /// Returns the object's name and kind.
     pub fn id(&self) -> &ObjectId {
         self.inner.id()
     }
 
-    /// Makes each change through this handle wait until it is also on the disks of `copies` other keepers. At
-    /// most 4; default 0.
+    /// Makes each change through this handle wait until `copies` other replicas have written it to disk. The
+    /// maximum is 4, and the default is 0.
     #[must_use]
     pub fn on_keepers(self, copies: usize) -> Self {
         Self { copies, ..self }
@@ -195,8 +197,7 @@ impl Shared {
         self.node.on_node(async move { Ok(inner.edit(edit, copies).await?) })
     }
 
-    /// Deletes the object on all nodes, along with concurrent changes of others. It can be used again, and is
-    /// empty then.
+    /// Deletes the object on all nodes, including concurrent changes. If it is used again, it starts empty.
     ///
     /// # Errors
     /// As [`edit`](Self::edit).
@@ -206,28 +207,28 @@ impl Shared {
         self.node.on_node(async move { Ok(inner.delete(copies).await?) })
     }
 
-    /// The object's content, as this node knows it.
+    /// Returns the local copy of the object's content.
     pub fn view(&self) -> View {
         self.inner.view(&[])
     }
 
-    /// The content of a field of a map. `fields` is the path to it: each field's name and kind.
+    /// Returns the content of a nested map field. `fields` is the path to it, as names and kinds.
     pub fn view_in(&self, fields: &[(String, Kind)]) -> View {
         self.inner.view(fields)
     }
 
-    /// Whether the object has any content; with `fields`, whether that field of a map has.
+    /// Returns whether the object, or the map field at the path `fields`, has any content.
     pub fn exists(&self, fields: &[(String, Kind)]) -> bool {
         self.inner.exists(fields)
     }
 
-    /// Whether the set has an element. With `fields`, it looks at the set in that field of a map.
+    /// Returns whether the set, or the set at the path `fields` of a map, contains `element`.
     pub fn contains(&self, fields: &[(String, Kind)], element: impl AsRef<[u8]>) -> bool {
         self.inner.contains(fields, element.as_ref())
     }
 
-    /// Follows the object: first its current content, then its content after each local or remote change.
-    /// Changes in quick succession may be reported as one.
+    /// Returns a stream of the current content, followed by the content after each local or remote change.
+    /// Changes in quick succession may be merged.
     pub fn changes(&self) -> Changes<View> {
         let shared = self.clone();
         self.watch(move || shared.view())

@@ -1,4 +1,4 @@
-//! The kinds of shared objects, each with its own methods. In a map they are found by the names of their fields.
+//! Typed handles to shared objects and to the fields of maps.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::ready;
@@ -13,15 +13,15 @@ use tokio_util::sync::CancellationToken;
 use super::Shared;
 use crate::{Answer, CodecError, Decode, IntoEntry, Node};
 
-/// Whoever follows an object leaves the node so many times as long for others as it took to read it, but no longer than this. It matters only
-/// where there are tens of thousands of elements, which nobody else can change meanwhile.
+/// After a slow read, a watcher pauses for this multiple of the read's duration, up to `REST_MAX`. Reading
+/// blocks writers, which matters for objects with tens of thousands of elements.
 const REST: u32 = 9;
 const REST_MAX: Duration = Duration::from_secs(2);
 
-/// What takes no longer than this to read holds up nobody.
+/// Reads up to this duration need no pause.
 const SHORT: Duration = Duration::from_millis(1);
 
-/// The content of an object after each change; see [`Shared::changes`].
+/// A stream of an object's content after each change, returned by [`Shared::changes`].
 ///
 /// ```
 /// # #[tokio::main]
@@ -56,7 +56,8 @@ impl<T> Changes<T> {
     pub async fn next(&mut self) -> Option<T> {
         let rest = self.not_before.saturating_duration_since(Instant::now());
         if !rest.is_zero() {
-            // The node has timers, and whoever calls this may have none. That it ends meanwhile is noticed below.
+            // Sleep on the node's runtime, because the caller's may have no timers. A shutdown is detected
+            // below.
             let pause = async move {
                 sleep(rest).await;
                 Ok(())
@@ -78,18 +79,18 @@ impl<T> Changes<T> {
     }
 }
 
-/// Values of registers, and elements of sets.
+/// Decodes register values and set elements.
 impl Decode for Bytes {
     fn bytes(&self) -> &Bytes {
         self
     }
 }
 
-/// An object, or what is in a field of a map.
+/// A whole object, or a field nested in a map.
 #[derive(Clone)]
 struct Place {
     shared: Shared,
-    /// The fields that lead to it, with the kinds of what is in them.
+    /// The path to the field, as names and kinds. Empty for a whole object.
     way: Vec<(String, Kind)>,
 }
 
@@ -137,13 +138,13 @@ macro_rules! objects {
                 Self(Place::whole(shared))
             }
 
-            /// The underlying object; for a field, the outermost map.
+            /// Returns the underlying object, which for a field is the outermost map.
             pub const fn shared(&self) -> &Shared {
                 &self.0.shared
             }
 
-            /// Makes each change through this handle wait until it is also on the disks of `copies` other
-            /// keepers. At most 4; default 0.
+            /// Makes each change through this handle wait until `copies` other replicas have written it to
+            /// disk. The maximum is 4, and the default is 0.
             #[must_use]
             pub fn on_keepers(mut self, copies: usize) -> Self {
                 self.0.shared.copies = copies;
@@ -159,7 +160,7 @@ objects! {
     /// A multi-value register. It keeps all concurrently written values, until a node that has seen them
     /// writes again.
     Values;
-    /// A counter. Each change counts exactly once, whatever happens to the network.
+    /// A counter in which each change counts exactly once, despite retries and partitions.
     Counter;
     /// A set of texts or other values. If an element is added and removed concurrently, it stays.
     Set;
@@ -193,12 +194,12 @@ impl Register {
         self.0.edit(Edit::Clear)
     }
 
-    /// Its value, if it has one.
+    /// Returns the value, if there is one.
     pub fn get(&self) -> Option<Bytes> {
         Self::read(self.0.view())
     }
 
-    /// Its value now, then after each change.
+    /// Returns a stream of the current value and all later ones.
     pub fn changes(&self) -> Changes<Option<Bytes>> {
         self.0.changes(Self::read)
     }
@@ -225,12 +226,12 @@ impl Values {
         self.0.edit(Edit::Clear)
     }
 
-    /// Its values: several if they were written at the same time, the newest first.
+    /// Returns the values, newest first. There are several if they were written concurrently.
     pub fn get(&self) -> Vec<Bytes> {
         Self::read(self.0.view())
     }
 
-    /// Its values now, then after each change.
+    /// Returns a stream of the current values and all later ones.
     pub fn changes(&self) -> Changes<Vec<Bytes>> {
         self.0.changes(Self::read)
     }
@@ -249,12 +250,12 @@ impl Counter {
         self.0.edit(Edit::Count(by))
     }
 
-    /// Its value, as this node knows it.
+    /// Returns the value of the local copy.
     pub fn value(&self) -> i64 {
         Self::read(self.0.view())
     }
 
-    /// Its value now, then after each change.
+    /// Returns a stream of the current value and all later ones.
     pub fn changes(&self) -> Changes<i64> {
         self.0.changes(Self::read)
     }
@@ -273,7 +274,7 @@ impl Set {
         self.0.edit_with(element.into_entry(), |element| Edit::Insert(vec![element]))
     }
 
-    /// Adds elements in one go: all of them, or none if one is too long.
+    /// Adds several elements atomically. If one is too long, none is added.
     ///
     /// # Errors
     /// As [`add`](Self::add).
@@ -292,17 +293,17 @@ impl Set {
         self.0.edit_with(element.into_entry(), |element| Edit::Remove(vec![element]))
     }
 
-    /// Whether it has an element.
+    /// Returns whether the set contains `element`.
     pub fn contains(&self, element: impl AsRef<[u8]>) -> bool {
         self.0.shared.inner.contains(&self.0.way, element.as_ref())
     }
 
-    /// All elements, as this node knows them.
+    /// Returns all elements of the local copy.
     pub fn members(&self) -> BTreeSet<Bytes> {
         Self::read(self.0.view())
     }
 
-    /// All elements now, then after each change.
+    /// Returns a stream of the current elements and the elements after each change.
     pub fn changes(&self) -> Changes<BTreeSet<Bytes>> {
         self.0.changes(Self::read)
     }
@@ -312,7 +313,7 @@ impl Set {
     }
 }
 
-/// The name of a field has at most 255 bytes, of any characters. Maps may be nested eight deep.
+/// Field names can contain any characters, up to 255 bytes. Maps can be nested eight levels deep.
 impl Map {
     /// The register in a field.
     #[must_use]
@@ -344,7 +345,7 @@ impl Map {
         Self(self.0.field(field, Kind::Map))
     }
 
-    /// Removes a field with all that is in it, of whatever kind.
+    /// Removes a field of any kind, with all of its content.
     ///
     /// # Errors
     /// As [`Shared::edit`].
@@ -357,7 +358,7 @@ impl Map {
         Self::read(self.0.view())
     }
 
-    /// What is in the fields now, then after each change.
+    /// Returns a stream of the current fields and the fields after each change.
     pub fn changes(&self) -> Changes<BTreeMap<(String, Kind), View>> {
         self.0.changes(Self::read)
     }
@@ -377,7 +378,7 @@ mod tests {
         let (sender, mut changed) = watch::channel(());
         changed.mark_changed();
         let reading = Duration::from_millis(20);
-        let read = move || std::thread::sleep(reading); // tidy: allow(sleep): it stands for reading many elements
+        let read = move || std::thread::sleep(reading); // tidy: allow(sleep): simulates reading a large object
         let mut changes = Changes::new(changed, node.clone(), Box::new(read));
         assert!(changes.next().await.is_some());
         let begun = Instant::now();

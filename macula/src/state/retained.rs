@@ -1,4 +1,4 @@
-//! Retained values as shared state: pub/sub knows what they are, and the platform keeps them.
+//! Stores the retained values of pub/sub in shared state.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use super::KEEPER_TAG;
 use crate::core::{Around, Core};
 use crate::layers::AnyDirectory;
 
-/// Has retained values kept in shared state.
+/// Makes pub/sub store its retained values in `state`.
 pub(crate) fn share_retained(core: &Core, state: &SharedState, gate: Arc<dyn Gate>) {
     let reader = KeptReader::new(gate, Arc::new(Ed25519Verifier));
     state.with_proofs(Arc::new(Signatures(reader.clone())));
@@ -24,7 +24,7 @@ pub(crate) fn share_retained(core: &Core, state: &SharedState, gate: Arc<dyn Gat
     core.pubsub.keep_in(Arc::new(RetainedValues { state, around, directory }), reader);
 }
 
-/// Who wrote a retained value is who signed it.
+/// Authenticates the writer of a retained value by its signature.
 struct Signatures(KeptReader);
 
 impl Proofs for Signatures {
@@ -88,14 +88,14 @@ impl LastValues for RetainedValues {
         })
     }
 
-    /// All that know shared state say so, whether or not they keep any.
+    /// Nodes that support shared state always have the tag, even if they store no replicas.
     fn has_older_members(&self) -> bool {
         let is_older = |member: &Member| member.state.is_present() && !member.tags.contains_key(KEEPER_TAG);
         self.around.membership.supports_tags() && self.around.membership.members().iter().any(is_older)
     }
 
     fn directory_records(&self) -> Keeping<'_, Vec<wire::Signed>> {
-        // A directory that is shut down has none.
+        // A directory that has shut down has no records.
         Box::pin(async {
             let Some(kademlia) = self.directory.as_kademlia() else { return Vec::new() };
             kademlia.persistent_records().await.unwrap_or_default()

@@ -1,4 +1,4 @@
-//! How a node has its part in shared state: a file, and a word to the others that it keeps some of theirs.
+//! Creates the shared state layer, and advertises which nodes store replicas.
 
 use std::sync::Arc;
 
@@ -14,15 +14,17 @@ use crate::core::{Around, Core, StateFrames};
 use crate::data_dir::DataDir;
 use crate::thread::Extras;
 
-/// The tag with which a node says that it keeps shared state, and of which realms. Nodes of version 0.1.0 pass it on like any other, and show it.
+/// The tag that lists the realms whose shared state a node stores. Nodes of version 0.1.0 forward and display
+/// it as an ordinary tag.
 pub(crate) const KEEPER_TAG: &str = "@state";
 
-/// What its value begins with: whether the state outlives the process. `NOT_KEPT` is all that a node says which knows shared state and keeps none.
+/// The first character of the tag's value says whether replicas are durable. `NOT_KEPT` is the whole value of
+/// a node that stores none.
 const ON_DISK: char = 'd';
 const IN_MEMORY: char = 'm';
 const NOT_KEPT: &str = "n";
 
-/// A realm takes so many characters there.
+/// Length of a realm's hash in the tag.
 const REALM_CHARS: usize = 4;
 
 pub(crate) fn layer(
@@ -46,7 +48,7 @@ pub(crate) fn layer(
     SharedState::new(environment, config.node.realms.clone(), &limits)
 }
 
-/// What a node says of itself.
+/// Returns the value of this node's tag.
 pub(crate) fn keeper_tag(config: &Config, is_durable: bool) -> String {
     if !config.state.keep {
         return NOT_KEPT.into();
@@ -56,14 +58,14 @@ pub(crate) fn keeper_tag(config: &Config, is_durable: bool) -> String {
     std::iter::once(kind.to_string()).chain(realms).collect()
 }
 
-/// Realms that are told apart by chance: of a million pairs, one is not.
+/// Returns a short hash of a realm's name. A collision only makes a node appear to store an additional realm.
 fn short(realm: &Realm) -> String {
     let mut text = Key::derive("state-realm", realm, "").to_string();
     text.truncate(REALM_CHARS);
     text
 }
 
-/// Whether a node with these tags keeps shared state of a realm, and if so, whether on a disk.
+/// Returns whether a node's replicas of a realm are durable, or `None` if it stores none.
 fn keeps(tags: &Tags, realm: &str) -> Option<bool> {
     let said = tags.get(KEEPER_TAG)?;
     let (kind, realms) = said.split_at_checked(1)?;
@@ -71,7 +73,7 @@ fn keeps(tags: &Tags, realm: &str) -> Option<bool> {
     is_named.then_some(kind.starts_with(ON_DISK))
 }
 
-/// Returns whether a node with these tags keeps shared state of any realm.
+/// Returns whether a node with these tags stores shared state of any realm.
 pub(super) fn is_keeper(tags: &Tags) -> bool {
     tags.get(KEEPER_TAG).is_some_and(|said| said != NOT_KEPT)
 }
@@ -82,7 +84,7 @@ impl StatePeers for Around {
         let keeper = |member: &Member| {
             // Without tags, all nodes assume that every member stores replicas, in memory only.
             let is_durable = self.membership.supports_tags() && keeps(&member.tags, &realm)?;
-            // Whoever has left is alone, and keeps what it has.
+            // A node that has left remains the replica of its own objects.
             let is_there = member.state.is_present() || member.id() == self.transport.local().id;
             is_there.then(|| (Keeper { node: member.id(), is_durable }, member.instance))
         };
@@ -91,7 +93,7 @@ impl StatePeers for Around {
 
     fn failed_keepers(&self, realm: &Realm) -> Vec<NodeId> {
         let realm = short(realm);
-        // A member that left in order has no tags.
+        // Members that left gracefully have no tags.
         let gone = self.membership.gone_members();
         let was_replica = |member: &&Member| match self.membership.supports_tags() {
             true => keeps(&member.tags, &realm).is_some(),

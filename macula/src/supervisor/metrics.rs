@@ -1,4 +1,4 @@
-//! What supervision counts.
+//! Metrics of task supervision.
 
 use std::sync::Arc;
 
@@ -8,10 +8,10 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
-/// Which task.
+/// The label that identifies a task.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub struct TaskLabel {
-    /// Its name.
+    /// The task's name.
     pub task: Arc<str>,
 }
 
@@ -22,14 +22,14 @@ pub struct SupervisorMetrics {
     pub failures: Family<TaskLabel, Counter>,
     /// Restarts, by task.
     pub restarts: Family<TaskLabel, Counter>,
-    /// Tasks that run or are about to run again.
+    /// Number of tasks that are running or restarting.
     pub running: Gauge,
-    /// Tasks that failed too often and stay down.
+    /// Number of tasks that exceeded their restart limit.
     pub failed: Gauge,
 }
 
 impl SupervisorMetrics {
-    /// Shows the counters of a task before they count: whoever watches how much they grow does not see the first step otherwise.
+    /// Creates a task's counters at zero, because rate queries would otherwise miss the first increment.
     pub(super) fn show(&self, task: &Arc<str>) {
         let label = TaskLabel { task: task.clone() };
         for counters in [&self.failures, &self.restarts] {
@@ -37,12 +37,12 @@ impl SupervisorMetrics {
         }
     }
 
-    /// Makes them known to a registry.
+    /// Adds the metrics to a registry.
     pub fn register(&self, registry: &mut Registry) {
         let registry = registry.sub_registry_with_prefix("supervisor");
         registry.register("task_failures", "Failures of tasks", self.failures.clone());
         registry.register("task_restarts", "Restarts of tasks", self.restarts.clone());
-        registry.register("tasks_running", "Tasks that run or are about to", self.running.clone());
-        registry.register("tasks_failed", "Tasks that failed too often and stay down", self.failed.clone());
+        registry.register("tasks_running", "Tasks that are running or restarting", self.running.clone());
+        registry.register("tasks_failed", "Tasks that exceeded their restart limit", self.failed.clone());
     }
 }

@@ -1,4 +1,4 @@
-//! One monitor watches one task.
+//! The loop that runs and restarts one task.
 
 use std::any::Any;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use super::metrics::TaskLabel;
 use super::restart::{Intensity, Verdict};
 use super::{Factory, Failure, Hook, RestartPolicy, Shared, TaskEvent, TaskEventKind, TaskState};
 
-/// Most bytes of a panic's message that are kept.
+/// Maximum length of a recorded panic message, in bytes.
 const MESSAGE_BYTES_MAX: usize = 512;
 
 pub(super) struct Monitor {
@@ -27,7 +27,7 @@ pub(super) struct Monitor {
 }
 
 impl Monitor {
-    /// Runs the task until it is stopped or given up.
+    /// Runs the task until it is stopped or exceeds its restart limit.
     pub(super) async fn run(self) {
         let mut intensity = Intensity::new(self.policy);
         let mut restarted = false;
@@ -47,11 +47,11 @@ impl Monitor {
         self.end(end);
     }
 
-    /// One life of the task. `None` if it ended because it was told to.
+    /// Runs the task once. Returns its failure, or `None` if it stopped on request.
     async fn run_once(&self, restarted: bool) -> Option<Failure> {
         let factory = self.factory.clone();
         let stop = self.stop.clone();
-        // The factory is called within the task, so that its own panic is the task's.
+        // Call the factory inside the task, so that a panic in it counts as a failure of the task.
         let mut task = AbortOnDropHandle::new(tokio::spawn(async move { factory(stop).await }));
         self.started(task.abort_handle(), restarted);
         let hook = self.hook.as_ref().filter(|_| restarted).cloned();
@@ -70,7 +70,7 @@ impl Monitor {
                     hook = None;
                     if let Err(error) = end {
                         task.abort();
-                        // Its own end says nothing more: the replay is what failed.
+                        // Report the hook's failure rather than the abort.
                         let _aborted = task.await;
                         let panic = error.try_into_panic();
                         return Some(panic.map_or(Failure::Killed, |panic| Failure::HookPanicked(message(&*panic))));
@@ -118,7 +118,7 @@ impl Monitor {
         self.tell(TaskEventKind::Failed(failure.clone()));
     }
 
-    /// Waits before a restart; `false` if the task was told to stop meanwhile.
+    /// Waits before a restart. Returns `false` if the task was asked to stop in the meantime.
     async fn pause(&self, pause: Duration, failure: &Failure) -> bool {
         tracing::debug!(task = %self.name, ?pause, %failure, "restarting after a pause");
         self.change(TaskState::Restarting, |_| {});
@@ -159,7 +159,7 @@ impl Monitor {
     }
 
     fn tell(&self, kind: TaskEventKind) {
-        // Nobody has to listen.
+        // Sending fails only if there are no subscribers.
         let _listeners = self.shared.events.send(TaskEvent { task: self.name.clone(), kind });
     }
 

@@ -1,4 +1,4 @@
-//! When to restart a failed task, and when to give up: a pure decision.
+//! Restart limits and backoff.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -6,17 +6,17 @@ use std::time::Duration;
 use macula_proto::Timestamp;
 use rand::{Rng, RngExt};
 
-/// How much failure a task is forgiven.
+/// The restart limit and backoff of a task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RestartPolicy {
-    /// Most restarts within `window`; one failure more and the task stays down. Default 5.
+    /// Maximum number of restarts within `window`, after which the task stays down. Defaults to 5.
     pub restarts_max: u32,
-    /// See `restarts_max`. Default 10 s.
+    /// The period over which restarts are counted. Defaults to 10 s.
     pub window: Duration,
-    /// Pause before the first restart in a window; doubles with each further one, and half to all of it is
-    /// waited. Default 10 ms: a driver that is gone holds up its whole layer.
+    /// Backoff before the first restart in a window. It doubles with each restart, and jitter shortens it by
+    /// up to half. Defaults to 10 ms, because a layer stalls while its task is down.
     pub backoff_min: Duration,
-    /// Longest such pause. Default 1 s: five restarts must fit into the window.
+    /// Maximum backoff. Defaults to 1 s, so that five restarts fit in the window.
     pub backoff_max: Duration,
 }
 
@@ -31,16 +31,16 @@ impl Default for RestartPolicy {
     }
 }
 
-/// What to do about a failure.
+/// The response to a failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
-    /// Start it again after this pause.
+    /// Restart the task after this delay.
     Restart(Duration),
-    /// It fails too often: leave it down.
+    /// Leave the task down.
     GiveUp,
 }
 
-/// One task's recent restarts. Holds at most `restarts_max` times.
+/// The times of a task's recent restarts, at most `restarts_max` of them.
 #[derive(Debug)]
 pub(super) struct Intensity {
     policy: RestartPolicy,
@@ -52,7 +52,7 @@ impl Intensity {
         Self { policy, restarts: VecDeque::new() }
     }
 
-    /// The task failed at `now`.
+    /// Records a failure at `now` and decides whether to restart.
     pub(super) fn on_failure(&mut self, now: Timestamp, rng: &mut impl Rng) -> Verdict {
         while self.restarts.front().is_some_and(|earlier| now.since(*earlier) > self.policy.window) {
             self.restarts.pop_front();

@@ -1,4 +1,4 @@
-//! Stopping in order: one stage after the other, each with a deadline.
+//! A shutdown sequence with a deadline for each stage.
 
 use std::fmt;
 use std::future::Future;
@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout};
 
-/// An ordered shutdown. Stages run one after the other; one that takes too long is dropped, and the next begins.
+/// An ordered shutdown. Stages run sequentially, and a stage that misses its deadline is dropped.
 ///
 /// ```
 /// use std::time::Duration;
@@ -24,7 +24,7 @@ use tokio::time::{Instant, timeout};
 /// # Ok::<(), std::io::Error>(())
 /// ```
 #[derive(Default)]
-#[must_use = "nothing stops before `run`"]
+#[must_use = "no stage runs until `run` is called"]
 pub struct Shutdown<'a> {
     stages: Vec<Stage<'a>>,
 }
@@ -35,24 +35,25 @@ struct Stage<'a> {
     work: Pin<Box<dyn Future<Output = ()> + Send + 'a>>,
 }
 
-/// How one stage went.
+/// The outcome of one shutdown stage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StageReport {
-    /// Its name.
+    /// The stage's name.
     pub name: &'static str,
-    /// How long it took.
+    /// The stage's duration.
     pub took: Duration,
-    /// Whether it ended by itself, within its deadline.
+    /// Whether the stage completed before its deadline.
     pub finished: bool,
 }
 
 impl<'a> Shutdown<'a> {
-    /// No stages yet.
+    /// Creates a shutdown without stages.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Adds the next stage. Its work begins once all earlier stages are over, and is dropped at its deadline.
+    /// Appends a stage. `work` is first polled after all earlier stages have ended, and is dropped at its
+    /// deadline.
     pub fn stage(
         mut self,
         name: &'static str,
@@ -63,7 +64,7 @@ impl<'a> Shutdown<'a> {
         self
     }
 
-    /// Runs all stages and says how they went.
+    /// Runs all stages and returns their outcomes.
     pub async fn run(self) -> Vec<StageReport> {
         let mut reports = Vec::with_capacity(self.stages.len());
         for Stage { name, deadline, work } in self.stages {
@@ -73,7 +74,7 @@ impl<'a> Shutdown<'a> {
             if finished {
                 tracing::debug!(stage = name, ?took, "shutdown stage done");
             } else {
-                tracing::warn!(stage = name, ?deadline, "shutdown stage did not end in time; going on");
+                tracing::warn!(stage = name, ?deadline, "shutdown stage did not end in time; continuing");
             }
             reports.push(StageReport { name, took, finished });
         }

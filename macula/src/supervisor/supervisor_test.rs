@@ -58,11 +58,15 @@ async fn a_panicking_task_restarts_alone_and_its_intent_is_replayed() {
     let fragile = status(&supervisor, "fragile");
     assert_eq!((fragile.state, fragile.restarts), (TaskState::Running, 1));
     assert_eq!(fragile.last_failure, Some(Failure::Panicked("as told".into())));
-    assert!((5..=10).contains(&fragile.since.0), "a small pause came first: {:?}", fragile.since);
+    assert!(
+        (5..=10).contains(&fragile.since.0),
+        "the restart should follow a short backoff: {:?}",
+        fragile.since
+    );
     assert_eq!(crashes.load(Ordering::Relaxed), 2);
     let steady = status(&supervisor, "steady");
     assert_eq!((steady.state, steady.restarts, steady.since), (TaskState::Running, 0, UnixMillis(0)));
-    assert!(replays.try_recv().is_err(), "once for each restart");
+    assert!(replays.try_recv().is_err(), "the hook should run once per restart");
 }
 
 #[tokio::test(start_paused = true)]
@@ -80,13 +84,13 @@ async fn a_task_that_fails_too_often_stays_down_and_is_reported() {
         kinds.push(next(&mut events).await);
     }
     let restarts = kinds.iter().filter(|kind| **kind == TaskEventKind::Restarted).count();
-    assert_eq!((restarts, kinds.len()), (5, 12), "five restarts, six failures, one end");
+    assert_eq!((restarts, kinds.len()), (5, 12), "expected five restarts, six failures and one `GaveUp`");
     let hopeless = status(&supervisor, "hopeless");
     assert_eq!((hopeless.state, hopeless.restarts), (TaskState::Failed, 5));
     assert!(!supervisor.kill("hopeless"));
 
     tokio::time::sleep(60 * SECOND).await;
-    assert_eq!(status(&supervisor, "hopeless"), hopeless, "it is not restarted further");
+    assert_eq!(status(&supervisor, "hopeless"), hopeless, "the task should stay down");
     assert_eq!(status(&supervisor, "steady").restarts, 0);
     let metrics = &supervisor.shared.metrics;
     assert_eq!((metrics.running.get(), metrics.failed.get()), (1, 1));
