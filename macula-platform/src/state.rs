@@ -1,63 +1,67 @@
-//! Shared state: values that every node may change at any moment, without a quorum.
+//! Shared state: delta CRDTs that every node can modify at any time, without a quorum.
 //!
 //! ```text
-//!   SharedObject ── edit ──▶ Replica ──┬──▶ StateStore: the change is on this node's disk when `edit` returns
-//!        ▲                             ├──▶ the five keepers of the object ──▶ whoever has it open
-//!        └──────── watch ──────────────┴──◀ what they changed
+//!   SharedObject ── edit ──▶ Replica ──┬──▶ StateStore (durable by the time `edit` returns)
+//!        ▲                             ├──▶ the object's five replicas ──▶ nodes that have it open
+//!        └──────── watch ──────────────┴──◀ remote updates
 //! ```
 //!
-//! Replicas that have got the same changes are equal, in whatever order these came: see [`Kind`] for what each kind of object makes of
-//! changes at the same time. Everything is pure but for `service`, `sending`, `saving` and `store`.
+//! Replicas that have received the same deltas are equal, regardless of delivery order. [`Kind`] describes
+//! how each type of object resolves concurrent updates. The replication logic is a state machine without I/O,
+//! which the `service`, `outbound`, `persistence` and `store` modules connect to the network and the disk.
 
 mod access;
 mod actor;
+mod anti_entropy;
 mod author;
 mod buckets;
 mod codec;
-mod compare;
 mod context;
-mod copies;
 mod counter;
+mod deprecated;
 mod edit;
 mod expiries;
-mod find;
 mod follow;
 #[cfg(feature = "testing")]
 pub(crate) mod fuzzing;
 mod generation;
 mod handover;
-mod holdings;
-mod intake;
-mod keepers;
+mod inbound;
 mod listing;
 #[cfg(any(test, feature = "testing"))]
 mod machine;
 mod message;
 mod metrics;
 mod object;
+mod object_table;
+mod outbound;
 mod outbox;
-mod part;
+mod persistence;
+mod placement;
 mod pull;
 mod register;
 mod replica;
 mod rows;
-mod saving;
+mod rows_delta;
 mod sealed;
-mod sending;
+mod search;
 mod service;
 mod stamp;
 mod status;
 mod store;
 mod wall_clock;
+mod write_acks;
 
+#[allow(deprecated, reason = "the old names must keep resolving")]
+pub use deprecated::{KEEPERS, Keeper};
 pub use edit::{DEPTH_MAX, ELEMENT_BYTES_MAX, Edit, EditError, FIELD_BYTES_MAX, VALUE_BYTES_MAX, View};
 pub use handover::{HandoverCause, HandoverError};
-pub use keepers::{KEEPERS, Keeper};
 pub use listing::ObjectInfo;
 #[cfg(any(test, feature = "testing"))]
 pub use machine::{StateDisk, StateMachine};
 pub use metrics::StateMetrics;
 pub use object::{Kind, KindError, ObjectId};
+pub use placement::{REPLICATION_FACTOR, ReplicaNode};
 pub use sealed::{Proofs, SealedValue, Written};
 pub use service::{SharedObject, SharedState, StateConfig, StateEnvironment, StateError, StatePeers};
 pub use status::StateStatus;

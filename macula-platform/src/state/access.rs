@@ -1,28 +1,30 @@
-//! Who may see and change shared state.
+//! Access control for shared state.
 //!
-//! | who | wants | the gate is asked for |
-//! |---|---|---|
-//! | a node | to see or change an object | [`Action::Share`] |
-//! | a node | to read a retained value ([sealed](super::sealed)) | [`Action::Subscribe`] to its topic; or [`Action::Publish`], as whoever replaces a value has to know it; or [`Action::Share`] |
-//! | a node | to write one | nothing: the value says who wrote it |
-//! | a node with the tag | to keep objects for others, and compare them | [`Action::Keep`] |
+//! | Operation | Required permission |
+//! |---|---|
+//! | Read or modify an object | [`Action::Share`] |
+//! | Read a [sealed](super::sealed) value | [`Action::Subscribe`], [`Action::Publish`] or [`Action::Share`] |
+//! | Write a sealed value | None, since the value carries its author's signature |
+//! | Act as a replica and run anti-entropy | [`Action::Keep`] |
+//!
+//! Publishers may read a sealed value because they need the current one in order to replace it.
 
 use macula_proto::{Access, Action, Forbidden, NodeId, Realm};
 use macula_transport::Transport;
 
-use super::codec::Garbage;
-use super::keepers::Keeper;
+use super::codec::DecodeError;
 use super::message::Message;
 use super::object::{Kind, ObjectId};
-use super::service::{Part, SharedState};
+use super::placement::ReplicaNode;
+use super::service::{RealmState, SharedState};
 
 impl<T: Transport> SharedState<T> {
-    /// Whether a node may see an object, and change it.
+    /// Checks that `peer` may read and modify an object.
     pub(super) fn may_share(&self, peer: NodeId, realm: &Realm, id: &ObjectId) -> Result<(), Forbidden> {
         let gate = &self.inner.gate;
         let further = |action| gate.check_further(Access { peer, realm, action });
         match id.kind {
-            // Also of those that keep it: anybody can say that he does.
+            // Replicas are checked too, since any node can claim to be one.
             Kind::Sealed => further(Action::Share(&id.name))
                 .or_else(|_| further(Action::Publish(&id.name)))
                 .or_else(|_| further(Action::Subscribe(id.name.as_str()))),
@@ -30,27 +32,29 @@ impl<T: Transport> SharedState<T> {
         }
     }
 
-    /// Whether this node itself may still change an object that it has opened.
+    /// Checks that this node may still modify an object that it has open.
     pub(super) fn may_change(&self, realm: &Realm, id: &ObjectId) -> Result<(), Forbidden> {
         let peer = self.inner.transport.local().id;
         self.inner.gate.check_further(Access { peer, realm, action: Action::Share(&id.name) })
     }
 
-    /// Whether a node is one of those that keep an object.
-    fn keeps(&self, node: NodeId, realm: &Realm, id: &ObjectId) -> bool {
-        let is_keeper = |part: &Part| part.replica.lock().keepers.of(id.shard()).contains(&node);
-        self.inner.realms.get(realm).is_some_and(is_keeper)
+    /// Returns whether `node` is a replica of the object.
+    fn is_replica_of(&self, node: NodeId, realm: &Realm, id: &ObjectId) -> bool {
+        let is_replica =
+            |realm_state: &RealmState| realm_state.replica.lock().placement.of(id.shard()).contains(&node);
+        self.inner.realms.get(realm).is_some_and(is_replica)
     }
 
-    /// A node that may not see something does not know whether there is any, whatever it says.
-    fn doubt(&self, from: NodeId, realm: &Realm, message: &mut Message) {
+    /// Clears the `is_complete` flags of a message whose sender is not allowed to see all the objects that
+    /// they cover.
+    fn clear_unverifiable_flags(&self, from: NodeId, realm: &Realm, message: &mut Message) {
         match message {
             Message::Followed(objects) => {
-                for (id, standing) in objects {
-                    standing.is_complete &= self.may_share(from, realm, id).is_ok();
+                for (id, status) in objects {
+                    status.is_complete &= self.may_share(from, realm, id).is_ok();
                 }
             }
-            Message::Found { found, .. } => {
+            Message::SearchPage { found, .. } => {
                 let everything = Access { peer: from, realm, action: Action::Subscribe("#") };
                 found.is_complete &= self.inner.gate.check_further(everything).is_ok();
             }
@@ -62,30 +66,32 @@ impl<T: Transport> SharedState<T> {
         self.inner.gate.check_further(Access { peer, realm, action: Action::Keep })
     }
 
-    /// Those that say that they keep shared state of a realm, and may; each with the number that tells its runs apart.
-    pub(super) fn keepers(&self, realm: &Realm) -> Vec<(Keeper, u64)> {
-        let mut keepers = self.inner.peers.keepers(realm);
-        keepers.retain(|(keeper, _)| self.may_keep(keeper.node, realm).is_ok());
-        keepers
+    /// Returns the nodes that offer to be replicas in a realm and are allowed to, with their incarnation
+    /// numbers.
+    pub(super) fn replica_nodes(&self, realm: &Realm) -> Vec<(ReplicaNode, u64)> {
+        let mut replica_nodes = self.inner.peers.keepers(realm);
+        replica_nodes.retain(|(replica_node, _)| self.may_keep(replica_node.node, realm).is_ok());
+        replica_nodes
     }
 
-    /// Returns the number of failed keepers, without those that may not return.
-    pub(super) fn failed_keepers(&self, realm: &Realm) -> usize {
+    /// Returns the number of failed replicas that the policy would allow to return.
+    pub(super) fn failed_replicas(&self, realm: &Realm) -> usize {
         let failed = self.inner.peers.failed_keepers(realm);
         failed.into_iter().filter(|node| self.may_keep(*node, realm).is_ok()).count()
     }
 
-    /// A message without the objects that its receiver may not see; `None` if nothing is left of it.
+    /// Removes the objects that `peer` may not see from an outgoing message. Returns `None` if nothing
+    /// remains.
     pub(super) fn as_seen_by(&self, peer: NodeId, realm: &Realm, mut message: Message) -> Option<Message> {
-        if let Message::Found { found, .. } = &mut message {
+        if let Message::SearchPage { found, .. } = &mut message {
             found.objects.retain(|object| self.may_share(peer, realm, &object.id).is_ok());
         }
         let Some(id) = message.object() else { return Some(message) };
         match self.may_share(peer, realm, id) {
             Ok(()) => Some(message),
             Err(forbidden) => {
-                // Those that keep the object are told without a question.
-                if !self.keeps(peer, realm, id) {
+                // Replicas receive updates unsolicited, so this is not a denied request.
+                if !self.is_replica_of(peer, realm, id) {
                     self.inner.gate.refused(&forbidden);
                 }
                 None
@@ -93,28 +99,28 @@ impl<T: Transport> SharedState<T> {
         }
     }
 
-    /// Lets a message through that its sender may send.
+    /// Checks the sender's permissions and the proof of any sealed value in an incoming message.
     pub(super) fn admit(
         &self,
         from: NodeId,
         realm: &Realm,
         mut message: Message,
-    ) -> Result<Message, Garbage> {
-        self.doubt(from, realm, &mut message);
+    ) -> Result<Message, DecodeError> {
+        self.clear_unverifiable_flags(from, realm, &mut message);
         let is_open = |id: &&ObjectId| id.kind != Kind::Sealed;
         let asked = match message.object().filter(is_open) {
             Some(id) => self.may_share(from, realm, id),
-            None if message.is_among_keepers() => self.may_keep(from, realm),
+            None if message.is_anti_entropy() => self.may_keep(from, realm),
             None => Ok(()),
         };
         if let Err(forbidden) = asked {
             self.inner.gate.refused(&forbidden);
-            return Err(Garbage("its sender may not do that"));
+            return Err(DecodeError("sender is not authorized"));
         }
         if self.is_proven(realm, &message) {
             Ok(message)
         } else {
-            Err(Garbage("a sealed value that is not proven"))
+            Err(DecodeError("invalid proof for sealed value"))
         }
     }
 }

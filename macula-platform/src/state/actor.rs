@@ -1,29 +1,30 @@
-//! Who changes shared state, and how its changes are told apart.
+//! Actors and dots, which identify the authors of updates and the updates themselves.
 
 use macula_proto::NodeId;
 
-use super::codec::{Decode, Encode, Garbage, Reader};
+use super::codec::{Decode, DecodeError, Encode, Reader};
 use super::generation::Generation;
 
-/// One run of one node, under the name that it has in one [`Generation`].
+/// The identity of one run of a node within one [`Generation`].
 ///
-/// A node draws a new one at each start. So if its disk is an old copy, it still never uses a [`Dot`] twice.
+/// A node picks a new random actor at each start, so it never reuses a [`Dot`], even if its disk was restored
+/// from a backup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Actor {
     /// The first eight bytes of the node's id.
     pub(crate) node: u64,
-    /// Drawn at the start of the process, but for the last 16 bits: they are the generation.
+    /// A random run id in the upper 48 bits, and the generation in the lower 16.
     pub(crate) run: u64,
 }
 
 impl Actor {
-    /// A run of a node, of which the last 48 bits count.
+    /// Creates an actor from a node id and the lower 48 bits of `run`.
     pub(crate) fn new(node: &NodeId, run: u64) -> Self {
-        let (first, _) = node.as_bytes().split_first_chunk().expect("an id has 32 bytes");
+        let (first, _) = node.as_bytes().split_first_chunk().expect("node ids are 32 bytes long");
         Self { node: u64::from_be_bytes(*first), run: run << 16 }
     }
 
-    /// All actors of a generation and of earlier ones together.
+    /// Returns the pseudo-actor that aggregates all actors up to and including generation `until`.
     pub(crate) const fn all(until: Generation) -> Self {
         Self { node: 0, run: until.0 as u64 }
     }
@@ -32,7 +33,7 @@ impl Actor {
         self.node == 0 && self.run >> 16 == 0
     }
 
-    /// The same run in a generation.
+    /// Returns this run's actor for `generation`.
     #[must_use]
     pub(crate) const fn within(self, generation: Generation) -> Self {
         Self { node: self.node, run: (self.run >> 16) << 16 | generation.0 as u64 }
@@ -42,22 +43,22 @@ impl Actor {
         Generation(self.run as u16)
     }
 
-    /// Whether both are one run, perhaps in different generations.
+    /// Returns whether both actors belong to the same run, ignoring their generations.
     pub(crate) const fn is_run(&self, other: &Self) -> bool {
         self.node == other.node && self.run >> 16 == other.run >> 16
     }
 }
 
-/// One change to one object, in all the world.
+/// The unique id of one update to an object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Dot {
     pub(crate) actor: Actor,
-    /// From 1, without gaps in what the actor itself has.
+    /// The actor's sequence number. It starts at 1 and has no gaps on the actor's own node.
     pub(crate) number: u64,
 }
 
 impl Dot {
-    /// Spreads dots evenly over all numbers, the same at all nodes. A sum of these says which dots there are.
+    /// Returns a hash that is identical on all nodes. A set of dots is digested by summing these hashes.
     pub(crate) const fn digest(&self) -> u64 {
         mix(mix(mix(self.actor.node) ^ self.actor.run) ^ self.number)
     }
@@ -79,7 +80,7 @@ impl Encode for Actor {
 }
 
 impl Decode for Actor {
-    fn decode(from: &mut Reader) -> Result<Self, Garbage> {
+    fn decode(from: &mut Reader) -> Result<Self, DecodeError> {
         Ok(Self { node: from.fixed()?, run: from.fixed()? })
     }
 }
@@ -92,10 +93,14 @@ impl Encode for Dot {
 }
 
 impl Decode for Dot {
-    fn decode(from: &mut Reader) -> Result<Self, Garbage> {
+    fn decode(from: &mut Reader) -> Result<Self, DecodeError> {
         let actor = Actor::decode(from)?;
         let number = u64::decode(from)?;
-        let is_one = (1..u64::MAX).contains(&number);
-        if is_one { Ok(Self { actor, number }) } else { Err(Garbage("a dot without a number")) }
+        let is_valid = (1..u64::MAX).contains(&number);
+        if is_valid {
+            Ok(Self { actor, number })
+        } else {
+            Err(DecodeError("dot sequence number out of range"))
+        }
     }
 }

@@ -1,7 +1,8 @@
-//! In whose name a node changes shared state.
+//! Chooses the actor for local updates.
 //!
-//! Whoever has seen a number of an actor takes everything else with that number for old. So an actor never uses a number twice: not
-//! when the disk is an old copy, and not when this node has given up an object and changes it again before it has it back.
+//! Replicas ignore a dot that they have already seen, so an actor must never reuse a sequence number. This
+//! must also hold after a disk is restored from a backup, and when this node modifies an evicted object
+//! before it has fetched the object again.
 
 use std::collections::BTreeMap;
 
@@ -10,64 +11,66 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
 use super::actor::Actor;
-use super::holdings::tag;
 use super::object::{Object, ObjectId};
+use super::object_table::tag;
 
-/// More objects than these are not remembered: another actor goes on, which has done nothing yet.
-const LEFT_MAX: usize = 100_000;
+/// Maximum number of evicted objects to track. Beyond this, the node switches to a fresh actor.
+const EVICTED_MAX: usize = 100_000;
 
 #[derive(Debug)]
 pub(crate) struct Author {
     me: NodeId,
     actor: Actor,
     random: StdRng,
-    /// Objects that this node has given up, by tag, with the last number that the actor has there.
-    left: BTreeMap<u64, u64>,
+    /// The actor's last sequence number in each evicted object, keyed by the object's tag.
+    evicted: BTreeMap<u64, u64>,
 }
 
 impl Author {
     pub(crate) fn new(me: NodeId, seed: u64) -> Self {
         let mut random = StdRng::seed_from_u64(seed);
-        Self { me, actor: Actor::new(&me, random.random()), random, left: BTreeMap::new() }
+        Self { me, actor: Actor::new(&me, random.random()), random, evicted: BTreeMap::new() }
     }
 
-    /// The last number of the actor that an object has.
+    /// Returns the current actor's last sequence number in `object`.
     pub(crate) fn last_in(&self, object: Option<&Object>) -> u64 {
         object.map_or(0, |object| object.last_of(&self.actor))
     }
 
-    /// Who is to change an object of which this node has that.
+    /// Returns the actor for the next update, switching to a fresh one if `object` lacks earlier local
+    /// updates.
     pub(crate) fn for_change(&mut self, id: &ObjectId, object: Option<&Object>) -> Actor {
-        if self.left(id) > self.last_in(object) {
+        if self.evicted(id) > self.last_in(object) {
             self.renew();
         }
         self.actor
     }
 
-    /// Another node told of an object, which had `before` of the actor. If it has more than the actor did, somebody else uses its name.
+    /// Switches to a fresh actor if a peer's delta contained updates that this node did not make under the
+    /// current one. `before` is the actor's last sequence number before the join.
     pub(crate) fn check(&mut self, id: &ObjectId, before: u64, object: Option<&Object>) {
-        if self.last_in(object) > before.max(self.left(id)) {
+        if self.last_in(object) > before.max(self.evicted(id)) {
             self.renew();
         }
     }
 
-    /// This node gives up an object.
-    pub(crate) fn leave(&mut self, id: &ObjectId, object: &Object) {
-        let last = self.last_in(Some(object)).max(self.left(id));
+    /// Records the actor's last sequence number in an object that is being evicted.
+    pub(crate) fn note_eviction(&mut self, id: &ObjectId, object: &Object) {
+        let last = self.last_in(Some(object)).max(self.evicted(id));
         if last > 0 {
-            self.left.insert(tag(id), last);
+            self.evicted.insert(tag(id), last);
         }
-        if self.left.len() > LEFT_MAX {
+        if self.evicted.len() > EVICTED_MAX {
             self.renew();
         }
     }
 
-    fn left(&self, id: &ObjectId) -> u64 {
-        self.left.get(&tag(id)).copied().unwrap_or(0)
+    fn evicted(&self, id: &ObjectId) -> u64 {
+        self.evicted.get(&tag(id)).copied().unwrap_or(0)
     }
 
     fn renew(&mut self) {
         self.actor = Actor::new(&self.me, self.random.random());
-        self.left.clear();
+        self.evicted.clear();
     }
 }

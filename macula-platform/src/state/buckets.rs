@@ -1,25 +1,25 @@
-//! Which rows of two replicas to compare: keys are spread over buckets, and each bucket has a digest.
+//! Hash buckets of row keys. Replicas compare one digest per bucket to find the rows that differ.
 
 use std::borrow::Borrow;
 
-use super::codec::{Decode, Encode, Garbage, Reader};
+use super::codec::{Decode, DecodeError, Encode, Reader};
 
-/// How many buckets there are. A set of 100,000 elements has some 400 in each.
+/// Number of buckets. A set of 100,000 elements has about 400 in each.
 pub(crate) const BUCKETS: usize = 256;
 
-/// The bucket of a key, the same at all nodes.
+/// Returns the bucket of a key, which is identical on all nodes.
 pub(crate) fn bucket_of(key: &[u8]) -> usize {
     crc32fast::hash(key) as usize % BUCKETS
 }
 
-/// Some of the buckets.
+/// A bit set of buckets.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Buckets([u64; BUCKETS / 64]);
 
 impl Buckets {
     pub(crate) const ALL: Self = Self([u64::MAX; BUCKETS / 64]);
 
-    /// Those of which the digests differ.
+    /// Returns the buckets whose digests differ.
     pub(crate) fn that_differ(one: impl Borrow<[u64; BUCKETS]>, other: impl Borrow<[u64; BUCKETS]>) -> Self {
         let one = one.borrow();
         let other = other.borrow();
@@ -42,7 +42,7 @@ impl Encode for Buckets {
 }
 
 impl Decode for Buckets {
-    fn decode(from: &mut Reader) -> Result<Self, Garbage> {
+    fn decode(from: &mut Reader) -> Result<Self, DecodeError> {
         let mut words = [0; BUCKETS / 64];
         for word in &mut words {
             *word = from.fixed()?;

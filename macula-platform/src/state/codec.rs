@@ -1,15 +1,15 @@
-//! Shared state as bytes: the same on the wire and on disk, and one form for each value.
+//! The canonical binary encoding of shared state, used both on the wire and on disk.
 //!
-//! Numbers are protobuf's varints, lists stand behind their length. What is sorted in memory is sorted here, and readers refuse what
-//! is not. So equal values have equal bytes. Lengths are checked against the bytes that are there before anything is allocated: a change
-//! takes at most 20 times as much memory as it has bytes, whatever these are.
+//! Integers are protobuf varints and lists are length-prefixed. Sorted collections are encoded in order and
+//! decoders reject any other order, so equal values have equal encodings. Lengths are checked against the
+//! remaining input before allocating, which limits a decoded delta to 20 times its encoded size.
 
 use bytes::Bytes;
 
-/// Why bytes are no shared state.
+/// The reason why a message or a stored record was rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
-pub(crate) struct Garbage(pub(crate) &'static str);
+pub(crate) struct DecodeError(pub(crate) &'static str);
 
 pub(crate) trait Encode {
     fn encode(&self, out: &mut Vec<u8>);
@@ -22,10 +22,10 @@ pub(crate) trait Encode {
 }
 
 pub(crate) trait Decode: Sized {
-    fn decode(from: &mut Reader) -> Result<Self, Garbage>;
+    fn decode(from: &mut Reader) -> Result<Self, DecodeError>;
 
-    /// Reads all of it.
-    fn from_bytes(bytes: Bytes) -> Result<Self, Garbage> {
+    /// Decodes a value and rejects trailing bytes.
+    fn from_bytes(bytes: Bytes) -> Result<Self, DecodeError> {
         let mut from = Reader(bytes);
         let value = Self::decode(&mut from)?;
         from.end()?;
@@ -33,7 +33,7 @@ pub(crate) trait Decode: Sized {
     }
 }
 
-/// What is left to be read.
+/// A cursor over the remaining input.
 #[derive(Debug, Clone)]
 pub(crate) struct Reader(pub(crate) Bytes);
 
@@ -42,37 +42,37 @@ impl Reader {
         self.0.is_empty()
     }
 
-    pub(crate) fn end(&self) -> Result<(), Garbage> {
-        if self.is_empty() { Ok(()) } else { Err(Garbage("something behind its end")) }
+    pub(crate) fn end(&self) -> Result<(), DecodeError> {
+        if self.is_empty() { Ok(()) } else { Err(DecodeError("trailing bytes")) }
     }
 
-    pub(crate) fn byte(&mut self) -> Result<u8, Garbage> {
+    pub(crate) fn byte(&mut self) -> Result<u8, DecodeError> {
         Ok(self.take(1)?[0])
     }
 
-    pub(crate) fn fixed(&mut self) -> Result<u64, Garbage> {
+    pub(crate) fn fixed(&mut self) -> Result<u64, DecodeError> {
         let bytes = self.take(8)?;
-        Ok(u64::from_be_bytes(bytes.as_ref().try_into().expect("eight were taken")))
+        Ok(u64::from_be_bytes(bytes.as_ref().try_into().expect("slice is 8 bytes long")))
     }
 
-    /// A byte string, which keeps alive whatever it is a part of.
-    pub(crate) fn part(&mut self) -> Result<Bytes, Garbage> {
+    /// Reads a length-prefixed byte string without copying. The result keeps the whole input buffer alive.
+    pub(crate) fn part(&mut self) -> Result<Bytes, DecodeError> {
         let length = self.length(1)?;
         self.take(length)
     }
 
-    fn take(&mut self, length: usize) -> Result<Bytes, Garbage> {
+    fn take(&mut self, length: usize) -> Result<Bytes, DecodeError> {
         if length > self.0.len() {
-            return Err(Garbage("it is cut short"));
+            return Err(DecodeError("unexpected end of input"));
         }
         Ok(self.0.split_to(length))
     }
 
-    /// The length of a list of which each element takes at least `least` bytes.
-    pub(crate) fn length(&mut self, least: usize) -> Result<usize, Garbage> {
-        let length = usize::try_from(u64::decode(self)?).map_err(|_| Garbage("a list is too long"))?;
+    /// Reads the length of a list whose elements take at least `least` bytes each.
+    pub(crate) fn length(&mut self, least: usize) -> Result<usize, DecodeError> {
+        let length = usize::try_from(u64::decode(self)?).map_err(|_| DecodeError("list too long"))?;
         let fits = length.checked_mul(least).is_some_and(|bytes| bytes <= self.0.len());
-        if fits { Ok(length) } else { Err(Garbage("a list is longer than what is there")) }
+        if fits { Ok(length) } else { Err(DecodeError("list length exceeds the remaining input")) }
     }
 }
 
@@ -83,11 +83,11 @@ impl Encode for u64 {
 }
 
 impl Decode for u64 {
-    fn decode(from: &mut Reader) -> Result<Self, Garbage> {
+    fn decode(from: &mut Reader) -> Result<Self, DecodeError> {
         let before = from.0.len();
-        let value = prost::encoding::decode_varint(&mut from.0).map_err(|_| Garbage("a number is none"))?;
+        let value = prost::encoding::decode_varint(&mut from.0).map_err(|_| DecodeError("invalid varint"))?;
         let is_shortest = before - from.0.len() == prost::encoding::encoded_len_varint(value);
-        if is_shortest { Ok(value) } else { Err(Garbage("a number has a longer form than it needs")) }
+        if is_shortest { Ok(value) } else { Err(DecodeError("non-canonical varint")) }
     }
 }
 
@@ -99,8 +99,8 @@ impl Encode for Bytes {
 }
 
 impl Decode for Bytes {
-    /// A copy: what is kept for long must not keep the whole buffer that it came in.
-    fn decode(from: &mut Reader) -> Result<Self, Garbage> {
+    /// Copies the bytes, so that a long-lived value does not pin the receive buffer.
+    fn decode(from: &mut Reader) -> Result<Self, DecodeError> {
         Ok(Self::copy_from_slice(&from.part()?))
     }
 }
@@ -122,11 +122,11 @@ impl<T: Encode> Encode for Option<T> {
 }
 
 impl<T: Decode> Decode for Option<T> {
-    fn decode(from: &mut Reader) -> Result<Self, Garbage> {
+    fn decode(from: &mut Reader) -> Result<Self, DecodeError> {
         match from.byte()? {
             0 => Ok(None),
             1 => T::decode(from).map(Some),
-            _ => Err(Garbage("neither something nor nothing")),
+            _ => Err(DecodeError("invalid option tag")),
         }
     }
 }
@@ -138,27 +138,27 @@ impl Encode for bool {
 }
 
 impl Decode for bool {
-    fn decode(from: &mut Reader) -> Result<Self, Garbage> {
+    fn decode(from: &mut Reader) -> Result<Self, DecodeError> {
         match from.byte()? {
             0 => Ok(false),
             1 => Ok(true),
-            _ => Err(Garbage("neither yes nor no")),
+            _ => Err(DecodeError("invalid boolean")),
         }
     }
 }
 
-/// Reads elements in strictly rising order.
+/// Reads a list whose keys must be strictly ascending.
 pub(crate) fn sorted<T: Decode, K: Ord>(
     from: &mut Reader,
     least: usize,
     key: impl Fn(&T) -> &K,
-) -> Result<Vec<T>, Garbage> {
+) -> Result<Vec<T>, DecodeError> {
     let length = from.length(least)?;
     let mut all: Vec<T> = Vec::with_capacity(length);
     for _ in 0..length {
         let element = T::decode(from)?;
         if all.last().is_some_and(|last| key(last) >= key(&element)) {
-            return Err(Garbage("a list is not sorted"));
+            return Err(DecodeError("list is not sorted"));
         }
         all.push(element);
     }

@@ -1,43 +1,43 @@
-//! Which changes a replica has seen.
+//! The causal context: the set of dots that a replica has seen.
 //!
 //! ```text
-//!   a: 1–57           all up to 57
-//!   b: 1–12, 14–15    14 and 15 came, 13 has not yet
+//!   a: 1–57           all dots up to 57
+//!   b: 1–12, 14–15    14 and 15 have arrived, 13 has not
 //! ```
 //!
-//! A change that was seen, and is not there, was removed since. That is what lets a set do without a trace of each element that was
-//! removed (Almeida, Shoker and Baquero, "Delta state replicated data types", 2018).
+//! A dot that is in the context but not in any row has been removed. Sets therefore need no tombstone per
+//! element (Almeida, Shoker and Baquero, "Delta state replicated data types", 2018).
 //!
-//! An actor takes 40 bytes in memory and about 20 on the wire, and so does each gap.
+//! Each actor and each gap takes 40 bytes in memory and about 20 on the wire.
 
 use super::actor::{Actor, Dot, mix};
-use super::codec::{Decode, Encode, Garbage, Reader, sorted};
+use super::codec::{Decode, DecodeError, Encode, Reader, sorted};
 use super::generation::Generation;
 
-/// So many spans are added one by one. More of them are sorted in.
+/// Up to this many spans are inserted one by one. Larger contexts are merged by sorting.
 const FEW: usize = 16;
 
 /// A set of dots.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Context {
-    /// In order, with a gap between any two of one actor.
+pub(crate) struct CausalContext {
+    /// Sorted. Spans of the same actor neither overlap nor touch.
     spans: Vec<Span>,
     actors: usize,
     digest: u64,
 }
 
-/// Dots of one actor, from the first number up to and including the last.
+/// An inclusive range of one actor's dots.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Span {
     actor: Actor,
     first: u64,
     last: u64,
-    /// When one of them was made or removed last.
+    /// The last generation in which one of these dots was created or removed.
     touched: Generation,
 }
 
-impl Context {
-    /// Dots that were removed in a generation.
+impl CausalContext {
+    /// Creates a context from dots that were removed in generation `at`.
     pub(crate) fn removed(at: Generation, dots: impl Iterator<Item = Dot>) -> Self {
         Self::of(dots.map(|dot| Span::of(dot, at)).collect())
     }
@@ -45,11 +45,11 @@ impl Context {
     fn of(mut spans: Vec<Span>) -> Self {
         spans.sort();
         spans.dedup_by(|next, span| {
-            let is_one = span.touches(next);
-            if is_one {
+            let is_contiguous = span.touches(next);
+            if is_contiguous {
                 *span = span.with(next);
             }
-            is_one
+            is_contiguous
         });
         let actors = spans.chunk_by(|one, next| one.actor == next.actor).count();
         let digest = spans.iter().map(Span::digest).fold(0, u64::wrapping_add);
@@ -60,7 +60,7 @@ impl Context {
         self.spans.is_empty()
     }
 
-    /// How many actors it has seen.
+    /// Returns the number of distinct actors.
     pub(crate) const fn actors(&self) -> usize {
         self.actors
     }
@@ -70,31 +70,32 @@ impl Context {
         self.spans.get(at).is_some_and(|span| span.actor == dot.actor && span.first <= dot.number)
     }
 
-    /// The last number that was seen of an actor; 0 if none was.
+    /// Returns the highest sequence number seen from `actor`, or 0 if there is none.
     pub(crate) fn last(&self, actor: &Actor) -> u64 {
         let end = self.spans.partition_point(|span| span.actor <= *actor);
         self.spans[..end].last().filter(|span| span.actor == *actor).map_or(0, |span| span.last)
     }
 
-    /// How many changes it has seen of a run.
+    /// Returns the number of dots seen from a run, across all generations.
     pub(crate) fn count(&self, run: &Actor) -> u64 {
         let first = self.spans.partition_point(|span| span.actor < run.within(Generation::default()));
         let spans = self.spans[first..].iter().take_while(|span| span.actor.is_run(run));
         spans.fold(0, |sum, span| sum.saturating_add(span.last - span.first + 1))
     }
 
-    /// Adds all dots of another context. Returns whether something was new.
+    /// Adds all dots of `other`. Returns whether this context changed.
     pub(crate) fn join(&mut self, other: &Self) -> bool {
         if other.spans.len() <= FEW {
             return other.spans.iter().filter(|span| self.add(**span)).count() > 0;
         }
         let joined = Self::of([self.spans.as_slice(), other.spans.as_slice()].concat());
-        let is_news = joined != *self;
+        let has_changed = joined != *self;
         *self = joined;
-        is_news
+        has_changed
     }
 
-    /// The same without actors that it does not know, if nothing of them has changed since: it has forgotten them.
+    /// Like [`join`](Self::join), but skips unknown actors that have been inactive since `settled`, because
+    /// they were already pruned here.
     pub(crate) fn join_after(&mut self, settled: Generation, other: &Self) -> bool {
         let is_forgotten = |span: &Span| span.touched <= settled && self.last(&span.actor) == 0;
         if settled == Generation::default() || !other.spans.iter().any(is_forgotten) {
@@ -123,20 +124,20 @@ impl Context {
         true
     }
 
-    /// The last generation of which all changes are known everywhere.
+    /// Returns the latest causally stable generation.
     pub(crate) fn settled(&self) -> Generation {
         Generation::settled(self.spans.iter().map(|span| span.actor))
     }
 
-    /// When something was changed last.
+    /// Returns the generation of the most recent update or removal.
     pub(crate) fn touched(&self) -> Option<Generation> {
         self.spans.iter().map(|span| span.touched).max()
     }
 
-    /// Forgets actors of which nothing has changed since a generation, and nothing is there any more.
-    pub(crate) fn forget(&mut self, until: Generation, is_there: impl Fn(&Actor) -> bool) {
+    /// Prunes the actors that have no live dots and no activity after `until`.
+    pub(crate) fn forget(&mut self, until: Generation, has_live_dots: impl Fn(&Actor) -> bool) {
         let mut spans = std::mem::take(&mut self.spans);
-        spans.retain(|span| span.touched > until || is_there(&span.actor));
+        spans.retain(|span| span.touched > until || has_live_dots(&span.actor));
         *self = Self::of(spans);
     }
 
@@ -144,13 +145,13 @@ impl Context {
         self.digest
     }
 
-    /// What it takes in memory, and at most on the wire.
+    /// Returns the size in memory, which is also an upper bound on the encoded size.
     pub(crate) const fn bytes(&self) -> usize {
         self.spans.len() * size_of::<Span>()
     }
 }
 
-impl FromIterator<Dot> for Context {
+impl FromIterator<Dot> for CausalContext {
     fn from_iter<I: IntoIterator<Item = Dot>>(dots: I) -> Self {
         Self::removed(Generation::default(), dots.into_iter())
     }
@@ -162,7 +163,7 @@ impl Span {
         Self { actor, first: number, last: number, touched: touched.max(actor.generation()) }
     }
 
-    /// Whether there is no gap between them.
+    /// Returns whether the spans overlap or are adjacent.
     fn touches(&self, other: &Self) -> bool {
         self.actor == other.actor
             && self.first <= other.last.saturating_add(1)
@@ -194,7 +195,7 @@ impl Encode for Span {
 }
 
 impl Decode for Span {
-    fn decode(from: &mut Reader) -> Result<Self, Garbage> {
+    fn decode(from: &mut Reader) -> Result<Self, DecodeError> {
         let actor = Actor::decode(from)?;
         let first = u64::decode(from)?;
         let more = u64::decode(from)?;
@@ -202,23 +203,23 @@ impl Decode for Span {
         let last = first.checked_add(more).filter(|last| first > 0 && *last < u64::MAX);
         let touched = u16::try_from(later).ok().and_then(|later| later.checked_add(actor.generation().0));
         let (Some(last), Some(touched)) = (last, touched) else {
-            return Err(Garbage("a range of dots that is none"));
+            return Err(DecodeError("invalid dot range"));
         };
         Ok(Self { actor, first, last, touched: Generation(touched) })
     }
 }
 
-impl Encode for Context {
+impl Encode for CausalContext {
     fn encode(&self, out: &mut Vec<u8>) {
         self.spans.encode(out);
     }
 }
 
-impl Decode for Context {
-    fn decode(from: &mut Reader) -> Result<Self, Garbage> {
+impl Decode for CausalContext {
+    fn decode(from: &mut Reader) -> Result<Self, DecodeError> {
         let spans: Vec<Span> = sorted(from, 19, |span| span)?;
         if spans.windows(2).any(|pair| pair[0].touches(&pair[1])) {
-            return Err(Garbage("ranges of dots without a gap"));
+            return Err(DecodeError("overlapping or adjacent dot ranges"));
         }
         Ok(Self::of(spans))
     }

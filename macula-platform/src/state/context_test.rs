@@ -1,4 +1,4 @@
-//! Contexts against plain sets of dots.
+//! Tests of causal contexts, with a plain set of dots as the model.
 
 use std::collections::BTreeSet;
 
@@ -17,27 +17,27 @@ fn dot(random: &mut StdRng) -> Dot {
     Dot { actor, number: random.random_range(1..40) }
 }
 
-fn insert(context: &mut Context, dot: Dot) -> bool {
+fn insert(context: &mut CausalContext, dot: Dot) -> bool {
     context.join(&[dot].into_iter().collect())
 }
 
 #[test]
-fn it_has_the_dots_that_were_added_in_whatever_order() {
+fn context_matches_a_set_of_dots() {
     for seed in 0..200 {
         let random = &mut StdRng::seed_from_u64(seed);
-        let mut context = Context::default();
+        let mut context = CausalContext::default();
         let mut model = BTreeSet::new();
         for _ in 0..12 {
             let count = [1, 5, 60][random.random_range(0..3)];
             let dots: Vec<_> = (0..count).map(|_| dot(random)).collect();
-            let is_news = dots.iter().any(|dot| !model.contains(dot));
+            let has_changed = dots.iter().any(|dot| !model.contains(dot));
             model.extend(&dots);
-            assert_eq!(context.join(&dots.into_iter().collect()), is_news, "seed {seed}");
+            assert_eq!(context.join(&dots.into_iter().collect()), has_changed, "seed {seed}");
             let one = dot(random);
             assert_eq!(insert(&mut context, one), model.insert(one), "seed {seed}");
         }
-        assert_eq!(context, model.iter().copied().collect::<Context>(), "seed {seed}");
-        assert_eq!(Context::from_bytes(context.to_bytes()), Ok(context.clone()));
+        assert_eq!(context, model.iter().copied().collect::<CausalContext>(), "seed {seed}");
+        assert_eq!(CausalContext::from_bytes(context.to_bytes()), Ok(context.clone()));
         let actors: BTreeSet<_> = model.iter().map(|dot| dot.actor).collect();
         assert_eq!(context.actors(), actors.len());
         for actor in actors {
@@ -55,17 +55,17 @@ fn it_has_the_dots_that_were_added_in_whatever_order() {
 }
 
 #[test]
-fn actors_are_forgotten_a_while_after_the_last_of_their_elements() {
+fn inactive_actors_without_elements_are_pruned() {
     let old = actor(1, 1);
     let removed = actor(2, 1);
     let there = actor(3, 1);
     let dots = [old, removed, there].map(|actor| Dot { actor, number: 1 });
-    let mut context: Context = dots.into_iter().collect();
+    let mut context: CausalContext = dots.into_iter().collect();
     assert!(
-        context.join(&Context::removed(Generation(4), [dots[1]].into_iter())),
-        "when it was removed is news"
+        context.join(&CausalContext::removed(Generation(4), [dots[1]].into_iter())),
+        "a later removal generation changes the context"
     );
-    assert_eq!(Context::from_bytes(context.to_bytes()), Ok(context.clone()));
+    assert_eq!(CausalContext::from_bytes(context.to_bytes()), Ok(context.clone()));
     context.forget(Generation(3), |actor| *actor == there);
     assert_eq!(dots.map(|dot| context.contains(&dot)), [false, true, true]);
     context.forget(Generation(4), |actor| *actor == there);
@@ -73,20 +73,20 @@ fn actors_are_forgotten_a_while_after_the_last_of_their_elements() {
 }
 
 #[test]
-fn numbers_at_the_end_of_their_range_do_no_harm() {
+fn sequence_numbers_do_not_overflow() {
     let actor = actor(1, 1);
-    let mut context: Context = [Dot { actor, number: u64::MAX - 1 }].into_iter().collect();
+    let mut context: CausalContext = [Dot { actor, number: u64::MAX - 1 }].into_iter().collect();
     assert!(insert(&mut context, Dot { actor, number: 1 }));
     assert!(!insert(&mut context, Dot { actor, number: u64::MAX - 1 }));
     assert_eq!((context.last(&actor), context.count(&actor)), (u64::MAX - 1, 2));
     let mut bytes = Vec::new();
     Dot { actor, number: u64::MAX }.encode(&mut bytes);
-    assert!(Dot::from_bytes(bytes.into()).is_err(), "nothing could follow it");
+    assert!(Dot::from_bytes(bytes.into()).is_err(), "the next sequence number would overflow");
 }
 
 #[test]
-fn an_actor_takes_what_is_stated() {
-    let mut context = Context::default();
+fn size_per_actor_matches_documentation() {
+    let mut context = CausalContext::default();
     let dot = |node| Dot { actor: actor(node, 600), number: 100_000 };
     let grown = measure(|| context = (1..=1_000).map(dot).collect());
     assert!(grown.bytes_current <= 2 * 40_000, "{} bytes for 1,000 actors", grown.bytes_current);

@@ -1,14 +1,15 @@
-//! Counters that go up and down.
+//! PN-counters.
 //!
-//! Each actor has two totals of its own, which only grow. So a total that is lost is made up for by the next one, and one that comes
-//! twice counts once. An actor takes about 20 bytes on the wire for each direction, and 50 in memory.
+//! Each actor owns two monotonic totals, one for increments and one for decrements. A delta carries the new
+//! total, so the next delta makes up for a lost one and duplicates are harmless. Each total takes about 20
+//! bytes on the wire and 50 in memory.
 
 use std::borrow::Cow;
 
 use crdts::{CmRDT as _, Dot as Total, VClock};
 
 use super::actor::{Actor, Dot};
-use super::codec::{Decode, Encode, Garbage, Reader, sorted};
+use super::codec::{Decode, DecodeError, Encode, Reader, sorted};
 use super::generation::Generation;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -17,8 +18,8 @@ pub(crate) struct Counter {
     down: Totals,
 }
 
-/// What each actor has counted in one direction.
-// `crdts::PNCounter` is made of two such clocks. It keeps them to itself, and reads them as numbers of any size.
+/// The per-actor totals for one direction.
+// `crdts::PNCounter` also consists of two clocks, but it keeps them private and reads them as big integers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Totals {
     of: VClock<Actor>,
@@ -26,12 +27,12 @@ struct Totals {
     digest: u64,
 }
 
-/// A counter would leave the range of its values, which are those of an `i64`.
+/// An update would take a counter outside the range of `i64`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct OutOfRange;
 
 impl Counter {
-    /// Counts, and returns what others have to know.
+    /// Adds `by` to the counter and returns the delta.
     pub(crate) fn add(&mut self, actor: Actor, by: i64) -> Result<Self, OutOfRange> {
         check_range(self.exact(), by)?;
         let mut change = Self::default();
@@ -41,7 +42,7 @@ impl Counter {
         Ok(change)
     }
 
-    /// Its value. What several nodes count at the same time may leave the range; it then stays at its end.
+    /// Returns the value, saturated if concurrent updates have taken it outside the range of `i64`.
     pub(crate) fn value(&self) -> i64 {
         clamp(self.exact())
     }
@@ -50,18 +51,18 @@ impl Counter {
         self.up.sum as i128 - self.down.sum as i128
     }
 
-    /// Takes over what another replica knows, and gives up the names of runs that are long gone. Returns whether something was new.
+    /// Merges `other` and compacts the totals of stable generations. Returns whether the counter changed.
     pub(crate) fn join(&mut self, other: &Self) -> bool {
         let actors = self.actors();
-        let is_news = self.merge(other);
+        let has_changed = self.merge(other);
         if self.actors() > actors {
             let of = |totals: &Totals| totals.of.dots.keys().copied().collect::<Vec<_>>();
             self.settle(Generation::settled(of(&self.up).into_iter().chain(of(&self.down))));
         }
-        is_news
+        has_changed
     }
 
-    /// Adds what another one has, and nothing else: so changes are put together that travel together.
+    /// Merges `other` without advancing the stable generation. Also used to coalesce deltas.
     pub(crate) fn merge(&mut self, other: &Self) -> bool {
         let until = self.settled().max(other.settled());
         let is_behind = self.settled() < until;
@@ -72,16 +73,16 @@ impl Counter {
         if other.settled() < until {
             other.to_mut().settle(until);
         }
-        let is_news = self.up.merge(&other.up) | self.down.merge(&other.down);
-        is_news || is_behind
+        let has_changed = self.up.merge(&other.up) | self.down.merge(&other.down);
+        has_changed || is_behind
     }
 
-    /// The generation up to which all actors are one.
+    /// Returns the generation up to which the totals have been compacted.
     pub(crate) fn settled(&self) -> Generation {
         self.up.settled().max(self.down.settled())
     }
 
-    /// Makes all actors up to a generation one.
+    /// Compacts the totals of all actors up to generation `until` into one.
     fn settle(&mut self, until: Generation) {
         if until > Generation::default() {
             self.up.settle(until);
@@ -89,12 +90,12 @@ impl Counter {
         }
     }
 
-    /// How many names it has, twice those that count in both directions.
+    /// Returns the number of totals. An actor that has both incremented and decremented counts twice.
     pub(crate) fn actors(&self) -> usize {
         self.up.of.dots.len() + self.down.of.dots.len()
     }
 
-    /// How much it has of what a run has counted.
+    /// Returns the sum of a run's increments and decrements, by magnitude.
     pub(crate) fn count_of(&self, run: &Actor) -> u64 {
         self.up.count_of(run).saturating_add(self.down.count_of(run))
     }
@@ -103,7 +104,7 @@ impl Counter {
         self.up.digest.wrapping_sub(self.down.digest.rotate_left(1))
     }
 
-    /// What it takes in memory, and at most on the wire.
+    /// Returns the size in memory, which is also an upper bound on the encoded size.
     pub(crate) fn bytes(&self) -> usize {
         size_of::<Self>() + self.up.bytes() + self.down.bytes()
     }
@@ -123,10 +124,14 @@ impl Totals {
     }
 
     fn merge(&mut self, other: &Self) -> bool {
-        other.of.dots.iter().fold(false, |is_news, (actor, total)| self.raise(*actor, *total) || is_news)
+        other
+            .of
+            .dots
+            .iter()
+            .fold(false, |has_changed, (actor, total)| self.raise(*actor, *total) || has_changed)
     }
 
-    /// The name of all that are one comes first.
+    /// Returns the generation of the aggregate actor, which sorts first.
     fn settled(&self) -> Generation {
         let first = self.of.dots.keys().next().filter(|actor| actor.is_all());
         first.map_or(Generation::default(), Actor::generation)
@@ -162,7 +167,7 @@ impl Totals {
     }
 }
 
-/// What one actor has counted in a field of a map.
+/// One actor's totals in a counter field of a map.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Count {
     pub(crate) up: u64,
@@ -187,23 +192,23 @@ impl From<i64> for Count {
     }
 }
 
-/// Refuses to count beyond the range.
+/// Checks that `exact + by` fits in an `i64`.
 pub(crate) fn check_range(exact: i128, by: i64) -> Result<(), OutOfRange> {
     i64::try_from(exact + i128::from(by)).map(drop).map_err(|_| OutOfRange)
 }
 
-/// The nearest value in the range.
+/// Converts to `i64`, saturating at its bounds.
 pub(crate) fn clamp(exact: i128) -> i64 {
-    i64::try_from(exact.clamp(i64::MIN.into(), i64::MAX.into())).expect("it was clamped")
+    i64::try_from(exact.clamp(i64::MIN.into(), i64::MAX.into())).expect("value was clamped to i64")
 }
 
 /// An actor's total in one direction.
 struct Counted(Actor, u64);
 
 impl Decode for Counted {
-    fn decode(from: &mut Reader) -> Result<Self, Garbage> {
+    fn decode(from: &mut Reader) -> Result<Self, DecodeError> {
         match (Actor::decode(from)?, u64::decode(from)?) {
-            (_, 0) => Err(Garbage("a count of nothing")),
+            (_, 0) => Err(DecodeError("counter total is zero")),
             (actor, total) => Ok(Self(actor, total)),
         }
     }
@@ -220,7 +225,7 @@ impl Encode for Totals {
 }
 
 impl Decode for Totals {
-    fn decode(from: &mut Reader) -> Result<Self, Garbage> {
+    fn decode(from: &mut Reader) -> Result<Self, DecodeError> {
         let mut totals = Self::default();
         for Counted(actor, total) in sorted(from, 17, |Counted(actor, _)| actor)? {
             totals.raise(actor, total);
@@ -237,7 +242,7 @@ impl Encode for Counter {
 }
 
 impl Decode for Counter {
-    fn decode(from: &mut Reader) -> Result<Self, Garbage> {
+    fn decode(from: &mut Reader) -> Result<Self, DecodeError> {
         Ok(Self { up: Totals::decode(from)?, down: Totals::decode(from)? })
     }
 }

@@ -1,4 +1,4 @@
-//! Counters: exact sums, and no more than the range of an `i64`.
+//! Tests of counter convergence, overflow and compaction.
 
 use allocation_counter::measure;
 use rand::rngs::StdRng;
@@ -11,7 +11,7 @@ fn actor(node: u64, generation: u16) -> Actor {
 }
 
 #[test]
-fn it_refuses_to_leave_its_range_and_stays_at_the_end_if_several_make_it_leave() {
+fn local_overflow_is_rejected_and_concurrent_overflow_saturates() {
     let mut one = Counter::default();
     let mut other = Counter::default();
     one.add(actor(1, 1), i64::MAX).unwrap();
@@ -21,12 +21,12 @@ fn it_refuses_to_leave_its_range_and_stays_at_the_end_if_several_make_it_leave()
     one.join(&other);
     assert_eq!(one.value(), i64::MAX);
     one.add(actor(1, 1), -6).unwrap();
-    assert_eq!(one.value(), i64::MAX - 1, "nothing was lost");
+    assert_eq!(one.value(), i64::MAX - 1, "saturation must not lose increments");
     assert_eq!(Counter::default().add(actor(1, 1), i64::MIN).map(|change| change.value()), Ok(i64::MIN));
 }
 
 #[test]
-fn changes_come_late_twice_and_in_any_order() {
+fn duplicated_and_reordered_deltas_converge() {
     for seed in 0..50 {
         let random = &mut StdRng::seed_from_u64(seed);
         let mut authors = vec![Counter::default(); 3];
@@ -46,13 +46,13 @@ fn changes_come_late_twice_and_in_any_order() {
             reader.join(change);
         }
         assert_eq!(reader.value(), sum);
-        assert!(authors.iter().all(|author| !reader.join(author)), "it knows all that");
+        assert!(authors.iter().all(|author| !reader.join(author)), "the reader already has every update");
         assert_eq!(Counter::from_bytes(reader.to_bytes()), Ok(reader));
     }
 }
 
 #[test]
-fn totals_that_are_put_together_count_once() {
+fn compacted_totals_count_once() {
     let mut counter = Counter::default();
     (1..6).for_each(|node| drop(counter.add(actor(node, 1), 10).unwrap()));
     let before = counter.clone();
@@ -64,21 +64,21 @@ fn totals_that_are_put_together_count_once() {
     }
     let mut late = Counter::default();
     late.add(actor(5, 1), 10).unwrap();
-    assert!(!counter.join(&late), "it is in the sum");
+    assert!(!counter.join(&late), "the late delta is already part of the compacted total");
     assert_eq!(counter.value(), 53);
 }
 
 #[test]
-fn an_actor_takes_what_is_stated() {
+fn size_per_actor_matches_documentation() {
     let mut counter = Counter::default();
     let count = |node| drop(counter.add(actor(node, 600), 100_000).unwrap());
     let grown = measure(|| (1..=1_000).for_each(count)).bytes_current as usize;
     assert!(
         (counter.bytes() / 2..counter.bytes()).contains(&grown),
-        "{grown} bytes, not {}",
+        "allocated {grown} bytes, estimated {}",
         counter.bytes()
     );
     assert!(counter.to_bytes().len() < 20_000, "{} bytes on the wire", counter.to_bytes().len());
     let change = counter.add(actor(1, 600), 1).unwrap().to_bytes().len();
-    assert!(change <= 25, "{change} bytes for a change");
+    assert!(change <= 25, "delta takes {change} bytes");
 }

@@ -1,4 +1,4 @@
-//! What changes at the same time come to, and which are refused.
+//! Tests of concurrent edits and edit validation.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +9,7 @@ use rand::{RngExt as _, SeedableRng as _};
 use super::*;
 use crate::state::codec::Decode as _;
 use crate::state::message::CHANGE_BYTES_MAX;
-use crate::state::object::{Change, Object};
+use crate::state::object::{Delta, Object};
 
 const NOW: UnixMillis = UnixMillis(1_800_000_000_000);
 
@@ -21,7 +21,7 @@ fn text(text: impl ToString) -> Bytes {
     text.to_string().into()
 }
 
-fn edit(object: &mut Object, kind: Kind, node: u64, edit: Edit) -> Change {
+fn edit(object: &mut Object, kind: Kind, node: u64, edit: Edit) -> Delta {
     object.edit(kind, NOW, actor(node), edit).unwrap().0
 }
 
@@ -33,8 +33,8 @@ fn view_of(object: &Object, kind: Kind) -> View {
     view(object.content(), kind, &[], NOW)
 }
 
-/// What two nodes come to that had the same, and then each did something.
-fn at_the_same_time(kind: Kind, before: Vec<Edit>, one: Edit, other: Edit) -> View {
+/// Applies two concurrent edits to replicas with a common history, and returns the converged view.
+fn concurrently(kind: Kind, before: Vec<Edit>, one: Edit, other: Edit) -> View {
     let mut first = Object::new(kind);
     before.into_iter().for_each(|before| drop(edit(&mut first, kind, 1, before)));
     let mut second = first.clone();
@@ -47,7 +47,7 @@ fn at_the_same_time(kind: Kind, before: Vec<Edit>, one: Edit, other: Edit) -> Vi
 }
 
 #[test]
-fn what_is_done_in_a_field_while_it_is_removed_stays_and_nothing_else() {
+fn only_concurrent_updates_survive_field_removal() {
     let before = || {
         vec![
             field("lamps", Kind::Set, Edit::Insert(vec![text("hall"), text("attic")])),
@@ -57,7 +57,7 @@ fn what_is_done_in_a_field_while_it_is_removed_stays_and_nothing_else() {
         ]
     };
     let all = || ["lamps", "visits", "owner", "deep"].map(String::from).to_vec();
-    let meanwhile = |edit| at_the_same_time(Kind::Map, before(), Edit::RemoveFields(all()), edit);
+    let meanwhile = |edit| concurrently(Kind::Map, before(), Edit::RemoveFields(all()), edit);
     let only = |name: &str, kind, view| View::Map([((name.to_owned(), kind), view)].into());
     assert_eq!(
         meanwhile(field("lamps", Kind::Set, Edit::Insert(vec![text("kitchen")]))),
@@ -79,36 +79,36 @@ fn what_is_done_in_a_field_while_it_is_removed_stays_and_nothing_else() {
     let removed = Edit::RemoveFields(all());
     let counted = field("visits", Kind::Counter, Edit::Count(1));
     let all_of_its_counts = only("visits", Kind::Counter, View::Counter(101));
-    assert_eq!(at_the_same_time(Kind::Map, before(), counted, removed), all_of_its_counts);
+    assert_eq!(concurrently(Kind::Map, before(), counted, removed), all_of_its_counts);
 }
 
 #[test]
-fn a_node_has_one_total_in_a_field_however_often_it_was_started() {
+fn restarts_do_not_accumulate_totals_in_a_field() {
     let mut map = Object::new(Kind::Map);
     for month in 0..40 {
         let now = UnixMillis(NOW.0 + month * 30 * 86_400_000);
         let count = field("visits", Kind::Counter, Edit::Count(1));
         map.edit(Kind::Map, now, Actor { node: 1, run: month << 16 }, count).unwrap();
     }
-    let Content::Rows(rows) = map.content() else { panic!("it has rows") };
+    let Content::Rows(rows) = map.content() else { panic!("expected rows") };
     let (_, row) = rows.under(&[]).next().unwrap();
     assert_eq!((row.0.len(), row.counted()), (2, 40));
 }
 
 #[test]
-fn an_element_that_is_added_while_it_is_removed_stays() {
+fn concurrent_add_wins_over_remove() {
     let hall = || vec![text("hall")];
     let before = || vec![Edit::Insert(hall())];
     let there = View::Set(hall().into_iter().collect());
-    assert_eq!(at_the_same_time(Kind::Set, before(), Edit::Remove(hall()), Edit::Insert(hall())), there);
+    assert_eq!(concurrently(Kind::Set, before(), Edit::Remove(hall()), Edit::Insert(hall())), there);
     assert_eq!(
-        at_the_same_time(Kind::Set, before(), Edit::Remove(hall()), Edit::Remove(hall())),
+        concurrently(Kind::Set, before(), Edit::Remove(hall()), Edit::Remove(hall())),
         View::Set([].into())
     );
 }
 
 #[test]
-fn registers_have_the_values_that_those_of_crdts_have() {
+fn mv_register_matches_crdts_crate() {
     for seed in 0..60 {
         let random = &mut StdRng::seed_from_u64(seed);
         let mut replicas = vec![(Object::new(Kind::Mv), MVReg::<u32, u64>::new()); 3];
@@ -121,20 +121,20 @@ fn registers_have_the_values_that_those_of_crdts_have() {
                 let context = register.read_ctx().derive_add_ctx(at as u64);
                 register.apply(register.write(value, context));
             } else {
-                let (told, told_register) = replicas[other].clone();
-                replicas[at].0.join(Kind::Mv, &told.whole()).unwrap();
-                replicas[at].1.merge(told_register);
+                let (delta, other_register) = replicas[other].clone();
+                replicas[at].0.join(Kind::Mv, &delta.whole()).unwrap();
+                replicas[at].1.merge(other_register);
             }
             let theirs: BTreeSet<_> = replicas[at].1.read().val.into_iter().map(text).collect();
-            let View::Mv(values) = view_of(&replicas[at].0, Kind::Mv) else { panic!("it is a register") };
+            let View::Mv(values) = view_of(&replicas[at].0, Kind::Mv) else { panic!("expected a register") };
             assert_eq!(values.into_iter().collect::<BTreeSet<_>>(), theirs, "seed {seed}");
         }
     }
 }
 
 #[test]
-fn of_many_values_at_the_same_time_the_latest_stay_as_far_as_they_fit() {
-    for (length, kept) in [(10, VALUES_MAX), (VALUE_BYTES_MAX, 4)] {
+fn oldest_concurrent_values_are_dropped_beyond_the_limits() {
+    for (length, retained) in [(10, VALUES_MAX), (VALUE_BYTES_MAX, 4)] {
         let mut all = Object::new(Kind::Mv);
         for node in 1..=20 {
             let mut one = Object::new(Kind::Mv);
@@ -142,18 +142,18 @@ fn of_many_values_at_the_same_time_the_latest_stay_as_far_as_they_fit() {
             let at = UnixMillis(NOW.0 + node);
             one.edit(Kind::Mv, at, actor(node), Edit::Write(value)).unwrap();
             let joined = all.join(Kind::Mv, &one.whole()).unwrap();
-            let Content::Rows(rows) = all.content_mut() else { panic!("it has rows") };
-            assert_eq!(shed(rows, &joined.rows).is_some(), node as usize > kept);
+            let Content::Rows(rows) = all.content_mut() else { panic!("expected rows") };
+            assert_eq!(shed(rows, &joined.rows).is_some(), node as usize > retained);
         }
-        let View::Mv(values) = view_of(&all, Kind::Mv) else { panic!("it is a register") };
+        let View::Mv(values) = view_of(&all, Kind::Mv) else { panic!("expected a register") };
         let nodes: Vec<_> = values.iter().map(|value| usize::from(value[0])).collect();
-        assert_eq!(nodes, (21 - kept..21).rev().collect::<Vec<_>>());
+        assert_eq!(nodes, (21 - retained..21).rev().collect::<Vec<_>>());
         assert!(all.whole().to_bytes().len() < CHANGE_BYTES_MAX);
     }
 }
 
 #[test]
-fn large_batches_travel_in_pieces_that_fit_and_come_to_the_same() {
+fn large_deltas_split_into_equivalent_chunks() {
     let element = |number: u32| Bytes::from(format!("{number:0400}"));
     let mut author = Object::new(Kind::Map);
     let added = field("all", Kind::Set, Edit::Insert((0..3_000).map(element).collect()));
@@ -172,16 +172,16 @@ fn large_batches_travel_in_pieces_that_fit_and_come_to_the_same() {
                 "{} bytes",
                 bytes.len()
             );
-            reader.join(Kind::Map, &Change::from_bytes(bytes).unwrap()).unwrap();
+            reader.join(Kind::Map, &Delta::from_bytes(bytes).unwrap()).unwrap();
         }
-        let View::Map(fields) = view_of(&reader, Kind::Map) else { panic!("it is a map") };
+        let View::Map(fields) = view_of(&reader, Kind::Map) else { panic!("expected a map") };
         let elements = fields.values().map(|view| if let View::Set(all) = view { all.len() } else { 0 });
         assert_eq!(elements.sum::<usize>(), count);
     }
 }
 
 #[test]
-fn what_is_refused_changes_nothing() {
+fn rejected_edit_changes_nothing() {
     let mut map = Object::new(Kind::Map);
     edit(&mut map, Kind::Map, 1, field("full", Kind::Counter, Edit::Count(i64::MAX)));
     let before = map.whole();
@@ -213,7 +213,7 @@ fn what_is_refused_changes_nothing() {
 }
 
 #[test]
-fn keys_that_no_edit_makes_are_not_shown() {
+fn malformed_row_keys_are_hidden() {
     let mut rows = Rows::default();
     let deep = [0, Kind::Map as u8].repeat(2_000);
     for key in [b"".as_slice(), &[9], &[1, 0xff, 3], &[1, b'a', 99], &deep] {
@@ -221,19 +221,19 @@ fn keys_that_no_edit_makes_are_not_shown() {
         let change = rows.putting(actor(1), &key, Leaf::Present);
         rows.change(&key, &change, &mut Vec::new());
     }
-    let View::Map(fields) = view(&Content::Rows(rows), Kind::Map, &[], NOW) else { panic!("it is a map") };
+    let View::Map(fields) = view(&Content::Rows(rows), Kind::Map, &[], NOW) else { panic!("expected a map") };
     assert_eq!(fields.keys().collect::<Vec<_>>(), [&(String::new(), Kind::Map)]);
 }
 
 #[test]
-fn an_object_that_too_many_have_changed_still_fits_and_can_be_emptied() {
+fn object_at_actor_limit_fits_a_message_and_allows_removals() {
     let mut set = Object::new(Kind::Set);
     let hall = || vec![text("hall")];
     edit(&mut set, Kind::Set, 1, Edit::Insert(hall()));
     let generation = Generation::at(NOW);
     let dot = |node: usize| Dot { actor: actor(node as u64).within(generation), number: 1 };
-    let Content::Rows(rows) = set.content_mut() else { panic!("it has rows") };
-    rows.join(&RowsPart::Seen((1..=ACTORS_MAX).map(dot).collect()));
+    let Content::Rows(rows) = set.content_mut() else { panic!("expected rows") };
+    rows.join(&RowsDelta::Seen((1..=ACTORS_MAX).map(dot).collect()));
     let late = actor(1 << 40);
     assert_eq!(set.edit(Kind::Set, NOW, late, Edit::Insert(hall())), Err(EditError::Crowded));
     edit(&mut set, Kind::Set, 7, Edit::Insert(vec![text("attic")]));

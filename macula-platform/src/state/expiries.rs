@@ -1,4 +1,4 @@
-//! When the values of registers are over that applications have open.
+//! Expiry times of the registers that are open on this node.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,7 +6,7 @@ use macula_proto::UnixMillis;
 
 use super::object::ObjectId;
 
-/// One time for each object, however often its value is written.
+/// An expiry queue with at most one entry per object.
 #[derive(Debug, Default)]
 pub(crate) struct Expiries {
     by_time: BTreeSet<(UnixMillis, ObjectId)>,
@@ -14,7 +14,7 @@ pub(crate) struct Expiries {
 }
 
 impl Expiries {
-    /// Notes when the value of an object is over; `None` if it never is, or if nobody has the object open.
+    /// Sets an object's expiry time. `None` means that the value does not expire or the object is not open.
     pub(crate) fn set(&mut self, id: &ObjectId, at: Option<UnixMillis>) {
         let before = match at {
             Some(at) => self.by_object.insert(id.clone(), at),
@@ -29,10 +29,10 @@ impl Expiries {
         self.by_time.extend(at.map(|at| (at, id.clone())));
     }
 
-    /// An object whose value is over, once for each value.
-    pub(crate) fn next_over(&mut self, now: UnixMillis) -> Option<ObjectId> {
-        let is_over = self.by_time.first().is_some_and(|(at, _)| *at <= now);
-        if is_over { self.by_time.pop_first().map(|(_, id)| id) } else { None }
+    /// Pops the next expired object. Each expiry is reported once.
+    pub(crate) fn pop_expired(&mut self, now: UnixMillis) -> Option<ObjectId> {
+        let is_expired = self.by_time.first().is_some_and(|(at, _)| *at <= now);
+        if is_expired { self.by_time.pop_first().map(|(_, id)| id) } else { None }
     }
 }
 
@@ -42,15 +42,15 @@ mod tests {
     use crate::state::object::Kind;
 
     #[test]
-    fn a_value_that_is_written_again_and_again_takes_no_more_room() {
+    fn rewritten_value_has_one_expiry_entry() {
         let id = ObjectId { name: "presence".parse().unwrap(), kind: Kind::Lww };
         let mut expiries = Expiries::default();
         (1..100).for_each(|at| expiries.set(&id, Some(UnixMillis(at))));
         assert_eq!((expiries.by_time.len(), expiries.by_object.len()), (1, 1));
-        assert_eq!(expiries.next_over(UnixMillis(98)), None);
-        assert_eq!(expiries.next_over(UnixMillis(99)), Some(id.clone()));
+        assert_eq!(expiries.pop_expired(UnixMillis(98)), None);
+        assert_eq!(expiries.pop_expired(UnixMillis(99)), Some(id.clone()));
         expiries.set(&id, Some(UnixMillis(99)));
-        assert_eq!(expiries.next_over(UnixMillis(99)), None, "it was told");
+        assert_eq!(expiries.pop_expired(UnixMillis(99)), None, "the expiry was already reported");
         expiries.set(&id, Some(UnixMillis(200)));
         expiries.set(&id, None);
         assert!(expiries.by_time.is_empty() && expiries.by_object.is_empty());

@@ -1,14 +1,14 @@
-//! What a faulty network, dying nodes, wrong clocks and liars do to shared state; and that nothing is lost, and nothing comes back.
+//! Tests of convergence under network faults, crashes, clock skew and dishonest peers.
 
 use super::*;
-use crate::state::find::Which;
 use crate::state::listing::Listing;
-use crate::state::message::Standing;
+use crate::state::message::FollowStatus;
+use crate::state::search::SearchScope;
 
-/// Seconds after which all agree.
-const ENOUGH: usize = 100;
+/// Seconds that all replicas need to converge.
+const CONVERGENCE_SECONDS: usize = 100;
 
-/// What is known to have been done to some objects.
+/// The expected effect of all acknowledged updates.
 #[derive(Default)]
 struct History {
     counted: i64,
@@ -20,7 +20,7 @@ fn room(field: &str, kind: Kind, edit: Edit) -> Edit {
 }
 
 impl History {
-    /// Changes something at a node, which has it on its disk then: so it counts, whatever happens next.
+    /// Makes a random update on a node and persists it, so it must survive any later fault.
     fn change(&mut self, net: &mut Net, me: NodeId) {
         let what = net.random.random_range(0..10);
         let element = text(net.random.random::<u64>());
@@ -50,7 +50,7 @@ impl History {
         net.save(me);
     }
 
-    /// All that was done is there, once each, at all who have it.
+    /// Asserts that the replicas agree and contain every update exactly once.
     fn check(&self, net: &Net) {
         let mut counted = 0;
         let mut added = BTreeSet::new();
@@ -70,7 +70,7 @@ impl History {
                 Some(View::Map(fields)) => fields.into_values().for_each(|view| match view {
                     View::Counter(value) => counted += value,
                     View::Set(elements) => added.extend(elements),
-                    view => panic!("nobody put that there: {view:?}"),
+                    view => panic!("unexpected field: {view:?}"),
                 }),
                 _ => {}
             }
@@ -110,14 +110,14 @@ fn replicas_agree_after_any_faults_and_lose_nothing() {
         let mut history = History::default();
         (0..400).for_each(|_| fault(&mut net, &mut history));
         net.heal();
-        net.settle(ENOUGH);
+        net.settle(CONVERGENCE_SECONDS);
         history.check(&net);
     }
 }
 
 #[test]
 #[should_panic(expected = "left == right")]
-fn what_is_lost_is_noticed() {
+fn checker_detects_lost_updates() {
     let mut net = Net::new(3, 1);
     let mut history = History::default();
     net.settle(3);
@@ -129,7 +129,7 @@ fn what_is_lost_is_noticed() {
 }
 
 #[test]
-fn half_of_the_nodes_may_come_and_go_all_the_time() {
+fn constant_churn_loses_nothing() {
     let mut net = Net::new(12, 1);
     let mut history = History::default();
     net.settle(5);
@@ -147,12 +147,12 @@ fn half_of_the_nodes_may_come_and_go_all_the_time() {
         net.settle(3);
     }
     net.heal();
-    net.settle(ENOUGH);
+    net.settle(CONVERGENCE_SECONDS);
     history.check(&net);
 }
 
 #[test]
-fn keepers_may_be_replaced_until_none_of_the_first_is_left() {
+fn state_survives_replacing_every_node() {
     let mut net = Net::new(6, 2);
     let mut history = History::default();
     net.settle(5);
@@ -173,7 +173,7 @@ fn keepers_may_be_replaced_until_none_of_the_first_is_left() {
 }
 
 #[test]
-fn a_disk_that_is_an_old_copy_loses_nothing_that_others_have_and_brings_nothing_back() {
+fn restored_backup_neither_loses_nor_resurrects_data() {
     let mut net = Net::new(5, 3);
     let mut history = History::default();
     net.settle(5);
@@ -195,23 +195,24 @@ fn a_disk_that_is_an_old_copy_loses_nothing_that_others_have_and_brings_nothing_
     assert_eq!(net.views(&gone), vec![View::Set([text("chair")].into()); 5]);
 }
 
-/// Says of everything that it has the same, all that there is, and on its disk; and keeps nothing.
+/// Simulates a node that confirms every comparison and acknowledges every write, but stores nothing.
 pub(super) fn lie(net: &mut Net, liar: NodeId) {
     for from in net.ids() {
-        while let Some(frame) = net.under_way.get_mut(&(from, liar)).and_then(VecDeque::pop_front) {
+        while let Some(frame) = net.in_flight.get_mut(&(from, liar)).and_then(VecDeque::pop_front) {
             let (_, message) = Message::realm_of(&frame).unwrap();
-            let shards = |shards: Vec<Shard>| Message::Told { shards, is_all: true, is_complete: true };
+            let shards =
+                |shards: Vec<Shard>| Message::CompareDone { shards, is_all: true, is_complete: true };
             let answer = match Message::from_bytes(message).unwrap() {
                 Message::Sums(sums) => shards(sums.into_iter().map(|(shard, _)| shard).collect()),
                 Message::List { shard, .. } => shards(vec![shard]),
                 Message::Save(number) => Message::Saved(number),
                 Message::Follow(objects) => {
-                    let standing = Standing { is_complete: true, is_same: true };
-                    Message::Followed(objects.into_iter().map(|(id, _)| (id, standing)).collect())
+                    let status = FollowStatus { is_complete: true, is_same: true };
+                    Message::Followed(objects.into_iter().map(|(id, _)| (id, status)).collect())
                 }
                 _ => continue,
             };
-            net.under_way
+            net.in_flight
                 .entry((liar, from))
                 .or_default()
                 .push_back(answer.to_frame(&Realm::default()).unwrap());
@@ -220,7 +221,7 @@ pub(super) fn lie(net: &mut Net, liar: NodeId) {
 }
 
 #[test]
-fn a_keeper_that_lies_about_what_it_has_costs_nothing_but_time() {
+fn dishonest_replica_causes_no_data_loss() {
     let mut net = Net::new(9, 4);
     let mut history = History::default();
     let liar = net.ids()[4];
@@ -236,13 +237,13 @@ fn a_keeper_that_lies_about_what_it_has_costs_nothing_but_time() {
     let most = net.sent.values().map(|(messages, _)| *messages).max().unwrap();
     assert!(most < 2_000, "{most} messages in 400 s");
     net.destroy(liar);
-    net.settle(ENOUGH);
+    net.settle(CONVERGENCE_SECONDS);
     history.check(&net);
 }
 
-/// Neither if others have everything, nor if all have just been started and nobody knows whether it has.
+/// Covers both a mesh with complete replicas and one in which every node has just restarted.
 #[test]
-fn a_list_does_not_show_what_was_deleted_while_a_node_was_away() {
+fn listing_omits_objects_deleted_while_a_node_was_offline() {
     for are_all_new in [false, true] {
         let mut net = Net::new(3, 7);
         net.settle(5);
@@ -260,8 +261,8 @@ fn a_list_does_not_show_what_was_deleted_while_a_node_was_away() {
         net.tick();
         nodes.reverse();
         let shard = lamps.shard();
-        let which = Which::Open;
-        let search = Search { shard, prefix: String::new(), after: None, content_max: 1_024, which };
+        let scope = SearchScope::Open;
+        let search = Search { shard, prefix: String::new(), after: None, content_max: 1_024, scope };
         let mut list = Listing { seen: BTreeMap::new(), is_complete: true, is_own: false };
         for node in nodes {
             let found = net.replica(node).search(&search);
@@ -271,13 +272,13 @@ fn a_list_does_not_show_what_was_deleted_while_a_node_was_away() {
                 break;
             }
         }
-        list.leave_out_gone(net.now.1);
+        list.remove_expired(net.now.1);
         assert!(list.seen.is_empty(), "{are_all_new}");
     }
 }
 
 #[test]
-fn a_value_from_a_clock_that_is_hours_ahead_has_its_turn_when_its_time_comes() {
+fn future_value_is_deferred_until_its_timestamp() {
     let mut net = Net::new(5, 5);
     net.settle(5);
     let name = id(Kind::Lww, "name");
@@ -286,7 +287,7 @@ fn a_value_from_a_clock_that_is_hours_ahead_has_its_turn_when_its_time_comes() {
     net.ahead.insert(early, 2 * 3_600_000);
     net.edit(early, &name, Edit::Write(text("from the future")));
     net.settle(5);
-    assert_eq!(net.views(&name).len(), 1, "all others hold it back");
+    assert_eq!(net.views(&name).len(), 1, "the other nodes defer the value");
     net.pass(7_200);
     net.settle(5);
     assert_eq!(net.views(&name), vec![View::Lww(Some(text("from the future"))); 5]);
@@ -296,7 +297,7 @@ fn a_value_from_a_clock_that_is_hours_ahead_has_its_turn_when_its_time_comes() {
 }
 
 #[test]
-fn an_idle_mesh_exchanges_less_than_a_hundred_bytes_a_node_and_second() {
+fn idle_node_sends_under_100_bytes_per_second() {
     let mut net = Net::new(50, 6);
     net.settle(3);
     let nodes = net.ids();

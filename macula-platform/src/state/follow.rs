@@ -1,76 +1,79 @@
-//! Objects that other nodes keep: whoever has one open here follows it at one of its keepers.
+//! Following: a node that opens an object without being its replica subscribes to it at one replica.
 //!
 //! ```text
-//!   asked ──▶ answered ──(a minute or more)──▶ asked, at the next keeper
-//!     └────── no answer in 3 s, or the keeper is gone ─────┘
+//!   requested ──▶ answered ──(a minute or more)──▶ requested again, at the next replica
+//!       └───────── no answer in 3 s, or the replica is gone ─────────┘
 //! ```
 //!
-//! The answer brings whatever the keeper has more, and takes along what this node changed while it was alone. Asking another keeper each
-//! time also finds one that has lost something, or lies. What nobody uses here any more is given up once two keepers have the same on
-//! their disks.
+//! Each request synchronizes the object in both directions, including local updates that were made while
+//! disconnected. Rotating through the replicas exposes one that has lost data or is dishonest. An unused
+//! object is evicted once two replicas have persisted the same state.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use macula_proto::{NodeId, Timestamp};
 
-use super::compare::Kept;
-use super::holdings::Holding;
-use super::keepers::{SHARDS, Shard};
-use super::message::{Message, Standing};
-use super::object::{Change, Kind, Object, ObjectId};
+use super::anti_entropy::ShardSync;
+use super::message::{FollowStatus, Message};
+use super::object::{Delta, Kind, Object, ObjectId};
+use super::object_table::ObjectEntry;
 use super::outbox::Outbox;
+use super::placement::{SHARDS, Shard};
 use super::replica::{Now, Replica};
 
-/// A keeper that has not answered for so long is given up for another one, sooner if it has said nothing at all: it may just have died. After
-/// all were asked, both take twice as long, up to 32 times.
-const ANSWER_MAX: Duration = Duration::from_secs(3);
-const SILENT_MAX: Duration = Duration::from_millis(500);
+/// Timeouts after which the next replica is tried. The shorter one applies to a replica that has sent nothing
+/// at all, since it may have just crashed. Both double after each pass over the replicas, up to 32 times
+/// their initial value.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
+const SILENCE_TIMEOUT: Duration = Duration::from_millis(500);
 const ROUNDS_MAX: u32 = 5;
 
-/// How long an answer is good for at first. Each further one is good for twice as long, up to 16 minutes.
-const GOOD_FOR: Duration = Duration::from_secs(60);
+/// Initial interval between refreshes. It doubles with each answer, up to 16 minutes.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
 const DOUBLINGS_MAX: u32 = 4;
 
-/// What nobody uses stays for so long.
+/// How long an unused object stays cached.
 const IDLE_MAX: Duration = Duration::from_secs(60);
 
-/// So many keepers have to have an object on their disks before this node gives it up: one alone may lie, or die.
+/// Number of replicas that must have persisted an object before it is evicted. A single one could be
+/// dishonest or crash.
 pub(super) const COPIES_MIN: usize = 2;
 
-/// Most objects that another node may follow here. It gets no answers about further ones.
+/// Maximum number of objects that one peer may follow here. Further requests are ignored.
 const FOLLOWS_MAX: usize = 100_000;
 
-/// A node of which nothing was heard for so long is forgotten, if it follows nothing.
+/// Idle time after which a peer without subscriptions is forgotten.
 const PEER_IDLE_MAX: Duration = Duration::from_secs(3_600);
 
-/// How long deleted objects and registers without a value, sealed ones included, are remembered. A node that was away for longer
-/// brings the old content back.
-pub(crate) const REMEMBERED: Duration = Duration::from_secs(30 * 86_400);
+/// Retention period of tombstones: deleted objects and empty registers, including sealed ones. A node that
+/// was offline for longer resurrects the old content.
+pub(crate) const TOMBSTONE_RETENTION: Duration = Duration::from_secs(30 * 86_400);
 
-/// So long after its time, a value is over by all clocks that are about right. Then the bytes of long ones are dropped, unless they are sealed.
-const OVER_EVERYWHERE: Duration = Duration::from_secs(300);
+/// Time after which an expired value has expired on every reasonably accurate clock. Large values are then
+/// trimmed, unless they are sealed.
+const EXPIRY_GRACE: Duration = Duration::from_secs(300);
 
 #[derive(Debug)]
 pub(crate) struct Following {
     at: Option<NodeId>,
     asked: Timestamp,
-    /// What this node had when it asked.
+    /// The local digest at the time of the request.
     digest: u64,
     is_answered: bool,
-    /// Part of the answer was left out here.
-    is_cut: bool,
-    /// A keeper that had all there is has answered, or all were asked.
-    is_known: bool,
-    /// How many keepers were asked, and how many answers came in a row.
+    /// Whether this node skipped part of the answer.
+    is_partial: bool,
+    /// Whether a complete replica has answered, or all replicas were tried.
+    is_caught_up: bool,
+    /// Number of replicas tried so far. `answers` counts the answers since the last local update.
     tried: usize,
     answers: u32,
     used: Timestamp,
-    /// Keepers that have on their disks what this node had when it asked.
+    /// Replicas that have persisted the state identified by `digest`.
     saved_at: BTreeSet<NodeId>,
-    /// Once this answer comes from the keeper, it is one of them.
+    /// The `Saved` number that adds the current replica to `saved_at`.
     save: Option<u64>,
-    /// This node may have something that no keeper has.
+    /// Whether this node may have updates that no replica has.
     has_own_changes: bool,
 }
 
@@ -81,8 +84,8 @@ impl Following {
             asked: now,
             digest: 0,
             is_answered: false,
-            is_cut: false,
-            is_known: false,
+            is_partial: false,
+            is_caught_up: false,
             tried: 0,
             answers: 0,
             used: now,
@@ -92,19 +95,19 @@ impl Following {
         }
     }
 
-    pub(super) fn leave_out(&mut self, from: &NodeId) {
-        self.is_cut |= self.at == Some(*from);
+    pub(super) fn mark_skipped(&mut self, from: &NodeId) {
+        self.is_partial |= self.at == Some(*from);
     }
 
     fn is_answer_old(&self, now: Timestamp) -> bool {
-        now.since(self.asked) >= GOOD_FOR * 2_u32.pow(self.answers.min(DOUBLINGS_MAX))
+        now.since(self.asked) >= REFRESH_INTERVAL * 2_u32.pow(self.answers.min(DOUBLINGS_MAX))
     }
 }
 
 impl Replica {
-    /// The keeper that this node turns to for a shard which it does not keep. Others turn to other ones.
-    pub(super) fn home(&self, shard: Shard, tried: usize) -> Option<NodeId> {
-        let others = self.keepers.others(shard);
+    /// Returns the replica to contact for a shard. The choice depends on this node's id, to spread the load.
+    pub(super) fn preferred_replica(&self, shard: Shard, tried: usize) -> Option<NodeId> {
+        let others = self.placement.others(shard);
         let own = usize::from(self.me.as_bytes()[31]);
         (!others.is_empty()).then(|| others[(own + tried) % others.len()])
     }
@@ -113,18 +116,21 @@ impl Replica {
         self.following[id.shard().index()].get(id)
     }
 
-    /// Whom this node tells of changes to an object that others keep.
-    pub(super) fn turns_to(&self, id: &ObjectId) -> Option<NodeId> {
-        self.following(id).and_then(|following| following.at).or_else(|| self.home(id.shard(), 0))
+    /// Returns the replica to which this node sends its updates of an object.
+    pub(super) fn upstream_of(&self, id: &ObjectId) -> Option<NodeId> {
+        self.following(id)
+            .and_then(|following| following.at)
+            .or_else(|| self.preferred_replica(id.shard(), 0))
     }
 
-    /// Whether a node tells this one what the keepers have, who need not be told of it.
-    pub(super) fn is_above(&self, node: &NodeId, id: &ObjectId) -> bool {
-        self.keepers.of(id.shard()).contains(node)
+    /// Returns whether `node` is upstream for an object, so that its deltas need no forwarding to the
+    /// replicas.
+    pub(super) fn is_upstream(&self, node: &NodeId, id: &ObjectId) -> bool {
+        self.placement.of(id.shard()).contains(node)
             || self.following(id).is_some_and(|following| following.at == Some(*node))
     }
 
-    /// An object is used here: if others keep it, this node follows it.
+    /// Marks an object as used, and follows it unless this node is one of its replicas.
     pub(super) fn follow(&mut self, now: Now, id: &ObjectId) {
         self.keep_track(now, id);
         if let Some(following) = self.following[id.shard().index()].get_mut(id) {
@@ -132,47 +138,52 @@ impl Replica {
         }
     }
 
-    /// This node has something of an object: if others keep it, it follows it until it can be given up.
+    /// Follows an object that this node holds without being its replica, until it can be evicted.
     pub(super) fn keep_track(&mut self, now: Now, id: &ObjectId) {
-        if !self.keepers.is_mine(id.shard()) && self.following(id).is_none() {
-            self.ask_keeper(now, id, 0);
+        if !self.placement.is_mine(id.shard()) && self.following(id).is_none() {
+            self.request_follow(now, id, 0);
         }
     }
 
-    /// An object has changed here, and no keeper has that yet.
-    pub(super) fn keepers_lack(&mut self, id: &ObjectId) {
+    /// Records that an object has a local update which no replica has yet.
+    pub(super) fn mark_unreplicated(&mut self, id: &ObjectId) {
         if let Some(following) = self.following[id.shard().index()].get_mut(id) {
             following.saved_at.clear();
-            (following.save, following.answers) = (None, 0);
+            following.save = None;
+            following.answers = 0;
             following.has_own_changes = true;
         }
     }
 
-    /// Returns whether this node may have a change that the keepers of the object lack.
+    /// Returns whether this node may have an update that the object's replicas lack.
     pub(super) fn has_own_changes(&self, id: &ObjectId) -> bool {
         self.following(id).is_none_or(|following| following.has_own_changes)
     }
 
-    fn ask_keeper(&mut self, now: Now, id: &ObjectId, tried: usize) {
+    fn request_follow(&mut self, now: Now, id: &ObjectId, tried: usize) {
         let shard = id.shard();
-        let at = self.home(shard, tried);
-        let others = self.keepers.others(shard).len();
+        let at = self.preferred_replica(shard, tried);
+        let others = self.placement.others(shard).len();
         let digest = self.digest_of(id);
         let following = self.following[shard.index()]
             .entry(id.clone())
             .or_insert_with(|| Following::new(now.clock, digest != 0));
         let left = following.at.filter(|old| Some(*old) != at);
-        (following.at, following.asked, following.tried) = (at, now.clock, tried);
-        (following.is_answered, following.is_cut, following.save) = (false, false, None);
+        following.at = at;
+        following.asked = now.clock;
+        following.tried = tried;
+        following.is_answered = false;
+        following.is_partial = false;
+        following.save = None;
         if std::mem::replace(&mut following.digest, digest) != digest {
             following.saved_at.clear();
         }
-        following.is_known |= others > 0 && tried >= others;
+        following.is_caught_up |= others > 0 && tried >= others;
         if let Some(left) = left {
-            self.leave(left, id);
+            self.unfollow_at(left, id);
         }
         let Some(at) = at else {
-            // It is asked once there is one.
+            // The request is sent once a replica appears.
             self.unanswered.remove(id);
             return;
         };
@@ -182,52 +193,53 @@ impl Replica {
     }
 
     fn digest_of(&self, id: &ObjectId) -> u64 {
-        self.holdings.get(id).map_or(0, Holding::digest)
+        self.table.get(id).map_or(0, ObjectEntry::digest)
     }
 
-    /// Does not follow an object at a node any more.
-    fn leave(&mut self, node: NodeId, id: &ObjectId) {
+    /// Stops following an object at `node`.
+    fn unfollow_at(&mut self, node: NodeId, id: &ObjectId) {
         self.peer(node).followed.remove(id);
         self.send(node, Message::Unfollow(vec![id.clone()]));
     }
 
-    /// Opens an object: from here on its changes come here, until it is closed.
+    /// Opens an object. This node receives its updates until it is closed.
     pub(crate) fn open(&mut self, now: Now, id: &ObjectId) {
-        self.holdings.open(id);
+        self.table.open(id);
         self.note_expiry(id);
         self.follow(now, id);
     }
 
     pub(crate) fn close(&mut self, id: &ObjectId) {
-        self.holdings.close(id);
+        self.table.close(id);
         self.note_expiry(id);
         if let Some(following) = self.following[id.shard().index()].get_mut(id) {
             following.used = self.now.clock;
         }
     }
 
-    /// Whether this node has what the mesh knew of an object when it was opened, as far as keepers can be reached.
-    pub(crate) fn is_known(&self, id: &ObjectId) -> bool {
+    /// Returns whether this node has caught up with the reachable replicas since the object was opened.
+    pub(crate) fn is_caught_up(&self, id: &ObjectId) -> bool {
         let shard = id.shard();
-        if self.keepers.is_mine(shard) {
+        if self.placement.is_mine(shard) {
             return self.is_complete(shard);
         }
         let has_come = |at| !self.pulls.contains_key(&(id.clone(), at));
-        let is_known = |following: &Following| following.is_known && following.at.is_none_or(has_come);
-        self.keepers.others(shard).is_empty() || self.following(id).is_some_and(is_known)
+        let is_caught_up =
+            |following: &Following| following.is_caught_up && following.at.is_none_or(has_come);
+        self.placement.others(shard).is_empty() || self.following(id).is_some_and(is_caught_up)
     }
 
-    /// Whether this node, as a keeper, has all there is in a shard.
+    /// Returns whether this node is a replica of the shard and has all its objects.
     pub(super) fn is_complete(&self, shard: Shard) -> bool {
-        let is_alone = || self.keepers.others(shard).is_empty();
-        self.keepers.is_mine(shard) && (self.kept[shard.index()].is_complete() || is_alone())
+        let is_alone = || self.placement.others(shard).is_empty();
+        self.placement.is_mine(shard) && (self.shard_sync[shard.index()].is_complete() || is_alone())
     }
 
     pub(super) fn on_follow(&mut self, now: Now, from: NodeId, objects: Vec<(ObjectId, u64)>) {
         for (id, digest) in objects {
             let follows = &mut self.peer(from).follows;
             if !follows.contains(&id) && follows.len() >= FOLLOWS_MAX || self.is_full(&from) {
-                // It asks another one.
+                // The follower times out and tries another replica.
                 return;
             }
             self.peer(from).follows.insert(id.clone());
@@ -235,14 +247,14 @@ impl Replica {
             let own = self.digest_of(&id);
             if own == 0 && digest != 0 {
                 let change = Object::new(id.kind).whole();
-                self.send(from, Message::Whole { id: id.clone(), change, is_question: true });
+                self.send(from, Message::Whole { id: id.clone(), change, wants_reply: true });
             } else if own != digest {
                 self.send_object(from, &id, digest != 0);
             }
-            // Whoever is no keeper, and is taken for one, passes on what the keepers tell.
+            // A node that is mistaken for a replica follows the object itself and relays its updates.
             self.keep_track(now, &id);
-            let standing = Standing { is_complete: self.is_complete(id.shard()), is_same: own == digest };
-            self.send(from, Message::Followed(vec![(id, standing)]));
+            let status = FollowStatus { is_complete: self.is_complete(id.shard()), is_same: own == digest };
+            self.send(from, Message::Followed(vec![(id, status)]));
         }
     }
 
@@ -263,25 +275,25 @@ impl Replica {
         }
     }
 
-    pub(super) fn on_followed(&mut self, now: Now, from: NodeId, objects: Vec<(ObjectId, Standing)>) {
-        for (id, Standing { is_complete, is_same }) in objects {
+    pub(super) fn on_followed(&mut self, now: Now, from: NodeId, objects: Vec<(ObjectId, FollowStatus)>) {
+        for (id, FollowStatus { is_complete, is_same }) in objects {
             let is_used = self.is_used(&id);
             let digest = self.digest_of(&id);
             let following = self.following[id.shard().index()].get_mut(&id);
             let Some(following) =
-                following.filter(|following| following.at == Some(from) && !following.is_cut)
+                following.filter(|following| following.at == Some(from) && !following.is_partial)
             else {
                 continue;
             };
             following.is_answered = true;
-            following.is_known |= is_complete;
+            following.is_caught_up |= is_complete;
             following.answers = following.answers.saturating_add(1);
             let tried = following.tried + 1;
-            if !following.is_known {
-                self.ask_keeper(now, &id, tried);
+            if !following.is_caught_up {
+                self.request_follow(now, &id, tried);
                 continue;
             }
-            // What has changed here since may have found no room on its way to the keeper.
+            // Local updates since the request may have been dropped from a full outbox.
             let is_same = is_same && following.digest == digest;
             following.has_own_changes &= !is_same;
             self.unanswered.remove(&id);
@@ -294,114 +306,114 @@ impl Replica {
         }
     }
 
-    /// Whether somebody has an object open, here or by way of this node.
+    /// Returns whether the object is open locally or followed through this node.
     fn is_used(&self, id: &ObjectId) -> bool {
-        self.holdings.get(id).is_some_and(|holding| holding.opened > 0) || self.followers.contains_key(id)
+        self.table.get(id).is_some_and(|entry| entry.opened > 0) || self.followers.contains_key(id)
     }
 
-    /// Another node could not tell this one everything: it is asked for all that it should have told.
+    /// Resynchronizes with a peer that had to drop updates destined for this node.
     pub(super) fn on_missed(&mut self, now: Now, from: NodeId) {
-        self.kept.iter_mut().for_each(|kept| kept.lost(now.clock, &from));
+        self.shard_sync.iter_mut().for_each(|shard_sync| shard_sync.lost(now.clock, &from));
         for id in self.peer(from).followed.clone() {
             let tried = self.following(&id).map_or(0, |following| following.tried);
-            self.ask_keeper(now, &id, tried);
+            self.request_follow(now, &id, tried);
         }
     }
 
-    /// Turns to another keeper where one does not answer.
+    /// Retries timed-out follow requests at the next replica.
     pub(super) fn ask_again(&mut self, now: Now) {
         let late = |id: &ObjectId| {
             let following = self.following(id)?;
-            let rounds = following.tried / self.keepers.others(id.shard()).len().max(1);
+            let rounds = following.tried / self.placement.others(id.shard()).len().max(1);
             let peer = following.at.and_then(|at| self.peers.get(&at));
-            let is_there = peer.is_some_and(|peer| peer.heard > following.asked);
-            let patience = if is_there { ANSWER_MAX } else { SILENT_MAX };
-            let patience = patience * 2_u32.pow(ROUNDS_MAX.min(rounds as u32));
-            (now.clock.since(following.asked) >= patience).then(|| (id.clone(), following.tried + 1))
+            let is_responsive = peer.is_some_and(|peer| peer.last_heard > following.asked);
+            let timeout = if is_responsive { ANSWER_TIMEOUT } else { SILENCE_TIMEOUT };
+            let timeout = timeout * 2_u32.pow(ROUNDS_MAX.min(rounds as u32));
+            (now.clock.since(following.asked) >= timeout).then(|| (id.clone(), following.tried + 1))
         };
         for (id, tried) in self.unanswered.iter().filter_map(late).collect::<Vec<_>>() {
-            self.ask_keeper(now, &id, tried);
+            self.request_follow(now, &id, tried);
         }
     }
 
-    /// A node is gone, and perhaps what it was told: others are asked.
+    /// Moves the subscriptions at a lost peer to other replicas.
     pub(super) fn follow_elsewhere(&mut self, now: Now, node: &NodeId, followed: &BTreeSet<ObjectId>) {
         for id in followed {
             let Some(following) = self.following[id.shard().index()].get_mut(id) else { continue };
             if following.at == Some(*node) {
                 following.at = None;
                 let tried = following.tried + 1;
-                self.ask_keeper(now, id, tried);
+                self.request_follow(now, id, tried);
             }
         }
     }
 
-    /// Other nodes than before keep a shard.
-    pub(super) fn follow_anew(&mut self, now: Now, shard: Shard) {
-        if self.keepers.is_mine(shard) {
+    /// Updates the subscriptions of a shard after its replica set has changed.
+    pub(super) fn update_subscriptions(&mut self, now: Now, shard: Shard) {
+        if self.placement.is_mine(shard) {
             for (id, following) in std::mem::take(&mut self.following[shard.index()]) {
                 self.unanswered.remove(&id);
-                following.at.into_iter().for_each(|at| self.leave(at, &id));
+                following.at.into_iter().for_each(|at| self.unfollow_at(at, &id));
             }
             return;
         }
-        self.kept[shard.index()] = Kept::default();
-        let held = self.holdings.in_shard(shard).map(|(id, _)| id);
+        self.shard_sync[shard.index()] = ShardSync::default();
+        let held = self.table.in_shard(shard).map(|(id, _)| id);
         let mut ids: BTreeSet<ObjectId> = held.chain(self.following[shard.index()].keys()).cloned().collect();
-        let keepers = self.keepers.others(shard);
+        let replicas = self.placement.others(shard);
         ids.retain(|id| {
             let at = self.following(id).and_then(|following| following.at);
-            !at.is_some_and(|at| keepers.contains(&at))
+            !at.is_some_and(|at| replicas.contains(&at))
         });
         for id in ids {
-            self.ask_keeper(now, &id, 0);
+            self.request_follow(now, &id, 0);
         }
     }
 
-    /// Whether an object has been over for so long that it is forgotten.
-    fn is_over(&self, now: Now, id: &ObjectId, object: &Object) -> bool {
-        let Some(over) = object.over_for(now.unix).filter(|_| self.may_collect(now)) else { return false };
+    /// Returns whether a deleted or expired object is old enough to be garbage-collected.
+    fn is_collectable(&self, now: Now, id: &ObjectId, object: &Object) -> bool {
+        let Some(over) = object.expired_for(now.unix).filter(|_| self.may_collect(now)) else { return false };
         let gone = if id.kind == Kind::Sealed { self.sealed.gone_by(object) } else { object.gone_by() };
         if let Some(gone) = gone {
             let since = Duration::from_millis(now.unix.0.saturating_sub(gone.0));
-            return since >= OVER_EVERYWHERE || over >= REMEMBERED;
+            return since >= EXPIRY_GRACE || over >= TOMBSTONE_RETENTION;
         }
-        over >= REMEMBERED
+        over >= TOMBSTONE_RETENTION
     }
 
-    /// Looks through one shard each time it is called, for what is to be asked for again, or can be given up.
-    pub(super) fn look_through(&mut self, now: Now) {
+    /// Sweeps the next shard: collects garbage, refreshes subscriptions and evicts unused objects.
+    pub(super) fn sweep_next_shard(&mut self, now: Now) {
         let shard = self.sweep;
         self.sweep = Shard((shard.0 + 1) % SHARDS as u8);
         if shard.0 == 0 {
-            let is_heard = |peer: &super::replica::Peer| now.clock.since(peer.heard) < PEER_IDLE_MAX;
+            let is_heard = |peer: &super::replica::Peer| now.clock.since(peer.last_heard) < PEER_IDLE_MAX;
             self.peers.retain(|_, peer| !peer.is_idle() || is_heard(peer));
         }
         self.correct_stamps(now, shard);
         let mut forgotten = Vec::new();
         let mut trimmed = Vec::new();
-        for (id, Holding { object, .. }) in self.holdings.in_shard(shard) {
-            if self.is_over(now, id, object) && !self.is_used(id) {
+        for (id, ObjectEntry { object, .. }) in self.table.in_shard(shard) {
+            if self.is_collectable(now, id, object) && !self.is_used(id) {
                 forgotten.push(id.clone());
             } else if id.kind == Kind::Lww
                 && self.may_collect(now)
-                && object.over_for(now.unix) >= Some(OVER_EVERYWHERE)
+                && object.expired_for(now.unix) >= Some(EXPIRY_GRACE)
             {
                 trimmed.push(id.clone());
             }
         }
-        forgotten.iter().for_each(|id| self.give_up(id));
-        trimmed.iter().for_each(|id| self.holdings.trim(id, now.unix));
-        if !self.keepers.is_mine(shard) {
-            self.look_through_followed(now, shard);
+        forgotten.iter().for_each(|id| self.evict(id));
+        trimmed.iter().for_each(|id| self.table.trim(id, now.unix));
+        if !self.placement.is_mine(shard) {
+            self.sweep_followed(now, shard);
         }
     }
 
-    fn look_through_followed(&mut self, now: Now, shard: Shard) {
-        let mut keepers = self.keepers.others(shard).to_vec();
-        // What keepers without a disk have may be the last copy, and go with them.
-        if keepers.iter().any(|node| self.keepers.is_durable(node)) {
-            keepers.retain(|node| self.keepers.is_durable(node));
+    fn sweep_followed(&mut self, now: Now, shard: Shard) {
+        let mut replicas = self.placement.others(shard).to_vec();
+        // Count only durable replicas if there are any, since an in-memory copy is lost on restart.
+        if replicas.iter().any(|node| self.placement.is_durable(node)) {
+            replicas.retain(|node| self.placement.is_durable(node));
         }
         let ids: Vec<_> = self.following[shard.index()].keys().cloned().collect();
         for id in ids {
@@ -412,7 +424,7 @@ impl Replica {
             if is_used || now.clock.since(following.used) < IDLE_MAX {
                 if following.is_answer_old(now.clock) {
                     let tried = following.tried + 1;
-                    self.ask_keeper(now, &id, tried);
+                    self.request_follow(now, &id, tried);
                 }
                 continue;
             }
@@ -420,34 +432,34 @@ impl Replica {
             if following.save.is_some_and(|save| save <= saved) {
                 following.saved_at.insert(at);
             }
-            let copies = following.saved_at.iter().filter(|node| keepers.contains(node)).count();
+            let copies = following.saved_at.iter().filter(|node| replicas.contains(node)).count();
             let tried = following.tried + 1;
             let is_as_asked = following.digest == digest;
-            if is_as_asked && copies >= COPIES_MIN.min(keepers.len()) {
-                self.give_up(&id);
+            if is_as_asked && copies >= COPIES_MIN.min(replicas.len()) {
+                self.evict(&id);
             } else {
-                self.ask_keeper(now, &id, tried);
+                self.request_follow(now, &id, tried);
             }
         }
     }
 
-    /// Forgets an object that nobody uses here.
-    fn give_up(&mut self, id: &ObjectId) {
+    /// Evicts an unused object from memory and from the disk.
+    fn evict(&mut self, id: &ObjectId) {
         let following = self.following[id.shard().index()].remove(id);
         self.unanswered.remove(id);
         if let Some(at) = following.and_then(|following| following.at) {
-            self.leave(at, id);
+            self.unfollow_at(at, id);
         }
         self.stop_pulls(id);
-        if let Some(holding) = self.holdings.get(id) {
-            self.author.leave(id, &holding.object);
-            self.holdings.forget(id);
+        if let Some(entry) = self.table.get(id) {
+            self.author.note_eviction(id, &entry.object);
+            self.table.forget(id);
         }
     }
 
-    /// Whether a change is about something that was over so long ago that it is forgotten.
-    pub(super) fn is_forgotten(&self, now: Now, id: &ObjectId, change: &Change) -> bool {
-        self.holdings.get(id).is_none()
-            && change.to_object(id.kind).is_ok_and(|object| self.is_over(now, id, &object))
+    /// Returns whether a delta would only recreate an object that is already due for garbage collection.
+    pub(super) fn is_forgotten(&self, now: Now, id: &ObjectId, change: &Delta) -> bool {
+        self.table.get(id).is_none()
+            && change.to_object(id.kind).is_ok_and(|object| self.is_collectable(now, id, &object))
     }
 }

@@ -1,4 +1,4 @@
-//! The decoders of shared state, as fuzzing calls them.
+//! Fuzzing entry points for the shared state decoders.
 
 use bytes::Bytes;
 use macula_proto::{Frame, UnixMillis};
@@ -6,17 +6,17 @@ use macula_proto::{Frame, UnixMillis};
 use super::codec::{Decode as _, Encode as _, Reader};
 use super::edit::view;
 use super::message::Message;
-use super::object::{Change, Kind, Object};
+use super::object::{Delta, Kind, Object};
 use super::store::read_object;
 
-/// Whether a frame is a message about shared state.
+/// Decodes a frame as a shared state message, and returns whether it is valid.
 ///
 /// # Panics
-/// If the message has another encoding than it came in, or its change makes a difference the second time.
+/// If the encoding is not canonical, or joining the message's delta is not idempotent.
 pub fn state_message(frame: &Frame) -> bool {
     let Ok((_, bytes)) = Message::realm_of(frame) else { return false };
     let Ok(message) = Message::from_bytes(bytes.clone()) else { return false };
-    assert_eq!(message.to_bytes(), bytes, "one form for each message");
+    assert_eq!(message.to_bytes(), bytes, "encoding must be canonical");
     if let Message::Changed { id, change, .. }
     | Message::Whole { id, change, .. }
     | Message::Rows { id, change, .. } = &message
@@ -28,10 +28,10 @@ pub fn state_message(frame: &Frame) -> bool {
     true
 }
 
-/// Whether these are the id, the head and the rows of an object on disk, each behind its length.
+/// Decodes the length-prefixed id, head and rows of a stored object, and returns whether they are valid.
 ///
 /// # Panics
-/// If the object cannot be shown or sent.
+/// If the decoded object cannot be viewed or does not survive an encoding round trip.
 pub fn state_record(input: &[u8]) -> bool {
     let mut from = Reader(Bytes::copy_from_slice(input));
     let (Ok(id), Ok(head)) = (from.part(), from.part()) else { return false };
@@ -42,7 +42,7 @@ pub fn state_record(input: &[u8]) -> bool {
 fn check(object: &Object, kind: Kind) {
     let _ = (view(object.content(), kind, &[], UnixMillis(1)), object.digest(), object.bytes());
     let whole = object.whole();
-    if let Ok(sent) = Change::from_bytes(whole.to_bytes()) {
+    if let Ok(sent) = Delta::from_bytes(whole.to_bytes()) {
         assert_eq!(sent, whole);
     }
 }

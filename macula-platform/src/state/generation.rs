@@ -1,7 +1,7 @@
-//! Giving up the traces of runs that are long gone.
+//! Garbage collection of the metadata that old actors leave in an object.
 //!
-//! Each run of a node that changes an object leaves its name there: in the context of a set or a map, among the totals of a counter. So
-//! that these do not grow for ever, a run has another name in each generation, a time of 30 days:
+//! Every run of a node that modifies an object adds an entry to its causal context or its counter totals. To
+//! bound that growth, a run uses a different actor in each generation, a period of 30 days:
 //!
 //! ```text
 //!   generation     5         6                 7        8
@@ -9,16 +9,19 @@
 //!                  └────── all: 8 ─────┘       c: 1     d: 2   e: 1   f: 7
 //! ```
 //!
-//! Once three nodes, or 64 names of any, have changed an object in a generation or after it, what was changed two generations before
-//! is known everywhere, unless a node was cut off from all others for 30 days. So all replicas then put these old totals together, and get
-//! the same sum. Of a set they forget those of whom nothing is left, and nothing was removed since. Counters in the fields of a map have
-//! totals of another sort: see `rows.rs`.
+//! Once three nodes, or any 64 actors, have modified an object in or after some generation, the generation
+//! two before it is considered causally stable. All replicas have its updates, unless a node was partitioned
+//! for 30 days. Each replica then compacts the old counter totals and arrives at the same sum. Sets prune the
+//! old actors that have no live elements and no recent removals. Counters in map fields work differently; see
+//! `rows.rs`.
 //!
-//! Nobody has to agree on that, and no clock decides alone: it follows from what is in the object. If two replicas are joined and one has
-//! not done it yet, it does it first. Of two sums the greater one counts, so nothing ever counts twice.
+//! Stability is derived from the object's content, so it needs no consensus and does not depend on any single
+//! clock. Before a join, the replica that is behind compacts first. The larger of two sums wins, so nothing
+//! is counted twice.
 //!
-//! After more than 30 days without any contact to the others, what was removed meanwhile may come back with whoever was away. Of what both
-//! sides have counted in generations that both gave up, only the greater sum counts. What a node counts whose clock is months behind is
+//! After a partition of more than 30 days, removed elements may reappear, and only the larger sum survives
+//! for generations that both sides have compacted. Increments are also lost if they come from a node whose
+//! clock is months behind and that has not seen the counter before.
 //! lost, if it has not heard of the counter before.
 
 use std::collections::BTreeSet;
@@ -28,14 +31,15 @@ use macula_proto::UnixMillis;
 
 use super::actor::Actor;
 
-/// How long a generation is.
+/// Length of a generation.
 const PERIOD: Duration = Duration::from_secs(30 * 86_400);
 
-/// How many nodes have to be two generations further, or how many names of any node: a single one may have a wrong clock.
+/// Number of distinct nodes, or else of actors, that must be two generations ahead for a generation to be
+/// stable. A single node could have a wrong clock.
 const NODES: usize = 3;
 const NAMES: usize = 64;
 
-/// A time of 30 days, counted since 1970.
+/// A 30-day period, numbered from the Unix epoch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Generation(pub(super) u16);
 
@@ -49,13 +53,14 @@ impl Generation {
         Self(self.0.saturating_add(1))
     }
 
-    /// For how long it has been over; `None` if it is not.
-    pub(crate) fn over_for(self, now: UnixMillis) -> Option<Duration> {
+    /// Returns the time since this generation ended, or `None` if it has not ended.
+    pub(crate) fn expired_for(self, now: UnixMillis) -> Option<Duration> {
         let end = PERIOD * (u32::from(self.0) + 1);
         Duration::from_millis(now.0).checked_sub(end)
     }
 
-    /// The last one of which all changes are known everywhere, as the actors in an object tell; the default one if there is none.
+    /// Returns the latest causally stable generation given an object's actors, or the default if there is
+    /// none.
     pub(crate) fn settled(actors: impl Iterator<Item = Actor>) -> Self {
         let mut runs: Vec<_> = actors.map(|actor| (actor.generation(), actor)).collect();
         runs.sort_unstable();

@@ -1,4 +1,4 @@
-//! Two years of a few nodes that restart, and are cut off for up to four weeks.
+//! Simulates two years of a small mesh with restarts and partitions of up to four weeks.
 
 use std::collections::BTreeSet;
 
@@ -19,7 +19,7 @@ struct Node {
     runs: u64,
     objects: [Object; 3],
     back_on: u64,
-    /// How far its clock is ahead, in days.
+    /// Clock skew, in days.
     ahead: u64,
 }
 
@@ -54,7 +54,7 @@ impl Mesh {
         node.objects[object].edit(KINDS[object], now, node.run, edit).unwrap();
     }
 
-    /// What a node does on a day, wherever it is.
+    /// Makes one day's updates on a node, whether or not it is partitioned.
     fn live(&mut self, node: usize) {
         let by = self.random.random_range(-3..10);
         self.counted += by;
@@ -65,7 +65,7 @@ impl Mesh {
         self.edit(node, 1, Edit::Insert(vec![element]));
         let View::Set(seen) = view(self.nodes[node].objects[1].content(), Kind::Set, &[], UnixMillis(0))
         else {
-            panic!("it is a set")
+            panic!("expected a set")
         };
         let removed: Vec<_> = seen.into_iter().sample(&mut self.random, 2);
         self.elements.retain(|element| !removed.contains(element));
@@ -77,15 +77,15 @@ impl Mesh {
         }
     }
 
-    /// All that are not cut off tell each other everything.
-    fn meet(&mut self) {
+    /// Exchanges the full state between all nodes that are not partitioned.
+    fn update_placement(&mut self) {
         let there: Vec<_> =
             (0..self.nodes.len()).filter(|node| self.nodes[*node].back_on <= self.day).collect();
         for (object, kind) in KINDS.into_iter().enumerate() {
             for pair in there.windows(2).chain(there.windows(2).rev()) {
                 for (from, to) in [(pair[0], pair[1]), (pair[1], pair[0])] {
-                    let told = self.nodes[from].objects[object].whole();
-                    self.nodes[to].objects[object].join(kind, &told).unwrap();
+                    let delta = self.nodes[from].objects[object].whole();
+                    self.nodes[to].objects[object].join(kind, &delta).unwrap();
                 }
             }
         }
@@ -97,18 +97,18 @@ impl Mesh {
 }
 
 #[test]
-fn nothing_is_lost_or_counted_twice_and_old_names_go() {
+fn pruning_old_actors_preserves_values() {
     for seed in 0..2 {
         let mut mesh = Mesh::new(seed);
         for _ in 0..180 {
             mesh.day += 4;
             (0..5).for_each(|node| mesh.live(node));
-            mesh.meet();
+            mesh.update_placement();
         }
         mesh.nodes.iter_mut().for_each(|node| node.back_on = 0);
-        mesh.meet();
-        mesh.meet();
-        assert!(mesh.names.len() > 120, "{} names were used", mesh.names.len());
+        mesh.update_placement();
+        mesh.update_placement();
+        assert!(mesh.names.len() > 120, "only {} actors were used", mesh.names.len());
         for node in &mesh.nodes {
             assert_eq!(
                 node.objects.each_ref().map(Object::digest),
@@ -122,16 +122,16 @@ fn nothing_is_lost_or_counted_twice_and_old_names_go() {
             assert_eq!(view(set, Kind::Set, &[], now), View::Set(mesh.elements.clone()), "seed {seed}");
             let (Content::Counter(counter), Content::Rows(map), Content::Rows(set)) = (counter, map, set)
             else {
-                panic!("these are what they are")
+                panic!("unexpected content types")
             };
             let left = [counter.actors() / 2, map.context().actors(), set.context().actors()];
-            assert!(left.iter().all(|left| *left < 70), "{left:?} names are left, seed {seed}");
+            assert!(left.iter().all(|left| *left < 70), "{left:?} actors remain, seed {seed}");
         }
     }
 }
 
 #[test]
-fn after_half_a_year_apart_the_greater_sum_counts_and_all_agree() {
+fn long_partition_converges_on_the_larger_sum() {
     let mut sides = [Object::new(Kind::Counter), Object::new(Kind::Counter)];
     for day in (20_000..20_180).step_by(10) {
         for (number, side) in sides.iter_mut().enumerate() {
@@ -146,13 +146,13 @@ fn after_half_a_year_apart_the_greater_sum_counts_and_all_agree() {
     sides[1].join(Kind::Counter, &wholes[0]).unwrap();
     assert_eq!(sides[0].whole(), sides[1].whole());
     let View::Counter(value) = view(sides[0].content(), Kind::Counter, &[], UnixMillis(0)) else {
-        panic!("it is a counter")
+        panic!("expected a counter")
     };
     assert!((108..162).contains(&value), "{value}");
 }
 
 #[test]
-fn one_node_with_a_wrong_clock_settles_nothing() {
+fn one_wrong_clock_does_not_advance_stability() {
     let of = |node: u64, generation: u16| Actor { node, run: node << 16 }.within(Generation(generation));
     let settled = |actors: &[Actor]| Generation::settled(actors.iter().copied());
     assert_eq!(settled(&[of(1, 90), of(1, 91), of(2, 50), of(3, 50), of(4, 49)]), Generation(48));

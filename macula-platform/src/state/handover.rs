@@ -1,16 +1,18 @@
-//! Hands a departing node's objects to the nodes that will be their replicas without it, its successors.
+//! Transfers a departing node's objects to its successors, the nodes that will be their replicas
+//! once it has left.
 //!
 //! ```text
-//!   round 1   Sums, Save, Save       ──▶ Told or Parts for each shard, Saved, Saved
-//!   round n   Whole …, Save, Save    ──▶ Saved, Saved                   the objects in the parts that differ
-//!             Summary, Save, Save    ──▶ Pull …                         a large object, confirmed by the next round
+//!   round 1   Sums, Save, Save      ──▶ CompareDone or Parts for each shard, Saved, Saved
+//!   round n   Whole …, Save, Save   ──▶ Saved, Saved      objects in the partitions that differ
+//!             Summary, Save, Save   ──▶ Pull …            a large object, confirmed by the next round
 //! ```
 //!
-//! A peer does not answer a `Save` if it refused something since the previous one. So the answer to the first `Save` of a round
-//! confirms its objects, and the answer to the second one ends the round in either case. Every release understands these messages.
+//! A peer does not acknowledge a `Save` if it has rejected a delta since the previous one. The first
+//! acknowledgement of a round therefore confirms its objects, and the second ends the round either way. All
+//! releases understand these messages.
 //!
-//! A successor that is departing too answers `Leaving`. It is skipped, like one that stays silent, and the next nearest node takes its
-//! place. Objects that it confirmed before it began to leave are part of its own handover.
+//! A successor that is also departing replies with `Leaving`. Like an unresponsive one, it is replaced by the
+//! next nearest node. Objects that it confirmed earlier are covered by its own handover.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -18,23 +20,24 @@ use std::time::Duration;
 use macula_proto::{NodeId, Timestamp};
 use rand::RngExt as _;
 
-use super::compare::part_of;
+use super::anti_entropy::part_of;
 use super::follow::COPIES_MIN;
-use super::holdings::tag;
-use super::keepers::{KEEPERS, SHARDS, Shard};
 use super::message::{Message, PARTS};
-use super::object::{Change, ObjectId, Part};
-use super::part::RowsPart;
+use super::object::{Delta, DeltaPayload, ObjectId};
+use super::object_table::tag;
+use super::placement::{REPLICATION_FACTOR, SHARDS, Shard};
 use super::replica::{Now, Replica};
+use super::rows_delta::RowsDelta;
 
-/// Timeout of a round with a successor that has been heard from.
+/// Timeout of a round with a successor that has responded before.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Timeout of a successor that has said nothing yet, and the same once other nodes have confirmed every shard.
+/// Timeout for a successor's first response. The shorter one applies once other nodes have confirmed every
+/// shard.
 const CONTACT_TIMEOUT: Duration = Duration::from_secs(5);
 const SPARE_CONTACT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Bounds of a round's size. It doubles after a round that took less than [`FAST_ROUND`], and halves otherwise.
+/// Size limits of a round. The size doubles after a round faster than [`FAST_ROUND`], and halves otherwise.
 const ROUND_BYTES_MIN: usize = 32 << 10;
 const ROUND_BYTES_MAX: usize = 2 << 20;
 const FAST_ROUND: Duration = Duration::from_secs(1);
@@ -73,9 +76,9 @@ pub enum HandoverCause {
 pub(crate) struct Handover {
     /// The objects to hand over, by shard.
     owed: Vec<Vec<ObjectId>>,
-    /// The shards that this node stores for others. Of the other shards, it hands over only its own changes.
+    /// The shards that this node replicates. In other shards, it hands over only its own updates.
     stored: BTreeSet<Shard>,
-    /// By shard.
+    /// The successors of each shard.
     successors: Vec<Vec<NodeId>>,
     transfers: BTreeMap<NodeId, Transfer>,
     /// Peers that are departing too.
@@ -84,12 +87,12 @@ pub(crate) struct Handover {
     has_silent_peers: bool,
 }
 
-/// The progress with one successor.
+/// The state of the transfer to one successor.
 #[derive(Debug, Default)]
 struct Transfer {
     /// The shards that the peer is to receive.
     assigned: BTreeSet<Shard>,
-    /// The assigned shards of which the peer has everything except `unconfirmed`.
+    /// The assigned shards in which the peer has every object except those in `unconfirmed`.
     listed: BTreeSet<Shard>,
     unconfirmed: BTreeSet<ObjectId>,
     /// The unconfirmed objects that were not sent yet.
@@ -97,7 +100,7 @@ struct Transfer {
     round: Option<Round>,
     large: Option<(ObjectId, PullProgress)>,
     round_bytes: usize,
-    /// Since when an answer is due.
+    /// When this node started waiting for the next response.
     waiting_since: Option<Timestamp>,
     has_answered: bool,
 }
@@ -124,7 +127,7 @@ struct Round {
 enum Difference {
     Unknown,
     None,
-    /// The peer's digests of the shard's parts.
+    /// The peer's digest of each partition of the shard.
     Parts(Box<[u64; PARTS]>),
 }
 
@@ -179,7 +182,7 @@ impl Handover {
         Err(HandoverError { objects, cause })
     }
 
-    /// Starts again with a peer whose connection was lost. Its timeout keeps running.
+    /// Restarts the transfer to a peer whose connection was lost, without resetting its timeout.
     pub(super) fn restart(&mut self, node: &NodeId) {
         if let Some(transfer) = self.transfers.get_mut(node).filter(|transfer| !transfer.is_done()) {
             let assigned = std::mem::take(&mut transfer.assigned);
@@ -187,15 +190,16 @@ impl Handover {
         }
     }
 
-    /// Notes that the policy hides these objects from a peer, so that its answer does not confirm them.
+    /// Records that the policy hid these objects from a peer, so that its acknowledgement does not confirm
+    /// them.
     pub(super) fn withhold(&mut self, node: &NodeId, objects: &BTreeSet<ObjectId>) {
         if let Some(round) = self.transfers.get_mut(node).and_then(|transfer| transfer.round.as_mut()) {
             round.objects.retain(|id| !objects.contains(id));
         }
     }
 
-    /// Notes that a piece of a large object was sent to a peer.
-    pub(super) fn piece_served(&mut self, now: Timestamp, node: &NodeId, id: &ObjectId, is_last: bool) {
+    /// Records that a chunk of a large object was sent to a peer.
+    pub(super) fn chunk_served(&mut self, now: Timestamp, node: &NodeId, id: &ObjectId, is_last: bool) {
         if let Some(transfer) = self.transfers.get_mut(node)
             && let Some((_, progress)) = transfer.large.as_mut().filter(|(large, _)| large == id)
         {
@@ -206,12 +210,12 @@ impl Handover {
 }
 
 impl Replica {
-    /// Starts to hand over all that this node stores for others, and its own changes to other objects.
+    /// Starts handing over the shards that this node replicates, and its own updates to other objects.
     pub(crate) fn begin_handover(&mut self, now: Now) {
-        let is_stored = |shard: &Shard| self.keepers.is_mine(*shard) || self.entrusted.contains(shard);
+        let is_stored = |shard: &Shard| self.placement.is_mine(*shard) || self.offered_shards.contains(shard);
         let stored: BTreeSet<Shard> = Shard::all().filter(is_stored).collect();
         let owed_in = |shard: Shard| -> Vec<ObjectId> {
-            let held = self.holdings.in_shard(shard).filter(|(_, holding)| holding.digest() != 0);
+            let held = self.table.in_shard(shard).filter(|(_, entry)| entry.digest() != 0);
             let owed = held.filter(|(id, _)| stored.contains(&shard) || self.has_own_changes(id));
             owed.map(|(id, _)| id.clone()).collect()
         };
@@ -237,14 +241,18 @@ impl Replica {
         let silent = handover.transfers.iter().filter(|(_, transfer)| transfer.is_silent(now.clock, timeout));
         let mut skipped: BTreeSet<NodeId> = silent.map(|(node, _)| *node).collect();
         handover.has_silent_peers =
-            skipped.difference(&handover.leaving).any(|node| self.keepers.is_there(node));
+            skipped.difference(&handover.leaving).any(|node| self.placement.is_live(node));
         skipped.extend(&handover.leaving);
         skipped.insert(self.me);
 
         let mut nodes = BTreeSet::new();
         for shard in Shard::all() {
-            let mut successors = self.keepers.nearest(shard, &skipped);
-            successors.truncate(if handover.stored.contains(&shard) { KEEPERS } else { COPIES_MIN });
+            let mut successors = self.placement.nearest(shard, &skipped);
+            successors.truncate(if handover.stored.contains(&shard) {
+                REPLICATION_FACTOR
+            } else {
+                COPIES_MIN
+            });
             if !handover.owed[shard.index()].is_empty() {
                 for node in &successors {
                     handover.transfers.entry(*node).or_default().assigned.insert(shard);
@@ -258,7 +266,7 @@ impl Replica {
         }
     }
 
-    /// Sends the next round to a successor, unless it has still to answer or has everything.
+    /// Sends the next round to a successor, unless a round is outstanding or the transfer is done.
     pub(super) fn begin_round(&mut self, now: Now, node: NodeId) {
         let Some(handover) = &mut self.handover else { return };
         let Some(transfer) = handover.transfers.get_mut(&node) else { return };
@@ -272,7 +280,7 @@ impl Replica {
         let unlisted = transfer.assigned.difference(&transfer.listed);
         let compared: BTreeMap<_, _> = unlisted.map(|shard| (*shard, Difference::Unknown)).collect();
         let stored = compared.keys().filter(|shard| handover.stored.contains(*shard));
-        let sums: Vec<_> = stored.map(|shard| (*shard, self.holdings.sum(*shard))).collect();
+        let sums: Vec<_> = stored.map(|shard| (*shard, self.table.sum(*shard))).collect();
         if !sums.is_empty() {
             messages.extend([Message::Leaving, Message::Sums(sums)]);
         }
@@ -282,7 +290,7 @@ impl Replica {
             && transfer.large.is_none()
             && let Some(id) = transfer.queue.pop_front()
         {
-            match self.holdings.get(&id).map(|holding| Message::of_object(&id, &holding.object, false)) {
+            match self.table.get(&id).map(|entry| Message::of_object(&id, &entry.object, false)) {
                 Some(summary @ Message::Summary { .. }) => {
                     messages.push(summary);
                     transfer.large = Some((id, PullProgress::Offered));
@@ -292,7 +300,7 @@ impl Replica {
                     messages.push(whole);
                     objects.push(id);
                 }
-                // It was collected since the handover began.
+                // The object was garbage-collected after the handover began.
                 None => objects.push(id),
             }
         }
@@ -306,7 +314,7 @@ impl Replica {
         }
     }
 
-    /// Takes note of a message during a handover, before it is handled as usual.
+    /// Updates the handover from an incoming message, before the message is dispatched.
     pub(super) fn observe_in_handover(&mut self, now: Now, from: NodeId, message: &Message) {
         let Some(handover) = &mut self.handover else { return };
         if let Some(transfer) = handover.transfers.get_mut(&from) {
@@ -315,14 +323,15 @@ impl Replica {
         let round = handover.transfers.get_mut(&from).and_then(|transfer| transfer.round.as_mut());
         match (message, round) {
             // The sender must not count on this node as a successor.
-            (Message::Save(_), _) if self.keepers.is_there(&self.me) => self.send(from, Message::Leaving),
+            (Message::Save(_), _) if self.placement.is_live(&self.me) => self.send(from, Message::Leaving),
             (Message::Parts { shard, sums }, Some(round)) => {
                 if let Some(difference) = round.compared.get_mut(shard) {
                     *difference = Difference::Parts(sums.clone());
                 }
             }
-            (Message::Told { shards, is_all, .. }, Some(round)) => {
-                // The end of an earlier comparison may arrive first. The answer to this round then overwrites it.
+            (Message::CompareDone { shards, is_all, .. }, Some(round)) => {
+                // The result of an earlier comparison may arrive first. This round's result then overwrites
+                // it.
                 for shard in shards {
                     if let Some(difference) = round.compared.get_mut(shard) {
                         *difference = if *is_all { Difference::None } else { Difference::Unknown };
@@ -355,7 +364,7 @@ impl Replica {
                 Difference::None => Vec::new(),
                 Difference::Unknown => owed.cloned().collect(),
                 Difference::Parts(theirs) => {
-                    let own = self.holdings.part_sums(shard);
+                    let own = self.table.part_sums(shard);
                     owed.filter(|id| own[part_of(tag(id))] != theirs[part_of(tag(id))]).cloned().collect()
                 }
             };
@@ -363,7 +372,7 @@ impl Replica {
             transfer.queue.extend(missing);
             transfer.listed.insert(shard);
         }
-        // A peer that wants a large object asks for its first piece before it answers the round.
+        // A peer that needs a large object requests its first chunk before acknowledging the round.
         transfer.large.take_if(|(_, progress)| *progress == PullProgress::Offered);
 
         let is_fast = transfer.waiting_since.is_some_and(|since| now.clock.since(since) < FAST_ROUND);
@@ -373,9 +382,9 @@ impl Replica {
         self.begin_round(now, node);
     }
 
-    /// Returns whether a node is a keeper that is not known to be departing.
+    /// Returns whether `node` is a live replica that is not known to be departing.
     pub(crate) fn stays(&self, node: &NodeId) -> bool {
-        self.keepers.is_there(node)
+        self.placement.is_live(node)
             && self.handover.as_ref().is_none_or(|handover| !handover.leaving.contains(node))
     }
 
@@ -386,21 +395,21 @@ impl Replica {
         }
     }
 
-    /// Sends a change that arrives during the handover to the successors that are not replicas yet.
-    pub(super) fn forward_to_successors(&mut self, id: &ObjectId, change: &Change, from: Option<NodeId>) {
+    /// Forwards a delta that arrives during the handover to the successors that are not replicas yet.
+    pub(super) fn forward_to_successors(&mut self, id: &ObjectId, change: &Delta, from: Option<NodeId>) {
         let Some(handover) = &self.handover else { return };
-        // A node that lacks some rows would take them for removed.
-        if matches!(change.part, Part::Rows(RowsPart::Seen(_))) {
+        // A bare causal context would make a node treat the rows that it lacks as removed.
+        if matches!(change.part, DeltaPayload::Rows(RowsDelta::Seen(_))) {
             return;
         }
         let shard = id.shard();
         let mut nodes = handover.successors[shard.index()].clone();
         nodes.retain(|node| {
-            Some(*node) != from && !self.keepers.of(shard).contains(node) && !self.is_full(node)
+            Some(*node) != from && !self.placement.of(shard).contains(node) && !self.is_full(node)
         });
         for node in nodes {
             for change in change.clone().split() {
-                self.send(node, Message::Whole { id: id.clone(), change, is_question: false });
+                self.send(node, Message::Whole { id: id.clone(), change, wants_reply: false });
             }
         }
     }

@@ -1,11 +1,11 @@
-//! Nodes that depart in order lose nothing, however quickly they go.
+//! Tests that graceful departures lose no data, even in quick succession.
 
 use rand::seq::SliceRandom as _;
 
 use super::*;
 use crate::state::handover::{HandoverCause, HandoverError};
 
-/// Writes registers in most shards, a deleted one and a set that needs several pieces. Returns their content.
+/// Creates registers in most shards, a tombstone and a multi-chunk set. Returns the expected views.
 fn fill(net: &mut Net) -> Vec<(ObjectId, View)> {
     net.settle(3);
     let mut objects = Vec::new();
@@ -32,7 +32,7 @@ fn begin(net: &mut Net, node: NodeId) {
     net.replica(node).begin_handover(now.into());
 }
 
-/// Runs until a node's handover is done. Returns its outcome and the seconds that it took.
+/// Runs until a node's handover is done. Returns its outcome and its duration in seconds.
 fn finish(net: &mut Net, node: NodeId) -> (Result<(), HandoverError>, usize) {
     for seconds in 0..30 {
         net.flow();
@@ -42,11 +42,11 @@ fn finish(net: &mut Net, node: NodeId) -> (Result<(), HandoverError>, usize) {
         }
         net.tick();
     }
-    panic!("the handover does not end");
+    panic!("the handover did not finish");
 }
 
 #[test]
-fn the_remaining_nodes_have_everything_however_many_depart_at_once() {
+fn simultaneous_departures_lose_nothing() {
     for (seed, at_once) in [(1, 1), (2, 3), (3, 10)] {
         let mut net = Net::new(12, seed);
         let objects = fill(&mut net);
@@ -64,7 +64,7 @@ fn the_remaining_nodes_have_everything_however_many_depart_at_once() {
             group.iter().for_each(|node| net.destroy(*node));
             net.tick();
         }
-        // They had it on their disks before the others went.
+        // Restart the remaining nodes to check that the objects were persisted.
         staying.iter().for_each(|node| net.kill(*node));
         net.heal();
         for (object, view) in objects {
@@ -74,7 +74,7 @@ fn the_remaining_nodes_have_everything_however_many_depart_at_once() {
 }
 
 #[test]
-fn a_successor_passes_on_what_it_received_before_it_became_a_keeper() {
+fn successor_hands_over_objects_received_before_it_became_a_replica() {
     let mut net = Net::new(12, 4);
     let objects = fill(&mut net);
     let nodes = net.ids();
@@ -89,7 +89,7 @@ fn a_successor_passes_on_what_it_received_before_it_became_a_keeper() {
 }
 
 #[test]
-fn a_lone_node_and_a_whole_mesh_do_not_wait() {
+fn handover_without_successors_ends_immediately() {
     for count in [1, 7] {
         let mut net = Net::new(count, 5);
         fill(&mut net);
@@ -106,26 +106,26 @@ fn a_silent_successor_is_replaced_by_the_next_node() {
     let mut net = Net::new(7, 6);
     net.settle(3);
     let lamp = id(Kind::Lww, "lamp");
-    let (keepers, others) = net.keepers(&lamp);
-    net.edit(keepers[0], &lamp, Edit::Write(text("on")));
+    let (replicas, others) = net.replicas(&lamp);
+    net.edit(replicas[0], &lamp, Edit::Write(text("on")));
     net.flow();
-    // Membership has not noticed.
-    let around: Vec<_> = net.ids().into_iter().map(|node| Keeper { node, is_durable: true }).collect();
-    net.kill(keepers[1]);
-    begin(&mut net, keepers[0]);
+    // Membership has not detected the crash yet.
+    let around: Vec<_> = net.ids().into_iter().map(|node| ReplicaNode { node, is_durable: true }).collect();
+    net.kill(replicas[1]);
+    begin(&mut net, replicas[0]);
     for _ in 0..2 {
         net.flow();
-        assert!(!net.replica(keepers[0]).handover.as_ref().unwrap().is_done());
+        assert!(!net.replica(replicas[0]).handover.as_ref().unwrap().is_done());
         net.pass(1);
-        let now = net.time(keepers[0]);
-        net.replica(keepers[0]).tick(now.into(), &around);
+        let now = net.time(replicas[0]);
+        net.replica(replicas[0]).tick(now.into(), &around);
     }
-    assert_eq!(finish(&mut net, keepers[0]), (Ok(()), 0));
+    assert_eq!(finish(&mut net, replicas[0]), (Ok(()), 0));
     assert!(others.iter().all(|node| net.view(*node, &lamp).is_some()));
 }
 
 #[test]
-fn objects_that_find_no_room_are_reported() {
+fn objects_over_the_memory_limit_are_reported() {
     let mut net = Net::new(2, 7);
     net.settle(3);
     let nodes = net.ids();
@@ -141,9 +141,9 @@ fn a_change_during_the_handover_reaches_the_new_replica() {
     let mut net = Net::new(6, 8);
     net.settle(3);
     let lamp = id(Kind::Lww, "lamp");
-    let (keepers, others) = net.keepers(&lamp);
-    begin(&mut net, keepers[0]);
-    net.edit(keepers[1], &lamp, Edit::Write(text("on")));
+    let (replicas, others) = net.replicas(&lamp);
+    begin(&mut net, replicas[0]);
+    net.edit(replicas[1], &lamp, Edit::Write(text("on")));
     net.flow();
     assert_eq!(net.view(others[0], &lamp), Some(View::Lww(Some(text("on")))));
 }
@@ -153,8 +153,8 @@ fn a_reader_has_nothing_to_hand_over() {
     let mut net = Net::new(9, 9);
     net.settle(3);
     let lamp = id(Kind::Lww, "lamp");
-    let (keepers, others) = net.keepers(&lamp);
-    net.edit(keepers[0], &lamp, Edit::Write(text("on")));
+    let (replicas, others) = net.replicas(&lamp);
+    net.edit(replicas[0], &lamp, Edit::Write(text("on")));
     net.open(others[0], &lamp);
     net.flow();
     begin(&mut net, others[0]);

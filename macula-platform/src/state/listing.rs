@@ -1,4 +1,5 @@
-//! Which objects there are in a realm. Each shard is asked for at a node that has all of it; if none is found, at all that keep it.
+//! Lists the objects of a realm. Each shard is read from one complete replica, or merged from all its
+//! replicas if none is complete.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,118 +14,120 @@ use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{Instant, timeout};
 
 use super::edit::{View, view};
-use super::find::{Found, Listed, Search, Which};
-use super::keepers::Shard;
 use super::message::Message;
 use super::object::{Object, ObjectId};
-use super::service::{Part, Result, SharedState};
+use super::placement::Shard;
+use super::search::{Search, SearchEntry, SearchPage, SearchScope};
+use super::service::{RealmState, Result, SharedState};
 
-/// How long one node may take to say which objects it has.
-const FOUND_MAX: Duration = Duration::from_secs(2);
+/// Timeout of one search request.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// If a node has answered nothing for so long, another one is asked as well: it may have just died.
-const SILENT_MAX: Duration = Duration::from_millis(500);
+/// Time without any response from a node after which the next replica is queried in parallel.
+const HEDGE_DELAY: Duration = Duration::from_millis(500);
 
-/// So many shards are asked for at the same time: a node that has all of them would have no room for more answers.
+/// Maximum number of shards queried concurrently. More could overflow the outbox of a node that replicates
+/// all of them.
 const SHARDS_AT_ONCE: usize = 8;
 
-/// What others know of an object is compared if it takes no more bytes of memory than this.
+/// Maximum memory size of an object whose content is fetched in order to merge it with the local copy.
 const COMPARED_BYTES_MAX: usize = 16 << 10;
 
-/// One node is not asked for more pages of a shard: there are some thousand objects in each.
+/// Maximum number of pages requested from one node per shard. A page holds up to a few thousand objects.
 const PAGES_MAX: usize = 1_000;
 
-/// An object, as a list shows it.
+/// An entry in a listing of shared objects.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ObjectInfo {
     /// The object's name and kind.
     pub id: ObjectId,
-    /// In bytes: the length of a register's value, or about what another object takes in memory.
+    /// The length of a register's value, or the approximate memory size of any other object, in bytes.
     pub bytes: usize,
-    /// What is in it, if that is short enough.
+    /// The content, if it is within the requested size limit.
     pub view: Option<View>,
 }
 
-/// Questions to other nodes, by number.
+/// Outstanding search requests, keyed by request number.
 #[derive(Default)]
-pub(super) struct Questions(Mutex<Open>);
+pub(super) struct SearchRequests(Mutex<PendingRequests>);
 
 #[derive(Default)]
-struct Open {
+struct PendingRequests {
     last: u64,
-    asked: BTreeMap<u64, (NodeId, oneshot::Sender<Found>)>,
-    /// When nodes answered last, while there are questions.
+    pending: BTreeMap<u64, (NodeId, oneshot::Sender<SearchPage>)>,
+    /// When each node last responded. Cleared when no requests are outstanding.
     heard: BTreeMap<NodeId, Instant>,
 }
 
-/// Nodes that did not answer.
-type Silent = Mutex<BTreeSet<NodeId>>;
+/// Nodes that did not respond during this listing.
+type UnresponsiveNodes = Mutex<BTreeSet<NodeId>>;
 
-/// One that somebody waits for.
-struct Question<'a> {
-    questions: &'a Questions,
+/// A guard that unregisters a request when dropped.
+struct RequestGuard<'a> {
+    requests: &'a SearchRequests,
     number: u64,
 }
 
-impl Questions {
-    fn ask(&self, node: NodeId) -> (Question<'_>, oneshot::Receiver<Found>) {
-        let (asker, answer) = oneshot::channel();
+impl SearchRequests {
+    fn register(&self, node: NodeId) -> (RequestGuard<'_>, oneshot::Receiver<SearchPage>) {
+        let (sender, answer) = oneshot::channel();
         let mut open = self.0.lock();
         open.last += 1;
         let number = open.last;
-        open.asked.insert(number, (node, asker));
-        (Question { questions: self, number }, answer)
+        open.pending.insert(number, (node, sender));
+        (RequestGuard { requests: self, number }, answer)
     }
 
-    pub(super) fn answer(&self, from: NodeId, number: u64, found: Found) {
-        let Open { asked, heard, .. } = &mut *self.0.lock();
-        if let Entry::Occupied(asked) = asked.entry(number)
-            && asked.get().0 == from
+    pub(super) fn answer(&self, from: NodeId, number: u64, found: SearchPage) {
+        let PendingRequests { pending, heard, .. } = &mut *self.0.lock();
+        if let Entry::Occupied(pending) = pending.entry(number)
+            && pending.get().0 == from
         {
             heard.insert(from, Instant::now());
-            // Whoever asked may have given up.
-            let _ = asked.remove().1.send(found);
+            // The requester may have timed out.
+            let _ = pending.remove().1.send(found);
         }
     }
 
-    /// Whether a node has just answered some question.
-    fn hears(&self, node: &NodeId) -> bool {
-        self.0.lock().heard.get(node).is_some_and(|heard| heard.elapsed() < SILENT_MAX)
+    /// Returns whether `node` has recently responded to any request.
+    fn is_responsive(&self, node: &NodeId) -> bool {
+        self.0.lock().heard.get(node).is_some_and(|heard| heard.elapsed() < HEDGE_DELAY)
     }
 }
 
-impl Drop for Question<'_> {
+impl Drop for RequestGuard<'_> {
     fn drop(&mut self) {
-        let Open { asked, heard, .. } = &mut *self.questions.0.lock();
-        asked.remove(&self.number);
-        if asked.is_empty() {
+        let PendingRequests { pending, heard, .. } = &mut *self.requests.0.lock();
+        pending.remove(&self.number);
+        if pending.is_empty() {
             heard.clear();
         }
     }
 }
 
-/// What was found in one shard.
+/// The merged search results of one shard.
 pub(super) struct Listing {
-    pub(super) seen: BTreeMap<ObjectId, Seen>,
-    /// A node has answered that has all there is, or all that may have something.
+    pub(super) seen: BTreeMap<ObjectId, MergedEntry>,
+    /// Whether a complete replica responded, or else all replicas did.
     pub(super) is_complete: bool,
-    /// This node has all there is, and no other one was asked.
+    /// Whether the results come only from this node's own complete copy.
     pub(super) is_own: bool,
 }
 
-/// What was found of an object, at one or several nodes.
+/// The merged results for one object.
 #[derive(Default)]
-pub(super) struct Seen {
+pub(super) struct MergedEntry {
     bytes: usize,
     pub(super) object: Option<Object>,
-    /// Somebody has it, and did not say what is in it.
+    /// Whether some node listed the object without its content.
     is_long: bool,
 }
 
 impl Listing {
-    /// Adds what a node has. If that is everything there is, nothing else counts: others may have what is gone.
-    pub(super) fn add(&mut self, listed: Vec<Listed>, is_everything: bool) {
+    /// Merges one node's results. Those of a complete replica replace all earlier ones, which may include
+    /// deleted objects.
+    pub(super) fn add(&mut self, listed: Vec<SearchEntry>, is_everything: bool) {
         if is_everything {
             self.seen.clear();
         }
@@ -133,15 +136,15 @@ impl Listing {
         }
     }
 
-    /// Leaves out what somebody knows to be gone.
-    pub(super) fn leave_out_gone(&mut self, now: UnixMillis) {
-        let is_gone = |object: &Object| object.over_for(now).is_some();
+    /// Removes the objects whose merged state is deleted or expired.
+    pub(super) fn remove_expired(&mut self, now: UnixMillis) {
+        let is_gone = |object: &Object| object.expired_for(now).is_some();
         self.seen.retain(|_, seen| seen.is_long || !seen.object.as_ref().is_some_and(is_gone));
     }
 }
 
-impl Seen {
-    fn add(&mut self, Listed { id, bytes, content }: Listed) {
+impl MergedEntry {
+    fn add(&mut self, SearchEntry { id, bytes, content }: SearchEntry) {
         self.bytes = self.bytes.max(bytes);
         let Some(content) = content else {
             self.is_long = true;
@@ -149,28 +152,31 @@ impl Seen {
         };
         let object = self.object.get_or_insert_with(|| Object::new(id.kind));
         if let Err(cause) = object.join(id.kind, &content) {
-            tracing::debug!(object = %id, %cause, "skipped a part of a list");
+            tracing::debug!(object = %id, %cause, "skipped an invalid search result");
         }
     }
 }
 
-/// Takes a node out; one that did not answer only if there is no other.
-fn next(nodes: &mut Vec<NodeId>, silent: &Silent) -> Option<NodeId> {
+/// Removes and returns the next node to query, preferring responsive ones.
+fn next(nodes: &mut Vec<NodeId>, silent: &UnresponsiveNodes) -> Option<NodeId> {
     let silent = silent.lock();
     let at = nodes.iter().position(|node| !silent.contains(node)).unwrap_or(0);
     (at < nodes.len()).then(|| nodes.remove(at))
 }
 
 impl<T: Transport> SharedState<T> {
-    /// The objects of a realm of which the names begin so and that this node may see, by name. What is in them comes along where it takes at most so many bytes of
-    /// memory; 0: nowhere.
+    /// Lists the objects in a realm whose names start with `prefix` and that this node may see, sorted by
+    /// name.
+    ///
+    /// Content is included for objects that take at most `content_max` bytes of memory. Pass 0 to omit all
+    /// content.
     ///
     /// # Errors
     /// [`StateError::NotInRealm`](super::StateError::NotInRealm).
     pub async fn objects(&self, realm: &Realm, prefix: &str, content_max: usize) -> Result<Vec<ObjectInfo>> {
-        let found = self.list(realm, prefix, content_max, Which::Open).await?;
+        let found = self.list(realm, prefix, content_max, SearchScope::Open).await?;
         let unix = self.inner.now().unix;
-        let shown = |(id, Seen { bytes, object, .. }): (ObjectId, Seen)| {
+        let shown = |(id, MergedEntry { bytes, object, .. }): (ObjectId, MergedEntry)| {
             let object = object.filter(|object| object.bytes() <= content_max);
             let view = object.map(|object| view(object.content(), id.kind, &[], unix));
             ObjectInfo { id, bytes, view }
@@ -183,77 +189,83 @@ impl<T: Transport> SharedState<T> {
         Ok(objects)
     }
 
-    /// What there is in each shard.
+    /// Searches all shards of a realm.
     pub(super) async fn list(
         &self,
         realm: &Realm,
         prefix: &str,
         content_max: usize,
-        which: Which,
+        scope: SearchScope,
     ) -> Result<Vec<Listing>> {
-        let part = self.part(realm)?;
-        self.meet(realm, part);
-        let turns = &Semaphore::new(SHARDS_AT_ONCE);
-        let silent = &Silent::default();
+        let realm_state = self.realm_state(realm)?;
+        self.update_placement(realm, realm_state);
+        let permits = &Semaphore::new(SHARDS_AT_ONCE);
+        let silent = &UnresponsiveNodes::default();
         let shards = Shard::all().map(|shard| async move {
-            let _turn = turns.acquire().await;
-            let search = Search { shard, prefix: prefix.into(), after: None, content_max, which };
-            self.list_shard(part, search, silent).await
+            let _permit = permits.acquire().await;
+            let search = Search { shard, prefix: prefix.into(), after: None, content_max, scope };
+            self.list_shard(realm_state, search, silent).await
         });
         Ok(futures_util::future::join_all(shards).await)
     }
 
-    async fn list_shard(&self, part: &Part, search: Search, silent: &Silent) -> Listing {
+    async fn list_shard(
+        &self,
+        realm_state: &RealmState,
+        search: Search,
+        silent: &UnresponsiveNodes,
+    ) -> Listing {
         let me = self.inner.transport.local().id;
-        let (finders, is_keeper) = {
-            let replica = part.replica.lock();
-            (replica.finders(search.shard), replica.keepers.is_mine(search.shard))
+        let (search_targets, is_replica) = {
+            let replica = realm_state.replica.lock();
+            (replica.search_targets(search.shard), replica.placement.is_mine(search.shard))
         };
-        let is_own = finders == [me];
+        let is_own = search_targets == [me];
         let mut listing = Listing { seen: BTreeMap::new(), is_complete: true, is_own };
         let mut wanted = search.clone();
-        // A keeper that is back may know what others do not, as that something was deleted, and the other way round.
-        let is_back = is_keeper && !is_own;
-        if is_back {
-            wanted.which = search.which.with_over();
+        // A replica that is still catching up may have tombstones that its peers lack, and vice versa, so
+        // merge both sides.
+        let is_catching_up = is_replica && !is_own;
+        if is_catching_up {
+            wanted.scope = search.scope.with_expired();
             wanted.content_max = search.content_max.max(COMPARED_BYTES_MAX);
-            listing.add(self.list_at(part, me, wanted.clone()).await.0, false);
+            listing.add(self.list_at(realm_state, me, wanted.clone()).await.0, false);
         }
-        self.list_at_any(part, finders, &wanted, silent, |(listed, is_everything)| {
+        self.list_at_any(realm_state, search_targets, &wanted, silent, |(listed, is_everything)| {
             let has_all = is_everything == Some(true);
-            listing.add(listed, has_all && !is_back);
+            listing.add(listed, has_all && !is_catching_up);
             listing.is_complete = has_all || listing.is_complete && is_everything.is_some();
             has_all
         })
         .await;
-        if search.which != search.which.with_over() {
-            listing.leave_out_gone(self.inner.now().unix);
+        if search.scope != search.scope.with_expired() {
+            listing.remove_expired(self.inner.now().unix);
         }
         listing
     }
 
-    /// Asks nodes one after the other what they have, until `add` says that this is all.
+    /// Queries `nodes` in turn and passes their results to `add`, until it returns `true`.
     async fn list_at_any(
         &self,
-        part: &Part,
+        realm_state: &RealmState,
         mut nodes: Vec<NodeId>,
         search: &Search,
-        silent: &Silent,
-        mut add: impl FnMut((Vec<Listed>, Option<bool>)) -> bool,
+        silent: &UnresponsiveNodes,
+        mut add: impl FnMut((Vec<SearchEntry>, Option<bool>)) -> bool,
     ) {
-        let mut asked = FuturesUnordered::new();
+        let mut pending = FuturesUnordered::new();
         while let Some(node) = next(&mut nodes, silent) {
-            asked.push(self.list_at(part, node, search.clone()));
+            pending.push(self.list_at(realm_state, node, search.clone()));
             loop {
-                match timeout(SILENT_MAX, asked.next()).await {
+                match timeout(HEDGE_DELAY, pending.next()).await {
                     Ok(answer) => {
                         if answer.is_some_and(&mut add) {
                             return;
                         }
                         break;
                     }
-                    // It is busy with other questions.
-                    Err(_) if self.inner.questions.hears(&node) => {}
+                    // The node is alive, but busy with other requests.
+                    Err(_) if self.inner.requests.is_responsive(&node) => {}
                     Err(_) => {
                         silent.lock().insert(node);
                         break;
@@ -261,25 +273,31 @@ impl<T: Transport> SharedState<T> {
                 }
             }
         }
-        while let Some(answer) = asked.next().await {
+        while let Some(answer) = pending.next().await {
             if add(answer) {
                 return;
             }
         }
     }
 
-    /// What a node has, and whether that is everything there is; `None` if it did not tell all that it has.
-    async fn list_at(&self, part: &Part, node: NodeId, mut search: Search) -> (Vec<Listed>, Option<bool>) {
+    /// Fetches all pages from one node. The flag says whether its copy is complete, and is `None` if some
+    /// pages are missing.
+    async fn list_at(
+        &self,
+        realm_state: &RealmState,
+        node: NodeId,
+        mut search: Search,
+    ) -> (Vec<SearchEntry>, Option<bool>) {
         let mut listed = Vec::new();
         for _ in 0..PAGES_MAX {
-            let Some(found) = self.find(part, node, &search).await else { return (listed, None) };
+            let Some(found) = self.find(realm_state, node, &search).await else { return (listed, None) };
             let last = found.objects.last().map(|object| object.id.clone());
             listed.extend(found.objects.into_iter().filter(|object| search.is_for(&object.id)));
             if !found.has_more {
                 return (listed, Some(found.is_complete));
             }
             if last <= search.after {
-                // Nodes of earlier versions answer so where a whole page is hidden from this one.
+                // Older versions return an empty page if the policy hides all its objects from this node.
                 break;
             }
             search.after = last;
@@ -287,40 +305,47 @@ impl<T: Transport> SharedState<T> {
         (listed, None)
     }
 
-    /// Tells another node which objects are here, as far as it may see them. If it may see none of a page, it gets the next one: it would take
-    /// an empty one for the last.
-    pub(super) fn answer(&self, part: &Part, realm: &Realm, from: NodeId, question: u64, mut search: Search) {
+    /// Answers a peer's search with the objects that it may see. Pages that are entirely hidden are skipped,
+    /// since the peer would treat an empty page as the last one.
+    pub(super) fn answer(
+        &self,
+        realm_state: &RealmState,
+        realm: &Realm,
+        from: NodeId,
+        request: u64,
+        mut search: Search,
+    ) {
         loop {
-            let Some(found) = part.replica.lock().search_for(from, &search) else { return };
+            let Some(found) = realm_state.replica.lock().search_for(from, &search) else { return };
             let last = found.objects.last().map(|object| object.id.clone());
-            let seen = self.as_seen_by(from, realm, Message::Found { question, found });
+            let seen = self.as_seen_by(from, realm, Message::SearchPage { request, found });
             match seen {
-                Some(Message::Found { found, .. }) if found.objects.is_empty() && found.has_more => {
+                Some(Message::SearchPage { found, .. }) if found.objects.is_empty() && found.has_more => {
                     search.after = last;
                 }
-                Some(answer) => return self.tell(part, from, answer),
+                Some(answer) => return self.reply(realm_state, from, answer),
                 None => return,
             }
         }
     }
 
-    fn tell(&self, part: &Part, node: NodeId, answer: Message) {
-        part.replica.lock().send(node, answer);
+    fn reply(&self, realm_state: &RealmState, node: NodeId, answer: Message) {
+        realm_state.replica.lock().send(node, answer);
         self.inner.to_send.notify_one();
     }
 
-    async fn find(&self, part: &Part, node: NodeId, search: &Search) -> Option<Found> {
+    async fn find(&self, realm_state: &RealmState, node: NodeId, search: &Search) -> Option<SearchPage> {
         if node == self.inner.transport.local().id {
-            // A hundred thousand take a while.
+            // Searching a large table is slow, so let other tasks run.
             tokio::task::yield_now().await;
-            return Some(part.replica.lock().search(search));
+            return Some(realm_state.replica.lock().search(search));
         }
-        let (question, answer) = self.inner.questions.ask(node);
-        part.replica.lock().ask(node, question.number, search.clone());
+        let (request, answer) = self.inner.requests.register(node);
+        realm_state.replica.lock().send_search(node, request.number, search.clone());
         self.inner.to_send.notify_one();
-        let answer = timeout(FOUND_MAX, answer).await;
+        let answer = timeout(SEARCH_TIMEOUT, answer).await;
         if answer.is_err() {
-            tracing::debug!(peer = %node, "a keeper did not say which objects it has");
+            tracing::debug!(peer = %node, "shared state search timed out");
         }
         answer.ok()?.ok()
     }

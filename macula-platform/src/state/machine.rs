@@ -1,7 +1,8 @@
-//! The machine behind shared state on its own, for simulations and tests: it gets time and frames, and returns frames.
+//! The shared state protocol as a state machine without I/O, for simulations and tests.
 //!
-//! Call order: [`start`](StateMachine::start), then [`tick`](StateMachine::tick) once a second. After whatever else is done with it,
-//! [`save`](StateMachine::save), and deliver what [`take`](StateMachine::take) returns.
+//! Call [`start`](StateMachine::start), then [`tick`](StateMachine::tick) once a second. After each
+//! operation, call [`save`](StateMachine::save) and deliver the frames that [`take`](StateMachine::take)
+//! returns.
 
 use std::collections::BTreeMap;
 
@@ -10,17 +11,17 @@ use macula_proto::{Frame, NodeId, Realm, Timestamp, UnixMillis};
 
 use super::codec::{Decode as _, Encode as _};
 use super::edit::{Edit, EditError, View, view};
-use super::keepers::Keeper;
 use super::message::Message;
 use super::object::ObjectId;
+use super::placement::ReplicaNode;
 use super::replica::{Now, Replica};
 use super::rows::{Key, Row};
 use super::store::{Saved, restore};
 
-/// How much shared state a machine may have in memory.
+/// Memory limit for the objects of one machine.
 const BYTES_MAX: usize = 64 << 20;
 
-/// What a machine has written. It outlives the machine, and a clone of it is a backup.
+/// The simulated disk of a [`StateMachine`]. It survives restarts, and cloning it makes a backup.
 #[derive(Clone, Debug, Default)]
 pub struct StateDisk(BTreeMap<ObjectId, (Bytes, BTreeMap<Key, Bytes>)>);
 
@@ -31,7 +32,7 @@ impl StateDisk {
             return;
         };
         let (written, all) = self.0.entry(id).or_default();
-        *written = [head.life.to_bytes(), head.content].concat().into();
+        *written = [head.epoch.to_bytes(), head.content].concat().into();
         if is_new {
             all.clear();
         }
@@ -44,7 +45,7 @@ impl StateDisk {
     }
 }
 
-/// A node's part in the shared state of a realm, without network, clock or file.
+/// One node's shared state in one realm, with time, network and disk supplied by the caller.
 #[derive(Debug)]
 pub struct StateMachine {
     pub(super) replica: Replica,
@@ -53,38 +54,38 @@ pub struct StateMachine {
 }
 
 impl StateMachine {
-    /// A node starts, with what is on its disk. Each start needs a seed of its own.
+    /// Starts a node from the content of `disk`. Each start needs a different `seed`.
     ///
     /// # Panics
-    /// If the disk was not written by a machine.
+    /// If the disk contains a record that cannot be decoded.
     pub fn start(me: NodeId, realm: Realm, disk: StateDisk, seed: u64) -> Self {
         let mut replica = Replica::new(me, realm.clone(), BYTES_MAX, seed);
         for (id, (head, rows)) in &disk.0 {
             let row = |(key, row): (&Key, &Bytes)| {
-                (key.clone(), Row::from_bytes(row.clone()).expect("it was written"))
+                (key.clone(), Row::from_bytes(row.clone()).expect("stored rows are valid"))
             };
             let object = restore(id.kind, head.clone(), rows.iter().map(row).collect());
-            replica.restore(id.clone(), object.expect("it was written"));
+            replica.restore(id.clone(), object.expect("stored objects are valid"));
         }
         Self { replica, realm, disk }
     }
 
-    /// The process ends, and leaves this. What was not saved is gone.
+    /// Stops the node and returns its disk. Unsaved changes are lost.
     pub fn stop(self) -> StateDisk {
         self.disk
     }
 
-    /// What is on the disk now.
+    /// Returns the node's disk.
     pub const fn disk(&self) -> &StateDisk {
         &self.disk
     }
 
-    /// A second has passed. `around` are the living nodes that keep shared state.
-    pub fn tick(&mut self, now: (Timestamp, UnixMillis), around: &[Keeper]) {
-        self.replica.tick(now.into(), around);
+    /// Runs the periodic work. `members` lists the live nodes that replicate shared state.
+    pub fn tick(&mut self, now: (Timestamp, UnixMillis), members: &[ReplicaNode]) {
+        self.replica.tick(now.into(), members);
     }
 
-    /// Opens an object: its changes come here until it is [closed](Self::close) as often.
+    /// Opens an object. The node receives its updates until each call is matched by a [`close`](Self::close).
     pub fn open(&mut self, now: (Timestamp, UnixMillis), id: &ObjectId) {
         self.replica.open(now.into(), id);
     }
@@ -94,10 +95,10 @@ impl StateMachine {
         self.replica.close(id);
     }
 
-    /// Changes an object. Others can count on that once it is [saved](Self::save).
+    /// Applies an edit. It becomes durable with the next [`save`](Self::save).
     ///
     /// # Errors
-    /// [`EditError`]: nothing has changed.
+    /// [`EditError`] if the edit is rejected. The object is then unchanged.
     pub fn edit(&mut self, now: (Timestamp, UnixMillis), id: &ObjectId, edit: Edit) -> Result<(), EditError> {
         self.replica.edit(now.into(), id, edit, false).map(drop)
     }
@@ -107,7 +108,7 @@ impl StateMachine {
         self.replica.delete(now.into(), id, false);
     }
 
-    /// Writes what has changed.
+    /// Writes unsaved changes to the disk.
     pub fn save(&mut self) {
         if let Some((number, saved)) = self.replica.take_unsaved() {
             saved.into_iter().for_each(|saved| self.disk.write(saved));
@@ -115,39 +116,39 @@ impl StateMachine {
         }
     }
 
-    /// What is to be sent, in this order.
+    /// Takes the outgoing frames, which must be delivered in order.
     ///
     /// # Panics
-    /// If a message does not fit a frame.
+    /// If a message does not fit in a frame.
     pub fn take(&mut self) -> Vec<(NodeId, Frame)> {
         let mut frames = Vec::new();
         for to in self.replica.waiting().collect::<Vec<_>>() {
             let frame = |message: Message| message.to_frame(&self.realm).expect("messages fit a frame");
             frames.extend(self.replica.take(&to).into_iter().map(|message| (to, frame(message))));
-            // Nothing of that waits here any more.
+            // A second call marks the previous batch as delivered.
             self.replica.take(&to);
         }
         frames
     }
 
-    /// Another node has sent this.
+    /// Handles a frame from a peer.
     ///
     /// # Panics
-    /// If it was not taken from a machine.
+    /// If the frame is not a valid shared state message.
     pub fn receive(&mut self, now: (Timestamp, UnixMillis), from: NodeId, frame: &Frame) {
-        let (_, message) = Message::realm_of(frame).expect("it has a realm");
-        self.replica.on_message(now.into(), from, Message::from_bytes(message).expect("it is a message"));
+        let (_, message) = Message::realm_of(frame).expect("frame has a valid realm");
+        self.replica.on_message(now.into(), from, Message::from_bytes(message).expect("message is valid"));
     }
 
-    /// A node cannot be reached, or what was sent to it may be lost.
+    /// Reports that `node` is unreachable, or that frames sent to it may have been lost.
     pub fn lost(&mut self, now: (Timestamp, UnixMillis), node: &NodeId) {
         self.replica.lost(now.into(), node);
     }
 
-    /// What is in an object, if this node has it.
+    /// Returns the content of an object, if this node has it.
     pub fn view(&self, unix: UnixMillis, id: &ObjectId) -> Option<View> {
-        let holding = self.replica.get(id)?;
-        Some(view(holding.object.content(), id.kind, &[], unix))
+        let entry = self.replica.get(id)?;
+        Some(view(entry.object.content(), id.kind, &[], unix))
     }
 }
 

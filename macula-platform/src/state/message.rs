@@ -1,94 +1,103 @@
-//! What nodes tell each other about shared state. All of it travels on one lane, in order.
+//! Messages of the shared state protocol. They are all sent in order on a single lane.
 
 use bytes::Bytes;
 use macula_proto::limits::PAYLOAD_BYTES_MAX;
 use macula_proto::{Frame, FrameKind, ProtoError, Realm};
 
 use super::buckets::{BUCKETS, Buckets};
-use super::codec::{Decode, Encode, Garbage, Reader};
-use super::context::Context;
-use super::find::{Found, Search};
-use super::keepers::{SHARDS, Shard};
-use super::object::{Change, Content, Kind, Object, ObjectId, Part};
+use super::codec::{Decode, DecodeError, Encode, Reader};
+use super::context::CausalContext;
+use super::object::{Content, Delta, DeltaPayload, Kind, Object, ObjectId};
+use super::placement::{SHARDS, Shard};
 use super::rows::Key;
+use super::search::{Search, SearchPage};
 use super::stamp::Stamp;
 
-/// Most entries of a list in a message.
+/// Maximum number of entries in any list of a message.
 pub(crate) const LIST_MAX: usize = 16_384;
 
-/// Lists of names that wait together are sent as one up to this length: names may have 255 bytes.
-const TOGETHER_MAX: usize = 2_048;
+/// Maximum length of a coalesced list of object ids, whose names can take 255 bytes each.
+const COALESCED_IDS_MAX: usize = 2_048;
 
-/// Larger objects are pulled.
+/// Maximum size of a set or map that is sent in one message. Larger ones are pulled in chunks.
 const WHOLE_BYTES_MAX: usize = 64 << 10;
 
-/// In how many parts a shard is compared.
+/// Number of partitions into which anti-entropy divides a shard.
 pub(crate) const PARTS: usize = 64;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Message {
-    /// Something changed. A keeper passes it on to the others, unless it `is_passed_on` to them already.
-    Changed { id: ObjectId, change: Change, is_passed_on: bool },
-    /// All that the sender has of an object. Whoever has more sends that back, if it `is_question`.
-    Whole { id: ObjectId, change: Change, is_question: bool },
-    /// The receiver shall say when all that came before is on its disk.
+    /// A delta. The receiver forwards it to the other replicas unless `is_forwarded` is set.
+    Changed { id: ObjectId, change: Delta, is_forwarded: bool },
+    /// The sender's full state of an object. If `wants_reply` is set, a receiver with more replies with its
+    /// own.
+    Whole { id: ObjectId, change: Delta, wants_reply: bool },
+    /// Requests an acknowledgement once all earlier messages have been persisted.
     Save(u64),
-    /// It is.
+    /// Acknowledges the [`Save`](Self::Save) with this number.
     Saved(u64),
-    /// The sender has opened these objects, of which it has this.
+    /// Subscribes to objects, giving the sender's digest of each.
     Follow(Vec<(ObjectId, u64)>),
-    /// It has closed them.
+    /// Cancels subscriptions.
     Unfollow(Vec<ObjectId>),
-    /// The answer to [`Follow`](Self::Follow), behind whatever the sender has of these objects.
-    Followed(Vec<(ObjectId, Standing)>),
-    /// There was no room for all changes that the receiver should have got: it shall ask again.
+    /// The reply to [`Follow`](Self::Follow), sent after any state that the follower lacks.
+    Followed(Vec<(ObjectId, FollowStatus)>),
+    /// Deltas for the receiver were dropped, so it must resynchronize.
     Missed,
-    /// The sender is handing its objects over, and cannot be a successor. It is encoded as a [`Told`](Self::Told) without shards, which
-    /// version 0.1 ignores.
+    /// The sender is departing and cannot be a successor. This is encoded as a
+    /// [`CompareDone`](Self::CompareDone) without shards, which version 0.1 ignores.
     Leaving,
-    /// Digests of shards that both nodes keep.
+    /// Starts a comparison with the digests of shards that both nodes replicate.
     Sums(Vec<(Shard, u64)>),
-    /// Digests of the parts of a shard that is different: of the objects of which the tags begin with the same six bits.
+    /// The partition digests of a shard that differs. An object's partition is the top six bits of its tag.
     Parts { shard: Shard, sums: Box<[u64; PARTS]> },
-    /// What the sender has in some parts of a shard, with a bit for each: objects by tag, with their digests, from one tag up to another one.
+    /// The tags and digests of the sender's objects in the partitions of the bit mask `parts`, limited to the
+    /// inclusive range `tags`.
     List { shard: Shard, parts: u64, tags: (u64, u64), objects: Vec<(u64, u64)> },
-    /// The receiver shall send these objects.
+    /// Requests the objects with these tags.
     Want { shard: Shard, tags: Vec<u64> },
-    /// The end of a comparison, behind what the receiver did not have: whether that was all of it, and whether the sender has all there is.
-    Told { shards: Vec<Shard>, is_all: bool, is_complete: bool },
-    /// What the sender has of a large object, which is compared by bucket.
-    Summary { id: ObjectId, life: Stamp, context: Context, digests: Box<[u64; BUCKETS]>, is_question: bool },
-    /// The receiver shall send the rows of these buckets that come behind a key.
+    /// Ends a comparison. `is_all` means that all differing objects were sent, and `is_complete` that the
+    /// sender's copy of the shards is complete.
+    CompareDone { shards: Vec<Shard>, is_all: bool, is_complete: bool },
+    /// The causal context and bucket digests of a large object.
+    Summary {
+        id: ObjectId,
+        epoch: Stamp,
+        context: CausalContext,
+        digests: Box<[u64; BUCKETS]>,
+        wants_reply: bool,
+    },
+    /// Requests the rows of these buckets that sort after a key.
     Pull { id: ObjectId, number: u64, buckets: Buckets, after: Option<Key> },
-    /// Its answer, with the same number.
-    Rows { id: ObjectId, number: u64, change: Change },
-    /// The receiver shall look for objects.
-    Find { question: u64, search: Search },
-    /// Its answer.
-    Found { question: u64, found: Found },
+    /// The reply to the [`Pull`](Self::Pull) with the same number.
+    Rows { id: ObjectId, number: u64, change: Delta },
+    /// Requests a page of search results.
+    Find { request: u64, search: Search },
+    /// The reply to [`Find`](Self::Find).
+    SearchPage { request: u64, found: SearchPage },
 }
 
-/// What a keeper says of an object that somebody follows there.
+/// A replica's status for an object, in its reply to a follower.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Standing {
-    /// It has all that there is.
+pub(crate) struct FollowStatus {
+    /// Whether the replica's copy of the shard is complete.
     pub(crate) is_complete: bool,
-    /// It had just what the other node has.
+    /// Whether its digest matched the follower's.
     pub(crate) is_same: bool,
 }
 
 impl Message {
     /// Returns the message that carries an object, or the summary of a large one.
-    pub(crate) fn of_object(id: &ObjectId, object: &Object, is_question: bool) -> Self {
+    pub(crate) fn of_object(id: &ObjectId, object: &Object, wants_reply: bool) -> Self {
         match object.content() {
             Content::Rows(rows) if rows.bytes() > WHOLE_BYTES_MAX => Self::Summary {
                 id: id.clone(),
-                life: *object.life(),
+                epoch: *object.epoch(),
                 context: rows.context().clone(),
                 digests: Box::new(*rows.digests()),
-                is_question,
+                wants_reply,
             },
-            _ => Self::Whole { id: id.clone(), change: object.whole(), is_question },
+            _ => Self::Whole { id: id.clone(), change: object.whole(), wants_reply },
         }
     }
 
@@ -99,7 +108,7 @@ impl Message {
         Frame::new(FrameKind::STATE, &(), payload.into())
     }
 
-    /// The object that it is about, if it is about one.
+    /// Returns the object that the message refers to, if it refers to exactly one.
     pub(crate) const fn object(&self) -> Option<&ObjectId> {
         match self {
             Self::Changed { id, .. }
@@ -111,15 +120,19 @@ impl Message {
         }
     }
 
-    /// Whether only nodes that keep the same objects have that to say.
-    pub(crate) const fn is_among_keepers(&self) -> bool {
+    /// Returns whether this is an anti-entropy message, which only replicas may send.
+    pub(crate) const fn is_anti_entropy(&self) -> bool {
         matches!(
             self,
-            Self::Sums(_) | Self::Parts { .. } | Self::List { .. } | Self::Want { .. } | Self::Told { .. }
+            Self::Sums(_)
+                | Self::Parts { .. }
+                | Self::List { .. }
+                | Self::Want { .. }
+                | Self::CompareDone { .. }
         )
     }
 
-    /// The value of a sealed register that it brings.
+    /// Returns the sealed value that the message carries, if any.
     pub(crate) fn sealed_value(&self) -> Option<&Bytes> {
         let (Self::Changed { id, change, .. }
         | Self::Whole { id, change, .. }
@@ -128,14 +141,14 @@ impl Message {
             return None;
         };
         match &change.part {
-            Part::Register(register) if id.kind == Kind::Sealed => register.raw(),
+            DeltaPayload::Register(register) if id.kind == Kind::Sealed => register.raw(),
             _ => None,
         }
     }
 
-    /// Adds another list of names of the same kind, so that both travel as one. Gives back what cannot be added.
+    /// Appends the object list of `other` to this message. Returns `other` if they cannot be coalesced.
     pub(crate) fn add(&mut self, other: Self) -> Option<Self> {
-        let fits = |own: usize, more: usize| own + more <= TOGETHER_MAX;
+        let fits = |own: usize, more: usize| own + more <= COALESCED_IDS_MAX;
         match (self, other) {
             (Self::Follow(own), Self::Follow(more)) if fits(own.len(), more.len()) => own.extend(more),
             (Self::Unfollow(own), Self::Unfollow(more)) if fits(own.len(), more.len()) => own.extend(more),
@@ -145,7 +158,7 @@ impl Message {
         None
     }
 
-    /// Whether it may take long to answer.
+    /// Returns whether handling the message may be slow.
     pub(crate) const fn is_costly(&self) -> bool {
         match self {
             Self::Whole { .. }
@@ -165,20 +178,20 @@ impl Message {
             | Self::Followed(_)
             | Self::Missed
             | Self::Leaving
-            | Self::Told { .. }
-            | Self::Found { .. } => false,
+            | Self::CompareDone { .. }
+            | Self::SearchPage { .. } => false,
         }
     }
 
-    /// The realm, and what is to be read with [`Decode`].
-    pub(crate) fn realm_of(frame: &Frame) -> Result<(Realm, Bytes), Garbage> {
+    /// Splits a frame into its realm and the encoded message.
+    pub(crate) fn realm_of(frame: &Frame) -> Result<(Realm, Bytes), DecodeError> {
         let mut from = Reader(frame.payload().clone());
         let realm = Bytes::decode(&mut from)?;
         let realm = std::str::from_utf8(&realm).ok().and_then(|realm| Realm::from_wire(realm).ok());
-        Ok((realm.ok_or(Garbage("a realm that is none"))?, from.0))
+        Ok((realm.ok_or(DecodeError("invalid realm"))?, from.0))
     }
 
-    /// About what it takes on the wire.
+    /// Returns the approximate encoded size.
     pub(crate) fn bytes(&self) -> usize {
         let name = |id: &ObjectId| 8 + id.name.as_str().len();
         16 + match self {
@@ -193,22 +206,22 @@ impl Message {
             Self::List { objects, .. } => objects.len() * 16,
             Self::Want { tags, .. } => tags.len() * 8,
             Self::Summary { context, .. } => 8 * BUCKETS + 64 + context.bytes(),
-            Self::Found { found, .. } => {
-                let content = |change: &Option<Change>| change.as_ref().map_or(0, Change::bytes);
+            Self::SearchPage { found, .. } => {
+                let content = |change: &Option<Delta>| change.as_ref().map_or(0, Delta::bytes);
                 found.objects.iter().map(|object| name(&object.id) + 10 + content(&object.content)).sum()
             }
             Self::Save(_)
             | Self::Saved(_)
             | Self::Missed
             | Self::Leaving
-            | Self::Told { .. }
+            | Self::CompareDone { .. }
             | Self::Pull { .. }
             | Self::Find { .. } => 64,
         }
     }
 }
 
-/// Largest change that fits a message, with room for the rest.
+/// Maximum size of a delta, leaving space for the rest of its message.
 pub(crate) const CHANGE_BYTES_MAX: usize = PAYLOAD_BYTES_MAX - 64 * 1024;
 
 /// The first byte of each message.
@@ -221,7 +234,7 @@ mod kind {
     pub(super) const UNFOLLOW: u8 = 5;
     pub(super) const FOLLOWED: u8 = 6;
     pub(super) const SUMS: u8 = 7;
-    pub(super) const TOLD: u8 = 8;
+    pub(super) const COMPARE_DONE: u8 = 8;
     pub(super) const LIST: u8 = 9;
     pub(super) const WANT: u8 = 10;
     pub(super) const SUMMARY: u8 = 11;
@@ -236,33 +249,33 @@ mod kind {
 impl Encode for Message {
     fn encode(&self, out: &mut Vec<u8>) {
         match self {
-            Self::Changed { id, change, is_passed_on } => {
-                put(out, kind::CHANGED, &[id, is_passed_on, change]);
+            Self::Changed { id, change, is_forwarded } => {
+                put(out, kind::CHANGED, &[id, is_forwarded, change]);
             }
-            Self::Whole { id, change, is_question } => put(out, kind::WHOLE, &[id, is_question, change]),
+            Self::Whole { id, change, wants_reply } => put(out, kind::WHOLE, &[id, wants_reply, change]),
             Self::Save(number) => put(out, kind::SAVE, &[number]),
             Self::Saved(number) => put(out, kind::SAVED, &[number]),
             Self::Follow(objects) => put(out, kind::FOLLOW, &[objects]),
             Self::Unfollow(ids) => put(out, kind::UNFOLLOW, &[ids]),
             Self::Followed(objects) => put(out, kind::FOLLOWED, &[objects]),
             Self::Missed => put(out, kind::MISSED, &[]),
-            Self::Leaving => put(out, kind::TOLD, &[&false, &false, &Vec::<Shard>::new()]),
+            Self::Leaving => put(out, kind::COMPARE_DONE, &[&false, &false, &Vec::<Shard>::new()]),
             Self::Sums(sums) => put(out, kind::SUMS, &[sums]),
             Self::Parts { shard, sums } => put(out, kind::PARTS, &[shard, &Digests(sums.clone())]),
             Self::List { shard, parts, tags: (first, last), objects } => {
                 put(out, kind::LIST, &[shard, parts, first, last, objects]);
             }
-            Self::Told { shards, is_all, is_complete } => {
-                put(out, kind::TOLD, &[is_all, is_complete, shards]);
+            Self::CompareDone { shards, is_all, is_complete } => {
+                put(out, kind::COMPARE_DONE, &[is_all, is_complete, shards]);
             }
             Self::Want { shard, tags } => put(out, kind::WANT, &[shard, tags]),
-            Self::Summary { id, life, context, digests, is_question } => {
-                put(out, kind::SUMMARY, &[id, is_question, life, &Digests(digests.clone()), context]);
+            Self::Summary { id, epoch, context, digests, wants_reply } => {
+                put(out, kind::SUMMARY, &[id, wants_reply, epoch, &Digests(digests.clone()), context]);
             }
             Self::Pull { id, number, buckets, after } => put(out, kind::PULL, &[id, number, buckets, after]),
             Self::Rows { id, number, change } => put(out, kind::ROWS, &[id, number, change]),
-            Self::Find { question, search } => put(out, kind::FIND, &[question, search]),
-            Self::Found { question, found } => put(out, kind::FOUND, &[question, found]),
+            Self::Find { request, search } => put(out, kind::FIND, &[request, search]),
+            Self::SearchPage { request, found } => put(out, kind::FOUND, &[request, found]),
         }
     }
 }
@@ -273,17 +286,17 @@ fn put(out: &mut Vec<u8>, kind: u8, fields: &[&dyn Encode]) {
 }
 
 impl Decode for Message {
-    fn decode(from: &mut Reader) -> Result<Self, Garbage> {
+    fn decode(from: &mut Reader) -> Result<Self, DecodeError> {
         Ok(match from.byte()? {
             kind::CHANGED => {
                 let id = ObjectId::decode(from)?;
-                let is_passed_on = bool::decode(from)?;
-                Self::Changed { id, is_passed_on, change: Change::decode(from)? }
+                let is_forwarded = bool::decode(from)?;
+                Self::Changed { id, is_forwarded, change: Delta::decode(from)? }
             }
             kind::WHOLE => {
                 let id = ObjectId::decode(from)?;
-                let is_question = bool::decode(from)?;
-                Self::Whole { id, is_question, change: Change::decode(from)? }
+                let wants_reply = bool::decode(from)?;
+                Self::Whole { id, wants_reply, change: Delta::decode(from)? }
             }
             kind::SAVE => Self::Save(u64::decode(from)?),
             kind::SAVED => Self::Saved(u64::decode(from)?),
@@ -296,14 +309,14 @@ impl Decode for Message {
                 let shard = Shard::decode(from)?;
                 Self::Parts { shard, sums: Digests::decode(from)?.0 }
             }
-            kind::TOLD => {
+            kind::COMPARE_DONE => {
                 let is_all = bool::decode(from)?;
                 let is_complete = bool::decode(from)?;
                 let shards: Vec<Shard> = list(from, 1)?;
                 if shards.is_empty() && !is_all && !is_complete {
                     Self::Leaving
                 } else {
-                    Self::Told { is_all, is_complete, shards }
+                    Self::CompareDone { is_all, is_complete, shards }
                 }
             }
             kind::LIST => {
@@ -315,10 +328,10 @@ impl Decode for Message {
             kind::WANT => Self::Want { shard: Shard::decode(from)?, tags: list(from, 1)? },
             kind::SUMMARY => {
                 let id = ObjectId::decode(from)?;
-                let is_question = bool::decode(from)?;
-                let life = Stamp::decode(from)?;
+                let wants_reply = bool::decode(from)?;
+                let epoch = Stamp::decode(from)?;
                 let Digests(digests) = Digests::decode(from)?;
-                Self::Summary { id, life, context: Context::decode(from)?, digests, is_question }
+                Self::Summary { id, epoch, context: CausalContext::decode(from)?, digests, wants_reply }
             }
             kind::PULL => {
                 let id = ObjectId::decode(from)?;
@@ -328,19 +341,19 @@ impl Decode for Message {
             kind::ROWS => {
                 let id = ObjectId::decode(from)?;
                 let number = u64::decode(from)?;
-                Self::Rows { id, number, change: Change::decode(from)? }
+                Self::Rows { id, number, change: Delta::decode(from)? }
             }
-            kind::FIND => Self::Find { question: u64::decode(from)?, search: Search::decode(from)? },
-            kind::FOUND => Self::Found { question: u64::decode(from)?, found: Found::decode(from)? },
-            _ => return Err(Garbage("a message of an unknown kind")),
+            kind::FIND => Self::Find { request: u64::decode(from)?, search: Search::decode(from)? },
+            kind::FOUND => Self::SearchPage { request: u64::decode(from)?, found: SearchPage::decode(from)? },
+            _ => return Err(DecodeError("unknown message type")),
         })
     }
 }
 
-fn list<T: Decode>(from: &mut Reader, least: usize) -> Result<Vec<T>, Garbage> {
+fn list<T: Decode>(from: &mut Reader, least: usize) -> Result<Vec<T>, DecodeError> {
     let length = from.length(least)?;
     if length > LIST_MAX {
-        return Err(Garbage("a list that is too long"));
+        return Err(DecodeError("list too long"));
     }
     (0..length).map(|_| T::decode(from)).collect()
 }
@@ -354,7 +367,7 @@ impl<const N: usize> Encode for Digests<N> {
 }
 
 impl<const N: usize> Decode for Digests<N> {
-    fn decode(from: &mut Reader) -> Result<Self, Garbage> {
+    fn decode(from: &mut Reader) -> Result<Self, DecodeError> {
         let mut digests = Box::new([0; N]);
         for digest in digests.iter_mut() {
             *digest = from.fixed()?;
@@ -363,17 +376,17 @@ impl<const N: usize> Decode for Digests<N> {
     }
 }
 
-impl Encode for Standing {
+impl Encode for FollowStatus {
     fn encode(&self, out: &mut Vec<u8>) {
         out.push(u8::from(self.is_complete) | u8::from(self.is_same) << 1);
     }
 }
 
-impl Decode for Standing {
-    fn decode(from: &mut Reader) -> Result<Self, Garbage> {
+impl Decode for FollowStatus {
+    fn decode(from: &mut Reader) -> Result<Self, DecodeError> {
         match from.byte()? {
             bits @ 0..4 => Ok(Self { is_complete: bits & 1 == 1, is_same: bits >> 1 == 1 }),
-            _ => Err(Garbage("neither yes nor no, twice")),
+            _ => Err(DecodeError("invalid follow status")),
         }
     }
 }
@@ -385,9 +398,9 @@ impl Encode for Shard {
 }
 
 impl Decode for Shard {
-    fn decode(from: &mut Reader) -> Result<Self, Garbage> {
+    fn decode(from: &mut Reader) -> Result<Self, DecodeError> {
         let shard = from.byte()?;
-        if usize::from(shard) < SHARDS { Ok(Self(shard)) } else { Err(Garbage("a shard that is none")) }
+        if usize::from(shard) < SHARDS { Ok(Self(shard)) } else { Err(DecodeError("shard out of range")) }
     }
 }
 
@@ -399,7 +412,7 @@ impl<A: Encode, B: Encode> Encode for (A, B) {
 }
 
 impl<A: Decode, B: Decode> Decode for (A, B) {
-    fn decode(from: &mut Reader) -> Result<Self, Garbage> {
+    fn decode(from: &mut Reader) -> Result<Self, DecodeError> {
         Ok((A::decode(from)?, B::decode(from)?))
     }
 }

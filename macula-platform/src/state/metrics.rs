@@ -1,4 +1,4 @@
-//! What shared state does, in numbers.
+//! Prometheus metrics for shared state.
 
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
@@ -6,36 +6,36 @@ use prometheus_client::registry::Registry;
 
 use super::status::StateStatus;
 
-/// Counters and levels of one node, over all its realms.
+/// The shared state metrics of one node, summed over its realms.
 #[derive(Clone, Debug, Default)]
 pub struct StateMetrics {
-    /// Objects that this node has.
+    /// Number of objects on this node.
     pub objects: Gauge,
-    /// About what they take in memory, in bytes.
+    /// Approximate memory size of the objects, in bytes.
     pub bytes: Gauge,
-    /// Of the 64 shards of each realm, those that this node keeps.
+    /// Number of shards that this node replicates. Each realm has 64.
     pub shards: Gauge,
-    /// Those of which it has everything.
+    /// Number of those shards whose local copy is complete.
     pub shards_complete: Gauge,
-    /// Changes made here.
+    /// Number of local updates.
     pub made: Counter,
-    /// Changes taken in from other nodes.
+    /// Number of updates applied from other nodes.
     pub taken: Counter,
-    /// Messages and changes of other nodes that were refused: no shared state, no room, or somebody who may not use it.
+    /// Number of messages rejected, for example as malformed, unauthorized or over the memory limit.
     pub refused: Counter,
-    /// Changes held back, as the clock of their author is ahead.
+    /// Number of updates deferred because their timestamps are in the future.
     pub held: Counter,
-    /// Shards in which another keeper had something else.
+    /// Number of shard comparisons that found a difference.
     pub differences: Counter,
-    /// Times that changes were written to the disk (fsync).
+    /// Number of batches written and synced to disk.
     pub saves: Counter,
-    /// Times that the disk refused them.
+    /// Number of failed disk writes.
     pub failures: Counter,
 }
 
-/// What a replica did since that was last asked.
+/// Counter increments that have not been added to [`StateMetrics`] yet.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Tally {
+pub(crate) struct MetricDeltas {
     pub(crate) taken: u64,
     pub(crate) refused: u64,
     pub(crate) held: u64,
@@ -43,8 +43,8 @@ pub(crate) struct Tally {
 }
 
 impl StateMetrics {
-    pub(super) fn add(&self, tally: Tally) {
-        let Tally { taken, refused, held, differences } = tally;
+    pub(super) fn add(&self, tally: MetricDeltas) {
+        let MetricDeltas { taken, refused, held, differences } = tally;
         let counted = [
             (&self.taken, taken),
             (&self.refused, refused),
@@ -69,29 +69,25 @@ impl StateMetrics {
         }
     }
 
-    /// Registers them under the prefix of `registry`.
+    /// Registers the metrics under the prefix of `registry`.
     pub fn register(&self, registry: &mut Registry) {
         let Self { objects, bytes, shards, shards_complete, .. } = self;
-        registry.register("objects", "Shared objects that this node has", objects.clone());
-        registry.register("bytes", "About what the shared objects take in memory", bytes.clone());
-        registry.register("shards", "Parts of the shared state that this node keeps", shards.clone());
+        registry.register("objects", "Shared objects on this node", objects.clone());
+        registry.register("bytes", "Approximate memory used by shared objects", bytes.clone());
+        registry.register("shards", "Shards that this node replicates", shards.clone());
         registry.register(
             "shards_complete",
-            "Parts of the shared state that this node keeps, and has everything of",
+            "Shards of which this node has a complete replica",
             shards_complete.clone(),
         );
         let counters = [
-            ("changes_made", "Changes of shared state made at this node", &self.made),
-            ("changes_taken", "Changes of shared state taken in from other nodes", &self.taken),
-            ("refused", "Messages about shared state that were refused", &self.refused),
-            ("changes_held", "Changes held back, as the clock of their author is ahead", &self.held),
-            (
-                "differences",
-                "Parts of the shared state in which another keeper had something else",
-                &self.differences,
-            ),
-            ("saves", "Times that shared state was written to the disk", &self.saves),
-            ("save_failures", "Times that the disk refused shared state", &self.failures),
+            ("changes_made", "Shared state updates made on this node", &self.made),
+            ("changes_taken", "Shared state updates applied from other nodes", &self.taken),
+            ("refused", "Shared state messages that were rejected", &self.refused),
+            ("changes_held", "Updates deferred because their timestamps are in the future", &self.held),
+            ("differences", "Shard comparisons that found a difference between replicas", &self.differences),
+            ("saves", "Batches of shared state written to disk", &self.saves),
+            ("save_failures", "Failed disk writes of shared state", &self.failures),
         ];
         for (name, help, counter) in counters {
             registry.register(name, help, counter.clone());

@@ -1,7 +1,7 @@
-//! One shared object: what it is, how it changes, how two replicas of it become one.
+//! Shared objects and their deltas.
 //!
 //! ```text
-//!   Edit ──▶ Object::edit ──▶ Change ──▶ Object::join at every other replica
+//!   Edit ──▶ Object::edit ──▶ Delta ──▶ Object::join at every other replica
 //! ```
 
 use std::fmt;
@@ -11,39 +11,39 @@ use std::time::Duration;
 use macula_proto::{Name, UnixMillis};
 
 use super::actor::{Actor, mix};
-use super::codec::{Decode, Encode, Garbage, Reader};
+use super::codec::{Decode, DecodeError, Encode, Reader};
 use super::counter::Counter;
 use super::edit::{Edit, EditError};
-use super::keepers::Shard;
-use super::part::RowsPart;
+use super::placement::Shard;
 use super::register::Register;
 use super::rows::{Key, Rows};
+use super::rows_delta::RowsDelta;
 use super::stamp::Stamp;
 
-/// What an object is, which says how changes that are made at the same time come together.
+/// The CRDT type of an object, which determines how concurrent updates are resolved.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]
 #[repr(u8)]
 pub enum Kind {
-    /// A register of which the last write wins.
+    /// A last-writer-wins register.
     Lww = 1,
-    /// A register that keeps all values that were written at the same time.
+    /// A multi-value register, which retains all concurrently written values.
     Mv = 2,
-    /// A counter that goes up and down.
+    /// A counter that supports increments and decrements.
     Counter = 3,
-    /// A set of byte strings. What is added while it is removed elsewhere stays.
+    /// An add-wins set of byte strings. An element that is concurrently added and removed stays in the set.
     Set = 4,
-    /// Named values of these kinds, and maps within maps.
+    /// A map from names to values of the other kinds, including nested maps.
     Map = 5,
-    /// A register of which each value proves by whom and when it was written. Applications cannot open it.
+    /// A register whose values carry a proof of their author and time. Applications cannot open it.
     Sealed = 6,
 }
 
 impl Kind {
-    /// All kinds that applications use.
+    /// All kinds that are available to applications.
     pub const ALL: [Self; 5] = [Self::Lww, Self::Mv, Self::Counter, Self::Set, Self::Map];
 
-    /// As it is written.
+    /// Returns the kind's lowercase name.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Lww => "lww",
@@ -55,9 +55,9 @@ impl Kind {
         }
     }
 
-    pub(crate) fn of(number: u8) -> Result<Self, Garbage> {
+    pub(crate) fn of(number: u8) -> Result<Self, DecodeError> {
         let kind = Self::ALL.into_iter().chain([Self::Sealed]).find(|kind| *kind as u8 == number);
-        kind.ok_or(Garbage("an object of an unknown kind"))
+        kind.ok_or(DecodeError("unknown object kind"))
     }
 }
 
@@ -67,9 +67,9 @@ impl fmt::Display for Kind {
     }
 }
 
-/// No kind of object is called so.
+/// The error returned when parsing an unknown [`Kind`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("`{0}` is no kind of shared state: use lww, mv, counter, set or map")]
+#[error("unknown kind of shared state `{0}`: use lww, mv, counter, set or map")]
 pub struct KindError(String);
 
 impl FromStr for Kind {
@@ -80,12 +80,15 @@ impl FromStr for Kind {
     }
 }
 
-/// Names an object of a realm. Objects of different kinds may share a name: so two nodes that create one at the same time always agree.
+/// Identifies an object within a realm.
+///
+/// The kind is part of the id, so two nodes that concurrently create objects with the same name never
+/// conflict.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ObjectId {
-    /// Its name.
+    /// The object's name.
     pub name: Name,
-    /// What it is.
+    /// The object's CRDT type.
     pub kind: Kind,
 }
 
@@ -96,7 +99,7 @@ impl fmt::Display for ObjectId {
 }
 
 impl ObjectId {
-    /// Decides which nodes keep it: all kinds of a name are at the same ones.
+    /// Returns the object's shard, which depends only on its name.
     pub(crate) fn shard(&self) -> Shard {
         Shard::of(&self.name)
     }
@@ -105,8 +108,9 @@ impl ObjectId {
 /// A replica of an object.
 #[derive(Clone, Debug)]
 pub(crate) struct Object {
-    /// When it was last deleted. What was changed by those who did not know of that is gone with it.
-    life: Stamp,
+    /// Stamp of the last deletion. Deltas from an earlier epoch are ignored, so a deletion wins over
+    /// concurrent updates.
+    epoch: Stamp,
     content: Content,
 }
 
@@ -117,27 +121,27 @@ pub(crate) enum Content {
     Rows(Rows),
 }
 
-/// What replicas tell each other: something that was changed, or all that there is.
+/// A delta: either recent updates to an object, or its full state.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Change {
-    pub(crate) life: Stamp,
-    pub(crate) part: Part,
+pub(crate) struct Delta {
+    pub(crate) epoch: Stamp,
+    pub(crate) part: DeltaPayload,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Part {
+pub(crate) enum DeltaPayload {
     Register(Register),
     Counter(Counter),
-    Rows(RowsPart),
+    Rows(RowsDelta),
 }
 
-/// What joining a change did.
+/// The effect of joining a delta.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Joined {
     pub(crate) is_changed: bool,
-    /// It began a new life, so nothing of what was there counts any more.
+    /// Whether the object entered a new epoch, which discarded its previous content.
     pub(crate) is_new: bool,
-    /// The rows that are different.
+    /// Keys of the modified rows.
     pub(crate) rows: Vec<Key>,
 }
 
@@ -161,16 +165,16 @@ impl Content {
 
 impl Object {
     pub(crate) fn new(kind: Kind) -> Self {
-        Self { life: Stamp::default(), content: Content::empty(kind) }
+        Self { epoch: Stamp::default(), content: Content::empty(kind) }
     }
 
-    /// What was on a disk.
-    pub(crate) const fn restore(life: Stamp, content: Content) -> Self {
-        Self { life, content }
+    /// Reassembles an object that was loaded from the disk.
+    pub(crate) const fn restore(epoch: Stamp, content: Content) -> Self {
+        Self { epoch, content }
     }
 
-    pub(crate) const fn life(&self) -> &Stamp {
-        &self.life
+    pub(crate) const fn epoch(&self) -> &Stamp {
+        &self.epoch
     }
 
     pub(crate) const fn content(&self) -> &Content {
@@ -189,12 +193,12 @@ impl Object {
         &mut self.content
     }
 
-    /// Equal for replicas that have the same, and else different, but for one case in 2⁶⁴.
+    /// Returns a 64-bit hash that is equal for replicas with the same state.
     pub(crate) fn digest(&self) -> u64 {
-        mix(self.life.digest()) ^ self.content.digest()
+        mix(self.epoch.digest()) ^ self.content.digest()
     }
 
-    /// About what it takes in memory.
+    /// Returns the approximate size in memory.
     pub(crate) fn bytes(&self) -> usize {
         size_of::<Self>()
             + match &self.content {
@@ -204,25 +208,27 @@ impl Object {
             }
     }
 
-    /// About how many bytes more it takes after a change; less than 0 if it takes less.
-    pub(crate) fn growth(&self, change: &Change) -> i64 {
-        if change.life < self.life {
+    /// Estimates by how many bytes a delta would grow the object. The result is negative if it would shrink.
+    pub(crate) fn growth(&self, change: &Delta) -> i64 {
+        if change.epoch < self.epoch {
             return 0;
         }
         let difference = |theirs: usize, own: usize| theirs as i64 - own as i64;
         match (&self.content, &change.part) {
-            (Content::Register(own), Part::Register(theirs)) if theirs.stamp() > own.stamp() => {
+            (Content::Register(own), DeltaPayload::Register(theirs)) if theirs.stamp() > own.stamp() => {
                 difference(theirs.bytes(), own.bytes())
             }
-            (Content::Counter(_), Part::Counter(theirs)) => difference(theirs.bytes(), 0),
-            (Content::Rows(own), Part::Rows(theirs)) if change.life == self.life => own.growth(theirs),
-            (Content::Rows(own), Part::Rows(theirs)) => difference(theirs.bytes(), own.bytes()),
-            // Nothing changes.
+            (Content::Counter(_), DeltaPayload::Counter(theirs)) => difference(theirs.bytes(), 0),
+            (Content::Rows(own), DeltaPayload::Rows(theirs)) if change.epoch == self.epoch => {
+                own.growth(theirs)
+            }
+            (Content::Rows(own), DeltaPayload::Rows(theirs)) => difference(theirs.bytes(), own.bytes()),
+            // The delta is outdated or of the wrong kind.
             _ => 0,
         }
     }
 
-    /// How long the value of a register is, which the next one takes the place of.
+    /// Returns the length of a register's value, which the next write frees.
     pub(crate) fn value_bytes(&self) -> usize {
         match &self.content {
             Content::Register(register) => register.raw().map_or(0, bytes::Bytes::len),
@@ -230,7 +236,7 @@ impl Object {
         }
     }
 
-    /// Whether nothing was done with it since it was deleted, or ever.
+    /// Returns whether the object is unmodified since it was created or last deleted.
     pub(crate) fn is_untouched(&self) -> bool {
         match &self.content {
             Content::Register(register) => register.stamp().is_none(),
@@ -239,31 +245,34 @@ impl Object {
         }
     }
 
-    /// For how long there has been nothing in it: since it was deleted, since its value is over, or since the end of the generation in which
-    /// the last element or field was removed. `None` if that is not so.
-    pub(crate) fn over_for(&self, now: UnixMillis) -> Option<Duration> {
+    /// Returns how long the object has been empty, or `None` if it is not.
+    ///
+    /// The time is measured from its deletion, its value's expiry, or the end of the generation in which its
+    /// last element or field was removed.
+    pub(crate) fn expired_for(&self, now: UnixMillis) -> Option<Duration> {
         match &self.content {
-            Content::Register(register) if !self.is_untouched() => register.over_for(now),
+            Content::Register(register) if !self.is_untouched() => register.expired_for(now),
             Content::Rows(rows) if rows.is_empty() && !rows.context().is_empty() => {
-                rows.context().touched()?.over_for(now)
+                rows.context().touched()?.expired_for(now)
             }
-            _ => self.is_untouched().then(|| self.life.age(now)),
+            _ => self.is_untouched().then(|| self.epoch.age(now)),
         }
     }
 
-    /// When all is over that was ever written to a register, as far as it knows: then nothing older can come back.
+    /// Returns the time by which every value ever written to a register has expired, if that is known. After
+    /// that, no older value can be resurrected.
     pub(crate) fn gone_by(&self) -> Option<UnixMillis> {
         match &self.content {
-            Content::Register(register) if self.life.is_none() => register.gone_by(),
+            Content::Register(register) if self.epoch.is_none() => register.gone_by(),
             _ => None,
         }
     }
 
-    /// Empties a register that was written in the future if another replica has one that was not: then a clock was wrong here, and nobody
-    /// else has taken in what it wrote.
-    pub(crate) fn give_way(&mut self, now: UnixMillis, change: &Change) {
-        if let (Content::Register(own), Part::Register(other)) = (&mut self.content, &change.part)
-            && self.life == change.life
+    /// Clears a register with a future timestamp if `change` has a plausible one. The local value then came
+    /// from a wrong clock, and no other replica has accepted it.
+    pub(crate) fn discard_future_value(&mut self, now: UnixMillis, change: &Delta) {
+        if let (Content::Register(own), DeltaPayload::Register(other)) = (&mut self.content, &change.part)
+            && self.epoch == change.epoch
             && own.stamp().is_ahead(now)
             && !other.stamp().is_ahead(now)
             && !other.stamp().is_none()
@@ -272,12 +281,13 @@ impl Object {
         }
     }
 
-    /// Drops the bytes of a value whose time is over. Other replicas need not do the same. Returns whether there were any.
+    /// Frees the bytes of an expired value, without affecting the digest. Returns whether anything was freed.
     pub(crate) fn trim(&mut self, now: UnixMillis) -> bool {
         if let Content::Register(register) = &mut self.content { register.trim(now) } else { false }
     }
 
-    /// How much it has of what a run has put there or counted. That grows with each such change.
+    /// Returns a measure of a run's contributions, which grows with each of its insertions or counter
+    /// updates.
     pub(crate) fn last_of(&self, run: &Actor) -> u64 {
         match &self.content {
             Content::Register(_) => 0,
@@ -286,124 +296,126 @@ impl Object {
         }
     }
 
-    /// Changes it as `actor`, and returns what others have to know.
+    /// Applies an edit as `actor`, and returns the delta and its local effect.
     pub(crate) fn edit(
         &mut self,
         kind: Kind,
         now: UnixMillis,
         actor: Actor,
         edit: Edit,
-    ) -> Result<(Change, Joined), EditError> {
+    ) -> Result<(Delta, Joined), EditError> {
         let (part, rows) = super::edit::apply(&mut self.content, kind, now, actor, edit)?;
-        Ok((Change { life: self.life, part }, Joined { is_changed: true, is_new: false, rows }))
+        Ok((Delta { epoch: self.epoch, part }, Joined { is_changed: true, is_new: false, rows }))
     }
 
-    /// Deletes it: it begins anew, and empty.
-    pub(crate) fn delete(&mut self, kind: Kind, now: UnixMillis, actor: Actor) -> Change {
-        self.life = Stamp::next(now, actor, self.life);
+    /// Deletes the content by starting a new epoch.
+    pub(crate) fn delete(&mut self, kind: Kind, now: UnixMillis, actor: Actor) -> Delta {
+        self.epoch = Stamp::next(now, actor, self.epoch);
         self.content = Content::empty(kind);
         self.whole()
     }
 
-    /// Takes over what another replica knows.
-    pub(crate) fn join(&mut self, kind: Kind, change: &Change) -> Result<Joined, Garbage> {
+    /// Joins a delta into this replica.
+    pub(crate) fn join(&mut self, kind: Kind, change: &Delta) -> Result<Joined, DecodeError> {
         let fits = matches!(
             (&self.content, &change.part),
-            (Content::Register(_), Part::Register(_))
-                | (Content::Counter(_), Part::Counter(_))
-                | (Content::Rows(_), Part::Rows(_))
+            (Content::Register(_), DeltaPayload::Register(_))
+                | (Content::Counter(_), DeltaPayload::Counter(_))
+                | (Content::Rows(_), DeltaPayload::Rows(_))
         );
         if !fits {
-            return Err(Garbage("a change of another kind than its object"));
+            return Err(DecodeError("delta does not match the object's kind"));
         }
-        if change.life < self.life {
+        if change.epoch < self.epoch {
             return Ok(Joined::default());
         }
-        let is_new = change.life > self.life;
+        let is_new = change.epoch > self.epoch;
         if is_new {
-            *self = Self { life: change.life, content: Content::empty(kind) };
+            *self = Self { epoch: change.epoch, content: Content::empty(kind) };
         }
         let mut joined = Joined { is_changed: is_new, is_new, rows: Vec::new() };
         match (&mut self.content, &change.part) {
-            (Content::Register(own), Part::Register(theirs)) => joined.is_changed |= own.join(theirs),
-            (Content::Counter(own), Part::Counter(theirs)) => joined.is_changed |= own.join(theirs),
-            (Content::Rows(own), Part::Rows(theirs)) => {
-                let (rows, is_news) = own.join(theirs);
+            (Content::Register(own), DeltaPayload::Register(theirs)) => joined.is_changed |= own.join(theirs),
+            (Content::Counter(own), DeltaPayload::Counter(theirs)) => joined.is_changed |= own.join(theirs),
+            (Content::Rows(own), DeltaPayload::Rows(theirs)) => {
+                let (rows, has_changed) = own.join(theirs);
                 joined.rows = rows;
-                joined.is_changed |= is_news;
+                joined.is_changed |= has_changed;
             }
             _ => {}
         }
         Ok(joined)
     }
 
-    /// All that there is.
-    pub(crate) fn whole(&self) -> Change {
+    /// Returns the full state as a delta.
+    pub(crate) fn whole(&self) -> Delta {
         let part = match &self.content {
-            Content::Register(register) => Part::Register(register.clone()),
-            Content::Counter(counter) => Part::Counter(counter.clone()),
-            Content::Rows(rows) => Part::Rows(rows.whole()),
+            Content::Register(register) => DeltaPayload::Register(register.clone()),
+            Content::Counter(counter) => DeltaPayload::Counter(counter.clone()),
+            Content::Rows(rows) => DeltaPayload::Rows(rows.whole()),
         };
-        Change { life: self.life, part }
+        Delta { epoch: self.epoch, part }
     }
 }
 
-impl Change {
-    /// Adds another change of the same object, so that both travel as one. `false` if these cannot be put together.
+impl Delta {
+    /// Coalesces another delta of the same object into this one. Returns `false` if that is not possible.
     pub(crate) fn add(&mut self, other: &Self) -> bool {
-        if self.life != other.life {
-            if other.life > self.life {
+        if self.epoch != other.epoch {
+            if other.epoch > self.epoch {
                 *self = other.clone();
             }
             return true;
         }
         match (&mut self.part, &other.part) {
-            (Part::Register(own), Part::Register(other)) => {
+            (DeltaPayload::Register(own), DeltaPayload::Register(other)) => {
                 own.join(other);
                 true
             }
-            (Part::Counter(own), Part::Counter(other)) => {
+            (DeltaPayload::Counter(own), DeltaPayload::Counter(other)) => {
                 own.merge(other);
                 true
             }
-            (Part::Rows(own), Part::Rows(other)) => own.add(other),
+            (DeltaPayload::Rows(own), DeltaPayload::Rows(other)) => own.add(other),
             _ => false,
         }
     }
 
-    /// The same in pieces of at most about 256 KiB, as far as there are several rows.
+    /// Splits a delta with several rows into chunks of at most about 256 KiB.
     pub(crate) fn split(self) -> Vec<Self> {
-        let Self { life, part } = self;
+        let Self { epoch, part } = self;
         match part {
-            Part::Rows(rows) => {
-                rows.split().into_iter().map(|rows| Self { life, part: Part::Rows(rows) }).collect()
+            DeltaPayload::Rows(rows) => {
+                rows.split().into_iter().map(|rows| Self { epoch, part: DeltaPayload::Rows(rows) }).collect()
             }
-            Part::Register(_) | Part::Counter(_) => vec![Self { life, part }],
+            DeltaPayload::Register(_) | DeltaPayload::Counter(_) => vec![Self { epoch, part }],
         }
     }
 
-    /// At most what it takes on the wire.
+    /// Returns an upper bound on the encoded size.
     pub(crate) fn bytes(&self) -> usize {
         32 + match &self.part {
-            Part::Register(register) => register.bytes(),
-            Part::Counter(counter) => counter.bytes(),
-            Part::Rows(rows) => rows.bytes(),
+            DeltaPayload::Register(register) => register.bytes(),
+            DeltaPayload::Counter(counter) => counter.bytes(),
+            DeltaPayload::Rows(rows) => rows.bytes(),
         }
     }
 
-    /// Whether it says only that something is gone.
+    /// Returns whether the delta only removes data.
     pub(crate) fn removes(&self, now: UnixMillis) -> bool {
         match &self.part {
-            Part::Register(register) => register.is_cleared(now),
-            Part::Counter(counter) => counter.actors() == 0,
-            Part::Rows(RowsPart::Changed(rows)) => rows.values().all(|change| change.row.0.is_empty()),
-            Part::Rows(RowsPart::Range { rows, .. }) => rows.is_empty(),
-            Part::Rows(RowsPart::Seen(_)) => false,
+            DeltaPayload::Register(register) => register.is_cleared(now),
+            DeltaPayload::Counter(counter) => counter.actors() == 0,
+            DeltaPayload::Rows(RowsDelta::Changed(rows)) => {
+                rows.values().all(|change| change.row.0.is_empty())
+            }
+            DeltaPayload::Rows(RowsDelta::Range { rows, .. }) => rows.is_empty(),
+            DeltaPayload::Rows(RowsDelta::Seen(_)) => false,
         }
     }
 
-    /// An object which has this and nothing else.
-    pub(crate) fn to_object(&self, kind: Kind) -> Result<Object, Garbage> {
+    /// Joins the delta into an empty object.
+    pub(crate) fn to_object(&self, kind: Kind) -> Result<Object, DecodeError> {
         let mut object = Object::new(kind);
         object.join(kind, self)?;
         Ok(object)
@@ -419,27 +431,27 @@ impl Encode for ObjectId {
 }
 
 impl Decode for ObjectId {
-    fn decode(from: &mut Reader) -> Result<Self, Garbage> {
+    fn decode(from: &mut Reader) -> Result<Self, DecodeError> {
         let kind = Kind::of(from.byte()?)?;
         let name = bytes::Bytes::decode(from)?;
         let name = std::str::from_utf8(&name).ok().and_then(|name| name.parse().ok());
-        Ok(Self { kind, name: name.ok_or(Garbage("a name that is none"))? })
+        Ok(Self { kind, name: name.ok_or(DecodeError("invalid object name"))? })
     }
 }
 
-impl Encode for Change {
+impl Encode for Delta {
     fn encode(&self, out: &mut Vec<u8>) {
-        self.life.encode(out);
+        self.epoch.encode(out);
         match &self.part {
-            Part::Register(register) => {
+            DeltaPayload::Register(register) => {
                 out.push(0);
                 register.encode(out);
             }
-            Part::Counter(counter) => {
+            DeltaPayload::Counter(counter) => {
                 out.push(1);
                 counter.encode(out);
             }
-            Part::Rows(rows) => {
+            DeltaPayload::Rows(rows) => {
                 out.push(2);
                 rows.encode(out);
             }
@@ -447,16 +459,16 @@ impl Encode for Change {
     }
 }
 
-impl Decode for Change {
-    fn decode(from: &mut Reader) -> Result<Self, Garbage> {
-        let life = Stamp::decode(from)?;
+impl Decode for Delta {
+    fn decode(from: &mut Reader) -> Result<Self, DecodeError> {
+        let epoch = Stamp::decode(from)?;
         let part = match from.byte()? {
-            0 => Part::Register(Register::decode(from)?),
-            1 => Part::Counter(Counter::decode(from)?),
-            2 => Part::Rows(RowsPart::decode(from)?),
-            _ => return Err(Garbage("a change of an unknown kind")),
+            0 => DeltaPayload::Register(Register::decode(from)?),
+            1 => DeltaPayload::Counter(Counter::decode(from)?),
+            2 => DeltaPayload::Rows(RowsDelta::decode(from)?),
+            _ => return Err(DecodeError("unknown delta type")),
         };
-        Ok(Self { life, part })
+        Ok(Self { epoch, part })
     }
 }
 

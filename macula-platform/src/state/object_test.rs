@@ -1,4 +1,4 @@
-//! Replicas of all kinds that hear of changes late, twice, in any order or never; and what bytes can do.
+//! Tests of convergence with delayed, duplicated, reordered and lost deltas, and of decoding corrupt input.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,8 +12,8 @@ use super::*;
 use crate::state::actor::Dot;
 use crate::state::buckets::Buckets;
 use crate::state::edit::{View, view};
-use crate::state::part::{Range, RowChange};
 use crate::state::rows::Leaf;
+use crate::state::rows_delta::{Range, RowChange};
 
 const NOW: UnixMillis = UnixMillis(1_800_000_000_000);
 
@@ -25,7 +25,7 @@ struct Mesh {
     kind: Kind,
     random: StdRng,
     objects: Vec<Object>,
-    under_way: Vec<(usize, Change)>,
+    in_flight: Vec<(usize, Delta)>,
     counted: i64,
     elements: BTreeSet<Bytes>,
 }
@@ -34,15 +34,15 @@ impl Mesh {
     fn new(kind: Kind, seed: u64) -> Self {
         let random = StdRng::seed_from_u64(seed);
         let objects = vec![Object::new(kind); 4];
-        Self { kind, random, objects, under_way: Vec::new(), counted: 0, elements: BTreeSet::new() }
+        Self { kind, random, objects, in_flight: Vec::new(), counted: 0, elements: BTreeSet::new() }
     }
 
     fn view(&self, at: usize) -> View {
         view(self.objects[at].content(), self.kind, &[], NOW)
     }
 
-    /// Something to do with a value of this kind, of which `view` is what it has.
-    fn invent(&mut self, kind: Kind, view: Option<&View>) -> Edit {
+    /// Generates a random edit for a value of `kind` whose current content is `view`.
+    fn random_edit(&mut self, kind: Kind, view: Option<&View>) -> Edit {
         let number: u32 = self.random.random();
         match (kind, view) {
             (Kind::Counter, _) => {
@@ -62,8 +62,8 @@ impl Mesh {
             }
             (Kind::Map, Some(View::Map(fields))) => {
                 let kinds = [Kind::Lww, Kind::Mv, Kind::Counter, Kind::Set];
-                let kind = kinds.into_iter().choose(&mut self.random).expect("there are four");
-                let edit = self.invent(kind, fields.get(&("field".to_owned(), kind)));
+                let kind = kinds.into_iter().choose(&mut self.random).expect("the array is not empty");
+                let edit = self.random_edit(kind, fields.get(&("field".to_owned(), kind)));
                 Edit::Field("field".into(), kind, Box::new(edit))
             }
             _ if number.is_multiple_of(5) => Edit::Clear,
@@ -73,61 +73,64 @@ impl Mesh {
 
     fn edit(&mut self, at: usize) {
         let view = self.view(at);
-        let edit = self.invent(self.kind, Some(&view));
+        let edit = self.random_edit(self.kind, Some(&view));
         let (change, _) = self.objects[at].edit(self.kind, NOW, actor(at), edit).unwrap();
-        self.under_way.extend((0..4).filter(|to| *to != at).map(|to| (to, change.clone())));
+        self.in_flight.extend((0..4).filter(|to| *to != at).map(|to| (to, change.clone())));
     }
 
-    fn tell(&mut self, to: usize, change: &Change) {
-        let change = Change::from_bytes(change.to_bytes()).unwrap();
+    fn deliver(&mut self, to: usize, change: &Delta) {
+        let change = Delta::from_bytes(change.to_bytes()).unwrap();
         self.objects[to].join(self.kind, &change).unwrap();
     }
 
-    /// One takes over what another one has, a large object in pieces, while that one goes on.
+    /// Transfers the state of `from` to `to`, in chunks if it has rows. If `is_busy`, `from` keeps editing
+    /// meanwhile.
     fn take_over(&mut self, to: usize, from: usize, is_busy: bool) {
-        let life = *self.objects[from].life();
+        let epoch = *self.objects[from].epoch();
         let (Content::Rows(own), Content::Rows(theirs)) =
             (self.objects[to].content(), self.objects[from].content())
         else {
-            return self.tell(to, &self.objects[from].whole());
+            return self.deliver(to, &self.objects[from].whole());
         };
         let seen = theirs.context().clone();
         let buckets = Buckets::that_differ(own.digests(), theirs.digests());
         let mut after = None;
         loop {
-            let Content::Rows(theirs) = self.objects[from].content() else { unreachable!("it had rows") };
+            let Content::Rows(theirs) = self.objects[from].content() else { unreachable!("expected rows") };
             let part = theirs.part(buckets.clone(), after, 500);
-            let RowsPart::Range { range: Range { until, .. }, .. } = &part else { unreachable!("it is one") };
+            let RowsDelta::Range { range: Range { until, .. }, .. } = &part else {
+                unreachable!("expected a range")
+            };
             after = until.clone();
             if is_busy {
                 self.edit(from);
             }
-            self.tell(to, &Change { life, part: Part::Rows(part) });
+            self.deliver(to, &Delta { epoch, part: DeltaPayload::Rows(part) });
             if after.is_none() {
                 break;
             }
         }
-        self.tell(to, &Change { life, part: Part::Rows(RowsPart::Seen(seen)) });
+        self.deliver(to, &Delta { epoch, part: DeltaPayload::Rows(RowsDelta::Seen(seen)) });
     }
 
     fn step(&mut self) {
         let one = self.random.random_range(0..4);
         let other = self.random.random_range(0..4);
-        let at = (0..self.under_way.len()).choose(&mut self.random);
+        let at = (0..self.in_flight.len()).choose(&mut self.random);
         match (self.random.random_range(0..12), at) {
             (0..4, _) => self.edit(one),
             (4..8, Some(at)) => {
-                let (to, change) = self.under_way.swap_remove(at);
-                self.tell(to, &change);
+                let (to, change) = self.in_flight.swap_remove(at);
+                self.deliver(to, &change);
                 if self.random.random_bool(0.3) {
-                    self.under_way.push((to, change));
+                    self.in_flight.push((to, change));
                 }
             }
-            (8, Some(at)) => drop(self.under_way.swap_remove(at)),
+            (8, Some(at)) => drop(self.in_flight.swap_remove(at)),
             (9, Some(at)) => {
-                let (to, change) = self.under_way.swap_remove(at);
-                if let Some((_, waiting)) = self.under_way.iter_mut().find(|(other, _)| *other == to) {
-                    assert!(waiting.add(&change), "changes can be put together");
+                let (to, change) = self.in_flight.swap_remove(at);
+                if let Some((_, waiting)) = self.in_flight.iter_mut().find(|(other, _)| *other == to) {
+                    assert!(waiting.add(&change), "deltas must be coalescible");
                 }
             }
             _ if one != other => self.take_over(one, other, true),
@@ -137,12 +140,12 @@ impl Mesh {
 }
 
 #[test]
-fn whatever_happens_to_changes_replicas_become_equal_and_lose_nothing() {
+fn replicas_converge_under_unreliable_delivery() {
     for kind in Kind::ALL {
         for seed in 0..12 {
             let mut mesh = Mesh::new(kind, seed);
             (0..150).for_each(|_| mesh.step());
-            // What is still under way is lost.
+            // The deltas still in flight are lost.
             for (to, from) in [(0, 1), (0, 2), (0, 3), (1, 0), (2, 0), (3, 0)] {
                 mesh.take_over(to, from, false);
             }
@@ -175,14 +178,14 @@ fn whatever_happens_to_changes_replicas_become_equal_and_lose_nothing() {
 }
 
 #[test]
-fn changes_that_are_added_up_do_what_they_do_one_by_one() {
+fn coalesced_deltas_equal_individual_deltas() {
     for kind in Kind::ALL {
         for seed in 0..20 {
             let mut mesh = Mesh::new(kind, seed);
             (0..40).for_each(|_| mesh.step());
-            mesh.under_way.clear();
+            mesh.in_flight.clear();
             (0..12).for_each(|_| mesh.edit(1));
-            let changes: Vec<_> = mesh.under_way.drain(..).filter(|(to, _)| *to == 0).collect();
+            let changes: Vec<_> = mesh.in_flight.drain(..).filter(|(to, _)| *to == 0).collect();
             let mut one_by_one = mesh.objects[0].clone();
             changes.iter().for_each(|(_, change)| drop(one_by_one.join(kind, change).unwrap()));
             for is_reversed in [false, true] {
@@ -202,12 +205,12 @@ fn changes_that_are_added_up_do_what_they_do_one_by_one() {
 }
 
 #[test]
-fn deleting_wins_over_whoever_did_not_know_of_it() {
+fn deletion_wins_over_concurrent_updates() {
     for kind in Kind::ALL {
         let mut mesh = Mesh::new(kind, 1);
         (0..9).for_each(|_| mesh.edit(0));
         let before = mesh.objects[0].whole();
-        mesh.tell(1, &before);
+        mesh.deliver(1, &before);
         let deleted = mesh.objects[1].delete(kind, NOW, actor(1));
         mesh.edit(0);
         let ignored = mesh.objects[0].whole();
@@ -215,46 +218,50 @@ fn deleting_wins_over_whoever_did_not_know_of_it() {
         assert!(!joined.is_changed && mesh.objects[1].is_untouched());
         assert!(mesh.objects[0].join(kind, &deleted).unwrap().is_new);
         assert_eq!(mesh.objects[0].whole(), deleted);
-        assert_ne!(mesh.objects[0].digest(), Object::new(kind).digest(), "others have to hear of it");
+        assert_ne!(
+            mesh.objects[0].digest(),
+            Object::new(kind).digest(),
+            "a tombstone must change the digest"
+        );
         let other = if kind == Kind::Counter { Kind::Set } else { Kind::Counter };
         let wrong = Object::new(other).delete(other, UnixMillis(NOW.0 + 5), actor(2));
         assert!(mesh.objects[0].join(kind, &wrong).is_err());
-        assert_eq!(mesh.objects[0].whole(), deleted, "garbage deletes nothing");
+        assert_eq!(mesh.objects[0].whole(), deleted, "a rejected delta must have no effect");
     }
 }
 
 #[test]
-fn an_object_of_which_nothing_is_left_is_over_some_time_later() {
+fn emptied_set_expires_after_its_generation() {
     let mut set = Object::new(Kind::Set);
     let day = 86_400_000;
     let hall = || vec![Bytes::from("hall")];
     set.edit(Kind::Set, NOW, actor(0), Edit::Insert(hall())).unwrap();
-    assert_eq!(set.over_for(UnixMillis(NOW.0 + 99 * day)), None);
+    assert_eq!(set.expired_for(UnixMillis(NOW.0 + 99 * day)), None);
     set.edit(Kind::Set, NOW, actor(0), Edit::Remove(hall())).unwrap();
-    assert_eq!(set.over_for(NOW), None);
-    let later = set.over_for(UnixMillis(NOW.0 + 60 * day)).expect("it was removed in another generation");
+    assert_eq!(set.expired_for(NOW), None);
+    let later = set.expired_for(UnixMillis(NOW.0 + 60 * day)).expect("it was removed in another generation");
     assert!((30..60).contains(&(later.as_secs() / 86_400)), "{later:?}");
 }
 
 #[test]
-fn bytes_that_are_taken_have_one_form_and_garbage_does_no_harm() {
+fn encoding_is_canonical_and_corrupt_input_is_safe() {
     for kind in Kind::ALL {
         for seed in 0..3 {
             let mut mesh = Mesh::new(kind, seed);
             (0..40).for_each(|_| mesh.step());
             let change =
-                mesh.under_way.last().map_or_else(|| mesh.objects[0].whole(), |(_, change)| change.clone());
+                mesh.in_flight.last().map_or_else(|| mesh.objects[0].whole(), |(_, change)| change.clone());
             for change in [change, mesh.objects[1].whole()] {
                 let bytes = change.to_bytes();
                 assert!(
                     bytes.len() <= change.bytes(),
-                    "{} bytes are told as {}",
+                    "encoded {} bytes, estimated {}",
                     bytes.len(),
                     change.bytes()
                 );
-                assert_eq!(Change::from_bytes(bytes.clone()), Ok(change));
+                assert_eq!(Delta::from_bytes(bytes.clone()), Ok(change));
                 let mut lengths = (0..bytes.len()).step_by(bytes.len() / 50 + 1);
-                assert!(lengths.all(|length| Change::from_bytes(bytes.slice(..length)).is_err()));
+                assert!(lengths.all(|length| Delta::from_bytes(bytes.slice(..length)).is_err()));
                 for _ in 0..100 {
                     let mut garbage = bytes.to_vec();
                     for _ in 0..mesh.random.random_range(1..4) {
@@ -262,12 +269,12 @@ fn bytes_that_are_taken_have_one_form_and_garbage_does_no_harm() {
                         garbage[at] = [0, 1, 127, 255, mesh.random.random()][mesh.random.random_range(0..5)];
                     }
                     let garbage = Bytes::from(garbage);
-                    if let Ok(read) = Change::from_bytes(garbage.clone()) {
+                    if let Ok(read) = Delta::from_bytes(garbage.clone()) {
                         assert_eq!(read.to_bytes(), garbage, "{read:?}");
-                        // Whatever it says, it can be taken in, looked at and changed.
+                        // Any delta that decodes must be safe to join, view and edit.
                         let mut object = mesh.objects[2].clone();
                         if object.join(kind, &read).is_ok() {
-                            let edit = mesh.invent(kind, Some(&view(object.content(), kind, &[], NOW)));
+                            let edit = mesh.random_edit(kind, Some(&view(object.content(), kind, &[], NOW)));
                             let _ = object.edit(kind, NOW, actor(2), edit);
                         }
                     }
@@ -277,8 +284,8 @@ fn bytes_that_are_taken_have_one_form_and_garbage_does_no_harm() {
     }
 }
 
-/// The most things of one sort that fit into some bytes.
-fn most_of(sort: usize) -> Change {
+/// Builds a densely encoded delta of one of five shapes, to maximize the memory used per encoded byte.
+fn most_of(sort: usize) -> Delta {
     let dot = |number: u64| Dot { actor: actor(number as usize), number: 1 };
     let key = |number: u64| Bytes::copy_from_slice(&number.to_be_bytes()[5..]);
     let mut rows = Rows::default();
@@ -300,31 +307,31 @@ fn most_of(sort: usize) -> Change {
         changed.insert(key, change);
     }
     let part = match sort {
-        0..3 => Part::Rows(RowsPart::Changed(changed)),
-        3 => Part::Counter(counter),
-        _ => Part::Rows(RowsPart::Seen((0..4_000).map(dot).collect())),
+        0..3 => DeltaPayload::Rows(RowsDelta::Changed(changed)),
+        3 => DeltaPayload::Counter(counter),
+        _ => DeltaPayload::Rows(RowsDelta::Seen((0..4_000).map(dot).collect())),
     };
-    Change { life: Stamp::default(), part }
+    Delta { epoch: Stamp::default(), part }
 }
 
 #[test]
-fn reading_takes_no_more_memory_than_stated() {
+fn decoding_stays_within_documented_memory_bound() {
     let mut worst = 0;
     for sort in 0..5 {
         let bytes = most_of(sort).to_bytes();
         let length = bytes.len() as u64;
-        let read = measure(|| drop(Change::from_bytes(bytes).unwrap()));
+        let read = measure(|| drop(Delta::from_bytes(bytes).unwrap()));
         assert!(read.bytes_max <= 20 * length, "{sort}: {} bytes for {length}", read.bytes_max);
         worst = worst.max(read.bytes_max / length);
     }
-    assert!(worst > 5, "state a lower bound than 20: {worst}");
+    assert!(worst > 5, "the documented factor of 20 is too pessimistic: the worst case is {worst}");
     let claim = Bytes::from(vec![0, 2, 0, 0xff, 0xff, 0xff, 0x7f]);
-    let read = measure(|| assert!(Change::from_bytes(claim).is_err()));
-    assert!(read.bytes_max < 256, "a claimed length takes {} bytes", read.bytes_max);
+    let read = measure(|| assert!(Delta::from_bytes(claim).is_err()));
+    assert!(read.bytes_max < 256, "a forged length allocated {} bytes", read.bytes_max);
 }
 
 #[test]
-fn a_node_whose_clock_was_ahead_listens_again_and_is_heard() {
+fn register_recovers_from_a_future_timestamp() {
     let mut own = Object::new(Kind::Lww);
     let mut other = Object::new(Kind::Lww);
     let write = |object: &mut Object, node, now, value: &'static str| {
@@ -333,9 +340,9 @@ fn a_node_whose_clock_was_ahead_listens_again_and_is_heard() {
     let tomorrow = UnixMillis(NOW.0 + 86_400_000);
     write(&mut own, 0, tomorrow, "from tomorrow");
     let today = write(&mut other, 1, NOW, "today");
-    own.give_way(UnixMillis(5), &today);
-    assert!(!own.join(Kind::Lww, &today).unwrap().is_changed, "its clock may just as well be behind now");
-    own.give_way(NOW, &today);
+    own.discard_future_value(UnixMillis(5), &today);
+    assert!(!own.join(Kind::Lww, &today).unwrap().is_changed, "the local clock could be behind instead");
+    own.discard_future_value(NOW, &today);
     assert!(own.join(Kind::Lww, &today).unwrap().is_changed);
     let answer = write(&mut own, 0, NOW, "answer");
     assert!(other.join(Kind::Lww, &answer).unwrap().is_changed);

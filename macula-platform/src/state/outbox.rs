@@ -1,48 +1,50 @@
-//! What waits to be sent to one node. Changes of one object that wait together travel as one.
+//! The queue of outgoing messages for one peer. Queued deltas of the same object are coalesced.
 
 use std::collections::BTreeMap;
 
 use super::message::Message;
-use super::object::{Change, ObjectId, Part};
+use super::object::{Delta, DeltaPayload, ObjectId};
 
-/// Changes that take more than this together travel one by one.
-const TOGETHER_BYTES_MAX: usize = 256 << 10;
+/// Maximum size of a coalesced delta.
+const COALESCED_BYTES_MAX: usize = 256 << 10;
 
-/// Once so much waits, further changes are left out, and the node is told to ask for them. Answers still fit, up to twice as much.
+/// Queue size at which further deltas are dropped and the peer is told to resynchronize. Replies are accepted
+/// up to twice this size.
 const BYTES_MAX: usize = 4 << 20;
 
-/// A change of an object, or several in one.
+/// A queued delta, possibly coalesced from several.
 #[derive(Debug)]
-struct Waiting {
-    change: Change,
-    is_passed_on: bool,
+struct QueuedDelta {
+    change: Delta,
+    is_forwarded: bool,
     bytes: usize,
 }
 
-impl Waiting {
-    /// One message, or as many as it takes: a large batch fits into none.
+impl QueuedDelta {
+    /// Converts the delta to messages, splitting it if it is large.
     fn into_messages(self, id: &ObjectId) -> Vec<Message> {
-        let Self { change, is_passed_on, .. } = self;
-        let message = |change| Message::Changed { id: id.clone(), change, is_passed_on };
+        let Self { change, is_forwarded, .. } = self;
+        let message = |change| Message::Changed { id: id.clone(), change, is_forwarded };
         change.split().into_iter().map(message).collect()
     }
 }
 
 #[derive(Debug)]
 pub(crate) struct Outbox {
-    changes: BTreeMap<ObjectId, Waiting>,
-    /// What follows them.
+    changes: BTreeMap<ObjectId, QueuedDelta>,
+    /// Other messages, which are sent after the deltas.
     messages: Vec<Message>,
-    /// Some changes were left out.
+    /// Whether deltas were dropped.
     has_missed: bool,
-    /// The number of the last question whether all is saved, and whether it is still to be asked.
+    /// Number of the latest `Save` request. `wants_save` is set until it has been sent.
     save: u64,
     wants_save: bool,
     bytes: usize,
 }
 
 impl Outbox {
-    /// `run` tells answers to this outbox from those to an earlier one for the same node.
+    /// Creates an empty outbox. `run` distinguishes its acknowledgements from those for an earlier outbox of
+    /// the same peer.
     pub(crate) fn new(run: u32) -> Self {
         Self {
             changes: BTreeMap::new(),
@@ -62,29 +64,29 @@ impl Outbox {
         self.bytes >= BYTES_MAX
     }
 
-    /// Adds a change. `false` if there is no room: then the node is told to ask.
-    pub(crate) fn change(&mut self, id: &ObjectId, change: &Change, is_passed_on: bool) -> bool {
+    /// Queues a delta. If the outbox is full, queues `Missed` instead and returns `false`.
+    pub(crate) fn change(&mut self, id: &ObjectId, change: &Delta, is_forwarded: bool) -> bool {
         if self.is_full() {
             self.miss();
             return false;
         }
         let bytes = change.bytes() + 64;
-        let new = || Waiting { change: change.clone(), is_passed_on, bytes };
+        let new = || QueuedDelta { change: change.clone(), is_forwarded, bytes };
         let Some(waiting) = self.changes.get_mut(id) else {
             self.bytes += bytes;
             self.changes.insert(id.clone(), new());
             return true;
         };
-        if waiting.bytes + bytes <= TOGETHER_BYTES_MAX && waiting.change.add(change) {
-            waiting.is_passed_on &= is_passed_on;
-            let together = match waiting.change.part {
-                // To count them all each time would take too long.
-                Part::Rows(_) => waiting.bytes + bytes,
-                // The last one takes the place of those before it.
-                Part::Register(_) | Part::Counter(_) => waiting.change.bytes() + 64,
+        if waiting.bytes + bytes <= COALESCED_BYTES_MAX && waiting.change.add(change) {
+            waiting.is_forwarded &= is_forwarded;
+            let coalesced_bytes = match waiting.change.part {
+                // Use an upper bound, since measuring all rows each time would be too slow.
+                DeltaPayload::Rows(_) => waiting.bytes + bytes,
+                // The new value replaces the earlier ones.
+                DeltaPayload::Register(_) | DeltaPayload::Counter(_) => waiting.change.bytes() + 64,
             };
-            self.bytes = self.bytes - waiting.bytes + together;
-            waiting.bytes = together;
+            self.bytes = self.bytes - waiting.bytes + coalesced_bytes;
+            waiting.bytes = coalesced_bytes;
         } else {
             self.bytes += bytes;
             let waited = std::mem::replace(waiting, new());
@@ -93,18 +95,18 @@ impl Outbox {
         true
     }
 
-    /// The node is told that it has not got everything.
+    /// Queues a `Missed` message, which makes the peer resynchronize.
     pub(crate) fn miss(&mut self) {
         self.bytes += if self.has_missed { 0 } else { 16 };
         self.has_missed = true;
     }
 
-    /// Whether there is no room even for answers.
+    /// Returns whether even replies are being dropped.
     pub(crate) const fn is_overfull(&self) -> bool {
         self.bytes >= 2 * BYTES_MAX
     }
 
-    /// Adds something else, which comes behind all changes that wait; nothing if there is no room even for answers.
+    /// Queues a message behind all queued deltas, or drops it if the outbox is overfull.
     pub(crate) fn push(&mut self, message: Message) {
         if self.is_overfull() {
             return;
@@ -117,7 +119,7 @@ impl Outbox {
         self.messages.extend(message);
     }
 
-    /// Has the receiver say when all that waits is on its disk. Returns the number of its answer.
+    /// Requests an acknowledgement that everything queued has been persisted. Returns the request's number.
     pub(crate) fn want_saved(&mut self) -> u64 {
         if !self.wants_save {
             self.wants_save = true;
@@ -127,12 +129,12 @@ impl Outbox {
         self.save
     }
 
-    /// Whether this outbox has asked a question of that number.
+    /// Returns whether `number` belongs to a `Save` request from this outbox.
     pub(crate) const fn has_asked(&self, number: u64) -> bool {
         number >> 32 == self.save >> 32 && number <= self.save
     }
 
-    /// All that waits, to be sent in this order.
+    /// Takes all queued messages, in sending order.
     pub(crate) fn take(&mut self) -> Vec<Message> {
         let changes = std::mem::take(&mut self.changes).into_iter();
         let changes = changes.flat_map(|(id, waiting)| waiting.into_messages(&id));

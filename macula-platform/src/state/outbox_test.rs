@@ -4,8 +4,8 @@ use macula_proto::UnixMillis;
 use super::*;
 use crate::state::actor::Actor;
 use crate::state::edit::Edit;
-use crate::state::keepers::Shard;
 use crate::state::object::{Kind, Object};
+use crate::state::placement::Shard;
 
 const ME: Actor = Actor { node: 1, run: 1 };
 
@@ -13,7 +13,7 @@ fn id(kind: Kind) -> ObjectId {
     ObjectId { name: "lamps".parse().unwrap(), kind }
 }
 
-/// Makes so many changes, one behind the other, and has them wait.
+/// Applies the edits to one object and queues their deltas. Returns whether all of them fit.
 fn wait(outbox: &mut Outbox, kind: Kind, edits: impl Iterator<Item = Edit>) -> bool {
     let mut object = Object::new(kind);
     let mut all = edits.map(|edit| {
@@ -24,33 +24,33 @@ fn wait(outbox: &mut Outbox, kind: Kind, edits: impl Iterator<Item = Edit>) -> b
 }
 
 #[test]
-fn a_node_that_is_slow_gets_what_a_counter_and_a_register_are_in_the_end() {
+fn counter_and_register_deltas_are_coalesced() {
     let mut outbox = Outbox::new(1);
     assert!(wait(&mut outbox, Kind::Counter, (0..50_000).map(|_| Edit::Count(1))));
     let long = |n: u8| Edit::Write(Bytes::from(vec![n; 60_000]));
-    assert!(wait(&mut outbox, Kind::Lww, (0..255).map(long)), "each takes the place of the one before");
-    let told = outbox.take();
-    assert_eq!((told.len(), outbox.bytes()), (2, 0), "{told:?}");
+    assert!(wait(&mut outbox, Kind::Lww, (0..255).map(long)), "each write replaces the previous one");
+    let messages = outbox.take();
+    assert_eq!((messages.len(), outbox.bytes()), (2, 0), "{messages:?}");
 }
 
 #[test]
-fn what_a_slow_node_does_not_take_is_bounded_and_it_learns_that_it_misses_something() {
+fn outbox_is_bounded_and_reports_dropped_deltas() {
     let mut outbox = Outbox::new(1);
     let element = |n: u32| Edit::Insert(vec![Bytes::from(format!("{n:04000}"))]);
-    assert!(!wait(&mut outbox, Kind::Set, (0..2_000).map(element)), "there is an end to it");
+    assert!(!wait(&mut outbox, Kind::Set, (0..2_000).map(element)), "the outbox must fill up");
     outbox.push(Message::Saved(7));
     (0..1_000).for_each(|_| outbox.push(Message::Want { shard: Shard(0), tags: vec![0; 1_000] }));
-    let told = outbox.take();
-    assert!(told.contains(&Message::Saved(7)), "answers get through");
-    assert_eq!(told.last(), Some(&Message::Missed));
-    let bytes: usize = told.iter().map(Message::bytes).sum();
+    let messages = outbox.take();
+    assert!(messages.contains(&Message::Saved(7)), "replies must still be queued");
+    assert_eq!(messages.last(), Some(&Message::Missed));
+    let bytes: usize = messages.iter().map(Message::bytes).sum();
     assert!(bytes < 2 * BYTES_MAX + BYTES_MAX / 8, "{bytes}");
-    assert!(wait(&mut outbox, Kind::Set, (0..10).map(element)), "there is room again");
+    assert!(wait(&mut outbox, Kind::Set, (0..10).map(element)), "a drained outbox accepts deltas again");
     assert!(!outbox.take().contains(&Message::Missed));
 }
 
 #[test]
-fn lists_of_names_that_wait_together_travel_as_one() {
+fn queued_id_lists_are_coalesced() {
     let mut outbox = Outbox::new(1);
     (0..5_000).for_each(|_| outbox.push(Message::Unfollow(vec![id(Kind::Set)])));
     outbox.push(Message::Follow(vec![(id(Kind::Set), 1)]));
@@ -62,7 +62,7 @@ fn lists_of_names_that_wait_together_travel_as_one() {
 }
 
 #[test]
-fn answers_to_an_earlier_run_say_nothing() {
+fn acks_for_an_earlier_outbox_are_ignored() {
     let mut one = Outbox::new(1);
     let mut other = Outbox::new(2);
     let early = one.want_saved();

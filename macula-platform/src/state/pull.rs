@@ -1,86 +1,87 @@
-//! How large sets and maps get from one node to another: in pieces, and only the buckets that differ.
+//! Chunked transfer of large sets and maps, limited to the buckets that differ.
 //!
 //! ```text
 //!   Summary ──▶ Pull ──▶ Rows … ──▶ Pull ──▶ Rows ──▶ a Summary back, if this node has more
 //! ```
 //!
-//! Whoever pulls takes over what the other one had seen when it made its summary, and only after the last piece: until then, it would take
-//! rows for removed that it has not got yet. For the same reason it begins anew if a piece cannot be used, or the object is given up here.
+//! The receiver joins the causal context from the summary only after the last chunk. Joining it earlier would
+//! make rows that have not arrived yet look removed. For the same reason, the pull is abandoned if a chunk is
+//! rejected or the object is evicted.
 
 use std::time::Duration;
 
 use macula_proto::{NodeId, Timestamp};
 use rand::RngExt as _;
 
+use super::anti_entropy::IDLE_TIMEOUT;
 use super::buckets::{BUCKETS, Buckets};
-use super::compare::SILENT_MAX;
-use super::context::Context;
-use super::keepers::Shard;
+use super::context::CausalContext;
 use super::message::{CHANGE_BYTES_MAX, Message};
-use super::object::{Change, Content, ObjectId, Part};
-use super::part::{Range, RowsPart};
+use super::object::{Content, Delta, DeltaPayload, ObjectId};
+use super::placement::Shard;
 use super::replica::{Now, Replica};
 use super::rows::Key;
+use super::rows_delta::{Range, RowsDelta};
 use super::stamp::Stamp;
 
-/// Rows of one piece, in memory.
-const PIECE_BYTES_MAX: usize = CHANGE_BYTES_MAX / 2;
+/// Maximum memory size of the rows in one chunk.
+const CHUNK_BYTES_MAX: usize = CHANGE_BYTES_MAX / 2;
 
-/// So many objects are pulled from one node at the same time.
+/// Maximum number of concurrent pulls from one peer.
 const PULLS_MAX: usize = 16;
 
-/// A piece that does not come for so long never will.
-const PIECE_MAX: Duration = SILENT_MAX.saturating_mul(4);
+/// Timeout for the next chunk.
+const CHUNK_TIMEOUT: Duration = IDLE_TIMEOUT.saturating_mul(4);
 
-/// A large object that is being taken over.
+/// A pull in progress.
 #[derive(Debug)]
 pub(crate) struct Pull {
-    /// Tells its pieces from those of an earlier one.
+    /// Distinguishes this pull's chunks from those of an earlier one.
     number: u64,
-    /// When something came last.
-    heard: Timestamp,
-    life: Stamp,
-    /// What the other node had seen when this began.
-    context: Context,
-    /// Tells all that it had, if it wants to know what this node has more.
-    asks_beyond: Option<u64>,
+    /// When the last chunk arrived.
+    last_heard: Timestamp,
+    epoch: Stamp,
+    /// The peer's causal context at the start of the pull.
+    context: CausalContext,
+    /// The peer's digest, if it asked to be sent any state that it lacks.
+    peer_digest: Option<u64>,
 }
 
-/// Equal for replicas of a life that have the same.
-fn digest(context: &Context, buckets: &[u64; BUCKETS]) -> u64 {
+/// Returns the digest of a set or map from its summary. It is only comparable within one epoch.
+fn digest(context: &CausalContext, buckets: &[u64; BUCKETS]) -> u64 {
     buckets.iter().fold(context.digest(), |sum, digest| sum.wrapping_add(*digest))
 }
 
 impl Replica {
-    /// Another node has this of a large object: what differs is pulled.
+    /// Starts pulling the buckets that differ from a peer's summary.
     pub(super) fn on_summary(
         &mut self,
         from: NodeId,
         id: ObjectId,
-        life: Stamp,
-        context: Context,
+        epoch: Stamp,
+        context: CausalContext,
         digests: &[u64; BUCKETS],
-        is_question: bool,
+        wants_reply: bool,
     ) {
-        let own = self.holdings.get(&id).map(|holding| (*holding.object.life(), holding.object.content()));
+        let own = self.table.get(&id).map(|entry| (*entry.object.epoch(), entry.object.content()));
         let buckets = match own {
-            Some((own, _)) if own > life => {
+            Some((own, _)) if own > epoch => {
                 self.send_object(from, &id, false);
                 return;
             }
-            Some((own, Content::Rows(rows))) if own == life => Buckets::that_differ(rows.digests(), digests),
+            Some((own, Content::Rows(rows))) if own == epoch => Buckets::that_differ(rows.digests(), digests),
             _ => Buckets::ALL,
         };
         let of_node = self.pulls.keys().filter(|(_, node)| *node == from).count();
         let key = (id.clone(), from);
         if self.pulls.contains_key(&key) || of_node >= PULLS_MAX {
-            return self.leave_out(&from, &id);
+            return self.mark_skipped(&from, &id);
         }
         let number = self.random.random::<u32>().into();
-        let heard = self.now.clock;
-        let asks_beyond = is_question.then(|| digest(&context, digests));
-        self.pulls.insert(key, Pull { number, heard, life, context, asks_beyond });
-        // If all buckets are the same, the answer to this ends the pull.
+        let last_heard = self.now.clock;
+        let peer_digest = wants_reply.then(|| digest(&context, digests));
+        self.pulls.insert(key, Pull { number, last_heard, epoch, context, peer_digest });
+        // If no bucket differs, the empty reply completes the pull.
         self.send(from, Message::Pull { id, number, buckets, after: None });
     }
 
@@ -93,40 +94,47 @@ impl Replica {
         buckets: Buckets,
         after: Option<Key>,
     ) {
-        let Some(holding) = self.holdings.get(&id) else { return };
-        let Content::Rows(rows) = holding.object.content() else { return };
-        let piece = rows.part(buckets, after, PIECE_BYTES_MAX);
-        if let (Some(handover), RowsPart::Range { range, .. }) = (&mut self.handover, &piece) {
-            handover.piece_served(now.clock, &from, &id, range.until.is_none());
+        let Some(entry) = self.table.get(&id) else { return };
+        let Content::Rows(rows) = entry.object.content() else { return };
+        let chunk = rows.part(buckets, after, CHUNK_BYTES_MAX);
+        if let (Some(handover), RowsDelta::Range { range, .. }) = (&mut self.handover, &chunk) {
+            handover.chunk_served(now.clock, &from, &id, range.until.is_none());
         }
-        let part = Part::Rows(piece);
-        let change = Change { life: *holding.object.life(), part };
+        let part = DeltaPayload::Rows(chunk);
+        let change = Delta { epoch: *entry.object.epoch(), part };
         self.send(from, Message::Rows { id, number, change });
         self.begin_round(now, from);
     }
 
-    /// A piece has come: the next one is pulled, or the whole is there.
-    pub(super) fn on_rows(&mut self, now: Now, from: NodeId, id: ObjectId, number: u64, change: &Change) {
+    /// Joins a chunk, then requests the next one or completes the pull.
+    pub(super) fn on_rows(&mut self, now: Now, from: NodeId, id: ObjectId, number: u64, change: &Delta) {
         let key = (id, from);
         let Some(pull) = self.pulls.get_mut(&key).filter(|pull| pull.number == number) else { return };
-        pull.heard = now.clock;
-        let is_same_life = pull.life == change.life;
-        let is_above = self.is_above(&from, &key.0);
-        let is_learned = self.learn(now, from, &key.0, change, is_above);
-        if let Part::Rows(RowsPart::Range { range, .. }) = &change.part
-            && is_learned
-            && is_same_life
+        pull.last_heard = now.clock;
+        let is_same_epoch = pull.epoch == change.epoch;
+        let is_upstream = self.is_upstream(&from, &key.0);
+        let is_applied = self.apply_remote(now, from, &key.0, change, is_upstream);
+        if let DeltaPayload::Rows(RowsDelta::Range { range, .. }) = &change.part
+            && is_applied
+            && is_same_epoch
         {
-            self.go_on(now, &key, number, range, is_above);
+            self.continue_pull(now, &key, number, range, is_upstream);
         } else {
             self.pulls.remove(&key);
-            self.leave_out(&from, &key.0);
+            self.mark_skipped(&from, &key.0);
         }
         self.end_comparison(now, &from, key.0.shard());
         self.compare(now);
     }
 
-    fn go_on(&mut self, now: Now, key: &(ObjectId, NodeId), number: u64, range: &Range, is_above: bool) {
+    fn continue_pull(
+        &mut self,
+        now: Now,
+        key: &(ObjectId, NodeId),
+        number: u64,
+        range: &Range,
+        is_upstream: bool,
+    ) {
         let (id, from) = key;
         if let Some(after) = &range.until {
             let id = id.clone();
@@ -134,41 +142,48 @@ impl Replica {
             let after = Some(after.clone());
             return self.send(*from, Message::Pull { id, number, buckets, after });
         }
-        let Some(Pull { life, context, asks_beyond, .. }) = self.pulls.remove(key) else { return };
-        self.learn(now, *from, id, &Change { life, part: Part::Rows(RowsPart::Seen(context)) }, is_above);
-        let Some(Content::Rows(rows)) = self.holdings.get(id).map(|holding| holding.object.content()) else {
+        let Some(Pull { epoch, context, peer_digest, .. }) = self.pulls.remove(key) else { return };
+        self.apply_remote(
+            now,
+            *from,
+            id,
+            &Delta { epoch, part: DeltaPayload::Rows(RowsDelta::Seen(context)) },
+            is_upstream,
+        );
+        let Some(Content::Rows(rows)) = self.table.get(id).map(|entry| entry.object.content()) else {
             return;
         };
-        if asks_beyond.is_some_and(|theirs| theirs != rows.digest()) {
+        if peer_digest.is_some_and(|theirs| theirs != rows.digest()) {
             self.send_object(*from, id, false);
         }
     }
 
-    /// Something that a node told of is not taken over now: it is asked again.
-    fn leave_out(&mut self, from: &NodeId, id: &ObjectId) {
+    /// Records that a peer's object was skipped, so that the comparison or follow request is repeated.
+    fn mark_skipped(&mut self, from: &NodeId, id: &ObjectId) {
         let shard = id.shard();
-        self.kept[shard.index()].leave_out(from);
+        self.shard_sync[shard.index()].mark_skipped(from);
         if let Some(following) = self.following[shard.index()].get_mut(id) {
-            following.leave_out(from);
+            following.mark_skipped(from);
         }
     }
 
-    /// Whether something of a shard is still being pulled from a node.
+    /// Returns whether any object of the shard is being pulled from the peer.
     pub(super) fn is_pulling(&self, from: &NodeId, shard: Shard) -> bool {
         self.pulls.keys().any(|(id, node)| node == from && id.shard() == shard)
     }
 
-    /// Gives up what does not come any more.
-    pub(super) fn give_up_pulls(&mut self, now: Now) {
-        let is_over = |_: &(ObjectId, NodeId), pull: &mut Pull| now.clock.since(pull.heard) >= PIECE_MAX;
+    /// Abandons the pulls that have timed out.
+    pub(super) fn expire_pulls(&mut self, now: Now) {
+        let is_over =
+            |_: &(ObjectId, NodeId), pull: &mut Pull| now.clock.since(pull.last_heard) >= CHUNK_TIMEOUT;
         let over: Vec<_> = self.pulls.extract_if(.., is_over).map(|(key, _)| key).collect();
         for (id, from) in over {
-            self.leave_out(&from, &id);
+            self.mark_skipped(&from, &id);
             self.end_comparison(now, &from, id.shard());
         }
     }
 
-    /// An object is given up: what comes of it now would be only a part.
+    /// Cancels the pulls of an evicted object, since the remaining chunks would be incomplete.
     pub(super) fn stop_pulls(&mut self, id: &ObjectId) {
         self.pulls.retain(|(pulled, _), _| pulled != id);
     }

@@ -1,7 +1,9 @@
-//! A register of which the last write wins.
+//! Last-writer-wins registers.
 //!
-//! A value that is gone has to be remembered, or an older one comes back with a node that was away. But most values with a lifetime are written
-//! where nothing else was, or another one that is over sooner. The actor in the stamp says so, and they are soon forgotten.
+//! An expired or cleared value normally leaves a tombstone, or a node that was offline could resurrect an
+//! older value. However, most expiring values are written to a new register or replace a value that expires
+//! sooner. Their stamps are marked with [`SUPERSEDES_ALL`], and they are garbage-collected soon after they
+//! expire.
 
 use std::time::Duration;
 
@@ -10,30 +12,32 @@ use crdts::{CvRDT as _, LWWReg};
 use macula_proto::UnixMillis;
 
 use super::actor::Actor;
-use super::codec::{Decode, Encode, Garbage, Reader};
+use super::codec::{Decode, DecodeError, Encode, Reader};
 use super::edit::VALUE_BYTES_MAX;
 use super::generation::Generation;
 use super::stamp::Stamp;
 
-/// Of an actor that writes a register: it knows all that the mesh has there. In the stamp of a value: all that was there before is over by the
-/// time that the value is. Registers have no other use for the generations of actors.
-pub(crate) const KNOWS_ALL: Generation = Generation(1);
+/// A flag stored in the generation of an actor, which registers do not otherwise use.
+///
+/// On a writer, it means that the node has caught up with the replicas. In a value's stamp, it means that all
+/// earlier values expire no later than this one.
+pub(crate) const SUPERSEDES_ALL: Generation = Generation(1);
 
-/// Longest value that other nodes may tell of, in bytes: one that is sealed comes with who wrote it.
-const TOLD_BYTES_MAX: usize = 2 * VALUE_BYTES_MAX;
+/// Maximum size of a value received from a peer, in bytes. It leaves space for the proof of a sealed value.
+const RECEIVED_BYTES_MAX: usize = 2 * VALUE_BYTES_MAX;
 
-/// Values up to this length are not worth dropping when their time is over.
+/// Expired values up to this length are not worth trimming.
 const SHORT: usize = 512;
 
-/// What was written last, and when.
+/// The latest value and its stamp.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Register(LWWReg<Written, Stamp>);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Written {
-    /// `None`: it was cleared.
+    /// `None` if the register was cleared.
     value: Option<Bytes>,
-    /// When the value is over; 0: never.
+    /// Expiry time in Unix milliseconds, or 0 if the value does not expire.
     expires: u64,
 }
 
@@ -48,7 +52,7 @@ impl Register {
         let millis = |lifetime: Duration| u64::try_from(lifetime.as_millis()).unwrap_or(u64::MAX);
         let until = |lifetime| now.0.saturating_add(millis(lifetime)).max(1);
         let value = value.map(|value| Bytes::copy_from_slice(&value));
-        let before = self.gone_by().filter(|_| actor.generation() == KNOWS_ALL);
+        let before = self.gone_by().filter(|_| actor.generation() == SUPERSEDES_ALL);
         let expires = match (&value, before) {
             (Some(_), _) => lifetime.map_or(0, until),
             (None, Some(before)) => before.0,
@@ -56,20 +60,21 @@ impl Register {
         };
         let passes = value.is_none() || lifetime.is_some();
         let takes_all = passes && before.is_some_and(|before| before.0 <= expires);
-        let actor = actor.within(if takes_all { KNOWS_ALL } else { Generation::default() });
+        let actor = actor.within(if takes_all { SUPERSEDES_ALL } else { Generation::default() });
         self.0.update(Written { value, expires }, Stamp::next(now, actor, self.0.marker));
         self.clone()
     }
 
-    /// When all is over that was ever written here; `None` if something may never be, or that is not known.
+    /// Returns the time by which every value ever written has expired, or `None` if that is unknown or may
+    /// never happen.
     pub(crate) fn gone_by(&self) -> Option<UnixMillis> {
         let expires = self.0.val.expires;
         let marker = &self.0.marker;
-        let is_known = marker.is_none() || marker.actor().generation() == KNOWS_ALL;
+        let is_known = marker.is_none() || marker.actor().generation() == SUPERSEDES_ALL;
         is_known.then(|| marker.unix().max(UnixMillis(expires)))
     }
 
-    /// One whose value says itself when it was written, and until when it counts.
+    /// Creates a register from a sealed value, whose proof supplies the stamp and the expiry time.
     pub(crate) fn sealed(value: Bytes, marker: Stamp, until: Option<UnixMillis>) -> Self {
         let expires = until.map_or(0, |until| until.0);
         Self(LWWReg { val: Written { value: Some(value), expires }, marker })
@@ -86,44 +91,46 @@ impl Register {
         register
     }
 
-    /// Its value, also if its time is over.
+    /// Returns the value, even if it has expired.
     pub(crate) const fn raw(&self) -> Option<&Bytes> {
         self.0.val.value.as_ref()
     }
 
     pub(crate) fn value(&self, now: UnixMillis) -> Option<&Bytes> {
-        self.0.val.value.as_ref().filter(|_| !self.is_over(now))
+        self.0.val.value.as_ref().filter(|_| !self.is_expired(now))
     }
 
-    /// Whether its time has come, so that it has no value any more.
-    pub(crate) const fn is_over(&self, now: UnixMillis) -> bool {
+    /// Returns whether the expiry time has passed.
+    pub(crate) const fn is_expired(&self, now: UnixMillis) -> bool {
         self.0.val.expires != 0 && self.0.val.expires <= now.0
     }
 
-    /// Whether it has no value, or had none when it was written: a sealed one says so with a time that is over at once.
+    /// Returns whether there is no current value. A sealed value represents a deletion by expiring at the
+    /// time it is written.
     pub(crate) fn is_cleared(&self, now: UnixMillis) -> bool {
         let expires = self.0.val.expires;
         self.value(now).is_none() || expires != 0 && expires <= self.0.marker.unix().0
     }
 
-    /// When it will have no value any more, if it has one for a while.
+    /// Returns the value's expiry time, if it has one.
     pub(crate) fn expires(&self) -> Option<UnixMillis> {
         let Written { value, expires } = &self.0.val;
         (*expires != 0 && value.is_some()).then_some(UnixMillis(*expires))
     }
 
-    /// For how long it has had no value; `None` if it has one.
-    pub(crate) fn over_for(&self, now: UnixMillis) -> Option<Duration> {
+    /// Returns the time since the value expired or was cleared, or `None` if it is still valid.
+    pub(crate) fn expired_for(&self, now: UnixMillis) -> Option<Duration> {
         let Written { value, expires } = &self.0.val;
         match value {
-            Some(_) => self.is_over(now).then(|| Duration::from_millis(now.0 - expires)),
+            Some(_) => self.is_expired(now).then(|| Duration::from_millis(now.0 - expires)),
             None => Some(self.0.marker.age(now)),
         }
     }
 
-    /// Drops the bytes of a long value whose time is over.
+    /// Frees the bytes of a large expired value. Returns whether it did.
     pub(crate) fn trim(&mut self, now: UnixMillis) -> bool {
-        let is_long = self.0.val.value.as_ref().is_some_and(|value| value.len() > SHORT) && self.is_over(now);
+        let is_long =
+            self.0.val.value.as_ref().is_some_and(|value| value.len() > SHORT) && self.is_expired(now);
         if is_long {
             self.0.val.value = Some(Bytes::new());
         }
@@ -146,7 +153,7 @@ impl Register {
         self.0.marker.digest()
     }
 
-    /// What it takes in memory, and at most on the wire.
+    /// Returns the size in memory, which is also an upper bound on the encoded size.
     pub(crate) fn bytes(&self) -> usize {
         size_of::<Self>() + self.0.val.value.as_ref().map_or(0, Bytes::len)
     }
@@ -161,12 +168,12 @@ impl Encode for Register {
 }
 
 impl Decode for Register {
-    fn decode(from: &mut Reader) -> Result<Self, Garbage> {
+    fn decode(from: &mut Reader) -> Result<Self, DecodeError> {
         let marker = Stamp::decode(from)?;
         let expires = u64::decode(from)?;
         let value = Option::<Bytes>::decode(from)?;
-        if value.as_ref().is_some_and(|value| value.len() > TOLD_BYTES_MAX) {
-            return Err(Garbage("a value that is too long"));
+        if value.as_ref().is_some_and(|value| value.len() > RECEIVED_BYTES_MAX) {
+            return Err(DecodeError("value too long"));
         }
         Ok(Self(LWWReg { val: Written { value, expires }, marker }))
     }

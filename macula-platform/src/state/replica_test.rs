@@ -1,4 +1,4 @@
-//! Replicas that talk over a network which loses, cuts and restarts.
+//! Tests of replicas on a simulated network with message loss, partitions and restarts.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -18,27 +18,27 @@ use crate::state::object::Kind;
 mod faults;
 #[path = "handover_test.rs"]
 mod handover;
-#[path = "room_test.rs"]
-mod room;
+#[path = "memory_test.rs"]
+mod memory;
 #[path = "wall_clock_test.rs"]
 mod wall_clock;
 
-/// Nodes, and what is under way between them.
+/// A simulated mesh: its nodes and the frames in flight between them.
 pub(crate) struct Net {
     pub(crate) nodes: BTreeMap<NodeId, Option<StateMachine>>,
     pub(crate) disks: BTreeMap<NodeId, StateDisk>,
-    under_way: BTreeMap<(NodeId, NodeId), VecDeque<Frame>>,
+    in_flight: BTreeMap<(NodeId, NodeId), VecDeque<Frame>>,
     cut: BTreeSet<(NodeId, NodeId)>,
-    /// Who has still to notice that the way to another one is gone.
+    /// Pairs in which the first node has yet to notice that its connection to the second was lost.
     notices: BTreeSet<(NodeId, NodeId)>,
-    /// How many milliseconds a node's clock is ahead.
+    /// Clock skew of each node, in milliseconds.
     pub(crate) ahead: BTreeMap<NodeId, i64>,
     now: (Timestamp, UnixMillis),
     starts: u64,
     pub(crate) random: StdRng,
-    /// A node that answers without doing anything, if there is one.
+    /// A node that acknowledges requests without storing anything.
     pub(crate) liar: Option<NodeId>,
-    /// What was sent: messages and bytes, by node.
+    /// Number of messages and bytes sent by each node.
     pub(crate) sent: BTreeMap<NodeId, (u64, u64)>,
 }
 
@@ -61,7 +61,7 @@ impl Net {
         let mut net = Self {
             nodes: BTreeMap::new(),
             disks: BTreeMap::new(),
-            under_way: BTreeMap::new(),
+            in_flight: BTreeMap::new(),
             cut: BTreeSet::new(),
             notices: BTreeSet::new(),
             ahead: BTreeMap::new(),
@@ -90,7 +90,7 @@ impl Net {
         )
     }
 
-    /// A new node, without anything.
+    /// Adds a node with an empty disk.
     pub(crate) fn add(&mut self, me: NodeId) {
         self.disks.insert(me, StateDisk::default());
         self.start(me);
@@ -103,7 +103,7 @@ impl Net {
         self.nodes.insert(me, Some(machine));
     }
 
-    /// As if the process were killed: what was not written is gone.
+    /// Kills a node, losing its unsaved changes.
     pub(crate) fn kill(&mut self, me: NodeId) {
         if let Some(machine) = self.nodes.get_mut(&me).and_then(Option::take) {
             self.disks.insert(me, machine.stop());
@@ -112,17 +112,18 @@ impl Net {
         }
     }
 
-    /// A node never comes back, and neither does its disk.
+    /// Removes a node and its disk permanently.
     pub(crate) fn destroy(&mut self, me: NodeId) {
         self.kill(me);
         self.nodes.remove(&me);
         self.disks.remove(&me);
     }
 
-    /// What is under way between two nodes is lost. Each notices before it sends anything else, but perhaps after the other one.
+    /// Drops the frames in flight between two nodes. Each node notices before its next send, but not
+    /// necessarily at the same time.
     fn lose(&mut self, one: NodeId, other: NodeId) {
         for (from, to) in [(one, other), (other, one)] {
-            self.under_way.remove(&(from, to));
+            self.in_flight.remove(&(from, to));
             if self.node(from).is_some() {
                 self.notices.insert((from, to));
             }
@@ -143,7 +144,7 @@ impl Net {
         self.lose(one, other);
     }
 
-    /// Cuts a node off from all others.
+    /// Partitions a node from all others.
     pub(crate) fn isolate(&mut self, me: NodeId) {
         self.ids().into_iter().filter(|other| *other != me).for_each(|other| self.cut(me, other));
     }
@@ -165,7 +166,7 @@ impl Net {
         self.node(me).into_iter().for_each(StateMachine::save);
     }
 
-    /// Takes what a node wants to send.
+    /// Moves a node's outgoing frames onto the network.
     pub(crate) fn send(&mut self, me: NodeId) {
         let noticed: Vec<_> = self.notices.iter().filter(|(node, _)| *node == me).copied().collect();
         noticed.into_iter().for_each(|(me, other)| self.notice(me, other));
@@ -183,7 +184,7 @@ impl Net {
             let (messages, bytes) = self.sent.entry(me).or_default();
             *messages += 1;
             *bytes += frame.wire_len() as u64;
-            self.under_way.entry((me, to)).or_default().push_back(frame);
+            self.in_flight.entry((me, to)).or_default().push_back(frame);
         }
         self.notices.extend(unreachable.into_iter().map(|to| (me, to)));
     }
@@ -192,21 +193,21 @@ impl Net {
         if self.liar == Some(to) {
             return;
         }
-        let frame = self.under_way.get_mut(&(from, to)).and_then(VecDeque::pop_front);
+        let frame = self.in_flight.get_mut(&(from, to)).and_then(VecDeque::pop_front);
         let now = self.time(to);
         if let (Some(frame), Some(node)) = (frame, self.node(to)) {
             node.receive(now, from, &frame);
         }
     }
 
-    /// A second goes by.
+    /// Advances time by one second and ticks all nodes.
     pub(crate) fn tick(&mut self) {
         self.pass(1);
         let all = self.nodes.iter().filter(|(_, up)| up.is_some());
-        let all: Vec<_> = all.map(|(node, _)| Keeper { node: *node, is_durable: true }).collect();
+        let all: Vec<_> = all.map(|(node, _)| ReplicaNode { node: *node, is_durable: true }).collect();
         self.notices.clone().into_iter().for_each(|(me, other)| self.notice(me, other));
         for me in self.ids() {
-            let is_seen = |keeper: &&Keeper| !self.cut.contains(&(me, keeper.node));
+            let is_seen = |replica_node: &&ReplicaNode| !self.cut.contains(&(me, replica_node.node));
             let around: Vec<_> =
                 if self.cut.is_empty() { all.clone() } else { all.iter().filter(is_seen).copied().collect() };
             let now = self.time(me);
@@ -214,13 +215,13 @@ impl Net {
         }
     }
 
-    /// Time goes by, and nobody does anything.
+    /// Advances time without running any node.
     pub(crate) fn pass(&mut self, seconds: u64) {
         let (clock, unix) = self.now;
         self.now = (clock + Duration::from_secs(seconds), UnixMillis(unix.0 + 1_000 * seconds));
     }
 
-    /// All that is under way arrives, and what follows from it. Returns after how many hops the last one did.
+    /// Delivers frames until the network is quiet. Returns the number of hops.
     pub(crate) fn flow(&mut self) -> usize {
         for hops in 0..1_000 {
             self.ids().into_iter().for_each(|me| {
@@ -228,7 +229,7 @@ impl Net {
                 self.send(me);
             });
             let ways: Vec<_> =
-                self.under_way.iter().map(|((from, to), frames)| (*from, *to, frames.len())).collect();
+                self.in_flight.iter().map(|((from, to), frames)| (*from, *to, frames.len())).collect();
             if ways.iter().all(|(.., frames)| *frames == 0) {
                 return hops;
             }
@@ -236,7 +237,7 @@ impl Net {
                 (0..frames).for_each(|_| self.deliver(from, to));
             }
         }
-        panic!("the nodes never stop talking");
+        panic!("the network did not become quiet");
     }
 
     pub(crate) fn settle(&mut self, seconds: usize) {
@@ -267,42 +268,42 @@ impl Net {
         self.nodes[&me].as_ref()?.view(self.now.1, id)
     }
 
-    /// What all who have an object say that is in it.
+    /// Returns the views of all nodes that have the object.
     pub(crate) fn views(&self, id: &ObjectId) -> Vec<View> {
         self.ids().into_iter().filter_map(|me| self.view(me, id)).collect()
     }
 
-    /// The keepers of an object, and then all other nodes.
-    pub(crate) fn keepers(&mut self, id: &ObjectId) -> (Vec<NodeId>, Vec<NodeId>) {
+    /// Returns the replicas of an object, and all other nodes.
+    pub(crate) fn replicas(&mut self, id: &ObjectId) -> (Vec<NodeId>, Vec<NodeId>) {
         let me = self.ids().into_iter().find(|me| self.node(*me).is_some()).unwrap();
-        let keepers = self.replica(me).keepers.of(id.shard()).to_vec();
-        let others = self.ids().into_iter().filter(|node| !keepers.contains(node)).collect();
-        (keepers, others)
+        let replicas = self.replica(me).placement.of(id.shard()).to_vec();
+        let others = self.ids().into_iter().filter(|node| !replicas.contains(node)).collect();
+        (replicas, others)
     }
 }
 
 #[test]
-fn a_change_reaches_the_keepers_and_whoever_has_the_object_open_once() {
+fn delta_reaches_each_replica_and_follower_once() {
     let mut net = Net::new(50, 1);
     net.settle(10);
     let lamps = id(Kind::Set, "lamps");
-    let (keepers, others) = net.keepers(&lamps);
+    let (replicas, others) = net.replicas(&lamps);
     let author = others[0];
     let readers = &others[1..];
     readers.iter().for_each(|reader| net.open(*reader, &lamps));
     net.open(author, &lamps);
     net.flow();
-    assert!(others.iter().all(|reader| net.replica(*reader).is_known(&lamps)));
+    assert!(others.iter().all(|reader| net.replica(*reader).is_caught_up(&lamps)));
     net.sent.clear();
     net.edit(author, &lamps, Edit::Insert(vec![text("hall")]));
-    assert!(net.flow() <= 3, "author, keeper, keeper, reader");
+    assert!(net.flow() <= 3, "expected the path author, replica, replica, reader");
     assert_eq!(net.views(&lamps), vec![View::Set([text("hall")].into()); 50]);
     let messages: u64 = net.sent.values().map(|(messages, _)| messages).sum();
-    assert_eq!(messages as usize, 1 + (keepers.len() - 1) + readers.len(), "nobody is told twice");
+    assert_eq!(messages as usize, 1 + (replicas.len() - 1) + readers.len(), "no node receives a duplicate");
 }
 
 #[test]
-fn what_is_deleted_does_not_come_back_with_a_node_that_was_away() {
+fn returning_node_does_not_resurrect_deleted_objects() {
     for kind in Kind::ALL {
         let mut net = Net::new(5, 2);
         net.settle(5);
@@ -328,7 +329,7 @@ fn what_is_deleted_does_not_come_back_with_a_node_that_was_away() {
 }
 
 #[test]
-fn a_large_object_is_taken_over_in_pieces_while_it_changes() {
+fn large_object_is_pulled_during_updates() {
     let mut net = Net::new(3, 3);
     net.settle(5);
     let set = id(Kind::Set, "many");
@@ -345,26 +346,26 @@ fn a_large_object_is_taken_over_in_pieces_while_it_changes() {
         net.tick();
         net.edit(ids[0], &set, Edit::Remove(vec![element(number * 7)]));
         net.ids().into_iter().for_each(|me| net.send(me));
-        for (from, to) in net.under_way.keys().copied().collect::<Vec<_>>() {
+        for (from, to) in net.in_flight.keys().copied().collect::<Vec<_>>() {
             net.deliver(from, to);
         }
     }
     net.settle(5);
     let views = net.views(&set);
-    let View::Set(elements) = &views[0] else { panic!("it is a set") };
+    let View::Set(elements) = &views[0] else { panic!("expected a set") };
     assert_eq!(elements.len(), 3_000 - 100 + 1);
     assert!(views.len() == 3 && views.iter().all(|view| *view == views[0]));
 }
 
 #[test]
-fn what_is_given_up_and_counted_again_while_alone_counts() {
+fn increment_after_eviction_counts_despite_partition() {
     let mut net = Net::new(9, 4);
     net.settle(5);
     let visits = id(Kind::Counter, "visits");
-    let guest = net.keepers(&visits).1[0];
+    let guest = net.replicas(&visits).1[0];
     net.edit(guest, &visits, Edit::Count(5));
     net.settle(600);
-    assert_eq!(net.view(guest, &visits), None, "nobody uses it there, and the keepers have it");
+    assert_eq!(net.view(guest, &visits), None, "the unused object should have been evicted");
     net.isolate(guest);
     net.edit(guest, &visits, Edit::Count(3));
     net.settle(10);
@@ -374,7 +375,7 @@ fn what_is_given_up_and_counted_again_while_alone_counts() {
 }
 
 #[test]
-fn a_node_that_has_just_come_gets_its_copies() {
+fn write_before_peer_discovery_is_acknowledged() {
     let mut net = Net::new(3, 8);
     let name = id(Kind::Lww, "name");
     let me = net.ids()[0];
@@ -382,7 +383,7 @@ fn a_node_that_has_just_come_gets_its_copies() {
     let made = net.replica(me).edit(now.into(), &name, Edit::Write(text("lamp")), true).unwrap();
     let copies = made.copies.unwrap();
     net.flow();
-    assert_eq!(net.replica(me).copies(copies), (0, 0), "it does not know the others yet");
+    assert_eq!(net.replica(me).copies(copies), (0, 0), "the node has not discovered its peers yet");
     net.tick();
     assert_eq!(net.replica(me).copies(copies), (0, 2));
     net.flow();
@@ -391,15 +392,15 @@ fn a_node_that_has_just_come_gets_its_copies() {
 }
 
 #[test]
-fn a_keeper_does_not_count_as_having_what_found_no_room_on_the_way() {
+fn dropped_delta_is_replicated_before_eviction() {
     let mut net = Net::new(2, 15);
-    let keeper = net.ids()[0];
+    let replica_node = net.ids()[0];
     let guest = net.ids()[1];
     let tick = |net: &mut Net| {
         net.pass(1);
-        for me in [keeper, guest] {
+        for me in [replica_node, guest] {
             let now = net.time(me);
-            net.replica(me).tick(now.into(), &[Keeper { node: keeper, is_durable: true }]);
+            net.replica(me).tick(now.into(), &[ReplicaNode { node: replica_node, is_durable: true }]);
         }
         net.flow();
     };
@@ -407,21 +408,21 @@ fn a_keeper_does_not_count_as_having_what_found_no_room_on_the_way() {
     let lamps = id(Kind::Set, "lamps");
     net.edit(guest, &lamps, Edit::Insert(vec![text("hall")]));
     net.send(guest);
-    // The guest has asked, and has no answer yet.
+    // The guest's follow request is still unanswered.
     net.replica(guest).queued += QUEUED_BYTES_MAX;
     net.edit(guest, &lamps, Edit::Insert(vec![text("kitchen")]));
     net.replica(guest).queued -= QUEUED_BYTES_MAX;
     (0..400).for_each(|_| tick(&mut net));
-    assert_eq!(net.view(guest, &lamps), None, "nobody uses it there");
-    assert_eq!(net.view(keeper, &lamps), Some(View::Set([text("hall"), text("kitchen")].into())));
+    assert_eq!(net.view(guest, &lamps), None, "the unused object should have been evicted");
+    assert_eq!(net.view(replica_node, &lamps), Some(View::Set([text("hall"), text("kitchen")].into())));
 }
 
 #[test]
-fn what_can_be_read_of_a_disk_only_later_gets_to_the_keepers() {
+fn objects_loaded_late_are_replicated() {
     let mut net = Net::new(9, 13);
     net.settle(5);
     let lamps = id(Kind::Lww, "lamps");
-    let guest = net.keepers(&lamps).1[0];
+    let guest = net.replicas(&lamps).1[0];
     let mut object = Object::new(Kind::Lww);
     object.edit(Kind::Lww, net.now.1, Actor::new(&guest, 7), Edit::Write(text("on"))).unwrap();
     net.replica(guest).restore(lamps.clone(), object);
@@ -430,7 +431,7 @@ fn what_can_be_read_of_a_disk_only_later_gets_to_the_keepers() {
 }
 
 #[test]
-fn those_who_watch_a_register_are_told_when_its_value_is_over() {
+fn watchers_are_notified_of_expiry() {
     let mut net = Net::new(1, 6);
     let presence = id(Kind::Lww, "presence");
     let me = net.ids()[0];
@@ -445,38 +446,38 @@ fn those_who_watch_a_register_are_told_when_its_value_is_over() {
 }
 
 #[test]
-fn nodes_have_everything_once_the_one_is_gone_that_did_not_answer() {
+fn shards_complete_once_unresponsive_replica_is_removed() {
     let mut net = Net::new(3, 11);
     let nodes = net.ids();
-    let all: Vec<_> = nodes.iter().map(|node| Keeper { node: *node, is_durable: true }).collect();
+    let all: Vec<_> = nodes.iter().map(|node| ReplicaNode { node: *node, is_durable: true }).collect();
     net.kill(nodes[2]);
-    let mut tick = |around: &[Keeper]| {
+    let mut tick = |around: &[ReplicaNode]| {
         net.pass(1);
         for me in &nodes[..2] {
             let now = net.time(*me);
             net.replica(*me).tick(now.into(), around);
         }
         net.flow();
-        net.replica(nodes[0]).kept_shards()
+        net.replica(nodes[0]).shard_counts()
     };
-    // It is taken for alive for a while.
+    // Membership still reports the dead node as alive.
     let before = (0..7).map(|_| tick(&all)).last();
     assert_eq!((before, tick(&all[..2])), (Some((64, 0)), (64, 64)));
 }
 
 #[test]
-fn a_slow_follower_that_misses_changes_asks_for_them() {
+fn slow_follower_resynchronizes() {
     let mut net = Net::new(7, 7);
     net.settle(5);
     let log = id(Kind::Set, "log");
-    let (keepers, others) = net.keepers(&log);
+    let (replicas, others) = net.replicas(&log);
     net.open(others[0], &log);
     net.flow();
     let element = |n: usize| text(format!("{n:04000}"));
     for n in 0..1_100 {
-        net.edit(keepers[0], &log, Edit::Insert(vec![element(n)]));
+        net.edit(replicas[0], &log, Edit::Insert(vec![element(n)]));
     }
     net.settle(30);
-    let Some(View::Set(elements)) = net.view(others[0], &log) else { panic!("it has it open") };
+    let Some(View::Set(elements)) = net.view(others[0], &log) else { panic!("the follower lacks the set") };
     assert_eq!(elements.len(), 1_100);
 }

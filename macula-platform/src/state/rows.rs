@@ -1,23 +1,24 @@
-//! The kernel of sets and maps: rows that remember which changes made them.
+//! The dot store behind sets and maps: rows whose entries are tagged with the updates that created them.
 //!
 //! ```text
 //!   key            dots
-//!   "kitchen"      a.7           added by a, as its seventh change
-//!   "hall"         a.3  b.1      added by two who did not know of each other
+//!   "kitchen"      a.7           added by a in its seventh update
+//!   "hall"         a.3  b.1      added concurrently by a and b
 //!
-//!   context        a: 1–7, b: 1  what was seen; a.5 was, and has no row: it was removed
+//!   context        a: 1–7, b: 1  a.5 was seen but is in no row, so it was removed
 //! ```
 //!
-//! Two replicas are joined row by row. A dot stays if both have it, or if the one without it has not seen it. So whoever removes a row
-//! removes what was seen of it, and what is added at the same time stays. Joining is commutative, associative and idempotent, also with
-//! parts of a replica: changes may come late, twice, in any order, or never, if something later makes up for it.
+//! Replicas are joined row by row. A dot survives if both have it, or if the replica that lacks it has not
+//! seen it. A removal therefore affects only observed dots, and concurrent additions win. The join is
+//! commutative, associative and idempotent, also for deltas, so they can be delayed, duplicated, reordered,
+//! or lost and repaired later.
 //!
-//! Counters in the fields of a map are rows as well, with a dot for each run that has counted there, and its total. So if a field is removed
-//! while a node counts in it, all comes back that this node has counted there. A node that has gone for good leaves its total, some 80
-//! bytes, until the field is removed.
+//! A counter in a map field is a row with one dot and one total per run. If the field is removed while a node
+//! increments it, that node's entire total survives. The total of a departed node, about 80 bytes, remains
+//! until the field is removed.
 //!
-//! An element of a set takes its length and about 200 bytes in memory, and its length and about 25 bytes on the wire. A change takes as
-//! long for a large set as for a small one. Only once in a [`Generation`] all rows are looked through for runs that left nothing.
+//! A set element takes its length plus about 200 bytes in memory, and its length plus about 25 on the wire.
+//! Updates do not scan the set, except once per [`Generation`] to prune actors without live dots.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::size_of;
@@ -27,22 +28,22 @@ use bytes::Bytes;
 
 use super::actor::{Actor, Dot};
 use super::buckets::{BUCKETS, Buckets, bucket_of};
-use super::context::Context;
+use super::context::CausalContext;
 use super::counter::{Count, OutOfRange, check_range};
 use super::generation::Generation;
-use super::part::{Range, RowChange, RowsPart};
+use super::rows_delta::{Range, RowChange, RowsDelta};
 use super::stamp::Stamp;
 
 pub(crate) type Key = Bytes;
 
-/// What a change put into a row.
+/// The payload of one dot in a row.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Leaf {
-    /// The row is there: an element of a set.
+    /// Membership of a set element.
     Present,
-    /// A value of a register.
+    /// A register value.
     Value(Box<Value>),
-    /// What a run has counted so far.
+    /// One run's counter totals.
     Count(Box<Count>),
 }
 
@@ -62,7 +63,7 @@ impl Leaf {
     }
 }
 
-/// What changes have put into a row, by dot. It is gone once nothing is there.
+/// The entries of one key, sorted by dot. Empty rows are not stored.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Row(pub(crate) Vec<(Dot, Leaf)>);
 
@@ -75,7 +76,7 @@ impl Row {
         self.0.binary_search_by_key(dot, |(dot, _)| *dot).is_ok()
     }
 
-    /// The value of a counter, which may be out of its range.
+    /// Returns the exact value of a counter, which may exceed the range of `i64`.
     pub(crate) fn counted(&self) -> i128 {
         self.0.iter().filter_map(|(_, leaf)| leaf.count()).map(Count::exact).sum()
     }
@@ -84,7 +85,8 @@ impl Row {
         self.dots().fold(0, |sum, dot| sum.wrapping_add(dot.digest()))
     }
 
-    /// About what it takes in memory with its key, and at most on the wire.
+    /// Returns the approximate memory size including the key, which is also an upper bound on the encoded
+    /// size.
     pub(crate) fn bytes(&self, key: &Key) -> usize {
         const ROW_BYTES: usize = 3 * size_of::<Key>() + 2 * size_of::<Row>();
         let content = |(_, leaf): &(Dot, Leaf)| match leaf {
@@ -101,16 +103,16 @@ impl Row {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Rows {
     rows: BTreeMap<Key, Row>,
-    context: Context,
-    /// Up to this generation it has given up the traces of runs that are gone.
+    context: CausalContext,
+    /// The generation up to which inactive actors have been pruned.
     settled: Generation,
     digest: u64,
     bytes: usize,
 }
 
 impl Rows {
-    /// What was on a disk.
-    pub(crate) fn restore(context: Context, rows: impl IntoIterator<Item = (Key, Row)>) -> Self {
+    /// Reassembles the rows that were loaded from the disk.
+    pub(crate) fn restore(context: CausalContext, rows: impl IntoIterator<Item = (Key, Row)>) -> Self {
         let settled = context.settled();
         let mut restored = Self { context, settled, ..Self::default() };
         for (key, row) in rows {
@@ -127,7 +129,7 @@ impl Rows {
         self.rows.get(key)
     }
 
-    pub(crate) const fn context(&self) -> &Context {
+    pub(crate) const fn context(&self) -> &CausalContext {
         &self.context
     }
 
@@ -135,12 +137,12 @@ impl Rows {
         self.settled
     }
 
-    /// Tells whether two replicas are equal.
+    /// Returns a hash of all rows and the causal context.
     pub(crate) const fn digest(&self) -> u64 {
         self.digest.wrapping_add(self.context.digest())
     }
 
-    /// The same for the rows of each bucket. It looks at all rows.
+    /// Returns the digest of each bucket. This scans all rows.
     pub(crate) fn digests(&self) -> Box<[u64; BUCKETS]> {
         let mut digests = Box::new([0_u64; BUCKETS]);
         for (key, row) in &self.rows {
@@ -150,36 +152,36 @@ impl Rows {
         digests
     }
 
-    /// About what it takes in memory.
+    /// Returns the approximate size in memory.
     pub(crate) const fn bytes(&self) -> usize {
         self.bytes + self.context.bytes()
     }
 
-    /// Rows behind a key, in order.
+    /// Returns the rows from a lower bound on, in key order.
     pub(crate) fn after(&self, key: Bound<&[u8]>) -> impl Iterator<Item = (&Key, &Row)> {
         self.rows.range::<[u8], _>((key, Bound::Unbounded))
     }
 
-    /// Rows of which the keys begin so, in order.
+    /// Returns the rows whose keys start with `prefix`, in key order.
     pub(crate) fn under<'a>(&'a self, prefix: &'a [u8]) -> impl Iterator<Item = (&'a Key, &'a Row)> {
         self.after(Bound::Included(prefix)).take_while(move |(key, _)| key.starts_with(prefix))
     }
 
-    /// The change that puts something into a row, in place of what is there.
+    /// Builds an update that replaces a row's entries with `leaf`.
     pub(crate) fn putting(&self, actor: Actor, key: &Key, leaf: Leaf) -> RowChange {
         let old = self.rows.get(key).into_iter().flat_map(Row::dots);
-        let gone = Context::removed(actor.generation(), old);
+        let gone = CausalContext::removed(actor.generation(), old);
         RowChange { row: Row(vec![(self.next(actor), leaf)]), gone }
     }
 
-    /// The change that removes what was seen of a row; `None` if there is nothing.
+    /// Builds an update that removes a row's observed entries, or returns `None` if the row does not exist.
     pub(crate) fn removing(&self, actor: Actor, key: &Key) -> Option<RowChange> {
-        let gone = Context::removed(actor.generation(), self.rows.get(key)?.dots());
+        let gone = CausalContext::removed(actor.generation(), self.rows.get(key)?.dots());
         Some(RowChange { row: Row::default(), gone })
     }
 
-    /// The change that counts in a row. A run has one total there. It takes over those of its node's earlier runs once they are settled: then
-    /// all replicas have the same of them.
+    /// Builds an update that adds `by` to this run's total in a counter row. The total absorbs those of the
+    /// node's earlier runs once they are stable, and therefore identical on all replicas.
     pub(crate) fn counting(&self, actor: Actor, key: &Key, by: i64) -> Result<RowChange, OutOfRange> {
         let none = Row::default();
         let row = self.rows.get(key).unwrap_or(&none);
@@ -188,7 +190,7 @@ impl Rows {
         let is_own = |other: &Actor| other.is_run(&actor) || other.node == actor.node && is_settled(other);
         let own = || row.0.iter().filter(|(dot, _)| is_own(&dot.actor));
         let count = own().filter_map(|(_, leaf)| leaf.count()).try_fold(Count::from(by), Count::add)?;
-        let gone = Context::removed(actor.generation(), own().map(|(dot, _)| *dot));
+        let gone = CausalContext::removed(actor.generation(), own().map(|(dot, _)| *dot));
         Ok(RowChange { row: Row(vec![(self.next(actor), Leaf::Count(Box::new(count)))]), gone })
     }
 
@@ -196,18 +198,18 @@ impl Rows {
         Dot { actor, number: self.context.last(&actor) + 1 }
     }
 
-    /// Takes over what another replica knows. Returns the keys of the rows that are different, and whether anything is.
-    pub(crate) fn join(&mut self, part: &RowsPart) -> (Vec<Key>, bool) {
+    /// Joins a delta. Returns the keys of the modified rows, and whether any row or the context changed.
+    pub(crate) fn join(&mut self, part: &RowsDelta) -> (Vec<Key>, bool) {
         let mut changed = Vec::new();
-        let is_news = match part {
-            RowsPart::Changed(rows) => {
-                let mut is_news = false;
+        let has_changed = match part {
+            RowsDelta::Changed(rows) => {
+                let mut has_changed = false;
                 for (key, change) in rows {
-                    is_news |= self.change(key, change, &mut changed);
+                    has_changed |= self.change(key, change, &mut changed);
                 }
-                is_news
+                has_changed
             }
-            RowsPart::Range { range, rows, context } => {
+            RowsDelta::Range { range, rows, context } => {
                 for (key, row) in rows {
                     self.join_row(key, row, |dot| context.contains(dot), &mut changed);
                 }
@@ -215,23 +217,24 @@ impl Rows {
                     self.join_row(&key, &Row::default(), |dot| context.contains(dot), &mut changed);
                 }
                 let put = rows.values().flat_map(Row::dots).collect();
-                // Of a part, the other replica has seen more than it tells.
-                let seen = if range.is_everything() { context } else { &Context::default() };
+                // The context of a partial range covers rows that were not sent, so it cannot be joined yet.
+                let seen = if range.is_everything() { context } else { &CausalContext::default() };
                 self.see(&put, seen)
             }
-            RowsPart::Seen(context) => self.see(&Context::default(), context),
+            RowsDelta::Seen(context) => self.see(&CausalContext::default(), context),
         };
-        let is_news = is_news || !changed.is_empty();
-        (changed, is_news)
+        let has_changed = has_changed || !changed.is_empty();
+        (changed, has_changed)
     }
 
-    /// Changes one row, and adds its key if it is different. Returns whether the context is.
+    /// Applies an update to one row, and appends its key to `changed` if it was modified. Returns whether the
+    /// context changed.
     pub(crate) fn change(&mut self, key: &Key, change: &RowChange, changed: &mut Vec<Key>) -> bool {
         self.join_row(key, &change.row, |dot| change.has_seen(dot), changed);
         self.see(&change.row.dots().collect(), &change.gone)
     }
 
-    /// The rows of a range that another replica does not have.
+    /// Returns the keys of the local rows in `range` that `theirs` lacks.
     fn missing(&self, range: &Range, theirs: &BTreeMap<Key, Row>) -> Vec<Key> {
         let own = self.rows.range::<[u8], _>(range.keys()).map(|(key, _)| key);
         own.filter(|key| range.buckets.has(bucket_of(key)) && !theirs.contains_key(*key)).cloned().collect()
@@ -250,7 +253,7 @@ impl Rows {
         }
     }
 
-    /// What becomes of a row that is joined with that of another replica; `None` if it stays as it is.
+    /// Returns the join of a row with a peer's version, or `None` if the row would not change.
     fn joined(&self, key: &Key, theirs: &Row, have_seen: impl Fn(&Dot) -> bool) -> Option<Row> {
         let none = Row::default();
         let own = self.rows.get(key).unwrap_or(&none);
@@ -266,37 +269,38 @@ impl Rows {
         Some(Row(joined))
     }
 
-    /// About how many bytes more it takes once a part is joined; less than 0 if more goes than comes.
-    pub(crate) fn growth(&self, part: &RowsPart) -> i64 {
+    /// Estimates by how many bytes a delta would grow the rows. The result is negative if they would shrink.
+    pub(crate) fn growth(&self, part: &RowsDelta) -> i64 {
         let grown = |key: &Key, joined: Option<Row>| {
             let bytes = |row: &Row| if row.0.is_empty() { 0 } else { row.bytes(key) as i64 };
             joined.map_or(0, |joined| bytes(&joined) - self.rows.get(key).map_or(0, bytes))
         };
         match part {
-            RowsPart::Changed(rows) => {
+            RowsDelta::Changed(rows) => {
                 let of = |(key, change): (&Key, &RowChange)| {
                     let joined = self.joined(key, &change.row, |dot| change.has_seen(dot));
                     grown(key, joined) + change.gone.bytes() as i64
                 };
                 rows.iter().map(of).sum()
             }
-            RowsPart::Range { range, rows, context } => {
+            RowsDelta::Range { range, rows, context } => {
                 let have_seen = |dot: &Dot| context.contains(dot);
                 let there = rows.iter().map(|(key, row)| grown(key, self.joined(key, row, have_seen)));
                 let missing = self.missing(range, rows).into_iter();
                 let gone = missing.map(|key| grown(&key, self.joined(&key, &Row::default(), have_seen)));
                 there.chain(gone).sum::<i64>() + self.context_growth(context)
             }
-            RowsPart::Seen(context) => self.context_growth(context),
+            RowsDelta::Seen(context) => self.context_growth(context),
         }
     }
 
-    fn context_growth(&self, other: &Context) -> i64 {
+    fn context_growth(&self, other: &CausalContext) -> i64 {
         other.bytes().saturating_sub(self.context.bytes()) as i64
     }
 
-    /// Notes changes that put something there, and others that were seen. If that brings new runs, those that are long gone may be forgotten.
-    fn see(&mut self, put: &Context, seen: &Context) -> bool {
+    /// Adds inserted and observed dots to the context. New actors may make a generation stable and trigger
+    /// pruning.
+    fn see(&mut self, put: &CausalContext, seen: &CausalContext) -> bool {
         let actors = self.context.actors();
         let is_put = self.context.join(put);
         let is_seen = self.context.join_after(self.settled, seen);
@@ -329,15 +333,16 @@ impl Rows {
         }
     }
 
-    /// All of it.
-    pub(crate) fn whole(&self) -> RowsPart {
+    /// Returns the full state as a delta.
+    pub(crate) fn whole(&self) -> RowsDelta {
         let range = Range::EVERYTHING;
         let context = self.context.clone();
-        RowsPart::Range { range, rows: self.rows.clone(), context }
+        RowsDelta::Range { range, rows: self.rows.clone(), context }
     }
 
-    /// The rows of these buckets behind a key, as many as fit, but one at least.
-    pub(crate) fn part(&self, buckets: Buckets, after: Option<Key>, bytes_max: usize) -> RowsPart {
+    /// Returns the next chunk of rows in `buckets` after a key: as many as fit in `bytes_max`, but at least
+    /// one.
+    pub(crate) fn part(&self, buckets: Buckets, after: Option<Key>, bytes_max: usize) -> RowsDelta {
         let from = after.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
         let mut rows = BTreeMap::new();
         let mut bytes = 0;
@@ -350,7 +355,7 @@ impl Rows {
             }
             rows.insert(key.clone(), row.clone());
         }
-        RowsPart::Range { range: Range { buckets, after, until }, rows, context: self.context.clone() }
+        RowsDelta::Range { range: Range { buckets, after, until }, rows, context: self.context.clone() }
     }
 }
 

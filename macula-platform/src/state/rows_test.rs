@@ -1,4 +1,4 @@
-//! The laws of joining, `crdts::Orswot` as the oracle, and what changes cost.
+//! Tests of the join laws and of update costs, and a comparison with `crdts::Orswot`.
 
 use std::collections::HashSet;
 
@@ -18,29 +18,29 @@ fn key(number: u32) -> Key {
     number.to_string().into()
 }
 
-fn change(rows: &mut Rows, key: &Key, change: RowChange) -> RowsPart {
+fn change(rows: &mut Rows, key: &Key, change: RowChange) -> RowsDelta {
     rows.change(key, &change, &mut Vec::new());
-    RowsPart::Changed([(key.clone(), change)].into())
+    RowsDelta::Changed([(key.clone(), change)].into())
 }
 
-fn add(rows: &mut Rows, node: u64, key: &Key) -> RowsPart {
+fn add(rows: &mut Rows, node: u64, key: &Key) -> RowsDelta {
     let new = rows.putting(actor(node), key, Leaf::Present);
     change(rows, key, new)
 }
 
-fn remove(rows: &mut Rows, node: u64, key: &Key) -> Option<RowsPart> {
+fn remove(rows: &mut Rows, node: u64, key: &Key) -> Option<RowsDelta> {
     let removal = rows.removing(actor(node), key)?;
     Some(change(rows, key, removal))
 }
 
-/// Replicas after some changes, of which they have told each other some.
+/// Returns three replicas after random updates, of which only some were delivered.
 fn replicas(random: &mut StdRng) -> Vec<Rows> {
     let mut replicas = vec![Rows::default(); 3];
     for _ in 0..random.random_range(0..40) {
         let at = random.random_range(0..3);
         let other = random.random_range(0..3);
         let key = key(random.random_range(0..5));
-        let told = match random.random_range(0..5) {
+        let delta = match random.random_range(0..5) {
             0 | 1 => Some(add(&mut replicas[at], at as u64, &key)),
             2 => remove(&mut replicas[at], at as u64, &key),
             3 => {
@@ -50,8 +50,8 @@ fn replicas(random: &mut StdRng) -> Vec<Rows> {
             }
             _ => Some(replicas[at].whole()),
         };
-        if let Some(told) = told.filter(|_| random.random_bool(0.5)) {
-            replicas[other].join(&told);
+        if let Some(delta) = delta.filter(|_| random.random_bool(0.5)) {
+            replicas[other].join(&delta);
         }
     }
     replicas
@@ -82,15 +82,15 @@ fn joining_is_commutative_associative_idempotent_and_monotonic() {
         assert_same(&joined(&both, c), &joined(a, &joined(b, c)), "associative", seed);
         assert_same(&joined(&both, &both), &both, "idempotent", seed);
         assert_same(&joined(&both, a), &both, "monotonic", seed);
-        let whole = RowsPart::from_bytes(both.whole().to_bytes());
+        let whole = RowsDelta::from_bytes(both.whole().to_bytes());
         assert_eq!(whole, Ok(both.whole()));
-        let RowsPart::Range { rows, context, .. } = both.whole() else { panic!("it is all there is") };
+        let RowsDelta::Range { rows, context, .. } = both.whole() else { panic!("expected a range") };
         assert_same(&Rows::restore(context, rows), &both, "restored", seed);
     }
 }
 
 #[test]
-fn sets_have_the_elements_that_those_of_crdts_have() {
+fn set_matches_crdts_orswot() {
     for seed in 0..100 {
         let random = &mut StdRng::seed_from_u64(seed);
         let mut replicas = vec![(Rows::default(), Orswot::<u32, u64>::new()); 3];
@@ -111,9 +111,9 @@ fn sets_have_the_elements_that_those_of_crdts_have() {
                     set.apply(set.rm(element, context));
                 }
                 _ => {
-                    let (told, told_set) = replicas[other].clone();
-                    replicas[at].0.join(&told.whole());
-                    replicas[at].1.merge(told_set);
+                    let (delta, other_set) = replicas[other].clone();
+                    replicas[at].0.join(&delta.whole());
+                    replicas[at].1.merge(other_set);
                 }
             }
             let (rows, set) = &replicas[at];
@@ -123,7 +123,7 @@ fn sets_have_the_elements_that_those_of_crdts_have() {
     }
 }
 
-/// Takes over range by range while the other one goes on changing and some of its changes get lost.
+/// Pulls chunk by chunk. If `is_busy`, the source keeps changing and some of its deltas are lost.
 fn pull(random: &mut StdRng, to: &mut Rows, from: &mut Rows, is_busy: bool) {
     let seen = from.context().clone();
     let buckets = Buckets::that_differ(to.digests(), from.digests());
@@ -132,23 +132,23 @@ fn pull(random: &mut StdRng, to: &mut Rows, from: &mut Rows, is_busy: bool) {
         let part = from.part(buckets.clone(), after, 2_000);
         for _ in 0..if is_busy { 3 } else { 0 } {
             let key = key(random.random_range(0..200));
-            let told = if random.random() { remove(from, 1, &key) } else { Some(add(from, 1, &key)) };
-            if let Some(told) = told.filter(|_| random.random()) {
-                to.join(&told);
+            let delta = if random.random() { remove(from, 1, &key) } else { Some(add(from, 1, &key)) };
+            if let Some(delta) = delta.filter(|_| random.random()) {
+                to.join(&delta);
             }
         }
-        to.join(&RowsPart::from_bytes(part.to_bytes()).unwrap());
-        let RowsPart::Range { range: Range { until, .. }, .. } = part else { panic!("it is a range") };
+        to.join(&RowsDelta::from_bytes(part.to_bytes()).unwrap());
+        let RowsDelta::Range { range: Range { until, .. }, .. } = part else { panic!("expected a range") };
         after = until;
         if after.is_none() {
             break;
         }
     }
-    to.join(&RowsPart::Seen(seen));
+    to.join(&RowsDelta::Seen(seen));
 }
 
 #[test]
-fn a_takeover_in_pieces_during_changes_neither_loses_nor_brings_back() {
+fn chunked_pull_neither_loses_nor_resurrects_rows() {
     for seed in 0..40 {
         let random = &mut StdRng::seed_from_u64(seed);
         let mut one = Rows::default();
@@ -169,13 +169,16 @@ fn a_takeover_in_pieces_during_changes_neither_loses_nor_brings_back() {
 }
 
 #[test]
-fn a_change_costs_the_same_however_large_the_set_is_and_an_element_what_is_stated() {
+fn update_and_element_costs_match_documentation() {
     let mut rows = Rows::default();
     let grown = measure(|| (0..20_000).for_each(|number| drop(add(&mut rows, 1, &key(number)))));
     let element = grown.bytes_current as usize / 20_000;
     let counted = rows.bytes() / 20_000;
-    assert!((120..260).contains(&element), "{element} bytes an element");
-    assert!((element * 3 / 4..element * 3 / 2).contains(&counted), "{counted} counted, {element} are taken");
+    assert!((120..260).contains(&element), "{element} bytes per element");
+    assert!(
+        (element * 3 / 4..element * 3 / 2).contains(&counted),
+        "estimated {counted}, allocated {element}"
+    );
     let one = measure(|| {
         remove(&mut rows, 2, &key(77));
         add(&mut rows, 2, &key(99_999));

@@ -1,11 +1,11 @@
-//! Sealed registers: each value proves itself by whom it was written, and when.
+//! Sealed registers, whose values carry a proof of their author and time.
 //!
 //! ```text
-//!   value, signed with its time ──▶ keeper ── Proofs: is it so? ──▶ taken in, under the time that the value says
+//!   signed, timestamped value ──▶ replica ── verified by Proofs ──▶ stored under the signed timestamp
 //! ```
 //!
-//! So whoever keeps a value or passes it on can neither change it nor write an old one once more. What the values are is known to those who
-//! write and read them alone. Applications cannot open these objects, and lists do not show them.
+//! A node that stores or forwards a value can neither alter it nor replay an old one as new. The values are
+//! opaque to this module. Applications cannot open these objects, and listings omit them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,46 +16,48 @@ use macula_transport::Transport;
 use tokio::time::timeout;
 
 use super::actor::Actor;
-use super::copies::CopiesId;
-use super::find::Which;
 use super::message::Message;
-use super::object::{Change, Content, Kind, Object, ObjectId, Part as ChangePart};
+use super::object::{Content, Delta, DeltaPayload, Kind, Object, ObjectId};
 use super::register::Register;
-use super::service::{Part, Result, SharedState, StateError};
+use super::search::SearchScope;
+use super::service::{RealmState, Result, SharedState, StateError};
 use super::stamp::Stamp;
 use super::wall_clock::horizon;
+use super::write_acks::WriteId;
 
-/// How long whoever writes a value waits until all keepers have it.
-const KEPT_MAX: Duration = Duration::from_secs(2);
+/// How long a writer waits for all replicas to acknowledge a value.
+const SEAL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// By whom and when a sealed value was written, as it says itself. Of two values, the one that is greater in this order stays.
+/// The signed metadata of a sealed value. Of two values, the one with the greater metadata wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Written {
-    /// When.
+    /// The time of the write.
     pub at: UnixMillis,
-    /// By whom.
+    /// The author.
     pub by: NodeId,
-    /// Tells apart what a node writes at the same time.
+    /// Distinguishes writes by the same node at the same time.
     pub number: u64,
-    /// When the value is over.
+    /// The expiry time, if any.
     pub until: Option<UnixMillis>,
 }
 
-/// Reads what sealed values say of themselves.
+/// Verifies sealed values and extracts their metadata.
 pub trait Proofs: Send + Sync + 'static {
-    /// `None` if nobody who may write this register has signed the value.
+    /// Returns the value's metadata, or `None` unless it was signed by a node that may write this register.
     fn written(&self, realm: &Realm, name: &Name, value: &Bytes) -> Option<Written>;
 
-    /// Is told of values for which [`written`](Self::written) is asked next: it may take less to check them together.
+    /// Announces the values that will be passed to [`written`](Self::written) next, so that they can be
+    /// verified as a batch.
     fn prepare(&self, _values: &[&Bytes]) {}
 
-    /// When the value is over, with all that was ever in its register before, if it says so: it is forgotten some minutes after that.
+    /// Returns the time by which this value and all earlier ones in its register have expired, if the value
+    /// states it. The register is garbage-collected a few minutes after that.
     fn gone_by(&self, _value: &Bytes) -> Option<UnixMillis> {
         None
     }
 }
 
-/// The same proofs, for replicas.
+/// A replica's handle to the [`Proofs`], once they are installed.
 #[derive(Clone, Default)]
 pub(super) struct Sealed(Option<Arc<dyn Proofs>>);
 
@@ -64,7 +66,7 @@ impl Sealed {
         Self(Some(proofs))
     }
 
-    /// When all is over that was ever in a sealed register, if its value says so.
+    /// Returns [`Proofs::gone_by`] for the value of a sealed register.
     pub(super) fn gone_by(&self, object: &Object) -> Option<UnixMillis> {
         match object.content() {
             Content::Register(register) => self.0.as_ref()?.gone_by(register.raw()?),
@@ -79,22 +81,22 @@ impl std::fmt::Debug for Sealed {
     }
 }
 
-/// A sealed value that was found.
+/// A value read from a sealed register.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SealedValue {
-    /// The name of its register.
+    /// The register's name.
     pub name: Name,
-    /// As it was written.
+    /// The value as it was written.
     pub value: Bytes,
-    /// Whether this node has checked its proof, when it took the value in.
+    /// Whether this node has verified the value's proof.
     pub is_proven: bool,
 }
 
 impl Written {
-    fn to_change(self, value: Bytes) -> Change {
+    fn to_change(self, value: Bytes) -> Delta {
         let stamp = Stamp::at(self.at, Actor::new(&self.by, self.number));
         let register = Register::sealed(value, stamp, self.until);
-        Change { life: Stamp::default(), part: ChangePart::Register(register) }
+        Delta { epoch: Stamp::default(), part: DeltaPayload::Register(register) }
     }
 }
 
@@ -103,29 +105,30 @@ fn id(name: &Name) -> ObjectId {
 }
 
 impl<T: Transport> SharedState<T> {
-    /// Has sealed values checked by these proofs. Until then, none is taken in. Call it once, before use.
+    /// Installs the verifier for sealed values. Call this once before use; sealed values from peers are
+    /// rejected until then.
     pub fn with_proofs(&self, proofs: Arc<dyn Proofs>) {
-        for part in self.inner.realms.values() {
-            part.replica.lock().sealed = Sealed::by(proofs.clone());
+        for realm_state in self.inner.realms.values() {
+            realm_state.replica.lock().sealed = Sealed::by(proofs.clone());
         }
-        // A second call changes nothing.
+        // The first verifier stays installed.
         let _ = self.inner.proofs.set(proofs);
     }
 
-    /// Returns whether a sealed value with this time lies too far in the future to be accepted, by this node's clock. A value with a
-    /// correct time replaces it.
+    /// Returns whether a sealed value with this timestamp is too far ahead of this node's clock to be
+    /// accepted. A value with a correct timestamp replaces such a value.
     pub fn is_sealed_ahead(&self, at: UnixMillis) -> bool {
         Stamp::at(at, Actor::default()).is_ahead(horizon(Kind::Sealed, self.inner.now().unix))
     }
 
     /// Returns whether any other node that stores this sealed register is currently reachable.
     pub fn has_other_sealed_replicas(&self, realm: &Realm, name: &Name) -> bool {
-        let Ok(part) = self.part(realm) else { return false };
-        let replica = part.replica.lock();
-        replica.keepers.others(id(name).shard()).iter().any(|node| replica.keepers.is_there(node))
+        let Ok(realm_state) = self.realm_state(realm) else { return false };
+        let replica = realm_state.replica.lock();
+        replica.placement.others(id(name).shard()).iter().any(|node| replica.placement.is_live(node))
     }
 
-    /// Whether a message brings no sealed value that is not proven.
+    /// Returns `false` if the message carries a sealed value without a valid proof.
     pub(super) fn is_proven(&self, realm: &Realm, message: &Message) -> bool {
         let (Message::Changed { id, change, .. }
         | Message::Whole { id, change, .. }
@@ -136,71 +139,78 @@ impl<T: Transport> SharedState<T> {
         if id.kind != Kind::Sealed {
             return true;
         }
-        let ChangePart::Register(register) = &change.part else { return false };
+        let DeltaPayload::Register(register) = &change.part else { return false };
         let Some(value) = register.raw() else {
-            // Whoever has nothing asks with that.
+            // A node without a value sends the empty state to request one.
             return *change == Object::new(id.kind).whole();
         };
         let written = self.inner.proofs.get().and_then(|proofs| proofs.written(realm, &id.name, value));
         written.is_some_and(|written| *change == written.to_change(value.clone()))
     }
 
-    /// Writes a value that proves itself, unless a later one is there. Returns how many nodes keep it: all that are there, or fewer if one does
-    /// not answer in time.
+    /// Writes a sealed value, unless the register has a later one.
+    ///
+    /// Returns the number of replicas that have stored it: all live ones, or fewer if some did not
+    /// acknowledge in time.
     ///
     /// # Errors
-    /// [`StateError::NotInRealm`], [`StateError::Edit`]: there is no room for it. [`StateError::Copies`]: only this node has it, and others get it
-    /// once they can be reached. [`StateError::Unsaved`]: there are no others, and this node's disk does not take it.
+    /// - [`StateError::NotInRealm`] if this node is not in the realm.
+    /// - [`StateError::Edit`] if the memory limit is reached.
+    /// - [`StateError::Copies`] if only this node has the value. The replicas get it once they are reachable.
+    /// - [`StateError::Unsaved`] if there are no other replicas and the local disk write fails.
     pub async fn seal(&self, realm: &Realm, name: &Name, value: Bytes, written: Written) -> Result<usize> {
-        let part = self.part(realm)?;
-        self.meet(realm, part);
+        let realm_state = self.realm_state(realm)?;
+        self.update_placement(realm, realm_state);
         let id = id(name);
-        let made = part.replica.lock().put(self.inner.now(), &id, &written.to_change(value))?;
-        part.tell_watchers();
+        let made = realm_state.replica.lock().put(self.inner.now(), &id, &written.to_change(value))?;
+        realm_state.notify_watchers();
         self.inner.to_send.notify_one();
         self.inner.to_save.notify_one();
         let saved = async {
             if !self.inner.store.is_durable() {
                 return Ok(());
             }
-            let slow = || StateError::Unsaved(format!("the disk has not answered for {KEPT_MAX:?}").into());
-            timeout(KEPT_MAX, part.until_saved(made.save)).await.unwrap_or_else(|_| Err(slow()))
+            let slow = || {
+                StateError::Unsaved(format!("the disk write did not finish within {SEAL_TIMEOUT:?}").into())
+            };
+            timeout(SEAL_TIMEOUT, realm_state.until_saved(made.save)).await.unwrap_or_else(|_| Err(slow()))
         };
         let copied = async {
             match made.copies {
-                Some(copies) => part.until_copied(copies).await,
+                Some(copies) => realm_state.until_copied(copies).await,
                 None => (0, 0),
             }
         };
         let (saved, (copies, others)) = tokio::join!(saved, copied);
-        let is_mine = others == 0 || part.replica.lock().keepers.is_mine(id.shard());
+        let is_mine = others == 0 || realm_state.replica.lock().placement.is_mine(id.shard());
         match (copies + usize::from(saved.is_ok() && is_mine), saved) {
             (0, Err(unsaved)) if others == 0 => Err(unsaved),
-            (0, _) => Err(StateError::Copies { copies: 0, wanted: others, waited: KEPT_MAX }),
-            (kept, _) => Ok(kept),
+            (0, _) => Err(StateError::Copies { copies: 0, wanted: others, waited: SEAL_TIMEOUT }),
+            (replicas, _) => Ok(replicas),
         }
     }
 
-    /// The value of a register, also if its time is over; and whether this is what the mesh knows, as far as can be told.
+    /// Returns a register's value, even if it has expired, and whether this node has caught up with its
+    /// replicas.
     ///
     /// # Errors
     /// [`StateError::NotInRealm`].
     pub async fn sealed(&self, realm: &Realm, name: &Name) -> Result<(Option<SealedValue>, bool)> {
         let id = id(name);
         let object = self.open_any(realm, id.clone()).await?;
-        let replica = self.part(realm)?.replica.lock();
-        let value = match replica.get(&id).map(|holding| holding.object.content()) {
+        let replica = self.realm_state(realm)?.replica.lock();
+        let value = match replica.get(&id).map(|entry| entry.object.content()) {
             Some(Content::Register(register)) => register.raw().cloned(),
             _ => None,
         };
-        let is_known = replica.is_known(&id);
+        let is_caught_up = replica.is_caught_up(&id);
         drop((replica, object));
         let found = |value| SealedValue { name: name.clone(), value, is_proven: true };
-        Ok((value.map(found), is_known))
+        Ok((value.map(found), is_caught_up))
     }
 
-    /// The values of all registers of which the names begin so, those that are over only if `with_over`; and of how many parts of the realm
-    /// there is no full answer.
+    /// Returns the values of all registers whose names start with `prefix`, and the number of shards with
+    /// incomplete results. Expired values are included only if `with_expired` is set.
     ///
     /// # Errors
     /// [`StateError::NotInRealm`].
@@ -208,10 +218,10 @@ impl<T: Transport> SharedState<T> {
         &self,
         realm: &Realm,
         prefix: &str,
-        with_over: bool,
+        with_expired: bool,
     ) -> Result<(Vec<SealedValue>, usize)> {
-        let which = if with_over { Which::SealedAndOver } else { Which::Sealed };
-        let found = self.list(realm, prefix, usize::MAX, which).await?;
+        let scope = if with_expired { SearchScope::SealedWithExpired } else { SearchScope::Sealed };
+        let found = self.list(realm, prefix, usize::MAX, scope).await?;
         let failed = found.iter().filter(|shard| !shard.is_complete).count();
         let values = found.into_iter().flat_map(|shard| {
             let value = move |object: Option<Object>| match object?.content() {
@@ -226,14 +236,15 @@ impl<T: Transport> SharedState<T> {
     }
 }
 
-impl Part {
-    /// Waits until all other keepers have a change. Returns how many have it, and how many are there.
-    async fn until_copied(&self, id: CopiesId) -> (usize, usize) {
-        let mut heard = self.heard.subscribe();
+impl RealmState {
+    /// Waits for all other replicas to acknowledge an update. Returns how many did, and how many were
+    /// expected to.
+    async fn until_copied(&self, id: WriteId) -> (usize, usize) {
+        let mut activity = self.activity.subscribe();
         let copies = || self.replica.lock().copies(id);
         let is_open = |(copies, possible)| copies < possible;
-        let over = async { while is_open(copies()) && heard.changed().await.is_ok() {} };
-        let _ = timeout(KEPT_MAX, over).await;
+        let over = async { while is_open(copies()) && activity.changed().await.is_ok() {} };
+        let _ = timeout(SEAL_TIMEOUT, over).await;
         let copies = copies();
         self.replica.lock().forget_copies(id);
         copies

@@ -1,4 +1,4 @@
-//! Shared state as a node has it: a [`Replica`] for each realm, its disk, and the way to others.
+//! The shared state service, which connects one [`Replica`] per realm to the disk and the transport.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering::Relaxed};
@@ -14,47 +14,48 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::edit::{Edit, EditError, View, contains, exists, view};
 use super::handover::{Handover, HandoverCause, HandoverError};
-use super::intake::HeldBack;
-use super::keepers::{KEEPERS, Keeper};
-use super::listing::Questions;
+use super::inbound::VerificationBatch;
+use super::listing::SearchRequests;
 use super::metrics::StateMetrics;
 use super::object::{Content, Kind, ObjectId};
-use super::replica::{Made, Now, Replica};
-use super::saving::{Progress, Saving};
+use super::outbound::PeerLink;
+use super::persistence::{Progress, Saving};
+use super::placement::{REPLICATION_FACTOR, ReplicaNode};
+use super::replica::{LocalWrite, Now, Replica};
 use super::sealed::Proofs;
-use super::sending::Line;
 use super::store::StateStore;
 
-/// How long opening an object waits for its keepers.
-const KEEPERS_MAX: Duration = Duration::from_secs(2);
+/// How long opening an object waits for its replicas.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long a change may take to get to the disks of keepers.
-const COPIED_MAX: Duration = Duration::from_secs(10);
+/// How long a write waits for acknowledgements from replicas.
+const ACK_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Who keeps shared state, as somebody knows who watches over the nodes.
+/// The membership information that shared state needs.
 pub trait StatePeers: Send + Sync + 'static {
-    /// The living nodes that keep shared state of a realm, with this one if it does; each with a number that is another one after a restart.
-    fn keepers(&self, realm: &Realm) -> Vec<(Keeper, u64)>;
+    /// Returns the live nodes that replicate a realm's shared state, including this one if it does. Each
+    /// comes with a number that changes when the node restarts.
+    fn keepers(&self, realm: &Realm) -> Vec<(ReplicaNode, u64)>;
 
-    /// Returns the nodes that kept shared state of a realm and have failed, as opposed to leaving in order.
+    /// Returns the replica nodes of a realm that have failed, as opposed to leaving gracefully.
     fn failed_keepers(&self, _realm: &Realm) -> Vec<NodeId> {
         Vec::new()
     }
 }
 
-/// What shared state is injected with.
+/// The dependencies of [`SharedState`].
 pub struct StateEnvironment<T> {
-    /// The way to other nodes.
+    /// The transport for messages to other nodes.
     pub transport: T,
-    /// Where it is kept.
+    /// The local storage.
     pub store: StateStore,
-    /// Who is around.
+    /// The source of membership information.
     pub peers: Arc<dyn StatePeers>,
-    /// Time.
+    /// The monotonic and wall clocks.
     pub clock: Arc<dyn Clock>,
-    /// Who may do what.
+    /// The access policy.
     pub gate: Arc<dyn Gate>,
-    /// Where all chance comes from: another one at each start of a node.
+    /// Seed for all randomness. It must be different at each start of the node.
     pub seed: u64,
 }
 
@@ -62,7 +63,7 @@ pub struct StateEnvironment<T> {
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct StateConfig {
-    /// How many bytes the objects of a realm may take in memory.
+    /// Maximum memory size of the objects of one realm, in bytes. Defaults to 256 MiB.
     pub memory_max: usize,
 }
 
@@ -72,53 +73,53 @@ impl Default for StateConfig {
     }
 }
 
-/// Why shared state could not be changed or read.
+/// An error from reading or modifying shared state.
 #[derive(Debug, Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum StateError {
     /// This node is not in the realm.
     #[error("this node is not in realm `{0}`")]
     NotInRealm(Realm),
-    /// Policy says no. Nothing has changed.
+    /// The policy denied access. Nothing was changed.
     #[error(transparent)]
     Forbidden(#[from] Forbidden),
-    /// The change breaks a rule. Nothing has changed.
+    /// The edit was rejected. Nothing was changed.
     #[error(transparent)]
     Edit(#[from] EditError),
-    /// The change is made, and other nodes get it, but it is not on this node's disk.
-    #[error("the change is made, but not on this node's disk yet: {0}")]
+    /// The change was applied and is being replicated, but is not on this node's disk.
+    #[error("the change was applied, but is not on this node's disk yet: {0}")]
     Unsaved(Arc<str>),
     /// More copies were requested than the object can have. Nothing has changed.
-    #[error("nothing has changed: {wanted} other nodes were to keep a copy, and {}", too_few(*possible))]
+    #[error("nothing has changed: {wanted} copies on other nodes were requested, but {}", too_few(*possible))]
     TooFewKeepers {
-        /// How many copies there can be.
+        /// Number of other durable replicas.
         possible: usize,
-        /// How many were wanted.
+        /// Number of copies requested.
         wanted: usize,
     },
-    /// The change is made, and on fewer disks than wanted.
-    #[error("the change is made, but only {copies} of {wanted} keepers have it on their disks")]
+    /// The change was applied, but fewer replicas than requested have persisted it.
+    #[error("the change was applied, but only {copies} of {wanted} replicas have persisted it")]
     Copies {
-        /// How many have it.
+        /// Number of replicas that acknowledged the change.
         copies: usize,
-        /// How many were to have it.
+        /// Number of acknowledgements required.
         wanted: usize,
-        /// How long they were given at most.
+        /// The timeout that applied.
         waited: Duration,
     },
 }
 
 fn too_few(possible: usize) -> String {
     match possible {
-        0 => "none that can be reached keeps shared state on a disk (`state.keep`, `node.data_dir`)".into(),
-        _ if possible + 1 == KEEPERS => format!("never more than {possible} do"),
-        _ => format!("only {possible} can"),
+        0 => "no other reachable node stores shared state on disk (`state.keep`, `node.data_dir`)".into(),
+        _ if possible + 1 == REPLICATION_FACTOR => format!("at most {possible} are possible"),
+        _ => format!("only {possible} can be stored"),
     }
 }
 
 pub(super) type Result<T> = std::result::Result<T, StateError>;
 
-/// Shared state on one node. Clones are the same.
+/// The shared state service of one node. Clones are handles to the same service.
 pub struct SharedState<T: Transport> {
     pub(super) inner: Arc<Inner<T>>,
 }
@@ -135,45 +136,45 @@ pub(super) struct Inner<T> {
     pub(super) peers: Arc<dyn StatePeers>,
     clock: Arc<dyn Clock>,
     pub(super) gate: Arc<dyn Gate>,
-    pub(super) realms: BTreeMap<Realm, Part>,
+    pub(super) realms: BTreeMap<Realm, RealmState>,
     pub(super) bytes_max: usize,
     pub(super) metrics: StateMetrics,
     pub(super) under_replicated: Gauge,
     pub(super) events: Events,
-    /// There is something to be sent, and something to be written.
+    /// Wake the sending task and the persistence task, respectively.
     pub(super) to_send: Notify,
     pub(super) to_save: Notify,
-    pub(super) lines: Mutex<BTreeMap<NodeId, Line>>,
-    /// Only the task that saves locks it.
+    pub(super) links: Mutex<BTreeMap<NodeId, PeerLink>>,
+    /// Locked only by the persistence task.
     pub(super) saving: tokio::sync::Mutex<Saving>,
-    pub(super) questions: Questions,
+    pub(super) requests: SearchRequests,
     pub(super) proofs: OnceLock<Arc<dyn Proofs>>,
-    pub(super) held_back: Mutex<HeldBack>,
+    pub(super) verification_batch: Mutex<VerificationBatch>,
     is_leaving: AtomicBool,
 }
 
 /// The shared state of one realm.
-pub(super) struct Part {
+pub(super) struct RealmState {
     pub(super) replica: Mutex<Replica>,
     pub(super) watched: Mutex<BTreeMap<ObjectId, watch::Sender<()>>>,
-    /// Grows whenever another node has said something, or time went by: for those who wait for an answer.
-    pub(super) heard: watch::Sender<u64>,
+    /// Incremented on each incoming message and each tick, to wake tasks that are waiting for a reply.
+    pub(super) activity: watch::Sender<u64>,
     pub(super) saved: watch::Sender<Progress>,
-    /// What was on the disk is here.
-    pub(super) is_read: AtomicBool,
-    /// Of each keeper, the number that tells its runs apart.
+    /// Whether the realm has been loaded from the disk.
+    pub(super) is_loaded: AtomicBool,
+    /// The last known incarnation number of each replica node.
     runs: Mutex<BTreeMap<NodeId, u64>>,
-    /// How many seconds there have been objects here, and nobody who keeps any.
-    pub(super) unkept: AtomicU32,
-    /// The number of failed keepers, counted while there are too few others to replace them.
-    pub(super) failed_keepers: AtomicUsize,
-    /// For how many seconds some objects have had too few replicas.
+    /// Seconds for which this node has had objects while no replica node was reachable.
+    pub(super) unreplicated_seconds: AtomicU32,
+    /// Number of failed replica nodes. Only counted while too few others remain to replace them.
+    pub(super) failed_replicas: AtomicUsize,
+    /// Seconds for which some objects have been under-replicated.
     pub(super) under_replicated: AtomicU32,
 }
 
 impl<T: Transport> SharedState<T> {
-    /// For these realms, with what the store has of them. What cannot be read is tried again later. Nothing is sent or written before
-    /// [`run`](Self::run).
+    /// Creates the service and loads `realms` from the store. If loading fails, it is retried later. Nothing
+    /// is sent or written until [`run`](Self::run) is called.
     pub fn new(
         environment: StateEnvironment<T>,
         realms: impl IntoIterator<Item = Realm>,
@@ -181,26 +182,26 @@ impl<T: Transport> SharedState<T> {
     ) -> Self {
         let StateEnvironment { transport, store, peers, clock, gate, seed } = environment;
         let me = transport.local().id;
-        let mut parts = BTreeMap::new();
+        let mut realm_states = BTreeMap::new();
         for (number, realm) in realms.into_iter().enumerate() {
             let replica =
                 Replica::new(me, realm.clone(), config.memory_max, seed.wrapping_add(number as u64));
-            let part = Part {
+            let realm_state = RealmState {
                 replica: Mutex::new(replica),
                 watched: Mutex::default(),
-                heard: watch::Sender::new(0),
+                activity: watch::Sender::new(0),
                 saved: watch::Sender::default(),
-                is_read: AtomicBool::default(),
+                is_loaded: AtomicBool::default(),
                 runs: Mutex::default(),
-                unkept: AtomicU32::default(),
-                failed_keepers: AtomicUsize::default(),
+                unreplicated_seconds: AtomicU32::default(),
+                failed_replicas: AtomicUsize::default(),
                 under_replicated: AtomicU32::default(),
             };
             match store.load(&realm) {
-                Ok(loaded) => part.restore(loaded),
-                Err(cause) => tracing::error!(%cause, %realm, "shared state cannot be read yet"),
+                Ok(loaded) => realm_state.restore(loaded),
+                Err(cause) => tracing::error!(%cause, %realm, "failed to load shared state; will retry"),
             }
-            parts.insert(realm, part);
+            realm_states.insert(realm, realm_state);
         }
         let inner = Inner {
             transport,
@@ -208,43 +209,45 @@ impl<T: Transport> SharedState<T> {
             peers,
             clock,
             gate,
-            realms: parts,
+            realms: realm_states,
             bytes_max: config.memory_max,
             metrics: StateMetrics::default(),
             under_replicated: Gauge::default(),
             events: Events::default(),
             to_send: Notify::new(),
             to_save: Notify::new(),
-            lines: Mutex::default(),
+            links: Mutex::default(),
             saving: tokio::sync::Mutex::default(),
-            questions: Questions::default(),
+            requests: SearchRequests::default(),
             proofs: OnceLock::new(),
-            held_back: Mutex::default(),
+            verification_batch: Mutex::default(),
             is_leaving: AtomicBool::default(),
         };
         Self { inner: Arc::new(inner) }
     }
 
-    /// What it does, in numbers.
+    /// Returns the service's metrics.
     pub fn metrics(&self) -> &StateMetrics {
         &self.inner.metrics
     }
 
-    /// What happens to it.
+    /// Returns the service's event source.
     pub fn events(&self) -> &Events {
         &self.inner.events
     }
 
-    pub(super) fn part(&self, realm: &Realm) -> Result<&Part> {
+    pub(super) fn realm_state(&self, realm: &Realm) -> Result<&RealmState> {
         self.inner.realms.get(realm).ok_or_else(|| StateError::NotInRealm(realm.clone()))
     }
 
-    /// Opens an object: its changes come here for as long as this is held. There need not be one; then it is empty.
+    /// Opens an object, and receives its updates for as long as the handle exists. An object that does not
+    /// exist yet is empty.
     ///
-    /// Returns once it has what the keepers know of it, and after two seconds with what there is, if they cannot be reached.
+    /// Waits until this node has caught up with the object's replicas. If they are unreachable, it returns
+    /// after two seconds with the local state.
     ///
     /// # Errors
-    /// [`StateError::NotInRealm`], [`StateError::Forbidden`]; [`StateError::Edit`] for a kind that is not for applications.
+    /// [`StateError::NotInRealm`], [`StateError::Forbidden`], or [`StateError::Edit`] for [`Kind::Sealed`].
     pub async fn open(&self, realm: &Realm, id: ObjectId) -> Result<SharedObject<T>> {
         if id.kind == Kind::Sealed {
             return Err(EditError::Kind(id.kind).into());
@@ -255,51 +258,55 @@ impl<T: Transport> SharedState<T> {
     }
 
     pub(super) async fn open_any(&self, realm: &Realm, id: ObjectId) -> Result<SharedObject<T>> {
-        let part = self.part(realm)?;
-        let mut heard = part.heard.subscribe();
-        self.meet(realm, part);
-        part.replica.lock().open(self.inner.now(), &id);
+        let realm_state = self.realm_state(realm)?;
+        let mut activity = realm_state.activity.subscribe();
+        self.update_placement(realm, realm_state);
+        realm_state.replica.lock().open(self.inner.now(), &id);
         let object =
             SharedObject { state: self.clone(), realm: realm.clone(), id, permit: Permit::default() };
         self.inner.to_send.notify_one();
-        let known =
-            async { while !part.replica.lock().is_known(&object.id) && heard.changed().await.is_ok() {} };
-        let _ = timeout(KEEPERS_MAX, known).await;
+        let known = async {
+            while !realm_state.replica.lock().is_caught_up(&object.id) && activity.changed().await.is_ok() {}
+        };
+        let _ = timeout(OPEN_TIMEOUT, known).await;
         Ok(object)
     }
 
-    /// A node is gone, or what was sent to it may be lost.
+    /// Reports that a node is gone, or that messages sent to it may have been lost.
     pub fn lost(&self, node: &NodeId) {
-        for part in self.inner.realms.values() {
-            part.replica.lock().lost(self.inner.now(), node);
+        for realm_state in self.inner.realms.values() {
+            realm_state.replica.lock().lost(self.inner.now(), node);
         }
         self.inner.to_send.notify_one();
     }
 
-    /// Copies this node's objects to the nodes that will be their replicas without it, and waits at most `within` until they are on
-    /// those disks. Call it before the node leaves its mesh, while [`run`](Self::run) is running.
+    /// Copies this node's objects to the nodes that will replace it as their replicas, and waits up to
+    /// `within` for them to be persisted. Call this before leaving the mesh, while [`run`](Self::run) is
+    /// active.
     ///
-    /// From then on, other departing nodes do not choose this one as a successor, until [`end_handover`](Self::end_handover).
+    /// Other departing nodes do not choose this node as a successor until
+    /// [`end_handover`](Self::end_handover) is called.
     ///
     /// # Errors
-    /// [`HandoverError`] if some objects were not confirmed by any other node. They stay in this node's store.
+    /// [`HandoverError`] if some objects were not confirmed by any other node. They stay in this node's
+    /// store.
     pub async fn hand_over(&self, within: Duration) -> std::result::Result<(), HandoverError> {
         let deadline = Instant::now() + within;
-        for (realm, part) in &self.inner.realms {
-            self.meet(realm, part);
-            part.replica.lock().begin_handover(self.inner.now());
+        for (realm, realm_state) in &self.inner.realms {
+            self.update_placement(realm, realm_state);
+            realm_state.replica.lock().begin_handover(self.inner.now());
         }
         self.inner.to_send.notify_one();
         let mut failure: Option<HandoverError> = None;
-        for (realm, part) in &self.inner.realms {
-            let mut heard = part.heard.subscribe();
-            let is_done = || part.replica.lock().handover.as_ref().is_none_or(Handover::is_done);
-            let done = async { while !is_done() && heard.changed().await.is_ok() {} };
-            // The outcome reports a timeout.
+        for (realm, realm_state) in &self.inner.realms {
+            let mut activity = realm_state.activity.subscribe();
+            let is_done = || realm_state.replica.lock().handover.as_ref().is_none_or(Handover::is_done);
+            let done = async { while !is_done() && activity.changed().await.is_ok() {} };
+            // A timeout is reported through the outcome below.
             let _ = timeout_at(deadline, done).await;
-            let outcome = part.replica.lock().handover.as_ref().map(Handover::outcome);
+            let outcome = realm_state.replica.lock().handover.as_ref().map(Handover::outcome);
             let Some(Err(mut error)) = outcome else { continue };
-            if error.cause == HandoverCause::NoSuccessor && self.failed_keepers(realm) > 0 {
+            if error.cause == HandoverCause::NoSuccessor && self.failed_replicas(realm) > 0 {
                 error.cause = HandoverCause::Unreachable;
             }
             if let Some(earlier) = failure {
@@ -313,37 +320,38 @@ impl<T: Transport> SharedState<T> {
 
     /// Resumes normal operation after [`hand_over`](Self::hand_over), for a node that keeps running.
     pub fn end_handover(&self) {
-        for part in self.inner.realms.values() {
-            part.replica.lock().handover = None;
+        for realm_state in self.inner.realms.values() {
+            realm_state.replica.lock().handover = None;
         }
     }
 
-    /// This node is about to say goodbye to the mesh, and then knows nobody any more. Until it ends, it tells the nodes that keep shared state
-    /// now what changes.
+    /// Freezes the replica placement before this node leaves the mesh and loses its membership view. Until it
+    /// stops, the node keeps sending updates to the current replicas.
     pub fn say_goodbye(&self) {
         self.inner.is_leaving.store(true, Relaxed);
     }
 
-    /// Takes note of who keeps shared state: this node may just have joined them.
-    pub(super) fn meet(&self, realm: &Realm, part: &Part) {
+    /// Refreshes the replica placement from membership, which may have changed since the last tick.
+    pub(super) fn update_placement(&self, realm: &Realm, realm_state: &RealmState) {
         if !self.inner.is_leaving.load(Relaxed) {
-            let keepers = part.note_runs(self.inner.now(), self.keepers(realm));
-            part.replica.lock().meet(self.inner.now(), &keepers);
+            let replica_nodes = realm_state.note_runs(self.inner.now(), self.replica_nodes(realm));
+            realm_state.replica.lock().update_placement(self.inner.now(), &replica_nodes);
         }
     }
 
-    /// Does what is due, about once a second.
+    /// Runs the periodic work. Called about once a second.
     pub(super) fn tick(&self) {
         if self.inner.is_leaving.load(Relaxed) {
             return;
         }
-        for (realm, part) in &self.inner.realms {
-            let keepers = part.note_runs(self.inner.now(), self.keepers(realm));
-            let failed = if keepers.len() < KEEPERS { self.failed_keepers(realm) } else { 0 };
-            part.failed_keepers.store(failed, Relaxed);
-            part.replica.lock().tick(self.inner.now(), &keepers);
-            part.tell_watchers();
-            part.heard.send_modify(|heard| *heard += 1);
+        for (realm, realm_state) in &self.inner.realms {
+            let replica_nodes = realm_state.note_runs(self.inner.now(), self.replica_nodes(realm));
+            let failed =
+                if replica_nodes.len() < REPLICATION_FACTOR { self.failed_replicas(realm) } else { 0 };
+            realm_state.failed_replicas.store(failed, Relaxed);
+            realm_state.replica.lock().tick(self.inner.now(), &replica_nodes);
+            realm_state.notify_watchers();
+            realm_state.activity.send_modify(|activity| *activity += 1);
         }
         self.note_status();
         self.inner.to_send.notify_one();
@@ -357,20 +365,21 @@ impl<T: Transport> Inner<T> {
     }
 }
 
-impl Part {
-    /// Who was restarted has forgotten what it was told, even if no connection was lost with it.
-    fn note_runs(&self, now: Now, around: Vec<(Keeper, u64)>) -> Vec<Keeper> {
-        let runs = around.iter().map(|(keeper, run)| (keeper.node, *run)).collect();
+impl RealmState {
+    /// Treats restarted nodes as lost, since they have forgotten their subscriptions even if no connection
+    /// was closed. Returns the nodes without their incarnation numbers.
+    fn note_runs(&self, now: Now, members: Vec<(ReplicaNode, u64)>) -> Vec<ReplicaNode> {
+        let runs = members.iter().map(|(replica_node, run)| (replica_node.node, *run)).collect();
         let before = std::mem::replace(&mut *self.runs.lock(), runs);
-        for (Keeper { node, .. }, run) in &around {
+        for (ReplicaNode { node, .. }, run) in &members {
             if before.get(node).is_some_and(|before| before != run) {
                 self.replica.lock().lost(now, node);
             }
         }
-        around.into_iter().map(|(keeper, _)| keeper).collect()
+        members.into_iter().map(|(replica_node, _)| replica_node).collect()
     }
 
-    pub(super) fn tell_watchers(&self) {
+    pub(super) fn notify_watchers(&self) {
         let changed = self.replica.lock().take_changed();
         if changed.is_empty() {
             return;
@@ -389,18 +398,18 @@ impl Part {
     }
 }
 
-/// An object that is open on this node.
+/// A handle to an open shared object.
 pub struct SharedObject<T: Transport> {
     state: SharedState<T>,
     realm: Realm,
     id: ObjectId,
-    /// That this node may change it.
+    /// The cached permission to modify the object.
     permit: Permit,
 }
 
 impl<T: Transport> Clone for SharedObject<T> {
     fn clone(&self) -> Self {
-        self.part().replica.lock().open(self.state.inner.now(), &self.id);
+        self.realm_state().replica.lock().open(self.state.inner.now(), &self.id);
         let Self { state, realm, id, .. } = self;
         Self { state: state.clone(), realm: realm.clone(), id: id.clone(), permit: Permit::default() }
     }
@@ -408,9 +417,9 @@ impl<T: Transport> Clone for SharedObject<T> {
 
 impl<T: Transport> Drop for SharedObject<T> {
     fn drop(&mut self) {
-        let part = self.part();
-        part.replica.lock().close(&self.id);
-        let mut watched = part.watched.lock();
+        let realm_state = self.realm_state();
+        realm_state.replica.lock().close(&self.id);
+        let mut watched = realm_state.watched.lock();
         if watched.get(&self.id).is_some_and(|watcher| watcher.receiver_count() == 0) {
             watched.remove(&self.id);
         }
@@ -418,28 +427,33 @@ impl<T: Transport> Drop for SharedObject<T> {
 }
 
 impl<T: Transport> SharedObject<T> {
-    fn part(&self) -> &Part {
-        self.state.part(&self.realm).expect("it was opened in this realm")
+    fn realm_state(&self) -> &RealmState {
+        self.state.realm_state(&self.realm).expect("the realm was checked when the object was opened")
     }
 
-    /// Its name and kind.
+    /// Returns the object's name and kind.
     pub const fn id(&self) -> &ObjectId {
         &self.id
     }
 
-    /// Changes it. Returns when the change is on this node's disk, and on those of so many other keepers, at most four; 0: their copies come soon.
+    /// Applies an edit, and waits until it is on this node's disk and on those of `copies` other replicas.
+    ///
+    /// `copies` can be at most four. With 0, replication continues in the background.
     ///
     /// # Errors
-    /// [`StateError::Edit`], [`StateError::TooFewKeepers`]: nothing has changed. Else it has, and [`StateError::Unsaved`] or
-    /// [`StateError::Copies`] say on which disks it is not.
+    /// After [`StateError::Edit`] or [`StateError::TooFewKeepers`], nothing was changed. After
+    /// [`StateError::Unsaved`] or [`StateError::Copies`], the edit was applied but is not yet as durable as
+    /// requested.
     pub async fn edit(&self, edit: Edit, copies: usize) -> Result<()> {
         self.change(copies, |replica, now| Ok(replica.edit(now, &self.id, edit, copies > 0)?)).await
     }
 
-    /// Deletes it, for all nodes. What others change without knowing of that is deleted, too. It can be used again, and is empty.
+    /// Deletes the object on all nodes, including any concurrent updates. It is empty afterwards and can be
+    /// used again.
     ///
     /// # Errors
-    /// [`StateError::TooFewKeepers`]: nothing has changed. [`StateError::Unsaved`], [`StateError::Copies`].
+    /// [`StateError::TooFewKeepers`], [`StateError::Unsaved`] or [`StateError::Copies`], as for
+    /// [`edit`](Self::edit).
     pub async fn delete(&self, copies: usize) -> Result<()> {
         self.change(copies, |replica, now| Ok(replica.delete(now, &self.id, copies > 0))).await
     }
@@ -447,33 +461,33 @@ impl<T: Transport> SharedObject<T> {
     async fn change(
         &self,
         copies: usize,
-        change: impl FnOnce(&mut Replica, Now) -> Result<Made>,
+        change: impl FnOnce(&mut Replica, Now) -> Result<LocalWrite>,
     ) -> Result<()> {
         self.permit.check(&*self.state.inner.gate, || self.state.may_change(&self.realm, &self.id))?;
         if copies > 0 {
-            self.state.meet(&self.realm, self.part());
+            self.state.update_placement(&self.realm, self.realm_state());
         }
         let made = {
-            let mut replica = self.part().replica.lock();
+            let mut replica = self.realm_state().replica.lock();
             let possible = replica.copies_max(&self.id);
             if copies > possible {
                 return Err(StateError::TooFewKeepers { possible, wanted: copies });
             }
             change(&mut replica, self.state.inner.now())?
         };
-        self.until_kept(made, copies).await
+        self.until_durable(made, copies).await
     }
 
-    async fn until_kept(&self, made: Made, wanted: usize) -> Result<()> {
+    async fn until_durable(&self, made: LocalWrite, wanted: usize) -> Result<()> {
         let inner = &self.state.inner;
-        let part = self.part();
-        let copies = made.copies.map(|id| Copying { part, id });
+        let realm_state = self.realm_state();
+        let copies = made.copies.map(|id| AckGuard { realm_state, id });
         inner.metrics.made.inc();
-        part.tell_watchers();
+        realm_state.notify_watchers();
         inner.to_send.notify_one();
         inner.to_save.notify_one();
         if inner.store.is_durable() {
-            part.until_saved(made.save).await?;
+            realm_state.until_saved(made.save).await?;
         }
         match copies {
             Some(copies) => copies.until(wanted).await,
@@ -481,61 +495,62 @@ impl<T: Transport> SharedObject<T> {
         }
     }
 
-    /// What is in it, as this node knows it; of a map, what is at the end of a way through its fields, if one is given.
-    pub fn view(&self, way: &[(String, Kind)]) -> View {
+    /// Returns the local content of the object, or of the nested map field at `path` if that is not empty.
+    pub fn view(&self, path: &[(String, Kind)]) -> View {
         let kind = self.id.kind;
         let unix = self.state.inner.clock.unix();
-        let replica = self.part().replica.lock();
+        let replica = self.realm_state().replica.lock();
         match replica.get(&self.id) {
-            Some(holding) => view(holding.object.content(), kind, way, unix),
-            None => view(&Content::empty(kind), kind, way, unix),
+            Some(entry) => view(entry.object.content(), kind, path, unix),
+            None => view(&Content::empty(kind), kind, path, unix),
         }
     }
 
-    /// Whether a set has an element: the object, or what is at the end of a way through the fields of a map.
-    pub fn contains(&self, way: &[(String, Kind)], element: &[u8]) -> bool {
-        let replica = self.part().replica.lock();
-        let content = replica.get(&self.id).map(|holding| holding.object.content());
-        matches!(content, Some(Content::Rows(rows)) if contains(rows, way, element))
+    /// Returns whether a set contains `element`. The set is the object itself, or the nested map field at
+    /// `path`.
+    pub fn contains(&self, path: &[(String, Kind)], element: &[u8]) -> bool {
+        let replica = self.realm_state().replica.lock();
+        let content = replica.get(&self.id).map(|entry| entry.object.content());
+        matches!(content, Some(Content::Rows(rows)) if contains(rows, path, element))
     }
 
-    /// Whether there is anything: in the object, or at the end of a way through the fields of a map.
-    pub fn exists(&self, way: &[(String, Kind)]) -> bool {
+    /// Returns whether the object, or the nested map field at `path`, has any content.
+    pub fn exists(&self, path: &[(String, Kind)]) -> bool {
         let unix = self.state.inner.clock.unix();
-        let replica = self.part().replica.lock();
-        let object = replica.get(&self.id).map(|holding| &holding.object);
-        object.is_some_and(|object| object.over_for(unix).is_none() && exists(object.content(), way))
+        let replica = self.realm_state().replica.lock();
+        let object = replica.get(&self.id).map(|entry| &entry.object);
+        object.is_some_and(|object| object.expired_for(unix).is_none() && exists(object.content(), path))
     }
 
-    /// Is told when something has changed, here or elsewhere.
+    /// Returns a receiver that is notified of each local or remote change.
     pub fn changes(&self) -> watch::Receiver<()> {
-        self.part().watch(&self.id)
+        self.realm_state().watch(&self.id)
     }
 }
 
-/// A change of which somebody waits for copies.
-struct Copying<'a> {
-    part: &'a Part,
-    id: super::copies::CopiesId,
+/// A guard that stops tracking an update's acknowledgements when dropped.
+struct AckGuard<'a> {
+    realm_state: &'a RealmState,
+    id: super::write_acks::WriteId,
 }
 
-impl Copying<'_> {
-    /// Waits until so many other keepers have it, or cannot get it any more.
+impl AckGuard<'_> {
+    /// Waits until `wanted` other replicas have acknowledged the update, or all that still can have done so.
     async fn until(&self, wanted: usize) -> Result<()> {
-        let mut heard = self.part.heard.subscribe();
-        let copies = || self.part.replica.lock().copies(self.id);
+        let mut activity = self.realm_state.activity.subscribe();
+        let copies = || self.realm_state.replica.lock().copies(self.id);
         let is_open = |(copies, possible): (usize, usize)| copies < wanted.min(possible);
-        let over = async { while is_open(copies()) && heard.changed().await.is_ok() {} };
-        let _ = timeout(COPIED_MAX, over).await;
+        let over = async { while is_open(copies()) && activity.changed().await.is_ok() {} };
+        let _ = timeout(ACK_TIMEOUT, over).await;
         let (copies, _) = copies();
-        let refusal = StateError::Copies { copies, wanted, waited: COPIED_MAX };
+        let refusal = StateError::Copies { copies, wanted, waited: ACK_TIMEOUT };
         if copies >= wanted { Ok(()) } else { Err(refusal) }
     }
 }
 
-impl Drop for Copying<'_> {
+impl Drop for AckGuard<'_> {
     fn drop(&mut self) {
-        self.part.replica.lock().forget_copies(self.id);
+        self.realm_state.replica.lock().forget_copies(self.id);
     }
 }
 

@@ -1,4 +1,4 @@
-//! Whole nodes on the in-memory network, under paused time, with disks that fail.
+//! Tests of the service on the in-memory network, with paused time and failing disks.
 
 use std::path::PathBuf;
 use std::sync::OnceLock;
@@ -11,14 +11,14 @@ use tokio::time::{Instant, sleep};
 
 use super::*;
 use crate::served::Served;
-use crate::state::find::{Search, Which};
 use crate::state::message::Message;
 use crate::state::sealed::Written;
+use crate::state::search::{Search, SearchScope};
 use crate::state::status::StateStatus;
 use crate::storage::disk::Disk;
 
-/// No step of a test takes longer, in the time of the test.
-const PATIENCE: Duration = Duration::from_secs(30);
+/// Timeout for any step of a test, in simulated time.
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 type Node = SharedState<MemoryTransport>;
 
@@ -47,41 +47,42 @@ impl Inbound<MemoryTransport> for Handler {
     async fn on_stream(&self, _from: NodeId, _first: Frame, _tx: MemoryTx, _rx: MemoryRx) {}
 }
 
-/// Who is there, as a test says, with how often it was started.
+/// A membership list controlled by the test, with each node's incarnation number.
 #[derive(Clone, Default)]
-struct Around(Arc<Mutex<BTreeMap<NodeId, u64>>>);
+struct StaticPeers(Arc<Mutex<BTreeMap<NodeId, u64>>>);
 
-impl StatePeers for Around {
-    fn keepers(&self, _realm: &Realm) -> Vec<(Keeper, u64)> {
-        let keeper = |(node, run): (&NodeId, &u64)| (Keeper { node: *node, is_durable: true }, *run);
-        self.0.lock().iter().map(keeper).collect()
+impl StatePeers for StaticPeers {
+    fn keepers(&self, _realm: &Realm) -> Vec<(ReplicaNode, u64)> {
+        let replica_node =
+            |(node, run): (&NodeId, &u64)| (ReplicaNode { node: *node, is_durable: true }, *run);
+        self.0.lock().iter().map(replica_node).collect()
     }
 }
 
-/// Keeps objects from one node, if a test says from which: those of which the names begin so.
+/// A policy that denies one node access to the objects with a given name prefix.
 #[derive(Clone, Default)]
-struct Door(Arc<Mutex<Option<NodeId>>>, Arc<Mutex<String>>);
+struct DenyGate(Arc<Mutex<Option<NodeId>>>, Arc<Mutex<String>>);
 
-impl Gate for Door {
+impl Gate for DenyGate {
     fn check(&self, access: Access<'_>) -> std::result::Result<(), Forbidden> {
         let is_hidden = match access.action {
             Action::Share(name) => name.as_str().starts_with(self.1.lock().as_str()),
             _ => true,
         };
-        let is_shut = *self.0.lock() == Some(access.peer) && is_hidden;
-        if is_shut { Err(access.forbidden()) } else { AllowAll.check(access) }
+        let is_denied = *self.0.lock() == Some(access.peer) && is_hidden;
+        if is_denied { Err(access.forbidden()) } else { AllowAll.check(access) }
     }
 }
 
 struct Mesh {
     network: MemoryNetwork,
-    around: Around,
-    door: Door,
-    places: Vec<Place>,
+    peers: StaticPeers,
+    gate: DenyGate,
+    nodes: Vec<TestNode>,
     starts: u64,
 }
 
-struct Place {
+struct TestNode {
     disk: Disk,
     /// A real file, which the node uses instead of `disk`.
     file: Option<PathBuf>,
@@ -92,14 +93,14 @@ impl Mesh {
     async fn new(count: usize) -> Self {
         let network = MemoryNetwork::new(count as u64);
         network.set_faults(Faults::lan());
-        let around = Around::default();
-        let door = Door::default();
-        let mut mesh = Self { network, around, door, places: Vec::new(), starts: 0 };
+        let peers = StaticPeers::default();
+        let gate = DenyGate::default();
+        let mut mesh = Self { network, peers, gate, nodes: Vec::new(), starts: 0 };
         for at in 0..count {
-            mesh.places.push(Place { disk: Disk::default(), file: None, running: None });
+            mesh.nodes.push(TestNode { disk: Disk::default(), file: None, running: None });
             mesh.start(at);
         }
-        // Until they know each other, and have compared what they have.
+        // Let the nodes discover each other and finish the first anti-entropy round.
         sleep(Duration::from_secs(5)).await;
         mesh
     }
@@ -108,14 +109,14 @@ impl Mesh {
         self.starts += 1;
         let transport = self.network.node(at as u8 + 1);
         self.network.introduce_all();
-        self.around.0.lock().insert(transport.local().id, self.starts);
-        let Place { disk, file, .. } = &self.places[at];
+        self.peers.0.lock().insert(transport.local().id, self.starts);
+        let TestNode { disk, file, .. } = &self.nodes[at];
         let environment = StateEnvironment {
             transport: transport.clone(),
             store: file.as_deref().map_or_else(|| StateStore::on_disk(disk), StateStore::at),
-            peers: Arc::new(self.around.clone()),
+            peers: Arc::new(self.peers.clone()),
             clock: Arc::new(TokioClock::default()),
-            gate: Arc::new(self.door.clone()),
+            gate: Arc::new(self.gate.clone()),
             seed: self.starts << 8,
         };
         let node = Node::new(environment, [Realm::default()], &StateConfig::default());
@@ -123,19 +124,19 @@ impl Mesh {
         assert!(handler.0.set(node.clone()).is_ok());
         let runs = node.clone();
         let running = Served::start(node, transport, handler, |stop| async move { runs.run(stop).await });
-        self.places[at].running = Some(running);
+        self.nodes[at].running = Some(running);
     }
 
-    /// The process ends in order.
+    /// Stops a node gracefully.
     async fn stop(&mut self, at: usize) {
-        let node = self.places[at].running.take().expect("it runs").stop().await;
-        self.around.0.lock().remove(&node.inner.transport.local().id);
+        let node = self.nodes[at].running.take().expect("node is running").stop().await;
+        self.peers.0.lock().remove(&node.inner.transport.local().id);
     }
 
-    /// The power goes, and comes back: of what was not synced, some is on the disk.
+    /// Restarts a node after a power failure, which loses some of the unsynced writes.
     async fn cut_power(&mut self, at: usize) {
-        let place = &mut self.places[at];
-        let running = place.running.take().expect("it runs");
+        let place = &mut self.nodes[at];
+        let running = place.running.take().expect("node is running");
         (place.disk, _) = place.disk.power_cut(place.disk.events(), self.starts);
         self.network.crash(running.node.inner.transport.local().id);
         running.kill(async |_: &Node| ()).await;
@@ -147,7 +148,7 @@ impl Mesh {
     }
 
     fn node(&self, at: usize) -> &Node {
-        &self.places[at].running.as_ref().expect("it runs").node
+        &self.nodes[at].running.as_ref().expect("node is running").node
     }
 
     async fn open(&self, at: usize, kind: Kind) -> SharedObject<MemoryTransport> {
@@ -160,7 +161,7 @@ impl Mesh {
     }
 }
 
-/// Waits until an object has a value. Returns how long that took.
+/// Waits until an object has the given content. Returns the elapsed time.
 async fn until(object: &SharedObject<MemoryTransport>, view: View) -> Duration {
     let begun = Instant::now();
     let mut changes = object.changes();
@@ -169,13 +170,13 @@ async fn until(object: &SharedObject<MemoryTransport>, view: View) -> Duration {
             changes.changed().await.unwrap();
         }
     };
-    let came = timeout(PATIENCE, is_so).await.is_ok();
-    assert!(came, "{:?} is not {view:?}", object.view(&[]));
+    let came = timeout(TIMEOUT, is_so).await.is_ok();
+    assert!(came, "expected {view:?}, found {:?}", object.view(&[]));
     begun.elapsed()
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_change_is_seen_at_once_and_outlives_all_nodes() {
+async fn update_propagates_quickly_and_survives_full_restart() {
     let mut mesh = Mesh::new(7).await;
     let author = mesh.open(0, Kind::Counter).await;
     let reader = mesh.open(6, Kind::Counter).await;
@@ -193,7 +194,7 @@ async fn a_change_is_seen_at_once_and_outlives_all_nodes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_a_change_returned_for_survives_a_loss_of_power() {
+async fn acknowledged_update_survives_power_loss() {
     let mut mesh = Mesh::new(1).await;
     for count in 1..=10 {
         let visits = mesh.open(0, Kind::Counter).await;
@@ -207,7 +208,7 @@ async fn what_a_change_returned_for_survives_a_loss_of_power() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn changes_get_through_where_connections_were_closed_for_lack_of_use() {
+async fn updates_propagate_after_idle_connections_close() {
     let mesh = Mesh::new(7).await;
     let author = mesh.open(0, Kind::Lww).await;
     let reader = mesh.open(6, Kind::Lww).await;
@@ -221,7 +222,7 @@ async fn changes_get_through_where_connections_were_closed_for_lack_of_use() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_was_deleted_is_not_shown_though_a_node_has_it_that_was_away() {
+async fn listing_omits_deleted_object_held_by_stale_node() {
     let mut mesh = Mesh::new(3).await;
     let lamps = mesh.open(0, Kind::Lww).await;
     lamps.edit(Edit::Write("on".into()), 2).await.unwrap();
@@ -231,7 +232,7 @@ async fn what_was_deleted_is_not_shown_though_a_node_has_it_that_was_away() {
     mesh.stop(0).await;
     mesh.stop(1).await;
     mesh.start(2);
-    // It is alone, and looks around once a second.
+    // Let the node tick a few times while it is alone.
     sleep(Duration::from_millis(2_500)).await;
     assert_eq!(mesh.node(2).objects(&Realm::default(), "", 0).await.unwrap().len(), 1);
     mesh.start(0);
@@ -239,11 +240,11 @@ async fn what_was_deleted_is_not_shown_though_a_node_has_it_that_was_away() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn whoever_was_told_something_is_asked_again_after_a_restart() {
+async fn subscriptions_are_renewed_after_replica_restart() {
     let mut mesh = Mesh::new(7).await;
     let author = mesh.open(0, Kind::Counter).await;
     let reader = mesh.open(6, Kind::Counter).await;
-    // No connection is open that could be lost.
+    // Let all connections close as idle, so that the restarts do not break any.
     sleep(Duration::from_secs(150)).await;
     for at in 1..6 {
         mesh.stop(at).await;
@@ -256,20 +257,24 @@ async fn whoever_was_told_something_is_asked_again_after_a_restart() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_full_disk_is_told_and_forgotten_once_there_is_room() {
+async fn full_disk_is_reported_until_space_is_freed() {
     let mesh = Mesh::new(1).await;
     let visits = mesh.open(0, Kind::Counter).await;
-    let disk = &mesh.places[0].disk;
+    let disk = &mesh.nodes[0].disk;
     disk.set_room(0);
     let refusal = visits.edit(Edit::Count(1), 0).await.unwrap_err();
     assert!(matches!(refusal, StateError::Unsaved(_)), "{refusal:?}");
     assert!(refusal.to_string().contains("free some space on that disk"), "{refusal}");
     assert!(mesh.status(0).trouble.is_some());
-    assert_eq!(visits.view(&[]), View::Counter(1), "it is made all the same");
+    assert_eq!(visits.view(&[]), View::Counter(1), "the edit is applied despite the error");
     let begun = Instant::now();
     let refusal = visits.edit(Edit::Count(1), 0).await.unwrap_err();
     assert!(refusal.to_string().contains("free some space on that disk"), "{refusal}");
-    assert!(begun.elapsed() <= Duration::from_secs(2), "it is known by then: {:?}", begun.elapsed());
+    assert!(
+        begun.elapsed() <= Duration::from_secs(2),
+        "a known failure took {:?} to report",
+        begun.elapsed()
+    );
     disk.set_room(1 << 30);
     sleep(Duration::from_secs(10)).await;
     assert_eq!(mesh.status(0).trouble, None);
@@ -277,9 +282,9 @@ async fn a_full_disk_is_told_and_forgotten_once_there_is_room() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn whoever_seals_a_value_alone_learns_that_the_disk_is_full() {
+async fn seal_on_lone_node_reports_full_disk() {
     let mesh = Mesh::new(1).await;
-    mesh.places[0].disk.set_room(0);
+    mesh.nodes[0].disk.set_room(0);
     let written = Written { at: UnixMillis(1), by: mesh.id(0), number: 1, until: None };
     let name = "t".parse().unwrap();
     let value = Bytes::from_static(b"1");
@@ -288,11 +293,11 @@ async fn whoever_seals_a_value_alone_learns_that_the_disk_is_full() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_disk_that_is_full_of_objects_takes_it_when_they_are_deleted() {
+async fn full_disk_accepts_deletions() {
     let mut mesh = Mesh::new(1).await;
-    mesh.places[0].disk.set_room(6 << 20);
+    mesh.nodes[0].disk.set_room(6 << 20);
     let mut objects = Vec::new();
-    // Until not even a short one finds room.
+    // Fill the disk until even a small value no longer fits.
     for bytes in [60_000, 2_000] {
         loop {
             let id = ObjectId { name: format!("n.{}", objects.len()).parse().unwrap(), kind: Kind::Lww };
@@ -306,7 +311,7 @@ async fn a_disk_that_is_full_of_objects_takes_it_when_they_are_deleted() {
     }
     let last = objects.pop().unwrap();
     for object in objects.drain(..) {
-        // Its disk may hear of that later.
+        // The deletion may only be persisted on a later retry.
         let _ = object.delete(0).await;
     }
     sleep(Duration::from_secs(60)).await;
@@ -318,22 +323,22 @@ async fn a_disk_that_is_full_of_objects_takes_it_when_they_are_deleted() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nothing_is_lost_when_the_task_is_restarted_again_and_again() {
+async fn task_restarts_lose_nothing() {
     let mut mesh = Mesh::new(3).await;
     let author = mesh.open(0, Kind::Counter).await;
     let reader = mesh.open(2, Kind::Counter).await;
     for count in 1..=20 {
         let editing = author.edit(Edit::Count(1), 0);
-        let running = mesh.places[0].running.as_mut().unwrap();
+        let running = mesh.nodes[0].running.as_mut().unwrap();
         let runs = running.node.clone();
         running.run_again(|stop| async move { runs.run(stop).await });
-        timeout(PATIENCE, editing).await.unwrap().unwrap();
+        timeout(TIMEOUT, editing).await.unwrap().unwrap();
         until(&reader, View::Counter(count)).await;
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_changed_last_is_on_the_disk_and_with_others_when_a_node_ends() {
+async fn shutdown_flushes_to_disk_and_peers() {
     let mut mesh = Mesh::new(3).await;
     let author = mesh.open(0, Kind::Counter).await;
     let reader = mesh.open(2, Kind::Counter).await;
@@ -350,10 +355,10 @@ async fn what_changed_last_is_on_the_disk_and_with_others_when_a_node_ends() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_change_after_the_end_is_refused_at_once() {
+async fn edit_after_shutdown_fails_immediately() {
     let mesh = Mesh::new(1).await;
     let visits = mesh.open(0, Kind::Counter).await;
-    mesh.places[0].running.as_ref().unwrap().stop.cancel();
+    mesh.nodes[0].running.as_ref().unwrap().stop.cancel();
     sleep(Duration::from_secs(1)).await;
     let begun = Instant::now();
     let refusal = visits.edit(Edit::Count(1), 0).await.unwrap_err();
@@ -361,7 +366,7 @@ async fn a_change_after_the_end_is_refused_at_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn both_sides_of_a_partition_go_on_and_come_together() {
+async fn partitioned_sides_stay_writable_and_converge() {
     let mut mesh = Mesh::new(5).await;
     let ids: Vec<_> = (0..5).map(|at| mesh.id(at)).collect();
     let counters = [mesh.open(0, Kind::Counter).await, mesh.open(4, Kind::Counter).await];
@@ -373,7 +378,7 @@ async fn both_sides_of_a_partition_go_on_and_come_together() {
             counter.edit(Edit::Count(1), 0).await.unwrap();
             set.edit(Edit::Insert(vec![format!("{side} {round}").into()]), 0).await.unwrap();
         }
-        // One is restarted without having heard of the others.
+        // Restart one node while it is still partitioned.
         mesh.cut_power(1).await;
     }
     mesh.network.heal_all();
@@ -387,17 +392,17 @@ async fn both_sides_of_a_partition_go_on_and_come_together() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_old_copy_of_a_disk_takes_nothing_back() {
+async fn restored_backup_does_not_undo_updates() {
     let mut mesh = Mesh::new(3).await;
     let author = mesh.open(0, Kind::Counter).await;
     let reader = mesh.open(1, Kind::Counter).await;
     author.edit(Edit::Count(1), 0).await.unwrap();
-    let (backup, _) = mesh.places[0].disk.power_cut(mesh.places[0].disk.events(), 1);
+    let (backup, _) = mesh.nodes[0].disk.power_cut(mesh.nodes[0].disk.events(), 1);
     author.edit(Edit::Count(10), 0).await.unwrap();
     until(&reader, View::Counter(11)).await;
     drop(author);
     mesh.stop(0).await;
-    mesh.places[0].disk = backup;
+    mesh.nodes[0].disk = backup;
     mesh.start(0);
     let author = mesh.open(0, Kind::Counter).await;
     author.edit(Edit::Count(100), 0).await.unwrap();
@@ -406,28 +411,29 @@ async fn an_old_copy_of_a_disk_takes_nothing_back() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_may_not_have_an_object_is_not_taken_for_one_that_has_it() {
+async fn unauthorized_replica_does_not_count_as_a_copy() {
     let mesh = Mesh::new(3).await;
     let visits = mesh.open(0, Kind::Counter).await;
     visits.edit(Edit::Count(1), 2).await.unwrap();
-    // One of the others may not have it, or this node may not change it there.
-    for (shut_out, kept) in [(2, 1), (0, 0)] {
-        *mesh.door.0.lock() = Some(mesh.id(shut_out));
+    // First deny one of the replicas, then the author itself.
+    for (denied, expected) in [(2, 1), (0, 0)] {
+        *mesh.gate.0.lock() = Some(mesh.id(denied));
         let refusal = visits.edit(Edit::Count(1), 2).await.unwrap_err();
         assert!(
-            matches!(refusal, StateError::Copies { copies, wanted: 2, .. } if copies == kept),
+            matches!(refusal, StateError::Copies { copies, wanted: 2, .. } if copies == expected),
             "{refusal:?}"
         );
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn copies_are_confirmed_though_another_object_is_hidden_from_who_has_them() {
+async fn hidden_object_does_not_block_acks_for_others() {
     let mesh = Mesh::new(3).await;
     let visits = mesh.open(0, Kind::Counter).await;
     let secret = ObjectId { name: "a".parse().unwrap(), kind: Kind::Set };
     let secret = mesh.node(0).open(&Realm::default(), secret).await.unwrap();
-    (*mesh.door.0.lock(), *mesh.door.1.lock()) = (Some(mesh.id(2)), "a".into());
+    *mesh.gate.0.lock() = Some(mesh.id(2));
+    *mesh.gate.1.lock() = "a".into();
     let hidden = secret.edit(Edit::Insert(vec!["b".into()]), 0);
     let (hidden, copied) = tokio::join!(hidden, visits.edit(Edit::Count(1), 2));
     hidden.and(copied).unwrap();
@@ -436,11 +442,11 @@ async fn copies_are_confirmed_though_another_object_is_hidden_from_who_has_them(
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_page_that_is_hidden_does_not_end_a_list() {
+async fn hidden_page_does_not_end_listing() {
     let mesh = Mesh::new(2).await;
-    let asker = mesh.id(1);
+    let requester = mesh.id(1);
     let realm = Realm::default();
-    let part = mesh.node(0).part(&realm).unwrap();
+    let realm_state = mesh.node(0).realm_state(&realm).unwrap();
     let last = ObjectId { name: "b".parse().unwrap(), kind: Kind::Lww };
     let mut shard = Vec::new();
     for number in 0.. {
@@ -452,23 +458,28 @@ async fn a_page_that_is_hidden_does_not_end_a_list() {
     }
     let value = Bytes::from(vec![7; 60_000]);
     for id in shard.iter().chain([&last]) {
-        part.replica.lock().edit(mesh.node(0).inner.now(), id, Edit::Write(value.clone()), false).unwrap();
+        realm_state
+            .replica
+            .lock()
+            .edit(mesh.node(0).inner.now(), id, Edit::Write(value.clone()), false)
+            .unwrap();
     }
-    (*mesh.door.0.lock(), *mesh.door.1.lock()) = (Some(asker), "a.".into());
+    *mesh.gate.0.lock() = Some(requester);
+    *mesh.gate.1.lock() = "a.".into();
     let content_max = 1 << 20;
-    let which = Which::Open;
-    let search = Search { shard: last.shard(), prefix: String::new(), after: None, content_max, which };
-    mesh.node(0).answer(part, &realm, asker, 7, search);
-    let told = part.replica.lock().take(&asker);
-    let found = told.iter().find_map(|message| match message {
-        Message::Found { found, .. } => Some(found),
+    let scope = SearchScope::Open;
+    let search = Search { shard: last.shard(), prefix: String::new(), after: None, content_max, scope };
+    mesh.node(0).answer(realm_state, &realm, requester, 7, search);
+    let messages = realm_state.replica.lock().take(&requester);
+    let found = messages.iter().find_map(|message| match message {
+        Message::SearchPage { found, .. } => Some(found),
         _ => None,
     });
     assert!(found.unwrap().objects.iter().map(|object| &object.id).eq([&last]));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_list_does_not_wait_for_each_node_that_has_just_died() {
+async fn listing_skips_unresponsive_nodes_quickly() {
     let mesh = Mesh::new(8).await;
     let ids: Vec<_> = (0..8).map(|at| mesh.id(at)).collect();
     mesh.open(0, Kind::Counter).await.edit(Edit::Count(1), 0).await.unwrap();
@@ -479,7 +490,7 @@ async fn a_list_does_not_wait_for_each_node_that_has_just_died() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn whoever_waits_for_copies_learns_soon_that_there_will_be_too_few() {
+async fn write_fails_early_if_too_few_replicas_remain() {
     let mesh = Mesh::new(3).await;
     let visits = mesh.open(0, Kind::Counter).await;
     visits.edit(Edit::Count(1), 2).await.unwrap();
@@ -490,10 +501,10 @@ async fn whoever_waits_for_copies_learns_soon_that_there_will_be_too_few() {
     let gone = mesh.id(2);
     mesh.network.partition(mesh.id(0), gone);
     mesh.network.partition(mesh.id(1), gone);
-    let around = mesh.around.clone();
+    let peers = mesh.peers.clone();
     tokio::spawn(async move {
-        sleep(Duration::from_secs(2)).await; // How long membership takes to notice.
-        around.0.lock().remove(&gone);
+        sleep(Duration::from_secs(2)).await; // Simulates the failure detection delay.
+        peers.0.lock().remove(&gone);
     });
     let refusal = visits.edit(Edit::Count(1), 2).await.unwrap_err();
     assert!(matches!(refusal, StateError::Copies { copies: 1, wanted: 2, .. }), "{refusal:?}");
@@ -503,13 +514,13 @@ async fn whoever_waits_for_copies_learns_soon_that_there_will_be_too_few() {
 #[tokio::test(start_paused = true)]
 async fn a_handover_reports_objects_that_the_policy_hides_from_all_successors() {
     let mesh = Mesh::new(2).await;
-    *mesh.door.0.lock() = Some(mesh.id(1));
-    *mesh.door.1.lock() = "lamps".into();
+    *mesh.gate.0.lock() = Some(mesh.id(1));
+    *mesh.gate.1.lock() = "lamps".into();
     mesh.open(0, Kind::Counter).await.edit(Edit::Count(1), 0).await.unwrap();
-    let error = mesh.node(0).hand_over(PATIENCE).await.unwrap_err();
+    let error = mesh.node(0).hand_over(TIMEOUT).await.unwrap_err();
     assert_eq!((error.objects, error.cause), (1, HandoverCause::Refused));
-    *mesh.door.0.lock() = None;
-    mesh.node(0).hand_over(PATIENCE).await.unwrap();
+    *mesh.gate.0.lock() = None;
+    mesh.node(0).hand_over(TIMEOUT).await.unwrap();
     assert_eq!(mesh.status(1).objects, 1);
 }
 
@@ -522,9 +533,9 @@ async fn a_handover_without_answers_ends_at_its_deadline_or_after_the_contact_ti
     let error = mesh.node(0).hand_over(Duration::from_secs(1)).await.unwrap_err();
     assert_eq!(error.cause, HandoverCause::Timeout);
     let begun = Instant::now();
-    assert_eq!(mesh.node(0).hand_over(PATIENCE).await.unwrap_err().cause, HandoverCause::Unreachable);
+    assert_eq!(mesh.node(0).hand_over(TIMEOUT).await.unwrap_err().cause, HandoverCause::Unreachable);
     assert!(begun.elapsed() < Duration::from_secs(7), "{:?}", begun.elapsed());
 }
 
-#[path = "saving_test.rs"]
+#[path = "persistence_test.rs"]
 mod files;

@@ -1,4 +1,4 @@
-//! What a node holds of shared state, for those who watch over it.
+//! Status reporting for shared state.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -8,34 +8,38 @@ use macula_proto::Realm;
 use macula_transport::Transport;
 use prometheus_client::registry::Registry;
 
-use super::service::{Part, Result, SharedState};
+use super::service::{RealmState, Result, SharedState};
 
-/// After so many seconds in which nobody keeps what is shared, the log says so. A node that was just started does not know the others yet.
-const UNKEPT_MAX: u32 = 30;
+/// Seconds without any reachable replica node before a warning is logged. A node that has just started needs
+/// time to discover its peers.
+const UNREPLICATED_WARNING_SECONDS: u32 = 30;
 
-/// What a node holds of a realm's shared state.
+/// The status of one realm's shared state on this node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct StateStatus {
-    /// Objects, those of others included that this node keeps or has open.
+    /// Number of objects that this node replicates or has cached.
     pub objects: usize,
-    /// About how many bytes they take in memory.
+    /// Approximate memory size of the objects, in bytes.
     pub bytes: usize,
-    /// The limit for `bytes`. Once it is reached, the node refuses changes that would add to them.
+    /// The limit for `bytes`. Once it is reached, the node rejects changes that would add data.
     pub bytes_max: usize,
-    /// How many of the 64 parts of the realm's objects this node keeps, and of how many it has everything.
+    /// Number of the realm's 64 shards that this node replicates, and how many of those are complete.
     pub shards: (usize, usize),
-    /// How many nodes that can be reached keep objects for others, with this one if it does. Without any, what is shared stays where it is.
+    /// Number of reachable nodes that replicate shared state, including this one if it does. If there are
+    /// none, changes stay on this node.
     pub keepers: usize,
-    /// Number of objects that this node keeps and that have fewer than `replicas_wanted` confirmed replicas.
+    /// Number of objects that this node replicates and that have fewer than `replicas_wanted` confirmed
+    /// replicas.
     pub under_replicated: usize,
-    /// How long `under_replicated` has been above zero. It is for a moment whenever the keepers change.
+    /// How long `under_replicated` has been above zero. A short period is normal after a replica set changes.
     pub under_replicated_for: Duration,
-    /// The lowest number of confirmed replicas among the objects that this node keeps.
+    /// The lowest number of confirmed replicas among the objects that this node replicates.
     pub replicas: usize,
-    /// How many replicas each object should have: five, or the number of keepers in a smaller mesh, failed ones included.
+    /// Target number of replicas per object: five, or in a smaller mesh the number of replica nodes,
+    /// including failed ones.
     pub replicas_wanted: usize,
-    /// Why changes do not get to this node's disk.
+    /// The error that is preventing writes to this node's disk, if any.
     pub trouble: Option<Arc<str>>,
 }
 
@@ -49,48 +53,54 @@ impl StateStatus {
 }
 
 impl<T: Transport> SharedState<T> {
-    /// What this node holds of a realm's shared state.
+    /// Returns the status of a realm's shared state on this node.
     ///
     /// # Errors
     /// [`StateError::NotInRealm`](super::StateError::NotInRealm).
     pub fn status(&self, realm: &Realm) -> Result<StateStatus> {
-        Ok(self.status_of(self.part(realm)?))
+        Ok(self.status_of(self.realm_state(realm)?))
     }
 
-    fn status_of(&self, part: &Part) -> StateStatus {
-        let trouble = part.saved.borrow().trouble.clone();
-        let replica = part.replica.lock();
-        let replicas_wanted = replica.keepers.replicas_wanted(part.failed_keepers.load(Relaxed));
+    fn status_of(&self, realm_state: &RealmState) -> StateStatus {
+        let trouble = realm_state.saved.borrow().trouble.clone();
+        let replica = realm_state.replica.lock();
+        let replicas_wanted = replica.placement.replicas_wanted(realm_state.failed_replicas.load(Relaxed));
         let (under_replicated, replicas) = replica.under_replicated(replicas_wanted);
         StateStatus {
             under_replicated,
-            under_replicated_for: Duration::from_secs(part.under_replicated.load(Relaxed).into()),
+            under_replicated_for: Duration::from_secs(realm_state.under_replicated.load(Relaxed).into()),
             replicas,
             replicas_wanted,
-            objects: replica.holdings().len(),
-            bytes: replica.holdings().bytes(),
+            objects: replica.table().len(),
+            bytes: replica.table().bytes(),
             bytes_max: self.inner.bytes_max,
-            shards: replica.kept_shards(),
-            keepers: replica.keepers.count(),
+            shards: replica.shard_counts(),
+            keepers: replica.placement.count(),
             trouble,
         }
     }
 
-    /// Once a second: sets the metrics, and notices where nobody keeps what is shared.
+    /// Updates the gauges, and warns if no replica node is reachable. Called once a second.
     pub(super) fn note_status(&self) {
         let mut all = StateStatus::default();
-        for (realm, part) in &self.inner.realms {
-            let status = self.status_of(part);
+        for (realm, realm_state) in &self.inner.realms {
+            let status = self.status_of(realm_state);
             all.add(&status);
-            let seconds = part.under_replicated.load(Relaxed).saturating_add(1);
-            part.under_replicated.store(if status.under_replicated > 0 { seconds } else { 0 }, Relaxed);
-            let is_unkept = status.objects > 0 && status.keepers == 0;
-            let seconds = if is_unkept { part.unkept.load(Relaxed).saturating_add(1) } else { 0 };
-            part.unkept.store(seconds, Relaxed);
-            if seconds == UNKEPT_MAX {
+            let seconds = realm_state.under_replicated.load(Relaxed).saturating_add(1);
+            realm_state
+                .under_replicated
+                .store(if status.under_replicated > 0 { seconds } else { 0 }, Relaxed);
+            let is_unreplicated = status.objects > 0 && status.keepers == 0;
+            let seconds = if is_unreplicated {
+                realm_state.unreplicated_seconds.load(Relaxed).saturating_add(1)
+            } else {
+                0
+            };
+            realm_state.unreplicated_seconds.store(seconds, Relaxed);
+            if seconds == UNREPLICATED_WARNING_SECONDS {
                 tracing::warn!(
                     %realm,
-                    "no node that can be reached keeps shared state (`state.keep`): what changes here stays on this node"
+                    "no reachable node replicates shared state (`state.keep`), so local changes stay on this node"
                 );
             }
         }
@@ -98,10 +108,11 @@ impl<T: Transport> SharedState<T> {
         self.inner.under_replicated.set(all.under_replicated as i64);
     }
 
-    /// Registers [`metrics`](Self::metrics) and the number of under-replicated objects under the prefix of `registry`.
+    /// Registers [`metrics`](Self::metrics) and the number of under-replicated objects under the prefix of
+    /// `registry`.
     pub fn register_metrics(&self, registry: &mut Registry) {
         self.inner.metrics.register(registry);
-        let help = "Objects that this node keeps and that have too few confirmed replicas";
+        let help = "Objects on this replica that have too few confirmed replicas";
         registry.register("objects_under_replicated", help, self.inner.under_replicated.clone());
     }
 }

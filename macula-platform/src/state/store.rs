@@ -1,7 +1,7 @@
 //! Persistence of shared state, in one redb file for all realms of a node.
 //!
 //! ```text
-//!   heads   realm, object        ──▶ generation, and a register, a counter or the causal context of its rows
+//!   heads   realm, object        ──▶ epoch, and a register, a counter or the causal context of its rows
 //!   rows    realm, object, row   ──▶ content of the row
 //! ```
 //!
@@ -25,19 +25,19 @@ use macula_proto::Realm;
 use parking_lot::Mutex;
 use redb::{Database, Error, ReadableDatabase as _, TableDefinition};
 
-use super::codec::{Decode, Encode, Garbage, Reader};
-use super::context::Context;
+use super::codec::{Decode, DecodeError, Encode, Reader};
+use super::context::CausalContext;
 use super::counter::Counter;
-use super::holdings::SaveNumber;
 use super::object::{Content, Kind, Object, ObjectId};
+use super::object_table::SaveNumber;
 use super::register::Register;
 use super::rows::{Key, Row, Rows};
 use super::stamp::Stamp;
 #[cfg(test)]
 use crate::storage::disk::{Disk, TABLES};
 use crate::storage::{
-    FREE_SPACE_HINT, ReservedSpace, commit_staged, discard_staged, is_damage, is_out_of_space, quarantine,
-    reserve_file_for, staging_path, verifying_builder,
+    FREE_SPACE_HINT, ReservedSpace, catch_corruption, commit_staged, discard_staged, is_damage,
+    is_out_of_space, quarantine, reserve_file_for, staging_path, verifying_builder,
 };
 
 const HEADS: TableDefinition<'static, &[u8], &[u8]> = TableDefinition::new("heads");
@@ -77,7 +77,7 @@ pub(crate) struct Saved {
 
 #[derive(Debug)]
 pub(crate) struct Head {
-    pub(crate) life: Stamp,
+    pub(crate) epoch: Stamp,
     pub(crate) content: Bytes,
 }
 
@@ -221,7 +221,7 @@ impl StateStore {
     /// Closes the file. Blocks on disk I/O.
     pub(crate) fn close(&self) {
         if let Some(state_file) = &self.0 {
-            *state_file.database.lock() = None;
+            state_file.close_database();
             if state_file.new.lock().take().is_some() {
                 discard_staged(&state_file.path);
             }
@@ -240,8 +240,8 @@ impl StateStore {
     /// After an error, the next call starts another file. Blocks on disk I/O.
     pub(crate) fn replace(&self, part: &[(Realm, Vec<Saved>)], is_last: bool) -> Result<(), StateStoreError> {
         let Some(state_file) = &self.0 else { return Ok(()) };
-        *state_file.database.lock() = None;
-        state_file.add_to_new(part, is_last).map_err(|cause| {
+        state_file.close_database();
+        guard(|| state_file.add_to_new(part, is_last)).map_err(|cause| {
             discard_staged(&state_file.path);
             state_file.failed(&cause)
         })
@@ -251,7 +251,7 @@ impl StateStore {
 impl Loaded {
     /// Marks the object whose id is the prefix of `key` as damaged. It must be dropped entirely, because its
     /// missing rows would otherwise replicate as deletions.
-    fn mark_damaged(&mut self, key: &[u8], Garbage(cause): Garbage) {
+    fn mark_damaged(&mut self, key: &[u8], DecodeError(cause): DecodeError) {
         match ObjectId::decode(&mut Reader(Bytes::copy_from_slice(key))) {
             Ok(id) => _ = self.damaged.entry(id).or_insert(cause),
             Err(_) => self.unknown += 1,
@@ -281,17 +281,25 @@ impl StateFile {
     /// operations after a failure.
     fn with<R>(&self, act: impl FnOnce(&mut Database) -> Result<R, Error>) -> Result<R, Error> {
         let mut database = self.database.lock();
-        let mut open = match database.take() {
-            Some(open) => open,
-            None => {
-                let open = (self.open)(&self.path)?;
-                *self.file.lock() = inode(&self.path);
-                open
-            }
-        };
-        let done = act(&mut open)?;
-        *database = Some(open);
-        Ok(done)
+        guard(|| {
+            let mut open = match database.take() {
+                Some(open) => open,
+                None => {
+                    let open = (self.open)(&self.path)?;
+                    *self.file.lock() = inode(&self.path);
+                    open
+                }
+            };
+            let done = act(&mut open)?;
+            *database = Some(open);
+            Ok(done)
+        })
+    }
+
+    fn close_database(&self) {
+        let mut database = self.database.lock();
+        // Closing writes to the file, so it can also hit a corrupt page. The next open detects that.
+        let _ = catch_corruption(|| drop(database.take()));
     }
 
     fn add_to_new(&self, part: &[(Realm, Vec<Saved>)], is_last: bool) -> Result<(), Error> {
@@ -367,6 +375,14 @@ impl std::fmt::Debug for StateFile {
     }
 }
 
+/// Runs a database operation, converting redb's panics on corrupt pages to errors.
+///
+/// Checksums are only verified when the file is opened, so redb can still read a page that was corrupted
+/// later.
+fn guard<R>(operation: impl FnOnce() -> Result<R, Error>) -> Result<R, Error> {
+    catch_corruption(operation).map_err(|cause| Error::Corrupted(cause.to_string()))?
+}
+
 fn inode(path: &Path) -> Option<u64> {
     fs::metadata(path).ok().map(|file| file.ino())
 }
@@ -435,8 +451,8 @@ fn write(database: &Database, changes: &[(Realm, Vec<Saved>)]) -> Result<(), Err
                 }
                 match head {
                     None => drop(heads.remove(key.as_slice())?),
-                    Some(Head { life, content }) => {
-                        let mut value = life.to_bytes().to_vec();
+                    Some(Head { epoch, content }) => {
+                        let mut value = epoch.to_bytes().to_vec();
                         value.extend_from_slice(content);
                         heads.insert(key.as_slice(), value.as_slice())?;
                     }
@@ -496,30 +512,32 @@ fn read(database: &Database, realm: &[u8]) -> Result<Loaded, Error> {
     Ok(loaded)
 }
 
-const HEADLESS: Garbage = Garbage("rows without an object head");
+const HEADLESS: DecodeError = DecodeError("rows without an object head");
 
 pub(super) fn read_object(
     id: &[u8],
     head: &[u8],
     rows: Vec<(Key, Bytes)>,
-) -> Result<(ObjectId, Object), Garbage> {
+) -> Result<(ObjectId, Object), DecodeError> {
     let id = ObjectId::from_bytes(Bytes::copy_from_slice(id))?;
-    let row = |(key, row)| Ok::<_, Garbage>((key, Row::from_bytes(row)?));
+    let row = |(key, row)| Ok::<_, DecodeError>((key, Row::from_bytes(row)?));
     let rows = rows.into_iter().map(row).collect::<Result<_, _>>()?;
     let object = restore(id.kind, Bytes::copy_from_slice(head), rows)?;
     Ok((id, object))
 }
 
-pub(super) fn restore(kind: Kind, head: Bytes, rows: Vec<(Key, Row)>) -> Result<Object, Garbage> {
+pub(super) fn restore(kind: Kind, head: Bytes, rows: Vec<(Key, Row)>) -> Result<Object, DecodeError> {
     let mut from = Reader(head);
-    let life = Stamp::decode(&mut from)?;
+    let epoch = Stamp::decode(&mut from)?;
     let content = match kind {
         Kind::Lww | Kind::Sealed => Content::Register(Register::decode(&mut from)?),
         Kind::Counter => Content::Counter(Counter::decode(&mut from)?),
-        Kind::Mv | Kind::Set | Kind::Map => Content::Rows(Rows::restore(Context::decode(&mut from)?, rows)),
+        Kind::Mv | Kind::Set | Kind::Map => {
+            Content::Rows(Rows::restore(CausalContext::decode(&mut from)?, rows))
+        }
     };
     from.end()?;
-    Ok(Object::restore(life, content))
+    Ok(Object::restore(epoch, content))
 }
 
 #[cfg(test)]

@@ -1,12 +1,12 @@
-//! Limits the damage of a wall clock that is wrong, or was.
+//! Limits the damage from a wall clock that is or was wrong.
 //!
-//! | fault | precaution |
+//! | Fault | Mitigation |
 //! |---|---|
-//! | a peer's clock is ahead | its register values are held back, and fetched again when their time has come |
-//! | a stamp is ahead of this clock | the next write here replaces the value, whichever clock is right |
-//! | this clock was ahead | values that it stamped get the right time, or yield to those of other nodes |
-//! | this clock may be ahead | nothing is garbage-collected for an hour after a start or a jump |
-//! | this clock is not set | no value counts as ahead, and removals are dated by the newest stamp seen |
+//! | A peer's clock is ahead | Its register values are deferred, and fetched again once they are due |
+//! | A stamp is ahead of this clock | The next local write replaces the value, whichever clock is right |
+//! | This clock was ahead | Its values are restamped, or yield to those of other nodes |
+//! | This clock may be ahead | Garbage collection pauses for an hour after a start or a jump |
+//! | This clock is not set | No value counts as ahead, and removals use the newest stamp seen |
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -14,21 +14,23 @@ use std::time::Duration;
 use macula_proto::{NodeId, Timestamp, UnixMillis};
 
 use super::actor::Actor;
-use super::keepers::Shard;
-use super::object::{Change, Kind, Object, ObjectId, Part};
+use super::object::{Delta, DeltaPayload, Kind, Object, ObjectId};
+use super::placement::Shard;
 use super::replica::{Now, Replica};
 use super::stamp::{AHEAD_MAX, Stamp};
 
-/// 2020-01-01. A clock that shows an earlier time was never set, as on a board without a battery.
+/// 2020-01-01. A clock that shows an earlier time was never set, as on a board without a battery-backed
+/// clock.
 const SET_AFTER: UnixMillis = UnixMillis(1_577_836_800_000);
 
-/// Sealed values of writers whose clocks are up to a day ahead count at once: the next writer takes a later time than theirs.
+/// Tolerated clock skew for sealed values. It can be large because the next writer picks a later timestamp
+/// than the current value's.
 const SEALED_AHEAD_MAX: Duration = Duration::from_secs(86_400);
 
 /// How long garbage collection pauses after a start or a jump of the clock.
 const COLLECTION_PAUSE: Duration = Duration::from_secs(3_600);
 
-/// Returns the time against which stamps of this kind are [ahead](Stamp::is_ahead).
+/// Returns the time against which stamps of this kind are checked with [`Stamp::is_ahead`].
 pub(super) const fn horizon(kind: Kind, now: UnixMillis) -> UnixMillis {
     match kind {
         _ if now.0 < SET_AFTER.0 => UnixMillis(u64::MAX),
@@ -43,7 +45,8 @@ pub(super) struct WallClock {
     last: Option<Now>,
     /// The size of the last jump backwards, in milliseconds.
     set_back_ms: u64,
-    /// Registers whose stamps were corrected. If this clock is the wrong one, peers still have the original stamps.
+    /// Registers whose stamps were corrected. If this clock is the wrong one, peers still have the original
+    /// stamps.
     backdated: BTreeSet<ObjectId>,
     /// The start of the current pause in garbage collection.
     paused_at: Option<Timestamp>,
@@ -54,7 +57,7 @@ pub(super) struct WallClock {
 }
 
 impl WallClock {
-    /// Returns whether the wall clock has jumped against the monotonic one since the last call.
+    /// Returns whether the wall clock has jumped relative to the monotonic clock since the last call.
     fn has_jumped(&mut self, now: Now) -> bool {
         let Some(last) = self.last.replace(now) else { return false };
         let expected = last.unix.0.saturating_add(now.clock.since(last.clock).as_millis() as u64);
@@ -70,7 +73,8 @@ impl WallClock {
         self.newest = self.newest.max(stamp.unix());
     }
 
-    /// Returns the time for changes that other nodes never hold back. Dated 1970, a removal would be collected at once.
+    /// Returns the time to use for updates that peers never defer. A removal dated 1970 would be
+    /// garbage-collected immediately.
     pub(super) fn plausible(&self, now: UnixMillis) -> UnixMillis {
         if now < SET_AFTER { now.max(self.newest) } else { now }
     }
@@ -92,62 +96,66 @@ impl Replica {
         }
     }
 
-    /// Returns whether expired values and tombstones may be dropped. The clock gets time to be corrected, unless memory is short.
+    /// Returns whether expired values and tombstones may be dropped. Collection pauses to let the clock be
+    /// corrected, unless memory is short.
     pub(super) fn may_collect(&self, now: Now) -> bool {
         self.wall_clock.paused_at.is_none_or(|since| now.clock.since(since) >= COLLECTION_PAUSE)
-            || self.holdings.bytes() > self.bytes_max / 2
+            || self.table.bytes() > self.bytes_max / 2
     }
 
-    /// Returns the latest deletion stamp among the values of a register that are held back.
-    fn held_life(&self, id: &ObjectId) -> Option<Stamp> {
-        self.held.iter().filter(|((_, held), _)| held == id).map(|(_, (_, change))| change.life).max()
+    /// Returns the latest epoch among a register's deferred values.
+    fn deferred_epoch(&self, id: &ObjectId) -> Option<Stamp> {
+        self.deferred.iter().filter(|((_, held), _)| held == id).map(|(_, (_, change))| change.epoch).max()
     }
 
     /// Returns whether some replica of a register may have a stamp that is ahead of this node's clock.
     pub(super) fn has_disputed_stamp(&self, now: Now, id: &ObjectId) -> bool {
-        let own = self.holdings.get(id).map(|holding| &holding.object);
-        let life = own.map(|object| *object.life()).unwrap_or_default();
+        let own = self.table.get(id).map(|entry| &entry.object);
+        let epoch = own.map(|object| *object.epoch()).unwrap_or_default();
         own.and_then(Object::stamp).is_some_and(|stamp| stamp.is_ahead(horizon(id.kind, now.unix)))
             || self.wall_clock.backdated.contains(id)
-            || self.held_life(id).is_some_and(|held| held >= life)
+            || self.deferred_epoch(id).is_some_and(|held| held >= epoch)
     }
 
     /// Deletes a register with a disputed stamp, just before it is written.
     ///
-    /// Either that stamp or this clock is wrong. Peers would hold back a later stamp in the first case, and ignore the current time in
-    /// the second. A write that follows a deletion wins in both, at nodes of every release.
+    /// Either that stamp or this clock is wrong. Peers would defer a later stamp in the first case, and
+    /// ignore the current time in the second. A write that follows a deletion wins in both cases, on all
+    /// releases.
     pub(super) fn discard_disputed_value(&mut self, now: Now, id: &ObjectId, actor: Actor) {
         self.wall_clock.backdated.remove(id);
-        if let Some(life) = self.held_life(id) {
-            let joined = self.holdings.join(id, &Change { life, ..Object::new(id.kind).whole() });
-            debug_assert!(joined.is_ok(), "it is of the same kind");
+        if let Some(epoch) = self.deferred_epoch(id) {
+            let joined = self.table.join(id, &Delta { epoch, ..Object::new(id.kind).whole() });
+            debug_assert!(joined.is_ok(), "the id determines the kind");
         }
-        self.holdings.delete(id, now.unix, actor);
+        self.table.delete(id, now.unix, actor);
     }
 
-    /// Gives the right time to the values in a shard that this node wrote while its clock was ahead, so that peers accept them.
+    /// Restamps the values in a shard that this node wrote while its clock was ahead, so that peers accept
+    /// them.
     pub(super) fn correct_stamps(&mut self, now: Now, shard: Shard) {
-        // A value of another node may be the later one, and has to be seen first.
-        if self.keepers.others(shard).is_empty() {
+        // Wait until there are peers, since one of them may have a later value.
+        if self.placement.others(shard).is_empty() {
             return;
         }
         let own = Actor::new(&self.me, 0).node;
         let mut wrong = Vec::new();
-        for (id, holding) in self.holdings.in_shard(shard).filter(|(id, _)| id.kind == Kind::Lww) {
-            if let Some(stamp) = holding.object.stamp()
+        for (id, entry) in self.table.in_shard(shard).filter(|(id, _)| id.kind == Kind::Lww) {
+            if let Some(stamp) = entry.object.stamp()
                 && stamp.actor().node == own
                 && stamp.is_ahead(horizon(id.kind, now.unix))
-                && (self.wall_clock.set_back_ms > 0 || self.is_known(id))
+                && (self.wall_clock.set_back_ms > 0 || self.is_caught_up(id))
             {
                 let written = UnixMillis(stamp.unix().0.saturating_sub(self.wall_clock.set_back_ms).max(1));
-                wrong.push((id.clone(), holding.object.whole(), written.min(now.unix)));
+                wrong.push((id.clone(), entry.object.whole(), written.min(now.unix)));
             }
         }
         for (id, whole, written) in wrong {
-            let Part::Register(register) = &whole.part else { continue };
-            let change = Change { life: whole.life, part: Part::Register(register.backdated(written)) };
-            self.holdings.give_way(&id, now.unix, &change);
-            if self.holdings.join(&id, &change).is_ok() {
+            let DeltaPayload::Register(register) = &whole.part else { continue };
+            let change =
+                Delta { epoch: whole.epoch, part: DeltaPayload::Register(register.backdated(written)) };
+            self.table.discard_future_value(&id, now.unix, &change);
+            if self.table.join(&id, &change).is_ok() {
                 self.made(now, &id, &change, false);
                 self.wall_clock.backdated.insert(id);
             }

@@ -1,4 +1,4 @@
-//! A clock that was wrong once does no lasting damage.
+//! Tests of recovery from wrong wall clocks.
 
 use super::*;
 use crate::state::register::Register;
@@ -49,7 +49,7 @@ fn writes_after_the_correction_are_visible_and_stay() {
 }
 
 #[test]
-fn a_value_written_under_the_wrong_clock_appears_unless_a_later_one_exists() {
+fn restamped_value_appears_unless_a_later_one_exists() {
     for with_restart in [false, true] {
         let (mut net, node, peer) = mesh();
         let [only, replaced] = ["only", "replaced"].map(|name| id(Kind::Lww, name));
@@ -57,13 +57,13 @@ fn a_value_written_under_the_wrong_clock_appears_unless_a_later_one_exists() {
         write(&mut net, node, &only, "first");
         write(&mut net, node, &replaced, "first");
         // The peer writes without having received the first value.
-        net.replica(peer).held.clear();
+        net.replica(peer).deferred.clear();
         write(&mut net, peer, &replaced, "second");
         correct_clock(&mut net, node, with_restart);
         net.settle(70);
         assert_eq!(net.views(&only), everywhere("first"));
         assert_eq!(net.views(&replaced), everywhere("second"));
-        // The peers still hold back the values with the wrong stamps.
+        // The peers still have the deferred values with the wrong stamps.
         net.pass(3 * 3_600);
         net.settle(3);
         assert_eq!(net.views(&replaced), everywhere("second"));
@@ -156,7 +156,7 @@ fn a_sealed_value_with_the_right_time_replaces_one_from_the_future() {
         net.ahead.insert(node, ahead);
         let now = net.time(node);
         let register = Register::sealed(text(value), Stamp::at(now.1, Actor::new(&node, 1)), None);
-        let change = Change { life: Stamp::default(), part: Part::Register(register) };
+        let change = Delta { epoch: Stamp::default(), part: DeltaPayload::Register(register) };
         net.replica(node).put(now.into(), &topic, &change).unwrap();
         net.settle(2);
     }

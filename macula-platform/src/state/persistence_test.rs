@@ -1,4 +1,4 @@
-//! A node whose file of shared state is deleted, or locked by another process.
+//! Tests of a state file that is deleted, or locked by another process.
 
 use std::fs;
 
@@ -6,13 +6,13 @@ use tempfile::TempDir;
 
 use super::*;
 
-/// One node that keeps its state in a real file, in the folder `data`.
+/// Starts a single node whose state is in a real file in the directory `data`.
 async fn with_file() -> (Mesh, PathBuf, TempDir) {
     let mut mesh = Mesh::new(1).await;
     let folder = tempfile::tempdir().unwrap();
     fs::create_dir(folder.path().join("data")).unwrap();
     let file = folder.path().join("data/state.redb");
-    mesh.places[0].file = Some(file.clone());
+    mesh.nodes[0].file = Some(file.clone());
     restart(&mut mesh).await;
     (mesh, file, folder)
 }
@@ -27,7 +27,7 @@ async fn count(mesh: &Mesh, by: i64) -> Result<()> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_file_that_is_deleted_is_written_anew_with_all_objects() {
+async fn deleted_file_is_rewritten_with_all_objects() {
     let (mut mesh, file, _folder) = with_file().await;
     mesh.open(0, Kind::Lww).await.edit(Edit::Write("on".into()), 0).await.unwrap();
     count(&mesh, 1).await.unwrap();
@@ -42,7 +42,7 @@ async fn a_file_that_is_deleted_is_written_anew_with_all_objects() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_folder_that_is_deleted_is_reported_and_filled_again_when_it_is_back() {
+async fn deleted_directory_is_reported_and_recovers_when_recreated() {
     let (mut mesh, file, _folder) = with_file().await;
     count(&mesh, 1).await.unwrap();
     let data = file.parent().unwrap();
@@ -50,7 +50,7 @@ async fn a_folder_that_is_deleted_is_reported_and_filled_again_when_it_is_back()
     let refusal = count(&mesh, 10).await.unwrap_err();
     assert!(matches!(&refusal, StateError::Unsaved(why) if why.contains("state.redb")), "{refusal:?}");
     fs::create_dir(data).unwrap();
-    sleep(PATIENCE).await;
+    sleep(TIMEOUT).await;
     assert!(file.exists() && mesh.status(0).trouble.is_none());
     restart(&mut mesh).await;
     assert_eq!(mesh.open(0, Kind::Counter).await.view(&[]), View::Counter(11));

@@ -1,4 +1,4 @@
-//! What takes room, and for how long.
+//! Tests of the memory limit and of garbage collection.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use crate::state::register::Register;
 use crate::state::sealed::{Proofs, Written};
 
 #[test]
-fn a_node_without_room_takes_in_what_takes_none() {
+fn full_node_accepts_deltas_that_do_not_grow_objects() {
     let mut net = Net::new(2, 12);
     net.settle(5);
     let author = net.ids()[0];
@@ -27,11 +27,11 @@ fn a_node_without_room_takes_in_what_takes_none() {
     net.flow();
     assert_eq!(net.view(full, &lamps), Some(View::Set([text("kitchen")].into())));
     assert_eq!(net.view(full, &visits), Some(View::Counter(2)));
-    assert_eq!(net.view(full, &name), None, "many short ones take room, too");
+    assert_eq!(net.view(full, &name), None, "new objects are rejected even if they are small");
 }
 
 #[test]
-fn a_full_node_that_was_away_takes_in_what_is_smaller_than_before() {
+fn full_node_accepts_smaller_state_after_partition() {
     let mut net = Net::new(2, 14);
     net.settle(5);
     let author = net.ids()[0];
@@ -43,50 +43,50 @@ fn a_full_node_that_was_away_takes_in_what_is_smaller_than_before() {
     net.edit(full, &picture, Edit::Write(vec![7; 5_000].into()));
     net.settle(3);
     net.isolate(full);
-    net.replica(full).bytes_max = net.replica(full).holdings().bytes();
+    net.replica(full).bytes_max = net.replica(full).table().bytes();
     net.edit(author, &lamps, Edit::Remove((0..50).map(element).collect()));
     net.edit(author, &lamps, Edit::Insert((200..220).map(element).collect()));
     net.heal();
     net.settle(100);
     let views = net.views(&lamps);
     assert!(views.len() == 2 && views[0] == views[1]);
-    // The same goes for what changes there.
+    // Local writes that shrink an object are accepted too.
     assert!(net.edit(full, &picture, Edit::Write(vec![8; 4_000].into())));
 }
 
 #[test]
-fn a_node_whose_keepers_have_no_room_keeps_what_it_has() {
+fn object_is_not_evicted_while_replicas_are_full() {
     let mut net = Net::new(7, 5);
     net.settle(5);
     let picture = id(Kind::Lww, "picture");
-    let (keepers, others) = net.keepers(&picture);
-    keepers.iter().for_each(|keeper| net.replica(*keeper).bytes_max = 0);
+    let (replicas, others) = net.replicas(&picture);
+    replicas.iter().for_each(|replica_node| net.replica(*replica_node).bytes_max = 0);
     net.edit(others[0], &picture, Edit::Write(vec![7; 10_000].into()));
     net.settle(600);
-    assert!(net.view(others[0], &picture).is_some(), "it is the only one who has it");
-    keepers.iter().for_each(|keeper| net.replica(*keeper).bytes_max = 1 << 20);
+    assert!(net.view(others[0], &picture).is_some(), "the only copy must not be evicted");
+    replicas.iter().for_each(|replica_node| net.replica(*replica_node).bytes_max = 1 << 20);
     net.settle(1_000);
-    let keep = keepers.iter().filter(|keeper| net.view(**keeper, &picture).is_some());
-    assert_eq!(keep.count(), keepers.len());
+    let keep = replicas.iter().filter(|replica_node| net.view(**replica_node, &picture).is_some());
+    assert_eq!(keep.count(), replicas.len());
 }
 
 #[test]
-fn a_long_value_takes_no_room_once_it_is_over() {
+fn large_expired_value_is_trimmed() {
     let mut net = Net::new(1, 9);
     let picture = id(Kind::Lww, "picture");
     let me = net.ids()[0];
     net.edit(me, &picture, Edit::Write(text("one that may come back")));
     net.edit(me, &picture, Edit::WriteFor(vec![7; 50_000].into(), Duration::from_secs(3)));
     net.settle(100);
-    assert!(net.replica(me).holdings().bytes() > 50_000);
+    assert!(net.replica(me).table().bytes() > 50_000);
     net.pass(3_600);
     net.settle(100);
-    assert!(net.replica(me).holdings().bytes() < 1_000);
+    assert!(net.replica(me).table().bytes() < 1_000);
     assert_eq!(net.view(me, &picture), Some(View::Lww(None)));
 }
 
 #[test]
-fn a_value_with_a_lifetime_is_soon_forgotten_unless_an_older_one_could_come_back() {
+fn expired_value_is_collected_early_unless_it_hides_an_older_one() {
     let mut net = Net::new(3, 16);
     net.settle(5);
     let author = net.ids()[0];
@@ -114,7 +114,7 @@ fn a_value_with_a_lifetime_is_soon_forgotten_unless_an_older_one_could_come_back
 }
 
 #[test]
-fn sealed_values_that_are_over_are_remembered_as_long_as_deleted_objects() {
+fn expired_sealed_values_are_retained_like_tombstones() {
     let mut net = Net::new(1, 10);
     let me = net.ids()[0];
     let (clock, unix) = net.now;
@@ -122,7 +122,7 @@ fn sealed_values_that_are_over_are_remembered_as_long_as_deleted_objects() {
         let until = Some(UnixMillis(unix.0 + 1_000));
         let stamp = Stamp::at(unix, Actor::new(&me, 1));
         let value = Register::sealed(vec![7; bytes].into(), stamp, until);
-        let change = Change { life: Stamp::default(), part: Part::Register(value) };
+        let change = Delta { epoch: Stamp::default(), part: DeltaPayload::Register(value) };
         net.replica(me).put((clock, unix).into(), &id(Kind::Sealed, name), &change).unwrap();
     }
     net.pass(29 * 86_400);
@@ -134,7 +134,7 @@ fn sealed_values_that_are_over_are_remembered_as_long_as_deleted_objects() {
     assert!(!is_there(&mut net, "long") && !is_there(&mut net, "short"));
 }
 
-/// Says of all values that nothing older is left once they are over.
+/// Proofs that parse each value as the time by which all earlier values have expired.
 struct NothingOlder;
 
 impl Proofs for NothingOlder {
@@ -148,7 +148,7 @@ impl Proofs for NothingOlder {
 }
 
 #[test]
-fn sealed_values_are_soon_forgotten_after_which_nothing_older_can_come_back() {
+fn sealed_value_is_collected_early_if_it_hides_no_older_one() {
     let mut net = Net::new(3, 17);
     net.settle(3);
     let me = net.ids()[0];
@@ -160,11 +160,11 @@ fn sealed_values_are_soon_forgotten_after_which_nothing_older_can_come_back() {
     }
     for (name, value) in [("new", until.0.to_string()), ("old", "unknown".into())] {
         let value = Register::sealed(value.into(), Stamp::at(unix, Actor::new(&me, 1)), Some(until));
-        let change = Change { life: Stamp::default(), part: Part::Register(value) };
+        let change = Delta { epoch: Stamp::default(), part: DeltaPayload::Register(value) };
         net.replica(me).put((clock, unix).into(), &id(Kind::Sealed, name), &change).unwrap();
     }
     net.settle(3);
-    // It does not notice that time goes by.
+    // This node misses the expiry while it is offline.
     net.isolate(away);
     net.pass(400);
     net.kill(away);
@@ -173,5 +173,5 @@ fn sealed_values_are_soon_forgotten_after_which_nothing_older_can_come_back() {
     assert!(!is_there(&mut net, "new") && is_there(&mut net, "old"));
     net.heal();
     net.settle(5);
-    assert!(!is_there(&mut net, "new"), "others may still have it");
+    assert!(!is_there(&mut net, "new"), "the returning node must not resurrect the value");
 }

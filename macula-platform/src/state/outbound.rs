@@ -1,7 +1,8 @@
-//! The task behind [`SharedState`]: what is due, and what is to be sent.
+//! The main task of [`SharedState`], which runs timers and sends queued messages.
 //!
-//! All that a node is told goes over one lane of one connection, in order. A connection that was closed because nobody used it has delivered
-//! everything, and a new one takes its place. After any other end, what was sent last may be lost: the replica is told.
+//! All messages to a peer are sent in order on one lane of one connection. A connection that was closed for
+//! being idle has delivered everything, and is simply replaced. After any other close, the last messages may
+//! have been lost, and the replica is notified.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -17,50 +18,53 @@ use super::service::SharedState;
 
 const TICK: Duration = Duration::from_secs(1);
 
-/// A node that could not be reached is left alone for so long.
-const PAUSE: Duration = Duration::from_secs(1);
+/// Delay before retrying an unreachable peer.
+const RECONNECT_DELAY: Duration = Duration::from_secs(1);
 
-/// How long what changed last may take to get to the disk and to other nodes when this one ends.
-const END_MAX: Duration = Duration::from_millis(2_500);
+/// Time allowed at shutdown for flushing the last changes to the disk and to peers.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(2_500);
 
-/// The way to one node.
+/// The sending state for one peer.
 #[derive(Default)]
-pub(super) struct Line {
-    /// Of the connection over which all was sent since something was lost.
+pub(super) struct PeerLink {
+    /// The lane that has carried all messages since the last possible loss.
     lane: Option<LaneSender>,
     is_busy: bool,
     paused_until: Option<Instant>,
 }
 
-/// Sends to a node. If that fails, or is dropped before it is done, the node is left alone for a while.
-struct Sending<T: Transport> {
+/// A guard for a send task. If it is dropped before completion, the peer is reported as lost and retried
+/// after a delay.
+struct SendGuard<T: Transport> {
     state: SharedState<T>,
     node: NodeId,
     is_done: bool,
 }
 
-impl<T: Transport> Sending<T> {
+impl<T: Transport> SendGuard<T> {
     const fn end(&mut self) {
         self.is_done = true;
     }
 }
 
-impl<T: Transport> Drop for Sending<T> {
+impl<T: Transport> Drop for SendGuard<T> {
     fn drop(&mut self) {
         if !self.is_done {
             self.state.lost(&self.node);
         }
-        if let Some(line) = self.state.inner.lines.lock().get_mut(&self.node) {
-            line.is_busy = false;
+        if let Some(link) = self.state.inner.links.lock().get_mut(&self.node) {
+            link.is_busy = false;
             if !self.is_done {
-                (line.lane, line.paused_until) = (None, Some(Instant::now() + PAUSE));
+                link.lane = None;
+                link.paused_until = Some(Instant::now() + RECONNECT_DELAY);
             }
         }
     }
 }
 
 impl<T: Transport> SharedState<T> {
-    /// Takes part until told to stop: then all that changed goes to the disk, and to other nodes.
+    /// Replicates and persists shared state until `stop` is cancelled, then flushes the last changes to the
+    /// disk and to peers.
     pub async fn run(&self, stop: CancellationToken) {
         let mut tasks = JoinSet::new();
         let both = async { tokio::join!(self.send(&mut tasks), self.save()) };
@@ -71,24 +75,24 @@ impl<T: Transport> SharedState<T> {
         }
         let last = async {
             tokio::join!(self.save_all(), self.send_all(&mut tasks));
-            // That it is saved, for those who asked.
+            // Send the acknowledgements for what was just saved.
             self.send_all(&mut tasks).await;
             self.close_store().await;
         };
-        if timeout(END_MAX, last).await.is_err() {
-            tracing::warn!("not all that changed last in shared state got to the disk and to other nodes");
+        if timeout(SHUTDOWN_TIMEOUT, last).await.is_err() {
+            tracing::warn!("timed out flushing the last shared state changes to disk and to other nodes");
         }
         self.end_saving();
     }
 
-    /// Does what is due, and sends what waits, for ever.
+    /// Runs the timers and sends queued messages. Never returns.
     async fn send(&self, tasks: &mut JoinSet<()>) {
         let mut ticks = interval(TICK);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
                 biased;
-                // Its line says what became of it.
+                // The task's guard has already recorded the outcome.
                 Some(_) = tasks.join_next() => {}
                 _ = ticks.tick() => self.tick(),
                 () = self.inner.to_send.notified() => {}
@@ -104,44 +108,47 @@ impl<T: Transport> SharedState<T> {
         }
     }
 
-    /// Returns whether something is being sent to a connected node, or to a keeper that stays. Dialling a node that has departed would
-    /// only time out.
+    /// Returns whether a send is in progress to a connected node or to a replica that is not departing.
+    /// Dialling a departed node would only time out.
     fn is_sending(&self) -> bool {
         let mut dialled = Vec::new();
-        for (node, line) in self.inner.lines.lock().iter().filter(|(_, line)| line.is_busy) {
-            if line.lane.is_some() || self.inner.transport.is_connected(node) {
+        for (node, link) in self.inner.links.lock().iter().filter(|(_, link)| link.is_busy) {
+            if link.lane.is_some() || self.inner.transport.is_connected(node) {
                 return true;
             }
             dialled.push(*node);
         }
-        self.inner.realms.values().any(|part| dialled.iter().any(|node| part.replica.lock().stays(node)))
+        self.inner
+            .realms
+            .values()
+            .any(|realm_state| dialled.iter().any(|node| realm_state.replica.lock().stays(node)))
     }
 
-    /// Begins to send to all nodes for which something waits, and that can be reached.
+    /// Spawns a send task for each peer that has queued messages and is neither busy nor paused.
     fn send_waiting(&self, tasks: &mut JoinSet<()>) {
         let waiting: BTreeSet<NodeId> = self
             .inner
             .realms
             .values()
-            .flat_map(|part| part.replica.lock().waiting().collect::<Vec<_>>())
+            .flat_map(|realm_state| realm_state.replica.lock().waiting().collect::<Vec<_>>())
             .collect();
-        let mut lines = self.inner.lines.lock();
+        let mut links = self.inner.links.lock();
         let now = Instant::now();
-        lines.retain(|_, line| {
-            line.paused_until = line.paused_until.filter(|until| *until > now);
-            line.is_busy || line.lane.is_some() || line.paused_until.is_some()
+        links.retain(|_, link| {
+            link.paused_until = link.paused_until.filter(|until| *until > now);
+            link.is_busy || link.lane.is_some() || link.paused_until.is_some()
         });
         let begin = |node: &NodeId| {
-            let line = lines.entry(*node).or_default();
-            let is_free = !line.is_busy && line.paused_until.is_none();
-            line.is_busy |= is_free;
+            let link = links.entry(*node).or_default();
+            let is_free = !link.is_busy && link.paused_until.is_none();
+            link.is_busy |= is_free;
             is_free
         };
         let begun: Vec<NodeId> = waiting.into_iter().filter(begin).collect();
-        // A runtime that is shut down drops a task at once, which locks them.
-        drop(lines);
+        // A runtime that is shutting down drops a spawned task immediately, and its guard takes this lock.
+        drop(links);
         for node in begun {
-            let mut sending = Sending { state: self.clone(), node, is_done: false };
+            let mut sending = SendGuard { state: self.clone(), node, is_done: false };
             tasks.spawn(async move {
                 if sending.state.send_to(node).await.is_some() {
                     sending.end();
@@ -150,7 +157,7 @@ impl<T: Transport> SharedState<T> {
         }
     }
 
-    /// Sends all that waits for a node, also what comes meanwhile. `None` if something may be lost.
+    /// Sends to a peer until its outboxes are empty. Returns `None` if messages may have been lost.
     async fn send_to(&self, node: NodeId) -> Option<()> {
         let mut lane = self.lane(node).await?;
         loop {
@@ -160,35 +167,37 @@ impl<T: Transport> SharedState<T> {
             }
             for (realm, message) in messages {
                 let frame = message.to_frame(realm).inspect_err(|cause| {
-                    tracing::error!(peer = %node, %cause, "shared state does not fit a message");
+                    tracing::error!(peer = %node, %cause, "shared state message is too large for a frame");
                 });
                 let Ok(mut frame) = frame else { continue };
                 while let Err(LaneError::Closed(back) | LaneError::Full(back)) = lane.send(frame).await {
-                    if self.inner.lines.lock().get(&node).is_some_and(|line| line.lane.is_some()) {
+                    if self.inner.links.lock().get(&node).is_some_and(|link| link.lane.is_some()) {
                         return None;
                     }
-                    (lane, frame) = (self.lane(node).await?, back);
+                    lane = self.lane(node).await?;
+                    frame = back;
                 }
             }
         }
     }
 
-    /// The lane to a node. It stays the same until [`on_peer`](Self::on_peer) says what became of its connection.
+    /// Returns the lane to a peer. It is cached until [`on_peer`](Self::on_peer) reports how its connection
+    /// ended.
     async fn lane(&self, node: NodeId) -> Option<LaneSender> {
-        let known = self.inner.lines.lock().get(&node).and_then(|line| line.lane.clone());
+        let known = self.inner.links.lock().get(&node).and_then(|link| link.lane.clone());
         if known.is_some() {
             return known;
         }
         let lane = self.inner.transport.lane(node, LaneId::STATE).await.ok()?;
-        self.inner.lines.lock().entry(node).or_default().lane = Some(lane.clone());
+        self.inner.links.lock().entry(node).or_default().lane = Some(lane.clone());
         Some(lane)
     }
 
-    /// What waits for a node, without what it may not see.
+    /// Takes the queued messages for a peer, omitting the objects that it may not see.
     fn take(&self, node: NodeId) -> Vec<(&Realm, Message)> {
         let mut all = Vec::new();
-        for (realm, part) in &self.inner.realms {
-            let messages = part.replica.lock().take(&node);
+        for (realm, realm_state) in &self.inner.realms {
+            let messages = realm_state.replica.lock().take(&node);
             let mut hidden = BTreeSet::new();
             for message in messages {
                 let object = message.object().cloned();
@@ -198,27 +207,27 @@ impl<T: Transport> SharedState<T> {
                 }
             }
             if !hidden.is_empty() {
-                part.replica.lock().kept_from(&node, &hidden);
-                // Whoever waits for copies need not wait for this one.
-                part.heard.send_modify(|heard| *heard += 1);
+                realm_state.replica.lock().withhold_from(&node, &hidden);
+                // Wake the writers that are waiting for this peer's acknowledgement.
+                realm_state.activity.send_modify(|activity| *activity += 1);
             }
         }
         all
     }
 
-    /// A connection came or went. What was under way to a node may be lost with it.
+    /// Handles a connection event. Messages in flight may be lost when a connection closes.
     pub fn on_peer(&self, event: &PeerEvent) {
         let PeerEvent::Down { id, reason } = event else { return };
         let is_all_delivered = matches!(reason, CloseReason::Idle | CloseReason::Evicted);
-        if let Some(line) = self.inner.lines.lock().get_mut(id)
-            && (is_all_delivered || !line.is_busy)
+        if let Some(link) = self.inner.links.lock().get_mut(id)
+            && (is_all_delivered || !link.is_busy)
         {
-            line.lane = None;
+            link.lane = None;
         }
         if matches!(reason, CloseReason::Shutdown) {
-            for part in self.inner.realms.values() {
-                part.replica.lock().on_leaving(self.inner.now(), *id);
-                part.heard.send_modify(|heard| *heard += 1);
+            for realm_state in self.inner.realms.values() {
+                realm_state.replica.lock().on_leaving(self.inner.now(), *id);
+                realm_state.activity.send_modify(|activity| *activity += 1);
             }
         }
         if !is_all_delivered {

@@ -1,6 +1,6 @@
-//! What one replica of a set or a map tells another: a change, or rows that it has.
+//! Deltas of sets and maps, and their encoding.
 //!
-//! On the wire, a change that adds an element takes the element's length and about 25 bytes, one that removes it another 20.
+//! Adding an element costs its length plus about 25 bytes on the wire. Removing one costs another 20.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -9,41 +9,41 @@ use bytes::Bytes;
 
 use super::actor::Dot;
 use super::buckets::Buckets;
-use super::codec::{Decode, Encode, Garbage, Reader, sorted};
-use super::context::Context;
+use super::codec::{Decode, DecodeError, Encode, Reader, sorted};
+use super::context::CausalContext;
 use super::counter::Count;
 use super::edit::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use super::rows::{Key, Leaf, Row, Value};
 use super::stamp::Stamp;
 
-/// A change of more bytes is split.
-const PIECE_BYTES_MAX: usize = 256 << 10;
+/// Size above which a delta is split.
+const CHUNK_BYTES_MAX: usize = 256 << 10;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum RowsPart {
-    /// Something changed in these rows.
+pub(crate) enum RowsDelta {
+    /// Updates to individual rows.
     Changed(BTreeMap<Key, RowChange>),
-    /// All rows that the replica has in a range, and everything that it has seen, in the range and elsewhere.
-    Range { range: Range, rows: BTreeMap<Key, Row>, context: Context },
-    /// The replica has seen this, and its rows were told before.
-    Seen(Context),
+    /// All of the sender's rows in a range, with its entire causal context.
+    Range { range: Range, rows: BTreeMap<Key, Row>, context: CausalContext },
+    /// The sender's causal context alone. It must follow all the rows that it covers.
+    Seen(CausalContext),
 }
 
-/// What changed in a row.
+/// An update to one row.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct RowChange {
-    /// What is there.
+    /// The added entries.
     pub(crate) row: Row,
-    /// What is there no more.
-    pub(crate) gone: Context,
+    /// The dots of the removed entries.
+    pub(crate) gone: CausalContext,
 }
 
-/// Rows of some buckets, behind a key and up to another one.
+/// The rows in a set of buckets whose keys are greater than `after` and at most `until`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Range {
     pub(crate) buckets: Buckets,
     pub(crate) after: Option<Key>,
-    /// `None`: there are no further ones.
+    /// `None` if the range extends to the last row.
     pub(crate) until: Option<Key>,
 }
 
@@ -65,7 +65,7 @@ impl RowChange {
         self.row.has(dot) || self.gone.contains(dot)
     }
 
-    /// Adds what changed in the same row after this, or before.
+    /// Merges another update to the same row. The order of the two does not matter.
     pub(super) fn add(&mut self, other: &Self) {
         let new = |(dot, _): &&(Dot, Leaf)| !self.has_seen(dot);
         let new: Vec<_> = other.row.0.iter().filter(new).cloned().collect();
@@ -80,8 +80,8 @@ impl RowChange {
     }
 }
 
-impl RowsPart {
-    /// Adds another change, so that both travel as one. `false` if these cannot be put together.
+impl RowsDelta {
+    /// Coalesces another delta into this one. Returns `false` unless both are row updates.
     pub(crate) fn add(&mut self, other: &Self) -> bool {
         let (Self::Changed(rows), Self::Changed(others)) = (self, other) else { return false };
         for (key, change) in others {
@@ -90,28 +90,28 @@ impl RowsPart {
         true
     }
 
-    /// The same in pieces that fit into messages. Each row is in one of them.
+    /// Splits the delta into chunks that fit in a message, without splitting any row.
     pub(crate) fn split(self) -> Vec<Self> {
         let rows = match self {
             Self::Changed(rows) if rows.len() > 1 => rows,
             other => return vec![other],
         };
-        let mut pieces = Vec::new();
-        let mut piece = BTreeMap::new();
+        let mut chunks = Vec::new();
+        let mut chunk = BTreeMap::new();
         let mut bytes = 0;
         for (key, change) in rows {
             bytes += change.bytes(&key);
-            if bytes > PIECE_BYTES_MAX && !piece.is_empty() {
-                pieces.push(Self::Changed(std::mem::take(&mut piece)));
+            if bytes > CHUNK_BYTES_MAX && !chunk.is_empty() {
+                chunks.push(Self::Changed(std::mem::take(&mut chunk)));
                 bytes = change.bytes(&key);
             }
-            piece.insert(key, change);
+            chunk.insert(key, change);
         }
-        pieces.push(Self::Changed(piece));
-        pieces
+        chunks.push(Self::Changed(chunk));
+        chunks
     }
 
-    /// At most what it takes on the wire.
+    /// Returns an upper bound on the encoded size.
     pub(crate) fn bytes(&self) -> usize {
         64 + match self {
             Self::Changed(rows) => rows.iter().map(|(key, change)| change.bytes(key)).sum::<usize>(),
@@ -144,7 +144,7 @@ impl Encode for Leaf {
 }
 
 impl Decode for Leaf {
-    fn decode(from: &mut Reader) -> Result<Self, Garbage> {
+    fn decode(from: &mut Reader) -> Result<Self, DecodeError> {
         Ok(match from.byte()? {
             0 => Self::Present,
             1 => {
@@ -153,22 +153,22 @@ impl Decode for Leaf {
                 Self::Value(Box::new(Value { stamp, bytes }))
             }
             2 => Self::Count(Box::new(Count { up: u64::decode(from)?, down: u64::decode(from)? })),
-            _ => return Err(Garbage("something of an unknown kind in a row")),
+            _ => return Err(DecodeError("unknown row entry type")),
         })
     }
 }
 
-/// A byte string that is no longer than any edit can make it.
-fn limited(from: &mut Reader, bytes_max: usize) -> Result<Bytes, Garbage> {
+/// Reads a byte string of at most `bytes_max` bytes.
+fn limited(from: &mut Reader, bytes_max: usize) -> Result<Bytes, DecodeError> {
     let bytes = Bytes::decode(from)?;
-    if bytes.len() > bytes_max { Err(Garbage("a value or a key that is too long")) } else { Ok(bytes) }
+    if bytes.len() > bytes_max { Err(DecodeError("key or value too long")) } else { Ok(bytes) }
 }
 
-/// Something in a row, with its dot.
+/// A row entry with its dot.
 struct Dotted(Dot, Leaf);
 
 impl Decode for Dotted {
-    fn decode(from: &mut Reader) -> Result<Self, Garbage> {
+    fn decode(from: &mut Reader) -> Result<Self, DecodeError> {
         Ok(Self(Dot::decode(from)?, Leaf::decode(from)?))
     }
 }
@@ -184,7 +184,7 @@ impl Encode for Row {
 }
 
 impl Decode for Row {
-    fn decode(from: &mut Reader) -> Result<Self, Garbage> {
+    fn decode(from: &mut Reader) -> Result<Self, DecodeError> {
         let dotted: Vec<Dotted> = sorted(from, 18, |Dotted(dot, _)| dot)?;
         Ok(Self(dotted.into_iter().map(|Dotted(dot, leaf)| (dot, leaf)).collect()))
     }
@@ -198,20 +198,20 @@ impl Encode for RowChange {
 }
 
 impl Decode for RowChange {
-    fn decode(from: &mut Reader) -> Result<Self, Garbage> {
+    fn decode(from: &mut Reader) -> Result<Self, DecodeError> {
         let row = Row::decode(from)?;
-        let gone = Context::decode(from)?;
+        let gone = CausalContext::decode(from)?;
         if row.dots().any(|dot| gone.contains(&dot)) {
-            return Err(Garbage("something that is in a row and is not"));
+            return Err(DecodeError("dot is both added and removed"));
         }
         if row.0.is_empty() && gone.is_empty() {
-            return Err(Garbage("a change of nothing"));
+            return Err(DecodeError("empty row update"));
         }
         Ok(Self { row, gone })
     }
 }
 
-/// The shortest row that has anything in it, with its key.
+/// Minimum encoded size of a non-empty row, including its key.
 const ROW_BYTES_MIN: usize = 20;
 
 fn encode_rows<R: Encode>(rows: &BTreeMap<Key, R>, out: &mut Vec<u8>) {
@@ -226,12 +226,12 @@ fn encode_rows<R: Encode>(rows: &BTreeMap<Key, R>, out: &mut Vec<u8>) {
 struct Keyed<R>(Key, R);
 
 impl<R: Decode> Decode for Keyed<R> {
-    fn decode(from: &mut Reader) -> Result<Self, Garbage> {
+    fn decode(from: &mut Reader) -> Result<Self, DecodeError> {
         Ok(Self(limited(from, KEY_BYTES_MAX)?, R::decode(from)?))
     }
 }
 
-fn decode_rows<R: Decode>(from: &mut Reader) -> Result<BTreeMap<Key, R>, Garbage> {
+fn decode_rows<R: Decode>(from: &mut Reader) -> Result<BTreeMap<Key, R>, DecodeError> {
     let rows: Vec<Keyed<R>> = sorted(from, ROW_BYTES_MIN, |Keyed(key, _)| key)?;
     Ok(rows.into_iter().map(|Keyed(key, row)| (key, row)).collect())
 }
@@ -245,18 +245,18 @@ impl Encode for Range {
 }
 
 impl Decode for Range {
-    fn decode(from: &mut Reader) -> Result<Self, Garbage> {
+    fn decode(from: &mut Reader) -> Result<Self, DecodeError> {
         let buckets = Buckets::decode(from)?;
         let after = Option::<Key>::decode(from)?;
         let until = Option::<Key>::decode(from)?;
         if until.is_some() && after >= until {
-            return Err(Garbage("rows up to what lies before them"));
+            return Err(DecodeError("row range ends before it starts"));
         }
         Ok(Self { buckets, after, until })
     }
 }
 
-impl Encode for RowsPart {
+impl Encode for RowsDelta {
     fn encode(&self, out: &mut Vec<u8>) {
         match self {
             Self::Changed(rows) => {
@@ -277,24 +277,24 @@ impl Encode for RowsPart {
     }
 }
 
-impl Decode for RowsPart {
-    fn decode(from: &mut Reader) -> Result<Self, Garbage> {
+impl Decode for RowsDelta {
+    fn decode(from: &mut Reader) -> Result<Self, DecodeError> {
         Ok(match from.byte()? {
             0 => Self::Changed(decode_rows(from)?),
             1 => {
                 let range = Range::decode(from)?;
                 let rows = decode_rows::<Row>(from)?;
-                let context = Context::decode(from)?;
+                let context = CausalContext::decode(from)?;
                 if !rows.values().flat_map(Row::dots).all(|dot| context.contains(&dot)) {
-                    return Err(Garbage("rows with changes that their replica has not seen"));
+                    return Err(DecodeError("row has a dot outside the causal context"));
                 }
                 if rows.values().any(|row| row.0.is_empty()) {
-                    return Err(Garbage("a row without anything in it"));
+                    return Err(DecodeError("empty row"));
                 }
                 Self::Range { range, rows, context }
             }
-            2 => Self::Seen(Context::decode(from)?),
-            _ => return Err(Garbage("rows of an unknown kind")),
+            2 => Self::Seen(CausalContext::decode(from)?),
+            _ => return Err(DecodeError("unknown row delta type")),
         })
     }
 }

@@ -1,0 +1,351 @@
+//! Anti-entropy: replicas compare digests to find and repair their differences.
+//!
+//! ```text
+//!   Sums ──▶ CompareDone                                     digests match (the usual case)
+//!        ──▶ Parts ──▶ List ──▶ objects, Want, CompareDone   small objects are sent, large ones pulled
+//! ```
+//!
+//! A replica first compares each of its shards with all other live replicas, after which it considers the
+//! shard complete. From then on it compares only with its neighbour in a ring, which is enough for a
+//! difference to reach every replica. The interval grows while a shard does not change.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use macula_proto::{NodeId, Timestamp};
+use rand::RngExt as _;
+
+use super::message::{LIST_MAX, Message, PARTS};
+use super::object::ObjectId;
+use super::object_table::{ObjectEntry, tag};
+use super::placement::{SHARDS, Shard};
+use super::replica::{Now, Replica};
+
+/// Comparison interval of a shard that is changing. It doubles each time the shard is found unchanged.
+const PERIOD: Duration = Duration::from_secs(30);
+
+/// Maximum number of times the interval doubles, which caps it at 16 minutes.
+const DOUBLINGS_MAX: u32 = 5;
+
+/// Delay before retrying an incomplete comparison.
+const RETRY_DELAY: Duration = Duration::from_secs(5);
+
+/// Idle timeout of a comparison. `COMPARISON_TIMEOUT` limits its total duration.
+pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(3);
+const COMPARISON_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// Number of peers that must confirm a shard before it counts as complete. A single peer could be wrong.
+const CONFIRMATIONS_MIN: usize = 2;
+
+/// Anti-entropy state of one shard that this node replicates.
+#[derive(Debug, Default)]
+pub(crate) struct ShardSync {
+    /// Whether this node has all objects of the shard.
+    is_complete: bool,
+    /// Whether a comparison has succeeded with a peer whose own copy was complete.
+    has_synced_with_complete: bool,
+    /// Whether a delta was rejected because of the memory limit.
+    is_memory_full: bool,
+    /// The last comparison with each peer.
+    compared: BTreeMap<NodeId, LastComparison>,
+    comparison: Option<Comparison>,
+    /// The shard's digest at the last comparison. `quiet` counts the consecutive comparisons without a
+    /// change.
+    sum: u64,
+    quiet: u32,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct LastComparison {
+    at: Timestamp,
+    /// Whether this node received everything that the peer had.
+    is_synced: bool,
+}
+
+/// A comparison in progress.
+#[derive(Debug)]
+struct Comparison {
+    with: NodeId,
+    since: Timestamp,
+    /// The peer's final message. The comparison stays open until all large objects have been pulled.
+    result: Option<CompareDone>,
+    /// Whether this node skipped some of the peer's data.
+    is_partial: bool,
+}
+
+/// The result that a peer reports at the end of a comparison.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct CompareDone {
+    is_all: bool,
+    is_complete: bool,
+}
+
+impl ShardSync {
+    /// Updates the state after the shard's replica set has changed.
+    pub(super) fn replicas_changed(&mut self, others: &[NodeId]) {
+        self.compared.retain(|node, _| others.contains(node));
+        self.comparison.take_if(|comparison| !others.contains(&comparison.with));
+        if !self.compared.values().any(|compared| compared.is_synced) {
+            // None of the peers that confirmed the shard is still a replica.
+            self.is_complete = false;
+            self.has_synced_with_complete = false;
+        }
+        // The remaining replicas may all have confirmed it already.
+        self.update_completeness(others);
+    }
+
+    /// Invalidates the comparison with `node`, because messages to or from it may have been lost.
+    pub(super) fn lost(&mut self, now: Timestamp, node: &NodeId) {
+        if self.comparison.take_if(|comparison| comparison.with == *node).is_some() {
+            self.compared.insert(*node, LastComparison { at: now, is_synced: false });
+        } else {
+            self.compared.remove(node);
+        }
+    }
+
+    pub(super) const fn is_complete(&self) -> bool {
+        self.is_complete
+    }
+
+    /// Returns the number of other replicas with which a comparison has succeeded.
+    pub(super) fn confirmed_replicas(&self) -> usize {
+        self.compared.values().filter(|compared| compared.is_synced).count()
+    }
+
+    pub(super) const fn mark_memory_full(&mut self) {
+        self.is_memory_full = true;
+    }
+
+    /// Marks the current comparison as incomplete if it is with `from`.
+    pub(super) fn mark_skipped(&mut self, from: &NodeId) {
+        if let Some(comparison) = self.comparison.as_mut().filter(|comparison| comparison.with == *from) {
+            comparison.is_partial = true;
+        }
+    }
+
+    /// Starts the next comparison if one is due, and returns its peer.
+    fn next(&mut self, now: Timestamp, others: &[NodeId], sum: u64) -> Option<NodeId> {
+        let quiet = if self.is_memory_full {
+            DOUBLINGS_MAX
+        } else if sum == self.sum {
+            self.quiet
+        } else {
+            0
+        };
+        let is_due = |node: &&NodeId| match self.compared.get(*node) {
+            None => true,
+            Some(compared) => !compared.is_synced && now.since(compared.at) >= RETRY_DELAY,
+        };
+        let synced_at =
+            |node| self.compared.get(node).filter(|compared| compared.is_synced).map(|with| with.at);
+        let neighbour = others.iter().find_map(|node| Some((node, synced_at(node)?)));
+        let neighbour = neighbour.filter(|(_, at)| now.since(*at) >= PERIOD * 2_u32.pow(quiet));
+        let with = *others.iter().find(is_due).or(neighbour.map(|(node, _)| node))?;
+        self.quiet = if sum == self.sum { (quiet + 1).min(DOUBLINGS_MAX) } else { 0 };
+        self.sum = sum;
+        self.is_memory_full = false;
+        self.compared.entry(with).or_insert(LastComparison { at: now, is_synced: false }).at = now;
+        self.comparison = Some(Comparison { with, since: now, result: None, is_partial: false });
+        Some(with)
+    }
+
+    /// Records the result of a comparison. `sum` is the shard's digest afterwards.
+    fn end(
+        &mut self,
+        now: Timestamp,
+        comparison: &Comparison,
+        result: CompareDone,
+        sum: u64,
+        others: &[NodeId],
+    ) {
+        let is_synced = result.is_all && !comparison.is_partial || self.is_memory_full;
+        self.has_synced_with_complete |= is_synced && result.is_complete;
+        if is_synced || sum == self.sum {
+            self.compared.insert(comparison.with, LastComparison { at: now, is_synced });
+        } else {
+            // The comparison made progress but is incomplete, so repeat it immediately.
+            self.compared.remove(&comparison.with);
+        }
+        self.update_completeness(others);
+    }
+
+    /// Re-evaluates whether the shard is complete.
+    fn update_completeness(&mut self, others: &[NodeId]) {
+        let synced = others.iter().filter(|node| self.compared.get(*node).is_some_and(|with| with.is_synced));
+        let is_agreed = !others.is_empty() && synced.count() >= others.len().min(CONFIRMATIONS_MIN);
+        let were_all_asked =
+            self.comparison.is_none() && others.iter().all(|node| self.compared.contains_key(node));
+        self.is_complete |= is_agreed && (self.has_synced_with_complete || were_all_asked);
+        self.is_complete &= !self.is_memory_full;
+    }
+}
+
+impl Replica {
+    /// Starts the comparisons that are due.
+    pub(super) fn compare(&mut self, now: Now) {
+        // A handover runs its own comparisons and must be able to attribute the replies.
+        if self.handover.is_some() {
+            return;
+        }
+        let mut sums: BTreeMap<NodeId, Vec<(Shard, u64)>> = BTreeMap::new();
+        for shard in Shard::all().filter(|shard| self.placement.is_mine(*shard)) {
+            let others = self.placement.others(shard);
+            let sum = self.table.sum(shard);
+            let shard_sync = &mut self.shard_sync[shard.index()];
+            if let Some(Comparison { with, since, .. }) = shard_sync.comparison {
+                let last_heard = self.peers.get(&with).map_or(since, |peer| peer.last_heard.max(since));
+                if now.clock.since(last_heard) < IDLE_TIMEOUT && now.clock.since(since) < COMPARISON_TIMEOUT {
+                    continue;
+                }
+                shard_sync.comparison = None;
+                shard_sync.update_completeness(others);
+            }
+            if let Some(with) = shard_sync.next(now.clock, others, sum) {
+                sums.entry(with).or_default().push((shard, sum));
+            }
+        }
+        for (with, sums) in sums {
+            self.send(with, Message::Sums(sums));
+        }
+    }
+
+    pub(super) fn on_sums(&mut self, now: Now, from: NodeId, sums: &[(Shard, u64)]) {
+        let mut result: BTreeMap<CompareDone, Vec<Shard>> = BTreeMap::new();
+        for (shard, sum) in sums.iter().take(SHARDS) {
+            if !self.placement.is_mine(*shard) {
+                self.offered_shards.insert(*shard);
+            }
+            let own = self.table.sum(*shard);
+            let others = self.placement.others(*shard);
+            self.tally.differences += u64::from(own != *sum);
+            if own == *sum {
+                if others.contains(&from) {
+                    let shard_sync = &mut self.shard_sync[shard.index()];
+                    shard_sync.compared.insert(from, LastComparison { at: now.clock, is_synced: true });
+                    shard_sync.update_completeness(others);
+                }
+                let is_complete = self.is_complete(*shard);
+                result.entry(CompareDone { is_all: true, is_complete }).or_default().push(*shard);
+            } else if self.is_full(&from) {
+                result.entry(CompareDone { is_all: false, is_complete: false }).or_default().push(*shard);
+            } else if *sum == 0 {
+                self.on_list(from, *shard, u64::MAX, (0, u64::MAX), &[]);
+            } else {
+                let sums = self.table.part_sums(*shard);
+                self.send(from, Message::Parts { shard: *shard, sums });
+            }
+        }
+        for (CompareDone { is_all, is_complete }, shards) in result {
+            self.send(from, Message::CompareDone { shards, is_all, is_complete });
+        }
+    }
+
+    /// Replies to a peer's partition digests with a list of the objects in the partitions that differ.
+    pub(super) fn on_parts(&mut self, from: NodeId, shard: Shard, theirs: &[u64; PARTS]) {
+        let own = self.table.part_sums(shard);
+        let parts =
+            (0..PARTS).filter(|part| own[*part] != theirs[*part]).fold(0, |parts, part| parts | 1 << part);
+        let listed = |(id, entry): (&ObjectId, &ObjectEntry)| (tag(id), entry.digest());
+        let mut objects: Vec<_> = self.table.in_shard(shard).map(listed).collect();
+        objects.retain(|(tag, digest)| *digest != 0 && has_part(parts, *tag));
+        objects.sort_unstable();
+        let mut tags = (0, u64::MAX);
+        if let Some(spare) = objects.len().checked_sub(LIST_MAX).filter(|spare| *spare > 0) {
+            // Pick a random window, so that every object is covered eventually.
+            objects.drain(..self.random.random_range(0..=spare));
+            objects.truncate(LIST_MAX);
+            tags = (objects[0].0, objects[LIST_MAX - 1].0);
+        }
+        self.send(from, Message::List { shard, parts, tags, objects });
+    }
+
+    /// Sends a peer the objects that it lacks in the listed partitions, and requests those missing here.
+    pub(super) fn on_list(
+        &mut self,
+        from: NodeId,
+        shard: Shard,
+        parts: u64,
+        (first, last): (u64, u64),
+        objects: &[(u64, u64)],
+    ) {
+        let mut theirs: BTreeMap<u64, u64> = objects.iter().copied().collect();
+        let mut differ = Vec::new();
+        for (id, entry) in self.table.in_shard(shard).filter(|(_, entry)| entry.digest() != 0) {
+            let tag = tag(id);
+            let digest = theirs.remove(&tag);
+            let is_listed = has_part(parts, tag) && (first..=last).contains(&tag);
+            if is_listed && digest != Some(entry.digest()) {
+                differ.push((id.clone(), digest.is_some()));
+            }
+        }
+        let is_everything = (first, last) == (0, u64::MAX);
+        let is_all =
+            differ.iter().all(|(id, have_both)| self.send_object(from, id, *have_both)) && is_everything;
+        if !theirs.is_empty() {
+            self.send(from, Message::Want { shard, tags: theirs.into_keys().collect() });
+        }
+        let is_complete = self.is_complete(shard);
+        self.send(from, Message::CompareDone { shards: vec![shard], is_all, is_complete });
+    }
+
+    pub(super) fn on_want(&mut self, from: NodeId, shard: Shard, tags: &[u64]) {
+        let is_wanted = |id: &&ObjectId| tags.binary_search(&tag(id)).is_ok();
+        let wanted: Vec<_> =
+            self.table.in_shard(shard).map(|(id, _)| id).filter(is_wanted).cloned().collect();
+        // Objects that do not fit in the outbox are picked up by the next comparison.
+        let _ = wanted.iter().all(|id| self.send_object(from, id, false));
+    }
+
+    pub(super) fn on_compare_done(
+        &mut self,
+        now: Now,
+        from: NodeId,
+        shards: &[Shard],
+        is_all: bool,
+        is_complete: bool,
+    ) {
+        for shard in shards.iter().take(SHARDS) {
+            let comparison = self.shard_sync[shard.index()].comparison.as_mut();
+            if let Some(comparison) = comparison.filter(|comparison| comparison.with == from) {
+                comparison.result = Some(CompareDone { is_all, is_complete });
+                self.end_comparison(now, &from, *shard);
+            }
+        }
+        self.compare(now);
+    }
+
+    /// Finishes a comparison once the peer has sent its final message and all pulls from it are done.
+    pub(super) fn end_comparison(&mut self, now: Now, with: &NodeId, shard: Shard) {
+        if self.is_pulling(with, shard) {
+            return;
+        }
+        let others = self.placement.others(shard);
+        let sum = self.table.sum(shard);
+        let shard_sync = &mut self.shard_sync[shard.index()];
+        if let Some(comparison) =
+            shard_sync.comparison.take_if(|one| one.with == *with && one.result.is_some())
+            && let Some(result) = comparison.result
+        {
+            shard_sync.end(now.clock, &comparison, result, sum, others);
+        }
+    }
+
+    /// Sends an object, or its bucket digests if it is large. Returns `false` if the peer's outbox is full.
+    pub(super) fn send_object(&mut self, to: NodeId, id: &ObjectId, wants_reply: bool) -> bool {
+        if self.is_full(&to) {
+            return false;
+        }
+        let Some(entry) = self.table.get(id) else { return true };
+        let message = Message::of_object(id, &entry.object, wants_reply);
+        self.send(to, message);
+        true
+    }
+}
+
+pub(super) const fn part_of(tag: u64) -> usize {
+    (tag >> 58) as usize
+}
+
+const fn has_part(parts: u64, tag: u64) -> bool {
+    parts >> part_of(tag) & 1 == 1
+}

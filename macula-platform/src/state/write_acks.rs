@@ -1,0 +1,138 @@
+//! Write acknowledgements: tracks how many replicas have persisted a local update.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use macula_proto::{NodeId, Timestamp};
+
+use super::object::{Delta, Kind, ObjectId};
+use super::placement::Shard;
+use super::replica::{Now, Replica};
+
+/// Age at which an entry is dropped, in case the caller stopped waiting without removing it.
+const PENDING_AGE_MAX: Duration = Duration::from_secs(60);
+
+/// The id of an update that is awaiting acknowledgements.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct WriteId(u64);
+
+#[derive(Debug, Default)]
+pub(crate) struct WriteAcks {
+    waited: BTreeMap<WriteId, PendingAcks>,
+    last: u64,
+}
+
+#[derive(Debug)]
+struct PendingAcks {
+    since: Timestamp,
+    object: ObjectId,
+    change: Delta,
+    /// The `Saved` number expected from each replica.
+    asked: BTreeMap<NodeId, u64>,
+    at: BTreeSet<NodeId>,
+}
+
+impl WriteAcks {
+    pub(super) fn forget_old(&mut self, now: Timestamp) {
+        self.waited.retain(|_, copied| now.since(copied.since) < PENDING_AGE_MAX);
+    }
+}
+
+impl Replica {
+    /// Sends a delta to all other replicas and requests acknowledgements from the durable ones. Sealed values
+    /// are acknowledged by every replica, since a reader may query any of them.
+    pub(super) fn want_copies(&mut self, now: Now, id: &ObjectId, change: &Delta) -> WriteId {
+        let mut asked = BTreeMap::new();
+        for replica_node in self.placement.others(id.shard()).to_vec() {
+            if self.placement.is_durable(&replica_node) || id.kind == Kind::Sealed {
+                asked.extend(self.copy_to(replica_node, id, change).map(|number| (replica_node, number)));
+            } else {
+                self.send_change(replica_node, id, change, true);
+            }
+        }
+        self.copies.last += 1;
+        let waited = WriteId(self.copies.last);
+        let since = now.clock;
+        let object = id.clone();
+        let change = change.clone();
+        let at = BTreeSet::new();
+        self.copies.waited.insert(waited, PendingAcks { since, object, change, asked, at });
+        waited
+    }
+
+    /// Queues a delta and returns the expected `Saved` number, or `None` if the outbox is full.
+    fn copy_to(&mut self, node: NodeId, id: &ObjectId, change: &Delta) -> Option<u64> {
+        self.post(node, |outbox| outbox.change(id, change, true).then(|| outbox.want_saved()))
+    }
+
+    /// Records that the policy hid these objects from `node`, so that its acknowledgements do not count for
+    /// them.
+    pub(crate) fn withhold_from(&mut self, node: &NodeId, objects: &BTreeSet<ObjectId>) {
+        if let Some(handover) = &mut self.handover {
+            handover.withhold(node, objects);
+        }
+        for copied in self.copies.waited.values_mut().filter(|copied| objects.contains(&copied.object)) {
+            copied.asked.remove(node);
+        }
+    }
+
+    /// Returns how many other replicas have acknowledged an update, and how many can in total.
+    pub(crate) fn copies(&self, id: WriteId) -> (usize, usize) {
+        let Some(copied) = self.copies.waited.get(&id) else { return (0, 0) };
+        let may_come = |node: &&NodeId| copied.at.contains(*node) || self.placement.is_live(node);
+        (copied.at.len(), copied.asked.keys().filter(may_come).count())
+    }
+
+    /// Returns the number of other durable replicas of an object.
+    pub(crate) fn copies_max(&self, id: &ObjectId) -> usize {
+        self.placement.others(id.shard()).iter().filter(|node| self.placement.is_durable(node)).count()
+    }
+
+    /// Stops tracking an update.
+    pub(crate) fn forget_copies(&mut self, id: WriteId) {
+        self.copies.waited.remove(&id);
+    }
+
+    pub(super) fn on_saved(&mut self, from: NodeId, number: u64) {
+        let Some(peer) = self.peers.get_mut(&from).filter(|peer| peer.outbox.has_asked(number)) else {
+            return;
+        };
+        peer.saved = peer.saved.max(number);
+        for copied in self.copies.waited.values_mut() {
+            // The number must match exactly. A peer skips the acknowledgement after rejecting a delta, so a
+            // later one does not cover this update.
+            if copied.asked.get(&from) == Some(&number) {
+                copied.at.insert(from);
+            }
+        }
+    }
+
+    /// Resends the updates that `node` has not acknowledged, after messages to it may have been lost.
+    pub(super) fn copy_again(&mut self, node: &NodeId) {
+        self.copy_if(*node, |copied| copied.asked.contains_key(node) && !copied.at.contains(node));
+    }
+
+    /// Sends the pending updates of a shard to the nodes that have just become its replicas.
+    pub(super) fn copy_to_new(&mut self, shard: Shard) {
+        if self.copies.waited.is_empty() {
+            return;
+        }
+        for replica_node in self.placement.others(shard).to_vec() {
+            if self.placement.is_durable(&replica_node) {
+                self.copy_if(replica_node, |copied| {
+                    copied.object.shard() == shard && !copied.asked.contains_key(&replica_node)
+                });
+            }
+        }
+    }
+
+    fn copy_if(&mut self, node: NodeId, lacks: impl Fn(&PendingAcks) -> bool) {
+        let lacking = self.copies.waited.iter().filter(|(_, copied)| lacks(copied));
+        let lacking = lacking.map(|(waited, copied)| (*waited, copied.object.clone(), copied.change.clone()));
+        for (waited, object, change) in lacking.collect::<Vec<_>>() {
+            if let Some(number) = self.copy_to(node, &object, &change) {
+                self.copies.waited.entry(waited).and_modify(|copied| _ = copied.asked.insert(node, number));
+            }
+        }
+    }
+}
