@@ -1,4 +1,5 @@
-//! A client for a node's admin API: HTTP/1.0, one request per connection, so that an answer ends with its connection.
+//! A blocking client for a node's admin API. It uses HTTP/1.0, so every response ends when its connection
+//! closes.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::os::unix::net::UnixStream;
@@ -7,16 +8,17 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-/// Longest answer that is read, in bytes.
-const ANSWER_BYTES_MAX: u64 = 1024 * 1024;
+/// Timeout for requests that the node answers without contacting its peers.
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A node's admin socket.
+const RESPONSE_BYTES_MAX: u64 = 1024 * 1024;
+
 #[derive(Clone)]
 pub(crate) struct Admin {
     socket: PathBuf,
 }
 
-/// A streamed answer, which ends when the node or the reader ends it.
+/// A streaming response with one JSON document per line.
 pub(crate) struct Lines {
     reader: BufReader<UnixStream>,
 }
@@ -26,36 +28,40 @@ impl Admin {
         Self { socket: socket.to_owned() }
     }
 
-    /// Its path. `macula_ctl --node` accepts it in place of a name.
+    /// Returns the socket path, which `macula_ctl --node` accepts in place of a name.
     pub(crate) fn socket(&self) -> &Path {
         &self.socket
     }
 
-    /// Requests a document. `Err` has the node's error, or says why there was no answer within `patience`.
-    pub(crate) fn ask(
+    pub(crate) fn get(&self, path: &str) -> Result<Value, String> {
+        self.request("GET", path, "", REQUEST_TIMEOUT)
+    }
+
+    /// Sends a request and parses the response. An error reported by the node has the form `code: message`.
+    pub(crate) fn request(
         &self,
         method: &str,
         path: &str,
         body: &str,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Value, String> {
-        let mut reader = self.send(method, path, body, patience)?;
+        let mut reader = self.send(method, path, body, timeout)?;
         let ok = head(&mut reader)?;
         let mut text = String::new();
-        reader.take(ANSWER_BYTES_MAX).read_to_string(&mut text).map_err(|error| error.to_string())?;
+        reader.take(RESPONSE_BYTES_MAX).read_to_string(&mut text).map_err(|error| error.to_string())?;
         let answer: Value = serde_json::from_str(&text).map_err(|error| format!("{error}: {text}"))?;
         match ok {
             true => Ok(answer),
             false => {
-                let said = |part: &str| answer["error"][part].as_str().unwrap_or("unknown").to_owned();
-                Err(format!("{}: {}", said("code"), said("message")))
+                let text = |part: &str| answer["error"][part].as_str().unwrap_or("unknown").to_owned();
+                Err(format!("{}: {}", text("code"), text("message")))
             }
         }
     }
 
-    /// Opens a streamed answer. Each read waits for at most `patience`.
-    pub(crate) fn lines(&self, path: &str, patience: Duration) -> Result<Lines, String> {
-        let mut reader = self.send("GET", path, "", patience)?;
+    /// Opens a streaming response. `timeout` applies to each read.
+    pub(crate) fn lines(&self, path: &str, timeout: Duration) -> Result<Lines, String> {
+        let mut reader = self.send("GET", path, "", timeout)?;
         match head(&mut reader)? {
             true => Ok(Lines { reader }),
             false => Err("refused".into()),
@@ -67,14 +73,14 @@ impl Admin {
         method: &str,
         path: &str,
         body: &str,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<BufReader<UnixStream>, String> {
         let failed = |error: std::io::Error| error.to_string();
         let mut stream = UnixStream::connect(&self.socket).map_err(failed)?;
-        stream.set_read_timeout(Some(patience)).map_err(failed)?;
-        stream.set_write_timeout(Some(patience)).map_err(failed)?;
-        // Sent in one piece, since a node that answers without reading the body may have closed the connection before a
-        // second one.
+        stream.set_read_timeout(Some(timeout)).map_err(failed)?;
+        stream.set_write_timeout(Some(timeout)).map_err(failed)?;
+        // Write the request in one call. The node may respond and close the connection without reading the
+        // body, which would make a second write fail.
         let request = format!(
             "{method} {path} HTTP/1.0\r\nHost: node\r\nContent-Type: application/json\r\nContent-Length: {}\r\n\r\n{body}",
             body.len()
@@ -85,7 +91,9 @@ impl Admin {
 }
 
 impl Lines {
-    /// The next document; `Ok(None)` when none came in time, `Err` when the stream has ended.
+    /// Reads the next document. Returns `Ok(None)` on a timeout and `Err` at the end of the stream.
+    ///
+    /// `line` holds a partially read line between calls.
     pub(crate) fn next(&mut self, line: &mut String) -> Result<Option<Value>, String> {
         match self.reader.read_line(line) {
             Ok(0) => Err("ended".into()),
@@ -104,7 +112,7 @@ impl Lines {
     }
 }
 
-/// Reads the header of an answer; returns whether it is a success.
+/// Reads the response head and returns whether the status is 2xx.
 fn head(reader: &mut BufReader<UnixStream>) -> Result<bool, String> {
     let mut ok = false;
     let mut first = true;
@@ -112,7 +120,7 @@ fn head(reader: &mut BufReader<UnixStream>) -> Result<bool, String> {
         let mut line = String::new();
         let read = reader.take(16 * 1024).read_line(&mut line).map_err(|error| error.to_string())?;
         if read == 0 {
-            return Err("no answer".into());
+            return Err("no response".into());
         }
         if first {
             (ok, first) = (line.split(' ').nth(1).is_some_and(|status| status.starts_with('2')), false);

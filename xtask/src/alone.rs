@@ -1,11 +1,11 @@
-//! `cargo xtask alone`: builds each crate by itself, so that none depends on features that others turn on.
+//! `cargo xtask alone`: builds each crate separately, to catch features that only another crate enables.
 
 use std::path::Path;
 
 use crate::command::{cargo, watch};
 use crate::tidy::metadata::{Package, packages};
 
-/// Checks each crate with its default features and, where it has others, with every smaller set that makes sense.
+/// Checks each crate with its default features and, if it has any, with a minimal feature set.
 pub(crate) fn run(root: &Path) -> Result<(), String> {
     let mut failed = Vec::new();
     for package in packages(root)? {
@@ -22,14 +22,14 @@ pub(crate) fn run(root: &Path) -> Result<(), String> {
     if failed.is_empty() {
         Ok(())
     } else {
-        Err(format!("these do not build alone:\n  {}", failed.join("\n  ")))
+        Err(format!("standalone builds failed:\n  {}", failed.join("\n  ")))
     }
 }
 
 fn feature_sets(package: &Package) -> Vec<&'static [&'static str]> {
     let default: &[&str] = &[];
     match package.name.as_str() {
-        // Without a TLS provider there is no QUIC.
+        // QUIC requires a TLS provider.
         "macula-transport" => vec![default, &["--no-default-features", "--features", "ring"]],
         _ if package.has_default_features => vec![default, &["--no-default-features"]],
         _ => vec![default],
@@ -46,7 +46,7 @@ mod tests {
     }
 
     #[test]
-    fn smaller_feature_sets_are_tried_where_there_are_any() {
+    fn minimal_features_are_checked_if_defaults_exist() {
         assert_eq!(feature_sets(&package("macula-rpc", false)).len(), 1);
         assert_eq!(feature_sets(&package("macula-dht", true)), [&[][..], &["--no-default-features"]]);
         assert!(feature_sets(&package("macula-transport", true))[1].contains(&"ring"));

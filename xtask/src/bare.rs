@@ -1,5 +1,5 @@
-//! `cargo xtask bare`: installs a release on a fresh Debian in each way that docs/INSTALL.md has, and starts a mesh there.
-//! The trials are a program in Python, in `xtask/dist/bare`.
+//! `cargo xtask bare`: tests each installation method of docs/INSTALL.md on a fresh Debian system by starting
+//! a mesh. The tests are implemented in Python, in `xtask/dist/bare`.
 
 use std::env::consts::ARCH;
 use std::path::{Path, PathBuf, absolute};
@@ -10,16 +10,16 @@ use crate::dist;
 
 #[derive(clap::Args)]
 pub(crate) struct Options {
-    /// Only this trial; may be repeated
+    /// Test only this installation method; may be repeated
     #[arg(long, value_parser = ["deb", "archive", "pip", "npm", "npx", "upgrade", "image"])]
     only: Vec<String>,
-    /// The folder with the release's files [default: where `cargo xtask dist` puts them]
+    /// Directory with the release artifacts [default: the output of `cargo xtask dist`]
     #[arg(long, value_name = "DIR")]
     release: Option<PathBuf>,
-    /// Where Debian's packages come from [default: where this machine's apt has them from, or else debootstrap's choice]
+    /// Debian mirror [default: the mirror of the local apt, or else debootstrap's default]
     #[arg(long, value_name = "URL")]
     mirror: Option<String>,
-    /// The version of Debian
+    /// Debian release
     #[arg(long, default_value = "trixie")]
     suite: String,
 }

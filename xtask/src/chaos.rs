@@ -1,30 +1,32 @@
-//! `cargo xtask chaos`: real nodes in processes of their own join, leave, are killed, paused and restarted, while an
-//! application at each of them publishes and calls. After each burst of faults, the remaining nodes must agree within a
-//! time limit on who is alive, and a message published by any of them must reach all.
+//! `cargo xtask chaos`: injects faults into a mesh of node processes under publish and call traffic.
+//!
+//! Nodes join, leave, crash, pause and restart. After each burst of faults, membership must converge and a
+//! probe message must reach every remaining node, each within [`BOUND`].
 //!
 //! ```text
 //!   burst of 1–3 steps ──► agreement ──► a probe reaches all ──► calm ──┐
 //!        ▲                 (≤ BOUND)        (≤ BOUND)                   │
 //!        └──────────────────────────────────────────────────────────────┘
-//!   at the end everybody comes back: agreement, probes, calls, memory, file descriptors
+//!   at the end all nodes return: agreement, probes, calls, memory, file descriptors
 //! ```
 //!
-//! Time is compressed ten times: the nodes' intervals are a tenth of their defaults (see [`COMPRESSED`]), so six
-//! minutes have as many protocol periods as an hour. Intervals that cannot be configured are not compressed: those of
-//! anti-entropy, of contacting dead members, and of dialling again.
+//! The configurable intervals are a tenth of their defaults (see [`COMPRESSED`]), so six minutes cover the
+//! protocol periods of an hour. Anti-entropy, probing of dead members and redialling are not configurable and
+//! run at normal speed.
 
-pub(crate) mod traffic;
-
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use crate::command::{cargo, target, watch};
-use crate::process::{self, NodeProcess, Phase, Settings};
-use traffic::Traffic;
+use macula_testkit::blocking::retry;
 
-/// A tenth of the defaults.
+use crate::admin::REQUEST_TIMEOUT;
+use crate::command::{cargo, target, watch};
+use crate::mesh::traffic::{self, Traffic};
+use crate::mesh::{Mesh, Phase, Settings};
+
+/// Intervals and timeouts at a tenth of their defaults.
 const COMPRESSED: Settings = &[
     ("MACULA_MEMBERSHIP_PROTOCOL_PERIOD", "100ms"),
     ("MACULA_MEMBERSHIP_SUSPECT_TIMEOUT", "400ms"),
@@ -33,22 +35,22 @@ const COMPRESSED: Settings = &[
     ("MACULA_ROUTING_REFRESH_INTERVAL", "90s"),
     ("MACULA_PUBSUB_ANNOUNCE_INTERVAL", "2m"),
     ("MACULA_PUBSUB_CACHE_TTL", "30s"),
-    // Calls go to other nodes, too.
+    // Spread calls over remote nodes instead of preferring the local provider.
     ("MACULA_RPC_ROUTING_STRATEGY", "round-robin"),
 ];
 
-/// Longest time until all nodes agree after the last fault: 200 compressed periods.
+/// Time limit for convergence after the last fault, equal to 200 compressed protocol periods.
 pub(crate) const BOUND: Duration = Duration::from_secs(20);
 
-/// The pause without faults after each agreement, so that nodes have written changes to disk.
-const CALM: Duration = Duration::from_millis(1_500);
+/// Fault-free interval after each convergence, which lets the nodes persist their state.
+const QUIET_PERIOD: Duration = Duration::from_millis(1_500);
 
-/// The length of a pause that no node may notice: shorter than any suspicion.
+/// Length of a pause that is shorter than the suspicion timeout and must go undetected.
 const BLIP: Duration = Duration::from_millis(250);
 
 #[derive(clap::Args)]
 pub(crate) struct Options {
-    /// Duration in minutes; six correspond to an hour
+    /// Duration in minutes; timers run ten times faster than by default
     #[arg(long, default_value_t = 6.0)]
     minutes: f64,
     /// Number of nodes
@@ -62,26 +64,26 @@ pub(crate) struct Options {
     binary: Option<PathBuf>,
 }
 
-/// A fault, or its end, at one node.
+/// An action that injects a fault into one node or recovers from it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Step {
     /// A node with a new identity joins through a seed.
     Join,
-    /// A node starts again with its identity, and joins through the peers that it remembers.
+    /// A node restarts with its identity and rejoins through its stored peers.
     Restart,
     /// SIGKILL.
     Kill,
-    /// SIGTERM: it leaves the mesh.
+    /// SIGTERM, which leaves the mesh gracefully.
     Stop,
-    /// It leaves the mesh, and runs on alone.
+    /// The node leaves the mesh but keeps running.
     Leave,
-    /// It joins again after `Leave`.
+    /// The node rejoins after `Leave`.
     Rejoin,
     /// SIGSTOP, until a `Resume`.
     Pause,
     /// SIGCONT.
     Resume,
-    /// SIGSTOP, and SIGCONT so soon after that no node may declare it dead.
+    /// SIGSTOP followed by SIGCONT, too quickly for the node to be declared dead.
     Blip,
 }
 
@@ -102,27 +104,42 @@ impl Step {
 /// The result of [`crashes`].
 pub(crate) struct Recovery {
     pub(crate) kills: u32,
-    /// The longest time until all nodes agreed on who is alive.
+    /// Longest time until membership converged.
     pub(crate) agreement: Duration,
-    /// The longest time from then until a message reached all of them.
+    /// Longest time from convergence until a probe reached every node.
     pub(crate) delivery: Duration,
 }
 
 struct Chaos {
-    /// The steps to draw from.
+    /// Steps enabled in this run.
     kinds: &'static [Step],
-    /// Draws the steps; the same seed gives the same ones.
+    /// Seeded generator, which makes the sequence of steps reproducible.
     random: fastrand::Rng,
-    nodes: Vec<NodeProcess>,
+    mesh: Mesh,
     traffic: Traffic,
     steps: BTreeMap<Step, u32>,
     bursts: u32,
     probes: u64,
-    /// The longest time to agreement and the longest time for a probe to reach all, each with the steps before it.
-    slowest: [(Duration, String); 2],
+    slowest_agreement: Slowest,
+    slowest_delivery: Slowest,
 }
 
-/// Runs until the time is over, or the nodes do not agree in time.
+/// The longest duration measured so far and the steps that preceded it.
+#[derive(Default)]
+struct Slowest {
+    time: Duration,
+    after: String,
+}
+
+impl Slowest {
+    fn record(&mut self, time: Duration, after: &str) {
+        if time > self.time {
+            *self = Self { time, after: after.to_owned() };
+        }
+    }
+}
+
+/// Runs for the requested duration, or until the mesh fails to recover in time.
 pub(crate) fn run(root: &Path, options: Options) -> Result<(), String> {
     let seed = options.seed.unwrap_or_else(|| fastrand::u64(..));
     let binary = match options.binary {
@@ -134,16 +151,16 @@ pub(crate) fn run(root: &Path, options: Options) -> Result<(), String> {
     let minutes = options.minutes;
     let count = options.nodes;
     println!("chaos: {count} nodes, {minutes} min, seed {seed}; logs in {}", home.display());
-    let mut chaos = Chaos::new(&binary, &home, count, seed, Step::ALL)?;
-    let outcome = chaos.live(Duration::from_secs_f64(minutes * 60.0));
-    chaos.traffic.hush();
+    let mut chaos = Chaos::new(&binary, &home, count, seed, Step::ALL);
+    let outcome = chaos.run(Duration::from_secs_f64(minutes * 60.0));
+    chaos.traffic.stop();
     chaos.report();
     match outcome {
         Ok(()) => {
             drop(chaos);
-            // The logs of a successful run are useless, but harmless if they cannot be removed.
+            // Leftover logs are harmless.
             let _ = std::fs::remove_dir_all(&home);
-            println!("chaos: all agreed every time; seed {seed}");
+            println!("chaos: the mesh converged after every burst; seed {seed}");
             Ok(())
         }
         Err(problem) => Err(format!(
@@ -153,7 +170,8 @@ pub(crate) fn run(root: &Path, options: Options) -> Result<(), String> {
     }
 }
 
-/// Kills random nodes for `time`, and starts them again with their data or without. The same seed kills the same ones.
+/// Kills random nodes for `time` and restarts them with or without their data. `seed` determines the
+/// sequence.
 pub(crate) fn crashes(
     binary: &Path,
     home: &Path,
@@ -161,12 +179,12 @@ pub(crate) fn crashes(
     time: Duration,
     seed: u64,
 ) -> Result<Recovery, String> {
-    let mut chaos = Chaos::new(binary, home, nodes, seed, &[Step::Kill, Step::Restart, Step::Join])?;
-    let outcome = chaos.live(time);
-    chaos.traffic.hush();
+    let mut chaos = Chaos::new(binary, home, nodes, seed, &[Step::Kill, Step::Restart, Step::Join]);
+    let outcome = chaos.run(time);
+    chaos.traffic.stop();
     outcome?;
-    let agreement = chaos.slowest[0].0;
-    let delivery = chaos.slowest[1].0;
+    let agreement = chaos.slowest_agreement.time;
+    let delivery = chaos.slowest_delivery.time;
     Ok(Recovery { kills: chaos.steps.get(&Step::Kill).copied().unwrap_or(0), agreement, delivery })
 }
 
@@ -177,53 +195,50 @@ pub(crate) fn build(root: &Path) -> Result<PathBuf, String> {
 }
 
 impl Chaos {
-    fn new(binary: &Path, home: &Path, count: u8, seed: u64, kinds: &'static [Step]) -> Result<Self, String> {
-        let nodes = (0..count).map(|n| NodeProcess::new(binary, home, format!("n{n}"), COMPRESSED));
-        Ok(Self {
+    fn new(binary: &Path, home: &Path, count: u8, seed: u64, kinds: &'static [Step]) -> Self {
+        Self {
             kinds,
             random: fastrand::Rng::with_seed(seed),
-            nodes: nodes.collect::<Result<_, _>>()?,
+            mesh: Mesh::new(binary, home, count.into(), COMPRESSED),
             traffic: Traffic::start(),
             steps: BTreeMap::new(),
             bursts: 0,
             probes: 0,
-            slowest: Default::default(),
-        })
+            slowest_agreement: Slowest::default(),
+            slowest_delivery: Slowest::default(),
+        }
     }
 
-    fn live(&mut self, time: Duration) -> Result<(), String> {
-        for at in 0..self.nodes.len() {
+    fn run(&mut self, time: Duration) -> Result<(), String> {
+        for at in 0..self.mesh.nodes.len() {
             self.start(at, at > 0)?;
         }
-        let begun = Instant::now();
+        let started = Instant::now();
         self.settle("the start")?;
-        while begun.elapsed() < time {
+        while started.elapsed() < time {
             let burst: Vec<_> =
                 (0..self.random.usize(1..=3)).filter_map(|_| self.draw_step()).collect::<Result<_, _>>()?;
             self.bursts += 1;
             self.settle(&burst.join(", "))?;
         }
-        self.bring_back()?;
-        self.settle("everybody came back")?;
-        self.everybody_works()
+        self.restore_all()?;
+        self.settle("all nodes returned")?;
+        self.check_all_nodes()
     }
 
-    /// Draws a step that is currently possible, and performs it. `None` if there is none.
+    /// Performs a random applicable step and returns its description, or `None` if no step applies.
     fn draw_step(&mut self) -> Option<Result<String, String>> {
         let possible: Vec<_> =
             self.kinds.iter().copied().filter(|step| !self.candidates(*step).is_empty()).collect();
         let step = *self.random.choice(&possible)?;
         let at = self.random.choice(self.candidates(step))?;
-        let name = format!("{step:?} {}", self.nodes[at].name);
+        let name = format!("{step:?} {}", self.mesh.nodes[at].name);
         Some(self.take(step, at).map(|()| name.clone()).map_err(|error| format!("{name}: {error}")))
     }
 
-    /// The nodes at which it is possible. Two nodes always stay untouched.
+    /// Returns the nodes to which `step` applies. At least two nodes always stay up.
     fn candidates(&self, step: Step) -> Vec<usize> {
-        let in_phase = |phase| {
-            let nodes = self.nodes.iter().enumerate().filter(move |(_, node)| node.phase == phase);
-            nodes.map(|(at, _)| at).collect::<Vec<_>>()
-        };
+        let in_phase = |phase| self.mesh.in_phase(phase).collect::<Vec<_>>();
         let up = in_phase(Phase::Up);
         match step {
             Step::Join | Step::Restart => in_phase(Phase::Down),
@@ -238,129 +253,81 @@ impl Chaos {
     fn take(&mut self, step: Step, at: usize) -> Result<(), String> {
         match step {
             Step::Join => {
-                self.nodes[at].wipe();
-                self.nodes[at].knew.clear();
+                self.mesh.nodes[at].wipe();
                 self.start(at, true)?;
             }
-            // A node that remembers no remaining member needs a seed.
+            // A seed is only needed if none of the node's stored peers is up.
             Step::Restart => {
-                let up = self.up_ids();
-                let remembers = self.nodes[at].knew.intersection(&up).next().is_some();
+                let up = self.mesh.up_ids();
+                let remembers = self.mesh.nodes[at].known_peers.intersection(&up).next().is_some();
                 self.start(at, !remembers)?;
             }
-            Step::Kill => self.nodes[at].signal("KILL")?,
-            Step::Stop => self.nodes[at].signal("TERM")?,
+            Step::Kill => self.mesh.nodes[at].kill()?,
+            Step::Stop => self.mesh.nodes[at].stop()?,
             Step::Leave => {
-                self.nodes[at].admin().ask("POST", "/v1/leave", "null", process::ASK_PATIENCE)?;
-                self.nodes[at].phase = Phase::Left;
+                self.mesh.nodes[at].admin().request("POST", "/v1/leave", "null", REQUEST_TIMEOUT)?;
+                self.mesh.nodes[at].phase = Phase::Left;
             }
             Step::Rejoin => {
-                let seed = self.seed(at).ok_or("nobody is up")?;
+                let seed = self.seed(at).ok_or("no node is up")?;
                 let body = format!(r#"{{"addr":"{seed}"}}"#);
-                self.nodes[at].admin().ask("POST", "/v1/join", &body, BOUND)?;
-                self.nodes[at].phase = Phase::Up;
+                self.mesh.nodes[at].admin().request("POST", "/v1/join", &body, BOUND)?;
+                self.mesh.nodes[at].phase = Phase::Up;
             }
             Step::Pause => {
-                self.nodes[at].phase = Phase::Paused;
-                self.introduce();
-                self.nodes[at].signal("STOP")?;
+                self.mesh.nodes[at].phase = Phase::Paused;
+                self.mesh.route(&self.traffic);
+                self.mesh.nodes[at].pause()?;
             }
-            Step::Resume => self.nodes[at].signal("CONT")?,
+            Step::Resume => self.mesh.nodes[at].resume()?,
             Step::Blip => {
-                self.nodes[at].signal("STOP")?;
+                self.mesh.nodes[at].pause()?;
                 std::thread::sleep(BLIP);
-                self.nodes[at].signal("CONT")?;
+                self.mesh.nodes[at].resume()?;
             }
         }
         *self.steps.entry(step).or_default() += 1;
-        self.introduce();
+        self.mesh.route(&self.traffic);
         Ok(())
     }
 
     fn start(&mut self, at: usize, with_seed: bool) -> Result<(), String> {
         let seed = if with_seed { self.seed(at) } else { None };
-        self.nodes[at].start(seed.as_deref())?;
-        self.nodes[at].heard = self.traffic.attach(&self.nodes[at].admin())?;
-        self.introduce();
-        Ok(())
+        self.mesh.start(at, seed.as_deref(), &self.traffic)
     }
 
-    /// Another node that is a member.
+    /// Picks the address of a random other node that is up.
     fn seed(&mut self, at: usize) -> Option<String> {
-        let others = self.nodes.iter().enumerate().filter(|(n, node)| *n != at && node.phase == Phase::Up);
-        let addrs: Vec<String> = others.map(|(_, node)| node.addr()).collect();
+        let others = self.mesh.up().filter(|other| *other != at);
+        let addrs: Vec<String> = others.map(|other| self.mesh.nodes[other].seed_addr()).collect();
         self.random.choice(addrs)
     }
 
-    /// Tells the application which nodes can answer.
-    fn introduce(&self) {
-        self.traffic.among(self.up().map(NodeProcess::admin).collect());
-    }
-
-    fn up(&self) -> impl Iterator<Item = &NodeProcess> {
-        self.nodes.iter().filter(|node| node.phase == Phase::Up)
-    }
-
-    fn up_ids(&self) -> BTreeSet<String> {
-        self.up().map(|node| node.id.clone()).collect()
-    }
-
-    /// Waits until all nodes agree and a probe has reached all, then pauses.
+    /// Waits for membership to converge and for a probe to reach every node, then idles for [`QUIET_PERIOD`].
     fn settle(&mut self, after: &str) -> Result<(), String> {
-        let begun = Instant::now();
-        let expected = self.up_ids();
-        wait(begun, || self.disagreement(&expected)).map_err(|why| format!("after {after}: {why}"))?;
-        self.note(0, begun, after);
-        let begun = Instant::now();
+        let failed = |why| format!("after {after}: {why}");
+        let started = Instant::now();
+        wait(started, || self.mesh.check_members(self.mesh.up())).map_err(failed)?;
+        self.slowest_agreement.record(started.elapsed(), after);
+
+        let started = Instant::now();
         self.probes += 1;
-        let publishers: Vec<usize> =
-            (0..self.nodes.len()).filter(|n| self.nodes[*n].phase == Phase::Up).collect();
-        let publisher = self.random.choice(publishers).ok_or("nobody is up")?;
-        wait(begun, || self.unheard(publisher)).map_err(|why| format!("after {after}: {why}"))?;
-        self.note(1, begun, after);
-        for node in self.nodes.iter_mut().filter(|node| node.phase == Phase::Up) {
-            node.knew.clone_from(&expected);
+        let up: Vec<usize> = self.mesh.up().collect();
+        let publisher = *self.random.choice(&up).ok_or("no node is up")?;
+        wait(started, || self.mesh.check_probe(publisher, self.probes)).map_err(failed)?;
+        self.slowest_delivery.record(started.elapsed(), after);
+
+        let members = self.mesh.up_ids();
+        for at in up {
+            self.mesh.nodes[at].known_peers.clone_from(&members);
         }
-        std::thread::sleep(CALM);
+        std::thread::sleep(QUIET_PERIOD);
         Ok(())
     }
 
-    /// Names a node whose member list is wrong.
-    fn disagreement(&self, expected: &BTreeSet<String>) -> Option<String> {
-        let name = |id: &String| {
-            self.nodes.iter().find(|node| node.id == *id).map_or("?", |node| &node.name).to_owned()
-        };
-        let names = |ids: &BTreeSet<String>| ids.iter().map(name).collect::<BTreeSet<_>>();
-        self.up().find_map(|node| match node.members() {
-            Ok(seen) if seen == *expected => None,
-            Ok(seen) => Some(format!("{} sees {:?}, not {:?}", node.name, names(&seen), names(expected))),
-            Err(error) => Some(format!("{} does not say: {error}", node.name)),
-        })
-    }
-
-    /// Publishes the current probe, and names a node that it has not reached.
-    fn unheard(&self, publisher: usize) -> Option<String> {
-        let from = &self.nodes[publisher];
-        if let Err(error) = traffic::probe(&from.admin(), self.probes) {
-            return Some(format!("{} cannot publish: {error}", from.name));
-        }
-        let missing: Vec<_> =
-            self.up().filter(|node| node.heard.load(Ordering::Relaxed) < self.probes).collect();
-        let names: Vec<_> = missing.iter().map(|node| node.name.as_str()).collect();
-        (!names.is_empty())
-            .then(|| format!("what {} publishes does not reach {}", from.name, names.join(", ")))
-    }
-
-    fn note(&mut self, which: usize, begun: Instant, after: &str) {
-        let took = begun.elapsed();
-        if took > self.slowest[which].0 {
-            self.slowest[which] = (took, after.to_owned());
-        }
-    }
-
-    fn bring_back(&mut self) -> Result<(), String> {
-        for at in 0..self.nodes.len() {
-            match self.nodes[at].phase {
+    fn restore_all(&mut self) -> Result<(), String> {
+        for at in 0..self.mesh.nodes.len() {
+            match self.mesh.nodes[at].phase {
                 Phase::Up => {}
                 Phase::Down => self.start(at, true)?,
                 Phase::Paused => self.take(Step::Resume, at)?,
@@ -370,14 +337,15 @@ impl Chaos {
         Ok(())
     }
 
-    /// In the end each node publishes to all, and calls.
-    fn everybody_works(&mut self) -> Result<(), String> {
-        for at in 0..self.nodes.len() {
+    /// Checks that every node can publish to all others and make a call.
+    fn check_all_nodes(&mut self) -> Result<(), String> {
+        for at in 0..self.mesh.nodes.len() {
             self.probes += 1;
-            let begun = Instant::now();
-            wait(begun, || self.unheard(at)).map_err(|why| format!("at the end: {why}"))?;
-            let admin = self.nodes[at].admin();
-            wait(begun, || traffic::call(&admin).err().map(|error| format!("a call fails: {error}")))?;
+            let started = Instant::now();
+            wait(started, || self.mesh.check_probe(at, self.probes))
+                .map_err(|why| format!("at the end: {why}"))?;
+            let admin = self.mesh.nodes[at].admin();
+            wait(started, || traffic::call(&admin).map_err(|error| format!("call failed: {error}")))?;
         }
         Ok(())
     }
@@ -386,12 +354,11 @@ impl Chaos {
         let steps: Vec<_> = self.steps.iter().map(|(step, count)| format!("{step:?} {count}")).collect();
         let total: u32 = self.steps.values().sum();
         println!("steps that took effect: {total} in {} bursts ({})", self.bursts, steps.join(", "));
-        let [(agreement, a), (probe, p)] = &self.slowest;
-        println!("longest time to agreement: {:.2} s, after {a}", agreement.as_secs_f64());
-        println!(
-            "longest time until a publication reached everybody: {:.2} s, after {p}",
-            probe.as_secs_f64()
-        );
+        for (label, slowest) in
+            [("agreement", &self.slowest_agreement), ("delivery to all nodes", &self.slowest_delivery)]
+        {
+            println!("longest time to {label}: {:.2} s, after {}", slowest.time.as_secs_f64(), slowest.after);
+        }
         let counts = &self.traffic.counts;
         let of = |count: &std::sync::atomic::AtomicU64| count.load(Ordering::Relaxed);
         println!(
@@ -404,11 +371,11 @@ impl Chaos {
         );
         let failures = counts.failures.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         for (what, (count, last)) in failures.iter() {
-            println!("  failed: {count} x {what}; the last one: {last}");
+            println!("  failed: {count} x {what}; last error: {last}");
         }
         let [publish, call] = *counts.slowest.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-        println!("  slowest that succeeded: publish {publish:.2?}, call {call:.2?}");
-        for node in &self.nodes {
+        println!("  slowest success: publish {publish:.2?}, call {call:.2?}");
+        for node in &self.mesh.nodes {
             if let Some((rss_kib, fds)) = node.footprint() {
                 let name = &node.name;
                 let phase = node.phase;
@@ -419,13 +386,8 @@ impl Chaos {
     }
 }
 
-/// Checks until nothing is wrong; if that takes too long, returns what is still wrong.
-fn wait(begun: Instant, wrong: impl Fn() -> Option<String>) -> Result<(), String> {
-    while let Some(what) = wrong() {
-        if begun.elapsed() > BOUND {
-            return Err(format!("{:.1} s later {what}", begun.elapsed().as_secs_f64()));
-        }
-        std::thread::sleep(Duration::from_millis(50));
-    }
-    Ok(())
+/// Repeats `check` until it passes or [`BOUND`] has elapsed since `started`.
+fn wait(started: Instant, check: impl FnMut() -> Result<(), String>) -> Result<(), String> {
+    retry(BOUND.saturating_sub(started.elapsed()), check)
+        .map_err(|problem| format!("{:.1} s later, {problem}", started.elapsed().as_secs_f64()))
 }

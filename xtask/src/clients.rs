@@ -1,4 +1,4 @@
-//! `cargo xtask clients`: linter, types and tests of the client libraries, against real nodes.
+//! `cargo xtask clients`: lints, type-checks and tests the client libraries against real nodes.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -14,14 +14,14 @@ pub(crate) struct Options {
     binary: Option<PathBuf>,
 }
 
-/// Stops at the first that fails.
+/// Runs all checks and stops at the first failure.
 pub(crate) fn run(root: &Path, options: Options) -> Result<(), String> {
     web::need(&missing())?;
     let binary = web::macula_ctl(root, options.binary)?;
     check(root, &binary, |_| ())
 }
 
-/// The same for `cargo xtask ci`, with the program that its tests have built. Returns the tests counted.
+/// Runs the checks for `cargo xtask ci`, reusing its debug build. Also returns the test counts.
 pub(crate) fn step(root: &Path) -> (Result<(), String>, Tally) {
     let mut tests = Tally::default();
     let outcome = check(root, &target(root).join("debug/macula_ctl"), |line| {
@@ -30,7 +30,7 @@ pub(crate) fn step(root: &Path) -> (Result<(), String>, Tally) {
     (outcome, tests)
 }
 
-/// What the checks need and is not installed.
+/// Returns the required programs that are not installed.
 pub(crate) fn missing() -> Vec<&'static str> {
     let mut missing = web::missing();
     if web::find("python3").is_none() {
@@ -44,14 +44,15 @@ fn check(root: &Path, binary: &Path, mut on_line: impl FnMut(&str)) -> Result<()
     web::lint(&folder)?;
     watch(web::tests(&folder, binary, None), &mut on_line)?;
 
-    // The simulated house, the packing of releases and the runner of pods are in Python as well.
+    // The house simulation, release packaging and pod runner are also written in Python.
     for folder in ["clients/python", "xtask/house", "xtask/dist", "xtask/pods"] {
         check_python(root, &root.join(folder), binary, &mut on_line)?;
     }
     Ok(())
 }
 
-/// Linters, type checker and tests of a folder in Python. Returns where its tools are.
+/// Lints, type-checks and tests the Python package in `folder`. Returns the `bin` directory of its
+/// environment.
 pub(crate) fn check_python(
     root: &Path,
     folder: &Path,

@@ -1,4 +1,4 @@
-//! Running cargo and other tools from the workspace's root.
+//! Running cargo and other external tools.
 
 use std::env;
 use std::ffi::OsString;
@@ -6,28 +6,28 @@ use std::io::{self, BufRead, BufReader, IsTerminal};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Variables that `cargo run` sets for this very program. Passed on, they would make the build scripts of some
-/// dependencies run again each time that a task is started in another way.
-const OUR_OWN: [&str; 4] = ["CARGO_PKG_", "CARGO_MANIFEST_", "CARGO_BIN_NAME", "CARGO_CRATE_NAME"];
+/// Prefixes of the variables that `cargo run` sets for xtask itself. They are removed from child processes,
+/// because they would rerun some build scripts whenever a task is invoked differently.
+const XTASK_VARIABLES: [&str; 4] = ["CARGO_PKG_", "CARGO_MANIFEST_", "CARGO_BIN_NAME", "CARGO_CRATE_NAME"];
 
-/// The folder that holds the workspace's `Cargo.toml`.
+/// Returns the directory that contains the workspace's `Cargo.toml`.
 pub(crate) fn workspace_root() -> PathBuf {
     let here = PathBuf::from(".");
     let Some(ours) = env::var_os("CARGO_MANIFEST_DIR") else { return here };
     Path::new(&ours).parent().map_or(here, Path::to_path_buf)
 }
 
-/// Where cargo puts what it builds.
+/// Returns cargo's target directory.
 pub(crate) fn target(root: &Path) -> PathBuf {
     env::var_os("CARGO_TARGET_DIR").map_or_else(|| root.join("target"), PathBuf::from)
 }
 
-/// The same cargo that started this program.
+/// Builds a command for the cargo executable that launched xtask.
 pub(crate) fn cargo(root: &Path, args: &[&str]) -> Command {
     let program = env::var_os("CARGO").unwrap_or_else(|| OsString::from("cargo"));
     let mut command = Command::new(program);
     command.args(args).current_dir(root);
-    let ours = |name: &str| OUR_OWN.iter().any(|prefix| name.starts_with(prefix));
+    let ours = |name: &str| XTASK_VARIABLES.iter().any(|prefix| name.starts_with(prefix));
     for (name, _) in env::vars_os().filter(|(name, _)| name.to_str().is_some_and(ours)) {
         command.env_remove(name);
     }
@@ -37,21 +37,21 @@ pub(crate) fn cargo(root: &Path, args: &[&str]) -> Command {
     command
 }
 
-/// Git, in this folder.
+/// Builds a git command that runs in `folder`.
 pub(crate) fn git(folder: &Path, args: &[&str]) -> Command {
     let mut command = Command::new("git");
     command.args(args).current_dir(folder);
     command
 }
 
-/// Runs `command`, prints what it prints and shows each line to `on_line`; an error if it fails.
+/// Runs `command`, echoing its output and passing each line to `on_line`. Fails on a non-zero exit status.
 pub(crate) fn watch(mut command: Command, mut on_line: impl FnMut(&str)) -> Result<(), String> {
     let shown = shown(&command);
     let failed = |cause: io::Error| format!("`{shown}` could not be run: {cause}");
     let (reader, writer) = io::pipe().map_err(failed)?;
     command.stdout(writer.try_clone().map_err(failed)?).stderr(writer);
     let mut child = command.spawn().map_err(failed)?;
-    // The command holds the pipe's writing ends: while they live, reading would never end.
+    // `command` still owns the write ends of the pipe, which would prevent EOF.
     drop(command);
     let mut reader = BufReader::new(reader);
     let mut line = Vec::new();
@@ -65,17 +65,17 @@ pub(crate) fn watch(mut command: Command, mut on_line: impl FnMut(&str)) -> Resu
     if status.success() { Ok(()) } else { Err(format!("`{shown}` failed ({status})")) }
 }
 
-/// Runs `command` and returns what it printed; an error if it fails.
+/// Runs `command` and returns its standard output. Fails on a non-zero exit status.
 pub(crate) fn output(mut command: Command) -> Result<String, String> {
     let shown = shown(&command);
     let output = command.output().map_err(|cause| format!("`{shown}` could not be run: {cause}"))?;
     if !output.status.success() {
         return Err(format!("`{shown}` failed: {}", String::from_utf8_lossy(&output.stderr).trim()));
     }
-    String::from_utf8(output.stdout).map_err(|_| format!("`{shown}` printed something else than UTF-8"))
+    String::from_utf8(output.stdout).map_err(|_| format!("the output of `{shown}` is not valid UTF-8"))
 }
 
-/// The command as a user would type it.
+/// Formats a command line for error messages.
 fn shown(command: &Command) -> String {
     let program = Path::new(command.get_program()).file_name().unwrap_or(command.get_program());
     let words = std::iter::once(program).chain(command.get_args());
@@ -87,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_line_of_both_outputs_is_seen() {
+    fn watch_reports_stdout_and_stderr_lines() {
         let mut shell = Command::new("sh");
         shell.args(["-c", "echo one; echo two >&2; printf three"]);
         let mut lines = Vec::new();
@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failure_names_the_command() {
+    fn failure_names_the_command() {
         let mut shell = Command::new("sh");
         shell.args(["-c", "exit 3"]);
         let problem = watch(shell, |_| ()).unwrap_err();

@@ -25,7 +25,7 @@ use crate::command::{cargo, git, output, target, watch};
 /// A commit that later versions must stay compatible with.
 struct Release {
     commit: &'static str,
-    /// Whether it has the gateway, links and client libraries.
+    /// Whether the release includes the gateway, links and client libraries.
     has_gateway: bool,
 }
 
@@ -52,7 +52,7 @@ pub(crate) struct Options {
 enum Part {
     /// Commands, configuration, routes, metrics, data on disk
     Surface,
-    /// A mesh that is upgraded node by node
+    /// Rolling upgrade of a mesh
     Upgrade,
     /// The JavaScript and Python clients
     Clients,
@@ -60,7 +60,7 @@ enum Part {
     Api,
 }
 
-/// Runs all parts, or the one that is named. An error says what would break.
+/// Runs all parts, or only the selected one.
 pub(crate) fn run(root: &Path, options: Options) -> Result<(), String> {
     let wanted = |part| options.only.is_none_or(|only| only == part);
     let is_selected = |release: &&Release| options.release.as_ref().is_none_or(|only| only == release.commit);

@@ -1,7 +1,7 @@
-//! `cargo xtask coverage`: which lines of the product the tests run, in their own processes and in the nodes that they start.
+//! `cargo xtask coverage`: measures line coverage, including that of the node processes that tests start.
 //!
 //! ```text
-//!   cargo-llvm-cov: all tests ──► lcov.info ──► report.rs: without the lines of tests ──► by crate, and what is not covered
+//!   cargo-llvm-cov: all tests ──► lcov.info ──► report.rs: drop test code ──► totals by crate, uncovered lines
 //! ```
 
 mod report;
@@ -14,16 +14,17 @@ use crate::command::{cargo, output, target, watch};
 use crate::web;
 use report::Report;
 
-/// The share of lines that tests must run, in percent.
+/// Required line coverage, in percent.
 const GOAL: f64 = 95.0;
 
-/// Tests kill the nodes that they start, so counters live in a mapped file (`%c`), one for each program (`%m`), and not in memory until exit.
+/// Tests kill their nodes, so counters cannot be written at exit. `%c` keeps them in a memory-mapped file,
+/// and `%m` gives each executable its own file.
 const PROFILE: &str = "macula-%m%c.profraw";
 const RELOCATED_COUNTERS: &str = "-Cllvm-args=-runtime-counter-relocation";
 
 #[derive(clap::Args)]
 pub(crate) struct Options {
-    /// Run no tests: report on the last run
+    /// Report on the previous run without running tests
     #[arg(long)]
     report: bool,
 }
@@ -49,7 +50,7 @@ pub(crate) fn run(root: &Path, options: Options) -> Result<(), String> {
         measure(&["clean", "--workspace"])?;
         let all =
             "nextest --workspace --all-features --locked --no-report --no-fail-fast --status-level slow";
-        // What the others have run is worth a report all the same.
+        // Produce a report even if some tests fail.
         tests = measure(&all.split(' ').collect::<Vec<_>>());
         tests = tests.and(browser_and_clients(root));
     }
@@ -59,18 +60,18 @@ pub(crate) fn run(root: &Path, options: Options) -> Result<(), String> {
     let lines = fs::read_to_string(&lines).map_err(|cause| format!("{}: {cause}", lines.display()))?;
     let report = Report::of(&lines, root, |file| fs::read_to_string(root.join(file)).unwrap_or_default())?;
     fs::write(&page, report.uncovered()).map_err(|cause| format!("{}: {cause}", page.display()))?;
-    println!("\n{report}\nEach line that is not covered is in {}", page.display());
+    println!("\n{report}\nAll uncovered lines are listed in {}", page.display());
     tests?;
     match report.percent() {
         percent if percent >= GOAL => Ok(()),
-        percent => Err(format!("tests run {percent:.2} % of the lines, and the goal is {GOAL} %")),
+        percent => Err(format!("line coverage is {percent:.2} %, below the goal of {GOAL} %")),
     }
 }
 
-/// Runs the tests of the web console and of the client libraries with the program that counts its lines.
+/// Runs the web console and client library tests against the instrumented executable.
 fn browser_and_clients(root: &Path) -> Result<(), String> {
     let built = target(root).join("llvm-cov-target");
-    let this = env::current_exe().map_err(|cause| format!("this program cannot be found: {cause}"))?;
+    let this = env::current_exe().map_err(|cause| format!("cannot locate the xtask executable: {cause}"))?;
     ["web", "clients"].into_iter().try_for_each(|task| {
         let mut command = Command::new(&this);
         command.args([task, "--binary"]).arg(built.join("debug/macula_ctl"));
@@ -79,7 +80,7 @@ fn browser_and_clients(root: &Path) -> Result<(), String> {
     })
 }
 
-/// Where a tool is. If it is missing, it is installed below `folder`.
+/// Returns the path of a cargo tool, installing it under `folder` if necessary.
 fn tool(root: &Path, folder: &Path, name: &str) -> Result<PathBuf, String> {
     let program = web::find(name).unwrap_or_else(|| folder.join("bin").join(name));
     if !program.exists() {
@@ -90,7 +91,8 @@ fn tool(root: &Path, folder: &Path, name: &str) -> Result<PathBuf, String> {
     Ok(program)
 }
 
-/// The variables that name LLVM's programs, of the compiler's version. Missing ones come from rustup, or else from Debian.
+/// Returns `LLVM_COV` and `LLVM_PROFDATA` for the compiler's LLVM version. Installs missing tools with rustup
+/// or apt.
 fn llvm(root: &Path) -> Result<[(&'static str, PathBuf); 2], String> {
     let run = |line: &str| {
         let mut words = line.split(' ');
@@ -100,7 +102,7 @@ fn llvm(root: &Path) -> Result<[(&'static str, PathBuf); 2], String> {
     };
     let compiler = run("rustc --version --verbose")?;
     let version = compiler.lines().find_map(|line| line.strip_prefix("LLVM version: ")?.split('.').next());
-    let version = version.ok_or("rustc does not say which LLVM it has")?;
+    let version = version.ok_or("rustc did not report its LLVM version")?;
     let of_rustup = Path::new(run("rustc --print target-libdir")?.trim()).with_file_name("bin");
     let find = |name: &str| {
         Some(of_rustup.join(name))
@@ -113,7 +115,7 @@ fn llvm(root: &Path) -> Result<[(&'static str, PathBuf); 2], String> {
         format!("apt-get install --yes --no-install-recommends llvm-{version}"),
     ];
     let install = |way: &String| {
-        println!("LLVM's programs are missing: {way}");
+        println!("installing the missing LLVM tools: {way}");
         run(way).inspect_err(|problem| println!("{problem}")).ok().and_then(|_| found())
     };
     let missing = || format!("LLVM {version} is missing: run `{}`, or `{}` as root", ways[0], ways[1]);

@@ -1,8 +1,8 @@
-//! `cargo xtask dist`: all that a release consists of, for one kind of processor, in `target/artifacts/MACHINE`.
+//! `cargo xtask dist`: builds all release artifacts for one CPU architecture in `target/artifacts/MACHINE`.
 //!
 //! ```text
 //!   programs ──► macula_ctl, cargo-macula, man pages, completions ──► xtask/dist (Python): archives and packages
-//!   crates   ──► what the package registry takes
+//!   crates   ──► `.crate` files for the registry
 //! ```
 
 use std::env::consts::ARCH;
@@ -14,7 +14,7 @@ use crate::command::{cargo, output, target, watch};
 use crate::tidy::metadata::packages;
 use crate::web;
 
-/// Where the programs in Python are that pack a release and try it.
+/// Directory of the Python tools that package and test a release.
 pub(crate) const FOLDER: &str = "xtask/dist";
 
 const PROGRAMS: [&str; 2] = ["macula_ctl", "cargo-macula"];
@@ -22,24 +22,24 @@ const SHELLS: [&str; 3] = ["bash", "fish", "zsh"];
 
 #[derive(clap::Args)]
 pub(crate) struct Options {
-    /// Build with the profile `release`: a fraction of the time, for larger and slower programs
+    /// Use the `release` profile, which builds much faster but produces larger and slower executables
     #[arg(long)]
     quick: bool,
-    /// The kind of processor. Another one than this machine's needs its Rust target, its gcc and qemu-user
+    /// CPU architecture. Cross-compiling requires the matching Rust target, gcc and qemu-user
     #[arg(long, default_value = ARCH, value_parser = ["x86_64", "aarch64"])]
     machine: String,
-    /// Pack this static `macula_ctl`, and the `cargo-macula` beside it [default: build them]
+    /// Package this static `macula_ctl` and the `cargo-macula` next to it [default: build them]
     #[arg(long, value_name = "PATH", conflicts_with = "quick")]
     binary: Option<PathBuf>,
 }
 
-/// Where the release for a kind of processor is.
+/// Returns the output directory for an architecture.
 pub(crate) fn artifacts(root: &Path, machine: &str) -> PathBuf {
     target(root).join("artifacts").join(machine)
 }
 
 pub(crate) fn run(root: &Path, options: Options) -> Result<(), String> {
-    // The programs that are started here work in other folders.
+    // Child processes run in other working directories.
     let root = &std::path::absolute(root).map_err(failed(root))?;
     let machine = options.machine.as_str();
     web::need(if web::find("python3").is_none() { &["python3"] } else { &[] })?;
@@ -51,7 +51,7 @@ pub(crate) fn run(root: &Path, options: Options) -> Result<(), String> {
     for (program, name) in built.iter().zip(PROGRAMS) {
         fs::copy(program, stage.join(name)).map_err(failed(program))?;
     }
-    describe(&stage, machine)?;
+    generate_docs(&stage, machine)?;
     let out = emptied(artifacts(root, machine))?;
     for (_, file) in crates(root)? {
         fs::copy(&file, out.join(file.file_name().unwrap_or_default())).map_err(failed(&file))?;
@@ -64,11 +64,11 @@ pub(crate) fn run(root: &Path, options: Options) -> Result<(), String> {
     Ok(())
 }
 
-/// Packs each crate that is for the package registry. Returns their names and files.
+/// Packages every published crate, and returns the crate names with their `.crate` files.
 pub(crate) fn crates(root: &Path) -> Result<Vec<(String, PathBuf)>, String> {
     let published = packages(root)?.into_iter().filter(|known| known.is_published);
     let names: Vec<String> = published.map(|known| known.name).collect();
-    // `cargo xtask installed` verifies them, in one build instead of one each.
+    // `cargo xtask installed` verifies all crates in a single build.
     let mut package = cargo(root, &["package", "--locked", "--allow-dirty", "--no-verify"]);
     package.args(names.iter().flat_map(|name| ["--package", name]));
     watch(package, |_| ())?;
@@ -79,10 +79,10 @@ pub(crate) fn crates(root: &Path) -> Result<Vec<(String, PathBuf)>, String> {
     Ok(names.into_iter().map(with_file).collect())
 }
 
-/// In a static program, `getrandom` cannot look for the system call, and would need `/dev/random`.
+/// In a static executable, `getrandom` cannot detect the system call and would fall back to `/dev/random`.
 const STATIC: &str = "-C target-feature=+crt-static --cfg getrandom_backend=\"linux_getrandom\"";
 
-/// Builds programs that need no library of the system.
+/// Builds the statically linked executables.
 fn programs(root: &Path, machine: &str, profile: &str) -> Result<[PathBuf; 2], String> {
     let platform = format!("{machine}-unknown-linux-gnu");
     let mut build = cargo(root, &["build", "--locked", "--package", "macula-ctl", "--bins"]);
@@ -99,7 +99,7 @@ fn programs(root: &Path, machine: &str, profile: &str) -> Result<[PathBuf; 2], S
     Ok(PROGRAMS.map(|program| target(root).join(&platform).join(profile).join(program)))
 }
 
-/// Fails before the long build if a tool is missing, and says how to get each.
+/// Checks for the cross-compilation tools before the long build. The error lists the install commands.
 fn need_cross_tools(machine: &str, platform: &str, linker: &str) -> Result<(), String> {
     let mut rustc = Command::new("rustc");
     rustc.args(["--print", "target-libdir", "--target", platform]);
@@ -122,9 +122,9 @@ fn emulator(machine: &str) -> String {
     format!("qemu-{machine}")
 }
 
-/// Has the `macula_ctl` of a folder write its completions and man pages there.
-fn describe(stage: &Path, machine: &str) -> Result<(), String> {
-    let say = |arguments: &[&str]| {
+/// Generates shell completions and man pages in `stage`, using the `macula_ctl` in that directory.
+fn generate_docs(stage: &Path, machine: &str) -> Result<(), String> {
+    let run_ctl = |arguments: &[&str]| {
         let mut command = Command::new(stage.join("macula_ctl"));
         if machine != ARCH {
             command = Command::new(emulator(machine));
@@ -135,12 +135,13 @@ fn describe(stage: &Path, machine: &str) -> Result<(), String> {
     };
     let completions = emptied(stage.join("completions"))?;
     for shell in SHELLS {
-        fs::write(completions.join(shell), say(&["completions", shell])?).map_err(failed(&completions))?;
+        fs::write(completions.join(shell), run_ctl(&["completions", shell])?)
+            .map_err(failed(&completions))?;
     }
-    say(&["man", "man"]).map(drop)
+    run_ctl(&["man", "man"]).map(drop)
 }
 
-/// Makes a folder with nothing in it.
+/// Creates `folder`, deleting any previous contents.
 fn emptied(folder: PathBuf) -> Result<PathBuf, String> {
     if folder.exists() {
         fs::remove_dir_all(&folder).map_err(failed(&folder))?;

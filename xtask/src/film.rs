@@ -1,14 +1,16 @@
-//! `cargo xtask film`: runs the first commands of the guide, and draws what they print as an animation.
+//! `cargo xtask film`: records the first commands of the guide as an animated SVG.
 
 mod picture;
 
 use std::fs::{self, File};
 use std::net::UdpSocket;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::process::{Command, Stdio};
+use std::time::Duration;
 use std::{env, io, thread};
 
+use macula_testkit::blocking::retry;
+use macula_testkit::process::Process;
 use picture::Line;
 
 use crate::web;
@@ -16,16 +18,16 @@ use crate::web;
 const PAGE: &str = "docs/guide/1-getting-started.md";
 const FILM: &str = "docs/guide/first-minutes.svg";
 
-/// The film has the commands before this heading.
+/// Heading at which the recording ends.
 const END: &str = "\n## Configure a node\n";
 
-/// The port through which the page's nodes join. A node of somebody else's must not have it.
+/// Seed port used in the guide. It must be free, or the recorded nodes would join an unrelated mesh.
 const PORT: u16 = 4000;
 
-/// Longest time until a command ends, or says that it goes on.
-const PATIENCE: Duration = Duration::from_secs(30);
+/// Time for a command to exit or to print its Ctrl-C hint.
+const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The time that other terminals get to print what a command causes.
+/// Time for the other terminals to print their reaction to a command.
 const SETTLING: Duration = Duration::from_secs(1);
 
 #[derive(clap::Args)]
@@ -35,7 +37,7 @@ pub(crate) struct Options {
     binary: Option<PathBuf>,
 }
 
-/// Records the film, and replaces the one in the guide.
+/// Records the animation and overwrites the one in the guide.
 pub(crate) fn run(root: &Path, options: Options) -> Result<(), String> {
     let binary = web::macula_ctl(root, options.binary)?;
     let page = fs::read_to_string(root.join(PAGE)).map_err(|cause| format!("{PAGE}: {cause}"))?;
@@ -43,7 +45,7 @@ pub(crate) fn run(root: &Path, options: Options) -> Result<(), String> {
     let home = env::temp_dir().join(format!("macula-film-{}", std::process::id()));
     fs::create_dir(&home).map_err(|cause| format!("{}: {cause}", home.display()))?;
     let film = record(&commands(&page), &binary, &home);
-    // What stays is in the folder for temporary files.
+    // Leftover temporary files are harmless.
     let _ = fs::remove_dir_all(&home);
     let film = film.map_err(|cause| format!("{PAGE}: {cause}"))?;
     fs::write(root.join(FILM), &film).map_err(|cause| format!("{FILM}: {cause}"))?;
@@ -77,37 +79,39 @@ fn record(commands: &[&str], binary: &Path, home: &Path) -> io::Result<String> {
     Ok(picture::draw(&running, &shell))
 }
 
-/// A command and what it has printed. Its process is killed when this is dropped.
+/// A command and its output. Dropping it kills the process.
 struct Terminal {
     command: String,
-    process: Child,
+    process: Process,
     output: PathBuf,
-    /// The first one is the command.
+    /// The command line, followed by the output.
     lines: Vec<Line>,
 }
 
 impl Terminal {
-    /// Types a command, and waits until it has ended, or says how to end it.
+    /// Runs a command and waits until it exits or prints its Ctrl-C hint.
     fn open(command: &str, step: usize, home: &Path) -> io::Result<Self> {
         let output = home.join(format!("terminal-{step}"));
         let file = File::create(&output)?;
         let mut shell = Command::new("sh");
         shell.args(["-c", &format!("PATH=\"$HOME:$PATH\"; exec {command}")]).current_dir(home);
         shell.env_clear().env("HOME", home).env("PATH", env::var_os("PATH").unwrap_or_default());
-        let process = shell.stdin(Stdio::null()).stdout(file.try_clone()?).stderr(file).spawn()?;
+        let process = Process::spawn(shell.stdin(Stdio::null()).stdout(file.try_clone()?).stderr(file))?;
         let lines = vec![Line { text: format!("$ {command}"), step, is_typed: true }];
         let mut terminal = Self { command: command.into(), process, output, lines };
-        let deadline = Instant::now() + PATIENCE;
-        while !terminal.has_ended()? && !fs::read_to_string(&terminal.output)?.contains("Ctrl-C") {
-            if Instant::now() > deadline {
-                return Err(terminal.failure("hangs"));
-            }
-            thread::sleep(Duration::from_millis(20));
+        // An error stops the polling too, and is reported by the check below.
+        let _ = retry(TIMEOUT, || if matches!(terminal.is_ready(), Ok(false)) { Err(()) } else { Ok(()) });
+        if !terminal.is_ready()? {
+            return Err(terminal.failure("timed out"));
         }
         Ok(terminal)
     }
 
-    /// A command that failed is an error.
+    fn is_ready(&mut self) -> io::Result<bool> {
+        Ok(self.has_ended()? || fs::read_to_string(&self.output)?.contains("Ctrl-C"))
+    }
+
+    /// Returns whether the command has exited, or an error if it failed.
     fn has_ended(&mut self) -> io::Result<bool> {
         match self.process.try_wait()? {
             Some(status) if !status.success() => Err(self.failure("failed")),
@@ -116,24 +120,16 @@ impl Terminal {
     }
 
     fn failure(&self, what: &str) -> io::Error {
-        let said = fs::read_to_string(&self.output).unwrap_or_default();
-        io::Error::other(format!("`{}` {what}: {}", self.command, said.trim()))
+        let text = fs::read_to_string(&self.output).unwrap_or_default();
+        io::Error::other(format!("`{}` {what}: {}", self.command, text.trim()))
     }
 
-    /// Notes the new lines as an effect of this step.
+    /// Collects new output lines and attributes them to `step`.
     fn read(&mut self, step: usize, home: &Path) -> io::Result<()> {
-        let said = fs::read_to_string(&self.output)?.replace(&*home.to_string_lossy(), "~");
-        let new = said.lines().skip(self.lines.len() - 1);
+        let text = fs::read_to_string(&self.output)?.replace(&*home.to_string_lossy(), "~");
+        let new = text.lines().skip(self.lines.len() - 1);
         self.lines.extend(new.map(|text| Line { text: text.into(), step, is_typed: false }));
         Ok(())
-    }
-}
-
-impl Drop for Terminal {
-    fn drop(&mut self) {
-        // It may have ended by itself.
-        let _ = self.process.kill();
-        let _ = self.process.wait();
     }
 }
 
@@ -143,7 +139,7 @@ mod tests {
     use crate::command::workspace_root;
 
     #[test]
-    fn the_film_shows_the_commands_that_the_guide_has() {
+    fn animation_matches_the_guide() {
         let [page, film] = [PAGE, FILM].map(|file| fs::read_to_string(workspace_root().join(file)).unwrap());
         let mut written: Vec<String> = commands(&page).into_iter().map(picture::escaped).collect();
         let mut filmed: Vec<&str> =

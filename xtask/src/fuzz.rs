@@ -1,4 +1,4 @@
-//! `cargo xtask fuzz`: runs the targets of `xtask/fuzz` under libFuzzer, one after the other, on the stable compiler.
+//! `cargo xtask fuzz`: runs the targets in `xtask/fuzz` one at a time under libFuzzer, on stable Rust.
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
@@ -9,20 +9,20 @@ use crate::command::{cargo, output, target, watch};
 
 const PACKAGE: &str = "macula-fuzz";
 
-/// For each input: at most 8 KiB, 10 s and 2 GiB of memory.
+/// Limits per input: 8 KiB, 10 s and 2 GiB of memory.
 const LIMITS: [&str; 3] = ["-max_len=8192", "-timeout=10", "-rss_limit_mb=2048"];
 
-/// Longest input that is kept in the corpus, which has to stay small.
-const KEPT_BYTES_MAX: usize = 600;
+/// Maximum length of an input in the checked-in corpus, which keeps the corpus small.
+const CORPUS_INPUT_BYTES_MAX: usize = 600;
 
 #[derive(clap::Args)]
 pub(crate) struct Options {
-    /// The targets to fuzz; all if none is named
+    /// Targets to fuzz [default: all]
     targets: Vec<String>,
     /// Duration in seconds, shared among the targets
     #[arg(long, default_value_t = 60)]
     seconds: u64,
-    /// Write the corpus in `xtask/fuzz/corpus` anew: few inputs that reach all code that was reached
+    /// Replace the corpus in `xtask/fuzz/corpus` with a minimal set of inputs that has the same coverage
     #[arg(long)]
     keep: bool,
 }
@@ -47,7 +47,7 @@ pub(crate) fn run(root: &Path, options: Options) -> Result<(), String> {
     if failed.is_empty() { Ok(()) } else { Err(format!("failed: {}", failed.join(", "))) }
 }
 
-/// Returns the instrumented program.
+/// Builds the instrumented executable and returns its path.
 fn build(root: &Path) -> Result<PathBuf, String> {
     let mut build = cargo(
         root,
@@ -58,25 +58,25 @@ fn build(root: &Path) -> Result<PathBuf, String> {
     Ok(target(root).join("debug").join(PACKAGE))
 }
 
-/// `all` has a name on each line.
+/// Validates `wanted` against `all`, which lists one target per line. An empty selection means all targets.
 fn chosen(all: &str, wanted: Vec<String>) -> Result<Vec<String>, String> {
     let all: Vec<String> = all.lines().map(str::to_owned).collect();
     match wanted.iter().find(|name| !all.contains(name)) {
-        Some(name) => Err(format!("there is no target `{name}`; there are {}", all.join(", "))),
+        Some(name) => Err(format!("unknown target `{name}`; expected one of {}", all.join(", "))),
         None => Ok(if wanted.is_empty() { all } else { wanted }),
     }
 }
 
-/// libFuzzer with one target.
+/// A libFuzzer invocation for one target.
 struct Fuzzer<'a> {
     program: &'a Path,
     name: &'a str,
-    /// Holds `seeds`, `found` with what all runs so far have found, and inputs that broke a law.
+    /// Contains `seeds`, the inputs `found` by all runs so far, and failing inputs.
     folder: PathBuf,
 }
 
 impl Fuzzer<'_> {
-    /// Prints a row of the table.
+    /// Fuzzes for `seconds` and prints one row of the result table.
     fn fuzz(&self, seconds: u64) -> Result<(), String> {
         let _ = fs::remove_dir_all(self.folder.join("seeds"));
         let mut command = self.command(&[&format!("-max_total_time={seconds}")], ["found", "seeds"]);
@@ -88,7 +88,8 @@ impl Fuzzer<'_> {
         Ok(())
     }
 
-    /// libFuzzer adds to the seeds what reaches further edges, short inputs first.
+    /// Minimizes the corpus and writes it to `corpus`. libFuzzer merges inputs that add edges, shortest
+    /// first.
     fn keep(&self, corpus: &Path) -> Result<(), String> {
         logged(self.command(&["-merge=1", "-use_counters=0"], ["seeds", "found"]))?;
         let written =
@@ -105,7 +106,8 @@ impl Fuzzer<'_> {
     }
 }
 
-/// Runs libFuzzer and returns its log. The error is the log without its lines of progress: the broken law, and the file with the input.
+/// Runs libFuzzer and returns its log. On failure, progress lines are removed, which leaves the failed
+/// assertion and the path of the input.
 fn logged(mut command: Command) -> Result<String, String> {
     let output = command.output().map_err(|cause| format!("{PACKAGE} could not be run: {cause}"))?;
     let log = String::from_utf8_lossy(&output.stderr).into_owned();
@@ -117,7 +119,7 @@ fn logged(mut command: Command) -> Result<String, String> {
     Err(log.lines().filter(|line| !is_progress(line)).collect::<Vec<_>>().join("\n"))
 }
 
-/// The inputs tried and the edges reached at a stage, from a line like `#512 DONE cov: 30 ft: 41`.
+/// Parses the numbers of inputs and edges at `stage` from a line like `#512 DONE cov: 30 ft: 41`.
 fn progress(log: &str, stage: &str) -> Option<(u64, u64)> {
     log.lines().find_map(|line| match line.split_whitespace().collect::<Vec<_>>()[..] {
         [inputs, found, "cov:", edges, ..] if found == stage => {
@@ -127,7 +129,7 @@ fn progress(log: &str, stage: &str) -> Option<(u64, u64)> {
     })
 }
 
-/// The inputs in a folder that libFuzzer has put there.
+/// Reads the inputs that libFuzzer added to `folder`.
 fn added(folder: &Path) -> io::Result<Vec<Vec<u8>>> {
     let mut inputs = Vec::new();
     for entry in fs::read_dir(folder)? {
@@ -139,9 +141,9 @@ fn added(folder: &Path) -> io::Result<Vec<Vec<u8>>> {
     Ok(inputs)
 }
 
-/// A corpus as it is checked in: sorted, so that a change to it is small.
+/// Encodes a corpus as one hexadecimal input per line, sorted to keep diffs small.
 fn hexadecimal(mut inputs: Vec<Vec<u8>>) -> String {
-    inputs.retain(|input| input.len() <= KEPT_BYTES_MAX);
+    inputs.retain(|input| input.len() <= CORPUS_INPUT_BYTES_MAX);
     inputs.sort();
     let mut text = String::new();
     for input in inputs {
@@ -163,14 +165,17 @@ mod tests {
     }
 
     #[test]
-    fn a_corpus_is_sorted_and_has_no_long_input() {
-        assert_eq!(hexadecimal(vec![vec![0xff, 1], vec![0; KEPT_BYTES_MAX + 1], vec![10]]), "0a\nff01\n");
+    fn corpus_is_sorted_and_omits_long_inputs() {
+        assert_eq!(
+            hexadecimal(vec![vec![0xff, 1], vec![0; CORPUS_INPUT_BYTES_MAX + 1], vec![10]]),
+            "0a\nff01\n"
+        );
     }
 
     #[test]
-    fn an_unknown_target_is_refused_with_the_known_ones() {
+    fn unknown_target_error_lists_valid_targets() {
         assert_eq!(chosen("a\nb\n", Vec::new()).unwrap(), ["a", "b"]);
         assert_eq!(chosen("a\nb\n", vec!["b".into()]).unwrap(), ["b"]);
-        assert!(chosen("a\nb\n", vec!["c".into()]).unwrap_err().ends_with("there are a, b"));
+        assert!(chosen("a\nb\n", vec!["c".into()]).unwrap_err().ends_with("expected one of a, b"));
     }
 }

@@ -1,5 +1,5 @@
-//! `cargo xtask house`: a house full of MQTT devices and web pages, whose nodes are killed in turn; every message is
-//! accounted for. The house itself is a program in Python, in `xtask/house`.
+//! `cargo xtask house`: simulates a smart home with MQTT devices and web pages, kills its nodes in turn, and
+//! checks that no message is lost. The simulation is implemented in Python, in `xtask/house`.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -7,7 +7,6 @@ use std::process::Command;
 use crate::command::watch;
 use crate::{clients, web};
 
-/// Where the program and its tests are.
 const FOLDER: &str = "xtask/house";
 
 #[derive(clap::Args)]
@@ -18,7 +17,7 @@ pub(crate) struct Options {
     /// Number of nodes
     #[arg(long, default_value_t = 3)]
     nodes: usize,
-    /// Seed of what is random: when devices report and nodes are killed [default: random]
+    /// Seed for the timing of device reports and node kills [default: random]
     #[arg(long)]
     seed: Option<u64>,
     /// Use this `macula_ctl` [default: build it]
@@ -26,12 +25,12 @@ pub(crate) struct Options {
     binary: Option<PathBuf>,
 }
 
-/// Checks the program, then runs it.
+/// Lints and tests the simulation, then runs it.
 pub(crate) fn run(root: &Path, options: Options) -> Result<(), String> {
     web::need(&clients::missing())?;
     let binary = web::macula_ctl(root, options.binary)?;
     let folder = root.join(FOLDER);
-    // The pages use the client for JavaScript, and its packages.
+    // The pages load the JavaScript client and its packages.
     web::lint(&root.join("clients/js"))?;
     let tools = clients::check_python(root, &folder, &binary, |_| ())?;
     let mut house = Command::new(tools.join("python"));

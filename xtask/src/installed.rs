@@ -1,12 +1,13 @@
-//! `cargo xtask installed`: programs outside of this repository that depend on it as others do.
+//! `cargo xtask installed`: builds and runs downstream projects outside of this workspace.
 //!
 //! ```text
-//!  from git        the last commit, with the settings that docs/LIBRARY.md has for such programs
-//!  from packages   the crates of a release: the library with as few features as possible, and the commands
-//!  new projects    what that `cargo macula new` begins: its own program, and each example
+//!  from git        the last commit, with the manifest settings from docs/LIBRARY.md
+//!  from packages   the packaged crates: the library without default features, and the executables
+//!  new projects    the default template of `cargo macula new`, and each example
 //! ```
 //!
-//! The first two run the first program of that page. The first one also says what a node takes that has founded a group.
+//! The first two run the first program in docs/LIBRARY.md. The first also measures the memory of a node that
+//! has bootstrapped a Raft group.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -17,10 +18,10 @@ use crate::dist;
 
 const PAGE: &str = "docs/LIBRARY.md";
 
-/// Where that page has this repository, seen from a program.
+/// Prefix of the path dependencies on this repository in [`PAGE`].
 const HERE: &str = "path = \"../macula/";
 
-/// Founds a group, and prints how much memory it has of its own, in kB.
+/// A program that bootstraps a Raft group and prints its anonymous resident memory in kB.
 const FOUNDER: &str = r#"
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -28,16 +29,16 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     node.log("orders")?.append("one chair").await?;
     let status = std::fs::read_to_string("/proc/self/status")?;
     let memory = status.lines().find_map(|line| line.strip_prefix("RssAnon:"));
-    println!("{}", memory.ok_or("Linux says how much it is")?.trim());
+    println!("{}", memory.ok_or("RssAnon is missing")?.trim());
     node.shutdown().await;
     Ok(())
 }
 "#;
 
-/// The histograms of openraft alone would take 27,000.
+/// Memory limit for [`FOUNDER`]. Without the patch from the page, openraft's histograms alone take 27,000 kB.
 const FOUNDER_KB_MAX: u32 = 24_000;
 
-/// Builds and runs them in a folder that no setting of this workspace reaches.
+/// Builds and runs the projects in a temporary directory, where the workspace's cargo settings do not apply.
 pub(crate) fn run(root: &Path) -> Result<(), String> {
     let root = &root.canonicalize().map_err(|cause| format!("{}: {cause}", root.display()))?;
     let folder = std::env::temp_dir().join(format!("macula-installed-{}", std::process::id()));
@@ -59,17 +60,18 @@ fn from_git(root: &Path, folder: &Path) -> Result<(), String> {
     greet(root, &program)?;
     let memory = output(outside(root, &program, &["run", "--quiet", "--bin", "founder"]))?;
     let kb = memory.split(' ').next().and_then(|kb| kb.parse::<u32>().ok());
-    println!("a node that has founded a group: {}", memory.trim());
+    println!("memory of a node with a Raft group: {}", memory.trim());
     match kb {
         Some(kb) if kb <= FOUNDER_KB_MAX => Ok(()),
-        _ => Err(format!("that is more than {FOUNDER_KB_MAX} kB")),
+        _ => Err(format!("the node uses more than {FOUNDER_KB_MAX} kB")),
     }
 }
 
 fn from_packages(root: &Path, folder: &Path) -> Result<(), String> {
     let version = env!("CARGO_PKG_VERSION");
     let unpacked = |name: &str| folder.join(format!("{name}-{version}"));
-    // They ask the registry for each other, which does not have this version before it is released.
+    // The packaged crates depend on each other through the registry, which lacks this version until it is
+    // released.
     let mut patches = "\n[patch.crates-io]\n".to_owned();
     for (name, file) in dist::crates(root)? {
         let mut unpack = Command::new("tar");
@@ -89,14 +91,14 @@ fn from_packages(root: &Path, folder: &Path) -> Result<(), String> {
     watch(outside(root, &commands, &["build", "--bins"]), |_| ())
 }
 
-/// Tests the project that everybody begins with, and does what its README says.
+/// Tests the default project template and follows the steps in its README.
 fn new_project(root: &Path, folder: &Path) -> Result<(), String> {
     let project = create(root, &folder.join("my_app"), None)?;
     watch(outside(root, &project, &["test"]), |_| ())?;
     let run = |program: &str, arguments: &[&str]| {
         let mut command = Command::new(built(root).join("debug").join(program));
         command.args(arguments).current_dir(&project).env("CARGO_TARGET_DIR", built(root));
-        // The node meets no other of this machine.
+        // Isolate the node from other nodes on this machine.
         command.env("XDG_STATE_HOME", folder).env("XDG_RUNTIME_DIR", folder);
         command.env("MACULA_NODE_ADDRESS", "127.0.0.1:0");
         output(command)
@@ -106,11 +108,11 @@ fn new_project(root: &Path, folder: &Path) -> Result<(), String> {
     run("macula_ctl", &["--node", "my_app", "stop"])?;
     match answer?.trim() {
         "Hello, Ada!" => Ok(()),
-        other => Err(format!("the new project answers `{other}`")),
+        other => Err(format!("unexpected reply from the new project: `{other}`")),
     }
 }
 
-/// Makes a project of each example, and runs its program.
+/// Creates a project from each example and runs it with `--help`.
 fn examples(root: &Path, folder: &Path) -> Result<(), String> {
     let examples = root.join("macula/examples");
     let entries = fs::read_dir(&examples).map_err(|cause| format!("{}: {cause}", examples.display()))?;
@@ -122,7 +124,7 @@ fn examples(root: &Path, folder: &Path) -> Result<(), String> {
     Ok(())
 }
 
-/// `cargo macula new`, as the packages have it.
+/// Runs `cargo macula new`, as built from the packaged crates.
 fn create(root: &Path, project: &Path, template: Option<&str>) -> Result<PathBuf, String> {
     let mut new = Command::new(built(root).join("debug/cargo-macula"));
     new.args(["macula", "new"]).arg(project).arg("--source").arg(root);
@@ -131,7 +133,7 @@ fn create(root: &Path, project: &Path, template: Option<&str>) -> Result<PathBuf
     Ok(project.to_owned())
 }
 
-/// Runs the page's program.
+/// Runs the program from [`PAGE`] and checks its output.
 fn greet(root: &Path, program: &Path) -> Result<(), String> {
     let name = program.file_name().unwrap_or_default().to_string_lossy();
     let mut has_greeted = false;
@@ -140,14 +142,14 @@ fn greet(root: &Path, program: &Path) -> Result<(), String> {
     has_greeted.then_some(()).ok_or_else(|| format!("the program {name} did not print its message"))
 }
 
-/// Cargo in a program's folder.
+/// Builds a cargo command that runs in the project directory `program`.
 fn outside(root: &Path, program: &Path, args: &[&str]) -> Command {
     let mut command = cargo(program, args);
     command.env("CARGO_TARGET_DIR", built(root));
     command
 }
 
-/// Where all programs are built: what they have in common is compiled once, for later runs as well.
+/// Returns the target directory that all projects share, so that common dependencies compile only once.
 fn built(root: &Path) -> PathBuf {
     target(root).join("installed")
 }
@@ -156,20 +158,20 @@ fn write_program(root: &Path, program: &Path, page: &str, settings: &str) -> Res
     let name = program.file_name().unwrap_or_default().to_string_lossy();
     let manifest = format!("[package]\nname = \"{name}\"\nedition = \"2024\"\n\n{settings}\n[workspace]\n");
     write(&program.join("Cargo.toml"), &manifest)?;
-    // The versions that the tests ran with.
+    // Pin the dependency versions that the tests ran with.
     write(&program.join("Cargo.lock"), &read(&root.join("Cargo.lock"))?)?;
     let first = *blocks(page, "rust").first().ok_or_else(|| format!("{PAGE} has no program"))?;
     write(&program.join("src/main.rs"), first)
 }
 
-/// The blocks of code in a language.
+/// Returns the fenced code blocks of `page` that are tagged with `language`.
 fn blocks<'a>(page: &'a str, language: &str) -> Vec<&'a str> {
     let begin = format!("\n```{language}\n");
     let parts = page.split(begin.as_str()).skip(1);
     parts.filter_map(|part| part.split("```").next()).collect()
 }
 
-/// Puts another source in the place of each path into this repository; `of` gets that path.
+/// Replaces each path dependency on this repository with the source that `of` returns for that path.
 fn replace_paths(settings: &str, of: impl Fn(&str) -> String) -> String {
     let mut parts = settings.split(HERE);
     let first = parts.next().unwrap_or_default().to_owned();
@@ -195,7 +197,7 @@ mod tests {
     use crate::command::workspace_root;
 
     #[test]
-    fn the_page_has_a_program_and_what_it_depends_on() {
+    fn library_page_has_a_program_and_a_manifest() {
         let page = read(&workspace_root().join(PAGE)).unwrap();
         assert!(blocks(&page, "rust")[0].contains("home.kitchen"));
         let settings = replace_paths(&blocks(&page, "toml").concat(), |path| format!("<{path}>"));

@@ -1,20 +1,20 @@
-//! The project's development tasks: `cargo xtask <task>`; `cargo xtask` alone lists them.
+//! Development tasks, run as `cargo xtask <task>`. Plain `cargo xtask` lists them.
 //!
 //! ```text
-//!   main ──► ci ──► command ──► tally      one step after the other, then one line that counts
-//!      ├───► alone                         each crate by itself
-//!      ├───► installed                     programs outside of this repository
-//!      ├───► tidy ► lines, layers, …       rules that no other tool checks
-//!      ├───► chaos ──► process, admin      real nodes that are killed, paused, restarted
-//!      ├───► compat ─► process, admin      programs, data and meshes of all releases keep working
-//!      ├───► web                           the console in a real browser
-//!      ├───► clients ► web                 the client libraries for JavaScript and Python
-//!      ├───► house ──► clients             devices and web pages while nodes are killed
-//!      ├───► proof ──► chaos, process      chaos and load scenarios beside their targets; growth
-//!      ├───► coverage, fuzz                which lines the tests run; decoders under libFuzzer
-//!      ├───► dist, bare, pods              what people install, tried on a bare Debian and as pods
-//!      ├───► film                          the guide's first minutes, as an animation
-//!      └───► tools                         sim, bench, torture, and the wire code
+//!   main ──► ci ──► command ──► tally      all checks in sequence, with a summary of test counts
+//!      ├───► alone                         standalone build of each crate
+//!      ├───► installed                     downstream projects
+//!      ├───► tidy ► lines, layers, …       repository-specific lints
+//!      ├───► chaos ──► mesh, admin         nodes are killed, paused and restarted
+//!      ├───► compat ─► mesh, admin         compatibility with all releases
+//!      ├───► web                           browser tests of the console
+//!      ├───► clients ► web                 JavaScript and Python client libraries
+//!      ├───► house ──► clients             smart home simulation with node failures
+//!      ├───► proof ──► chaos, mesh         fault, load and scaling scenarios with targets
+//!      ├───► coverage, fuzz                line coverage; libFuzzer on the decoders
+//!      ├───► dist, bare, pods              release artifacts, tested on Debian and as pods
+//!      ├───► film                          animation for the guide
+//!      └───► tools                         sim, bench, torture, and wire code generation
 //! ```
 
 mod admin;
@@ -31,8 +31,8 @@ mod film;
 mod fuzz;
 mod house;
 mod installed;
+mod mesh;
 mod pods;
-mod process;
 mod proof;
 mod tally;
 mod tidy;
@@ -44,7 +44,7 @@ use std::process::ExitCode;
 use clap::{CommandFactory, Parser, Subcommand};
 
 #[derive(Parser)]
-#[command(name = "cargo xtask", about = "The project's own tasks", disable_help_subcommand = true)]
+#[command(name = "cargo xtask", about = "Development tasks for Macula", disable_help_subcommand = true)]
 struct Arguments {
     #[command(subcommand)]
     task: Option<Task>,
@@ -52,65 +52,65 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Task {
-    /// Run everything that a change must pass: format, tidy, clippy, check, tests, web, clients, doctests, docs
+    /// Run all required checks: format, tidy, clippy, check, tests, web, clients, doctests, docs
     Ci {
         /// Continue after a failed step, and report all failures at the end
         #[arg(long)]
         keep_going: bool,
     },
-    /// Check rules of this repository that no other tool checks: layers, names, unbounded queues, tests that sleep
+    /// Run the repository-specific lints: layering, file names, unbounded queues, sleeps in tests
     Tidy,
-    /// Build each crate by itself, also with fewer features
+    /// Build each crate separately, with default and minimal features
     Alone,
-    /// Build and run programs that depend on this repository by git, and on its packages
+    /// Build and run downstream projects that depend on Macula through git or its packages
     Installed,
     /// Fuzz every decoder and parser, guided by coverage
     Fuzz(fuzz::Options),
-    /// Measure which lines the tests run, and name those that they do not
+    /// Measure line coverage and list the uncovered lines
     Coverage(coverage::Options),
-    /// Run the chaos and load scenarios, and draw what ten times the usual size costs
+    /// Run the fault, load and scaling scenarios and compare the results with their targets
     Proof(proof::Options),
-    /// Simulate meshes of thousands of nodes, each run decided by its seed
+    /// Run deterministic simulations of meshes with thousands of nodes
     #[command(disable_help_flag = true)]
     Sim {
         /// Arguments of the simulator; see its `--help`
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         arguments: Vec<String>,
     },
-    /// Measure publishing and calling between processes, compared with raw QUIC in the same run
+    /// Benchmark publishing and calling between processes, with raw QUIC as the baseline
     #[command(disable_help_flag = true)]
     Bench {
         /// Arguments of the benchmark; see its `--help`
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         arguments: Vec<String>,
     },
-    /// Kill, pause and restart real nodes; the remaining ones must agree on who is alive
+    /// Kill, pause and restart node processes, and check that membership converges
     Chaos(chaos::Options),
     /// Check compatibility with the releases: API, commands, data, clients, and a mesh that is upgraded node by node
     Compat(compat::Options),
-    /// Kill, pause and cut off real nodes, break their disks and clocks, and check all that their elections, locks and
-    /// logs did
+    /// Inject process, network, disk and clock faults, and verify the history of elections, locks and logs
     #[command(disable_help_flag = true)]
     Torture {
-        /// Arguments of the torture; see its `--help`
+        /// Arguments of the torture test; see its `--help`
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         arguments: Vec<String>,
     },
-    /// Check the web console: linter, types, and each page in a real browser, with real nodes
+    /// Lint and type-check the web console, and test it in a browser against real nodes
     Web(web::Options),
-    /// Check the client libraries for JavaScript and Python: linters, types, and tests with real nodes
+    /// Lint, type-check and test the JavaScript and Python client libraries
     Clients(clients::Options),
-    /// Live in a house of 50 MQTT devices and two web pages whose nodes are killed in turn, and account for every message
+    /// Simulate a home with 50 MQTT devices and two web pages, kill its nodes in turn, and check for lost
+    /// messages
     House(house::Options),
-    /// Make all that a release consists of: programs, archives, packages for Debian, Python and npm, an image, crates
+    /// Build the release artifacts: executables, archives, Debian, Python and npm packages, an image, crates
     Dist(dist::Options),
-    /// Install a release in several ways on a bare Debian, and start a mesh there
+    /// Test each installation method on a fresh Debian system
     Bare(bare::Options),
-    /// Run the pods of the Kubernetes chart as processes in namespaces: scale them, roll them, lose a volume
+    /// Run the Kubernetes chart's pods in Linux namespaces and test scaling, rolling updates and volume loss
     Pods(pods::Options),
     /// Record the first five minutes of the guide as an animation
     Film(film::Options),
-    /// Generate the code of the wire messages again, after a change to a `.proto` file
+    /// Regenerate the wire message code after changing a `.proto` file
     Wire,
 }
 
@@ -149,7 +149,7 @@ fn main() -> ExitCode {
 }
 
 fn list_tasks() -> Result<(), String> {
-    Arguments::command().print_help().map_err(|cause| format!("the list cannot be printed: {cause}"))
+    Arguments::command().print_help().map_err(|cause| format!("cannot print the task list: {cause}"))
 }
 
 #[cfg(test)]
@@ -157,10 +157,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_pages_name_tasks_that_exist() {
+    fn documented_tasks_exist() {
         let root = command::workspace_root();
         for page in ["README.md", "ARCHITECTURE.md", "docs/DEVELOPMENT.md", "docs/PERFORMANCE.md"] {
-            let text = std::fs::read_to_string(root.join(page)).expect("the page is there");
+            let text = std::fs::read_to_string(root.join(page)).expect("the page exists");
             let code = text.lines().flat_map(|line| line.split('`'));
             for task in code.filter(|code| code.starts_with("cargo xtask ")) {
                 let parsed = Arguments::try_parse_from(task.split_whitespace().skip(1));

@@ -1,5 +1,5 @@
-//! `cargo xtask pods`: the pods of the Kubernetes chart and the services of the Compose file run as processes in
-//! namespaces, and are scaled, rolled and robbed of their volumes. The cluster is a program in Python, in `xtask/pods`.
+//! `cargo xtask pods`: runs the pods of the Kubernetes chart and the Compose services in Linux namespaces,
+//! and tests scaling, rolling updates and volume loss. The runner is implemented in Python, in `xtask/pods`.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -7,10 +7,9 @@ use std::process::Command;
 use crate::command::watch;
 use crate::{clients, web};
 
-/// Where the program and its tests are.
 const FOLDER: &str = "xtask/pods";
 
-/// The programs that it runs, besides those of every Linux.
+/// Required programs that a base Linux system may lack.
 const TOOLS: [&str; 7] = ["python3", "dnsmasq", "ip", "nsenter", "openssl", "setpriv", "unshare"];
 
 #[derive(clap::Args)]
@@ -23,7 +22,7 @@ pub(crate) struct Options {
     binary: Option<PathBuf>,
 }
 
-/// Checks the program, then runs it. Only root can.
+/// Lints and tests the runner, then runs it. Requires root.
 pub(crate) fn run(root: &Path, options: Options) -> Result<(), String> {
     web::need(&TOOLS.into_iter().filter(|tool| web::find(tool).is_none()).collect::<Vec<_>>())?;
     let binary = web::macula_ctl(root, options.binary)?;
@@ -31,7 +30,7 @@ pub(crate) fn run(root: &Path, options: Options) -> Result<(), String> {
     let tools = clients::check_python(root, &folder, &binary, |_| ())?;
     let mut pods = Command::new(tools.join("python"));
     pods.args(["-m", "pods", "--program"]).arg(binary).args(options.scenarios);
-    // It takes the image and the chart from the package that makes releases.
+    // The runner imports the image and the chart from the `dist` package.
     pods.current_dir(&folder).env("PYTHONPATH", "../dist");
     watch(pods, |_| ())
 }

@@ -1,13 +1,14 @@
-//! `cargo xtask proof`: chaos and load scenarios, each with its figures beside their targets. docs/PROOF.md has the results.
+//! `cargo xtask proof`: fault and load scenarios with measured targets. The results are in docs/PROOF.md.
 //!
 //! ```text
-//!   proof ──┬─► crashes ────────────────────► chaos            real nodes that are killed
-//!           ├─► partition, loss, slow ──────► mesh ► network   real nodes behind a relay that cuts, drops, delays
-//!           ├─► load ───────────────────────► rig              `macula_ctl bench`, and the simulator
-//!           └─► growth ─► jobs, drawing ────► mesh, usage      what ten times the size costs
+//!   proof ──┬─► crashes ────────────────────► chaos            node processes are killed
+//!           ├─► partition, loss, slow ──────► mesh ► network   a relay partitions, drops and delays packets
+//!           ├─► load ───────────────────────► rig              `macula_ctl bench` and the simulator
+//!           └─► growth ─► jobs, drawing ────► mesh, usage      resource usage at ten times the size
 //! ```
 //!
-//! A scenario fails if a figure misses its target. That a fault took effect is one of its figures.
+//! A scenario fails if any figure misses its target. Fault scenarios include a figure that confirms the fault
+//! took effect.
 
 mod application;
 mod crashes;
@@ -43,20 +44,20 @@ pub(crate) struct Options {
     /// With `growth`: measure only sizes whose name contains this
     #[arg(long, value_name = "TEXT")]
     only: Option<String>,
-    /// With `growth`: write the drawing to this file [default: target/proof/growth.svg]
+    /// With `growth`: write the chart to this file [default: target/proof/growth.svg]
     #[arg(long, value_name = "FILE")]
     drawing: Option<PathBuf>,
 }
 
 #[derive(Clone, Copy, ValueEnum)]
 enum Scenario {
-    /// Random nodes are killed; the others agree on who is alive
+    /// Membership converges after random nodes are killed
     Crashes,
-    /// The mesh is split; only the majority leads and writes, and all heal
+    /// Only the majority leads and writes during a partition, and the mesh heals afterwards
     Partition,
-    /// Packets are lost; acknowledged messages and calls get through
+    /// Acknowledged messages and calls survive packet loss
     Loss,
-    /// Packets are delayed; deadlines are kept
+    /// Deadlines hold on a slow network
     Slow,
     /// 10,000 messages a second
     Messages,
@@ -66,11 +67,11 @@ enum Scenario {
     Hops,
     /// 1,000 members (simulated)
     Members,
-    /// Ten times the usual size costs no more than the job demands
+    /// CPU time and memory grow in proportion to the workload
     Growth,
 }
 
-/// Runs the scenarios one after the other, also after one has failed.
+/// Runs the scenarios in sequence, continuing after failures.
 pub(crate) fn run(root: &Path, options: Options) -> Result<(), String> {
     let chosen = if options.scenarios.is_empty() { Scenario::value_variants() } else { &options.scenarios };
     let rig = Rig::new(root, options.binary.clone(), options.simulator.clone());
@@ -91,7 +92,7 @@ pub(crate) fn run(root: &Path, options: Options) -> Result<(), String> {
         let logs = rig.folder.exists().then(|| format!("; the nodes' logs are in {}", rig.folder.display()));
         return Err(format!("failed: {}{}", failed.join(", "), logs.unwrap_or_default()));
     }
-    // The logs of a successful run are useless, but harmless if they cannot be removed.
+    // Leftover logs are harmless.
     let _ = std::fs::remove_dir_all(&rig.folder);
     println!("proof: every target is met");
     Ok(())

@@ -1,9 +1,8 @@
-//! How many tests ran: read from the summary lines of nextest, of `cargo test` and of Node.js.
+//! Test counts, parsed from the summary lines of nextest, `cargo test`, Node.js and pytest.
 
 use std::fmt;
 use std::ops::AddAssign;
 
-/// Counted tests.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Tally {
     pub(crate) passed: u64,
@@ -12,8 +11,8 @@ pub(crate) struct Tally {
 }
 
 impl Tally {
-    /// What a line of output says, if it is a summary: `Summary [ 1.2s] 9 tests run: 8 passed (1 slow), 1 failed, 0
-    /// skipped` of nextest, or `test result: ok. 7 passed; 0 failed; 2 ignored; …` of cargo.
+    /// Parses a summary line of nextest (`Summary [ 1.2s] 9 tests run: 8 passed, 1 failed`) or of cargo
+    /// (`test result: ok. 7 passed; 0 failed; 2 ignored`).
     pub(crate) fn of_line(line: &str) -> Option<Self> {
         let line = without_escapes(line);
         let of_nextest =
@@ -25,7 +24,7 @@ impl Tally {
             let Ok(count) = pair[0].parse::<u64>() else { continue };
             match pair[1] {
                 "passed" => tally.passed += count,
-                // The latter two as in "exec failed" and "timed out".
+                // "exec" and "timed" are the first words of "exec failed" and "timed out".
                 "failed" | "exec" | "timed" => tally.failed += count,
                 "skipped" | "ignored" | "filtered" => tally.skipped += count,
                 _ => {}
@@ -34,7 +33,7 @@ impl Tally {
         Some(tally)
     }
 
-    /// What a line of output says, if it is one of those in which Node.js counts its tests, as in `ℹ pass 12`.
+    /// Parses a summary line of the Node.js test runner, such as `ℹ pass 12`.
     pub(crate) fn of_node_line(line: &str) -> Option<Self> {
         let (kind, count) = line.trim().strip_prefix("ℹ ")?.split_once(' ')?;
         let count = count.parse().ok()?;
@@ -47,7 +46,7 @@ impl Tally {
         }
     }
 
-    /// What a line of output says, if it is a summary of pytest, as in `1 failed, 5 passed, 1 skipped in 2.31s`.
+    /// Parses a summary line of pytest, such as `1 failed, 5 passed, 1 skipped in 2.31s`.
     pub(crate) fn of_pytest_line(line: &str) -> Option<Self> {
         let (counts, took) = line.trim_matches([' ', '=']).rsplit_once(" in ")?;
         took.strip_suffix('s')?.parse::<f64>().ok()?;
@@ -65,7 +64,6 @@ impl Tally {
         Some(tally)
     }
 
-    /// How many tests there are in all.
     pub(crate) const fn total(self) -> u64 {
         self.passed + self.failed + self.skipped
     }
@@ -85,7 +83,7 @@ impl fmt::Display for Tally {
     }
 }
 
-/// Drops terminal colours.
+/// Strips ANSI colour codes.
 fn without_escapes(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     let mut parts = text.split('\u{1b}');

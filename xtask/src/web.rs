@@ -1,4 +1,4 @@
-//! `cargo xtask web`: linter, types and browser tests of the web console, against real nodes.
+//! `cargo xtask web`: lints and type-checks the web console, and runs its browser tests against real nodes.
 
 use std::env;
 use std::path::{Path, PathBuf};
@@ -7,10 +7,9 @@ use std::process::Command;
 use crate::command::{cargo, target, watch};
 use crate::tally::Tally;
 
-/// Where the console and its tests are.
 const FOLDER: &str = "macula-console/web";
 
-/// Names under which browsers that the tests can use are installed.
+/// Executable names of the supported browsers.
 const BROWSERS: [&str; 5] =
     ["chromium", "chromium-browser", "google-chrome-stable", "google-chrome", "chrome"];
 
@@ -22,15 +21,15 @@ pub(crate) struct Options {
     /// Run only the browser tests whose names match this regular expression
     #[arg(long, value_name = "PATTERN")]
     only: Option<String>,
-    /// Save a picture of each page in this folder
+    /// Save a screenshot of each page in this directory
     #[arg(long, value_name = "FOLDER")]
     pictures: Option<PathBuf>,
-    /// Only measure: time until the console shows something, and the work of its updates
+    /// Only measure the time to first paint and the cost of updates
     #[arg(long, conflicts_with_all = ["only", "pictures"])]
     paint: bool,
 }
 
-/// Runs linter, type checker and tests; stops at the first that fails.
+/// Runs the linter, type checker and tests, and stops at the first failure.
 pub(crate) fn run(root: &Path, options: Options) -> Result<(), String> {
     need(&missing())?;
     let binary = macula_ctl(root, options.binary)?;
@@ -44,7 +43,7 @@ pub(crate) fn run(root: &Path, options: Options) -> Result<(), String> {
     check(root, &binary, options.only.as_deref(), options.pictures.as_deref(), |_| ())
 }
 
-/// The program that tests start: a given one, or one that is built now.
+/// Returns the absolute path of `given`, or builds a debug `macula_ctl` if it is `None`.
 pub(crate) fn macula_ctl(root: &Path, given: Option<PathBuf>) -> Result<PathBuf, String> {
     if let Some(given) = given {
         return std::path::absolute(&given).map_err(|cause| format!("{}: {cause}", given.display()));
@@ -53,7 +52,7 @@ pub(crate) fn macula_ctl(root: &Path, given: Option<PathBuf>) -> Result<PathBuf,
     Ok(target(root).join("debug/macula_ctl"))
 }
 
-/// The same for `cargo xtask ci`, with the program that its tests have built. Returns the browser tests counted.
+/// Runs the checks for `cargo xtask ci`, reusing its debug build. Also returns the test counts.
 pub(crate) fn step(root: &Path) -> (Result<(), String>, Tally) {
     let mut tests = Tally::default();
     let binary = target(root).join("debug/macula_ctl");
@@ -61,20 +60,20 @@ pub(crate) fn step(root: &Path) -> (Result<(), String>, Tally) {
         tests += Tally::of_node_line(line).unwrap_or_default();
     });
     if outcome.is_ok() && tests.total() == 0 {
-        outcome = Err("no summary of tests was printed, so nothing shows that they ran".into());
+        outcome = Err("no test summary was printed, so the tests may not have run".into());
     }
     (outcome, tests)
 }
 
-/// Fails if something is missing.
+/// Fails if `missing` lists any program.
 pub(crate) fn need(missing: &[&str]) -> Result<(), String> {
     match missing {
         [] => Ok(()),
-        _ => Err(format!("these are needed, and not on the PATH: {}", missing.join(", "))),
+        _ => Err(format!("required programs are not on the PATH: {}", missing.join(", "))),
     }
 }
 
-/// What the checks need and is not installed.
+/// Returns the required programs that are not installed.
 pub(crate) fn missing() -> Vec<&'static str> {
     let mut missing: Vec<_> = ["node", "npm"].into_iter().filter(|name| find(name).is_none()).collect();
     if env::var_os("MACULA_BROWSER").is_none() && browser().is_none() {
@@ -110,7 +109,7 @@ fn check(
     watch(tests, on_line)
 }
 
-/// Linter and type checker of a folder's own packages, which this installs.
+/// Installs the npm packages of `folder`, then runs its linter and type checker.
 pub(crate) fn lint(folder: &Path) -> Result<(), String> {
     install(folder)?;
     watch(npm(folder, &["run", "--silent", "lint"]), |_| ())?;
@@ -131,7 +130,7 @@ pub(crate) fn tests(folder: &Path, binary: &Path, only: Option<&str>) -> Command
     tests
 }
 
-/// Node.js, for scripts that start nodes and a browser.
+/// Builds a Node.js command for scripts that start nodes and a browser.
 fn script(folder: &Path, binary: &Path) -> Command {
     let mut script = Command::new("node");
     script.current_dir(folder).env("MACULA_CTL", binary);
@@ -141,7 +140,7 @@ fn script(folder: &Path, binary: &Path) -> Command {
     script
 }
 
-/// Whether the packages that the lock file names are there.
+/// Returns whether `node_modules` is at least as recent as the lock file.
 fn is_installed(folder: &Path) -> bool {
     let changed = |name: &str| folder.join(name).metadata().and_then(|file| file.modified()).ok();
     let installed = changed("node_modules/.package-lock.json");

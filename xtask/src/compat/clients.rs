@@ -9,7 +9,7 @@ use std::process::Command;
 use crate::command::{git, output, watch};
 use crate::{clients, web};
 
-/// The libraries, without their tests.
+/// Paths of the library sources, excluding their tests.
 const LIBRARIES: [&str; 2] = ["clients/js/macula.js", "clients/python/macula"];
 
 pub(super) fn run(root: &Path, released: &Path, binary: &Path) -> Result<(), String> {

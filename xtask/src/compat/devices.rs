@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::mqtt::{Client, Session};
 
-/// The topic of the readings. Links forward it, too.
+/// Topic of the readings, which the links also forward.
 const TOPIC: &str = "home/reading";
 
 const SUBSCRIBER: &str = "recorder";
@@ -61,7 +61,7 @@ impl Devices {
         let mut subscriber = Client::connect(gateway, SUBSCRIBER, Session::Persistent)
             .map_err(|error| format!("cannot resume the MQTT session: {error}"))?;
         if !subscriber.is_session_present {
-            return Err("the persistent MQTT session is lost".into());
+            return Err("the persistent MQTT session was lost".into());
         }
         while !missing.is_empty() {
             let payload = subscriber.receive().map_err(|error| {

@@ -1,4 +1,4 @@
-//! An application that keeps a log while its nodes are replaced: what was acknowledged must be there, once, in order.
+//! Log appends during an upgrade. Every acknowledged entry must end up at its offset, exactly once.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,23 +10,23 @@ use crate::admin::Admin;
 
 const LOG: &str = "ledger";
 
-/// How long one append may take.
-const PATIENCE: Duration = Duration::from_secs(20);
+/// Timeout for a single append or read.
+const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Between two appends.
-const PACE: Duration = Duration::from_millis(20);
+/// Interval between appends.
+const INTERVAL: Duration = Duration::from_millis(20);
 
-/// Writes numbers, one after the other, at the nodes in turn.
+/// A background writer that appends consecutive numbers through each node in turn.
 pub(super) struct Ledger {
     nodes: Vec<Admin>,
     stop: Arc<AtomicBool>,
-    /// Number and offset of each entry that was acknowledged.
+    /// Offsets of the acknowledged entries, keyed by their number.
     acknowledged: Arc<Mutex<BTreeMap<u64, u64>>>,
     writer: thread::JoinHandle<u64>,
 }
 
 impl Ledger {
-    /// Begins to write.
+    /// Starts the writer.
     pub(super) fn open(nodes: Vec<Admin>) -> Self {
         let stop = Arc::<AtomicBool>::default();
         let acknowledged = Arc::<Mutex<BTreeMap<u64, u64>>>::default();
@@ -38,12 +38,12 @@ impl Ledger {
                 let mut tried = 0;
                 while !stop.load(Ordering::Relaxed) {
                     let node = &nodes[usize::try_from(tried).unwrap_or(0) % nodes.len()];
-                    // A node that is being replaced takes nothing; each try has a number of its own.
+                    // Appends fail while a node is being replaced. A number is never retried.
                     if let Ok(offset) = append(node, tried) {
                         acknowledged.lock().unwrap_or_else(PoisonError::into_inner).insert(tried, offset);
                     }
                     tried += 1;
-                    thread::sleep(PACE);
+                    thread::sleep(INTERVAL);
                 }
                 tried
             }
@@ -51,51 +51,51 @@ impl Ledger {
         Self { nodes, stop, acknowledged, writer }
     }
 
-    /// Ends the writing, and compares what each node has with what was acknowledged. Says how much that was.
+    /// Stops the writer and checks the log of every node against the acknowledged entries. Returns a summary.
     pub(super) fn close(self) -> Result<String, String> {
         self.stop.store(true, Ordering::Relaxed);
         let tried = self.writer.join().map_err(|_| "the writer of the ledger panicked")?;
         let acknowledged = self.acknowledged.lock().unwrap_or_else(PoisonError::into_inner);
         for (at, node) in self.nodes.iter().enumerate() {
-            let kept = read(node)?;
+            let entries = read(node)?;
             if let Some((number, offset)) =
-                acknowledged.iter().find(|(number, offset)| kept.get(offset) != Some(*number))
+                acknowledged.iter().find(|(number, offset)| entries.get(offset) != Some(*number))
             {
-                let there = kept.get(offset);
+                let there = entries.get(offset);
                 return Err(format!(
-                    "n{at}: {number} was acknowledged at offset {offset}, where {there:?} is"
+                    "n{at}: {number} was acknowledged at offset {offset}, but that offset holds {there:?}"
                 ));
             }
-            let mut numbers: Vec<_> = kept.values().collect();
+            let mut numbers: Vec<_> = entries.values().collect();
             numbers.sort_unstable();
             if let Some(twice) = numbers.windows(2).find(|pair| pair[0] == pair[1]) {
-                return Err(format!("n{at}: {} was appended once and is there twice", twice[0]));
+                return Err(format!("n{at}: {} was appended once but appears twice", twice[0]));
             }
         }
-        Ok(format!("{} of {tried} appends acknowledged, all there", acknowledged.len()))
+        Ok(format!("{} of {tried} appends acknowledged, none lost", acknowledged.len()))
     }
 }
 
 fn append(node: &Admin, number: u64) -> Result<u64, String> {
     let body = format!(r#"{{"log":"{LOG}","entries":[{{"encoding":"json","payload":{number}}}]}}"#);
-    let answer = node.ask("POST", "/v1/logs/append", &body, PATIENCE)?;
+    let answer = node.request("POST", "/v1/logs/append", &body, TIMEOUT)?;
     answer["first"].as_u64().ok_or_else(|| format!("no offset: {answer}"))
 }
 
-/// Offset and number of each entry.
+/// Reads the whole log as a map from offset to number.
 fn read(node: &Admin) -> Result<BTreeMap<u64, u64>, String> {
-    let mut kept = BTreeMap::new();
+    let mut entries = BTreeMap::new();
     loop {
-        let from = kept.last_key_value().map_or(0, |(last, _)| last + 1);
-        let page = node.ask("GET", &format!("/v1/logs/read?name={LOG}&from={from}"), "", PATIENCE)?;
+        let from = entries.last_key_value().map_or(0, |(last, _)| last + 1);
+        let page = node.request("GET", &format!("/v1/logs/read?name={LOG}&from={from}"), "", TIMEOUT)?;
         let page = page.as_array().filter(|page| !page.is_empty());
-        let Some(page) = page else { return Ok(kept) };
+        let Some(page) = page else { return Ok(entries) };
         for entry in page {
             let number = entry["payload"].as_str().and_then(|number| number.parse().ok());
             let (Some(offset), Some(number)) = (entry["offset"].as_u64(), number) else {
-                return Err(format!("this was never appended: {entry}"));
+                return Err(format!("unexpected log entry: {entry}"));
             };
-            kept.insert(offset, number);
+            entries.insert(offset, number);
         }
     }
 }

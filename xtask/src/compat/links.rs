@@ -1,16 +1,16 @@
-//! A second mesh that is linked with the one being upgraded: once dialling, once dialled.
+//! Inbound and outbound links between the mesh under upgrade and a second mesh.
 
 use std::fs;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use macula_testkit::blocking::retry;
 use serde_json::json;
 
-use crate::admin::Admin;
-use crate::chaos::traffic;
-use crate::process::{ASK_PATIENCE, NodeProcess};
+use crate::admin::{Admin, REQUEST_TIMEOUT};
+use crate::mesh::{NodeProcess, traffic};
 
-/// How long a probe may take before the next one is sent.
+/// Time to wait for a probe before sending the next one.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// Configures `from` to dial the gateway of `to`. The link carries the topics below `name` both ways, and the MQTT readings.
@@ -26,7 +26,7 @@ pub(super) fn configure(home: &Path, name: &str, from: &mut NodeProcess, to: &st
     Ok(())
 }
 
-/// Waits until the link `name` carries messages both ways, and calls from the mesh that dials.
+/// Waits until the link `name` forwards messages in both directions, and calls from the dialling side.
 pub(super) fn check(name: &str, dialling: &Admin, dialled: &Admin, timeout: Duration) -> Result<(), String> {
     let deadline = Instant::now() + timeout;
     for (direction, from, to) in [("out", dialling, dialled), ("in", dialled, dialling)] {
@@ -35,7 +35,7 @@ pub(super) fn check(name: &str, dialling: &Admin, dialled: &Admin, timeout: Dura
         let probe = json!({ "topic": topic, "encoding": "json", "payload": 1 }).to_string();
         let mut line = String::new();
         loop {
-            from.ask("POST", "/v1/publish", &probe, ASK_PATIENCE)?;
+            from.request("POST", "/v1/publish", &probe, REQUEST_TIMEOUT)?;
             if messages.next(&mut line)?.is_some_and(|event| event["topic"].is_string()) {
                 break;
             }
@@ -46,13 +46,10 @@ pub(super) fn check(name: &str, dialling: &Admin, dialled: &Admin, timeout: Dura
     }
     let call =
         json!({ "procedure": format!("{name}.{}", traffic::PROCEDURE), "encoding": "json", "payload": 2 });
-    loop {
-        match dialling.ask("POST", "/v1/call", &call.to_string(), ASK_PATIENCE) {
-            Ok(reply) if reply["payload"] == 2 => return Ok(()),
-            reply if Instant::now() > deadline => {
-                return Err(format!("link `{name}` carries no call: {reply:?}"));
-            }
-            _ => std::thread::sleep(PROBE_TIMEOUT),
+    retry(deadline.saturating_duration_since(Instant::now()), || {
+        match dialling.request("POST", "/v1/call", &call.to_string(), REQUEST_TIMEOUT) {
+            Ok(reply) if reply["payload"] == 2 => Ok(()),
+            reply => Err(format!("link `{name}` does not forward calls: {reply:?}")),
         }
-    }
+    })
 }

@@ -11,13 +11,13 @@ const PUBACK: u8 = 0x40;
 const SUBSCRIBE: u8 = 0x82;
 const SUBACK: u8 = 0x90;
 
-/// The flags of a PUBLISH that do not matter here: DUP and RETAIN.
+/// The DUP and RETAIN flags of a PUBLISH packet.
 const IGNORED_FLAGS: u8 = 0x09;
 
 /// The largest remaining length that fits in one byte (§2.2.3).
 const BODY_BYTES_MAX: u8 = 127;
 
-/// Longer than a gateway waits for its subscribers before it acknowledges.
+/// Exceeds the time for which a gateway may delay an acknowledgement while it waits for subscribers.
 const READ_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Whether a session outlives its connection.

@@ -1,52 +1,52 @@
-//! Which lines of the product were run, by crate and by file. Lines of tests, examples and tools do not count.
+//! Line coverage by crate and by file, excluding tests, examples and tools.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::fmt::{self, Write as _};
 use std::path::Path;
 
-/// Why tests do not run some lines: the beginning of a path, a colon, and the reason.
+/// Explanations for uncovered code, one `path prefix: reason` per line.
 const REASONS: &str = include_str!("reasons.txt");
 
-/// Parts of the paths of what is no product.
-const NO_PRODUCT: [&str; 8] =
+/// Path fragments of files that are excluded from coverage.
+const EXCLUDED: [&str; 8] =
     ["xtask/", "/tests/", "/tests.rs", "_test.rs", "/examples/", "/conformance", "/fuzzing.rs", "/build.rs"];
 
-/// Where the tests begin that end a file.
+/// Start of the test module at the end of a file.
 const TESTS: &str = "\n#[cfg(test)]\nmod tests {";
 
-/// The summary names this many files.
+/// Number of files listed in the summary.
 const FILES_SHOWN: usize = 25;
 
-/// All files of the product that have code, those with the most lines that were not run first.
+/// Coverage of each file, sorted by descending number of uncovered lines.
 pub(super) struct Report(Vec<File>);
 
 struct File {
     path: String,
-    /// Lines with code.
+    /// Number of executable lines.
     lines: usize,
-    /// The numbers of those that were not run.
+    /// Line numbers that were never executed.
     missed: Vec<usize>,
 }
 
 impl Report {
-    /// Reads LCOV's format. `source` returns the text of a file below `root`.
+    /// Parses an LCOV report. `source` returns the contents of a file, given its path relative to `root`.
     pub(super) fn of(lcov: &str, root: &Path, source: impl Fn(&str) -> String) -> Result<Self, String> {
         let records = lcov.split("end_of_record");
         let mut files: Vec<File> = records.filter_map(|record| File::of(record, root, &source)).collect();
         if files.is_empty() {
-            return Err("no line of the product was measured".into());
+            return Err("the report contains no coverage data for the product".into());
         }
         files.sort_by_key(|file| Reverse(file.missed.len()));
         Ok(Self(files))
     }
 
-    /// The share of lines that were run.
+    /// Returns the overall line coverage in percent.
     pub(super) fn percent(&self) -> f64 {
         percent(&self.0.iter().collect::<Vec<_>>())
     }
 
-    /// Each file with lines that were not run: which, and why.
+    /// Lists the uncovered lines of each file with their explanation.
     pub(super) fn uncovered(&self) -> String {
         self.incomplete().fold(String::new(), |mut text, file| {
             let _ = writeln!(text, "{file}\n       lines {}", ranges(&file.missed));
@@ -61,7 +61,7 @@ impl Report {
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "Files with the most lines that are not covered:")?;
+        writeln!(f, "Files with the most uncovered lines:")?;
         self.incomplete().take(FILES_SHOWN).try_for_each(|file| writeln!(f, "{file}"))?;
         let mut crates = BTreeMap::<&str, Vec<&File>>::new();
         for file in &self.0 {
@@ -76,11 +76,11 @@ impl fmt::Display for Report {
 }
 
 impl File {
-    /// `None`: it is no part of the product.
+    /// Parses one LCOV record. Returns `None` for excluded files and files without code.
     fn of(record: &str, root: &Path, source: impl Fn(&str) -> String) -> Option<Self> {
         let path = record.lines().find_map(|line| line.strip_prefix("SF:"))?;
         let path = Path::new(path).strip_prefix(root).ok()?.to_str()?;
-        if NO_PRODUCT.iter().any(|part| path.contains(part)) {
+        if EXCLUDED.iter().any(|part| path.contains(part)) {
             return None;
         }
         let source = source(path);
@@ -98,7 +98,7 @@ impl File {
 impl fmt::Display for File {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let reason = reasons().find(|(path, _)| self.path.starts_with(path));
-        let reason = reason.map_or("no test leads there", |(_, reason)| reason);
+        let reason = reason.map_or("not reached by any test", |(_, reason)| reason);
         write!(f, "{:>5}  {}: {reason}", self.missed.len(), self.path)
     }
 }
@@ -113,7 +113,7 @@ fn percent(files: &[&File]) -> f64 {
     100.0 * (lines - missed) as f64 / lines as f64
 }
 
-/// As in `3, 7-9`.
+/// Formats sorted numbers as ranges, such as `3, 7-9`.
 fn ranges(numbers: &[usize]) -> String {
     let range = |run: &[usize]| match run {
         [first, .., last] => format!("{first}-{last}"),
@@ -136,8 +136,8 @@ mod tests {
         let source = |_: &str| format!("1\n2\n3\n4\n5{TESTS}\n8\n}}\n");
         let report = Report::of(lcov, Path::new("/w"), source).unwrap();
         assert_eq!(report.percent(), 25.0);
-        assert_eq!(report.uncovered(), "    3  a/src/lib.rs: no test leads there\n       lines 2-3, 5\n");
-        assert!(Report::of(lcov, Path::new("/nowhere"), source).is_err(), "nothing measured is not 100 %");
+        assert_eq!(report.uncovered(), "    3  a/src/lib.rs: not reached by any test\n       lines 2-3, 5\n");
+        assert!(Report::of(lcov, Path::new("/nowhere"), source).is_err(), "an empty report must not pass");
     }
 
     #[test]

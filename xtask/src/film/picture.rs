@@ -1,9 +1,10 @@
-//! Draws terminals as an SVG that plays by itself, without scripts. A viewer that cannot animate shows the last frame.
+//! Renders terminals as an animated SVG without scripts. Viewers without animation support show the last
+//! frame.
 
-/// Characters in a line of a terminal of half the picture's width.
+/// Number of columns in a half-width terminal.
 const COLUMNS: usize = 62;
 
-// In pixels.
+// Sizes in pixels.
 const CHARACTER: usize = 8;
 const LINE: usize = 19;
 const PADDING: usize = 12;
@@ -11,7 +12,7 @@ const GAP: usize = 10;
 const NARROW: usize = COLUMNS * CHARACTER + 2 * PADDING;
 const WIDE: usize = 2 * NARROW + GAP;
 
-// In milliseconds.
+// Durations in milliseconds.
 const KEYSTROKE: usize = 45;
 const BEFORE_OUTPUT: usize = 400;
 const READING: usize = 2_200;
@@ -23,12 +24,12 @@ const STYLE: &str = "text{font:13px ui-monospace,Menlo,Consolas,'DejaVu Sans Mon
 /// A line in a terminal.
 pub(super) struct Line {
     pub(super) text: String,
-    /// The number of the command that it is, or after which it was printed.
+    /// Index of the command that this line shows or follows.
     pub(super) step: usize,
     pub(super) is_typed: bool,
 }
 
-/// Terminals in which a command goes on stand in pairs, above the one for all other commands.
+/// Draws the terminals of long-running commands in pairs, above one wide terminal for all other commands.
 pub(super) fn draw(running: &[Vec<Line>], shell: &[Line]) -> String {
     let clock = Clock::of(running.iter().flatten().chain(shell));
     let mut body = String::new();
@@ -62,9 +63,9 @@ fn terminal(lines: &[Line], [left, top, width, height]: [usize; 4], clock: &Cloc
         let text = cut(log.as_deref().unwrap_or(&line.text), (width - 2 * PADDING) / CHARACTER);
         let top = PADDING + row * LINE;
         let length = text.chars().count() * CHARACTER;
-        let (begun, entered) = clock.typing[line.step];
+        let (started, entered) = clock.typing[line.step];
         let (class, shown) = match (line.is_typed, log.is_some()) {
-            (true, _) => ("typed", begun),
+            (true, _) => ("typed", started),
             (false, true) => ("log", entered + BEFORE_OUTPUT),
             (false, false) => ("output", entered + BEFORE_OUTPUT),
         };
@@ -75,8 +76,8 @@ fn terminal(lines: &[Line], [left, top, width, height]: [usize; 4], clock: &Cloc
             "<text class=\"{class}\" x=\"{PADDING}\" y=\"{baseline}\" textLength=\"{length}\">{text}{appears}</text>\n"
         );
         if line.is_typed {
-            // A cover shrinks towards the end of the line.
-            let shrinks = [(0, length), (begun, length), (entered, 0), (clock.total, 0)];
+            // Simulate typing with a rectangle that uncovers the line from left to right.
+            let shrinks = [(0, length), (started, length), (entered, 0), (clock.total, 0)];
             let shrinks = clock.animate("width", "linear", &shrinks);
             let end = PADDING + length + 1;
             drawn += &format!(
@@ -87,9 +88,9 @@ fn terminal(lines: &[Line], [left, top, width, height]: [usize; 4], clock: &Cloc
     drawn + "</g>\n"
 }
 
-/// When things happen in the film, in milliseconds.
+/// The timeline of the animation, in milliseconds.
 struct Clock {
-    /// When the typing of each command begins and ends.
+    /// Start and end of the typing of each command.
     typing: Vec<(usize, usize)>,
     total: usize,
 }
@@ -108,7 +109,7 @@ impl Clock {
         Self { typing, total: now + LAST_FRAME }
     }
 
-    /// Gives an attribute these values at these times, again and again.
+    /// Returns a looping `<animate>` element for `attribute`, with keyframes given as time and value.
     fn animate(&self, attribute: &str, mode: &str, keys: &[(usize, usize)]) -> String {
         let times: Vec<_> =
             keys.iter().map(|(at, _)| format!("{:.4}", *at as f64 / self.total as f64)).collect();
@@ -122,7 +123,7 @@ impl Clock {
     }
 }
 
-/// Level and message of a log line. Its time and module would fill the terminal.
+/// Reduces a log line to its level and message, since the timestamp and module would fill the terminal.
 fn log_message(line: &str) -> Option<String> {
     let (head, message) = line.split_once(": ")?;
     let [time, level, _module] = head.split_whitespace().collect::<Vec<_>>()[..] else { return None };
@@ -149,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn output_appears_after_its_cause_in_whichever_terminal() {
+    fn output_appears_after_its_command() {
         let subscriber =
             vec![line("$ subscribe", 0, true), line("ready", 0, false), line("a <message>", 1, false)];
         let film = draw(&[subscriber], &[line("$ publish", 1, true)]);
@@ -162,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn only_log_lines_lose_their_beginning() {
+    fn only_log_lines_are_shortened() {
         assert_eq!(
             log_message("2030-01-31T12:00:00Z  WARN macula::mesh: it is: open").unwrap(),
             "WARN it is: open"
@@ -171,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_line_ends_with_its_terminal() {
+    fn long_lines_are_truncated() {
         assert_eq!((cut("größer", 6), cut("größere", 6)), ("größer".into(), "größe…".into()));
     }
 }

@@ -1,4 +1,4 @@
-//! What scenarios do at a node, by its admin API: numbered messages and calls, and appends.
+//! Admin API requests used by the scenarios: numbered messages, numbered calls and log appends.
 
 use std::sync::{Arc, Mutex};
 use std::thread;
@@ -6,20 +6,21 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use super::mesh::{Mesh, PATIENCE, wait};
+use super::mesh::{TIMEOUT, wait};
 use crate::admin::Admin;
-use crate::chaos::traffic::{self, PROCEDURE, lock};
+use crate::mesh::Mesh;
+use crate::mesh::traffic::{self, PROCEDURE, lock};
 
 const TOPIC: &str = "proof.numbers";
 
-/// The numbers that a subscriber has received, without the 0 of [`attach`].
+/// The numbers that a subscriber has received, excluding the zeros that [`attach`] sends as probes.
 pub(super) type Received = Arc<Mutex<Vec<u64>>>;
 
-/// Has all nodes but the first subscribe and answer calls, and waits until the first one reaches them.
+/// Subscribes and serves on every node but the first, and waits until the first node reaches them.
 pub(super) fn attach(mesh: &Mesh) -> Result<Vec<Received>, String> {
     let mut all = Vec::new();
     for node in &mesh.nodes[1..] {
-        let messages = node.admin().lines(&format!("/v1/subscribe?pattern={TOPIC}"), PATIENCE)?;
+        let messages = node.admin().lines(&format!("/v1/subscribe?pattern={TOPIC}"), TIMEOUT)?;
         let received = Received::default();
         all.push(received.clone());
         thread::spawn(move || {
@@ -30,7 +31,7 @@ pub(super) fn attach(mesh: &Mesh) -> Result<Vec<Received>, String> {
         traffic::offer(&node.admin())?;
     }
     let first = mesh.nodes[0].admin();
-    let reaches = || publish(&first, 0, PATIENCE) == Ok(all.len()) && call(&first, 0, PATIENCE).is_ok();
+    let reaches = || publish(&first, 0, TIMEOUT) == Ok(all.len()) && call(&first, 0, TIMEOUT).is_ok();
     wait("the first node reaches the others", reaches)?;
     Ok(all)
 }
@@ -39,20 +40,20 @@ pub(super) fn attach(mesh: &Mesh) -> Result<Vec<Received>, String> {
 pub(super) fn publish(node: &Admin, number: u64, deadline: Duration) -> Result<usize, String> {
     let body =
         json!({"topic": TOPIC, "encoding": "json", "payload": number, "within_ms": deadline.as_millis()});
-    let answer = node.ask("POST", "/v1/publish-acknowledged", &body.to_string(), deadline + PATIENCE)?;
+    let answer = node.request("POST", "/v1/publish-acknowledged", &body.to_string(), deadline + TIMEOUT)?;
     Ok(answer["taken"].as_array().map_or(0, Vec::len))
 }
 
-/// Calls the procedure that returns its argument. An error of the node begins with its code.
+/// Calls the echo procedure. An error reported by the node starts with its error code.
 pub(super) fn call(node: &Admin, number: u64, deadline: Duration) -> Result<(), String> {
     let body = json!({"procedure": PROCEDURE, "encoding": "json", "payload": number, "timeout_ms": deadline.as_millis()});
-    let answer = node.ask("POST", "/v1/call", &body.to_string(), deadline + PATIENCE)?;
-    if answer["payload"] == number { Ok(()) } else { Err(format!("a wrong answer: {answer}")) }
+    let answer = node.request("POST", "/v1/call", &body.to_string(), deadline + TIMEOUT)?;
+    if answer["payload"] == number { Ok(()) } else { Err(format!("wrong reply: {answer}")) }
 }
 
 /// Appends entries to a log. `Ok` means that the group has acknowledged them.
-pub(super) fn append(node: &Admin, log: &str, entries: &[String], patience: Duration) -> Result<(), String> {
+pub(super) fn append(node: &Admin, log: &str, entries: &[String], timeout: Duration) -> Result<(), String> {
     let entries: Vec<_> = entries.iter().map(|entry| json!({"encoding": "text", "payload": entry})).collect();
-    node.ask("POST", "/v1/logs/append", &json!({"log": log, "entries": entries}).to_string(), patience)
+    node.request("POST", "/v1/logs/append", &json!({"log": log, "entries": entries}).to_string(), timeout)
         .map(drop)
 }

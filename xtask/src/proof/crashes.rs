@@ -1,4 +1,4 @@
-//! Crashes: random nodes are killed and come back, and each time the living agree on who is alive.
+//! Crash scenario: random nodes are killed and restarted, and membership must converge each time.
 
 use std::time::Duration;
 

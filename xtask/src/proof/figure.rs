@@ -1,4 +1,4 @@
-//! A measured value beside its target.
+//! A measured value and its target.
 
 use std::fmt::{self, Display};
 use std::time::Duration;
@@ -12,7 +12,7 @@ pub(super) struct Figure {
 }
 
 impl Figure {
-    /// A figure with a target of its own kind.
+    /// Creates a figure whose target is evaluated by the caller.
     pub(super) fn new(what: impl Display, value: impl Display, target: impl Display, is_met: bool) -> Self {
         Self { what: what.to_string(), value: value.to_string(), target: target.to_string(), is_met }
     }
@@ -21,12 +21,12 @@ impl Figure {
         Self::new(what, count, format!("at least {least}"), count >= least)
     }
 
-    /// `count` of `total` must be all of them, and more than none.
+    /// Creates a figure that requires `count == total` and at least one attempt.
     pub(super) fn all(what: impl Display, count: usize, total: usize) -> Self {
         Self::new(what, format!("{count} of {total}"), "all", count == total && total > 0)
     }
 
-    /// `count` of `total` must be none of them, though there was at least one.
+    /// Creates a figure that requires `count == 0` and at least one attempt.
     pub(super) fn none(what: impl Display, count: usize, total: usize) -> Self {
         Self::new(what, format!("{count} of {total}"), "none", count == 0 && total > 0)
     }
@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_count_of_no_attempts_proves_nothing() {
+    fn zero_attempts_miss_the_target() {
         assert!(Figure::all("calls", 3, 3).is_met() && Figure::none("writes", 0, 3).is_met());
         assert!(!Figure::all("calls", 2, 3).is_met() && !Figure::none("writes", 1, 3).is_met());
         assert!(!Figure::all("calls", 0, 0).is_met() && !Figure::none("writes", 0, 0).is_met());

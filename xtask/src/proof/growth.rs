@@ -1,6 +1,6 @@
-//! Growth: the same job at a usual size and at ten times that size, and how much more CPU time and memory it takes.
+//! Scaling scenario: compares the CPU time and memory of a job at a typical size and at ten times that size.
 //!
-//! CPU time, and not the time on the clock, so that other work on the machine matters little.
+//! CPU time is used instead of wall-clock time because it depends little on other load on the machine.
 
 mod drawing;
 mod jobs;
@@ -13,27 +13,27 @@ use super::figure::Figure;
 use super::rig::Rig;
 use super::usage::Usage;
 
-/// A cost may grow this many times as fast as its job. One that is quadratic in the job grows ten times as fast.
+/// Maximum ratio of cost growth to workload growth. A quadratic cost has a ratio of ten.
 const EXCESS_MAX: f64 = 2.0;
 
-/// Smaller costs are noise, and count as this much.
+/// Noise floor. Smaller measurements are rounded up to it.
 const NOISE: Usage = Usage { cpu: Duration::from_millis(50), memory_kib: 1_024 };
 
-/// Something of which there can be ten times as much.
+/// A dimension that is scaled by a factor of ten.
 struct Size {
     name: &'static str,
     usual: usize,
-    /// How many times as much work ten times the size is.
+    /// Factor by which the workload grows when the size grows tenfold.
     job_growth: f64,
     job: fn(&Rig, usize) -> Result<Usage, String>,
 }
 
 const SIZES: [Size; 7] = [
-    // Each of ten times the members learns ten times the members.
+    // Every member learns about every other member, so the workload is quadratic.
     Size { name: "members (simulated)", usual: 200, job_growth: 100.0, job: jobs::members },
     Size { name: "topics", usual: 1_000, job_growth: 10.0, job: jobs::topics },
     Size { name: "subscriptions", usual: 500, job_growth: 10.0, job: jobs::subscriptions },
-    Size { name: "lasting subscriptions", usual: 300, job_growth: 10.0, job: jobs::lasting_subscriptions },
+    Size { name: "lasting subscriptions", usual: 300, job_growth: 10.0, job: jobs::persistent_subscriptions },
     Size { name: "log entries", usual: 5_000, job_growth: 10.0, job: jobs::log_entries },
     Size { name: "MQTT clients", usual: 500, job_growth: 10.0, job: jobs::clients },
     Size { name: "payload bytes", usual: 20_000, job_growth: 10.0, job: jobs::payload },
@@ -46,12 +46,12 @@ struct Measured {
     tenfold: Usage,
 }
 
-/// Measures the sizes whose name contains `only`, prints a table and draws it into `file`.
+/// Measures the sizes whose name contains `only`, prints a table, and writes a chart to `file`.
 pub(super) fn run(rig: &Rig, only: &str, file: &Path) -> Result<Vec<Figure>, String> {
     let sizes: Vec<&'static Size> = SIZES.iter().filter(|size| size.name.contains(only)).collect();
     if sizes.is_empty() {
         return Err(format!(
-            "no size is called `{only}`; there are {}",
+            "no size matches `{only}`; expected one of {}",
             SIZES.map(|size| size.name).join(", ")
         ));
     }
@@ -66,12 +66,12 @@ pub(super) fn run(rig: &Rig, only: &str, file: &Path) -> Result<Vec<Figure>, Str
     let written = file.parent().map_or(Ok(()), std::fs::create_dir_all);
     let written = written.and_then(|()| std::fs::write(file, drawing::svg(&all)));
     written.map_err(|error| format!("{}: {error}", file.display()))?;
-    println!("  drawn in {}", file.display());
+    println!("  chart written to {}", file.display());
     Ok(all.iter().map(Measured::figure).collect())
 }
 
 impl Measured {
-    /// How many times as much CPU time, and as much memory, the larger size takes.
+    /// Returns the factors by which CPU time and memory grew.
     fn growth(&self) -> [f64; 2] {
         let cpu = |usage: Usage| usage.cpu.max(NOISE.cpu).as_secs_f64();
         let memory = |usage: Usage| usage.memory_kib.max(NOISE.memory_kib) as f64;
@@ -90,7 +90,7 @@ impl Measured {
         )
     }
 
-    /// A row of a Markdown table.
+    /// Formats the measurement as a Markdown table row.
     fn row(&self) -> String {
         let Size { name, usual, job_growth, .. } = self.size;
         let [cpu, memory] = self.growth();
@@ -115,7 +115,7 @@ mod tests {
             Measured { size: &SIZES[1], usual: usage(usual), tenfold: usage(tenfold) }.figure().is_met()
         };
         assert!(passes([(200, 4_000), (2_400, 40_000)]));
-        assert!(passes([(0, 0), (100, 2_000)]), "noise is no growth");
+        assert!(passes([(0, 0), (100, 2_000)]), "values below the noise floor are rounded up");
         assert!(!passes([(200, 4_000), (20_000, 40_000)]));
         assert!(!passes([(200, 4_000), (2_000, 400_000)]));
     }

@@ -1,4 +1,4 @@
-//! The load targets: rates of real nodes, and the sizes of simulated meshes.
+//! Load scenarios: throughput between real nodes, and large simulated meshes.
 
 use std::time::Duration;
 
@@ -10,8 +10,8 @@ use super::rig::Rig;
 const MESSAGES: usize = 1_000_000;
 const CALLS: usize = 200_000;
 
-/// Longest simulated time until news has reached every member.
-const NEWS_MAX: Duration = Duration::from_secs(60);
+/// Limit on the simulated time for a membership update to reach every member.
+const DISSEMINATION_MAX: Duration = Duration::from_secs(60);
 
 pub(super) fn messages(rig: &Rig) -> Result<Vec<Figure>, String> {
     let result = bench(rig, &["pubsub", "--size", "256", "--messages", &MESSAGES.to_string()])?;
@@ -54,18 +54,19 @@ pub(super) fn members(rig: &Rig) -> Result<Vec<Figure>, String> {
         Figure::within(
             "time from the last start until all know all 1,000",
             Duration::from_secs_f64(known),
-            NEWS_MAX,
+            DISSEMINATION_MAX,
         ),
         Figure::at_least("fault: members killed at once, with 5 % loss", crash.number("killed")? as u64, 50),
         Figure::within(
             "time until all others know every death",
             Duration::from_secs_f64(confirmed),
-            NEWS_MAX,
+            DISSEMINATION_MAX,
         ),
     ])
 }
 
-/// Runs `macula_ctl bench` among nodes of its own. What it returns looks up a number of the result; a missing one is 0.
+/// Runs `macula_ctl bench` on a private mesh. Returns a lookup function for its results, which yields 0 for a
+/// missing field.
 fn bench(rig: &Rig, arguments: &[&str]) -> Result<impl Fn(&str) -> u64 + use<>, String> {
     let printed = rig.ctl(&[&["bench"], arguments, &["--alone", "-o", "json"]].concat())?;
     let result: Value = serde_json::from_str(&printed).map_err(|error| format!("{error}: {printed}"))?;

@@ -1,32 +1,33 @@
-//! Loss: the network drops a fifth of all packets, and every acknowledged message and every call gets through.
+//! Packet loss scenario: every acknowledged message and every call must succeed with 20 % loss.
 
 use std::thread;
 use std::time::{Duration, Instant};
 
 use super::application::{self, Received};
 use super::figure::Figure;
-use super::mesh::{Mesh, wait};
+use super::mesh::wait;
 use super::network::Conditions;
 use super::rig::Rig;
 use crate::admin::Admin;
-use crate::chaos::traffic::lock;
+use crate::mesh::Mesh;
+use crate::mesh::traffic::lock;
 
 const LOSS: f64 = 0.2;
 const SUBSCRIBERS: usize = 2;
 
-/// Messages, and as many calls.
+/// Number of messages, and also of calls.
 const NUMBERS: u64 = 400;
 
-/// Clients that share them.
+/// Number of concurrent client threads.
 const CLIENTS: u64 = 8;
 
 const DEADLINE: Duration = Duration::from_secs(10);
 
-/// The fate of one number.
+/// Outcome of one publish and one call.
 struct Attempt {
     is_acknowledged: bool,
     is_answered: bool,
-    /// The longer of both times.
+    /// Latency of the slower operation.
     took: Duration,
 }
 
@@ -47,9 +48,9 @@ pub(super) fn run(rig: &Rig) -> Result<Vec<Figure>, String> {
     let is_lossy = packets.dropped as f64 > total as f64 * LOSS * 0.75;
     let count = |is: fn(&Attempt) -> bool| attempts.iter().filter(|attempt| is(attempt)).count();
     let slowest = attempts.iter().map(|attempt| attempt.took).max().unwrap_or_default();
-    // A node acknowledges a message when it has written it to its client, which may not have read it yet.
+    // A node acknowledges a message after writing it to its client, which may not have read it yet.
     let is_read = || received.iter().all(|numbers| lock(numbers).len() >= count(|one| one.is_acknowledged));
-    wait("the subscribers have read what was acknowledged", is_read)?;
+    wait("the subscribers have read all acknowledged messages", is_read)?;
     let numbers = NUMBERS as usize;
     Ok(vec![
         Figure::new("fault: packets dropped", format!("{} of {total}", packets.dropped), "a fifth", is_lossy),
@@ -61,15 +62,15 @@ pub(super) fn run(rig: &Rig) -> Result<Vec<Figure>, String> {
 }
 
 fn attempt(node: &Admin, number: u64) -> Attempt {
-    let begun = Instant::now();
+    let started = Instant::now();
     let is_acknowledged = application::publish(node, number, DEADLINE) == Ok(SUBSCRIBERS);
     let published = Instant::now();
     let is_answered = application::call(node, number, DEADLINE).is_ok();
-    Attempt { is_acknowledged, is_answered, took: published.elapsed().max(published - begun) }
+    Attempt { is_acknowledged, is_answered, took: published.elapsed().max(published - started) }
 }
 
-/// How many of the numbers came exactly once.
+/// Counts the numbers that were received exactly once.
 fn once(received: &Received) -> usize {
     let received = lock(received);
-    (1..=NUMBERS).filter(|number| received.iter().filter(|came| *came == number).count() == 1).count()
+    (1..=NUMBERS).filter(|number| received.iter().filter(|actual| *actual == number).count() == 1).count()
 }

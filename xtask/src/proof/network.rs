@@ -1,4 +1,4 @@
-//! A UDP relay between all nodes of a mesh, which drops, delays and cuts. It needs no privileges.
+//! An unprivileged UDP relay that drops, delays and partitions the packets of a mesh.
 //!
 //! ```text
 //!   node a ──► front of b ── conditions ──► front of a ──► node b
@@ -18,23 +18,23 @@ use crate::chaos::traffic::lock;
 
 const PACKET_BYTES_MAX: usize = 65_536;
 
-/// Most packets that wait for their delay to pass. Further ones wait in the front's socket, or are dropped there.
+/// Maximum number of delayed packets. Further packets queue up in the front's socket or are dropped there.
 const QUEUE_PACKETS_MAX: usize = 4_096;
 
-/// How soon the relay's threads end after it was dropped.
+/// Read timeout, which bounds how long the threads outlive the relay.
 const LINGER: Duration = Duration::from_millis(200);
 
-/// What happens to packets, in both directions.
+/// Faults applied to packets in both directions.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Conditions {
-    /// The share that is dropped, from 0 to 1.
+    /// Probability of dropping a packet, from 0 to 1.
     pub(super) loss: f64,
     pub(super) delay: Duration,
-    /// The nodes with these numbers reach only each other.
+    /// Indices of the nodes that are partitioned from the rest.
     pub(super) cut_off: &'static [usize],
 }
 
-/// Packets since the conditions were last set.
+/// Packet counts since the conditions were last set.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Counts {
     pub(super) forwarded: u64,
@@ -55,7 +55,7 @@ struct Packet {
 }
 
 impl Network {
-    /// Starts a healthy network between the nodes at these addresses.
+    /// Starts a fault-free relay between the nodes at these addresses.
     pub(super) fn between(nodes: &[SocketAddr]) -> io::Result<Self> {
         let state = Arc::default();
         let (queue, packets) = sync_channel::<Packet>(QUEUE_PACKETS_MAX);
@@ -74,14 +74,14 @@ impl Network {
         thread::spawn(move || {
             for Packet { due, from, to, bytes } in packets {
                 thread::sleep(due.saturating_duration_since(Instant::now()));
-                // A packet that cannot be sent is lost, as on any network.
+                // A send error is equivalent to packet loss.
                 let _ = sockets[from].send_to(&bytes, to);
             }
         });
         Ok(Self { fronts, state })
     }
 
-    /// Applies these conditions from now on. Returns the counts under the earlier ones.
+    /// Replaces the conditions and returns the counts for the previous ones.
     pub(super) fn set(&self, conditions: Conditions) -> Counts {
         std::mem::replace(&mut *lock(&self.state), (conditions, Counts::default())).1
     }
@@ -120,19 +120,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn packets_come_late_from_the_front_of_their_sender_and_do_not_cross_a_cut() {
+    fn relay_delays_and_partitions_packets() {
         let nodes = [(); 3].map(|()| UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap());
         let network = Network::between(&nodes.each_ref().map(|node| node.local_addr().unwrap())).unwrap();
         let delay = Duration::from_millis(20);
         network.set(Conditions { delay, cut_off: &[0], ..Conditions::default() });
-        let begun = Instant::now();
+        let started = Instant::now();
         nodes[0].send_to(b"cut", network.fronts[2]).unwrap();
         nodes[1].send_to(b"late", network.fronts[2]).unwrap();
         let mut buffer = [0; 8];
         nodes[2].set_read_timeout(Some(Duration::from_secs(30))).unwrap();
         let (length, sender) = nodes[2].recv_from(&mut buffer).unwrap();
         assert_eq!((&buffer[..length], sender), (&b"late"[..], network.fronts[1]));
-        assert!(begun.elapsed() >= delay);
+        assert!(started.elapsed() >= delay);
         assert_eq!(network.set(Conditions::default()), Counts { forwarded: 1, dropped: 1 });
     }
 }

@@ -1,4 +1,4 @@
-//! The programs that scenarios run, each built when it is first needed, and the folder of the nodes' files.
+//! The executables and the working directory of the scenarios. Executables are built on first use.
 
 use std::cell::{Cell, OnceCell};
 use std::path::{Path, PathBuf};
@@ -11,7 +11,7 @@ use crate::command::{cargo, output, target, watch};
 type Program = OnceCell<Result<PathBuf, String>>;
 
 pub(super) struct Rig {
-    /// Holds a home directory for each mesh.
+    /// Parent of the home directories of all meshes.
     pub(super) folder: PathBuf,
     root: PathBuf,
     binary: Program,
@@ -19,7 +19,7 @@ pub(super) struct Rig {
     homes: Cell<u32>,
 }
 
-/// A run of the simulator that broke none of its rules.
+/// The output and resource usage of a successful simulator run.
 pub(super) struct Simulated {
     printed: String,
     pub(super) usage: Usage,
@@ -37,19 +37,19 @@ impl Rig {
         }
     }
 
-    /// The path of `macula_ctl`.
+    /// Returns the path of `macula_ctl`.
     pub(super) fn binary(&self) -> Result<PathBuf, String> {
         self.binary.get_or_init(|| chaos::build(&self.root)).clone()
     }
 
-    /// Makes an empty home directory.
+    /// Creates an empty home directory.
     pub(super) fn home(&self) -> Result<PathBuf, String> {
         let home = self.folder.join(self.homes.replace(self.homes.get() + 1).to_string());
         std::fs::create_dir_all(&home).map_err(|error| format!("{}: {error}", home.display()))?;
         Ok(home)
     }
 
-    /// Runs `macula_ctl`, and returns what it printed.
+    /// Runs `macula_ctl` and returns its standard output.
     pub(super) fn ctl(&self, arguments: &[&str]) -> Result<String, String> {
         let mut command = Command::new(self.binary()?);
         command.args(arguments).env("HOME", self.home()?);
@@ -70,7 +70,7 @@ impl Rig {
 }
 
 impl Simulated {
-    /// The last number in the row with this label.
+    /// Returns the last number in the output row that starts with `label`.
     pub(super) fn number(&self, label: &str) -> Result<f64, String> {
         let value = self.printed.lines().find_map(|line| line.trim_start().strip_prefix(label));
         let number =

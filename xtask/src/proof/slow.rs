@@ -1,27 +1,27 @@
-//! A slow network: what cannot arrive in time ends at its deadline, and what has enough time succeeds.
+//! Latency scenario: operations with a short deadline time out punctually, and those with a long one succeed.
 
 use std::time::{Duration, Instant};
 
 use super::application::{self, call, publish};
 use super::figure::{Figure, seconds};
-use super::mesh::Mesh;
 use super::network::Conditions;
 use super::rig::Rig;
+use crate::mesh::Mesh;
 
 /// The delay in each direction.
 const DELAY: Duration = Duration::from_millis(300);
 
-/// A deadline that no answer can meet, and one that all should.
+/// A deadline shorter than the round trip, and one with ample margin.
 const SHORT: Duration = Duration::from_millis(200);
 const LONG: Duration = Duration::from_secs(5);
 
-/// How late a deadline may be reported. A node that waits for the answer instead is 400 ms late.
+/// Tolerance for reporting a timeout. A node that waited for the reply instead would be 400 ms late.
 const LATENESS_MAX: Duration = Duration::from_millis(200);
 
 const SUBSCRIBERS: usize = 2;
 const ROUNDS: usize = 10;
 
-/// Attempts of one kind: whether each ended as it should, and how long it took.
+/// For each attempt, whether it had the expected outcome and how long it took.
 #[derive(Default)]
 struct Attempts(Vec<(bool, Duration)>);
 
@@ -30,18 +30,18 @@ pub(super) fn run(rig: &Rig) -> Result<Vec<Figure>, String> {
     application::attach(&mesh)?;
     network.set(Conditions { delay: DELAY, ..Conditions::default() });
     let node = mesh.nodes[0].admin();
-    let mut hurried = Attempts::default();
-    let mut patient = Attempts::default();
+    let mut short = Attempts::default();
+    let mut long = Attempts::default();
     let mut splits = 0;
     for _ in 0..ROUNDS {
-        hurried.time(|| call(&node, 1, SHORT).is_err_and(|error| error.starts_with("timeout")));
-        hurried.time(|| publish(&node, 1, SHORT) == Ok(0));
-        patient.time(|| call(&node, 2, LONG).is_ok());
-        patient.time(|| publish(&node, 2, LONG) == Ok(SUBSCRIBERS));
-        splits += usize::from(!mesh.is_whole());
+        short.time(|| call(&node, 1, SHORT).is_err_and(|error| error.starts_with("timeout")));
+        short.time(|| publish(&node, 1, SHORT) == Ok(0));
+        long.time(|| call(&node, 2, LONG).is_ok());
+        long.time(|| publish(&node, 2, LONG) == Ok(SUBSCRIBERS));
+        splits += usize::from(!mesh.is_converged());
     }
-    let fastest = patient.times().min().unwrap_or_default();
-    let lateness = hurried.times().map(|took| took.abs_diff(SHORT)).max().unwrap_or_default();
+    let fastest = long.times().min().unwrap_or_default();
+    let lateness = short.times().map(|took| took.abs_diff(SHORT)).max().unwrap_or_default();
     Ok(vec![
         Figure::new(
             "fault: fastest round trip",
@@ -49,18 +49,18 @@ pub(super) fn run(rig: &Rig) -> Result<Vec<Figure>, String> {
             format!("at least {:?}", DELAY * 2),
             fastest >= DELAY * 2,
         ),
-        hurried.figure(format!("calls and messages that time out, given {SHORT:?}")),
+        short.figure(format!("calls and messages that time out, given {SHORT:?}")),
         Figure::within("largest distance of a timeout from its deadline", lateness, LATENESS_MAX),
-        patient.figure(format!("calls and messages that succeed, given {LONG:?}")),
+        long.figure(format!("calls and messages that succeed, given {LONG:?}")),
         Figure::none("checks at which a live node counted as dead", splits, ROUNDS),
     ])
 }
 
 impl Attempts {
     fn time(&mut self, attempt: impl FnOnce() -> bool) {
-        let begun = Instant::now();
+        let started = Instant::now();
         let is_right = attempt();
-        self.0.push((is_right, begun.elapsed()));
+        self.0.push((is_right, started.elapsed()));
     }
 
     fn times(&self) -> impl Iterator<Item = Duration> {

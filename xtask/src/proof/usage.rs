@@ -1,9 +1,9 @@
-//! The CPU time and memory of other processes, as Linux counts them.
+//! CPU time and memory of other processes, read from `/proc`.
 
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use crate::process::status_kib;
+use macula_testkit::process::status_kib;
 
 /// The unit of CPU time in `/proc`: `USER_HZ` is 100.
 const TICK: Duration = Duration::from_millis(10);
@@ -12,12 +12,12 @@ const TICK: Duration = Duration::from_millis(10);
 pub(super) struct Usage {
     /// User and system time of all threads.
     pub(super) cpu: Duration,
-    /// The peak of resident memory.
+    /// Peak resident memory.
     pub(super) memory_kib: u64,
 }
 
 impl Usage {
-    /// What was added since an earlier reading.
+    /// Returns the increase since `earlier`.
     pub(super) fn since(self, earlier: Self) -> Self {
         Self {
             cpu: self.cpu.saturating_sub(earlier.cpu),
@@ -26,11 +26,11 @@ impl Usage {
     }
 }
 
-/// The sum over running processes. `None` if one of them has ended.
+/// Sums the usage of running processes. Returns `None` if one of them has exited.
 pub(super) fn of_processes(pids: &[u32]) -> Option<Usage> {
     let mut sum = Usage::default();
     for pid in pids {
-        // See proc_pid_stat(5): the 14th and the 15th field. The second one may have blanks, and ends with `)`.
+        // Fields 14 and 15 in proc_pid_stat(5). Field 2 may contain spaces and ends with `)`.
         let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
         for ticks in stat.rsplit_once(')')?.1.split_whitespace().skip(11).take(2) {
             sum.cpu += TICK * ticks.parse::<u32>().ok()?;
@@ -40,7 +40,8 @@ pub(super) fn of_processes(pids: &[u32]) -> Option<Usage> {
     Some(sum)
 }
 
-/// Runs a command that prints less than a pipe holds. Returns what it printed, and its usage at most a tick before its end.
+/// Runs a command and returns its output and its usage, sampled at most one tick before it exits. The output
+/// must fit in the pipe buffer.
 pub(super) fn of_command(mut command: Command) -> Result<(String, Usage), String> {
     let program = command.get_program().display().to_string();
     let failed = |error: std::io::Error| format!("{program}: {error}");

@@ -1,21 +1,20 @@
-//! Rule `architecture`: each dependency is named, with its reason, in ARCHITECTURE.md.
+//! Rule `architecture`: ARCHITECTURE.md must mention every external dependency.
 
 use std::collections::BTreeSet;
 
 use super::Finding;
 use super::metadata::Package;
 
-/// The page that says what the workspace is made of.
 pub(crate) const PAGE: &str = "ARCHITECTURE.md";
 const RULE: &str = "architecture";
 
-/// `page` is the page's text, if there is one.
+/// Checks the text of [`PAGE`], which is `None` if the file is missing.
 pub(crate) fn check(page: Option<&str>, packages: &[Package]) -> Vec<Finding> {
     let Some(page) = page else { return vec![Finding::new(PAGE, 1, RULE, "the page is missing: write it")] };
     let dependencies = packages.iter().flat_map(|package| &package.dependencies).filter(|dep| !dep.local);
     let names: BTreeSet<&str> = dependencies.map(|dep| dep.name.as_str()).collect();
     let unnamed = names.into_iter().filter(|name| !names_word(page, name));
-    let advice = |name| format!("`{name}` is a dependency: name it here and say what it is for");
+    let advice = |name| format!("the dependency `{name}` is not documented: add it here with its purpose");
     unnamed.map(|name| Finding::new(PAGE, 1, RULE, advice(name))).collect()
 }
 
@@ -41,7 +40,7 @@ mod tests {
     }
 
     #[test]
-    fn a_dependency_that_the_page_does_not_name_is_found() {
+    fn undocumented_dependency_is_reported() {
         let packages = [package(&[("tokio", false), ("tokio-util", false), ("macula-proto", true)])];
         assert_eq!(check(Some("We use tokio, and `tokio-util` for its tokens."), &packages), []);
         let findings = check(Some("We use tokio-util."), &packages);

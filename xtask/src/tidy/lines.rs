@@ -1,15 +1,15 @@
-//! Rules about what stands in files: each line is looked at by itself.
+//! Rules that check file names and individual lines.
 
 use super::Finding;
 
-/// Names that say nothing, also as a part of a longer name.
-const EMPTY_NAMES: [&str; 6] = ["utils", "util", "common", "helpers", "helper", "manager"];
+/// Uninformative words that may not appear in file or module names.
+const GENERIC_NAMES: [&str; 6] = ["utils", "util", "common", "helpers", "helper", "manager"];
 
-/// Words in comments that mark something as unfinished. Written in two parts, since this file is checked as well.
+/// Markers of unfinished work. They are split because this file is checked too.
 const NOTES: [&str; 2] = [concat!("FIX", "ME"), concat!("XX", "X")];
 
-/// Folders that exist on the writer's machine only.
-const PLACES: [&str; 5] = [
+/// Prefixes of machine-specific absolute paths.
+const LOCAL_PATHS: [&str; 5] = [
     concat!("/ho", "me/"),
     concat!("/ro", "ot/"),
     concat!("/Us", "ers/"),
@@ -17,8 +17,8 @@ const PLACES: [&str; 5] = [
     concat!("/wo", "rk/"),
 ];
 
-/// A rule that is broken, and what to do.
-type Broken = (&'static str, String);
+/// The name of a violated rule and the suggested fix.
+type Violation = (&'static str, String);
 
 pub(super) fn check(path: &str, text: &str) -> Vec<Finding> {
     let lines: Vec<&str> = text.lines().collect();
@@ -30,7 +30,7 @@ pub(super) fn check(path: &str, text: &str) -> Vec<Finding> {
     let tests = first_test_line(path, &lines);
     let is_paused = runs_under_paused_time(&lines);
     for (at, line) in lines.iter().enumerate() {
-        let mut broken: Vec<Broken> = place(line).into_iter().collect();
+        let mut broken: Vec<Violation> = local_path(line).into_iter().collect();
         if is_rust {
             let code = code(line);
             let of_kind = if at < tests { decoding(&code) } else { sleep(&code, is_paused) };
@@ -44,60 +44,60 @@ pub(super) fn check(path: &str, text: &str) -> Vec<Finding> {
     findings
 }
 
-fn whole_file(path: &str, lines: &[&str]) -> impl Iterator<Item = Broken> {
+fn whole_file(path: &str, lines: &[&str]) -> impl Iterator<Item = Violation> {
     let has_docs = is_test_file(path) || lines.first().is_some_and(|line| line.starts_with("//!"));
     let docs = (!has_docs)
-        .then(|| ("docs", "begin the file with `//!` and one sentence: what this module is".to_owned()));
-    let name = path.trim_end_matches(".rs").split('/').find_map(empty_name);
+        .then(|| ("docs", "start the file with a `//!` comment that describes the module".to_owned()));
+    let name = path.trim_end_matches(".rs").split('/').find_map(generic_name);
     docs.into_iter().chain(name)
 }
 
-fn empty_name(name: &str) -> Option<Broken> {
-    let is_empty = name.split(['_', '-']).any(|part| EMPTY_NAMES.contains(&part));
-    is_empty.then(|| ("names", format!("`{name}` says nothing: name the module after the one idea it holds")))
+fn generic_name(name: &str) -> Option<Violation> {
+    let is_empty = name.split(['_', '-']).any(|part| GENERIC_NAMES.contains(&part));
+    is_empty.then(|| ("names", format!("`{name}` is too generic: name the module after its responsibility")))
 }
 
-fn module(code: &str) -> Option<Broken> {
+fn module(code: &str) -> Option<Violation> {
     let mut words = code.split(|c: char| !is_word(c));
-    words.find(|word| *word == "mod").and_then(|_| empty_name(words.next()?))
+    words.find(|word| *word == "mod").and_then(|_| generic_name(words.next()?))
 }
 
-fn place(line: &str) -> Option<Broken> {
-    // Not in the middle of a path or of an address.
-    let begins = |place: &&str| {
-        line.match_indices(*place).any(|(at, _)| {
+fn local_path(line: &str) -> Option<Violation> {
+    // Ignore matches inside a longer path or URL.
+    let begins = |local_path: &&str| {
+        line.match_indices(*local_path).any(|(at, _)| {
             let before = line[..at].chars().next_back();
             before.is_none_or(|c| !c.is_alphanumeric() && !"_-./*})$~<".contains(c))
         })
     };
-    let place = PLACES.into_iter().find(begins)?;
-    let advice = "exists on one machine only: use a relative path, a variable or a temporary folder";
-    Some(("path", format!("`{place}` {advice}")))
+    let local_path = LOCAL_PATHS.into_iter().find(begins)?;
+    let advice = "is machine-specific: use a relative path, a variable or a temporary directory";
+    Some(("path", format!("`{local_path}` {advice}")))
 }
 
-fn note(line: &str) -> Option<Broken> {
+fn note(line: &str) -> Option<Violation> {
     let word = line.split(|c| !is_word(c)).find(|word| NOTES.contains(word))?;
-    Some(("unfinished", format!("{word}: fix it, or write down as plain text what is missing and why")))
+    Some(("unfinished", format!("{word}: fix it, or explain in a normal comment what is missing and why")))
 }
 
-fn ignored(code: &str) -> Option<Broken> {
-    let advice = "a test that does not run proves nothing: mend it or remove it";
+fn ignored(code: &str) -> Option<Violation> {
+    let advice = "ignored tests never run: fix the test or remove it";
     code.contains("#[ignore").then(|| ("ignored", advice.to_owned()))
 }
 
-fn unbounded(code: &str) -> Option<Broken> {
+fn unbounded(code: &str) -> Option<Violation> {
     let tokio = ["unbounded_channel", "UnboundedSender", "UnboundedReceiver", "::unbounded("];
-    // The standard library's channel takes no capacity; tokio's, of the same name, must be given one.
+    // The standard library's `channel` is unbounded. Tokio's function of the same name takes a capacity.
     let std = code
         .split_once("mpsc::channel")
         .is_some_and(|(_, rest)| rest.starts_with("()") || (rest.starts_with("::<") && rest.contains(">()")));
     let advice =
-        "a queue without a bound grows until memory ends: give it a capacity and say what happens when full";
+        "an unbounded queue can exhaust memory: give it a capacity and document what happens when it is full";
     (std || tokio.iter().any(|name| code.contains(name))).then(|| ("unbounded", advice.to_owned()))
 }
 
-/// Under paused time a sleep is an event like any other.
-fn sleep(code: &str, is_paused: bool) -> Option<Broken> {
+/// Flags sleeps in tests. Async sleeps are allowed under paused time, where they are deterministic.
+fn sleep(code: &str, is_paused: bool) -> Option<Violation> {
     let sleeps = code.match_indices("sleep(").any(|(at, _)| {
         let before = &code[..at];
         !before.ends_with(is_word) && !before.ends_with("fn ")
@@ -106,11 +106,11 @@ fn sleep(code: &str, is_paused: bool) -> Option<Broken> {
     (sleeps && (!is_paused || code.contains("thread::sleep("))).then(|| ("sleep", advice.to_owned()))
 }
 
-/// `wire::Message::decode(…)`: prost's own, which knows no limits. Tests may use it.
-fn decoding(code: &str) -> Option<Broken> {
+/// Flags direct use of prost's `decode`, which enforces no limits. Tests are exempt.
+fn decoding(code: &str) -> Option<Violation> {
     let (path, _) = code.split_once("::decode(")?;
     let path = path.rsplit(|c| !is_word(c) && c != ':').next()?;
-    let advice = "prost's decoder knows no limits: use `macula_proto::decode::<wire::…>`";
+    let advice = "prost's decoder enforces no limits: use `macula_proto::decode::<wire::…>`";
     path.contains("wire::").then(|| ("decode", advice.to_owned()))
 }
 
@@ -118,7 +118,7 @@ fn is_test_file(path: &str) -> bool {
     path.ends_with("_test.rs") || path.split('/').any(|folder| matches!(folder, "tests" | "benches"))
 }
 
-/// Where the tests begin, which are the last item of a file.
+/// Returns the index of the first line of test code, assuming that the test module comes last.
 fn first_test_line(path: &str, lines: &[&str]) -> usize {
     if is_test_file(path) {
         return 0;
@@ -137,7 +137,7 @@ fn runs_under_paused_time(lines: &[&str]) -> bool {
     lines.iter().any(is_paused) && tests.all(is_paused)
 }
 
-/// A line without its strings and its comment.
+/// Strips string literals and the trailing comment from a line.
 fn code(line: &str) -> String {
     let mut code = String::new();
     let mut in_string = false;
@@ -162,7 +162,7 @@ fn is_comment(line: &str) -> bool {
     line.starts_with("//") || line.starts_with('#') || line.starts_with("<!--")
 }
 
-/// Whether a comment in this line lifts `rule`, with a reason.
+/// Returns whether `line` waives `rule` and gives a reason.
 fn allows(line: &str, rule: &str) -> bool {
     let marker = format!("tidy: allow({rule}):");
     line.split_once(&marker).is_some_and(|(_, reason)| !reason.trim().is_empty())
@@ -219,14 +219,14 @@ mod tests {
     }
 
     #[test]
-    fn files_say_what_they_are() {
+    fn files_need_docs_and_specific_names() {
         assert_eq!(rules("a/src/probe.rs", "// Probing."), [(1, "docs")]);
         assert_eq!(rules("a/src/probe_test.rs", "use super::*;"), []);
         assert_eq!(rules("a/src/connection_manager.rs", "//! x"), [(1, "names")]);
     }
 
     #[test]
-    fn a_rule_is_lifted_by_a_comment_with_a_reason() {
+    fn waiver_requires_a_reason() {
         let found = |text: &str| rules("a/tests/x.rs", text).len();
         assert_eq!(found("sleep(d); // tidy: allow(sleep): the kernel gives no event for this"), 0);
         assert_eq!(found("// tidy: allow(sleep): no event\nsleep(d);\nsleep(d);"), 1);

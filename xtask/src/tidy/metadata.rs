@@ -1,4 +1,4 @@
-//! The workspace's crates and what they depend on, from `cargo metadata`.
+//! Workspace crates and their dependencies, read from `cargo metadata`.
 
 use std::path::Path;
 
@@ -11,26 +11,25 @@ use crate::command::{cargo, output};
 pub(crate) struct Package {
     pub(crate) name: String,
     pub(crate) dependencies: Vec<Dependency>,
-    /// Whether it has features that are on unless asked otherwise.
     pub(crate) has_default_features: bool,
-    /// Whether the package registry may have it.
+    /// Whether the crate is published to the registry.
     pub(crate) is_published: bool,
 }
 
-/// What a crate asks for, as its `Cargo.toml` names it.
+/// A dependency declared in a crate's `Cargo.toml`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Dependency {
     pub(crate) name: String,
-    /// Only for tests, examples and benchmarks.
+    /// Whether this is a dev-dependency.
     pub(crate) dev: bool,
-    /// A crate of this workspace.
+    /// Whether this is a path dependency within the workspace.
     pub(crate) local: bool,
 }
 
-/// All crates of the workspace.
+/// Returns all crates of the workspace.
 pub(crate) fn packages(root: &Path) -> Result<Vec<Package>, String> {
     let json = output(cargo(root, &["metadata", "--format-version", "1", "--no-deps"]))?;
-    parse(&json).ok_or_else(|| "`cargo metadata` printed something that is not understood".into())
+    parse(&json).ok_or_else(|| "cannot parse the output of `cargo metadata`".into())
 }
 
 fn parse(json: &str) -> Option<Vec<Package>> {

@@ -1,4 +1,4 @@
-//! Rule `slim`: a program that publishes, subscribes and calls, and coordinates nothing, has few other crates to compile.
+//! Rule `slim`: limits the number of crates that an application compiles without default features.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -6,10 +6,10 @@ use std::path::Path;
 use super::Finding;
 use crate::command::{cargo, output};
 
-/// In the program's tree of dependencies, the program included.
+/// Maximum size of the dependency tree, including the application itself.
 const CRATES_MAX: usize = 125;
 
-/// What such a program depends on, as `cargo tree` prints it.
+/// Returns the output of `cargo tree` for `macula` without default features.
 pub(crate) fn tree(root: &Path) -> Result<String, String> {
     let few_features = ["tree", "--locked", "--package", "macula", "--no-default-features"];
     let as_a_list = ["--edges", "normal,build", "--prefix", "none"];
@@ -22,13 +22,13 @@ pub(crate) fn check(tree: &str) -> Vec<Finding> {
         return Vec::new();
     }
     let advice = format!(
-        "a program with `default-features = false` compiles {crates} crates, and {CRATES_MAX} is the most: do without a dependency, or put \
-         it behind a feature"
+        "a program with `default-features = false` compiles {crates} crates, but the limit is {CRATES_MAX}: remove a dependency or put \
+        it behind a feature"
     );
     vec![Finding::new("macula/Cargo.toml", 1, "slim", advice)]
 }
 
-/// A line of the tree goes on with what is no part of them.
+/// Returns the first two words of a `cargo tree` line, ignoring annotations such as `(*)`.
 fn name_and_version(line: &str) -> Option<(&str, &str)> {
     let mut words = line.split(' ');
     Some((words.next()?, words.next()?))
@@ -39,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn crates_are_counted_once_a_version() {
+    fn each_crate_version_counts_once() {
         let tree = |crates: usize| -> String {
             let line = |n| format!("a v{n}.0.0\na v{n}.0.0 (*)\n");
             (0..crates).map(line).collect()

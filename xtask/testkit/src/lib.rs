@@ -9,6 +9,7 @@ use std::time::Duration;
 
 pub mod blocking;
 mod ports;
+pub mod process;
 #[cfg(feature = "tokio")]
 mod wait;
 

@@ -1,4 +1,4 @@
-//! The machine's clock, which records go by, and one that jumps, which leases go by.
+//! The system clock for records, and a faulty clock for leases.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
@@ -8,7 +8,7 @@ use macula_proto::{Clock, Timestamp, UnixMillis};
 use rustix::time::{ClockId, clock_gettime};
 use tokio::time::Instant;
 
-/// Jumps back must not lead below the clock's start.
+/// Initial reading, large enough that backward jumps cannot underflow.
 const START: Duration = Duration::from_secs(1_000_000);
 
 fn read(clock: ClockId) -> Duration {
@@ -16,28 +16,28 @@ fn read(clock: ClockId) -> Duration {
     Duration::new(u64::try_from(time.tv_sec).unwrap_or(0), u32::try_from(time.tv_nsec).unwrap_or(0))
 }
 
-/// Nanoseconds of the clock that all processes of this machine share.
+/// Returns the system-wide monotonic time in nanoseconds.
 pub(crate) fn now() -> u64 {
     u64::try_from(read(ClockId::Monotonic).as_nanos()).unwrap_or(u64::MAX)
 }
 
-/// The clock of a node, which drifts and jumps. Clones are the same clock.
+/// A node's clock, which can drift and jump. Clones share their state.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct NodeClock {
-    /// When the time of the runtime began that it goes by; `None` if it goes by the machine's clock.
+    /// Origin on the Tokio clock, or `None` to follow the system clock.
     begun: Option<Instant>,
-    /// By how many millionths it is fast; negative: slow.
+    /// Drift in parts per million. Negative values make the clock slow.
     drift_ppm: i32,
     offset_millis: Arc<AtomicI64>,
 }
 
 impl NodeClock {
-    /// One that goes by the time of the runtime.
+    /// Creates a clock that follows the Tokio clock.
     pub(crate) fn simulated(drift_ppm: i32) -> Self {
         Self { begun: Some(Instant::now()), drift_ppm, ..Self::default() }
     }
 
-    /// Moves the clock by this many milliseconds, forwards or back.
+    /// Moves the clock by `millis`, which may be negative.
     pub(crate) fn jump(&self, millis: i64) {
         self.offset_millis.fetch_add(millis, Relaxed);
     }
@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_jumps_both_ways() {
+    fn clock_jumps_in_both_directions() {
         let clock = NodeClock::default();
         let before = clock.now();
         clock.jump(5_000);

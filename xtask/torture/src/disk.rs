@@ -1,8 +1,9 @@
-//! A disk that loses what was not synced when its process is killed, and that can be full, slow or broken.
+//! A redb backend that loses unsynced writes when its process is killed, and can be made full, slow or
+//! faulty.
 //!
-//! A killed process leaves what it wrote in the system's cache, as if the power never went. So what was written waits
-//! in the process's own memory here, and gets into the file when it is synced: a kill loses it, and one in the middle
-//! of a sync tears it.
+//! Writes to a real file survive a kill in the page cache. To simulate a power failure, this backend buffers
+//! them in process memory until the next sync. A kill then loses them, and a kill during a sync leaves a torn
+//! write.
 
 use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
@@ -17,38 +18,37 @@ use parking_lot::Mutex;
 use redb::StorageBackend;
 use serde::{Deserialize, Serialize};
 
-/// Pages of the file that are kept apart.
+/// Granularity of the write buffer.
 const PAGE_BYTES: u64 = 4_096;
 
-/// With a planted bug, what was said to be on the disk gets there after this time.
-const LIE: Duration = Duration::from_secs(1);
+/// Minimum interval between real syncs when the `skip-fsync` bug is injected.
+const SKIPPED_SYNC_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What is wrong with the disk.
+/// The fault that is currently injected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Condition {
-    /// Nothing.
     #[default]
     Fine,
-    /// Writes fail for want of room.
+    /// Writes fail with `StorageFull`.
     Full,
     /// Syncs fail.
     Failing,
-    /// Syncs take this many milliseconds longer.
+    /// Syncs are delayed by the given number of milliseconds.
     Slow(u64),
 }
 
-/// Clones are the same disk.
+/// A fault-injecting storage backend. Clones share their state.
 #[derive(Clone, Debug)]
 pub(crate) struct Disk(Arc<Shared>);
 
 #[derive(Debug)]
 struct Shared {
     file: File,
-    /// Syncs lie.
-    lies: bool,
+    /// Whether syncs report success without writing.
+    skips_sync: bool,
     state: Mutex<State>,
-    /// Writes and syncs that were refused or delayed.
+    /// Number of writes and syncs that failed or were delayed.
     faults: AtomicU64,
 }
 
@@ -56,28 +56,28 @@ struct Shared {
 struct State {
     condition: Condition,
     length: u64,
-    /// Pages that are not in the file yet.
+    /// Buffered pages by index.
     unsynced: BTreeMap<u64, Vec<u8>>,
     synced: Instant,
 }
 
 impl Disk {
-    /// Opens the file, or makes it. `lies`: syncs do nothing, and once a second what was written gets there.
-    pub(crate) fn open(path: &Path, lies: bool) -> io::Result<Self> {
+    /// Opens or creates the file. With `skips_sync`, at most one sync per second takes effect.
+    pub(crate) fn open(path: &Path, skips_sync: bool) -> io::Result<Self> {
         let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path)?;
         let length = file.metadata()?.len();
         let condition = Condition::Fine;
         let unsynced = BTreeMap::new();
         let synced = Instant::now();
         let state = Mutex::new(State { condition, length, unsynced, synced });
-        Ok(Self(Arc::new(Shared { file, lies, state, faults: AtomicU64::new(0) })))
+        Ok(Self(Arc::new(Shared { file, skips_sync, state, faults: AtomicU64::new(0) })))
     }
 
     pub(crate) fn set(&self, condition: Condition) {
         self.0.state.lock().condition = condition;
     }
 
-    /// Writes and syncs that were refused or delayed so far.
+    /// Returns the number of writes and syncs that failed or were delayed.
     pub(crate) fn faults(&self) -> u64 {
         self.0.faults.load(Relaxed)
     }
@@ -92,7 +92,7 @@ impl Disk {
 }
 
 impl Shared {
-    /// A page as it is now.
+    /// Returns the current contents of a page, including unsynced writes.
     fn page(&self, state: &State, at: u64) -> io::Result<Vec<u8>> {
         if let Some(page) = state.unsynced.get(&at) {
             return Ok(page.clone());
@@ -108,7 +108,8 @@ impl Shared {
         Ok(page)
     }
 
-    /// Does something with the part of each page that lies within the range.
+    /// Splits a byte range into pages. Calls `with` with each page index, the range within that page, and the
+    /// range within the caller's buffer.
     fn each(
         &self,
         offset: u64,
@@ -149,7 +150,7 @@ impl StorageBackend for Disk {
         if length > state.length {
             self.refuse(state.condition)?;
         }
-        // What is cut off reads as zero if the file grows again: pages beyond the end are whole ones of zeros.
+        // Zero the truncated pages, so that old data does not reappear if the file grows again.
         let end = length.div_ceil(PAGE_BYTES);
         for page in end..state.length.div_ceil(PAGE_BYTES) {
             state.unsynced.insert(page, vec![0; PAGE_BYTES as usize]);
@@ -179,12 +180,12 @@ impl StorageBackend for Disk {
             }
             Condition::Failing => {
                 self.0.faults.fetch_add(1, Relaxed);
-                return Err(io::Error::other("the disk does not answer"));
+                return Err(io::Error::other("injected sync failure"));
             }
             Condition::Fine | Condition::Full => {}
         }
         let mut state = self.0.state.lock();
-        if self.0.lies && state.synced.elapsed() < LIE {
+        if self.0.skips_sync && state.synced.elapsed() < SKIPPED_SYNC_INTERVAL {
             return Ok(());
         }
         state.synced = Instant::now();
@@ -201,7 +202,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_not_synced_is_gone_with_the_process() {
+    fn unsynced_writes_are_lost() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("disk");
         let disk = Disk::open(&path, false).unwrap();
@@ -222,9 +223,9 @@ mod tests {
         again.set(Condition::Failing);
         assert!(again.sync_data().is_err());
         assert_eq!(again.faults(), 2);
-        let liar = Disk::open(&path, true).unwrap();
-        liar.write(4_090, b"lost").unwrap();
-        liar.sync_data().unwrap();
+        let skipping = Disk::open(&path, true).unwrap();
+        skipping.write(4_090, b"lost").unwrap();
+        skipping.sync_data().unwrap();
         assert_eq!(&read(&Disk::open(&path, false).unwrap()), b"across pages");
     }
 }

@@ -1,28 +1,28 @@
-//! Tests coordination under faults: real nodes in processes of their own, and a check of everything that they did.
+//! Tests coordination under faults by running nodes as separate processes and checking their history.
 //!
 //! ```text
-//!   main ──► driver ── kill -9, SIGSTOP, orders ────► node, node, node     the product, in processes of their own
+//!   main ──► driver ── SIGKILL, SIGSTOP, requests ──► node, node, node
 //!              │                                       │    │  work: elections, locks, logs
-//!              │  faults: what is injected             │    └── disk, clock, lines: what is injected into
+//!              │  faults: schedule and injection       │    └── faulty disk, clock and network
 //!              │                                       ▼
 //!              ├── resource ◀── fenced writes ─────────┤
 //!              ▼                                       ▼
-//!            check ◀──────────────────────────────── record: each operation, when it began and ended
+//!            check ◀──────────────────────────────── record: start and end of each operation
 //! ```
 //!
-//! The seed decides which fault comes when and to which node. At the end, the run prints the number of operations, of
-//! faults that took effect, and of leader changes. It fails if any of them is missing, or if a planted bug was not
-//! found.
+//! The seed determines the order, timing and targets of the faults. The final report counts operations,
+//! effective faults and leader changes. A run fails if any of these counts is zero, or if an injected bug
+//! goes undetected.
 
+mod bug;
 mod check;
 mod clock;
+mod control;
 mod disk;
 mod driver;
 mod faults;
 mod model;
 mod node;
-mod orders;
-mod plant;
 mod process;
 mod record;
 mod report;
@@ -34,8 +34,8 @@ use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 
-/// Runs nodes in processes of their own that use elections, locks and logs while they are killed, paused and cut off,
-/// and while their disks and clocks fail; checks everything that they did.
+/// Runs elections, locks and logs on node processes under process, network, disk and clock faults, and
+/// verifies the recorded history.
 #[derive(Parser)]
 #[command(
     name = "cargo xtask torture",
@@ -51,7 +51,7 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Role {
-    /// One node and what it does
+    /// Run a single node with its workload
     #[command(hide = true)]
     Node(node::Options),
 }

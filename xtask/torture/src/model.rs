@@ -1,22 +1,22 @@
-//! A lock that may be shared, and who reigns: what the checker holds the records against.
+//! Sequential models of a shared lock and an election, for the linearizability checker.
 
 use std::collections::BTreeSet;
 
 use macula_platform::checker::model::{Model, Token};
 use serde::{Deserialize, Serialize};
 
-/// A lock that one client holds alone, or several together. A grant that is lost with its session is a release whose
-/// outcome is not known.
+/// A reader-writer lock. A grant that is lost with its session is modelled as a release with an unknown
+/// outcome.
 ///
-/// Tokens only grow, so grants that were heard of came in the order of theirs. The model knows all of them from the
-/// start and refuses any other order at once, where a search would notice only when nothing else was left to try.
+/// Tokens increase, so acknowledged grants must be ordered by token. The model knows all tokens in advance
+/// and rejects any other order immediately, which prunes the search.
 #[derive(Clone, Debug)]
 pub(crate) struct SharedLock {
     tokens: Vec<Token>,
 }
 
 impl SharedLock {
-    /// `tokens`: of all grants that were heard of, in any order.
+    /// Creates a model from the tokens of all acknowledged grants, in any order.
     pub(crate) fn new(mut tokens: Vec<Token>) -> Self {
         tokens.sort_unstable();
         Self { tokens }
@@ -40,13 +40,13 @@ pub(crate) enum LockReturn {
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub(crate) struct LockState {
     holders: BTreeSet<u64>,
-    /// They hold it together.
+    /// Whether the lock is held in shared mode.
     shared: bool,
-    /// Grants so far that were heard of.
-    heard: usize,
-    /// The largest token so far, and the largest of one who had it alone.
+    /// Number of acknowledged grants so far.
+    acknowledged: usize,
+    /// Largest token so far. `exclusive` is the largest token of an exclusive grant.
     token: Token,
-    alone: Token,
+    exclusive: Token,
 }
 
 impl LockState {
@@ -73,12 +73,13 @@ impl Model for SharedLock {
     fn step(&mut self, state: &LockState, call: &LockCall, result: Option<&LockReturn>) -> Option<LockState> {
         match (*call, result) {
             (LockCall::Acquire { client, shared }, Some(LockReturn::Granted(token))) => {
-                // Those who were let in together have one token.
-                let grows = *token > state.token || (shared && *token == state.token && *token > state.alone);
-                let alone = if shared { state.alone } else { *token };
-                let heard = state.heard + 1;
-                let held = LockState { heard, token: *token, alone, ..state.with(client, shared) };
-                let next = self.tokens.get(state.heard) == Some(token);
+                // Shared holders that were admitted together have the same token.
+                let grows =
+                    *token > state.token || (shared && *token == state.token && *token > state.exclusive);
+                let exclusive = if shared { state.exclusive } else { *token };
+                let acknowledged = state.acknowledged + 1;
+                let held = LockState { acknowledged, token: *token, exclusive, ..state.with(client, shared) };
+                let next = self.tokens.get(state.acknowledged) == Some(token);
                 (next && grows && state.admits(shared)).then_some(held)
             }
             (LockCall::Acquire { .. }, Some(LockReturn::Busy)) => {
@@ -97,51 +98,52 @@ impl Model for SharedLock {
     }
 }
 
-/// Who leads an election, as those see it who ask the group: tokens only grow, and each has one bearer.
+/// An election as seen by observers. Tokens increase, and each token has a single holder.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Reign;
+pub(crate) struct ElectionModel;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum ReignCall {
+pub(crate) enum ElectionCall {
     Observe,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum ReignReturn {
-    /// Nobody, or which node with which token.
+pub(crate) enum ElectionReturn {
+    /// The leader's node number and token, if there is a leader.
     Leader(Option<(u64, Token)>),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
-pub(crate) struct ReignState {
+pub(crate) struct ElectionState {
     token: Token,
-    /// Who bears it; `None`: it is over.
-    bearer: Option<u64>,
+    /// Holder of `token`, or `None` once that leadership has ended.
+    holder: Option<u64>,
 }
 
-impl Model for Reign {
-    type State = ReignState;
-    type Call = ReignCall;
-    type Return = ReignReturn;
+impl Model for ElectionModel {
+    type State = ElectionState;
+    type Call = ElectionCall;
+    type Return = ElectionReturn;
 
-    fn start(&self) -> ReignState {
-        ReignState::default()
+    fn start(&self) -> ElectionState {
+        ElectionState::default()
     }
 
     fn step(
         &mut self,
-        state: &ReignState,
-        _call: &ReignCall,
-        result: Option<&ReignReturn>,
-    ) -> Option<ReignState> {
+        state: &ElectionState,
+        _call: &ElectionCall,
+        result: Option<&ElectionReturn>,
+    ) -> Option<ElectionState> {
         match result {
             None => Some(*state),
-            Some(ReignReturn::Leader(None)) => Some(ReignState { bearer: None, ..*state }),
-            Some(ReignReturn::Leader(Some((bearer, token)))) => {
-                let same = *token == state.token && state.bearer == Some(*bearer);
-                (same || *token > state.token).then_some(ReignState { token: *token, bearer: Some(*bearer) })
+            Some(ElectionReturn::Leader(None)) => Some(ElectionState { holder: None, ..*state }),
+            Some(ElectionReturn::Leader(Some((holder, token)))) => {
+                let same = *token == state.token && state.holder == Some(*holder);
+                (same || *token > state.token)
+                    .then_some(ElectionState { token: *token, holder: Some(*holder) })
             }
         }
     }
@@ -153,12 +155,12 @@ mod tests {
 
     fn acquired(state: &LockState, client: u64, shared: bool, token: u64) -> Option<LockState> {
         let token = Token(0, token);
-        let mut lock = SharedLock::new(vec![token; state.heard + 1]);
+        let mut lock = SharedLock::new(vec![token; state.acknowledged + 1]);
         lock.step(state, &LockCall::Acquire { client, shared }, Some(&LockReturn::Granted(token)))
     }
 
     #[test]
-    fn sharers_hold_together_and_nobody_beside_who_holds_alone() {
+    fn exclusive_holder_excludes_all_others() {
         let free = LockState::default();
         let one = acquired(&free, 1, true, 5).unwrap();
         let two = acquired(&one, 2, true, 5).unwrap();
@@ -167,11 +169,11 @@ mod tests {
             SharedLock::new(vec![]).step(state, &LockCall::Release { client }, None)
         };
         let free = released(&released(&two, 1).unwrap(), 2).unwrap();
-        assert_eq!(acquired(&free, 3, false, 5), None, "the token does not grow");
-        let alone = acquired(&free, 3, false, 6).unwrap();
-        assert_eq!(acquired(&alone, 4, true, 7), None);
-        let free = released(&alone, 3).unwrap();
-        assert_eq!(acquired(&free, 4, true, 6), None, "the token of one who had it alone");
+        assert_eq!(acquired(&free, 3, false, 5), None, "the token must increase");
+        let exclusive = acquired(&free, 3, false, 6).unwrap();
+        assert_eq!(acquired(&exclusive, 4, true, 7), None);
+        let free = released(&exclusive, 3).unwrap();
+        assert_eq!(acquired(&free, 4, true, 6), None, "an exclusive token cannot be reused");
     }
 
     #[test]
@@ -181,7 +183,7 @@ mod tests {
             lock.step(state, &LockCall::Acquire { client, shared: true }, Some(&LockReturn::Granted(token)))
         };
         let free = LockState::default();
-        assert_eq!(granted(&free, 1, Token(0, 9)), None, "0.7 could not follow");
+        assert_eq!(granted(&free, 1, Token(0, 9)), None, "0.7 must be granted first");
         let first = granted(&free, 1, Token(0, 7)).unwrap();
         assert_eq!(granted(&first, 2, Token(1, 2)), None);
         let second = granted(&first, 2, Token(0, 9)).unwrap();
@@ -189,17 +191,17 @@ mod tests {
     }
 
     #[test]
-    fn a_reign_that_is_over_does_not_come_back() {
-        let told = |state: &ReignState, leader: Option<(u64, u64)>| {
+    fn ended_leadership_cannot_resume() {
+        let observed = |state: &ElectionState, leader: Option<(u64, u64)>| {
             let leader = leader.map(|(node, token)| (node, Token(0, token)));
-            Reign.step(state, &ReignCall::Observe, Some(&ReignReturn::Leader(leader)))
+            ElectionModel.step(state, &ElectionCall::Observe, Some(&ElectionReturn::Leader(leader)))
         };
-        let first = told(&ReignState::default(), Some((1, 5))).unwrap();
-        assert!(told(&first, Some((1, 5))).is_some());
-        assert_eq!(told(&first, Some((2, 5))), None, "one bearer");
-        let over = told(&first, None).unwrap();
-        assert_eq!(told(&over, Some((1, 5))), None);
-        let second = told(&over, Some((2, 8))).unwrap();
-        assert_eq!(told(&second, Some((1, 5))), None);
+        let first = observed(&ElectionState::default(), Some((1, 5))).unwrap();
+        assert!(observed(&first, Some((1, 5))).is_some());
+        assert_eq!(observed(&first, Some((2, 5))), None, "a token has a single holder");
+        let over = observed(&first, None).unwrap();
+        assert_eq!(observed(&over, Some((1, 5))), None);
+        let second = observed(&over, Some((2, 8))).unwrap();
+        assert_eq!(observed(&second, Some((1, 5))), None);
     }
 }

@@ -1,4 +1,4 @@
-//! One node in a process of its own: what it is started with, and what it is told.
+//! The node process, which runs the workload and answers the driver's requests on standard input.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -9,77 +9,76 @@ use macula::Node;
 use macula::testing::{Injected, LineFaults, RedbStore};
 use tokio::io::{AsyncBufReadExt as _, BufReader, stdin};
 
+use crate::bug::Bug;
 use crate::clock::NodeClock;
+use crate::control::{FaultHandles, Request};
 use crate::disk::Disk;
-use crate::orders::{Faulty, Order};
-use crate::plant::Plant;
 use crate::record::Record;
-use crate::resource::Door;
+use crate::resource::ResourceHandle;
 use crate::work::{self, Worker};
 
-/// One node and what it does.
 #[derive(Args)]
 pub(crate) struct Options {
-    /// Its number among the nodes.
+    /// Index of the node
     #[arg(long)]
     number: u64,
-    /// How often it was started before.
-    #[arg(long)]
-    life: u64,
-    /// Where it listens.
+    /// Number of previous starts
+    #[arg(long = "life")]
+    incarnation: u64,
+    /// Listen address
     #[arg(long)]
     listen: SocketAddr,
-    /// Through whom it joins.
+    /// Seed address
     #[arg(long)]
     join: Option<SocketAddr>,
-    /// Where it keeps what it has.
+    /// Data directory
     #[arg(long)]
     dir: PathBuf,
-    /// Where it records what it does.
+    /// File in which operations are recorded
     #[arg(long)]
     record: PathBuf,
-    /// Where the resource is.
+    /// Unix socket of the fenced resource
     #[arg(long)]
     resource: PathBuf,
-    /// A planted bug.
-    #[arg(long)]
-    plant: Option<Plant>,
+    /// Bug to inject
+    #[arg(long = "plant")]
+    bug: Option<Bug>,
 }
 
-/// Runs a node until it is told to stop.
+/// Runs a node until the driver stops it.
 pub(crate) fn run(options: Options) -> Result<(), String> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(|cause| format!("no event loop: {cause}"))?;
+    let runtime = runtime.map_err(|cause| format!("cannot start the runtime: {cause}"))?;
     let number = options.number;
-    let outcome = runtime.block_on(live(options)).map_err(|cause| format!("node {number}: {cause}"));
-    // Standard input is read by a thread that would be waited for.
+    let outcome = runtime.block_on(run_workload(options)).map_err(|cause| format!("node {number}: {cause}"));
+    // A normal shutdown would block on the thread that reads standard input.
     runtime.shutdown_background();
     outcome
 }
 
-async fn live(options: Options) -> Result<(), Box<dyn std::error::Error>> {
+async fn run_workload(options: Options) -> Result<(), Box<dyn std::error::Error>> {
     std::fs::create_dir_all(&options.dir)?;
-    let disk = Disk::open(&options.dir.join("torture.redb"), options.plant == Some(Plant::SkipFsync))?;
-    let faulty = Faulty { lines: LineFaults::default(), clock: NodeClock::default(), disk };
-    let node = start(&options, faulty.clone()).await?;
+    let disk = Disk::open(&options.dir.join("torture.redb"), options.bug == Some(Bug::SkipFsync))?;
+    let handles = FaultHandles { lines: LineFaults::default(), clock: NodeClock::default(), disk };
+    let node = start(&options, handles.clone()).await?;
     let worker = Arc::new(Worker {
         service: node.coordination(),
         number: options.number,
-        lives: options.life,
+        incarnation: options.incarnation,
         record: Record::create(&options.record)?,
-        door: Door::At(options.resource),
+        resource: ResourceHandle::At(options.resource),
         slowness: 1,
     });
     println!("ready");
     let _tasks = work::begin(&worker);
-    let mut orders = BufReader::new(stdin()).lines();
-    while let Some(line) = orders.next_line().await? {
-        let order: Order = serde_json::from_str(&line)?;
-        let is_last = order == Order::Stop;
+    let mut requests = BufReader::new(stdin()).lines();
+    while let Some(line) = requests.next_line().await? {
+        let request: Request = serde_json::from_str(&line)?;
+        let is_last = request == Request::Stop;
         if is_last {
             node.shutdown().await;
         }
-        println!("{}", serde_json::to_string(&order.carry_out(&worker, &faulty).await)?);
+        println!("{}", serde_json::to_string(&request.execute(&worker, &handles).await)?);
         if is_last {
             break;
         }
@@ -87,18 +86,18 @@ async fn live(options: Options) -> Result<(), Box<dyn std::error::Error>> {
     Ok(())
 }
 
-async fn start(options: &Options, faulty: Faulty) -> Result<Node, macula::StartError> {
-    let lies = options.plant == Some(Plant::SkipFsync);
+async fn start(options: &Options, handles: FaultHandles) -> Result<Node, macula::StartError> {
+    let skips_sync = options.bug == Some(Bug::SkipFsync);
     let store = move |options, metrics| {
-        let store = RedbStore::on_backend(faulty.disk, options, metrics)?;
-        // Members that ask others would notice what the disk has lost.
-        Ok(if lies { store.unquestioned() } else { store })
+        let store = RedbStore::on_backend(handles.disk, options, metrics)?;
+        // Consulting the other members would reveal the lost writes and mask the bug.
+        Ok(if skips_sync { store.unquestioned() } else { store })
     };
     let injected = Injected {
-        line_faults: Some(faulty.lines),
-        boot_clock: Some(Arc::new(faulty.clock)),
+        line_faults: Some(handles.lines),
+        boot_clock: Some(Arc::new(handles.clock)),
         store: Some(Box::new(store)),
-        plant: options.plant.and_then(Plant::in_product),
+        plant: options.bug.and_then(Bug::in_product),
         network: None,
     };
     let mut builder = Node::builder()

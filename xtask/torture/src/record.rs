@@ -1,4 +1,4 @@
-//! What a node did, line by line, so that a killed one leaves what it did until then.
+//! A node's operation history. Each line is written immediately, so that it survives a kill.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Write};
@@ -11,48 +11,48 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use crate::model::{LockCall, LockReturn, ReignCall, ReignReturn};
+use crate::model::{ElectionCall, ElectionReturn, LockCall, LockReturn};
 
-/// One line. Times are nanoseconds of the machine's clock.
+/// One recorded event. Times are in nanoseconds, as returned by [`Record::now`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Line {
     Log(Event<String, LogCall, LogReturn>),
     Lock(Event<String, LockCall, LockReturn>),
-    Reign(Event<String, ReignCall, ReignReturn>),
-    Relied(Relied),
-    /// A tail gave this entry.
+    Reign(Event<String, ElectionCall, ElectionReturn>),
+    Relied(TokenCheck),
+    /// An entry received from a log tail.
     Tailed {
         key: String,
         offset: u64,
         value: u64,
     },
-    /// The leader of the group, as a member sees it.
+    /// The Raft leader as observed by a member.
     Leads {
         term: u64,
         leader: String,
     },
 }
 
-/// A node saw that it may rely on something, at some instant between the two.
+/// An observation that a token was valid at some instant between `after` and `before`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Relied {
+pub(crate) struct TokenCheck {
     pub(crate) key: String,
     pub(crate) node: u64,
     pub(crate) token: Token,
-    /// Together with others.
+    /// Whether the token belongs to a shared lock.
     pub(crate) shared: bool,
     pub(crate) after: u64,
     pub(crate) before: u64,
 }
 
-/// Clones write the same record.
+/// A history writer. Clones append to the same history.
 #[derive(Clone)]
 pub(crate) struct Record(Arc<Mutex<Sink>>);
 
 enum Sink {
     File(File),
-    /// For nodes of one process, under the runtime's time since the record was begun.
+    /// Used by simulated nodes. Times are measured on the Tokio clock from the given instant.
     Memory(Vec<Line>, Instant),
 }
 
@@ -65,7 +65,7 @@ impl Record {
         Self(Arc::new(Mutex::new(Sink::Memory(Vec::new(), Instant::now()))))
     }
 
-    /// What was written in memory.
+    /// Takes the lines of an in-memory history.
     pub(crate) fn take(&self) -> Vec<Line> {
         match &mut *self.0.lock() {
             Sink::File(_) => Vec::new(),
@@ -73,7 +73,7 @@ impl Record {
         }
     }
 
-    /// The time that this record goes by.
+    /// Returns the current time on this history's clock, in nanoseconds.
     pub(crate) fn now(&self) -> u64 {
         match &*self.0.lock() {
             Sink::File(_) => crate::clock::now(),
@@ -86,9 +86,9 @@ impl Record {
             Sink::File(file) => {
                 let Ok(mut text) = serde_json::to_vec(&line) else { return };
                 text.push(b'\n');
-                // Without its record a node is of no use.
+                // An incomplete history cannot be checked.
                 if let Err(cause) = file.write_all(&text) {
-                    eprintln!("the record cannot be written: {cause}");
+                    eprintln!("cannot write the history: {cause}");
                     std::process::exit(3);
                 }
             }
@@ -100,12 +100,12 @@ impl Record {
         self.write(Line::Log(Event { process, time: self.now(), key: key.into(), what }));
     }
 
-    pub(crate) fn reign(&self, process: u64, key: &str, what: Outcome<ReignCall, ReignReturn>) {
+    pub(crate) fn election(&self, process: u64, key: &str, what: Outcome<ElectionCall, ElectionReturn>) {
         self.write(Line::Reign(Event { process, time: self.now(), key: key.into(), what }));
     }
 }
 
-/// Reads a record; a last line that was not written to its end is left out.
+/// Reads a history file, ignoring a truncated last line.
 pub(crate) fn read(path: &Path) -> Result<Vec<Line>, String> {
     let failed = |cause: &dyn std::fmt::Display| format!("{}: {cause}", path.display());
     let mut file = BufReader::new(File::open(path).map_err(|cause| failed(&cause))?);

@@ -1,4 +1,4 @@
-//! What a run says at its end.
+//! The summary of a run.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -7,14 +7,14 @@ use clap::ValueEnum;
 
 use crate::faults::Fault;
 
-/// What a run may lack and yet prove something.
-pub(crate) const MAY_LACK: [&str; 3] =
-    ["operations whose outcome is not known", "visits refused for an old token", "entries from tails"];
+/// Counters that may be zero in a valid run.
+pub(crate) const OPTIONAL_COUNTS: [&str; 3] =
+    ["operations with an unknown outcome", "accesses rejected for a stale token", "entries from tails"];
 
-/// Problems that are shown, at most.
+/// Maximum number of violations to print.
 const PROBLEMS_SHOWN: usize = 10;
 
-/// What happened in a run or in several, and what is wrong with that.
+/// Counters and violations from one or more runs.
 #[derive(Debug, Default)]
 pub(crate) struct Report {
     counts: BTreeMap<String, usize>,
@@ -26,7 +26,7 @@ impl Report {
         *self.counts.entry(what.to_owned()).or_default() += count;
     }
 
-    /// Counts how often each of the faults that were wanted took effect.
+    /// Counts how often each fault in `wanted` took effect.
     pub(crate) fn count_faults(&mut self, wanted: &[Fault], took_effect: &[Fault]) {
         for fault in wanted {
             let count = took_effect.iter().filter(|other| *other == fault).count();
@@ -34,24 +34,24 @@ impl Report {
         }
     }
 
-    /// Adds what happened in another run.
+    /// Merges the report of another run into this one.
     pub(crate) fn add(&mut self, other: Self) {
         other.counts.iter().for_each(|(what, count)| self.count(what, *count));
         self.problems.extend(other.problems);
     }
 
-    /// An error if something is wrong, or too little happened for that to mean anything.
+    /// Fails if there is a violation or a required counter is zero.
     pub(crate) fn verdict(&self) -> Result<(), String> {
         if let Some(first) = self.problems.first() {
             return Err(format!("{} problems; the first: {first}", self.problems.len()));
         }
         let counts = self.counts.iter().map(|(what, count)| (what.as_str(), *count));
-        let missing = counts.filter(|(what, count)| *count == 0 && !MAY_LACK.contains(what));
+        let missing = counts.filter(|(what, count)| *count == 0 && !OPTIONAL_COUNTS.contains(what));
         let missing: Vec<&str> = missing.map(|(what, _)| what).collect();
         if missing.is_empty() {
             return Ok(());
         }
-        Err(format!("this run proves nothing, for it had no {}", missing.join(", no ")))
+        Err(format!("inconclusive run: no {}", missing.join(", no ")))
     }
 }
 
@@ -65,7 +65,7 @@ impl fmt::Display for Report {
     }
 }
 
-/// A fault or a planted bug as it is given on the command line.
+/// Returns the command-line name of a fault or bug.
 pub(crate) fn name(value: &impl ValueEnum) -> String {
     value.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
 }

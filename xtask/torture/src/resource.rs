@@ -1,5 +1,4 @@
-//! A resource that only one node may use at a time. It checks the fencing tokens of its visitors, and records their
-//! order.
+//! A shared resource that checks fencing tokens and logs every access.
 
 use std::io::{self, BufRead as _, BufReader};
 use std::os::unix::net::{UnixListener, UnixStream};
@@ -10,36 +9,36 @@ use macula::{FencedStore, FencingToken, MemoryFences, Name};
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-/// One who came.
+/// An attempt to use the resource.
 #[derive(Clone, Debug)]
-pub(crate) struct Visit {
+pub(crate) struct Access {
     pub(crate) name: Name,
     pub(crate) token: FencingToken,
     pub(crate) shared: bool,
-    pub(crate) let_in: bool,
+    pub(crate) admitted: bool,
 }
 
-/// The resource: it lives in the driver, which is never killed. Clones are the same.
+/// The fenced resource. It runs in the driver, which is never killed. Clones share their state.
 #[derive(Clone, Default)]
 pub(crate) struct Resource(Arc<Mutex<State>>);
 
 #[derive(Default)]
 struct State {
     fence: FencedStore<MemoryFences>,
-    visits: Vec<Visit>,
-    ignores: bool,
+    accesses: Vec<Access>,
+    ignores_fencing: bool,
 }
 
 impl Resource {
-    /// Serves the resource at a socket. Each connection is a visit: it sends one line, and the visit ends when it is
-    /// closed. With `ignores`, every token is accepted.
-    pub(crate) fn serve(socket: &Path, ignores: bool) -> io::Result<Self> {
+    /// Serves the resource on a Unix socket. Each connection sends one line for one access, and is closed
+    /// once that access is logged. With `ignores_fencing`, every token is accepted.
+    pub(crate) fn serve(socket: &Path, ignores_fencing: bool) -> io::Result<Self> {
         let listener = UnixListener::bind(socket)?;
-        let resource = Self(Arc::new(Mutex::new(State { ignores, ..State::default() })));
+        let resource = Self(Arc::new(Mutex::new(State { ignores_fencing, ..State::default() })));
         let served = resource.clone();
         std::thread::Builder::new().name("resource".into()).spawn(move || {
             for stream in listener.incoming().flatten() {
-                // A thread for each: some are stopped before they have said anything.
+                // Use a thread per connection, since a client may be paused before it sends its line.
                 let served = served.clone();
                 std::thread::spawn(move || served.answer(stream));
             }
@@ -54,39 +53,39 @@ impl Resource {
         let name = words.next()?;
         let token = words.next()?;
         let how = words.next()?;
-        self.visit(name.parse().ok()?, token.parse().ok()?, how == "shared");
+        self.access(name.parse().ok()?, token.parse().ok()?, how == "shared");
         Some(())
     }
 
-    fn visit(&self, name: Name, token: FencingToken, shared: bool) {
+    fn access(&self, name: Name, token: FencingToken, shared: bool) {
         let mut state = self.0.lock();
-        let admitted = match shared {
+        let verdict = match shared {
             true => state.fence.admit_shared(&name, token),
             false => state.fence.admit(&name, token),
         };
-        let let_in = admitted.is_ok() || state.ignores;
-        state.visits.push(Visit { name, token, shared, let_in });
+        let admitted = verdict.is_ok() || state.ignores_fencing;
+        state.accesses.push(Access { name, token, shared, admitted });
     }
 
-    /// Who came, in order.
-    pub(crate) fn visits(&self) -> Vec<Visit> {
-        self.0.lock().visits.clone()
+    /// Returns all accesses in order.
+    pub(crate) fn accesses(&self) -> Vec<Access> {
+        self.0.lock().accesses.clone()
     }
 }
 
-/// The way to the resource.
-pub(crate) enum Door {
-    /// It is in this process.
-    Here(Resource),
-    /// It serves at this socket.
+/// A node's handle to the resource.
+pub(crate) enum ResourceHandle {
+    /// The resource is in this process.
+    Local(Resource),
+    /// The resource listens on this socket.
     At(PathBuf),
 }
 
-impl Door {
-    /// Uses the resource, which accepts the token if none before it was newer.
-    pub(crate) async fn enter(&self, name: &str, token: FencingToken, shared: bool) -> io::Result<()> {
+impl ResourceHandle {
+    /// Accesses the resource, which admits `token` unless it has seen a newer one.
+    pub(crate) async fn access(&self, name: &str, token: FencingToken, shared: bool) -> io::Result<()> {
         match self {
-            Self::Here(resource) => resource.visit(name.parse().expect("a valid name"), token, shared),
+            Self::Local(resource) => resource.access(name.parse().expect("a valid name"), token, shared),
             Self::At(socket) => {
                 let mut stream = tokio::net::UnixStream::connect(socket).await?;
                 let how = if shared { "shared" } else { "alone" };

@@ -1,13 +1,13 @@
-//! The same in one process: whole coordination services on a simulated network, under paused time.
+//! Runs the workload in one process, on a simulated network and under paused time.
 //!
 //! ```text
-//!   seed ──► mesh ── kill, pause, cut, rough lines, jumps, broken disks ──► services ◀── work
+//!   seed ──► mesh ── process, network, clock and disk faults ──► services ◀── work
 //!              └───────────────────────────── record ──► check
 //! ```
 //!
-//! Minutes pass in about a second each, so that thousands of seeds can be tried. Faults may come two at a time, and
-//! strike at any moment between two messages; what a real process adds – its scheduler, its sockets, its disk – is for
-//! the other runs.
+//! A simulated minute takes about a second, so thousands of seeds are feasible. Two faults may overlap, and a
+//! fault can occur between any two messages. Real scheduling, sockets and disks are covered by the
+//! process-based runs.
 
 mod mesh;
 
@@ -28,22 +28,24 @@ use crate::faults::Fault;
 use crate::report::Report;
 use mesh::Mesh;
 
-/// How long things go wrong, in the services' own time.
-const TROUBLE: Duration = Duration::from_secs(20);
+/// Duration of the fault phase, in simulated time.
+const FAULT_PHASE: Duration = Duration::from_secs(20);
 
-/// Without faults, before and after.
-const CALM: Duration = Duration::from_secs(3);
+/// Fault-free interval at the start and the end of a run.
+const QUIET_PERIOD: Duration = Duration::from_secs(3);
 
-/// How long until all nodes can read everything after all is mended.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// Time for the group to form, and for all nodes to read the logs after the last fault.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Parses `A..B`.
 pub(crate) fn seeds(text: &str) -> Result<Range<u64>, String> {
     let range = text.split_once("..").and_then(|(from, end)| Some(from.parse().ok()?..end.parse().ok()?));
-    range.filter(|range: &Range<u64>| !range.is_empty()).ok_or_else(|| "two numbers, such as 1..2001".into())
+    range
+        .filter(|range: &Range<u64>| !range.is_empty())
+        .ok_or_else(|| "expected a range such as 1..2001".into())
 }
 
-/// Runs all seeds, and says what happened in them together; an error if anything was wrong, or too little happened.
+/// Runs all seeds and prints a combined report. Fails as described in [`Report::verdict`].
 pub(crate) fn run(seeds: Range<u64>, jobs: usize, plant: Option<Plant>) -> Result<(), String> {
     let next = AtomicU64::new(seeds.start);
     let total = Mutex::new(Report::default());
@@ -55,9 +57,9 @@ pub(crate) fn run(seeds: Range<u64>, jobs: usize, plant: Option<Plant>) -> Resul
             }
             let runtime =
                 tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
-            let runtime = runtime.expect("without sockets it takes nothing of the system");
-            let mut report = runtime.block_on(live(seed, plant));
-            // One of each seed that failed.
+            let runtime = runtime.expect("a runtime without I/O needs no system resources");
+            let mut report = runtime.block_on(run_workload(seed, plant));
+            // Report only the first violation of each seed.
             report.problems.truncate(1);
             for problem in &mut report.problems {
                 *problem = format!("seed {seed}: {problem}");
@@ -72,20 +74,20 @@ pub(crate) fn run(seeds: Range<u64>, jobs: usize, plant: Option<Plant>) -> Resul
     total.verdict()
 }
 
-async fn live(seed: u64, plant: Option<Plant>) -> Report {
+async fn run_workload(seed: u64, plant: Option<Plant>) -> Report {
     let mut rng = StdRng::seed_from_u64(seed);
     let mut faults = Vec::new();
     let mut problems = Vec::new();
     let mut mesh = Mesh::new(seed, rng.random_range(3..=5), plant);
-    if !mesh.until(PATIENCE, Mesh::has_three_voters).await {
-        problems.push("no three voters".to_owned());
+    if !mesh.until(TIMEOUT, Mesh::has_three_voters).await {
+        problems.push("the group did not reach three voters".to_owned());
     }
-    sleep(CALM).await;
-    let until = Instant::now() + TROUBLE;
+    sleep(QUIET_PERIOD).await;
+    let until = Instant::now() + FAULT_PHASE;
     while Instant::now() < until {
         let mut begun = Vec::new();
         for _ in 0..if rng.random_bool(0.3) { 2 } else { 1 } {
-            let fault = *Fault::value_variants().choose(&mut rng).expect("there are some");
+            let fault = *Fault::value_variants().choose(&mut rng).expect("`Fault` has variants");
             let victim = rng.random_range(0..mesh.len());
             mesh.begin(fault, victim, &mut rng).await;
             begun.push((fault, victim));
@@ -97,13 +99,13 @@ async fn live(seed: u64, plant: Option<Plant>) -> Report {
         }
         sleep(Duration::from_millis(rng.random_range(0..1_500))).await;
     }
-    mesh.mend();
-    sleep(CALM).await;
-    if !mesh.read_all(PATIENCE).await {
-        problems.push("not all nodes could read the logs after everything was mended".to_owned());
+    mesh.repair();
+    sleep(QUIET_PERIOD).await;
+    if !mesh.read_all(TIMEOUT).await {
+        problems.push("some nodes could not read the logs after all faults were repaired".to_owned());
     }
-    let (lines, visits) = mesh.stop().await;
-    let mut report = check::all(lines, &visits);
+    let (lines, accesses) = mesh.stop().await;
+    let mut report = check::all(lines, &accesses);
     report.count_faults(Fault::value_variants(), &faults);
     report.problems.extend(problems);
     report

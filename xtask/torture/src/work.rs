@@ -1,5 +1,4 @@
-//! What nodes use a group for: elections, locks, logs, and a resource under them. Real nodes and simulated ones do the
-//! same.
+//! The workload of real and simulated nodes: elections, locks, logs and accesses to a fenced resource.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -17,34 +16,34 @@ use rand::{RngExt as _, SeedableRng as _};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::model::{LockCall, LockReturn, ReignCall, ReignReturn};
-use crate::record::{Line, Record, Relied};
-use crate::resource::Door;
+use crate::model::{ElectionCall, ElectionReturn, LockCall, LockReturn};
+use crate::record::{Line, Record, TokenCheck};
+use crate::resource::ResourceHandle;
 
 const ELECTIONS: [&str; 2] = ["matchmaking", "billing"];
 const LOCK: &str = "inventory";
 const LOGS: [&str; 2] = ["orders", "events"];
 
-/// How often a leader or holder looks whether it may still rely on that.
-const LOOK: Duration = Duration::from_millis(4);
+/// Interval at which a leader or lock holder checks that its token is still valid.
+const CHECK_INTERVAL: Duration = Duration::from_millis(4);
 
-/// How long an operation may take before its outcome counts as unknown.
-const PATIENCE: Duration = Duration::from_secs(3);
+/// Timeout after which an operation's outcome is recorded as unknown.
+const TIMEOUT: Duration = Duration::from_secs(3);
 
-/// One life of a node, and where it records what it does.
+/// The workload state of one incarnation of a node.
 pub(crate) struct Worker<T: Transport, S: LogStore> {
     pub(crate) service: Coordination<T, S>,
-    /// Its number among the nodes.
+    /// Index of the node.
     pub(crate) number: u64,
-    /// How often it was started before.
-    pub(crate) lives: u64,
+    /// Distinguishes the restarts of a node.
+    pub(crate) incarnation: u64,
     pub(crate) record: Record,
-    pub(crate) door: Door,
-    /// The factor by which all pauses are longer.
+    pub(crate) resource: ResourceHandle,
+    /// Factor by which the pauses between operations are stretched.
     pub(crate) slowness: u32,
 }
 
-/// Begins to work, until the tasks are dropped.
+/// Spawns the workload, which runs until the returned set is dropped.
 pub(crate) fn begin<T: Transport, S: LogStore>(worker: &Arc<Worker<T, S>>) -> JoinSet<()> {
     let mut tasks = JoinSet::new();
     for (task, name) in (10..).zip(ELECTIONS) {
@@ -53,24 +52,24 @@ pub(crate) fn begin<T: Transport, S: LogStore>(worker: &Arc<Worker<T, S>>) -> Jo
         tasks.spawn(observe(worker.clone(), task + 20, name));
     }
     for task in 40..42 {
-        tasks.spawn(take_turns(worker.clone(), task));
+        tasks.spawn(use_lock(worker.clone(), task));
     }
     for (task, name) in (50..).zip(LOGS) {
         tasks.spawn(append(worker.clone(), task, name));
         tasks.spawn(read(worker.clone(), task + 10, name));
         tasks.spawn(tail(worker.clone(), name));
     }
-    tasks.spawn(note_leaders(worker.clone()));
+    tasks.spawn(record_leaders(worker.clone()));
     tasks
 }
 
 impl<T: Transport, S: LogStore> Worker<T, S> {
-    /// The number of a process in the records: one for each task of each life.
+    /// Returns the process id used in the history, which is unique per task and incarnation.
     const fn process(&self, task: u64) -> u64 {
-        self.number * 1_000_000 + self.lives * 100 + task
+        self.number * 1_000_000 + self.incarnation * 100 + task
     }
 
-    /// A number that nobody else draws: `drawn` counts in one task.
+    /// Returns a globally unique number, given a counter `drawn` that is local to `task`.
     const fn unique(&self, task: u64, drawn: u64) -> u64 {
         self.process(task) * 1_000_000 + drawn
     }
@@ -85,38 +84,38 @@ impl<T: Transport, S: LogStore> Worker<T, S> {
 
     fn election(&self, name: &str) -> Election<T, S> {
         let name = name.parse().expect("a valid name");
-        self.service.election(&Realm::default(), name).expect("the node's only realm")
+        self.service.election(&Realm::default(), name).expect("the default realm exists")
     }
 
     fn log(&self, name: &str) -> Log<T, S> {
         let name = name.parse().expect("a valid name");
-        self.service.log(&Realm::default(), name).expect("the node's only realm")
+        self.service.log(&Realm::default(), name).expect("the default realm exists")
     }
 
-    /// Records that the node may rely on a token now, if it has one. Returns whether it has.
-    fn look(&self, key: String, shared: bool, token: impl FnOnce() -> Option<FencingToken>) -> bool {
+    /// Records that `token` is currently valid, if it returns one. Returns whether it did.
+    fn check_token(&self, key: String, shared: bool, token: impl FnOnce() -> Option<FencingToken>) -> bool {
         let after = self.record.now();
         let Some(token) = token() else { return false };
         let node = self.number;
         let token = token.into();
         let before = self.record.now();
-        self.record.write(Line::Relied(Relied { key, node, token, shared, after, before }));
+        self.record.write(Line::Relied(TokenCheck { key, node, token, shared, after, before }));
         true
     }
 
-    /// Uses the resource some time after the node saw that it may; now and then much later.
+    /// Accesses the resource after a random delay, which is occasionally long enough for the token to expire.
     async fn use_resource(&self, rng: &mut StdRng, name: &str, token: FencingToken, shared: bool) {
         let held_up = if rng.random_bool(0.05) { 2_000 } else { 20 };
         sleep(Duration::from_millis(rng.random_range(1..held_up))).await;
-        // If the resource is gone, the driver has ended, and this node ends now.
-        let _ = self.door.enter(name, token, shared).await;
+        // This only fails once the driver has exited, and then the node exits too.
+        let _ = self.resource.access(name, token, shared).await;
     }
 
-    /// Reads one page, and records that. Returns the offset behind it, and whether the log ended there.
+    /// Reads and records one page. Returns the next offset and whether the page reached the end of the log.
     async fn read_page(&self, task: u64, name: &str, from: u64) -> Option<(u64, bool)> {
         let process = self.process(task);
         self.record.log(process, name, Outcome::Invoke(LogCall::Read { from }));
-        let Ok(Ok(page)) = timeout(PATIENCE, self.log(name).read(LogOffset(from))).await else {
+        let Ok(Ok(page)) = timeout(TIMEOUT, self.log(name).read(LogOffset(from))).await else {
             self.record.log(process, name, Outcome::Unknown);
             return None;
         };
@@ -128,7 +127,7 @@ impl<T: Transport, S: LogStore> Worker<T, S> {
         Some((until, end))
     }
 
-    /// Reads all logs to their ends. Returns whether the group answered each time.
+    /// Reads every log to its end. Returns `false` if a read failed.
     pub(crate) async fn read_all(&self) -> bool {
         for (task, name) in (90..).zip(LOGS) {
             let mut from = 0;
@@ -144,68 +143,68 @@ impl<T: Transport, S: LogStore> Worker<T, S> {
     }
 }
 
-/// The number that a value or an entry holds as text.
+/// Parses a decimal payload, or returns `u64::MAX` if it is malformed.
 fn number(text: &[u8]) -> u64 {
     std::str::from_utf8(text).ok().and_then(|text| text.parse().ok()).unwrap_or(u64::MAX)
 }
 
-/// Campaigns, records while it leads, and resigns now and then.
+/// Campaigns, records its token while it is the leader, and resigns periodically.
 async fn campaign<T: Transport, S: LogStore>(worker: Arc<Worker<T, S>>, task: u64, name: &'static str) {
     let mut rng = worker.rng(task);
     let election = worker.election(name);
     loop {
         while election.campaign(worker.number.to_string().into()).await.is_err() {
-            sleep(LOOK * 10).await;
+            sleep(CHECK_INTERVAL * 10).await;
         }
         let resigns = Instant::now() + Duration::from_millis(rng.random_range(500..6_000));
         while Instant::now() < resigns || !election.is_leader() {
-            worker.look(format!("election {name}"), false, || election.token());
-            sleep(LOOK * worker.slowness).await;
+            worker.check_token(format!("election {name}"), false, || election.token());
+            sleep(CHECK_INTERVAL * worker.slowness).await;
         }
         while election.resign().await.is_err() {
-            sleep(LOOK * 10).await;
+            sleep(CHECK_INTERVAL * 10).await;
         }
         sleep(Duration::from_millis(rng.random_range(20..400))).await;
     }
 }
 
-/// Uses the resource of an election while the node leads.
+/// Accesses the election's resource while this node is the leader.
 async fn lead<T: Transport, S: LogStore>(worker: Arc<Worker<T, S>>, task: u64, name: &'static str) {
     let mut rng = worker.rng(task);
     let election = worker.election(name);
     loop {
         match election.token() {
             Some(token) => worker.use_resource(&mut rng, name, token, false).await,
-            None => sleep(LOOK * worker.slowness).await,
+            None => sleep(CHECK_INTERVAL * worker.slowness).await,
         }
     }
 }
 
-/// Asks the group who leads.
+/// Repeatedly queries and records the election's leader.
 async fn observe<T: Transport, S: LogStore>(worker: Arc<Worker<T, S>>, task: u64, name: &'static str) {
     let mut rng = worker.rng(task);
     let process = worker.process(task);
     let election = worker.election(name);
     loop {
-        worker.record.reign(process, name, Outcome::Invoke(ReignCall::Observe));
-        let outcome = match timeout(PATIENCE, election.get_leader()).await {
+        worker.record.election(process, name, Outcome::Invoke(ElectionCall::Observe));
+        let outcome = match timeout(TIMEOUT, election.get_leader()).await {
             Ok(Ok(leader)) => {
                 let leader = leader.map(|leader| (number(&leader.value), leader.token.into()));
-                Outcome::Ok(ReignReturn::Leader(leader))
+                Outcome::Ok(ElectionReturn::Leader(leader))
             }
             Ok(Err(_)) | Err(_) => Outcome::Unknown,
         };
-        worker.record.reign(process, name, outcome);
+        worker.record.election(process, name, outcome);
         worker.pause(&mut rng, 10..60).await;
     }
 }
 
-/// Takes the lock again and again, alone or with others, and uses the resource under it.
-async fn take_turns<T: Transport, S: LogStore>(worker: Arc<Worker<T, S>>, task: u64) {
+/// Repeatedly acquires the lock in shared or exclusive mode and accesses the resource under it.
+async fn use_lock<T: Transport, S: LogStore>(worker: Arc<Worker<T, S>>, task: u64) {
     let mut rng = worker.rng(task);
     let process = worker.process(task);
     let name = LOCK.parse().expect("a valid name");
-    let lock = worker.service.lock(&Realm::default(), name).expect("the node's only realm");
+    let lock = worker.service.lock(&Realm::default(), name).expect("the default realm exists");
     let note =
         |time, what| worker.record.write(Line::Lock(Event { process, time, key: LOCK.to_owned(), what }));
     for turn in 0.. {
@@ -216,8 +215,8 @@ async fn take_turns<T: Transport, S: LogStore>(worker: Arc<Worker<T, S>>, task: 
         let acquired = match (tries, shared) {
             (true, true) => lock.try_lock(LockMode::Shared).await,
             (true, false) => lock.try_lock(LockMode::Exclusive).await,
-            (false, true) => lock.acquire_shared(PATIENCE).await,
-            (false, false) => lock.acquire(PATIENCE).await,
+            (false, true) => lock.acquire_shared(TIMEOUT).await,
+            (false, false) => lock.acquire(TIMEOUT).await,
         };
         let outcome = match &acquired {
             Ok(guard) => Outcome::Ok(LockReturn::Granted(guard.token().into())),
@@ -228,12 +227,12 @@ async fn take_turns<T: Transport, S: LogStore>(worker: Arc<Worker<T, S>>, task: 
         if let Ok(guard) = acquired {
             let until = Instant::now() + Duration::from_millis(rng.random_range(5..80));
             let is_held = || guard.is_held().then(|| guard.token());
-            while worker.look(format!("lock {LOCK}"), shared, is_held) && Instant::now() < until {
-                sleep(LOOK * worker.slowness).await;
+            while worker.check_token(format!("lock {LOCK}"), shared, is_held) && Instant::now() < until {
+                sleep(CHECK_INTERVAL * worker.slowness).await;
             }
             worker.use_resource(&mut rng, LOCK, guard.token(), shared).await;
-            // The time is taken before it looks whether it has anything to give back: what it sees is true of a later
-            // moment. A grant without a record of its release may have been lost at any time.
+            // Take the timestamp before checking the guard, so that the lock was still held at that time. The
+            // checker assumes that a grant without a recorded release may have been lost at any point.
             let begins = worker.record.now();
             if guard.is_held() {
                 note(begins, Outcome::Invoke(LockCall::Release { client }));
@@ -266,7 +265,7 @@ async fn read<T: Transport, S: LogStore>(worker: Arc<Worker<T, S>>, task: u64, n
     let mut from = 0;
     loop {
         if let Some((until, _)) = worker.read_page(task, name, from).await {
-            // Some are read again.
+            // Overlap with the previous page to reread some entries.
             from = until.saturating_sub(rng.random_range(0..4));
         }
         worker.pause(&mut rng, 5..50).await;
@@ -283,13 +282,13 @@ async fn tail<T: Transport, S: LogStore>(worker: Arc<Worker<T, S>>, name: &'stat
                 let value = number(&entry.entry);
                 worker.record.write(Line::Tailed { key, offset, value });
             }
-            Err(_) => sleep(LOOK * 10).await,
+            Err(_) => sleep(CHECK_INTERVAL * 10).await,
         }
     }
 }
 
 /// Records each new leader of the group.
-async fn note_leaders<T: Transport, S: LogStore>(worker: Arc<Worker<T, S>>) {
+async fn record_leaders<T: Transport, S: LogStore>(worker: Arc<Worker<T, S>>) {
     let mut known = None;
     loop {
         let member = worker.service.status().pop().and_then(|group| group.member);
@@ -298,6 +297,6 @@ async fn note_leaders<T: Transport, S: LogStore>(worker: Arc<Worker<T, S>>) {
             worker.record.write(Line::Leads { term, leader });
         }
         known = seen;
-        sleep(LOOK * 10).await;
+        sleep(CHECK_INTERVAL * 10).await;
     }
 }

@@ -1,4 +1,4 @@
-//! A short run under all faults, and a bug that is found.
+//! Short torture runs with all faults and with an injected bug.
 
 use std::process::{Command, Output};
 
@@ -7,18 +7,18 @@ fn torture(args: &[&str]) -> Output {
     run.expect("the program was built for this test")
 }
 
-fn said(output: &Output) -> String {
+fn printed(output: &Output) -> String {
     format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr))
 }
 
 #[test]
-fn nothing_is_wrong_after_kills_pauses_cuts_jumps_and_bad_disks() {
+fn history_is_consistent_under_all_faults() {
     let run = torture(&["--minutes", "0.2", "--nodes", "3"]);
-    assert!(run.status.success(), "{}", said(&run));
+    assert!(run.status.success(), "{}", printed(&run));
 }
 
 #[test]
-fn a_store_that_does_not_sync_is_found() {
+fn skipped_fsync_is_detected() {
     let run = torture(&["--minutes", "0.1", "--nodes", "3", "--plant", "skip-fsync"]);
-    assert!(run.status.success() && said(&run).contains("skip-fsync: found"), "{}", said(&run));
+    assert!(run.status.success() && printed(&run).contains("skip-fsync: found"), "{}", printed(&run));
 }

@@ -1,20 +1,20 @@
-//! The growth of each cost relative to the growth of its job, as bars in SVG.
+//! SVG bar chart of cost growth relative to workload growth.
 
 use super::{EXCESS_MAX, Measured};
 
 const WIDTH: f64 = 820.0;
 
-/// Where the bars begin, and where the first row does.
+/// Position of the first bar.
 const LEFT: f64 = 200.0;
 const TOP: f64 = 92.0;
 
 const ROW_HEIGHT: f64 = 46.0;
 const BAR_HEIGHT: f64 = 15.0;
 
-/// The length of a bar whose cost grows as its job does.
+/// Length of a bar whose cost grows in proportion to the workload.
 const UNIT: f64 = 220.0;
 
-/// Longer bars are cut off here; their labels tell the rest.
+/// Maximum bar length. The label of a truncated bar still shows the full value.
 const BAR_MAX: f64 = UNIT * EXCESS_MAX * 1.2;
 
 const SERIES: [(&str, &str); 2] = [("CPU time", "#2a6fb0"), ("memory", "#e39a2d")];

@@ -1,33 +1,35 @@
-//! The jobs whose growth is measured. Each starts new nodes, checks that its work was done, and returns what all of
-//! them together used for it.
+//! The workloads of the scaling scenario. Each starts new nodes, verifies its results, and returns the
+//! combined resource usage of the nodes.
 
 use std::process::Command;
 
 use super::mqtt::{Client, Session};
 use crate::command::output;
+use crate::mesh::Mesh;
 use crate::proof::application::append;
-use crate::proof::mesh::{Mesh, PATIENCE};
+use crate::proof::mesh::TIMEOUT;
 use crate::proof::rig::Rig;
 use crate::proof::usage::Usage;
 
-/// The size of a message, unless that is what grows.
+/// Payload size for all jobs except [`payload`].
 const MESSAGE_BYTES: usize = 64;
 
-/// Messages that are under way at once. The largest ones stay below the 4 MiB that a node leaves unacknowledged at a peer.
+/// Number of messages in flight. Even the largest payloads stay below a node's limit of 4 MiB unacknowledged
+/// per peer.
 const WINDOW: usize = 16;
 
-/// Messages of the job whose payload grows.
+/// Number of messages in the [`payload`] job.
 const PAYLOADS: usize = 2_000;
 
 const ENTRY_BYTES: usize = 256;
 const ENTRIES_PER_APPEND: usize = 50;
 
-/// Members join through three seeds until each knows all, and run for another 30 simulated seconds.
+/// Simulates `count` members that join through three seeds, converge, and run for another 30 seconds.
 pub(super) fn members(rig: &Rig, count: usize) -> Result<Usage, String> {
     Ok(rig.simulate("join", count)?.usage)
 }
 
-/// One message goes to each topic, and one subscription matches all of them.
+/// Publishes one message to each of `count` topics, all matched by a single subscription.
 pub(super) fn topics(rig: &Rig, count: usize) -> Result<Usage, String> {
     between_gateways(rig, |publisher, addr| {
         let mut subscriber = Client::connect(addr, "subscriber", Session::Clean)?;
@@ -36,34 +38,34 @@ pub(super) fn topics(rig: &Rig, count: usize) -> Result<Usage, String> {
     })
 }
 
-/// One client subscribes to each topic by itself, and gets one message on each.
+/// Subscribes one client to `count` separate topics and delivers one message on each.
 pub(super) fn subscriptions(rig: &Rig, count: usize) -> Result<Usage, String> {
     subscribe_to_each(rig, count, Session::Clean)
 }
 
-/// The same, in a session that outlives its connection and its node.
-pub(super) fn lasting_subscriptions(rig: &Rig, count: usize) -> Result<Usage, String> {
-    subscribe_to_each(rig, count, Session::Lasting)
+/// Like [`subscriptions`], but with a persistent session.
+pub(super) fn persistent_subscriptions(rig: &Rig, count: usize) -> Result<Usage, String> {
+    subscribe_to_each(rig, count, Session::Persistent)
 }
 
-/// Entries are appended to one log of three voters, and read at another node.
+/// Appends `count` entries to a log with three voters and reads them through another node.
 pub(super) fn log_entries(rig: &Rig, count: usize) -> Result<Usage, String> {
-    let mesh = Mesh::start(rig, 3, &[])?;
-    mesh.found_group()?;
+    let mesh = Mesh::direct(rig, 3, &[])?;
+    mesh.bootstrap_group()?;
     let before = mesh.usage()?;
     let entries: Vec<_> = (0..count).map(|number| format!("{number:x<ENTRY_BYTES$}")).collect();
     for batch in entries.chunks(ENTRIES_PER_APPEND) {
-        append(&mesh.nodes[0].admin(), "growth", batch, PATIENCE)?;
+        append(&mesh.nodes[0].admin(), "growth", batch, TIMEOUT)?;
     }
     if mesh.read_log(rig, 1, "growth")? != entries {
-        return Err("the log differs from what was appended".into());
+        return Err("the log does not match the appended entries".into());
     }
     Ok(mesh.usage()?.since(before))
 }
 
-/// Each client connects, subscribes to a topic of its own, and gets one message.
+/// Connects `count` clients that each subscribe to their own topic and receive one message.
 pub(super) fn clients(rig: &Rig, count: usize) -> Result<Usage, String> {
-    // Many systems allow 1,024 open files until a process asks for more. If this fails, connecting says what is lacking.
+    // The default soft limit is often 1,024 open files. If raising it fails, connecting reports the cause.
     let mut raise = Command::new("prlimit");
     raise.args([format!("--pid={}", std::process::id()), format!("--nofile={}:", count + 1_024)]);
     let _ = output(raise);
@@ -77,7 +79,7 @@ pub(super) fn clients(rig: &Rig, count: usize) -> Result<Usage, String> {
     })
 }
 
-/// A fixed number of messages of this size go to one subscriber.
+/// Delivers [`PAYLOADS`] messages of `bytes` bytes to one subscriber.
 pub(super) fn payload(rig: &Rig, bytes: usize) -> Result<Usage, String> {
     between_gateways(rig, |publisher, addr| {
         let mut subscriber = Client::connect(addr, "subscriber", Session::Clean)?;
@@ -95,12 +97,12 @@ fn subscribe_to_each(rig: &Rig, count: usize, session: Session) -> Result<Usage,
     })
 }
 
-/// Starts two nodes. The job gets a client of the first, and the MQTT address of the second.
+/// Starts two nodes and runs `job` with a client of the first and the MQTT address of the second.
 fn between_gateways(
     rig: &Rig,
     job: impl FnOnce(&mut Client, &str) -> Result<(), String>,
 ) -> Result<Usage, String> {
-    let mesh = Mesh::start(rig, 2, &[("MACULA_GATEWAY_MQTT", "127.0.0.1:0")])?;
+    let mesh = Mesh::direct(rig, 2, &[("MACULA_GATEWAY_MQTT", "127.0.0.1:0")])?;
     let addr = |at| {
         let status = mesh.get(at, "/v1/status")?;
         status["doors"][0]["addr"]
@@ -115,7 +117,8 @@ fn between_gateways(
     Ok(mesh.usage()?.since(before))
 }
 
-/// Publishes one message to each of `topics`. The subscribers get them in turn.
+/// Publishes one message to each of `topics`, and expects the subscribers to receive them in round-robin
+/// order.
 fn deliver(
     publisher: &mut Client,
     subscribers: &mut [Client],
@@ -128,10 +131,10 @@ fn deliver(
         window.iter().try_for_each(|topic| publisher.publish(topic, &payload))?;
         for at in turns.by_ref().take(window.len()) {
             if subscribers[at].receive()? != payload {
-                return Err("a message differs from what was published".into());
+                return Err("received a payload that was not published".into());
             }
         }
-        window.iter().try_for_each(|_| publisher.await_confirmation())?;
+        window.iter().try_for_each(|_| publisher.await_puback())?;
     }
     Ok(())
 }

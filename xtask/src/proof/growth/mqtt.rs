@@ -1,11 +1,11 @@
-//! As much of a blocking MQTT 3.1.1 client as the jobs need: it publishes at QoS 1 and subscribes at QoS 0.
+//! A minimal blocking MQTT 3.1.1 client that publishes at QoS 1 and subscribes at QoS 0.
 
 use std::io::{self, BufReader, Read as _, Write as _};
 use std::net::TcpStream;
 
-use crate::proof::mesh::PATIENCE;
+use crate::proof::mesh::TIMEOUT;
 
-/// The first bytes of packets, with their flags.
+// Packet types, including their flags.
 const CONNECT: u8 = 0x10;
 const CONNACK: u8 = 0x20;
 const PUBLISH_QOS_0: u8 = 0x30;
@@ -14,10 +14,10 @@ const PUBACK: u8 = 0x40;
 const SUBSCRIBE: u8 = 0x82;
 const SUBACK: u8 = 0x90;
 
-/// Whether a session ends with its connection. The values are the flags of CONNECT.
+/// Session mode. The discriminants are the CONNECT flags.
 #[derive(Clone, Copy)]
 pub(super) enum Session {
-    Lasting = 0,
+    Persistent = 0,
     Clean = 2,
 }
 
@@ -31,8 +31,8 @@ impl Client {
         let open = || -> io::Result<TcpStream> {
             let stream = TcpStream::connect(addr)?;
             stream.set_nodelay(true)?;
-            stream.set_read_timeout(Some(PATIENCE))?;
-            stream.set_write_timeout(Some(PATIENCE))?;
+            stream.set_read_timeout(Some(TIMEOUT))?;
+            stream.set_write_timeout(Some(TIMEOUT))?;
             Ok(stream)
         };
         let stream = open().map_err(|error| format!("{id} could not connect: {error}"))?;
@@ -42,30 +42,30 @@ impl Client {
         if client.expect(CONNACK)?.ends_with(&[0]) { Ok(client) } else { Err(format!("{id} was refused")) }
     }
 
-    /// Subscribes, and waits for the confirmation.
+    /// Subscribes and waits for the SUBACK.
     pub(super) fn subscribe(&mut self, filter: &str) -> Result<(), String> {
         let id = self.next_id();
         self.send(SUBSCRIBE, &[&id, &text(filter), &[0]])?;
         if self.expect(SUBACK)?.ends_with(&[0]) { Ok(()) } else { Err(format!("{filter} was refused")) }
     }
 
-    /// Publishes without waiting for the confirmation.
+    /// Publishes without waiting for the PUBACK.
     pub(super) fn publish(&mut self, topic: &str, payload: &[u8]) -> Result<(), String> {
         let id = self.next_id();
         self.send(PUBLISH_QOS_1, &[&text(topic), &id, payload])
     }
 
-    pub(super) fn await_confirmation(&mut self) -> Result<(), String> {
+    pub(super) fn await_puback(&mut self) -> Result<(), String> {
         self.expect(PUBACK).map(drop)
     }
 
-    /// The payload of the next message.
+    /// Returns the payload of the next message.
     pub(super) fn receive(&mut self) -> Result<Vec<u8>, String> {
         let body = self.expect(PUBLISH_QOS_0)?;
         let payload = body
             .split_first_chunk()
             .and_then(|(length, rest)| rest.get(usize::from(u16::from_be_bytes(*length))..));
-        payload.map(<[u8]>::to_vec).ok_or_else(|| "a message ends within its topic".to_owned())
+        payload.map(<[u8]>::to_vec).ok_or_else(|| "truncated PUBLISH".to_owned())
     }
 
     fn next_id(&mut self) -> [u8; 2] {
@@ -82,15 +82,15 @@ impl Client {
         }
         packet.push(length as u8);
         parts.iter().for_each(|part| packet.extend_from_slice(part));
-        self.stream.get_mut().write_all(&packet).map_err(|error| format!("a packet was not sent: {error}"))
+        self.stream.get_mut().write_all(&packet).map_err(|error| format!("cannot send a packet: {error}"))
     }
 
-    /// The body of the next packet, which must be of this kind.
+    /// Reads the next packet, which must be of type `kind`, and returns its body.
     fn expect(&mut self, kind: u8) -> Result<Vec<u8>, String> {
         match self.read() {
-            Ok((came, body)) if came == kind => Ok(body),
-            Ok((came, _)) => Err(format!("packet {came:#x} came in place of {kind:#x}")),
-            Err(error) => Err(format!("packet {kind:#x} did not come: {error}")),
+            Ok((actual, body)) if actual == kind => Ok(body),
+            Ok((actual, _)) => Err(format!("expected packet {kind:#x}, got {actual:#x}")),
+            Err(error) => Err(format!("cannot read packet {kind:#x}: {error}")),
         }
     }
 
@@ -114,7 +114,7 @@ impl Client {
     }
 }
 
-/// A string with its length before it.
+/// Encodes a length-prefixed string.
 fn text(text: &str) -> Vec<u8> {
     [&(text.len() as u16).to_be_bytes()[..], text.as_bytes()].concat()
 }

@@ -1,4 +1,4 @@
-//! Services, the network between them, and what goes wrong with both.
+//! Coordination services on an in-memory network, with fault injection.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
@@ -21,15 +21,15 @@ use tokio_util::sync::CancellationToken;
 use crate::clock::NodeClock;
 use crate::faults::Fault;
 use crate::record::{Line, Record};
-use crate::resource::{Door, Resource, Visit};
+use crate::resource::{Access, Resource, ResourceHandle};
 use crate::work::{self, Worker};
 
 type Service = Coordination<MemoryTransport, MemoryStore>;
 
-/// How long membership takes to notice that a node is gone.
-const NOTICED: Duration = Duration::from_secs(3);
+/// Simulated delay until membership detects a dead node.
+const DETECTION_DELAY: Duration = Duration::from_secs(3);
 
-/// The factor by which pauses are longer than a real node's, so that more seeds can be tried.
+/// Factor by which the workload is slower than on a real node, which makes each seed cheaper.
 const SLOWNESS: u32 = 3;
 
 #[derive(Clone, Default)]
@@ -46,14 +46,14 @@ impl Inbound<MemoryTransport> for Handler {
     }
 }
 
-/// What membership says, to one node.
+/// One node's view of the simulated membership.
 #[derive(Clone)]
-struct Around {
+struct MembershipView {
     me: NodeId,
     all: Arc<Mutex<Members>>,
 }
 
-/// Who was ever there, and who was killed when.
+/// All nodes that have ever started, and the time of death of those that are down.
 #[derive(Default)]
 struct Members {
     nodes: BTreeSet<NodeId>,
@@ -62,29 +62,29 @@ struct Members {
 
 impl Members {
     fn is_gone(&self, id: &NodeId) -> bool {
-        self.killed.get(id).is_some_and(|killed| killed.elapsed() >= NOTICED)
+        self.killed.get(id).is_some_and(|killed| killed.elapsed() >= DETECTION_DELAY)
     }
 }
 
-impl Liveness for Around {
+impl Liveness for MembershipView {
     fn is_gone(&self, id: &NodeId) -> bool {
         self.all.lock().is_gone(id)
     }
 }
 
-impl Peers for Around {
+impl Peers for MembershipView {
     fn others(&self, _realm: &Realm) -> Vec<NodeId> {
         let all = self.all.lock();
         all.nodes.iter().filter(|node| **node != self.me && !all.is_gone(node)).copied().collect()
     }
 }
 
-struct Place {
-    /// Known once it was started.
+struct SimulatedNode {
+    /// Set on the first start.
     id: NodeId,
     disk: MemoryStore,
     clock: NodeClock,
-    lives: u64,
+    incarnation: u64,
     running: Option<Running>,
 }
 
@@ -96,11 +96,10 @@ struct Running {
     work: JoinSet<()>,
 }
 
-/// All of them.
 pub(crate) struct Mesh {
     network: MemoryNetwork,
     all: Arc<Mutex<Members>>,
-    places: Vec<Place>,
+    nodes: Vec<SimulatedNode>,
     record: Record,
     resource: Resource,
     seed: u64,
@@ -112,35 +111,35 @@ impl Mesh {
         let network = MemoryNetwork::new(seed);
         network.set_faults(Faults::lan());
         let mut rng = StdRng::seed_from_u64(!seed);
-        let place = |_| Place {
+        let node = |_| SimulatedNode {
             id: NodeId::from_bytes([0; 32]),
             disk: MemoryStore::default(),
             clock: NodeClock::simulated(rng.random_range(-20_000..20_000)),
-            lives: 0,
+            incarnation: 0,
             running: None,
         };
-        let places = (0..count).map(place).collect();
+        let nodes = (0..count).map(node).collect();
         let record = Record::in_memory();
         let resource = Resource::default();
-        let mut mesh = Self { network, all: Arc::default(), places, record, resource, seed, plant };
+        let mut mesh = Self { network, all: Arc::default(), nodes, record, resource, seed, plant };
         (0..count).for_each(|at| mesh.start(at));
         mesh
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.places.len()
+        self.nodes.len()
     }
 
     fn id(&self, at: usize) -> NodeId {
-        self.places[at].id
+        self.nodes[at].id
     }
 
     fn start(&mut self, at: usize) {
-        let place = &mut self.places[at];
-        place.lives += 1;
+        let node = &mut self.nodes[at];
+        node.incarnation += 1;
         let transport = self.network.node(at as u8 + 1);
         let me = transport.local().id;
-        place.id = me;
+        node.id = me;
         self.network.introduce_all();
         {
             let mut all = self.all.lock();
@@ -157,17 +156,17 @@ impl Mesh {
         });
         let environment = CoordinationEnvironment {
             transport,
-            store: Arc::new(place.disk.clone()),
-            peers: Arc::new(Around { me, all: self.all.clone() }),
-            clock: Arc::new(place.clock.clone()),
+            store: Arc::new(node.disk.clone()),
+            peers: Arc::new(MembershipView { me, all: self.all.clone() }),
+            clock: Arc::new(node.clock.clone()),
             gate: Arc::new(AllowAll),
-            seed: self.seed.wrapping_mul(1_000).wrapping_add(place.lives * 10 + at as u64),
+            seed: self.seed.wrapping_mul(1_000).wrapping_add(node.incarnation * 10 + at as u64),
         };
         let founding = if at == 0 { Founding::Alone } else { Founding::Others };
         let config = CoordinationConfig { founding, plant: self.plant, ..CoordinationConfig::default() };
         let service = Service::new(environment, [Realm::default()], &config);
         service.need();
-        // It was made just now.
+        // The handler is new, so it cannot be set already.
         let _ = handler.0.set(service.clone());
         let task = tokio::spawn({
             let service = service.clone();
@@ -176,17 +175,17 @@ impl Mesh {
         let worker = Arc::new(Worker {
             service,
             number: at as u64,
-            lives: place.lives,
+            incarnation: node.incarnation,
             record: self.record.clone(),
-            door: Door::Here(self.resource.clone()),
+            resource: ResourceHandle::Local(self.resource.clone()),
             slowness: SLOWNESS,
         });
         let work = work::begin(&worker);
-        place.running = Some(Running { worker, task, network_stop, served, work });
+        node.running = Some(Running { worker, task, network_stop, served, work });
     }
 
     async fn kill(&mut self, at: usize) {
-        let Some(running) = self.places[at].running.take() else { return };
+        let Some(running) = self.nodes[at].running.take() else { return };
         let Running { worker, task, network_stop, served, mut work } = running;
         let id = worker.service.me();
         self.network.crash(id);
@@ -194,15 +193,15 @@ impl Mesh {
         task.abort();
         network_stop.cancel();
         worker.service.crash().await;
-        // It ends with its transport.
+        // The task ends when the transport stops.
         let _ = served.await;
         while work.join_next().await.is_some() {}
-        self.places[at].disk.power_cut();
-        self.places[at].disk.set_faults(MemoryFaults::default());
+        self.nodes[at].disk.power_cut();
+        self.nodes[at].disk.set_faults(MemoryFaults::default());
         self.all.lock().killed.insert(id, Instant::now());
     }
 
-    /// Something begins to go wrong.
+    /// Injects `fault` at the node with index `victim`.
     pub(crate) async fn begin(&mut self, fault: Fault, victim: usize, rng: &mut StdRng) {
         let id = self.id(victim);
         let others: Vec<NodeId> =
@@ -214,7 +213,7 @@ impl Mesh {
                     self.kill(at).await;
                 }
             }
-            // It neither sends nor hears, and then all at once.
+            // Traffic in both directions is held back until the node resumes.
             Fault::Stop => self.network.pause(id),
             Fault::Partition => self.network.partition_sides(&[id], &others),
             Fault::OneWay => {
@@ -224,7 +223,7 @@ impl Mesh {
                     self.network.partition_one_way(from, to);
                 }
             }
-            // The whole network is slow, and loses and doubles.
+            // Add latency, loss, duplication and reordering to the whole network.
             Fault::Late => self.network.set_faults(Faults {
                 latency: Duration::from_millis(rng.random_range(1..30)),
                 jitter: Duration::from_millis(rng.random_range(0..60)),
@@ -233,14 +232,14 @@ impl Mesh {
                 reordering: 0.1,
                 bandwidth_bytes_per_s: None,
             }),
-            Fault::Clock => self.places[victim].clock.jump(rng.random_range(-3_000..5_000)),
+            Fault::Clock => self.nodes[victim].clock.jump(rng.random_range(-3_000..5_000)),
             Fault::Disk => {
-                self.places[victim].disk.set_faults(MemoryFaults { fails: true, ..MemoryFaults::default() });
+                self.nodes[victim].disk.set_faults(MemoryFaults { fails: true, ..MemoryFaults::default() });
             }
         }
     }
 
-    /// It is mended.
+    /// Repairs a fault injected by [`Mesh::begin`].
     pub(crate) async fn end(&mut self, fault: Fault, victim: usize) {
         match fault {
             Fault::Kill => self.start_all(),
@@ -257,14 +256,14 @@ impl Mesh {
 
     fn start_all(&mut self) {
         for at in 0..self.len() {
-            if self.places[at].running.is_none() {
+            if self.nodes[at].running.is_none() {
                 self.start(at);
             }
         }
     }
 
-    /// Everything is as it should be.
-    pub(crate) fn mend(&mut self) {
+    /// Repairs the network and restarts all stopped nodes.
+    pub(crate) fn repair(&mut self) {
         for at in 0..self.len() {
             self.network.resume(self.id(at));
         }
@@ -274,37 +273,37 @@ impl Mesh {
     }
 
     pub(crate) fn has_three_voters(&self) -> bool {
-        let voters = |place: &Place| place.running.as_ref()?.worker.service.status().pop()?.member;
-        self.places.iter().filter_map(voters).any(|member| member.voters.len() == 3 && !member.is_changing)
+        let voters = |node: &SimulatedNode| node.running.as_ref()?.worker.service.status().pop()?.member;
+        self.nodes.iter().filter_map(voters).any(|member| member.voters.len() == 3 && !member.is_changing)
     }
 
-    /// Waits until something is so.
-    pub(crate) async fn until(&self, patience: Duration, is_so: impl Fn(&Self) -> bool) -> bool {
+    /// Polls `condition` until it holds. Returns `false` on a timeout.
+    pub(crate) async fn until(&self, timeout: Duration, condition: impl Fn(&Self) -> bool) -> bool {
         let waiting = async {
-            while !is_so(self) {
+            while !condition(self) {
                 sleep(Duration::from_millis(20)).await;
             }
         };
-        timeout(patience, waiting).await.is_ok()
+        timeout(timeout, waiting).await.is_ok()
     }
 
-    /// All nodes read the logs to their ends.
-    pub(crate) async fn read_all(&self, patience: Duration) -> bool {
+    /// Reads every log to its end on every node. Returns `false` on a timeout.
+    pub(crate) async fn read_all(&self, timeout: Duration) -> bool {
         let reading = async {
-            for running in self.places.iter().filter_map(|place| place.running.as_ref()) {
+            for running in self.nodes.iter().filter_map(|node| node.running.as_ref()) {
                 while !running.worker.read_all().await {
                     sleep(Duration::from_millis(20)).await;
                 }
             }
         };
-        timeout(patience, reading).await.is_ok()
+        timeout(timeout, reading).await.is_ok()
     }
 
-    /// Ends all, and returns what they did.
-    pub(crate) async fn stop(mut self) -> (Vec<Line>, Vec<Visit>) {
+    /// Stops all nodes and returns the history and the resource's access log.
+    pub(crate) async fn stop(mut self) -> (Vec<Line>, Vec<Access>) {
         for at in 0..self.len() {
             self.kill(at).await;
         }
-        (self.record.take(), self.resource.visits())
+        (self.record.take(), self.resource.accesses())
     }
 }

@@ -1,4 +1,4 @@
-//! What the driver tells a node.
+//! The control protocol between the driver and a node.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -12,78 +12,78 @@ use crate::clock::NodeClock;
 use crate::disk::{Condition, Disk};
 use crate::work::Worker;
 
-/// What the driver tells a node. Each is answered with a [`Status`].
+/// A request from the driver, which the node answers with a [`Status`].
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Order {
-    /// Send nothing more to these nodes.
+pub(crate) enum Request {
+    /// Drop all packets to these nodes.
     Cut(Vec<SocketAddr>),
-    /// Delay messages to these nodes by this many milliseconds.
+    /// Delay packets to these nodes by the given number of milliseconds.
     Slow(Vec<SocketAddr>, u64),
     /// End all network faults.
     Heal,
-    /// Move its clock by this many milliseconds.
+    /// Move the clock by the given number of milliseconds.
     Jump(i64),
-    /// Set the condition of its disk.
+    /// Set the condition of the disk.
     Disk(Condition),
-    /// Answer with its status only.
+    /// Only report the status.
     Status,
-    /// Read all its logs to their ends.
+    /// Read every log to its end.
     ReadAll,
-    /// Stop in order.
+    /// Shut down gracefully.
     Stop,
 }
 
-/// How a node is.
+/// A node's fault counters and Raft role.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Status {
-    /// Packets that its lines lost.
+    /// Number of packets dropped by injected faults.
     pub(crate) lost: u64,
-    /// Packets that its lines delayed.
+    /// Number of packets delayed by injected faults.
     pub(crate) late: u64,
-    /// Writes and syncs that its disk refused or delayed.
+    /// Number of writes and syncs that failed or were delayed.
     pub(crate) disk_faults: u64,
-    /// It votes in the group.
+    /// Whether the node is a voter in a stable configuration.
     pub(crate) votes: bool,
-    /// It leads the group.
+    /// Whether the node is the Raft leader.
     pub(crate) leads: bool,
-    /// What was asked for was done.
+    /// Whether the request succeeded.
     pub(crate) done: bool,
 }
 
-/// What the driver may change.
+/// Handles to the node's fault-injecting components.
 #[derive(Clone)]
-pub(crate) struct Faulty {
+pub(crate) struct FaultHandles {
     pub(crate) lines: LineFaults,
     pub(crate) clock: NodeClock,
     pub(crate) disk: Disk,
 }
 
-impl Order {
-    /// Does it, and says how the node is.
-    pub(crate) async fn carry_out(
+impl Request {
+    /// Executes the request and returns the resulting status.
+    pub(crate) async fn execute(
         self,
         worker: &Worker<QuicTransport, RedbStore>,
-        faulty: &Faulty,
+        handles: &FaultHandles,
     ) -> Status {
         let mut done = true;
         match self {
-            Self::Cut(to) => to.into_iter().for_each(|to| faulty.lines.cut(to)),
+            Self::Cut(to) => to.into_iter().for_each(|to| handles.lines.cut(to)),
             Self::Slow(to, millis) => {
-                to.into_iter().for_each(|to| faulty.lines.slow(to, Duration::from_millis(millis)));
+                to.into_iter().for_each(|to| handles.lines.slow(to, Duration::from_millis(millis)));
             }
-            Self::Heal => faulty.lines.heal(),
-            Self::Jump(millis) => faulty.clock.jump(millis),
-            Self::Disk(condition) => faulty.disk.set(condition),
+            Self::Heal => handles.lines.heal(),
+            Self::Jump(millis) => handles.clock.jump(millis),
+            Self::Disk(condition) => handles.disk.set(condition),
             Self::ReadAll => done = worker.read_all().await,
             Self::Status | Self::Stop => {}
         }
         let member = worker.service.status().pop().and_then(|group| group.member);
         let votes = |member: &GroupStatus| member.voters.contains(&member.me) && !member.is_changing;
         Status {
-            lost: faulty.lines.lost(),
-            late: faulty.lines.late(),
-            disk_faults: faulty.disk.faults(),
+            lost: handles.lines.lost(),
+            late: handles.lines.late(),
+            disk_faults: handles.disk.faults(),
             votes: member.as_ref().is_some_and(votes),
             leads: member.as_ref().is_some_and(GroupStatus::is_leader),
             done,

@@ -1,27 +1,26 @@
-//! Bugs that are planted, to see that they are found.
+//! Deliberate bugs that verify that the checker detects violations.
 
 use clap::ValueEnum;
 
 use crate::faults::Fault;
 
-/// A bug.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
-pub(crate) enum Plant {
+pub(crate) enum Bug {
     /// Writes are reported as synced at once, and reach the disk within a second
     SkipFsync,
     /// The resource accepts every token
     IgnoreFence,
     /// A lease starts when the keep-alive is answered, not when it is sent
     LeaseFromReply,
-    /// A leader answers reads without making sure that it still leads
+    /// A leader answers reads without confirming its leadership
     ReadWithoutRound,
-    /// A leader answers keep-alives without making sure that it still leads
+    /// A leader answers keep-alives without confirming its leadership
     KeepWithoutRound,
 }
 
-impl Plant {
-    /// What it takes to see it.
-    pub(crate) const fn seen_with(self) -> Fault {
+impl Bug {
+    /// Returns the fault that exposes this bug.
+    pub(crate) const fn exposed_by(self) -> Fault {
         match self {
             Self::SkipFsync => Fault::Kill,
             Self::IgnoreFence => Fault::Stop,
@@ -30,7 +29,7 @@ impl Plant {
         }
     }
 
-    /// The part of it that lies in the product.
+    /// Returns the corresponding switch in the library, unless the bug is implemented in this harness.
     pub(crate) const fn in_product(self) -> Option<macula::testing::Plant> {
         match self {
             Self::SkipFsync | Self::IgnoreFence => None,

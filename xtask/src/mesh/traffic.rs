@@ -1,4 +1,4 @@
-//! The application at each node: it publishes, receives and calls during the faults.
+//! Background publish and call traffic that runs while faults are injected.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -8,16 +8,16 @@ use std::time::{Duration, Instant};
 
 use crate::admin::{Admin, Lines};
 
-/// What [`offer`] offers: it returns its arguments.
+/// The echo procedure registered by [`offer`].
 pub(crate) const PROCEDURE: &str = "chaos.echo";
 
-/// How long a publication or a call may take before it counts as failed.
-const PATIENCE: Duration = Duration::from_secs(8);
+/// Timeout for a single publish or call.
+const TIMEOUT: Duration = Duration::from_secs(8);
 
-/// The pause between two messages, each with a call.
-const PACE: Duration = Duration::from_millis(100);
+/// Interval between rounds of one publish and one call.
+const INTERVAL: Duration = Duration::from_millis(100);
 
-/// The counts of the whole run.
+/// Totals over the whole run.
 #[derive(Default)]
 pub(crate) struct Counts {
     pub(crate) published: AtomicU64,
@@ -26,16 +26,16 @@ pub(crate) struct Counts {
     pub(crate) delivered: AtomicU64,
     pub(crate) called: AtomicU64,
     pub(crate) answered: AtomicU64,
-    /// The number of failures of each kind, with the text of the last one.
+    /// Number of failures and the last error message, by kind of failure.
     pub(crate) failures: Mutex<BTreeMap<String, (u64, String)>>,
-    /// The longest time of a successful publication, and of a successful call.
+    /// Latency of the slowest successful publish and the slowest successful call.
     pub(crate) slowest: Mutex<[Duration; 2]>,
 }
 
 impl Counts {
-    fn took(&self, which: usize, begun: Instant) {
+    fn took(&self, which: usize, started: Instant) {
         let slowest = &mut lock(&self.slowest)[which];
-        *slowest = begun.elapsed().max(*slowest);
+        *slowest = started.elapsed().max(*slowest);
     }
 
     fn failed(&self, what: &str, error: &str) {
@@ -47,13 +47,13 @@ impl Counts {
     }
 }
 
-/// The application: it subscribes and serves at each running node, and publishes and calls from those that can answer.
+/// A traffic generator that subscribes and serves on every node, and publishes and calls from each in turn.
 pub(crate) struct Traffic {
     pub(crate) counts: Arc<Counts>,
-    /// Nodes that run and are not paused.
+    /// Nodes from which traffic is sent.
     nodes: Arc<Mutex<Vec<Admin>>>,
     stop: Arc<AtomicBool>,
-    talker: Option<thread::JoinHandle<()>>,
+    sender: Option<thread::JoinHandle<()>>,
 }
 
 impl Traffic {
@@ -61,27 +61,28 @@ impl Traffic {
         let counts = Arc::<Counts>::default();
         let nodes = Arc::<Mutex<Vec<Admin>>>::default();
         let stop = Arc::default();
-        let talker = thread::spawn({
+        let sender = thread::spawn({
             let counts = counts.clone();
             let nodes = nodes.clone();
             let stop = Arc::clone(&stop);
-            move || talk(&counts, &nodes, &stop)
+            move || send_traffic(&counts, &nodes, &stop)
         });
-        Self { counts, nodes, stop, talker: Some(talker) }
+        Self { counts, nodes, stop, sender: Some(sender) }
     }
 
-    /// Sets the nodes that can answer.
-    pub(crate) fn among(&self, nodes: Vec<Admin>) {
+    /// Sets the nodes from which traffic is sent.
+    pub(crate) fn set_nodes(&self, nodes: Vec<Admin>) {
         *lock(&self.nodes) = nodes;
     }
 
-    /// The application of a node that was just started: it ends with the node. The number of the latest
-    /// [`probe`] that reached it can be read from what this returns.
+    /// Subscribes and registers the echo procedure on a newly started node, until that node exits.
+    ///
+    /// Returns the highest [`probe`] number that the node has received, which is updated in the background.
     pub(crate) fn attach(&self, node: &Admin) -> Result<Arc<AtomicU64>, String> {
         let messages = node.lines("/v1/subscribe?pattern=chaos.*", Duration::from_secs(30))?;
         let counts = self.counts.clone();
-        let heard = Arc::<AtomicU64>::default();
-        let latest = heard.clone();
+        let last_probe = Arc::<AtomicU64>::default();
+        let latest = last_probe.clone();
         thread::spawn(move || {
             each(messages, |event| match event["topic"].as_str() {
                 Some("chaos.traffic") => _ = counts.delivered.fetch_add(1, Ordering::Relaxed),
@@ -90,20 +91,20 @@ impl Traffic {
             });
         });
         offer(node)?;
-        Ok(heard)
+        Ok(last_probe)
     }
 
-    /// Stops publishing and calling; the nodes' subscriptions and services stay.
-    pub(crate) fn hush(&mut self) {
+    /// Stops publishing and calling. Subscriptions and procedures stay registered.
+    pub(crate) fn stop(&mut self) {
         self.stop.store(true, Ordering::Relaxed);
-        if let Some(talker) = self.talker.take() {
-            // It panics nowhere; and what it counted so far counts.
-            let _ = talker.join();
+        if let Some(sender) = self.sender.take() {
+            // The counts remain valid even if the thread panicked.
+            let _ = sender.join();
         }
     }
 }
 
-/// Answers calls of [`PROCEDURE`] until the node ends.
+/// Serves [`PROCEDURE`] in the background until the node exits.
 pub(crate) fn offer(node: &Admin) -> Result<(), String> {
     let calls =
         node.lines(&format!("/v1/serve?procedure={PROCEDURE}&concurrency=8"), Duration::from_secs(30))?;
@@ -112,47 +113,47 @@ pub(crate) fn offer(node: &Admin) -> Result<(), String> {
     Ok(())
 }
 
-/// Publishes a number that the application at each node records.
+/// Publishes a probe number, which the subscriber on each node records.
 pub(crate) fn probe(node: &Admin, number: u64) -> Result<u64, String> {
     publish(node, "chaos.probe", number)
 }
 
-/// Publishes once; returns how many remote nodes took a copy.
+/// Publishes `number` and returns the number of remote nodes it was sent to.
 fn publish(node: &Admin, topic: &str, number: u64) -> Result<u64, String> {
     let body = format!(r#"{{"topic":"{topic}","encoding":"json","payload":{number}}}"#);
-    let published = node.ask("POST", "/v1/publish", &body, PATIENCE)?;
+    let published = node.request("POST", "/v1/publish", &body, TIMEOUT)?;
     Ok(published["peers"].as_u64().unwrap_or(0))
 }
 
-/// Calls once.
+/// Calls [`PROCEDURE`] and checks the reply.
 pub(crate) fn call(node: &Admin) -> Result<(), String> {
     let body = format!(r#"{{"procedure":"{PROCEDURE}","encoding":"json","payload":2,"timeout_ms":3000}}"#);
-    let answer = node.ask("POST", "/v1/call", &body, PATIENCE)?;
-    if answer["payload"] == 2 { Ok(()) } else { Err(format!("a wrong answer: {answer}")) }
+    let answer = node.request("POST", "/v1/call", &body, TIMEOUT)?;
+    if answer["payload"] == 2 { Ok(()) } else { Err(format!("wrong reply: {answer}")) }
 }
 
-fn talk(counts: &Counts, nodes: &Mutex<Vec<Admin>>, stop: &AtomicBool) {
+fn send_traffic(counts: &Counts, nodes: &Mutex<Vec<Admin>>, stop: &AtomicBool) {
     let mut turn = 0;
     while !stop.load(Ordering::Relaxed) {
-        thread::sleep(PACE);
+        thread::sleep(INTERVAL);
         let now = lock(nodes).clone();
         let Some(node) = now.get(turn % now.len().max(1)) else { continue };
         turn += 1;
         counts.published.fetch_add(1, Ordering::Relaxed);
-        let begun = Instant::now();
+        let started = Instant::now();
         match publish(node, "chaos.traffic", 1) {
             Ok(peers) => {
                 counts.sent.fetch_add(peers, Ordering::Relaxed);
-                counts.took(0, begun);
+                counts.took(0, started);
             }
             Err(error) => counts.failed("publish", &error),
         }
         counts.called.fetch_add(1, Ordering::Relaxed);
-        let begun = Instant::now();
+        let started = Instant::now();
         match call(node) {
             Ok(()) => {
                 counts.answered.fetch_add(1, Ordering::Relaxed);
-                counts.took(1, begun);
+                counts.took(1, started);
             }
             Err(error) => counts.failed("call", &error),
         }
@@ -170,14 +171,14 @@ fn serve(node: &Admin, calls: Lines) {
                 return;
             };
             let reply = format!(r#"{{"call":{call},"result":"{arguments}","error":null}}"#);
-            // The caller may have given up, the node may be dead: both are counted where the call was made.
-            let _ = node.ask("POST", &format!("/v1/serve/{id}"), &reply, PATIENCE);
+            // Failures are counted on the calling side.
+            let _ = node.request("POST", &format!("/v1/serve/{id}"), &reply, TIMEOUT);
         }
         _ => {}
     });
 }
 
-/// Reads until the node ends the stream.
+/// Passes each document to `on` until the stream ends.
 pub(crate) fn each(mut lines: Lines, mut on: impl FnMut(&serde_json::Value)) {
     let mut line = String::new();
     loop {
@@ -189,7 +190,7 @@ pub(crate) fn each(mut lines: Lines, mut on: impl FnMut(&serde_json::Value)) {
     }
 }
 
-/// Locks a mutex, even if its last holder panicked.
+/// Locks a mutex, ignoring poisoning.
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
 }
