@@ -72,7 +72,8 @@ pub(crate) fn check_python(
     Ok(tools)
 }
 
-/// Installs the package in `folder` into a virtual environment below `target`. Returns the directory of its programs.
+/// Installs the package in `folder` into a virtual environment below `target`. Returns the directory of its
+/// programs.
 pub(crate) fn python(target: &Path, folder: &Path) -> Result<PathBuf, String> {
     let environment = target.join("python");
     let tools = environment.join("bin");

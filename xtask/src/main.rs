@@ -86,7 +86,8 @@ enum Task {
     },
     /// Kill, pause and restart node processes, and check that membership converges
     Chaos(chaos::Options),
-    /// Check compatibility with the releases: API, commands, data, clients, and a mesh that is upgraded node by node
+    /// Check compatibility with the releases: API, commands, data, clients, and a mesh that is upgraded node
+    /// by node
     Compat(compat::Options),
     /// Inject process, network, disk and clock faults, and verify the history of elections, locks and logs
     #[command(disable_help_flag = true)]

@@ -1,9 +1,9 @@
-//! The load that a node must always carry: messages and calls from many peers at a steady rate, over connections that
-//! lose packets.
+//! The minimum load that a node must sustain: messages and calls from many peers at a fixed rate, with packet
+//! loss.
 //!
 //! ```text
-//!   peers, ten nodes a process ──► relays, which lose packets both ways ──► the node, a process
-//!     publish and call at a steady pace                                       subscribes, serves
+//!   peers, ten nodes per process ──► lossy relays ──► hub node
+//!     publish and call at a fixed rate                subscribes and serves
 //! ```
 
 use std::net::SocketAddr;
@@ -18,24 +18,24 @@ use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval};
 
 use crate::child::Child;
-use crate::outcome::{SinkSaw, SourceDid};
+use crate::outcome::{SinkReport, SourceReport};
 use crate::relay;
-use crate::role::{Parent, Stopwatch, Tally, report, say, text};
+use crate::role::{Parent, Stopwatch, Tally, print_line, report, text};
 
 const TOPIC: &str = "floor.messages";
 const PROCEDURE: &str = "floor.echo";
-const NODES_A_PROCESS: usize = 10;
+const NODES_PER_PROCESS: usize = 10;
 const PAYLOAD_BYTES: usize = 256;
-/// Longest time until all nodes have found each other.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// Time for a peer to discover the hub.
+const TIMEOUT: Duration = Duration::from_secs(60);
 const WAIT: Duration = Duration::from_secs(5);
-/// How often a peer looks at what is due.
+/// Interval at which a peer sends the messages and calls that are due.
 const TICK: Duration = Duration::from_millis(10);
-/// After the peers have ended, what was lost is still sent again.
-const AFTERWARDS: Duration = Duration::from_secs(2);
+/// Grace period for retransmissions after the peers have finished.
+const GRACE_PERIOD: Duration = Duration::from_secs(2);
 
-/// Publishes to and calls one node from many peers at a steady rate, over connections that lose packets, and prints
-/// what arrived.
+/// Publishes to and calls one node from many peers at a fixed rate with packet loss, and prints the delivery
+/// counts.
 #[derive(Args)]
 pub(crate) struct Floor {
     /// Number of nodes that publish and call
@@ -44,10 +44,10 @@ pub(crate) struct Floor {
     /// Percentage of packets lost in each direction
     #[arg(long, value_name = "PERCENT", default_value_t = 5.0)]
     loss: f64,
-    /// Messages per second, of all peers together
+    /// Total messages per second across all peers
     #[arg(long, value_name = "N", default_value_t = 10_000)]
     messages: u64,
-    /// Calls per second, of all peers together
+    /// Total calls per second across all peers
     #[arg(long, value_name = "N", default_value_t = 5_000)]
     calls: u64,
     /// Duration in seconds
@@ -55,12 +55,12 @@ pub(crate) struct Floor {
     seconds: f64,
 }
 
-/// Some of the peers.
+/// Arguments of a process that hosts several peers.
 #[derive(Args)]
 pub(crate) struct Peers {
     #[arg(long)]
     to: Vec<SocketAddr>,
-    /// Of each node, a second.
+    /// Messages per second and node
     #[arg(long)]
     messages: f64,
     #[arg(long)]
@@ -69,29 +69,29 @@ pub(crate) struct Peers {
     seconds: f64,
 }
 
-/// What the peers of one process did.
+/// Results of the peers in one process.
 #[derive(Serialize, Deserialize)]
-struct PeersDid {
-    /// Messages that have left.
+struct PeersReport {
+    /// Number of messages sent to the hub.
     published: u64,
-    /// Calls, with how long those took that were answered.
-    calls: SourceDid,
+    /// Count and latency of the successful calls.
+    calls: SourceReport,
     failed: u64,
 }
 
-/// Runs the measurement, and prints its result.
+/// Runs the benchmark and prints the results.
 pub(crate) fn run(floor: &Floor) -> Result<(), String> {
     if floor.peers == 0 || !(0.0..100.0).contains(&floor.loss) {
-        return Err("it takes at least one peer, and a loss from 0 to below 100 per cent".into());
+        return Err("`--peers` must be at least 1, and `--loss` at least 0 and below 100".into());
     }
     let mut hub = Child::start(&["floor-hub".to_owned()])?;
     let addr: SocketAddr = hub.line()?.parse().map_err(text)?;
-    let (lines, packets) = relay::start(addr, floor.peers, floor.loss / 100.0).map_err(text)?;
+    let (relays, packets) = relay::start(addr, floor.peers, floor.loss / 100.0).map_err(text)?;
     let each = |all: u64| (all as f64 / floor.peers as f64).to_string();
     let mut processes = Vec::new();
-    for some in lines.chunks(NODES_A_PROCESS) {
+    for some in relays.chunks(NODES_PER_PROCESS) {
         let mut arguments = vec!["floor-peers".to_owned()];
-        arguments.extend(some.iter().flat_map(|line| ["--to".into(), line.to_string()]));
+        arguments.extend(some.iter().flat_map(|relay| ["--to".into(), relay.to_string()]));
         arguments.extend(["--messages".into(), each(floor.messages), "--calls".into(), each(floor.calls)]);
         arguments.extend(["--seconds".into(), floor.seconds.to_string()]);
         processes.push(Child::start(&arguments)?);
@@ -101,38 +101,47 @@ pub(crate) fn run(floor: &Floor) -> Result<(), String> {
     }
     let before = (packets.forwarded.load(Relaxed), packets.lost.load(Relaxed));
     processes.iter_mut().try_for_each(Child::go)?;
-    let did = processes.iter_mut().map(Child::figures).collect::<Result<Vec<PeersDid>, _>>()?;
-    std::thread::sleep(AFTERWARDS);
+    let source_report = processes.iter_mut().map(Child::figures).collect::<Result<Vec<PeersReport>, _>>()?;
+    std::thread::sleep(GRACE_PERIOD);
     hub.go()?;
-    let saw: SinkSaw = hub.figures()?;
+    let sink_report: SinkReport = hub.figures()?;
     let lost = packets.lost.load(Relaxed) - before.1;
     let came = packets.forwarded.load(Relaxed) - before.0 + lost;
-    show(floor, &did, &saw, lost as f64 / came.max(1) as f64);
+    show(floor, &source_report, &sink_report, lost as f64 / came.max(1) as f64);
     processes.iter_mut().try_for_each(Child::go)
 }
 
-fn show(floor: &Floor, did: &[PeersDid], saw: &SinkSaw, lost: f64) {
-    let published: u64 = did.iter().map(|did| did.published).sum();
-    let answered: u64 = did.iter().map(|did| did.calls.sent).sum();
-    let failed: u64 = did.iter().map(|did| did.failed).sum();
-    let seconds = did.iter().map(|did| did.calls.seconds).fold(floor.seconds, f64::max);
-    let worst = |of: fn(&PeersDid) -> u64| did.iter().map(of).max().unwrap_or(0) as f64 / 1e6;
+fn show(floor: &Floor, source_report: &[PeersReport], sink_report: &SinkReport, lost: f64) {
+    let published: u64 = source_report.iter().map(|source_report| source_report.published).sum();
+    let answered: u64 = source_report.iter().map(|source_report| source_report.calls.sent).sum();
+    let failed: u64 = source_report.iter().map(|source_report| source_report.failed).sum();
+    let seconds =
+        source_report.iter().map(|source_report| source_report.calls.seconds).fold(floor.seconds, f64::max);
+    let worst = |of: fn(&PeersReport) -> u64| source_report.iter().map(of).max().unwrap_or(0) as f64 / 1e6;
     println!(
         "{} peers, {:.1} % of packets lost, {PAYLOAD_BYTES} B, {seconds:.1} s",
         floor.peers,
         lost * 100.0
     );
-    println!("  published {published}, received {}: {:.0}/s", saw.received, saw.received as f64 / seconds);
+    println!(
+        "  published {published}, received {}: {:.0}/s",
+        sink_report.received,
+        sink_report.received as f64 / seconds
+    );
     println!("  calls answered {answered}, failed {failed}: {:.0}/s", answered as f64 / seconds);
     println!(
         "  call p50 {:.1} ms, p99 {:.1} ms, of the slowest process",
-        worst(|did| did.calls.latency.p50),
-        worst(|did| did.calls.latency.p99)
+        worst(|source_report| source_report.calls.latency.p50),
+        worst(|source_report| source_report.calls.latency.p99)
     );
-    println!("  the node: {:.2} s of CPU, {:.1} MiB", saw.cpu_seconds, saw.memory_bytes as f64 / 1048576.0);
+    println!(
+        "  the node: {:.2} s of CPU, {:.1} MiB",
+        sink_report.cpu_seconds,
+        sink_report.memory_bytes as f64 / 1048576.0
+    );
 }
 
-/// The node.
+/// Runs the hub node, which counts messages and echoes calls.
 pub(crate) async fn hub() -> Result<(), String> {
     let node = Node::builder().listen("127.0.0.1:0").start().await.map_err(text)?;
     let options = RegisterOptions { concurrency_max: 1_024, ..RegisterOptions::default() };
@@ -140,7 +149,7 @@ pub(crate) async fn hub() -> Result<(), String> {
     let _offer = node.register_in(node.realm(), PROCEDURE, options, echo).await.map_err(text)?;
     let options = SubscribeOptions { lag: LagPolicy::Wait, ..SubscribeOptions::default() };
     let mut messages = node.subscribe_in(node.realm(), TOPIC, options).await.map_err(text)?;
-    say(&node.listen_addrs()[0].to_string());
+    print_line(&node.listen_addrs()[0].to_string());
     let mut tally = Tally::default();
     let mut parent = Parent::new();
     let mut taken = Vec::new();
@@ -148,34 +157,34 @@ pub(crate) async fn hub() -> Result<(), String> {
         tokio::select! {
             biased;
             _ = messages.recv_many(&mut taken, 1_024) => {
-                // Those without payload are how peers find out who is there.
+                // Empty messages are discovery probes.
                 tally.add(taken.drain(..).filter(|message| !message.payload.is_empty()).count() as u64);
             }
             go = parent.go() => {
                 go?;
-                return report(&tally.saw());
+                return report(&tally.sink_report());
             }
         }
     }
 }
 
-/// Some of its peers.
+/// Runs one peer for each relay address.
 pub(crate) async fn peers(peers: Peers) -> Result<(), String> {
     let mut starting = JoinSet::new();
-    for line in &peers.to {
-        let builder = Node::builder().listen("127.0.0.1:0").on_this_runtime().seed(&line.to_string());
+    for relay in &peers.to {
+        let builder = Node::builder().listen("127.0.0.1:0").on_this_runtime().seed(&relay.to_string());
         starting.spawn(async move {
             let node = builder.start().await.map_err(text)?;
-            found(&node).await?;
+            discover_hub(&node).await?;
             Ok::<_, String>(node)
         });
     }
     let nodes = starting.join_all().await.into_iter().collect::<Result<Vec<Node>, _>>()?;
-    say("ready");
+    print_line("ready");
     let mut parent = Parent::new();
     parent.go().await?;
     let mut watch = Stopwatch::start();
-    let end = watch.began + Duration::from_secs_f64(peers.seconds);
+    let end = watch.started + Duration::from_secs_f64(peers.seconds);
     let mut publishing = JoinSet::new();
     let mut calling = JoinSet::new();
     for node in &nodes {
@@ -193,50 +202,50 @@ pub(crate) async fn peers(peers: Peers) -> Result<(), String> {
         failed += failures;
         times.into_iter().for_each(|took| watch.latency.saturating_record(took.as_nanos() as u64));
     }
-    report(&PeersDid { published, calls: watch.did(answered), failed })?;
+    report(&PeersReport { published, calls: watch.source_report(answered), failed })?;
     parent.go().await
 }
 
-/// Waits until the node is known as a subscriber and as a provider.
-async fn found(node: &Node) -> Result<(), String> {
-    let deadline = Instant::now() + PATIENCE;
+/// Waits until `node` can reach the hub's subscription and procedure.
+async fn discover_hub(node: &Node) -> Result<(), String> {
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         let published = node.publish(TOPIC, Bytes::new()).await.is_ok_and(|published| published.peers == 1);
         if published && node.call(PROCEDURE, Bytes::new()).await.is_ok() {
             return Ok(());
         }
         if Instant::now() >= deadline {
-            return Err(format!("a peer has not found the node in {PATIENCE:?}"));
+            return Err(format!("a peer did not discover the hub within {TIMEOUT:?}"));
         }
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
 }
 
-/// How many are due by now that were not before.
+/// Converts a rate into the number of operations that have become due since the last check.
 struct Pace {
-    began: Instant,
-    a_second: f64,
+    started: Instant,
+    per_second: f64,
     done: u64,
 }
 
 impl Pace {
-    fn new(a_second: f64) -> Self {
-        Self { began: Instant::now(), a_second, done: 0 }
+    fn new(per_second: f64) -> Self {
+        Self { started: Instant::now(), per_second, done: 0 }
     }
 
     fn due(&mut self) -> u64 {
-        let all = (self.began.elapsed().as_secs_f64() * self.a_second) as u64;
+        let all = (self.started.elapsed().as_secs_f64() * self.per_second) as u64;
         let due = all - self.done;
         self.done = all;
         due
     }
 }
 
-/// Publishes at a steady pace; says how many messages have left.
-async fn publish(node: Node, a_second: f64, end: Instant) -> Result<u64, String> {
+/// Publishes at a fixed rate until `end`. Returns the number of messages sent.
+async fn publish(node: Node, per_second: f64, end: Instant) -> Result<u64, String> {
     let publisher = node.publisher(TOPIC).map_err(text)?.wait(WAIT);
     let payload = Bytes::from(vec![7; PAYLOAD_BYTES]);
-    let mut pace = Pace::new(a_second);
+    let mut pace = Pace::new(per_second);
     let mut published = 0;
     let mut ticks = ticks();
     while Instant::now() < end {
@@ -248,10 +257,11 @@ async fn publish(node: Node, a_second: f64, end: Instant) -> Result<u64, String>
     Ok(published)
 }
 
-/// Calls at a steady pace, without waiting for earlier answers; says how long each took, and how many failed.
-async fn call(node: Node, a_second: f64, end: Instant) -> (Vec<Duration>, u64) {
+/// Calls at a fixed rate without waiting for earlier replies. Returns the latencies and the number of
+/// failures.
+async fn call(node: Node, per_second: f64, end: Instant) -> (Vec<Duration>, u64) {
     let payload = Bytes::from(vec![7; PAYLOAD_BYTES]);
-    let mut pace = Pace::new(a_second);
+    let mut pace = Pace::new(per_second);
     let mut calls = JoinSet::new();
     let mut ticks = ticks();
     while Instant::now() < end {
@@ -259,8 +269,8 @@ async fn call(node: Node, a_second: f64, end: Instant) -> (Vec<Duration>, u64) {
             let node = node.clone();
             let payload = payload.clone();
             calls.spawn(async move {
-                let began = Instant::now();
-                node.call(PROCEDURE, payload).await.map(|_| began.elapsed())
+                let started = Instant::now();
+                node.call(PROCEDURE, payload).await.map(|_| started.elapsed())
             });
         }
         ticks.tick().await;

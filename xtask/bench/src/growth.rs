@@ -1,4 +1,5 @@
-//! Measures what one more procedure, subscription, member, record or election costs when there are many.
+//! Measures the marginal cost of adding a procedure, subscription, member, record or election to many
+//! existing ones.
 //!
 //! ```text
 //!   growth ──┬─► local    procedures and subscriptions of a node
@@ -6,8 +7,8 @@
 //!            └─► group    sessions, elections, locks, logs
 //! ```
 //!
-//! The state machines run alone, without network or waiting. If the cost is linear, the last step takes a thousand
-//! times as long as the first; if it is logarithmic, about twice as long.
+//! The state machines run in isolation, without a network or timers. With linear cost the last step takes a
+//! thousand times as long as the first, and with logarithmic cost about twice as long.
 
 mod group;
 mod local;
@@ -17,18 +18,18 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 
-/// How many there are already.
+/// Numbers of existing items at which the cost is measured.
 const STEPS: [u32; 4] = [100, 1_000, 10_000, 100_000];
 
-/// Additions in a sample, and samples at each step. The median counts, so that other work on the machine does not
-/// matter.
+/// Additions per sample. Each step reports the median of [`SAMPLES`] samples, which filters out other load.
 const SAMPLE: u32 = 20;
 const SAMPLES: usize = 9;
 
-/// Lets the next one come, and another one that goes again. Returns how long that took, without preparations.
-type Newcomers = Box<dyn FnMut(u32) -> Duration>;
+/// Adds the item with the given number, and usually adds and removes a temporary one. Returns the time taken,
+/// excluding setup.
+type AddOne = Box<dyn FnMut(u32) -> Duration>;
 
-type Kind = (&'static str, fn() -> Newcomers);
+type Kind = (&'static str, fn() -> AddOne);
 
 const KINDS: [Kind; 14] = [
     ("procedure", local::procedures),
@@ -47,10 +48,9 @@ const KINDS: [Kind; 14] = [
     ("writer of one log", group::writers),
 ];
 
-/// What one more costs, by how many there are.
 #[derive(Args)]
 pub(crate) struct Options {
-    /// Highest number of each kind
+    /// Maximum number of existing items
     #[arg(long, value_name = "N", default_value_t = 100_000)]
     most: u32,
     /// Measure only kinds whose name contains this
@@ -58,17 +58,17 @@ pub(crate) struct Options {
     only: String,
 }
 
-/// Measures, and prints a line for each kind.
+/// Prints one row of costs for each kind of item.
 pub(crate) fn run(options: &Options) -> Result<(), String> {
-    // Nothing here waits, but some of it wants to know where it could.
+    // Nothing here awaits, but some components require a runtime context.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(|cause| format!("no event loop: {cause}"))?;
+    let runtime = runtime.map_err(|cause| format!("cannot start the runtime: {cause}"))?;
     let _inside = runtime.enter();
     let steps: Vec<u32> = STEPS.into_iter().filter(|step| *step <= options.most).collect();
     let there: String = steps.iter().map(|step| format!("{step:>10}")).collect();
-    println!("{:<28}{there}    last to first", "µs for one more");
-    for (name, newcomers) in KINDS.into_iter().filter(|(name, _)| name.contains(&options.only)) {
-        let costs = costs(&steps, newcomers());
+    println!("{:<28}{there}    last to first", "µs per addition");
+    for (name, setup) in KINDS.into_iter().filter(|(name, _)| name.contains(&options.only)) {
+        let costs = costs(&steps, setup());
         let ratio = costs.last().zip(costs.first()).map_or(0.0, |(last, first)| last / first);
         let costs: String = costs.iter().map(|cost| format!("{cost:>10.1}")).collect();
         println!("{name:<28}{costs}{ratio:>10.1} times");
@@ -76,13 +76,13 @@ pub(crate) fn run(options: &Options) -> Result<(), String> {
     Ok(())
 }
 
-/// What one more costs at each step, in microseconds.
-fn costs(steps: &[u32], mut one_more: Newcomers) -> Vec<f64> {
+/// Returns the cost of one addition at each step, in microseconds.
+fn costs(steps: &[u32], mut add_one: AddOne) -> Vec<f64> {
     let mut numbers = 0..u32::MAX;
     let cost = |step: &u32| {
         let missing = step.saturating_sub(numbers.start) as usize;
-        numbers.by_ref().take(missing).for_each(|number| _ = one_more(number));
-        let sample = |_| numbers.by_ref().take(SAMPLE as usize).map(&mut one_more).sum::<Duration>() / SAMPLE;
+        numbers.by_ref().take(missing).for_each(|number| _ = add_one(number));
+        let sample = |_| numbers.by_ref().take(SAMPLE as usize).map(&mut add_one).sum::<Duration>() / SAMPLE;
         let mut samples: Vec<Duration> = (0..SAMPLES).map(sample).collect();
         samples.sort_unstable();
         samples[SAMPLES / 2].as_secs_f64() * 1e6
@@ -91,9 +91,9 @@ fn costs(steps: &[u32], mut one_more: Newcomers) -> Vec<f64> {
 }
 
 fn timed(work: impl FnOnce()) -> Duration {
-    let begun = Instant::now();
+    let started = Instant::now();
     work();
-    begun.elapsed()
+    started.elapsed()
 }
 
 #[cfg(test)]
@@ -102,18 +102,22 @@ mod tests {
 
     use super::*;
 
-    /// What is counted is the same on every machine. A newcomer for whom all others are copied or listed shows here.
+    /// Allocation counts do not depend on the machine, and reveal additions that copy or list all existing
+    /// items.
     #[test]
-    fn one_more_allocates_as_much_as_those_before() {
+    fn allocations_per_addition_stay_constant() {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         let _inside = runtime.enter();
-        for (name, newcomers) in KINDS {
-            let mut one_more = newcomers();
+        for (name, setup) in KINDS {
+            let mut add_one = setup();
             let [_, early, _, late] = [0..50, 50..150, 150..1_500, 1_500..1_600].map(|numbers| {
                 let count = u64::from(numbers.end - numbers.start);
-                measure(|| numbers.for_each(|number| _ = one_more(number))).count_total / count
+                measure(|| numbers.for_each(|number| _ = add_one(number))).count_total / count
             });
-            assert!(late <= early + early / 4 + 2, "{name}: {early} at first, {late} beside 1,500 others");
+            assert!(
+                late <= early + early / 4 + 2,
+                "{name}: {early} allocations at first, {late} with 1,500 items"
+            );
         }
     }
 }

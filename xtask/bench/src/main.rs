@@ -1,19 +1,19 @@
-//! Measures Macula between processes, beside raw QUIC with the same settings in the same run.
+//! Benchmarks Macula between processes, with identically configured raw QUIC as the baseline.
 //!
 //! ```text
-//!   main ──► case     what is measured          run ──► child     one source and its sinks, each a process
-//!      ├───► report   medians, ratios, table     role ─► raw      quinn with the product's own settings
-//!      ├───► plot     how it scales                 └──► mesh     the product
-//!      ├───► floor    one node, many peers, lossy lines ──► relay
-//!      ├───► growth   what one more costs when there are many
-//!      ├───► coordination   writes beside etcd's, and what deaths cost
-//!      ├───► mqtt     the gateway's MQTT, beside other brokers
-//!      └───► state    how soon all see a change, and whether counts are exact
+//!   main ──► case     workloads                 run ──► child     a source process and its sinks
+//!      ├───► report   medians, ratios, table     role ─► raw      quinn with Macula's settings
+//!      ├───► plot     scaling curves                └──► mesh     Macula
+//!      ├───► floor    one node, many peers, packet loss ──► relay
+//!      ├───► growth   marginal cost at scale
+//!      ├───► coordination   writes compared with etcd; failover times
+//!      ├───► mqtt     the gateway compared with other brokers
+//!      └───► state    propagation latency and counter accuracy
 //! ```
 //!
-//! A *source* publishes or calls for a given time, a *sink* subscribes or serves; both are processes of this program, over
-//! loopback UDP, encrypted. Each case runs with Macula and with raw QUIC in turns, so that a busy machine slows both.
-//! Rates count what arrived at the sinks.
+//! A *source* publishes or calls for a fixed time, and a *sink* subscribes or serves. Both are child
+//! processes that communicate over encrypted loopback UDP. Runs alternate between Macula and raw QUIC, so
+//! that background load affects both equally. Rates count deliveries at the sinks.
 
 mod case;
 mod child;
@@ -35,8 +35,8 @@ use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 
-/// Measures Macula between processes, compared with raw QUIC with the same TLS provider, MTU, windows and congestion
-/// control.
+/// Measures Macula between processes, compared with raw QUIC with the same TLS provider, MTU, windows and
+/// congestion control.
 #[derive(Parser)]
 #[command(name = "cargo xtask bench", disable_help_subcommand = true, args_conflicts_with_subcommands = true)]
 struct Arguments {
@@ -48,19 +48,19 @@ struct Arguments {
 
 #[derive(clap::Args)]
 struct Options {
-    /// Run every case, including the curves, long enough for figures to be quoted (about ten minutes)
+    /// Run all cases, including the scaling curves, long enough for publishable results (about ten minutes)
     #[arg(long)]
     full: bool,
     /// Run only cases whose name contains this; may be given several times
     #[arg(long, value_name = "TEXT")]
     only: Vec<String>,
-    /// Number of runs of each case; the median counts [default: 3, with --full 5]
+    /// Number of runs per case, of which the median is reported [default: 3, with --full 5]
     #[arg(long, value_name = "N")]
     runs: Option<usize>,
     /// Duration of one run in seconds [default: 1, with --full 2]
     #[arg(long, value_name = "SECONDS")]
     seconds: Option<f64>,
-    /// Compare nodes that have a policy with nodes that have none, instead of Macula with raw QUIC
+    /// Measure the overhead of an access policy instead of comparing with raw QUIC
     #[arg(long)]
     policy: bool,
     /// Directory for the table and the plots
@@ -70,35 +70,35 @@ struct Options {
 
 #[derive(Subcommand)]
 enum Role {
-    /// Publish to and call one node from many peers, over connections that lose packets
+    /// Publish to and call one node from many peers, with packet loss
     Floor(floor::Floor),
-    /// Measure what one more procedure, subscription, member, record, election or log costs, by how many there are
+    /// Measure the marginal cost of a procedure, subscription, member, record, election or log at scale
     Growth(growth::Options),
-    /// Measure writes to a group of three processes, compared with etcd, and interruptions by deaths
+    /// Measure write throughput of a three-node group compared with etcd, and failover times
     Coordination(coordination::Options),
-    /// One process of that
+    /// Node process of `coordination`
     #[command(hide = true)]
     CoordinationMember(coordination::Member),
-    /// Measure shared state: how soon all see a change, changes to a large set, and counts of nodes that are killed
+    /// Measure shared state: propagation latency, updates to a large set, and counters under crashes
     State(state::Options),
-    /// One process of that
+    /// Node process of `state`
     #[command(hide = true)]
-    StateCounter(state::Counting),
-    /// Measure the gateway's MQTT: rates, latency and idle clients, compared with mosquitto
+    StateCounter(state::CounterArgs),
+    /// Measure MQTT throughput, latency and idle memory, compared with other brokers
     Mqtt(mqtt::Options),
-    /// One node of that
+    /// Node process of `mqtt`
     #[command(hide = true)]
-    MqttNode(mqtt::Serving),
-    /// The node of the floor
+    MqttNode(mqtt::GatewayArgs),
+    /// Hub process of `floor`
     #[command(hide = true)]
     FloorHub,
-    /// Some of its peers
+    /// Peer process of `floor`
     #[command(hide = true)]
     FloorPeers(floor::Peers),
-    /// One process of a measurement
+    /// Receiving process of a case
     #[command(hide = true)]
     Sink(role::Sink),
-    /// The other one
+    /// Sending process of a case
     #[command(hide = true)]
     Source(role::Source),
 }
@@ -139,7 +139,7 @@ fn bench(options: &Options) -> Result<(), String> {
     let wanted = |name: &str| options.only.is_empty() || options.only.iter().any(|part| name.contains(part));
     let cases: Vec<_> = all.into_iter().filter(|case| wanted(&case.name())).collect();
     if cases.is_empty() {
-        return Err("no case has such a name; `cargo xtask bench --full` lists them as it goes".into());
+        return Err("no case matches `--only`; `cargo xtask bench --full` prints all case names".into());
     }
     let mut lines = Vec::new();
     for case in cases {

@@ -1,14 +1,14 @@
-//! The MQTT gateway beside other brokers: the same load on each in turns, by the same clients.
+//! Compares the MQTT gateway with other brokers, using the same clients and load.
 //!
 //! ```text
-//!   mqtt ──► broker   Macula, mosquitto, RabbitMQ: processes on this machine
+//!   mqtt ──► broker   Macula, mosquitto and RabbitMQ as local processes
 //!     ├────► flow     one publisher, many subscribers ──┐
-//!     ├────► retained last values                       ├──► client
-//!     ├────► idle     clients that do nothing         ──┘
+//!     ├────► retained retained messages                 ├──► client
+//!     ├────► idle     idle connections                ──┘
 //!     └────► table    medians, ratios
 //! ```
 //!
-//! All clients are in this process, on one thread. They count what arrives, and how much of a processor they take.
+//! All clients run on one thread of this process. They count deliveries and report their own CPU usage.
 
 mod broker;
 mod client;
@@ -22,7 +22,7 @@ use std::time::Duration;
 
 use clap::Args;
 
-pub(crate) use broker::{Serving, serve};
+pub(crate) use broker::{GatewayArgs, serve};
 
 use self::broker::{Broker, Program, raise_open_files};
 use self::flow::{Flow, WINDOW};
@@ -30,30 +30,28 @@ use self::idle::Idle;
 use self::retained::Retained;
 use self::table::{Figure, Row, Sample};
 
-/// The MQTT gateway, and other brokers.
 #[derive(Args)]
 pub(crate) struct Options {
     /// Run only cases whose name contains this; may be given several times
     #[arg(long, value_name = "TEXT")]
     only: Vec<String>,
-    /// Number of runs of each case; the median counts
+    /// Number of runs per case, of which the median is reported
     #[arg(long, value_name = "N", default_value_t = 3)]
     runs: usize,
     /// Duration of one run in seconds
     #[arg(long, default_value_t = 1.0)]
     seconds: f64,
-    /// Number of clients that are connected and do nothing
+    /// Number of idle clients
     #[arg(long, value_name = "N", default_value_t = 10_000)]
     idle: usize,
-    /// Number of nodes: what is published at the first one is subscribed to at the last. mosquitto has one
+    /// Cluster size; publishers use the first node and subscribers the last. mosquitto only runs with 1
     #[arg(long, value_name = "N", default_value_t = 1)]
     nodes: usize,
-    /// Leave out RabbitMQ, which takes half a minute to start
+    /// Skip RabbitMQ, which takes half a minute to start
     #[arg(long)]
     no_rabbitmq: bool,
 }
 
-/// What is measured.
 enum Case {
     Flow(Flow),
     Retained(Retained),
@@ -63,14 +61,14 @@ enum Case {
 impl Case {
     fn all(options: &Options) -> Vec<Self> {
         let span = Duration::from_secs_f64(options.seconds.clamp(0.1, 60.0));
-        let flow = |qos, subscribers, window| Flow { qos, subscribers, window, keeps_session: false, span };
+        let flow = |qos, subscribers, window| Flow { qos, subscribers, window, persistent: false, span };
         let mut all = Vec::new();
         for window in [WINDOW, 1] {
             for subscribers in [1, 100] {
                 all.extend([0, 1].map(|qos| Self::Flow(flow(qos, subscribers, window))));
             }
         }
-        all.push(Self::Flow(Flow { keeps_session: true, ..flow(1, 1, WINDOW) }));
+        all.push(Self::Flow(Flow { persistent: true, ..flow(1, 1, WINDOW) }));
         all.push(Self::Retained(Retained { topics: 500 }));
         all.push(Self::Idle(Idle { clients: options.idle }));
         all
@@ -94,7 +92,7 @@ impl Case {
     }
 }
 
-/// Measures all cases, and prints them.
+/// Runs the selected cases and prints the results.
 pub(crate) async fn run(options: &Options) -> Result<(), String> {
     raise_open_files();
     let brokers = start(options).await?;
@@ -106,7 +104,7 @@ pub(crate) async fn run(options: &Options) -> Result<(), String> {
     for case in Case::all(options).into_iter().filter(wanted) {
         eprintln!("{} …", case.name());
         let samples = match case {
-            // Memory is compared with that of processes that have just begun.
+            // Use fresh brokers, so that earlier cases do not affect the memory baseline.
             Case::Idle(_) => compare(&case, &start(options).await?, 1).await?,
             _ => compare(&case, &brokers, options.runs.max(1)).await?,
         };
@@ -132,7 +130,7 @@ async fn start(options: &Options) -> Result<Vec<Broker>, String> {
     Ok(brokers)
 }
 
-/// Runs a case with each broker in turns, so that a busy machine slows all of them.
+/// Alternates the runs between brokers, so that background load affects all of them equally.
 async fn compare(case: &Case, brokers: &[Broker], runs: usize) -> Result<Vec<Sample>, String> {
     let mut samples = Vec::new();
     for _ in 0..runs {

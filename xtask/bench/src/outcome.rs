@@ -1,38 +1,38 @@
-//! What the processes of one run say, and what follows from it.
+//! The reports of the source and sink processes, and the result derived from them.
 
 use serde::{Deserialize, Serialize};
 
 use crate::case::{Case, Load};
 
-/// What a sink saw.
+/// Measurements of a sink process.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct SinkSaw {
+pub(crate) struct SinkReport {
     /// Messages delivered, or calls served.
     pub(crate) received: u64,
-    /// From the first to the last of them, in seconds.
+    /// Time from the first to the last delivery.
     pub(crate) seconds: f64,
-    /// User and system time of the process since the first one, in seconds.
+    /// User and system CPU time since the first delivery.
     pub(crate) cpu_seconds: f64,
-    /// Most memory that was resident, in bytes.
+    /// Peak resident memory.
     pub(crate) memory_bytes: u64,
 }
 
-/// What the source did.
+/// Measurements of the source process.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct SourceDid {
+pub(crate) struct SourceReport {
     /// Messages published, or calls answered.
     pub(crate) sent: u64,
-    /// For how long, in seconds.
+    /// Duration of the measurement.
     pub(crate) seconds: f64,
-    /// See [`SinkSaw`].
+    /// User and system CPU time during the measurement.
     pub(crate) cpu_seconds: f64,
-    /// See [`SinkSaw`].
+    /// Peak resident memory.
     pub(crate) memory_bytes: u64,
-    /// How long calls took.
+    /// Call latency.
     pub(crate) latency: Latency,
 }
 
-/// Quantiles, in nanoseconds; zero where nothing was timed.
+/// Latency quantiles in nanoseconds, or zero if there are no samples.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Latency {
     pub(crate) p50: u64,
@@ -41,29 +41,29 @@ pub(crate) struct Latency {
     pub(crate) p999: u64,
 }
 
-/// One run.
+/// The result of one run.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Outcome {
-    /// Deliveries at all sinks together, or calls answered, a second.
+    /// Total deliveries or completed calls per second.
     pub(crate) rate: f64,
-    /// What was sent and did not arrive.
+    /// Number of expected deliveries that did not arrive.
     pub(crate) lost: u64,
-    /// User and system time of all processes for one delivery or call, in nanoseconds. For an idle node: for one second.
+    /// CPU time of all processes per delivery or call, or per second for an idle node.
     pub(crate) cpu_nanos: f64,
     pub(crate) latency: Latency,
-    /// Most memory of the source.
+    /// Peak memory of the source.
     pub(crate) source_bytes: u64,
-    /// Most memory of a sink.
+    /// Highest peak memory among the sinks.
     pub(crate) sink_bytes: u64,
 }
 
 impl Outcome {
-    pub(crate) fn of(case: &Case, source: &SourceDid, sinks: &[SinkSaw]) -> Self {
+    pub(crate) fn of(case: &Case, source: &SourceReport, sinks: &[SinkReport]) -> Self {
         let received: u64 = sinks.iter().map(|sink| sink.received).sum();
         let cpu = source.cpu_seconds + sinks.iter().map(|sink| sink.cpu_seconds).sum::<f64>();
         let (rate, done) = match case.load {
             Load::Publish { .. } => {
-                // Each sink's own time: the slowest does not hide behind the others.
+                // Divide by each sink's own duration, so that a slow sink lowers the total.
                 (sinks.iter().map(|sink| sink.received as f64 / sink.seconds.max(1e-9)).sum(), received)
             }
             Load::Call { .. } => (source.sent as f64 / source.seconds.max(1e-9), source.sent),
@@ -71,7 +71,7 @@ impl Outcome {
         };
         let expected = match case.load {
             Load::Publish { subscribers, .. } => source.sent * subscribers as u64,
-            // A call that fails ends the run.
+            // A failed call aborts the run, so none are lost.
             Load::Call { .. } | Load::Idle => received,
         };
         Self {
@@ -91,12 +91,12 @@ mod tests {
     use crate::case::Threads;
 
     #[test]
-    fn rates_count_what_arrived_and_the_rest_is_lost() {
-        let load = Load::Publish { subscribers: 2, topics: 1, idle_subscriptions: 0, together: 64 };
+    fn rate_counts_deliveries_and_reports_losses() {
+        let load = Load::Publish { subscribers: 2, topics: 1, idle_subscriptions: 0, batch: 64 };
         let case = Case { load, payload: 16, curve: None, threads: Threads::Shared };
-        let source = SourceDid { sent: 100, cpu_seconds: 0.5, ..SourceDid::default() };
+        let source = SourceReport { sent: 100, cpu_seconds: 0.5, ..SourceReport::default() };
         let sink =
-            |received, seconds| SinkSaw { received, seconds, cpu_seconds: 0.25, memory_bytes: received };
+            |received, seconds| SinkReport { received, seconds, cpu_seconds: 0.25, memory_bytes: received };
         let outcome = Outcome::of(&case, &source, &[sink(100, 1.0), sink(60, 2.0)]);
         assert_eq!((outcome.rate, outcome.lost, outcome.sink_bytes), (130.0, 40, 100));
         assert!((outcome.cpu_nanos - 1e9 / 160.0).abs() < 1.0);

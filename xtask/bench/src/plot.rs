@@ -1,4 +1,4 @@
-//! How rates scale, as SVG.
+//! SVG plots of the scaling curves.
 
 use std::path::Path;
 
@@ -10,7 +10,7 @@ use crate::role::text;
 
 const SIZE: (u32, u32) = (900, 500);
 
-/// Draws each curve that has points, as `NAME.svg` in `into`.
+/// Writes `NAME.svg` into the directory `into` for each curve with at least two points.
 pub(crate) fn curves(lines: &[Line], into: &Path) -> Result<(), String> {
     for curve in Curve::ALL {
         let points: Vec<&Line> = lines.iter().filter(|line| line.case.curve == Some(curve)).collect();

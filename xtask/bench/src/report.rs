@@ -1,4 +1,4 @@
-//! Medians and ratios, as a table.
+//! The result table with medians and ratios.
 
 use std::fmt;
 
@@ -6,13 +6,13 @@ use crate::case::{Case, Load};
 use crate::outcome::Outcome;
 use crate::run::{Pair, Plan};
 
-/// One case, summed up.
+/// The aggregated results of one case.
 #[derive(Clone, Debug)]
 pub(crate) struct Line {
     pub(crate) case: Case,
     pub(crate) ours: Summary,
     pub(crate) raw: Option<Summary>,
-    /// Ours divided by raw QUIC, of the runs that followed each other: the median.
+    /// Medians of the ratios between each Macula run and the baseline run that followed it.
     ratios: Option<Ratios>,
 }
 
@@ -21,11 +21,11 @@ pub(crate) struct Line {
 pub(crate) struct Summary {
     pub(crate) rate: f64,
     cpu_nanos: f64,
-    /// In microseconds: p50, p90, p99, p99.9.
+    /// p50, p90, p99 and p99.9 in microseconds.
     latency: [f64; 4],
     source_mib: f64,
     sink_mib: f64,
-    /// In all runs together.
+    /// Total over all runs.
     lost: u64,
 }
 
@@ -77,7 +77,7 @@ impl Summary {
     }
 }
 
-/// The middle one, or the mean of the middle two; 0 of none.
+/// Returns the median, or 0 for no values.
 fn median(values: impl Iterator<Item = f64>) -> f64 {
     let mut values: Vec<f64> = values.collect();
     values.sort_by(f64::total_cmp);
@@ -111,7 +111,7 @@ const COLUMNS: [&str; 11] = [
     "MiB source/sink",
 ];
 
-/// The column that an idle node fills, too.
+/// Index of the CPU column, which the idle case also fills.
 const CPU: usize = 7;
 
 impl Line {
@@ -147,7 +147,7 @@ impl Line {
     }
 }
 
-/// A table in Markdown.
+/// Formats the results as a Markdown table.
 pub(crate) fn table(lines: &[Line], plan: &Plan) -> String {
     let title = |title: &str| if plan.policy { title.replace("raw", "plain") } else { title.to_owned() };
     let mut rows = vec![COLUMNS.map(title)];
@@ -162,15 +162,15 @@ pub(crate) fn table(lines: &[Line], plan: &Plan) -> String {
     let rule: Vec<String> = widths.iter().map(|width| "-".repeat(width + 2)).collect();
     let head = row(&rows[0]);
     let body = rows[1..].iter().map(row).collect::<String>();
-    let runs = format!("Medians of {} runs of {} s each, in turns.", plan.runs, plan.seconds);
+    let runs = format!("Medians of {} alternating runs of {} s each.", plan.runs, plan.seconds);
     let ratios = match plan.policy {
         true => "with a policy divided by without",
         false => "Macula divided by raw QUIC with the same settings",
     };
     format!(
         "{head}|{}|\n{body}\n{runs} Ratios: {ratios}.\n\
-         Rates are deliveries at the subscribers (k/s: thousands a second), CPU is user and system time of all processes\n\
-         for one delivery or call, MiB the largest resident set.\n",
+         Rates are deliveries at the subscribers (k/s: thousands per second). CPU is the user and system time of all\n\
+         processes per delivery or call. MiB is the peak resident memory.\n",
         rule.join("|")
     )
 }
@@ -181,14 +181,14 @@ mod tests {
     use crate::case::Threads;
 
     #[test]
-    fn medians_are_of_the_middle() {
+    fn median_of_odd_even_and_empty_input() {
         assert_eq!(median([3.0, 1.0, 2.0].into_iter()), 2.0);
         assert_eq!(median([4.0, 1.0, 2.0, 3.0].into_iter()), 2.5);
         assert_eq!(median(std::iter::empty()), 0.0);
     }
 
     #[test]
-    fn ratios_are_of_neighbouring_runs() {
+    fn ratios_compare_adjacent_runs() {
         let case = Case {
             load: Load::Call { in_flight: 1, by_name: false },
             payload: 16,
@@ -196,7 +196,7 @@ mod tests {
             threads: Threads::Shared,
         };
         let run = |rate| Outcome { rate, ..Outcome::default() };
-        // The machine became half as fast in the middle.
+        // The machine slows to half speed after the first pair.
         let pairs = [(100.0, 200.0), (50.0, 100.0), (50.0, 100.0)];
         let pairs = pairs.map(|(ours, raw)| Pair { ours: run(ours), raw: Some(run(raw)) });
         let line = Line::of(case, &pairs);

@@ -1,4 +1,4 @@
-//! The processes of a measurement: sources and sinks.
+//! The source and sink processes of a benchmark case.
 
 mod mesh;
 mod raw;
@@ -13,20 +13,20 @@ use serde::Serialize;
 use tokio::io::{AsyncBufReadExt as _, BufReader, Lines, Stdin, stdin};
 
 use crate::case::{Case, Load, Threads};
-use crate::outcome::{Latency, SinkSaw, SourceDid};
+use crate::outcome::{Latency, SinkReport, SourceReport};
 use crate::usage;
 
-/// How long a sink waits for another delivery before it reports its figures.
+/// Time without deliveries after which a sink reports its results.
 const QUIET: Duration = Duration::from_millis(300);
 
-/// Longest latency that the histogram holds.
+/// Upper bound of the latency histogram.
 const LATENCY_MAX: Duration = Duration::from_secs(60);
 
-/// What carries the load.
+/// The implementation under test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Stack {
     Macula,
-    /// The same with a policy.
+    /// Macula with an access policy
     Policy,
     Raw,
 }
@@ -40,7 +40,7 @@ impl Stack {
         }
     }
 
-    /// Those of the program.
+    /// Returns the threading model that this stack uses for `case`.
     const fn threads(self, case: &Case) -> Threads {
         match self {
             Self::Macula | Self::Policy => case.threads,
@@ -73,7 +73,7 @@ fn case(text: &str) -> Result<Case, String> {
     serde_json::from_str(text).map_err(|error| error.to_string())
 }
 
-/// Runs one sink.
+/// Runs a sink process.
 pub(crate) fn sink(sink: &Sink) -> Result<(), String> {
     run_on(sink.stack.threads(&sink.case), async {
         match (sink.stack, sink.case.load) {
@@ -84,7 +84,7 @@ pub(crate) fn sink(sink: &Sink) -> Result<(), String> {
     })
 }
 
-/// Runs one source.
+/// Runs a source process.
 pub(crate) fn source(source: &Source) -> Result<(), String> {
     run_on(source.stack.threads(&source.case), async {
         let span = Duration::from_secs_f64(source.seconds);
@@ -110,14 +110,14 @@ fn run_on(threads: Threads, role: impl Future<Output = Result<(), String>>) -> R
         Threads::Default => tokio::runtime::Builder::new_multi_thread(),
     };
     let runtime = builder.enable_all().build();
-    let runtime = runtime.map_err(|cause| format!("no event loop: {cause}"))?;
+    let runtime = runtime.map_err(|cause| format!("cannot start the runtime: {cause}"))?;
     let outcome = runtime.block_on(role);
-    // Standard input is read by a thread that would be waited for.
+    // A normal shutdown would block on the thread that reads standard input.
     runtime.shutdown_background();
     outcome
 }
 
-/// The way to the process that started this one.
+/// The control channel from the parent process.
 pub(crate) struct Parent(Lines<BufReader<Stdin>>);
 
 impl Parent {
@@ -125,35 +125,35 @@ impl Parent {
         Self(BufReader::new(stdin()).lines())
     }
 
-    /// Waits to be told to go on.
+    /// Waits for the parent's signal to proceed.
     pub(crate) async fn go(&mut self) -> Result<(), String> {
         match self.0.next_line().await {
             Ok(Some(_)) => Ok(()),
-            Ok(None) | Err(_) => Err("nobody listens any more".into()),
+            Ok(None) | Err(_) => Err("the parent process has exited".into()),
         }
     }
 }
 
-pub(crate) fn say(line: &str) {
+pub(crate) fn print_line(line: &str) {
     println!("{line}");
 }
 
 pub(crate) fn report(figures: &impl Serialize) -> Result<(), String> {
-    say(&serde_json::to_string(figures).map_err(|error| error.to_string())?);
+    print_line(&serde_json::to_string(figures).map_err(|error| error.to_string())?);
     Ok(())
 }
 
-/// Counts what arrives at a sink.
+/// Delivery counter of a sink.
 #[derive(Default)]
 pub(crate) struct Tally {
     received: u64,
-    /// Of the first arrival: when, and what the process had used by then.
+    /// Wall-clock time and process CPU time at the first delivery.
     first: Option<(Instant, Duration)>,
     last: Option<Instant>,
 }
 
 impl Tally {
-    /// Counts `count` arrivals.
+    /// Records `count` deliveries.
     pub(crate) fn add(&mut self, count: u64) {
         if count == 0 {
             return;
@@ -168,11 +168,11 @@ impl Tally {
         self.last.is_none_or(|last| last.elapsed() >= QUIET)
     }
 
-    pub(crate) fn saw(&self) -> SinkSaw {
+    pub(crate) fn sink_report(&self) -> SinkReport {
         let (Some((first, cpu)), Some(last)) = (self.first, self.last) else {
-            return SinkSaw { memory_bytes: usage::memory_bytes(), ..SinkSaw::default() };
+            return SinkReport { memory_bytes: usage::memory_bytes(), ..SinkReport::default() };
         };
-        SinkSaw {
+        SinkReport {
             received: self.received,
             seconds: last.duration_since(first).as_secs_f64(),
             cpu_seconds: usage::cpu().saturating_sub(cpu).as_secs_f64(),
@@ -181,9 +181,9 @@ impl Tally {
     }
 }
 
-/// Times what a source does.
+/// Measures the elapsed time, CPU time and call latency of a source.
 pub(crate) struct Stopwatch {
-    pub(crate) began: Instant,
+    pub(crate) started: Instant,
     cpu: Duration,
     pub(crate) latency: Histogram<u64>,
 }
@@ -191,18 +191,22 @@ pub(crate) struct Stopwatch {
 impl Stopwatch {
     pub(crate) fn start() -> Self {
         let latency = Histogram::new_with_bounds(1, LATENCY_MAX.as_nanos() as u64, 3);
-        Self { began: Instant::now(), cpu: usage::cpu(), latency: latency.expect("the bounds are constant") }
+        Self {
+            started: Instant::now(),
+            cpu: usage::cpu(),
+            latency: latency.expect("the bounds are constant"),
+        }
     }
 
     pub(crate) fn took(&mut self, since: Instant) {
         self.latency.saturating_record(since.elapsed().as_nanos() as u64);
     }
 
-    pub(crate) fn did(&self, sent: u64) -> SourceDid {
+    pub(crate) fn source_report(&self, sent: u64) -> SourceReport {
         let at = |quantile| self.latency.value_at_quantile(quantile);
-        SourceDid {
+        SourceReport {
             sent,
-            seconds: self.began.elapsed().as_secs_f64(),
+            seconds: self.started.elapsed().as_secs_f64(),
             cpu_seconds: usage::cpu().saturating_sub(self.cpu).as_secs_f64(),
             memory_bytes: usage::memory_bytes(),
             latency: Latency { p50: at(0.5), p90: at(0.9), p99: at(0.99), p999: at(0.999) },

@@ -1,22 +1,22 @@
-//! Runs of one case: a source, its sinks, Macula and raw QUIC in turns.
+//! Runs one case, alternating between Macula and the baseline.
 
 use crate::case::{Case, Load};
 use crate::child::Child;
-use crate::outcome::{Outcome, SinkSaw, SourceDid};
+use crate::outcome::{Outcome, SinkReport, SourceReport};
 use crate::role::Stack;
 
-/// How often, and for how long.
+/// Number and duration of the runs.
 pub(crate) struct Plan {
     pub(crate) runs: usize,
     pub(crate) seconds: f64,
-    /// What a policy costs, and not what Macula does.
+    /// Whether to compare Macula with and without a policy, instead of with raw QUIC.
     pub(crate) policy: bool,
 }
 
-/// One run of each.
+/// A Macula run and the baseline run that followed it.
 pub(crate) struct Pair {
     pub(crate) ours: Outcome,
-    /// `None` where there is nothing to compare with.
+    /// `None` for cases without a baseline.
     pub(crate) raw: Option<Outcome>,
 }
 
@@ -52,11 +52,11 @@ fn run(case: &Case, stack: Stack, seconds: f64) -> Result<Outcome, String> {
     let mut source = Child::start(&arguments("source", &more))?;
     source.line()?;
     source.go()?;
-    let did: SourceDid = source.figures()?;
-    let saw = sinks.iter_mut().map(|sink| {
+    let source_report: SourceReport = source.figures()?;
+    let sink_report = sinks.iter_mut().map(|sink| {
         sink.go()?;
         sink.figures()
     });
-    let saw: Vec<SinkSaw> = saw.collect::<Result<_, String>>()?;
-    Ok(Outcome::of(case, &did, &saw))
+    let sink_report: Vec<SinkReport> = sink_report.collect::<Result<_, String>>()?;
+    Ok(Outcome::of(case, &source_report, &sink_report))
 }

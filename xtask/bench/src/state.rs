@@ -1,11 +1,11 @@
-//! Shared state: how soon all see a change, what a change to a large set costs, and whether counts survive their nodes.
+//! Benchmarks of shared state: propagation latency, large sets, persistence and crash recovery.
 //!
 //! ```text
-//!   state ──┬─► seen     fifty nodes that have one object open
-//!           ├─► delta    one element of a hundred thousand
-//!           ├─► disk     changes that wait for it, and restarts with a hundred thousand values
-//!           ├─► retained subscribers that get a hundred thousand retained values
-//!           └─► count ──► counter   ten processes that are killed now and then, a million increments
+//!   state ──┬─► seen     propagation of a change to fifty nodes
+//!           ├─► delta    one update to a set of 100,000 elements
+//!           ├─► disk     durable writes, and restarts with 100,000 values
+//!           ├─► retained delivery of 100,000 retained values to new subscribers
+//!           └─► count ──► counter   a million increments on ten processes that crash
 //! ```
 
 mod count;
@@ -17,30 +17,29 @@ mod seen;
 
 use clap::{Args, ValueEnum};
 
-pub(crate) use counter::{Counting, run as counter};
+pub(crate) use counter::{CounterArgs, run as counter};
 
-/// Shared state.
 #[derive(Args)]
 pub(crate) struct Options {
-    /// Measure only this; may be given several times
+    /// Run only this part; may be given several times
     #[arg(long, value_enum)]
     only: Vec<Part>,
-    /// Number of nodes that have one object open
+    /// Number of nodes that observe the object
     #[arg(long, default_value_t = 50)]
     nodes: usize,
-    /// Number of changes that all of them have to see
+    /// Number of changes to propagate
     #[arg(long, default_value_t = 200)]
     changes: u64,
     /// Number of elements of the large set
     #[arg(long, default_value_t = 100_000)]
     elements: u32,
-    /// Number of values with which a node is restarted, and that subscribers get
+    /// Number of stored values for the restart and subscriber measurements
     #[arg(long, default_value_t = 100_000)]
     values: usize,
-    /// Number of increments, by ten processes together
+    /// Total number of increments across ten processes
     #[arg(long, default_value_t = 1_000_000)]
     increments: u64,
-    /// Number of processes that are killed meanwhile
+    /// Number of times a counting process is killed
     #[arg(long, default_value_t = 20)]
     kills: usize,
 }
@@ -54,7 +53,7 @@ enum Part {
     Count,
 }
 
-/// Measures everything, and prints it.
+/// Runs the selected parts and prints the results.
 pub(crate) fn run(options: &Options) -> Result<(), String> {
     let is_wanted = |part: Part| options.only.is_empty() || options.only.contains(&part);
     if is_wanted(Part::Delta) {
@@ -75,7 +74,7 @@ pub(crate) fn run(options: &Options) -> Result<(), String> {
     Ok(())
 }
 
-/// The value that so many percent of all are below, once they are sorted.
+/// Returns the nearest-rank percentile of a sorted slice.
 fn quantile<T: Copy + Default>(sorted: &[T], percent: usize) -> T {
     let at = (sorted.len() * percent).div_ceil(100).saturating_sub(1);
     sorted.get(at).copied().unwrap_or_default()

@@ -1,17 +1,19 @@
-//! What this process has used, and others.
+//! CPU time and memory of processes.
 
 use std::time::Duration;
 
+use macula_testkit::process::status_kib;
 use rustix::time::{ClockId, clock_gettime};
 
-/// User and system time of all threads.
+/// Returns the user and system CPU time of this process.
 pub(crate) fn cpu() -> Duration {
     let time = clock_gettime(ClockId::ProcessCPUTime);
     Duration::new(u64::try_from(time.tv_sec).unwrap_or(0), u32::try_from(time.tv_nsec).unwrap_or(0))
 }
 
-/// The same of another process, to a hundredth of a second. See proc_pid_stat(5): the 14th and the 15th field, the second one of which
-/// may have blanks and ends with `)`.
+/// Returns the CPU time of another process at clock tick resolution.
+///
+/// Reads fields 14 and 15 of proc_pid_stat(5). Field 2 may contain spaces and ends with `)`.
 pub(crate) fn cpu_of(process: u32) -> Option<Duration> {
     let stat = std::fs::read_to_string(format!("/proc/{process}/stat")).ok()?;
     let (_, fields) = stat.rsplit_once(')')?;
@@ -20,14 +22,7 @@ pub(crate) fn cpu_of(process: u32) -> Option<Duration> {
     Some(Duration::from_secs_f64(ticks as f64 / rustix::param::clock_ticks_per_second() as f64))
 }
 
-/// Most memory that was resident, in bytes; 0 where the system does not say.
+/// Returns the peak resident memory of this process, or 0 if it is unavailable.
 pub(crate) fn memory_bytes() -> u64 {
-    status_kib("self", "VmHWM:").unwrap_or(0) * 1024
-}
-
-/// A size that the system tells of a process in `/proc/…/status`, in KiB.
-pub(crate) fn status_kib(process: &str, field: &str) -> Option<u64> {
-    let status = std::fs::read_to_string(format!("/proc/{process}/status")).ok()?;
-    let size = status.lines().find_map(|line| line.strip_prefix(field))?;
-    size.trim().strip_suffix(" kB")?.parse().ok()
+    status_kib(std::process::id(), "VmHWM:").unwrap_or(0) * 1024
 }

@@ -1,4 +1,4 @@
-//! Targets for what reaches a node by MQTT, HTTP and WebSocket, and for what gateways tell each other.
+//! Fuzz targets for MQTT, HTTP and WebSocket input, and for messages between gateways.
 
 use bytes::Bytes;
 use http::{HeaderValue, Request};
@@ -64,14 +64,14 @@ pub(crate) const TARGETS: &[Target] = &[
 const SESSION: &str = r#"{"user":"a","id":"b","expires_after_secs":1,"subscriptions":[{"pattern":"c.#","quality":1}],
 "will":{"topic":"d","payload":"/w==","headers":[["k","/w=="]],"quality":2,"retain":true,"delay_secs":0}}"#;
 
-/// A CONNECT of each version, with a packet of each kind behind it.
+/// Returns a CONNECT of each protocol version, followed by each kind of packet.
 fn connections() -> Inputs {
     let packet = |first: u8, body: &[u8]| [&[first, body.len() as u8][..], body].concat();
     let earlier =
         [packet(0x32, b"\0\x03a/b\0\x01hi"), packet(0x82, b"\0\x01\0\x03a/+\x01"), packet(0xc0, b"")];
     let latest = [
         packet(0x34, b"\0\x03a/b\0\x01\x12\x01\x01\x02\0\0\0\x09\x23\0\x01\x08\0\x01r\x09\0\x01chi"),
-        // User properties may have the names that the gateway gives to other properties.
+        // User property names may collide with the header names that the gateway uses for MQTT properties.
         packet(0x30, b"\0\x01a\x19\x26\0\x13mqtt-response-topic\0\x01r"),
         packet(0x30, b"\0\x01a\x1b\x26\0\x15mqtt-correlation-data\0\x01c"),
         packet(0x30, b"\0\x07$call/a\x04\x03\0\x01t"),
@@ -100,17 +100,17 @@ fn snapshots() -> Inputs {
     vec![parts(&[head.as_bytes(), &[1; 8], &[1; 14], &message])]
 }
 
-/// The body of a request. As a payload it comes back byte for byte, from a document too.
+/// Parses a request body, and checks that any payload round-trips through its JSON representation.
 fn document(input: &[u8]) -> bool {
     for payload in [Payload::show(input, JSON), Payload::from_input(input)] {
-        let written = serde_json::to_vec(&payload).expect("it has text keys alone");
-        let read: Payload = received(Request::new(()), &written).json().expect("a node reads what it writes");
+        let written = serde_json::to_vec(&payload).expect("all keys are strings");
+        let read: Payload = received(Request::new(()), &written).json().expect("a serialized payload parses");
         assert_eq!(read.to_bytes().ok().map(|(bytes, _)| bytes).as_deref(), Some(input));
     }
     received(Request::new(()), input).json::<ChangeState>().is_ok()
 }
 
-/// The target of a request, its host and its origin, a line each.
+/// Validates a request target, host and origin, given on separate lines.
 fn head(text: &str) -> bool {
     let [target, host, origin] = text.split('\n').collect::<Vec<_>>()[..] else { return false };
     let (Ok(host), Ok(origin)) = (HeaderValue::from_str(host), HeaderValue::from_str(origin)) else {

@@ -39,7 +39,7 @@ fn der(pem: &[u8]) -> Option<Vec<u8>> {
     BASE64.decode(lines.collect::<String>().as_bytes()).ok()
 }
 
-/// A file, PEM or DER, in the place of each that a node reads. Certificates are the same after they are written and read again.
+/// Loads the input as each kind of credential file, and checks that certificates round-trip through PEM.
 fn file(input: &[u8]) -> bool {
     let shown = |error: &dyn std::error::Error| error.to_string();
     let _ = Identity::from_pem(input, NODE_KEY).map(|it| it.certificate()).map_err(|error| shown(&error));
@@ -52,7 +52,7 @@ fn file(input: &[u8]) -> bool {
     true
 }
 
-/// DER, as peers show it and as files hold it.
+/// Parses DER as presented by peers or stored in files.
 fn document(input: &[u8]) -> bool {
     let certificate = CertificateDer::from(input);
     let _ = (certificate_name(&certificate), issuer_name(&certificate), certificate_key(&certificate));
@@ -64,7 +64,7 @@ fn document(input: &[u8]) -> bool {
     file(input) & Claims::of(&certificate).is_some()
 }
 
-/// The text of a ticket, or its content, which gets a checksum that matches.
+/// Parses the input as a ticket, both directly and encoded with a valid checksum.
 fn ticket(input: &[u8]) -> bool {
     as_text(input, parses::<Ticket>) | parses::<Ticket>(&ticket_text(input))
 }
@@ -73,7 +73,7 @@ fn ticket_text(content: &[u8]) -> String {
     format!("macula1{}", BASE32_NOPAD.encode(&[content, &Sha256::digest(content)[..4]].concat()))
 }
 
-/// Only what was sealed with a key opens with it, and anything that was does.
+/// Checks that sealed values round-trip, and that only correctly sealed input opens.
 fn sealed(input: &[u8]) -> bool {
     assert_eq!(REALM_KEY.open(&PLACE, &REALM_KEY.seal(&PLACE, input)).as_deref(), Some(input));
     REALM_KEY.open(&PLACE, input).inspect(|value| assert_eq!(REALM_KEY.seal(&PLACE, value), input)).is_some()

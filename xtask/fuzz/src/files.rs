@@ -1,4 +1,4 @@
-//! Targets for what a node reads back from its data directory, and for what leaves its machine in a bundle.
+//! Fuzz targets for files in the data directory and for the redaction of diagnostic bundles.
 
 use macula::testing::fuzzing as node;
 use macula_platform::decoders;
@@ -19,7 +19,7 @@ pub(crate) const TARGETS: &[Target] = &[
     Target::new("node-files", node_file, node_files),
     Target::new(
         "bundle-secrets",
-        |input| as_text(input, among_secrets),
+        |input| as_text(input, redaction),
         || {
             texts(&[
                 "-----BEGIN EC PRIVATE KEY-----\nMC4CAQ\n-----END EC PRIVATE KEY-----",
@@ -29,8 +29,9 @@ pub(crate) const TARGETS: &[Target] = &[
     ),
 ];
 
-/// A log with this text around a key, a ticket and a password has none of them once it is cleared. Returns whether the text has secrets.
-fn among_secrets(text: &str) -> bool {
+/// Checks that a key, a ticket and a password are redacted when surrounded by `text`. Returns whether `text`
+/// itself contains secrets.
+fn redaction(text: &str) -> bool {
     const SECRET: &str = "Zq7hidden";
     if let Ok(mut document) = serde_json::from_str(text) {
         secrets::clear(&mut document);
@@ -42,17 +43,19 @@ fn among_secrets(text: &str) -> bool {
     secrets::cleared(text) != text
 }
 
-/// An object of each kind, with heads of 2 to 5 zeros: one of these is the head of an empty one.
+/// Returns objects of each kind with headers of 2 to 5 zero bytes, one of which encodes an empty object.
 fn empty_objects() -> Inputs {
     let object = |kind, head: u8| [vec![3, kind, 1, b'a', head], vec![0; head.into()]].concat();
     (0..6).flat_map(|kind| (2..6).map(move |head| object(kind, head))).collect()
 }
 
-/// Known peers, the routing table, notices, tickets, keys of realms or fencing tokens.
+/// Parses the input as each state file: peers, routing table, certificate gossip, tickets, realm keys and
+/// fencing tokens.
 fn node_file(input: &[u8]) -> bool {
     let binary = [node::peers_file, node::table_file, node::notices_file, node::tickets_file];
     let text = [node::realm_keys_file, decoders::fences_file];
-    binary.map(|laws| laws(input)).contains(&true) | text.map(|laws| as_text(input, laws)).contains(&true)
+    binary.map(|invariants| invariants(input)).contains(&true)
+        | text.map(|invariants| as_text(input, invariants)).contains(&true)
 }
 
 fn node_files() -> Inputs {

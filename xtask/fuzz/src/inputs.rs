@@ -1,4 +1,4 @@
-//! Where inputs come from, and how bytes become what a decoder takes: a text, a frame, a signed body.
+//! Loads seed inputs, and adapts raw bytes to decoders that take text, frames or signed bodies.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -15,35 +15,35 @@ pub(crate) type Inputs = Vec<Vec<u8>>;
 /// The key of the peer that sends the input.
 pub(crate) static KEY: LazyLock<SecretKey> = LazyLock::new(|| SecretKey::from_seed([1; 32]));
 
-/// Accepts every signature: fuzzing guesses none, and a hostile peer can sign what it likes.
-pub(crate) struct Credulous;
+/// Accepts every signature. The fuzzer cannot forge one, but a hostile peer can sign arbitrary data.
+pub(crate) struct AcceptAll;
 
-impl Verifier for Credulous {
+impl Verifier for AcceptAll {
     fn verify(&self, _: &PublicKey, _: Domain, _: &[u8], _: &Signature) -> bool {
         true
     }
 }
 
-/// The input, signed with [`KEY`].
+/// Signs `input` with [`KEY`].
 pub(crate) fn signed(domain: Domain, input: &[u8]) -> wire::Signed {
     seal(&*KEY, domain, Bytes::copy_from_slice(input))
 }
 
-/// Gives the input to `laws` if it is UTF-8.
-pub(crate) fn as_text(input: &[u8], laws: impl FnOnce(&str) -> bool) -> bool {
-    str::from_utf8(input).is_ok_and(laws)
+/// Runs `invariants` on the input if it is valid UTF-8.
+pub(crate) fn as_text(input: &[u8], invariants: impl FnOnce(&str) -> bool) -> bool {
+    str::from_utf8(input).is_ok_and(invariants)
 }
 
-/// Gives `laws` a frame: a byte each for its kind and its payload's length, then the header and the payload. Most changes to such an input
-/// leave it a frame, which is not so on the wire.
-pub(crate) fn as_frame(input: &[u8], laws: impl FnOnce(&Frame) -> bool) -> bool {
+/// Runs `invariants` on a frame built from the input: one byte each for the kind and the payload length, then
+/// the header and the payload. Unlike the wire format, this layout stays valid under most mutations.
+pub(crate) fn as_frame(input: &[u8], invariants: impl FnOnce(&Frame) -> bool) -> bool {
     let Some(([kind, payload_bytes], rest)) = input.split_first_chunk() else { return false };
     let (header, payload) = rest.split_at(rest.len().saturating_sub((*payload_bytes).into()));
     let frame = Frame::with_header(FrameKind((*kind).into()), &[header], Bytes::copy_from_slice(payload));
-    frame.is_ok_and(|frame| laws(&frame))
+    frame.is_ok_and(|frame| invariants(&frame))
 }
 
-/// Those of `encoded` that are frames, as [`as_frame`] takes them.
+/// Converts wire-encoded frames to the layout of [`as_frame`], skipping inputs that do not fit.
 pub(crate) fn frames(encoded: Inputs) -> Inputs {
     let input = |bytes: Vec<u8>| {
         let mut decoder = FrameDecoder::default();
@@ -59,16 +59,16 @@ pub(crate) fn texts(texts: &[&str]) -> Inputs {
     texts.iter().map(|text| text.as_bytes().to_vec()).collect()
 }
 
-/// The protocol's test vectors in the file of this name.
+/// Reads the protocol test vectors from `docs/vectors/NAME.txt`.
 pub(crate) fn vectors(name: &str) -> Inputs {
-    let text =
-        fs::read_to_string(here().join(format!("../../docs/vectors/{name}.txt"))).expect("the vectors");
+    let text = fs::read_to_string(here().join(format!("../../docs/vectors/{name}.txt")))
+        .expect("the vector file exists");
     text.lines().filter_map(|line| HEXLOWER.decode(line.split_once(" = ")?.1.as_bytes()).ok()).collect()
 }
 
-/// The blocks of TOML in a page of the manual.
+/// Extracts the TOML code blocks from a documentation page.
 pub(crate) fn examples(page: &str) -> Inputs {
-    let text = fs::read_to_string(here().join("../../docs").join(page)).expect("the page");
+    let text = fs::read_to_string(here().join("../../docs").join(page)).expect("the page exists");
     let block = |rest: &str| Some(rest.split_once('\n')?.1.split_once("```")?.0.into());
     text.split("```toml").skip(1).filter_map(block).collect()
 }
@@ -77,20 +77,20 @@ pub(crate) fn cases() -> Inputs {
     contents("cases")
 }
 
-/// Empty for a target that was never fuzzed.
+/// Reads a target's checked-in corpus, which is empty if it has never been fuzzed.
 pub(crate) fn corpus(target: &str) -> Inputs {
     let text = fs::read_to_string(here().join(format!("corpus/{target}.txt"))).unwrap_or_default();
     text.lines().map(|line| HEXLOWER.decode(line.as_bytes()).expect("a corpus is hexadecimal")).collect()
 }
 
-/// What the files in a folder hold.
+/// Reads every file in `folder`.
 pub(crate) fn contents(folder: &str) -> Inputs {
     files(folder).iter().map(|path| fs::read(path).expect("the file can be read")).collect()
 }
 
-/// The files in a folder, which is named from this crate's.
+/// Lists the files in `folder`, which is relative to this crate.
 pub(crate) fn files(folder: &str) -> Vec<PathBuf> {
-    let entries = fs::read_dir(here().join(folder)).expect("the folder is there");
+    let entries = fs::read_dir(here().join(folder)).expect("the directory exists");
     let mut paths: Vec<_> = entries.map(|entry| entry.expect("the folder can be read").path()).collect();
     paths.sort();
     paths

@@ -1,4 +1,4 @@
-//! Targets for what nodes send each other, layer by layer.
+//! Fuzz targets for the node-to-node messages of each layer.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use macula_rpc::fuzzing as rpc;
 use macula_transport::fuzzing as transport;
 use prost::Message as _;
 
-use crate::inputs::{Credulous, Inputs, KEY, as_frame, frames, signed, vectors};
+use crate::inputs::{AcceptAll, Inputs, KEY, as_frame, frames, signed, vectors};
 use crate::{Target, within};
 
 pub(crate) const TARGETS: &[Target] = &[
@@ -40,7 +40,7 @@ pub(crate) const TARGETS: &[Target] = &[
     Target::new("beacon", node::beacon, || vec![b"macula\0\x01instance\x0f\xa0\x01\x01scope..1".to_vec()]),
 ];
 
-/// The body of a hello, which the peer signs; or a welcome.
+/// Decodes the input as a welcome and as the signed body of a hello.
 fn hello(input: &[u8]) -> bool {
     let frame = |kind, header: &[u8]| Frame::with_header(kind, &[header], Bytes::new());
     let _ = frame(FrameKind::WELCOME, input).map(|frame| transport::welcome(&frame));
@@ -66,23 +66,27 @@ fn hellos() -> Inputs {
     ]
 }
 
-/// Whether `read` accepts a frame. If so, what it read is the same after `write` and another `read`.
-fn survives<M: PartialEq + std::fmt::Debug, E: std::fmt::Debug>(
+/// Returns whether `read` accepts the frame, and checks that an accepted message round-trips through `write`.
+fn round_trips<M: PartialEq + std::fmt::Debug, E: std::fmt::Debug>(
     frame: &Frame,
     read: impl Fn(&Frame) -> Option<M>,
     write: impl Fn(&M) -> Result<Frame, E>,
 ) -> bool {
     let Some(message) = read(frame) else { return false };
-    assert_eq!(read(&write(&message).expect("it came in a frame")), Some(message));
+    assert_eq!(read(&write(&message).expect("a decoded message fits in a frame")), Some(message));
     true
 }
 
 fn membership(frame: &Frame) -> bool {
-    survives(frame, |frame| Some(Packet::from_frame(frame).ok()?.message), Packet::to_frame)
-        || survives(frame, |frame| Some(SyncMessage::from_frame(frame).ok()?.message), SyncMessage::to_frame)
+    round_trips(frame, |frame| Some(Packet::from_frame(frame).ok()?.message), Packet::to_frame)
+        || round_trips(
+            frame,
+            |frame| Some(SyncMessage::from_frame(frame).ok()?.message),
+            SyncMessage::to_frame,
+        )
 }
 
-/// Requests and responses also know their size without being encoded.
+/// Checks the round trip of DHT messages, and that `wire_len` matches their encoded size.
 fn directory(frame: &Frame) -> bool {
     let sender = Contact::new(KEY.node_id(), ([192, 0, 2, 7], 4000).into());
     let request = |request: &Request| {
@@ -91,11 +95,12 @@ fn directory(frame: &Frame) -> bool {
     let response = |response: &Response| {
         response.to_frame().inspect(|frame| assert_eq!(frame.wire_len(), response.wire_len()))
     };
-    survives(frame, |frame| Some(Request::from_frame(frame).ok()?.1), request)
-        || survives(frame, |frame| Response::from_frame(frame).ok(), response)
+    round_trips(frame, |frame| Some(Request::from_frame(frame).ok()?.1), request)
+        || round_trips(frame, |frame| Response::from_frame(frame).ok(), response)
 }
 
-/// The body of a directory record, or a value in one: an interest, a retained message, an index of those.
+/// Decodes the input as a DHT record body and as each kind of record value: interest, retained message and
+/// retained index.
 fn record(input: &[u8]) -> bool {
     let value = Bytes::copy_from_slice(input);
     let envelope =
@@ -107,7 +112,7 @@ fn record(input: &[u8]) -> bool {
     assert!(
         interest.wants.len() <= 2 * INTEREST_PATTERNS_MAX && interest.trees.len() <= INTEREST_PATTERNS_MAX
     );
-    let reader = KeptReader::new(Arc::new(AllowAll), Arc::new(Credulous));
+    let reader = KeptReader::new(Arc::new(AllowAll), Arc::new(AcceptAll));
     let is_kept = [(Some(envelope.clone()), None), (None, Some(envelope))].map(|(value, record)| {
         let kept = wire::KeptValue { value, record }.encode_to_vec().into();
         let _ = reader.gone_by(&kept);
@@ -121,7 +126,7 @@ fn public_key() -> Bytes {
 }
 
 fn topic() -> Name {
-    "a".parse().expect("it is a name")
+    "a".parse().expect("valid name")
 }
 
 fn retained_values() -> Inputs {
@@ -142,12 +147,13 @@ fn retained_values() -> Inputs {
 
 fn tree(frame: &Frame) -> bool {
     match frame.kind() {
-        FrameKind::TREE_MESSAGE => pubsub::tree_message(frame, &Credulous),
+        FrameKind::TREE_MESSAGE => pubsub::tree_message(frame, &AcceptAll),
         _ => pubsub::tree_word(frame),
     }
 }
 
-/// Commands, answers, Raft entries, snapshots and frames. All decoders together hold at most 64 bytes for each of the input, and 64 KiB.
+/// Runs all coordination decoders: commands, answers, Raft entries, snapshots and frames. Together they may
+/// allocate at most 64 bytes per input byte plus 64 KiB.
 pub(crate) fn group(input: &[u8]) -> bool {
     within(64 * input.len() + 64 * 1024, || decoders::decode_all(input)) > 0
 }
@@ -156,7 +162,7 @@ fn group_samples() -> Inputs {
     [decoders::samples().into_iter().map(Vec::from).collect(), vectors("group"), vectors("raft")].concat()
 }
 
-/// The payload of a frame about shared state.
+/// Decodes the payload of a shared state frame.
 fn state(input: &[u8]) -> bool {
     Frame::new(FrameKind::STATE, &(), Bytes::copy_from_slice(input))
         .is_ok_and(|it| decoders::state_message(&it))
@@ -167,7 +173,7 @@ fn states() -> Inputs {
     frames(vectors("state")).into_iter().map(|input| input[2..].to_vec()).collect()
 }
 
-/// The body of an authority's statement, or an issuer's answer.
+/// Decodes the body of an authority's statement or an issuer's response.
 fn enrolment(input: &[u8]) -> bool {
     node::statement(&signed(Domain::STATEMENT, input), &KEY) | as_frame(input, node::certified)
 }

@@ -1,14 +1,16 @@
-//! The laws of every decoder and parser of outside input, each as a [`Target`]: a function of bytes.
+//! Fuzz targets for every decoder and parser of untrusted input. Each [`Target`] checks invariants on a byte
+//! string.
 //!
 //! ```text
-//!   seeds:  valid inputs, in each target's row ──┬──► libFuzzer (`cargo xtask fuzz`) ── --keep ──► corpus/TARGET.txt
+//!   seeds:  valid inputs, listed per target    ──┬──► libFuzzer (`cargo xtask fuzz`) ── --keep ──► corpus/TARGET.txt
 //!           cases/*, for all targets             │        ▲                                             │
 //!                                                │        └─────────────────────────────────────────────┤
 //!                                                └──► the ordinary tests ◄──────────────────────────────┘
 //! ```
 //!
-//! `corpus/` has what fuzzing found: inputs that reach code which no seed reaches, one a line, in hexadecimal. `cases/` has inputs with
-//! names that say what they show: put one there that has broken a law.
+//! `corpus/` holds the inputs found by fuzzing that reach code the seeds do not, one per line in hexadecimal.
+//! `cases/` holds descriptively named regression inputs. Add a case there whenever an input violates an
+//! invariant.
 
 mod clients;
 mod credentials;
@@ -26,22 +28,22 @@ use allocation_counter::measure;
 
 use inputs::Inputs;
 
-/// No target holds more memory at once than this for each byte of its input, and [`HELD_BYTES_FREE`].
+/// Peak memory allowed per input byte, in addition to [`HELD_BYTES_FREE`].
 const HELD_BYTES_PER_BYTE: usize = 512;
 const HELD_BYTES_FREE: usize = 512 * 1024;
 
-/// A decoder with its laws.
+/// A decoder together with its invariants.
 #[derive(Debug)]
 pub struct Target {
-    /// What `cargo xtask fuzz` calls it.
+    /// Name by which `cargo xtask fuzz` selects the target.
     pub name: &'static str,
-    /// Panics if a law is broken, and returns whether the input was accepted.
-    laws: fn(&[u8]) -> bool,
-    /// Valid inputs, to begin with.
+    /// Returns whether the input was accepted, and panics if an invariant is violated.
+    invariants: fn(&[u8]) -> bool,
+    /// Produces valid starting inputs.
     seeds: fn() -> Inputs,
 }
 
-/// All targets.
+/// Returns all targets.
 pub fn targets() -> impl Iterator<Item = &'static Target> {
     let all = [
         proto::TARGETS,
@@ -55,35 +57,35 @@ pub fn targets() -> impl Iterator<Item = &'static Target> {
 }
 
 impl Target {
-    const fn new(name: &'static str, laws: fn(&[u8]) -> bool, seeds: fn() -> Inputs) -> Self {
-        Self { name, laws, seeds }
+    const fn new(name: &'static str, invariants: fn(&[u8]) -> bool, seeds: fn() -> Inputs) -> Self {
+        Self { name, invariants, seeds }
     }
 
-    /// Whether the decoder accepts the input.
+    /// Returns whether the decoder accepts `input`.
     ///
     /// # Panics
-    /// If the decoder does, breaks one of its laws, or takes memory out of proportion.
+    /// If the decoder panics, violates an invariant, or exceeds its memory limit.
     pub fn check(&self, input: &[u8]) -> bool {
-        within(HELD_BYTES_PER_BYTE * input.len() + HELD_BYTES_FREE, || (self.laws)(input))
+        within(HELD_BYTES_PER_BYTE * input.len() + HELD_BYTES_FREE, || (self.invariants)(input))
     }
 
-    /// The inputs that were written for it, and the cases.
+    /// Returns the target's own seeds and the shared regression cases.
     pub fn seeds(&self) -> Inputs {
         [(self.seeds)(), inputs::cases()].concat()
     }
 
-    /// The inputs that fuzzing has found.
+    /// Returns the inputs found by earlier fuzzing.
     pub fn corpus(&self) -> Inputs {
         inputs::corpus(self.name)
     }
 }
 
-/// Panics if `work` holds more than `bytes_max` at once.
+/// Runs `work` and panics if its peak allocation exceeds `bytes_max`.
 fn within<R>(bytes_max: usize, work: impl FnOnce() -> R) -> R {
     let mut outcome = None;
     let held = measure(|| outcome = Some(work())).bytes_max;
-    assert!(held <= bytes_max as u64, "{held} bytes were held, and {bytes_max} are allowed");
-    outcome.expect("the work is done")
+    assert!(held <= bytes_max as u64, "peak allocation of {held} bytes exceeds the limit of {bytes_max}");
+    outcome.expect("`measure` runs the closure")
 }
 
 #[cfg(test)]
@@ -94,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_seed_and_nothing_in_the_corpus_breaks_a_law() {
+    fn seeds_and_corpus_satisfy_all_invariants() {
         for target in targets() {
             let inputs = [target.seeds(), target.corpus()].concat();
             let check = |input: &&Vec<u8>| {
@@ -112,7 +114,7 @@ mod tests {
         let files: Vec<_> = files.map(|path| path.file_stem().unwrap().display().to_string()).collect();
         let names: Vec<_> = targets().map(|target| target.name.to_owned()).collect();
         assert_eq!(BTreeSet::from_iter(&files), BTreeSet::from_iter(&names));
-        assert_eq!(files.len(), names.len(), "two targets have one name");
+        assert_eq!(files.len(), names.len(), "duplicate target name");
     }
 
     #[test]
@@ -125,8 +127,8 @@ mod tests {
     }
 
     #[test]
-    #[should_panic(expected = "bytes were held")]
-    fn memory_out_of_proportion_breaks_a_law() {
+    #[should_panic(expected = "peak allocation")]
+    fn excessive_allocation_is_detected() {
         let trusts_a_length =
             |input: &[u8]| std::hint::black_box(vec![0_u8; usize::from(input[0]) << 16]).is_empty();
         Target::new("planted", trusts_a_length, Vec::new).check(&[16]);

@@ -1,7 +1,8 @@
-//! The program that libFuzzer drives; `cargo xtask fuzz` builds and runs it.
+//! The libFuzzer executable, built and run by `cargo xtask fuzz`.
 //!
-//! `MACULA_FUZZ_TARGET` names the target; without it, the program lists all targets. If `MACULA_FUZZ_INPUTS` names a folder, the program
-//! first writes the target's seeds to `seeds` in there, and its corpus to `found`.
+//! `MACULA_FUZZ_TARGET` selects the target. If it is unset, all targets are listed. If `MACULA_FUZZ_INPUTS`
+//! names a directory, the target's seeds and corpus are first written to its `seeds` and `found`
+//! subdirectories.
 
 #![no_main]
 
@@ -27,7 +28,7 @@ fn prepare(target: &Target) {
     let Some(folder) = env::var_os("MACULA_FUZZ_INPUTS") else { return };
     for (kind, inputs) in [("seeds", target.seeds()), ("found", target.corpus())] {
         let folder = Path::new(&folder).join(kind);
-        fs::create_dir_all(&folder).expect("the folder can be made");
+        fs::create_dir_all(&folder).expect("the input directory is writable");
         for (number, input) in inputs.iter().enumerate() {
             fs::write(folder.join(format!("given-{number}")), input).expect("the input can be written");
         }

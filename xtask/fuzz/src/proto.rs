@@ -1,4 +1,4 @@
-//! Targets for what all layers share: streams of frames, messages, keys, names, patterns and filters.
+//! Fuzz targets for the types shared by all layers: frames, messages, keys, names, patterns and filters.
 
 use std::fmt::{Debug, Display};
 use std::str::FromStr;
@@ -37,14 +37,14 @@ pub(crate) const TARGETS: &[Target] = &[
     ),
 ];
 
-/// Whether a text is a `T`. If so, it is the same after it is written and parsed again.
+/// Returns whether `text` parses as a `T`, and checks that the value round-trips through `Display`.
 pub(crate) fn parses<T: FromStr<Err: Display> + Display + Debug + PartialEq>(text: &str) -> bool {
     let Ok(value) = text.parse::<T>().map_err(|error| error.to_string()) else { return false };
     assert_eq!(value.to_string().parse().ok(), Some(value));
     true
 }
 
-/// A stream yields the same frames, or the same error, however it is cut; and each frame encodes to itself.
+/// Checks that decoding does not depend on chunk boundaries, and that every frame round-trips.
 fn stream(input: &[u8]) -> bool {
     let whole = frames(input, input.len().max(1));
     assert_eq!(frames(input, 1), whole, "byte by byte");
@@ -57,7 +57,7 @@ fn stream(input: &[u8]) -> bool {
     whole.1 == Ok(0)
 }
 
-/// The frames in `input`, and how the stream ends: bytes that are left, or an error.
+/// Decodes `input` in chunks. Returns the frames, and either the number of trailing bytes or the error.
 fn frames(input: &[u8], chunk_bytes: usize) -> (Vec<Frame>, Result<usize, String>) {
     let mut decoder = FrameDecoder::default();
     let mut frames = Vec::new();
@@ -74,7 +74,8 @@ fn frames(input: &[u8], chunk_bytes: usize) -> (Vec<Frame>, Result<usize, String
     (frames, Ok(decoder.pending_bytes()))
 }
 
-/// A message, whose type the first byte picks, is refused or settles on one encoding; either way memory stays within the bound.
+/// Decodes a message whose type is selected by the first byte. Checks that re-encoding is idempotent and that
+/// memory stays within the limit.
 fn message(input: &[u8]) -> bool {
     let Some((which, message)) = input.split_first() else { return false };
     let shape = &MESSAGES[usize::from(*which) % MESSAGES.len()];
@@ -85,7 +86,7 @@ fn message(input: &[u8]) -> bool {
     true
 }
 
-/// Two random messages of each type.
+/// Generates two pseudo-random messages of each type.
 fn messages() -> Inputs {
     let of_type = |(shape, which)| [0, 1].map(|seed| [vec![which], seeded_message(shape, seed)].concat());
     MESSAGES.iter().zip(0..=u8::MAX).flat_map(of_type).collect()
@@ -105,7 +106,8 @@ fn keys(input: &[u8]) -> bool {
     contact.is_some() || key.is_ok()
 }
 
-/// A name of any kind; or a pattern and a topic, on which the pattern and a trie of it agree.
+/// Parses each kind of name. For input of the form `PATTERN TOPIC`, also checks that the pattern and a trie
+/// agree.
 fn names(text: &str) -> bool {
     if let Ok(name) = text.parse::<Name>() {
         assert!(name.as_str() == text && text.len() <= NAME_BYTES_MAX, "{name}");
@@ -128,7 +130,8 @@ fn names(text: &str) -> bool {
         .contains(&true)
 }
 
-/// A filter, and on the next line what a message has as its content and in its headers. The filter's negation accepts the opposite.
+/// Parses a filter from the first line, and checks that it and its negation disagree on a message built from
+/// the remaining text.
 fn filter(text: &str) -> bool {
     let (text, content) = text.split_once('\n').unwrap_or((text, ""));
     let Some(filter) = text.parse::<Filter>().ok().filter(|_| parses::<Filter>(text)) else { return false };
@@ -147,10 +150,10 @@ mod tests {
     use crate::inputs::cases;
 
     #[test]
-    fn no_case_breaks_a_law_as_a_message_of_any_type() {
+    fn regression_cases_pass_for_every_message_type() {
         let cases = cases();
         assert!(cases.len() >= 10, "only {} cases", cases.len());
-        for which in 0..u8::try_from(MESSAGES.len()).expect("one byte picks the type") {
+        for which in 0..u8::try_from(MESSAGES.len()).expect("the type index fits in one byte") {
             cases.iter().for_each(|case| _ = message(&[&[which][..], case].concat()));
         }
     }

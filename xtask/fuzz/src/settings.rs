@@ -1,4 +1,4 @@
-//! Targets for what operators write: configuration, policies, seeds, users and links.
+//! Fuzz targets for operator input: configuration, policies, seeds, users and links.
 
 use macula::authorization::{Permission, Policy, Principal, Right};
 use macula::bootstrap::Seed;
@@ -45,7 +45,7 @@ pub(crate) const TARGETS: &[Target] = &[
     ),
 ];
 
-/// A file in UTF-8 or UTF-16.
+/// Parses a configuration file in UTF-8 or UTF-16.
 fn config_file(input: &[u8]) -> bool {
     decoded(input).is_ok_and(|text| config(Config::builder().text("macula.toml", &text)))
 }
@@ -58,7 +58,7 @@ fn config_files() -> Inputs {
     KEYS.iter().map(file).chain([utf16]).collect()
 }
 
-/// `NAME=VALUE`.
+/// Parses an environment variable given as `NAME=VALUE`.
 fn variable(text: &str) -> bool {
     text.split_once('=')
         .is_some_and(|(name, value)| config(Config::builder().env_from([(name.into(), value.into())])))
@@ -68,7 +68,7 @@ fn variables() -> Inputs {
     KEYS.iter().map(|key| format!("{}={}", key.env(), key.default.unwrap_or("a")).into_bytes()).collect()
 }
 
-/// Errors can be shown, and values are shown as a file would have them.
+/// Checks that errors can be displayed and that displayed values parse back unchanged.
 fn config(raw: RawConfig) -> bool {
     let Ok(config) = raw.build().map_err(|errors| errors.to_string()) else { return false };
     let mut entries = config.entries();
@@ -82,14 +82,14 @@ fn config(raw: RawConfig) -> bool {
     true
 }
 
-/// A policy explains what it decides; and who has a right to a pattern has it to the names in it.
+/// Checks that `explain` agrees with `allows`, and that a right on a pattern covers the names that match it.
 fn policy(text: &str) -> bool {
     let Ok(policy) = Policy::parse("policy.toml", text).map_err(|errors| errors.to_string()) else {
         return false;
     };
     let realm = Realm::default();
     let anybody = Principal::User("anybody".into());
-    let pattern: Pattern = "home.*.temperature".parse().expect("it is a pattern");
+    let pattern: Pattern = "home.*.temperature".parse().expect("valid pattern");
     for who in policy.principals().take(4).chain([&anybody]) {
         for right in [Right::Publish, Right::Subscribe, Right::Call] {
             let allows = |name| policy.allows(who, &[], &realm, right, name);
@@ -101,7 +101,7 @@ fn policy(text: &str) -> bool {
     true
 }
 
-/// A seed, a tag or a principal.
+/// Parses a seed, a tag or a principal.
 fn word(text: &str) -> bool {
     parses::<Seed>(text) | parses::<Tag>(text) | parses::<Principal>(text)
 }
@@ -111,7 +111,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_with_thousands_of_wrong_characters_has_few_errors() {
+    fn number_of_reported_errors_is_capped() {
         for text in [format!("a = '{}'", "\x12".repeat(6_000)), "a b\n".repeat(6_000)] {
             assert_eq!(Config::builder().text("a.toml", &text).build().unwrap_err().0.len(), 16);
             assert_eq!(Policy::parse("a.toml", &text).unwrap_err().0.len(), 16);

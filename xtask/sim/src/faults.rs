@@ -1,4 +1,4 @@
-//! What goes wrong on the way from one node to another: all of it in one struct of options.
+//! Network fault configuration.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -7,23 +7,23 @@ use macula_proto::Timestamp;
 
 use crate::NodeIndex;
 
-/// How the network misbehaves. [`Default`] is a healthy wide-area network.
+/// Latency and faults of the simulated network. The default is a healthy wide-area network.
 ///
-/// Datagrams suffer all of it. What travels on a connection (streams, dials) is repeated when it gets lost, so there
-/// loss only costs time; partitions stop it as well.
+/// All faults apply to datagrams. Streams and dials are retransmitted, so loss only delays them, but
+/// partitions block them too.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Faults {
-    /// No message takes less time than this, one way.
+    /// Minimum one-way latency.
     pub latency_min: Duration,
-    /// What it takes on average, one way; at most twice that, less `latency_min`. At least `latency_min`.
+    /// Mean one-way latency, at least `latency_min`. The maximum is twice the mean minus `latency_min`.
     pub latency_mean: Duration,
-    /// Share of messages that get lost, 0 to 1.
+    /// Probability that a message is lost, from 0 to 1.
     pub loss: f64,
-    /// Share of datagrams that arrive twice, 0 to 1.
+    /// Probability that a datagram is duplicated, from 0 to 1.
     pub duplication: f64,
-    /// Share of datagrams that may arrive before or after their turn, 0 to 1. All others keep their order on a link.
+    /// Probability that a datagram is exempt from per-link ordering, from 0 to 1.
     pub reordering: f64,
-    /// Who is cut off from whom, and when.
+    /// Scheduled partitions.
     pub partitions: Vec<Partition>,
 }
 
@@ -40,41 +40,41 @@ impl Default for Faults {
     }
 }
 
-/// Some nodes are cut off from all others for a while.
+/// A temporary partition between a range of nodes and all others.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Partition {
-    /// From when until when.
+    /// Interval during which the partition is active.
     pub time: Range<Timestamp>,
     /// The nodes on one side; all others are on the other.
     pub side: Range<NodeIndex>,
-    /// Which messages are stopped.
-    pub stops: Stops,
+    /// The blocked direction.
+    pub stops: Direction,
 }
 
-/// Which messages a [`Partition`] stops.
+/// The direction in which a [`Partition`] blocks messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Stops {
-    /// Those from and to the side.
+pub enum Direction {
+    /// Messages to and from [`Partition::side`].
     Both,
-    /// Those that come from the side.
+    /// Messages from [`Partition::side`].
     Outgoing,
-    /// Those that go to the side.
+    /// Messages to [`Partition::side`].
     Incoming,
 }
 
 impl Partition {
-    /// Whether it stops what `from` sends to `to`, while it lasts.
+    /// Returns whether messages from `from` to `to` are blocked while the partition is active.
     pub fn stops(&self, from: NodeIndex, to: NodeIndex) -> bool {
         let leaves = self.side.contains(&from);
         let enters = self.side.contains(&to);
         match self.stops {
-            Stops::Both => leaves != enters,
-            Stops::Outgoing => leaves && !enters,
-            Stops::Incoming => enters && !leaves,
+            Direction::Both => leaves != enters,
+            Direction::Outgoing => leaves && !enters,
+            Direction::Incoming => enters && !leaves,
         }
     }
 
-    /// Whether the two are on different sides.
+    /// Returns whether the two nodes are on different sides.
     pub fn separates(&self, one: NodeIndex, other: NodeIndex) -> bool {
         self.side.contains(&one) != self.side.contains(&other)
     }
@@ -85,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_one_way_partition_stops_one_way() {
+    fn one_way_partition_blocks_one_direction() {
         let node = NodeIndex;
         let with =
             |stops| Partition { time: Timestamp::ZERO..Timestamp::ZERO, side: node(0)..node(2), stops };
@@ -93,8 +93,8 @@ mod tests {
             let partition = with(stops);
             [(0, 5), (5, 0), (0, 1), (5, 6)].map(|(from, to)| partition.stops(node(from), node(to)))
         };
-        assert_eq!(stopped(Stops::Both), [true, true, false, false]);
-        assert_eq!(stopped(Stops::Outgoing), [true, false, false, false]);
-        assert_eq!(stopped(Stops::Incoming), [false, true, false, false]);
+        assert_eq!(stopped(Direction::Both), [true, true, false, false]);
+        assert_eq!(stopped(Direction::Outgoing), [true, false, false, false]);
+        assert_eq!(stopped(Direction::Incoming), [false, true, false, false]);
     }
 }

@@ -1,11 +1,11 @@
-//! What is counted in a run.
+//! Counters of a simulation run.
 
 use std::ops::Sub;
 use std::time::Duration;
 
 macro_rules! figures {
     ($($(#[$doc:meta])* $name:ident: $kind:ty,)*) => {
-        /// Counts of a run, or of a part of one: subtract an earlier reading.
+        /// Cumulative counters. Subtract an earlier reading to get the counts for an interval.
         #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
         pub struct Figures {
             $($(#[$doc])* pub $name: $kind,)*
@@ -26,9 +26,9 @@ figures! {
     time: Duration,
     /// Datagrams sent.
     datagrams: u64,
-    /// Their bytes, frames included.
+    /// Datagram bytes sent, including framing.
     datagram_bytes: u64,
-    /// Datagrams lost on the way, or sent over a link whose other end is gone.
+    /// Datagrams lost in transit or sent over a dead link.
     datagrams_lost: u64,
     /// Datagrams that arrived twice.
     datagrams_doubled: u64,
@@ -38,23 +38,23 @@ figures! {
     dials: u64,
     /// Dials that failed.
     dials_failed: u64,
-    /// Links closed because a node had too many.
+    /// Links closed because a node exceeded its connection limit.
     links_evicted: u64,
-    /// Exchanges of member lists begun.
+    /// Member list exchanges started.
     exchanges: u64,
-    /// Exchanges refused, broken or too slow.
+    /// Exchanges that were refused, interrupted or timed out.
     exchanges_failed: u64,
-    /// Bytes of those exchanges.
+    /// Bytes sent in member list exchanges.
     exchange_bytes: u64,
-    /// Requests from directory to directory.
+    /// DHT requests sent.
     requests: u64,
-    /// Those of them that ask for records: maintenance does not.
+    /// DHT requests for records, which excludes routing table maintenance.
     requests_for_records: u64,
     /// Bytes of requests and responses.
     request_bytes: u64,
-    /// Untruths told by liars, to all that they told them.
+    /// Updates sent by malicious nodes, counted per recipient.
     lies: u64,
-    /// Suspicions that began, at all nodes together.
+    /// Suspicions raised, summed over all nodes.
     suspected: u64,
     /// Suspicions refuted.
     refuted: u64,

@@ -1,7 +1,7 @@
-//! The subscribers of one topic: many trees' machines over a network that loses messages.
+//! Simulates the broadcast tree of one topic over a lossy network.
 //!
-//! Two networks: one as QUIC makes it, where what is lost is sent again and all that comes behind waits for it; and a bare
-//! one, where each word and each copy of a message is lost for good, as if links broke all the time.
+//! With retransmission enabled, links behave like QUIC streams, including head-of-line blocking. Without it,
+//! lost messages are gone for good, as if links broke constantly.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,33 +12,33 @@ use rand::rngs::StdRng;
 use rand::seq::index;
 use rand::{RngExt as _, SeedableRng as _};
 
-use crate::agenda::Agenda;
+use crate::queue::EventQueue;
 use crate::trace::{Trace, TraceHash};
 use crate::{NodeIndex, Violation};
 
-/// The way from one node to another: between these, drawn once for each pair.
+/// Range of the one-way latency, which is fixed for each pair of nodes.
 const LATENCY_MIN_MICROS: u64 = 2_000;
 const LATENCY_MAX_MICROS: u64 = 40_000;
 
-/// What is added to it each time, at most.
+/// Maximum additional latency per message.
 const JITTER_MICROS: u64 = 3_000;
 
-/// What a lost packet of a connection costs until it is repeated.
-const REPEAT_AFTER: Duration = Duration::from_millis(200);
+/// Delay caused by one retransmission.
+const RETRANSMIT_DELAY: Duration = Duration::from_millis(200);
 
-/// How many others a subscriber learns of from the directory, or from whoever invites it.
-const TOLD_OF: usize = 8;
+/// Number of peers that a subscriber learns from one directory lookup.
+const PEERS_PER_LOOKUP: usize = 8;
 
-/// Between one subscriber and the next.
-const COMES_AFTER: Duration = Duration::from_millis(2);
+/// Interval at which subscribers join.
+const JOIN_INTERVAL: Duration = Duration::from_millis(2);
 
-/// Between one look-up of a subscriber without links and the next.
-const LOOKS_EVERY: Duration = Duration::from_secs(1);
+/// Interval between directory lookups of a subscriber without links.
+const LOOKUP_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long after a node died the others hear of it, at most: membership tells them.
+/// Maximum delay until membership reports a death to the node's neighbours.
 const DEATH_KNOWN_AFTER: Duration = Duration::from_secs(8);
 
-/// A published message. All that is measured of it is when it left.
+/// A published message, which only carries its send time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Note {
     sent: Timestamp,
@@ -50,42 +50,43 @@ impl Body for Note {
     }
 }
 
-/// How the network behaves, and how the trees are bounded.
+/// Network and tree configuration.
 #[derive(Clone, Debug)]
 pub(crate) struct ForestOptions {
     pub(crate) nodes: u32,
-    /// How many of them the directory names: the first ones. All others are known by the tree alone.
+    /// Number of nodes listed in the directory, counted from the first. The rest are only reachable through
+    /// the tree.
     pub(crate) named: u32,
     pub(crate) seed: u64,
-    /// The share of words and copies that are lost.
+    /// Probability that a control or data message is lost.
     pub(crate) loss: f64,
-    /// Whether they are sent again.
-    pub(crate) repeats: bool,
+    /// Whether lost messages are retransmitted.
+    pub(crate) retransmits: bool,
     pub(crate) tree: TreeConfig,
 }
 
-/// What was measured.
+/// Results of a run.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Measured {
     /// Messages published.
     pub(crate) published: u64,
     /// Copies delivered to subscribers other than the publisher.
     pub(crate) delivered: u64,
-    /// Those that should have been.
+    /// Number of deliveries expected.
     pub(crate) expected: u64,
-    /// How often each delivered copy had been sent.
+    /// Hop count of each delivery.
     pub(crate) hops: Vec<u32>,
     pub(crate) latencies: Vec<Duration>,
-    /// Copies that had come before.
+    /// Duplicate copies received.
     pub(crate) redundant: u64,
     /// Copies sent by each node.
     pub(crate) uplinks: Vec<u64>,
-    /// Words said, other than messages.
-    pub(crate) words: u64,
-    /// Messages that had to be asked for, by all together.
+    /// Control messages sent.
+    pub(crate) control_messages: u64,
+    /// Messages that had to be requested explicitly, summed over all nodes.
     pub(crate) wanted: u64,
     pub(crate) grafts: u64,
-    pub(crate) links_most: usize,
+    pub(crate) links_max: usize,
 }
 
 enum Event {
@@ -111,10 +112,10 @@ struct Subscriber {
 pub(crate) struct Forest {
     options: ForestOptions,
     now: Timestamp,
-    agenda: Agenda<Event>,
+    queue: EventQueue<Event>,
     rng: StdRng,
     nodes: Vec<Subscriber>,
-    /// When the last word or copy arrives, from one node to another.
+    /// Latest scheduled arrival for each sender and receiver, which keeps links in order.
     arrivals: BTreeMap<(NodeIndex, NodeIndex), Timestamp>,
     trace: Trace,
     measured: Measured,
@@ -122,11 +123,11 @@ pub(crate) struct Forest {
 }
 
 impl Forest {
-    /// Subscribers that came one after the other, and know a few of those that the directory names.
+    /// Creates the subscribers one at a time, each seeded with a few peers from the directory.
     pub(crate) fn new(options: ForestOptions) -> Self {
         let mut forest = Self {
             now: Timestamp::ZERO,
-            agenda: Agenda::new(),
+            queue: EventQueue::new(),
             rng: StdRng::seed_from_u64(options.seed),
             nodes: Vec::new(),
             arrivals: BTreeMap::new(),
@@ -143,18 +144,18 @@ impl Forest {
             let wakes = None;
             let next = BTreeMap::new();
             forest.nodes.push(Subscriber { tree, metrics, alive: true, wakes, published: 0, sent: 0, next });
-            forest.tell_of_others(NodeIndex(number));
-            forest.run_for(COMES_AFTER);
+            forest.discover_peers(NodeIndex(number));
+            forest.run_for(JOIN_INTERVAL);
         }
         forest
     }
 
-    /// What a subscriber learns from the directory.
-    fn tell_of_others(&mut self, node: NodeIndex) {
+    /// Simulates a directory lookup by giving `node` a random sample of the listed subscribers.
+    fn discover_peers(&mut self, node: NodeIndex) {
         let named = self.nodes.len().min(self.options.named as usize);
-        let told = index::sample(&mut self.rng, named, TOLD_OF.min(named));
-        let told = told.into_iter().map(|other| contact(NodeIndex(other as u32))).collect();
-        self.nodes[node.place()].tree.learn(self.now, told);
+        let peers = index::sample(&mut self.rng, named, PEERS_PER_LOOKUP.min(named));
+        let peers = peers.into_iter().map(|other| contact(NodeIndex(other as u32))).collect();
+        self.nodes[node.as_usize()].tree.learn(self.now, peers);
         self.wake(node);
     }
 
@@ -164,7 +165,7 @@ impl Forest {
 
     pub(crate) fn living(&self) -> Vec<NodeIndex> {
         let living = self.nodes.iter().enumerate().filter(|(_, node)| node.alive);
-        living.map(|(place, _)| NodeIndex(place as u32)).collect()
+        living.map(|(index, _)| NodeIndex(index as u32)).collect()
     }
 
     pub(crate) fn now(&self) -> Timestamp {
@@ -183,20 +184,20 @@ impl Forest {
         self.violations.push(Violation { at: self.now, rule, what });
     }
 
-    /// Lets time pass.
+    /// Advances simulated time by `span`.
     pub(crate) fn run_for(&mut self, span: Duration) {
         let until = self.now + span;
-        while let Some((at, event)) = self.agenda.pop(until) {
+        while let Some((at, event)) = self.queue.pop(until) {
             self.now = at;
             self.handle(event);
         }
         self.now = until;
     }
 
-    /// A subscriber publishes to all others.
+    /// Publishes one message from the subscriber `by`.
     pub(crate) fn publish(&mut self, by: NodeIndex) {
         let now = self.now;
-        let node = &mut self.nodes[by.place()];
+        let node = &mut self.nodes[by.as_usize()];
         node.published += 1;
         let parcel = Parcel {
             stream: StreamId { origin: id(by), run: 1 },
@@ -211,30 +212,32 @@ impl Forest {
         node.tree.publish(now, parcel, &mut out);
         self.measured.published += 1;
         self.measured.expected += self.living().len() as u64 - 1;
-        self.carry_out(by, out);
+        self.execute(by, out);
     }
 
-    /// A node dies without a word; what it should have got is not counted.
+    /// Crashes `node`. Later messages are not expected to reach it.
     pub(crate) fn kill(&mut self, node: NodeIndex) {
-        self.nodes[node.place()].alive = false;
+        self.nodes[node.as_usize()].alive = false;
         let linked: Vec<NodeIndex> = self
             .living()
             .into_iter()
-            .filter(|other| self.nodes[other.place()].tree.links().iter().any(|link| link.peer == id(node)))
+            .filter(|other| {
+                self.nodes[other.as_usize()].tree.links().iter().any(|link| link.peer == id(node))
+            })
             .collect();
         for to in linked {
             let after = self.rng.random_range(DEATH_KNOWN_AFTER / 4..DEATH_KNOWN_AFTER);
-            self.agenda.push(self.now + after, Event::Death { of: node, to });
+            self.queue.push(self.now + after, Event::Death { of: node, to });
         }
     }
 
-    /// How often copies were sent so far, and how long that took, is not of interest: the tree took shape meanwhile.
-    pub(crate) fn forget_ways(&mut self) {
+    /// Discards the hop counts and latencies recorded while the tree was still forming.
+    pub(crate) fn reset_path_stats(&mut self) {
         self.measured.hops.clear();
         self.measured.latencies.clear();
     }
 
-    /// Ends it, and says what was measured.
+    /// Ends the run and returns its measurements and violations.
     pub(crate) fn finish(mut self) -> (Measured, Vec<Violation>) {
         let mut measured = std::mem::take(&mut self.measured);
         for node in &self.nodes {
@@ -242,17 +245,17 @@ impl Forest {
             measured.wanted += node.metrics.wanted.get();
             measured.grafts += node.metrics.grafts.get();
             measured.uplinks.push(node.sent);
-            measured.links_most = measured.links_most.max(node.tree.links().len());
+            measured.links_max = measured.links_max.max(node.tree.links().len());
         }
         (measured, self.violations)
     }
 
-    /// What was published and should have come to `node` by now, but did not.
+    /// Returns the number of published messages that `node` has not received.
     pub(crate) fn lacks(&self, node: NodeIndex) -> u64 {
-        let receiver = &self.nodes[node.place()];
-        let others = self.nodes.iter().enumerate().filter(|(place, _)| *place != node.place());
-        let lacks = others.map(|(place, publisher)| {
-            let next = receiver.next.get(&id(NodeIndex(place as u32))).copied().unwrap_or(1);
+        let receiver = &self.nodes[node.as_usize()];
+        let others = self.nodes.iter().enumerate().filter(|(index, _)| *index != node.as_usize());
+        let lacks = others.map(|(index, publisher)| {
+            let next = receiver.next.get(&id(NodeIndex(index as u32))).copied().unwrap_or(1);
             (publisher.published + 1).saturating_sub(next)
         });
         lacks.sum()
@@ -268,7 +271,7 @@ impl Forest {
             Event::Death { of, to } => (*to, 4, u64::from(of.0)),
             Event::LookUp { by } => (*by, 5, 0),
         };
-        let node = &mut self.nodes[to.place()];
+        let node = &mut self.nodes[to.as_usize()];
         if !node.alive {
             return;
         }
@@ -283,28 +286,28 @@ impl Forest {
                 node.tree.on_timeout(now, &mut out);
             }
             Event::Death { of, .. } => node.tree.on_lost(now, &id(of)),
-            Event::LookUp { by } => self.tell_of_others(by),
+            Event::LookUp { by } => self.discover_peers(by),
         }
         self.trace.fold(now, to, kind, what);
-        self.carry_out(to, out);
+        self.execute(to, out);
     }
 
-    fn carry_out(&mut self, from: NodeIndex, effects: Vec<Effect<Note>>) {
+    fn execute(&mut self, from: NodeIndex, effects: Vec<Effect<Note>>) {
         for effect in effects {
             match effect {
                 Effect::Tell { to, word } => {
-                    self.measured.words += 1;
+                    self.measured.control_messages += 1;
                     let to = index_of(&to.id);
                     self.send(from, to, Event::Word { to, from, word });
                 }
                 Effect::Push { to, parcel } => {
                     for to in to.iter().map(index_of) {
-                        self.nodes[from.place()].sent += 1;
+                        self.nodes[from.as_usize()].sent += 1;
                         self.send(from, to, Event::Copy { to, from, parcel: parcel.clone() });
                     }
                 }
                 Effect::Deliver(parcel) => self.deliver(from, &parcel),
-                Effect::Alone => self.agenda.push(self.now + LOOKS_EVERY, Event::LookUp { by: from }),
+                Effect::Alone => self.queue.push(self.now + LOOKUP_INTERVAL, Event::LookUp { by: from }),
             }
         }
         self.wake(from);
@@ -313,30 +316,30 @@ impl Forest {
     fn send(&mut self, from: NodeIndex, to: NodeIndex, event: Event) {
         let mut lost = Duration::ZERO;
         while self.rng.random_bool(self.options.loss) {
-            if !self.options.repeats {
+            if !self.options.retransmits {
                 return;
             }
-            lost += REPEAT_AFTER;
+            lost += RETRANSMIT_DELAY;
         }
-        // The same for a pair whenever it is asked for.
+        // Seed by pair, so that its base latency is constant.
         let pair = u64::from(from.0.min(to.0)) << 32 | u64::from(from.0.max(to.0));
         let mut of_pair = StdRng::seed_from_u64(pair ^ self.options.seed);
         let latency = of_pair.random_range(LATENCY_MIN_MICROS..LATENCY_MAX_MICROS);
         let jitter = self.rng.random_range(0..=JITTER_MICROS);
         let mut at = self.now + lost + Duration::from_micros(latency + jitter);
-        if self.options.repeats {
+        if self.options.retransmits {
             let last = self.arrivals.entry((from, to)).or_insert(at);
             at = at.max(*last);
             *last = at;
         }
-        self.agenda.push(at, event);
+        self.queue.push(at, event);
     }
 
     fn deliver(&mut self, to: NodeIndex, parcel: &Parcel<Note>) {
-        let node = &mut self.nodes[to.place()];
+        let node = &mut self.nodes[to.as_usize()];
         let next = node.next.entry(parcel.stream.origin).or_insert(1);
         if parcel.number != *next {
-            let what = format!("{to} got number {} where {next} was due", parcel.number);
+            let what = format!("{to} received message {} but expected {next}", parcel.number);
             self.violations.push(Violation { at: self.now, rule: "order", what });
         }
         *next = (parcel.number + 1).max(*next);
@@ -346,20 +349,20 @@ impl Forest {
     }
 
     fn wake(&mut self, node: NodeIndex) {
-        let state = &mut self.nodes[node.place()];
+        let state = &mut self.nodes[node.as_usize()];
         let deadline = state.tree.deadline();
         if let Some(at) = deadline
             && state.wakes.is_none_or(|wakes| at < wakes)
         {
             state.wakes = Some(at);
-            self.agenda.push(at.max(self.now), Event::Timer { node, at });
+            self.queue.push(at.max(self.now), Event::Timer { node, at });
         }
     }
 }
 
 fn id(node: NodeIndex) -> NodeId {
     let mut bytes = [0; 32];
-    // Spread, so that the order of ids says nothing.
+    // Scramble the prefix, so that id order is unrelated to index order.
     bytes[..4].copy_from_slice(&node.0.wrapping_mul(0x9e37_79b1).to_be_bytes());
     bytes[28..].copy_from_slice(&node.0.to_be_bytes());
     NodeId::from_bytes(bytes)

@@ -1,4 +1,4 @@
-//! What must hold in every run, one file a rule. Each rule's own tests plant a violation and see it found.
+//! Invariants that are checked in every run. Each has its own module, with tests that inject a violation.
 
 mod bounded_queues;
 mod convergence;
@@ -13,40 +13,40 @@ use std::time::Duration;
 use macula_membership::{Incarnation, Queue};
 use macula_proto::Timestamp;
 
-use crate::faults::{Partition, Stops};
+use crate::faults::{Direction, Partition};
 use crate::node::SimNode;
-use crate::{Belief, NodeIndex};
+use crate::{NodeIndex, Observation};
 
-/// Rules that remember something for each pair of nodes watch this many observers, and a sample of the others.
+/// Invariants with per-pair state track the first `OBSERVERS_ALL` observers, then every `OBSERVERS_EVERY`th.
 const OBSERVERS_ALL: usize = 128;
 const OBSERVERS_EVERY: usize = 64;
 
-/// A probe sent during a partition can cause a suspicion up to this long after it: first a dial fails, then the helpers
-/// fail.
+/// Maximum delay until a probe sent during a partition raises a suspicion, which requires the dial and then
+/// the indirect probes to fail.
 const PROBE_MAX: Duration = Duration::from_secs(10);
 
-/// A rule that is checked while a simulation runs. What it returns as an error is a violation.
+/// A property that is checked during a simulation. Any error returned by a hook is a violation.
 pub(crate) trait Invariant {
-    /// The rule's name.
+    /// Returns the name under which violations are reported.
     fn name(&self) -> &'static str;
 
-    /// A node changed what it believes.
-    fn on_belief(&mut self, _world: &World<'_>, _belief: &Belief) -> Result<(), String> {
+    /// Called when a node's view of another changes.
+    fn on_observation(&mut self, _world: &World<'_>, _belief: &Observation) -> Result<(), String> {
         Ok(())
     }
 
-    /// A node did something; these are its queues.
+    /// Called with a node's queue lengths after each step of its membership state machine.
     fn on_queues(&mut self, _node: NodeIndex, _queues: &[Queue]) -> Result<(), String> {
         Ok(())
     }
 
-    /// The run is over.
+    /// Called at the end of the run.
     fn at_end(&mut self, _world: &World<'_>) -> Result<(), String> {
         Ok(())
     }
 }
 
-/// All rules.
+/// Creates all invariants.
 pub(crate) fn all() -> Vec<Box<dyn Invariant>> {
     vec![
         Box::new(bounded_queues::BoundedQueues),
@@ -58,14 +58,14 @@ pub(crate) fn all() -> Vec<Box<dyn Invariant>> {
     ]
 }
 
-/// A rule was broken.
+/// A failed invariant or scenario check.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Violation {
-    /// Which rule.
+    /// Name of the invariant or check.
     pub rule: &'static str,
-    /// When, in simulated time.
+    /// Simulated time of the violation.
     pub at: Timestamp,
-    /// In which way.
+    /// Description of the violation.
     pub what: String,
 }
 
@@ -81,15 +81,15 @@ pub(crate) struct World<'a> {
     pub(crate) now: Timestamp,
     pub(crate) nodes: &'a [SimNode],
     pub(crate) partitions: &'a [Partition],
-    /// How long after a disturbance a node may still be believed dead.
+    /// Time after a disturbance during which a node may legitimately be declared dead.
     pub(crate) grace: Duration,
-    /// How long the dead and those who left are remembered.
+    /// Retention time for dead and departed members.
     pub(crate) forget_after: Duration,
 }
 
 impl World<'_> {
-    /// Whether `observer`, which suspected `subject` with this incarnation `since` then, has an excuse for declaring it
-    /// dead. `since` is `None` if that is not known.
+    /// Returns whether `observer` may legitimately declare this incarnation of `subject` dead. `since` is the
+    /// start of the suspicion, if known.
     pub(crate) fn excuses(
         &self,
         observer: NodeIndex,
@@ -97,16 +97,16 @@ impl World<'_> {
         incarnation: Incarnation,
         since: Option<Timestamp>,
     ) -> bool {
-        let node = &self.nodes[subject.place()];
-        // A liar, which may not answer, may be believed dead.
+        let node = &self.nodes[subject.as_usize()];
+        // Malicious nodes withhold acks, so they may be declared dead.
         if node.liar.is_some() {
             return true;
         }
         let is_recent = |at: Timestamp| self.now.since(at) <= self.grace;
         let disturbed = node.disturbed.is_some_and(is_recent);
-        // Those who cannot be heard hear what others say of their like, but no refutation.
-        let unheard = |cut: &Partition| cut.stops == Stops::Outgoing && cut.side.contains(&subject);
-        // The longest suspicion lasts for three times the grace.
+        // Nodes that cannot send still receive accusations against each other, but never the refutations.
+        let unheard = |cut: &Partition| cut.stops == Direction::Outgoing && cut.side.contains(&subject);
+        // A suspicion lasts at most three grace periods.
         let longest = self.grace * 3;
         let began = |cut: &Partition| match since {
             Some(since) => cut.time.start <= since && since < cut.time.end + PROBE_MAX,
@@ -116,17 +116,21 @@ impl World<'_> {
             .partitions
             .iter()
             .any(|cut| (cut.separates(observer, subject) || unheard(cut)) && began(cut));
-        node.life != crate::Life::Running || node.starved || incarnation < node.born || disturbed || separated
+        node.status != crate::NodeStatus::Running
+            || node.starved
+            || incarnation < node.initial_incarnation
+            || disturbed
+            || separated
     }
 
-    /// The observers that a rule watches: the first ones, and a few of the others. Always the same, however the mesh grows:
-    /// a rule must not miss half of what an observer believes.
+    /// Returns whether `observer` is tracked. The sample does not depend on the mesh size, so a tracked
+    /// observer's history is always complete.
     pub(crate) fn is_watched(&self, observer: NodeIndex) -> bool {
-        observer.place() < OBSERVERS_ALL || observer.place().is_multiple_of(OBSERVERS_EVERY)
+        observer.as_usize() < OBSERVERS_ALL || observer.as_usize().is_multiple_of(OBSERVERS_EVERY)
     }
 }
 
-/// What an observer remembers about each other node, in one of its lives.
+/// State for each pair of observer and subject, which is reset when the observer restarts.
 #[derive(Debug)]
 pub(crate) struct Memory<T> {
     observers: Vec<(u32, Vec<Option<T>>)>,
@@ -139,16 +143,16 @@ impl<T> Default for Memory<T> {
 }
 
 impl<T: Copy> Memory<T> {
-    /// The place of what a belief's observer remembers about its subject. A new life begins with nothing.
-    pub(crate) fn of(&mut self, belief: &Belief) -> &mut Option<T> {
-        let observer = belief.observer.place();
-        let subject = belief.subject.place();
+    /// Returns the slot for the observer and subject of `observation`.
+    pub(crate) fn of(&mut self, observation: &Observation) -> &mut Option<T> {
+        let observer = observation.observer.as_usize();
+        let subject = observation.subject.as_usize();
         if self.observers.len() <= observer {
             self.observers.resize_with(observer + 1, || (0, Vec::new()));
         }
-        let (lives, memory) = &mut self.observers[observer];
-        if *lives != belief.observer_lives {
-            (*lives, *memory) = (belief.observer_lives, Vec::new());
+        let (generation, memory) = &mut self.observers[observer];
+        if *generation != observation.observer_generation {
+            (*generation, *memory) = (observation.observer_generation, Vec::new());
         }
         if memory.len() <= subject {
             memory.resize(subject + 1, None);
@@ -158,43 +162,43 @@ impl<T: Copy> Memory<T> {
 }
 
 impl<T: Copy> Memory<T> {
-    /// What an observer remembers in one of its lives, by subject.
-    pub(crate) fn about(&self, observer: NodeIndex, lives: u32) -> impl Iterator<Item = (NodeIndex, T)> {
-        let memory = self.observers.get(observer.place()).filter(|(known, _)| *known == lives);
+    /// Iterates over the subjects and values stored for one generation of `observer`.
+    pub(crate) fn about(&self, observer: NodeIndex, generation: u32) -> impl Iterator<Item = (NodeIndex, T)> {
+        let memory = self.observers.get(observer.as_usize()).filter(|(known, _)| *known == generation);
         let memory = memory.map_or(&[][..], |(_, memory)| memory);
         let subjects = NodeIndex::each(0..memory.len() as u32);
         subjects.zip(memory).filter_map(|(subject, remembered)| Some((subject, (*remembered)?)))
     }
 }
 
-/// Beliefs for the rules' tests.
+/// Fixtures for the invariants' tests.
 #[cfg(test)]
-pub(crate) mod planted {
+pub(crate) mod fixtures {
     use super::*;
-    use crate::BeliefKind;
+    use crate::ObservationKind;
 
-    /// Node 0, in its first life, believes something of node 1.
-    pub(crate) fn belief(kind: BeliefKind, incarnation: u64) -> Belief {
-        Belief {
+    /// Returns an observation of node 1 by the first generation of node 0.
+    pub(crate) fn observation(kind: ObservationKind, incarnation: u64) -> Observation {
+        Observation {
             at: Timestamp::ZERO,
             observer: NodeIndex(0),
-            observer_lives: 1,
+            observer_generation: 1,
             subject: NodeIndex(1),
             incarnation: Incarnation(incarnation),
             kind,
         }
     }
 
-    /// The verdicts of a rule on one belief after the other, in a quiet world of two.
-    pub(crate) fn verdicts(rule: &mut dyn Invariant, beliefs: &[Belief]) -> Vec<bool> {
+    /// Feeds `observations` to `rule` in a healthy two-node mesh, and returns whether each was accepted.
+    pub(crate) fn verdicts(rule: &mut dyn Invariant, observations: &[Observation]) -> Vec<bool> {
         let nodes = [0, 1].map(|n| {
             let mut node = SimNode::new(1, NodeIndex(n));
-            node.life = crate::Life::Running;
+            node.status = crate::NodeStatus::Running;
             node
         });
         let grace = Duration::from_secs(8);
         let forget_after = Duration::from_secs(3_600);
         let world = World { now: Timestamp::ZERO, nodes: &nodes, partitions: &[], grace, forget_after };
-        beliefs.iter().map(|belief| rule.on_belief(&world, belief).is_ok()).collect()
+        observations.iter().map(|observation| rule.on_observation(&world, observation).is_ok()).collect()
     }
 }

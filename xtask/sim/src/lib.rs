@@ -1,31 +1,31 @@
-//! A deterministic simulator: the real state machines of many nodes, in one process, under one clock, from one seed.
+//! A deterministic simulator that runs the real state machines of many nodes in one process.
 //!
 //! ```text
-//!   Scenario ──acts──▶ Simulation ◀──── Agenda   events by (time, order)
+//!   Scenario ─drives─▶ Simulation ◀──── EventQueue  events by (time, order)
 //!                        │   │  ▲
-//!                nodes ◀─┘   │  └────── Network  links, latency, loss, partitions: Faults
+//!                nodes ◀─┘   │  └────── Network     links, latency, loss, partitions: Faults
 //!     Machine (membership)   │
-//!     Node    (directory)    └────────▶ Invariant   one file a rule, checked as it runs
-//!                            └────────▶ Trace       a hash: the same seed, the same hash
+//!     Node    (directory)    └────────▶ Invariant   checked during the run
+//!                            └────────▶ Trace       hash of all events, fixed by the seed
 //! ```
 //!
-//! Time is a number that jumps from event to event, every random choice comes from the seed, and there are no threads
-//! or tasks. The state machines and their messages are those of the real node; only the drivers around them, the
-//! transport and the signatures are simulated.
+//! Simulated time jumps from event to event, all randomness derives from the seed, and a run uses no threads
+//! or tasks. The state machines and their messages are the production ones. Only their drivers, the transport
+//! and signatures are simulated.
 //!
-//! Call order: take a scenario by name ([`scenario::named`]) and [run](Scenario::run) it, or many with [`sweep`]; or make a
-//! [`Simulation`] and act on it.
+//! Look up a scenario with [`scenario::named`] and [run](Scenario::run) it, run many in parallel with
+//! [`sweep()`], or drive a [`Simulation`] directly.
 //!
-//! This crate must not know sockets, tasks or wall clocks, and must not hold a copy of any machine's logic.
+//! This crate must not use sockets, tasks or wall clocks, and must not duplicate any state machine logic.
 
-mod agenda;
-mod belief;
 mod faults;
 mod figures;
 mod forest;
 mod invariant;
 mod network;
 mod node;
+mod observation;
+mod queue;
 mod replicas;
 pub mod scenario;
 mod signing;
@@ -33,11 +33,11 @@ mod simulation;
 mod sweep;
 mod trace;
 
-pub use belief::{Belief, BeliefKind};
-pub use faults::{Faults, Partition, Stops};
+pub use faults::{Direction, Faults, Partition};
 pub use figures::Figures;
 pub use invariant::Violation;
-pub use node::{Life, NodeIndex, SimNode};
+pub use node::{NodeIndex, NodeStatus, SimNode};
+pub use observation::{Observation, ObservationKind};
 pub use scenario::{Outcome, Scenario, Setting};
 pub use simulation::{DirectoryFaults, Layers, Lies, Options, Simulation};
 pub use sweep::sweep;

@@ -1,4 +1,4 @@
-//! The simulator's command line; `cargo xtask sim` calls it.
+//! Command line of the simulator, invoked by `cargo xtask sim`.
 
 use std::num::NonZeroUsize;
 use std::ops::Range;
@@ -8,10 +8,10 @@ use std::time::Duration;
 use clap::Parser;
 use macula_sim::{Scenario, Setting, scenario, sweep};
 
-/// A year and a half.
+/// Almost two years.
 const MINUTES_MAX: f64 = 1e6;
 
-/// Simulates meshes of many nodes in one process. The seed decides everything that happens.
+/// Simulates large meshes in one process. Each run is fully determined by its seed.
 #[derive(Parser)]
 #[command(name = "cargo xtask sim", after_help = scenarios())]
 struct Arguments {
@@ -21,10 +21,10 @@ struct Arguments {
     /// Seed of all random choices
     #[arg(long, default_value_t = 1, conflicts_with = "seeds")]
     seed: u64,
-    /// Run each of these seeds: `1..21` are twenty
+    /// Run a half-open range of seeds, such as `1..21`
     #[arg(long, value_parser = seeds)]
     seeds: Option<Range<u64>>,
-    /// Number of runs at the same time
+    /// Number of parallel runs
     #[arg(long, default_value = "1")]
     jobs: NonZeroUsize,
     /// Name of the scenario [default: all of them]
@@ -54,21 +54,21 @@ fn main() -> ExitCode {
         }
     });
     if broken.is_empty() {
-        println!("sim: {} runs, nothing broken", runs.len());
+        println!("sim: {} runs, no violations", runs.len());
         return ExitCode::SUCCESS;
     }
-    println!("sim: {} of {} runs broke a rule; they do it again with", broken.len(), runs.len());
+    println!("sim: {} of {} runs had violations; reproduce them with", broken.len(), runs.len());
     broken.iter().for_each(|command| println!("  {command}"));
     ExitCode::FAILURE
 }
 
 fn named(name: &str) -> Result<Scenario, String> {
     let names: Vec<_> = scenario::ALL.iter().map(|scenario| scenario.name).collect();
-    scenario::named(name).ok_or_else(|| format!("there are {}", names.join(", ")))
+    scenario::named(name).ok_or_else(|| format!("expected one of {}", names.join(", ")))
 }
 
 fn seeds(text: &str) -> Result<Range<u64>, String> {
-    let wrong = || format!("`{text}` is no range of seeds such as 1..21");
+    let wrong = || format!("`{text}` is not a range of seeds such as 1..21");
     let (first, end) = text.split_once("..").ok_or_else(wrong)?;
     let (Ok(first), Ok(end)) = (first.parse(), end.parse()) else { return Err(wrong()) };
     if first < end { Ok(first..end) } else { Err(wrong()) }
@@ -76,7 +76,7 @@ fn seeds(text: &str) -> Result<Range<u64>, String> {
 
 fn minutes(text: &str) -> Result<f64, String> {
     let minutes = text.parse::<f64>().ok().filter(|minutes| (0.0..=MINUTES_MAX).contains(minutes));
-    minutes.ok_or_else(|| format!("`{text}` is no number of minutes from 0 to {MINUTES_MAX}"))
+    minutes.ok_or_else(|| format!("`{text}` is not a number of minutes between 0 and {MINUTES_MAX}"))
 }
 
 fn scenarios() -> String {

@@ -1,13 +1,13 @@
-//! The network: which links there are, and what becomes of each message.
+//! The simulated network, which tracks links and decides the delay or loss of each message.
 //!
 //! ```text
-//!                 dialled               one end died, and forgot
+//!                 dialled               one end crashed
 //!   no link ───────────────▶ live ───────────────────────────────▶ half-open
-//!      ▲                      │ idle, evicted, or long silence         │ long silence, or the restarted end
-//!      └──────────────────────┴────────────────────────────────────────┘ says that it knows no such link
+//!      ▲                      │ idle, evicted, or timed out            │ timed out, or reset by
+//!      └──────────────────────┴────────────────────────────────────────┘ the restarted end
 //! ```
 //!
-//! Each end has its own belief; a link is live while both believe in it.
+//! Each end keeps its own link state. A link is live while both ends have it.
 
 use std::time::Duration;
 
@@ -18,44 +18,43 @@ use rand::{RngExt as _, SeedableRng as _};
 use crate::NodeIndex;
 use crate::faults::{Faults, Partition};
 
-/// What a lost packet of a connection costs until it is repeated.
-const REPEAT_AFTER: Duration = Duration::from_millis(200);
+/// Delay caused by one retransmission.
+const RETRANSMIT_DELAY: Duration = Duration::from_millis(200);
 
-/// Repetitions after which a packet gets through in any case: loss alone does not break a connection.
-const REPEATS_MAX: u32 = 8;
+/// Retransmissions after which a packet always gets through, so that loss alone never breaks a connection.
+const RETRANSMITS_MAX: u32 = 8;
 
-/// Links and the fate of messages.
 #[derive(Debug)]
 pub(crate) struct Network {
     faults: Faults,
-    /// By node: the ends of links that it believes in, by peer.
+    /// Link ends by node index, each list sorted by peer.
     ends: Vec<Vec<End>>,
     rng: StdRng,
 }
 
-/// The smaller one first.
+/// Two nodes in ascending order.
 type Pair = (NodeIndex, NodeIndex);
 
-/// One end's belief in a link.
+/// One node's state for a link.
 #[derive(Clone, Copy, Debug)]
 struct End {
     peer: NodeIndex,
-    /// When either end last sent something.
+    /// Time of the last send in either direction.
     used: Timestamp,
-    /// When the last datagram sent from here arrives.
+    /// Arrival time of the last ordered datagram sent from this end.
     last: Timestamp,
 }
 
-/// What becomes of a datagram.
+/// The outcome of sending a datagram.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Fate {
-    /// It arrives, perhaps twice.
+pub(crate) enum Delivery {
+    /// Delivered at `at`, with a duplicate at `again`.
     Arrives { at: Timestamp, again: Option<Timestamp> },
-    /// It is lost.
+    /// Dropped by loss or by a partition.
     Lost,
-    /// There is no link.
+    /// The sender has no link to the receiver.
     NoLink,
-    /// The other end does not know the link.
+    /// Only the sender still has the link.
     HalfOpen,
 }
 
@@ -72,23 +71,23 @@ impl Network {
         &mut self.faults
     }
 
-    /// Whether `one` believes to be linked with `other`.
+    /// Returns whether `one` has a link to `other`, which may be half-open.
     pub(crate) fn is_linked(&self, one: NodeIndex, other: NodeIndex) -> bool {
         self.end(one, other).is_some()
     }
 
-    /// Whether both ends believe in the link.
+    /// Returns whether both ends have the link.
     pub(crate) fn is_live(&self, one: NodeIndex, other: NodeIndex) -> bool {
         self.is_linked(one, other) && self.is_linked(other, one)
     }
 
-    /// A fresh link, in place of a half-open one if there was.
+    /// Establishes a link, replacing any half-open one.
     pub(crate) fn link(&mut self, now: Timestamp, one: NodeIndex, other: NodeIndex) {
         for (node, peer) in [(one, other), (other, one)] {
-            if self.ends.len() <= node.place() {
-                self.ends.resize_with(node.place() + 1, Vec::new);
+            if self.ends.len() <= node.as_usize() {
+                self.ends.resize_with(node.as_usize() + 1, Vec::new);
             }
-            let ends = &mut self.ends[node.place()];
+            let ends = &mut self.ends[node.as_usize()];
             let fresh = End { peer, used: now, last: now };
             match ends.binary_search_by_key(&peer, |end| end.peer) {
                 Ok(at) => ends[at] = fresh,
@@ -97,48 +96,48 @@ impl Network {
         }
     }
 
-    /// `one` does not believe in its link with `other` any more.
+    /// Removes the link to `other` on the side of `one` only.
     pub(crate) fn forget(&mut self, one: NodeIndex, other: NodeIndex) {
-        if let Some(ends) = self.ends.get_mut(one.place())
+        if let Some(ends) = self.ends.get_mut(one.as_usize())
             && let Ok(at) = ends.binary_search_by_key(&other, |end| end.peer)
         {
             ends.remove(at);
         }
     }
 
-    /// A node died, and with it all that it knew. Returns those that still believe in a link with it.
+    /// Drops all link state of a stopped node. Returns the peers that are left with a half-open link.
     pub(crate) fn abandon(&mut self, node: NodeIndex) -> Vec<NodeIndex> {
-        let ends = self.ends.get_mut(node.place()).map(std::mem::take).unwrap_or_default();
+        let ends = self.ends.get_mut(node.as_usize()).map(std::mem::take).unwrap_or_default();
         let peers = ends.into_iter().map(|end| end.peer);
         peers.filter(|peer| self.is_linked(*peer, node)).collect()
     }
 
-    /// With whom a node believes to be linked.
+    /// Returns the peers to which `node` has a link.
     pub(crate) fn peers(&self, node: NodeIndex) -> Vec<NodeIndex> {
         self.ends_of(node).iter().map(|end| end.peer).collect()
     }
 
-    /// How many links a node has.
+    /// Returns the number of links of `node`.
     pub(crate) fn degree(&self, node: NodeIndex) -> usize {
         self.ends_of(node).len()
     }
 
-    /// The other end of the link of `node` that was not used for longest.
+    /// Returns the peer of the least recently used link of `node`.
     pub(crate) fn least_used(&self, node: NodeIndex) -> Option<NodeIndex> {
         self.ends_of(node).iter().min_by_key(|end| end.used).map(|end| end.peer)
     }
 
-    /// Links across a partition, both ends.
+    /// Returns the links that cross `partition`.
     pub(crate) fn across(&self, partition: &Partition) -> Vec<Pair> {
         self.links(|one, end| partition.separates(one, end.peer))
     }
 
-    /// Links that nobody used since `since`, both ends.
+    /// Returns the links that have been unused since `since`.
     pub(crate) fn idle(&self, since: Timestamp) -> Vec<Pair> {
         self.links(|_, end| end.used < since)
     }
 
-    /// Links in which at least one end believes, each once.
+    /// Returns each live or half-open link that matches `wanted`, once.
     fn links(&self, wanted: impl Fn(NodeIndex, &End) -> bool) -> Vec<Pair> {
         let nodes = NodeIndex::each(0..self.ends.len() as u32);
         let ends = nodes.flat_map(|node| self.ends_of(node).iter().map(move |end| (node, end)));
@@ -148,7 +147,7 @@ impl Network {
     }
 
     fn ends_of(&self, node: NodeIndex) -> &[End] {
-        self.ends.get(node.place()).map_or(&[], Vec::as_slice)
+        self.ends.get(node.as_usize()).map_or(&[], Vec::as_slice)
     }
 
     fn end(&self, node: NodeIndex, peer: NodeIndex) -> Option<&End> {
@@ -157,11 +156,11 @@ impl Network {
     }
 
     fn end_mut(&mut self, node: NodeIndex, peer: NodeIndex) -> Option<&mut End> {
-        let ends = self.ends.get_mut(node.place())?;
+        let ends = self.ends.get_mut(node.as_usize())?;
         ends.binary_search_by_key(&peer, |end| end.peer).ok().map(|at| &mut ends[at])
     }
 
-    /// Something is sent over a link, which both ends remember.
+    /// Marks a link as used at both ends.
     fn touch(&mut self, now: Timestamp, from: NodeIndex, to: NodeIndex) {
         for (node, peer) in [(from, to), (to, from)] {
             if let Some(end) = self.end_mut(node, peer) {
@@ -170,18 +169,18 @@ impl Network {
         }
     }
 
-    /// Whether a partition stops what `from` sends to `to` now.
+    /// Returns whether a partition currently blocks messages from `from` to `to`.
     pub(crate) fn is_cut(&self, now: Timestamp, from: NodeIndex, to: NodeIndex) -> bool {
         self.faults.partitions.iter().any(|cut| cut.time.contains(&now) && cut.stops(from, to))
     }
 
-    /// Whether a connection between the two can work now: it needs both directions.
+    /// Returns whether both directions are unblocked, as a connection requires.
     pub(crate) fn is_open(&self, now: Timestamp, one: NodeIndex, other: NodeIndex) -> bool {
         !self.is_cut(now, one, other) && !self.is_cut(now, other, one)
     }
 
-    /// What becomes of a datagram.
-    pub(crate) fn datagram(&mut self, now: Timestamp, from: NodeIndex, to: NodeIndex) -> Fate {
+    /// Decides the outcome of sending a datagram.
+    pub(crate) fn datagram(&mut self, now: Timestamp, from: NodeIndex, to: NodeIndex) -> Delivery {
         let cut = self.is_cut(now, from, to);
         let lost = self.happens(self.faults.loss);
         let delay = self.latency();
@@ -189,38 +188,38 @@ impl Network {
         let again = self.happens(self.faults.duplication).then(|| now + self.latency() * 2);
         let live = self.is_linked(to, from);
         if !self.is_linked(from, to) {
-            return Fate::NoLink;
+            return Delivery::NoLink;
         }
         self.touch(now, from, to);
         if cut || lost {
-            return Fate::Lost;
+            return Delivery::Lost;
         }
         if !live {
-            return Fate::HalfOpen;
+            return Delivery::HalfOpen;
         }
         let mut at = now + delay;
         if ordered && let Some(end) = self.end_mut(from, to) {
             at = at.max(end.last);
             end.last = at;
         }
-        Fate::Arrives { at, again }
+        Delivery::Arrives { at, again }
     }
 
-    /// How long a message of a connection takes, repetitions included.
+    /// Draws the delay of a stream message, including retransmissions.
     pub(crate) fn stream_delay(&mut self, now: Timestamp, from: NodeIndex, to: NodeIndex) -> Duration {
         self.touch(now, from, to);
         let mut delay = self.latency();
-        for _ in 0..REPEATS_MAX {
+        for _ in 0..RETRANSMITS_MAX {
             if !self.happens(self.faults.loss) {
                 break;
             }
-            delay += REPEAT_AFTER;
+            delay += RETRANSMIT_DELAY;
         }
         delay
     }
 
-    /// The mean of two even draws: around the middle more often than at the ends. Whole nanoseconds, so that every
-    /// machine computes the same.
+    /// Draws a latency from a triangular distribution. Integer nanoseconds keep the result
+    /// platform-independent.
     fn latency(&mut self) -> Duration {
         let Faults { latency_min, latency_mean, .. } = self.faults;
         let spread =
@@ -253,24 +252,26 @@ mod tests {
 
     fn arrivals(network: &mut Network, count: usize) -> Vec<Timestamp> {
         let fates = (0..count).map(|_| network.datagram(Timestamp::ZERO, A, B));
-        fates.filter_map(|fate| if let Fate::Arrives { at, .. } = fate { Some(at) } else { None }).collect()
+        fates
+            .filter_map(|fate| if let Delivery::Arrives { at, .. } = fate { Some(at) } else { None })
+            .collect()
     }
 
     #[test]
-    fn datagrams_keep_their_order_unless_reordering_is_asked_for() {
+    fn datagrams_are_ordered_unless_reordering_is_enabled() {
         assert!(arrivals(&mut linked(Faults::default()), 200).is_sorted());
         let reordering = Faults { reordering: 0.5, ..Faults::default() };
         assert!(!arrivals(&mut linked(reordering), 200).is_sorted());
     }
 
     #[test]
-    fn as_many_are_lost_as_asked_for() {
+    fn loss_matches_the_configured_rate() {
         let count = arrivals(&mut linked(Faults { loss: 0.2, ..Faults::default() }), 10_000).len();
         assert!((7_800..8_200).contains(&count), "{count}");
     }
 
     #[test]
-    fn latency_has_the_mean_asked_for() {
+    fn latency_matches_the_configured_mean() {
         let mut network = linked(Faults { reordering: 1.0, ..Faults::default() });
         let sum: Duration = arrivals(&mut network, 10_000).iter().map(|at| at.since_start()).sum();
         let mean = sum / 10_000;
@@ -278,20 +279,20 @@ mod tests {
     }
 
     #[test]
-    fn a_link_is_live_while_both_ends_believe_in_it() {
+    fn link_is_live_while_both_ends_have_it() {
         let mut network = linked(Faults::default());
         assert!(network.is_live(A, B));
         assert_eq!(network.abandon(A), [B]);
         assert_eq!((network.is_linked(A, B), network.is_linked(B, A)), (false, true));
-        assert_eq!(network.datagram(Timestamp::ZERO, B, A), Fate::HalfOpen);
-        assert_eq!(network.datagram(Timestamp::ZERO, A, B), Fate::NoLink);
+        assert_eq!(network.datagram(Timestamp::ZERO, B, A), Delivery::HalfOpen);
+        assert_eq!(network.datagram(Timestamp::ZERO, A, B), Delivery::NoLink);
         network.forget(B, A);
-        assert_eq!(network.datagram(Timestamp::ZERO, B, A), Fate::NoLink);
+        assert_eq!(network.datagram(Timestamp::ZERO, B, A), Delivery::NoLink);
         assert_eq!((network.degree(A), network.degree(B)), (0, 0));
     }
 
     #[test]
-    fn the_link_that_was_not_used_for_longest_is_known() {
+    fn least_recently_used_link_is_tracked() {
         let mut network = linked(Faults::default());
         let c = NodeIndex(2);
         let later = Timestamp::ZERO + Duration::from_secs(1);

@@ -1,4 +1,4 @@
-//! One simulated node: the machines of its layers, and how it is doing.
+//! The state of one simulated node.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
@@ -13,17 +13,17 @@ use macula_proto::{Contact, NodeId, Signer as _, Timestamp};
 use crate::signing::CheapSigner;
 use crate::simulation::{Event, Lies};
 
-/// A node's number: they are counted from 0 in the order in which they were added.
+/// The index of a node, assigned from 0 in the order of creation.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct NodeIndex(pub u32);
 
 impl NodeIndex {
-    /// As a place in a vector.
-    pub const fn place(self) -> usize {
+    /// Converts the index for use with slices.
+    pub const fn as_usize(self) -> usize {
         self.0 as usize
     }
 
-    /// All numbers in a range.
+    /// Iterates over the indices in `range`.
     pub fn each(range: Range<u32>) -> impl Iterator<Item = Self> {
         range.map(Self)
     }
@@ -35,7 +35,7 @@ impl fmt::Display for NodeIndex {
     }
 }
 
-/// How a node is doing.
+/// The state of a node's process.
 ///
 /// ```text
 ///                 pause               leave
@@ -43,77 +43,77 @@ impl fmt::Display for NodeIndex {
 ///   │            resume    ▲   │
 ///   │ crash ───────────────┼─┐ │ crash
 ///   └─────────────▶ Down ◀─┼─┴─┘
-///                     └────┘ restart: the same id, the next life
+///                     └────┘ restart: same id, next generation
 /// ```
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Life {
-    /// It works.
+pub enum NodeStatus {
+    /// The process is running.
     Running,
-    /// Its process stands still; what arrives waits.
+    /// The process is suspended, and incoming events are queued.
     Paused,
-    /// Its process was killed.
+    /// The process has crashed or has not been started.
     Down,
-    /// It left the mesh and ended.
+    /// The node left the mesh and exited.
     Departed,
 }
 
-/// The layers of a node that have machines.
+/// A layer that is implemented as a state machine.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Layer {
     Membership = 0,
     Directory = 1,
 }
 
-/// What a liar remembers.
+/// The state of a malicious member.
 #[derive(Debug, Default)]
 pub(crate) struct Liar {
     pub(crate) lies: Lies,
-    /// How often it lied.
-    pub(crate) told: u32,
-    /// What it has ready to say of each victim, and of which incarnation.
+    /// Number of attack rounds so far.
+    pub(crate) rounds: u32,
+    /// Cached accusations for each victim, with the incarnation they target.
     pub(crate) slanders: BTreeMap<NodeIndex, (Incarnation, Vec<Update>)>,
-    /// Statements and accusations of other members, to repeat later. Bounded.
-    pub(crate) heard: Vec<Update>,
-    /// It has stopped lying.
-    pub(crate) reformed: bool,
+    /// A bounded set of updates received from other members, to be replayed later.
+    pub(crate) replayable: Vec<Update>,
+    /// Whether the attack has ended.
+    pub(crate) stopped: bool,
 }
 
 /// A simulated node.
 pub struct SimNode {
     pub(crate) signer: CheapSigner,
     pub(crate) contact: Contact,
-    pub(crate) life: Life,
-    /// How often it was started; what belongs to an earlier life is void.
-    pub(crate) lives: u32,
-    /// The incarnation with which the present life began.
-    pub(crate) born: Incarnation,
-    /// The last moment at which something outside kept it from answering.
+    pub(crate) status: NodeStatus,
+    /// Number of starts. Events from an earlier generation are ignored.
+    pub(crate) generation: u32,
+    /// Incarnation at the latest start.
+    pub(crate) initial_incarnation: Incarnation,
+    /// Time of the last injected fault that kept the node from responding.
     pub(crate) disturbed: Option<Timestamp>,
     pub(crate) swim: Option<Machine>,
     pub(crate) directory: Option<Directory>,
     pub(crate) seeds: Vec<NodeIndex>,
-    /// By how much its wall clock is slow.
+    /// Amount by which the wall clock lags.
     pub(crate) clock_back_ms: u64,
-    /// By how many millionths its own clock is fast; negative: slow.
+    /// Clock drift in parts per million. Negative values make the clock slow.
     pub(crate) drift_ppm: i32,
-    /// The smallest incarnation to begin a life with.
+    /// Minimum incarnation for the next start.
     pub(crate) incarnation_min: Incarnation,
-    /// What it does beside running its machine, if it lies.
+    /// Attack state, if the node is malicious.
     pub(crate) liar: Option<Liar>,
-    /// Its timers run, but what arrives waits, as if it had no time to read.
+    /// Whether incoming events are queued while timers keep firing, as under CPU starvation.
     pub(crate) starved: bool,
-    /// What arrived while it was paused or starved. Bounded.
+    /// Bounded queue of events that arrived while the node was paused or starved.
     pub(crate) inbox: VecDeque<Event>,
-    /// When the next timer event of each layer is due, if one is on the agenda.
+    /// Due time of each layer's scheduled timer.
     pub(crate) timers: [Option<Timestamp>; 2],
-    /// Since when it exchanges lists with a seed.
+    /// Start time of the ongoing exchange with a seed.
     pub(crate) joining: Option<Timestamp>,
-    /// Exchanges of member lists that it answers.
-    pub(crate) answering: usize,
-    /// Its requests to other directories that are under way.
-    pub(crate) asking: BTreeSet<RequestId>,
-    /// Requests that it has not answered yet: who asked, in which life, under which number.
-    pub(crate) owed: BTreeMap<ReplyTo, (NodeIndex, u32, RequestId)>,
+    /// Number of inbound member list exchanges in progress.
+    pub(crate) inbound_syncs: usize,
+    /// Outstanding DHT requests.
+    pub(crate) pending_requests: BTreeSet<RequestId>,
+    /// Unanswered inbound DHT requests, with the requester, its generation and its request id.
+    pub(crate) pending_replies: BTreeMap<ReplyTo, (NodeIndex, u32, RequestId)>,
 }
 
 impl SimNode {
@@ -124,9 +124,9 @@ impl SimNode {
         Self {
             signer,
             contact,
-            life: Life::Down,
-            lives: 0,
-            born: Incarnation::default(),
+            status: NodeStatus::Down,
+            generation: 0,
+            initial_incarnation: Incarnation::default(),
             disturbed: None,
             swim: None,
             directory: None,
@@ -139,49 +139,49 @@ impl SimNode {
             inbox: VecDeque::new(),
             timers: [None; 2],
             joining: None,
-            answering: 0,
-            asking: BTreeSet::new(),
-            owed: BTreeMap::new(),
+            inbound_syncs: 0,
+            pending_requests: BTreeSet::new(),
+            pending_replies: BTreeMap::new(),
         }
     }
 
-    /// Its id.
+    /// Returns the node id.
     pub const fn id(&self) -> NodeId {
         self.contact.id
     }
 
-    /// How it is doing.
-    pub const fn life(&self) -> Life {
-        self.life
+    /// Returns the state of the process.
+    pub const fn status(&self) -> NodeStatus {
+        self.status
     }
 
-    /// Whether others should count it as there.
-    pub const fn is_there(&self) -> bool {
-        matches!(self.life, Life::Running | Life::Paused)
+    /// Returns whether other nodes should list this one as a member.
+    pub const fn is_member(&self) -> bool {
+        matches!(self.status, NodeStatus::Running | NodeStatus::Paused)
     }
 
-    /// Its membership, if it runs one and lives.
+    /// Returns the membership state machine, if that layer is running.
     pub const fn membership(&self) -> Option<&Machine> {
         self.swim.as_ref()
     }
 
-    /// Its directory, if it runs one and lives.
+    /// Returns the DHT state machine, if that layer is running.
     pub const fn directory(&self) -> Option<&Directory> {
         self.directory.as_ref()
     }
 
-    /// What its own clock shows at a moment.
+    /// Converts simulated time to this node's drifting clock.
     pub(crate) fn clock(&self, at: Timestamp) -> Timestamp {
         self.scaled(at, 1_000_000 + i128::from(self.drift_ppm), 1_000_000)
     }
 
-    /// The moment at which its own clock shows `shown`.
+    /// Converts a reading of this node's clock to simulated time.
     pub(crate) fn moment(&self, shown: Timestamp) -> Timestamp {
         self.scaled(shown, 1_000_000, 1_000_000 + i128::from(self.drift_ppm))
     }
 
     fn scaled(&self, at: Timestamp, factor: i128, divisor: i128) -> Timestamp {
-        // What never comes stays where it is.
+        // Timestamps in the far future stand for "never" and are left unchanged.
         let nanos = at.since_start().as_nanos();
         match u64::try_from(nanos) {
             Ok(nanos) if self.drift_ppm != 0 => {
@@ -192,22 +192,25 @@ impl SimNode {
         }
     }
 
-    /// Forgets all that a process has in memory.
+    /// Clears all state that a process would lose on exit.
     pub(crate) fn wipe(&mut self) {
         self.swim = None;
         self.directory = None;
         self.starved = false;
         self.inbox.clear();
         self.timers = [None; 2];
-        self.answering = 0;
+        self.inbound_syncs = 0;
         self.joining = None;
-        self.asking.clear();
-        self.owed.clear();
+        self.pending_requests.clear();
+        self.pending_replies.clear();
     }
 }
 
 impl fmt::Debug for SimNode {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("SimNode").field("id", &self.id()).field("life", &self.life).finish_non_exhaustive()
+        f.debug_struct("SimNode")
+            .field("id", &self.id())
+            .field("status", &self.status)
+            .finish_non_exhaustive()
     }
 }

@@ -1,7 +1,8 @@
-//! Shared state on many nodes: their machines over a network that splits, on nodes that die and start again from their disks.
+//! Simulates shared state replication under partitions, crashes and restarts.
 //!
-//! Links are as QUIC makes them. What is sent arrives in order, unless the link breaks: then everything under way is lost, more vanishes
-//! until an end notices, and each end does so in its own time. Membership tells of the dead and the living late, and each node by itself.
+//! Links behave like QUIC connections. Frames arrive in order until a link breaks, after which they are lost
+//! until one end notices. Each end notices after its own delay, and membership changes also reach each node
+//! after a random delay.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -11,23 +12,23 @@ use macula_proto::{Frame, NodeId, Realm, Timestamp, UnixMillis};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
-use crate::agenda::Agenda;
+use crate::queue::EventQueue;
 use crate::trace::{Trace, TraceHash, digest};
 use crate::{NodeIndex, Violation};
 
 /// Wall clock at the start of every run.
 const UNIX_START: u64 = 1_700_000_000_000;
 
-/// One way, on a link.
+/// Range of the one-way latency.
 const LATENCY_MICROS: std::ops::Range<u64> = 2_000..40_000;
 
-/// How long after a link broke its ends notice.
-const NOTICED_MILLIS: std::ops::Range<u64> = 10..15_000;
+/// Range of the delay until an end notices a broken link.
+const DETECTION_MILLIS: std::ops::Range<u64> = 10..15_000;
 
-/// How long after a node died, or came back, membership tells another one.
-const TOLD_MILLIS: std::ops::Range<u64> = 500..12_000;
+/// Range of the delay until a node learns that another has died or returned.
+const MEMBERSHIP_DELAY_MILLIS: std::ops::Range<u64> = 500..12_000;
 
-/// How long a disk takes.
+/// Duration of a disk write.
 const DISK: Duration = Duration::from_millis(5);
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -35,7 +36,7 @@ const SECOND: Duration = Duration::from_secs(1);
 enum Event {
     Tick {
         node: NodeIndex,
-        lives: u32,
+        generation: u32,
     },
     Arrives {
         from: NodeIndex,
@@ -43,55 +44,55 @@ enum Event {
         link: u64,
         frame: Frame,
     },
-    /// What changed at a node is on its disk.
+    /// A node's disk write has completed.
     Saved {
         node: NodeIndex,
-        lives: u32,
+        generation: u32,
     },
-    /// The end of a broken link notices.
+    /// A node notices that a link is broken.
     Lost {
         node: NodeIndex,
-        lives: u32,
+        generation: u32,
         peer: NodeIndex,
         link: u64,
     },
-    /// Membership tells a node how another one is by now.
-    Told {
+    /// Membership reports the current reachability of `of` to `node`.
+    MemberUpdate {
         node: NodeIndex,
         of: NodeIndex,
     },
 }
 
-/// One node: its machine while it runs, and what is on its disk while it does not.
+/// A simulated replica. `machine` owns the state while the node runs, and `disk` while it is down.
 #[derive(Default)]
-struct Holder {
+struct Replica {
     machine: Option<StateMachine>,
     disk: StateDisk,
-    lives: u32,
-    /// Something waits for the disk.
+    generation: u32,
+    /// Whether a disk write is in progress.
     is_writing: bool,
-    /// Who lives, as far as it was told.
-    around: BTreeSet<Keeper>,
-    /// Links that broke, as the other ends have noticed.
+    /// The live members according to this node's membership.
+    members: BTreeSet<Keeper>,
+    /// Peers whose link loss has not been reported to the state machine yet.
     lost: BTreeSet<NodeIndex>,
 }
 
 struct Link {
     number: u64,
     is_broken: bool,
-    /// When the last frame arrives, from the smaller end and from the other one.
+    /// Latest scheduled arrival in each direction, starting with frames from the lower index.
     arrivals: [Timestamp; 2],
 }
 
 /// All nodes of a realm.
 pub(crate) struct Replicas {
     now: Timestamp,
-    agenda: Agenda<Event>,
+    queue: EventQueue<Event>,
     rng: StdRng,
-    nodes: Vec<Holder>,
-    /// The smaller one first.
+    nodes: Vec<Replica>,
+    /// Links keyed by their ends in ascending order.
     links: BTreeMap<(NodeIndex, NodeIndex), Link>,
-    /// Nodes below it are cut off from the others.
+    /// Nodes below this index are partitioned from the rest.
     split: Option<NodeIndex>,
     last_number: u64,
     trace: Trace,
@@ -103,9 +104,9 @@ impl Replicas {
     pub(crate) fn new(nodes: u32, seed: u64) -> Self {
         let mut replicas = Self {
             now: Timestamp::ZERO,
-            agenda: Agenda::new(),
+            queue: EventQueue::new(),
             rng: StdRng::seed_from_u64(seed),
-            nodes: (0..nodes).map(|_| Holder::default()).collect(),
+            nodes: (0..nodes).map(|_| Replica::default()).collect(),
             links: BTreeMap::new(),
             split: None,
             last_number: 0,
@@ -125,7 +126,7 @@ impl Replicas {
         &mut self.rng
     }
 
-    /// What all nodes have sent so far.
+    /// Returns the total number of bytes sent.
     pub(crate) const fn bytes(&self) -> u64 {
         self.bytes
     }
@@ -143,79 +144,79 @@ impl Replicas {
     }
 
     pub(crate) fn is_up(&self, node: NodeIndex) -> bool {
-        self.nodes[node.place()].machine.is_some()
+        self.nodes[node.as_usize()].machine.is_some()
     }
 
-    /// Lets time pass.
+    /// Advances simulated time by `span`.
     pub(crate) fn run_for(&mut self, span: Duration) {
         let until = self.now + span;
-        while let Some((at, event)) = self.agenda.pop(until) {
+        while let Some((at, event)) = self.queue.pop(until) {
             self.now = at;
             self.handle(event);
         }
         self.now = until;
     }
 
-    /// The process is killed: what was not on the disk is gone.
+    /// Crashes `node`, which loses its unsaved state.
     pub(crate) fn kill(&mut self, node: NodeIndex) {
-        let holder = &mut self.nodes[node.place()];
-        let Some(machine) = holder.machine.take() else { return };
-        (holder.disk, holder.is_writing) = (machine.stop(), false);
+        let replica = &mut self.nodes[node.as_usize()];
+        let Some(machine) = replica.machine.take() else { return };
+        (replica.disk, replica.is_writing) = (machine.stop(), false);
         self.break_links(|one, other| one == node || other == node);
-        self.tell_of(node);
+        self.announce_change(node);
     }
 
-    /// The process starts, with what is on the disk.
+    /// Starts `node` from its disk, unless it is already running.
     pub(crate) fn start(&mut self, node: NodeIndex) {
         if self.is_up(node) {
             return;
         }
         let seed = self.rng.random();
-        let holder = &mut self.nodes[node.place()];
-        let disk = std::mem::take(&mut holder.disk);
-        holder.machine = Some(StateMachine::start(id(node), Realm::default(), disk, seed));
-        holder.lives += 1;
-        holder.lost.clear();
-        holder.around = BTreeSet::from([Keeper { node: id(node), is_durable: true }]);
-        let lives = holder.lives;
-        // It does not know the links of its last process.
+        let replica = &mut self.nodes[node.as_usize()];
+        let disk = std::mem::take(&mut replica.disk);
+        replica.machine = Some(StateMachine::start(id(node), Realm::default(), disk, seed));
+        replica.generation += 1;
+        replica.lost.clear();
+        replica.members = BTreeSet::from([Keeper { node: id(node), is_durable: true }]);
+        let generation = replica.generation;
+        // Links of the previous process do not survive the restart.
         let known = self.links.extract_if(.., |(one, other), _| *one == node || *other == node);
         for (one, other) in known.map(|(ends, _)| ends).collect::<Vec<_>>() {
             let peer = if one == node { other } else { one };
-            self.nodes[peer.place()].lost.insert(node);
+            self.nodes[peer.as_usize()].lost.insert(node);
         }
         let first = Duration::from_micros(self.rng.random_range(0..1_000_000));
-        self.agenda.push(self.now + first, Event::Tick { node, lives });
-        self.tell_of(node);
-        self.all().for_each(|of| self.tell(node, of));
+        self.queue.push(self.now + first, Event::Tick { node, generation });
+        self.announce_change(node);
+        self.all().for_each(|of| self.schedule_update(node, of));
     }
 
-    /// From now on, the nodes below this one reach none of the others.
+    /// Partitions the nodes below `at` from the rest.
     pub(crate) fn split(&mut self, at: NodeIndex) {
         self.split = Some(at);
         self.break_links(|one, other| one < at && other >= at);
-        self.tell_of_all();
+        self.announce_all_changes();
     }
 
     pub(crate) fn heal(&mut self) {
         self.split = None;
-        self.tell_of_all();
+        self.announce_all_changes();
     }
 
-    /// Changes an object at a node. Returns whether that is acknowledged, so that it must never be lost.
+    /// Edits an object on `node`. Returns whether the edit was acknowledged and must therefore never be lost.
     pub(crate) fn edit(&mut self, node: NodeIndex, object: &ObjectId, edit: Edit) -> bool {
         let time = self.time();
-        let Some(machine) = &mut self.nodes[node.place()].machine else { return false };
+        let Some(machine) = &mut self.nodes[node.as_usize()].machine else { return false };
         let is_made = machine.edit(time, object, edit).is_ok();
         machine.save();
         self.send(node);
         is_made
     }
 
-    /// Opens an object at a node, or closes it.
+    /// Opens or closes an object on `node`.
     pub(crate) fn use_object(&mut self, node: NodeIndex, object: &ObjectId, is_open: bool) {
         let time = self.time();
-        let Some(machine) = &mut self.nodes[node.place()].machine else { return };
+        let Some(machine) = &mut self.nodes[node.as_usize()].machine else { return };
         if is_open {
             machine.open(time, object);
         } else {
@@ -224,14 +225,14 @@ impl Replicas {
         self.send(node);
     }
 
-    /// What is in an object at a node, if it has it.
+    /// Returns the value of an object on `node`, if it has a copy.
     pub(crate) fn view(&self, node: NodeIndex, object: &ObjectId) -> Option<View> {
-        self.nodes[node.place()].machine.as_ref()?.view(self.time().1, object)
+        self.nodes[node.as_usize()].machine.as_ref()?.view(self.time().1, object)
     }
 
-    /// What is in an object at all nodes that have it.
+    /// Returns the value of an object on every node that has a copy.
     pub(crate) fn views(&self, object: &ObjectId) -> Vec<View> {
-        let machines = self.nodes.iter().filter_map(|holder| holder.machine.as_ref());
+        let machines = self.nodes.iter().filter_map(|replica| replica.machine.as_ref());
         machines.filter_map(|machine| machine.view(self.time().1, object)).collect()
     }
 
@@ -244,18 +245,18 @@ impl Replicas {
         self.is_up(one) && self.is_up(other) && !is_split
     }
 
-    fn tell_of_all(&mut self) {
-        self.all().for_each(|node| self.tell_of(node));
+    fn announce_all_changes(&mut self) {
+        self.all().for_each(|node| self.announce_change(node));
     }
 
-    /// All others are told how a node is, each in its own time.
-    fn tell_of(&mut self, of: NodeIndex) {
-        self.all().filter(|node| *node != of).for_each(|node| self.tell(node, of));
+    /// Schedules a membership update about `of` for every other node.
+    fn announce_change(&mut self, of: NodeIndex) {
+        self.all().filter(|node| *node != of).for_each(|node| self.schedule_update(node, of));
     }
 
-    fn tell(&mut self, node: NodeIndex, of: NodeIndex) {
-        let after = Duration::from_millis(self.rng.random_range(TOLD_MILLIS));
-        self.agenda.push(self.now + after, Event::Told { node, of });
+    fn schedule_update(&mut self, node: NodeIndex, of: NodeIndex) {
+        let after = Duration::from_millis(self.rng.random_range(MEMBERSHIP_DELAY_MILLIS));
+        self.queue.push(self.now + after, Event::MemberUpdate { node, of });
     }
 
     fn break_links(&mut self, breaks: impl Fn(NodeIndex, NodeIndex) -> bool) {
@@ -271,80 +272,86 @@ impl Replicas {
     }
 
     fn notice_later(&mut self, node: NodeIndex, peer: NodeIndex, link: u64) {
-        let after = Duration::from_millis(self.rng.random_range(NOTICED_MILLIS));
-        let lives = self.nodes[node.place()].lives;
-        self.agenda.push(self.now + after, Event::Lost { node, lives, peer, link });
+        let after = Duration::from_millis(self.rng.random_range(DETECTION_MILLIS));
+        let generation = self.nodes[node.as_usize()].generation;
+        self.queue.push(self.now + after, Event::Lost { node, generation, peer, link });
     }
 
     fn handle(&mut self, event: Event) {
         let time = self.time();
         match event {
-            Event::Tick { node, lives } => {
-                let holder = &mut self.nodes[node.place()];
-                let Some(machine) = holder.machine.as_mut().filter(|_| holder.lives == lives) else { return };
-                let around: Vec<_> = holder.around.iter().copied().collect();
-                machine.tick(time, &around);
-                self.agenda.push(self.now + SECOND, Event::Tick { node, lives });
+            Event::Tick { node, generation } => {
+                let replica = &mut self.nodes[node.as_usize()];
+                let Some(machine) = replica.machine.as_mut().filter(|_| replica.generation == generation)
+                else {
+                    return;
+                };
+                let members: Vec<_> = replica.members.iter().copied().collect();
+                machine.tick(time, &members);
+                self.queue.push(self.now + SECOND, Event::Tick { node, generation });
                 self.after(node);
             }
             Event::Arrives { from, to, link, frame } => {
                 let is_up =
                     self.links.get(&pair(from, to)).is_some_and(|at| at.number == link && !at.is_broken);
-                let machine = self.nodes[to.place()].machine.as_mut().filter(|_| is_up);
+                let machine = self.nodes[to.as_usize()].machine.as_mut().filter(|_| is_up);
                 let Some(machine) = machine else { return };
                 machine.receive(time, id(from), &frame);
                 self.trace.fold(self.now, to, 1, digest(frame.payload()));
                 self.after(to);
             }
-            Event::Saved { node, lives } => {
-                let holder = &mut self.nodes[node.place()];
-                let Some(machine) = holder.machine.as_mut().filter(|_| holder.lives == lives) else { return };
+            Event::Saved { node, generation } => {
+                let replica = &mut self.nodes[node.as_usize()];
+                let Some(machine) = replica.machine.as_mut().filter(|_| replica.generation == generation)
+                else {
+                    return;
+                };
                 machine.save();
-                holder.is_writing = false;
+                replica.is_writing = false;
                 self.send(node);
             }
-            Event::Lost { node, lives, peer, link } => self.on_lost(node, lives, peer, link),
-            Event::Told { node, of } => {
-                let is_there = self.is_open(node, of);
+            Event::Lost { node, generation, peer, link } => self.on_lost(node, generation, peer, link),
+            Event::MemberUpdate { node, of } => {
+                let is_member = self.is_open(node, of);
                 let keeper = Keeper { node: id(of), is_durable: true };
-                let around = &mut self.nodes[node.place()].around;
-                if is_there {
-                    around.insert(keeper);
+                let members = &mut self.nodes[node.as_usize()].members;
+                if is_member {
+                    members.insert(keeper);
                 } else if node != of {
-                    around.remove(&keeper);
+                    members.remove(&keeper);
                 }
             }
         }
     }
 
-    fn on_lost(&mut self, node: NodeIndex, lives: u32, peer: NodeIndex, link: u64) {
-        if self.nodes[node.place()].lives != lives {
+    fn on_lost(&mut self, node: NodeIndex, generation: u32, peer: NodeIndex, link: u64) {
+        if self.nodes[node.as_usize()].generation != generation {
             return;
         }
         if self.links.get(&pair(node, peer)).is_some_and(|at| at.number == link) {
             self.links.remove(&pair(node, peer));
-            self.nodes[peer.place()].lost.insert(node);
-            self.nodes[node.place()].lost.insert(peer);
+            self.nodes[peer.as_usize()].lost.insert(node);
+            self.nodes[node.as_usize()].lost.insert(peer);
         }
         self.send(node);
     }
 
-    /// Something has happened at a node: what changed is written soon, and others are told at once.
+    /// Schedules a disk write unless one is in progress, and sends pending frames immediately.
     fn after(&mut self, node: NodeIndex) {
-        let holder = &mut self.nodes[node.place()];
-        if !std::mem::replace(&mut holder.is_writing, true) {
-            let lives = holder.lives;
-            self.agenda.push(self.now + DISK, Event::Saved { node, lives });
+        let replica = &mut self.nodes[node.as_usize()];
+        if !std::mem::replace(&mut replica.is_writing, true) {
+            let generation = replica.generation;
+            self.queue.push(self.now + DISK, Event::Saved { node, generation });
         }
         self.send(node);
     }
 
     fn send(&mut self, from: NodeIndex) {
         let time = self.time();
-        let holder = &mut self.nodes[from.place()];
-        let Some(machine) = &mut holder.machine else { return };
-        // A new link is used only once the end of the old one is noticed.
-        for peer in std::mem::take(&mut holder.lost) {
+        let replica = &mut self.nodes[from.as_usize()];
+        let Some(machine) = &mut replica.machine else { return };
+        // Report lost links before any frame is sent on a new one.
+        for peer in std::mem::take(&mut replica.lost) {
             machine.lost(time, &id(peer));
         }
         for (to, frame) in machine.take() {
@@ -361,7 +368,7 @@ impl Replicas {
             let number = self.last_number;
             self.links.insert(pair(from, to), Link { number, is_broken: !is_open, arrivals });
             if !is_open {
-                // Nobody answers the dial.
+                // The dial fails after a delay.
                 self.notice_later(from, to, number);
             }
         }
@@ -369,7 +376,7 @@ impl Replicas {
         let Some(link) = self.links.get_mut(&pair(from, to)).filter(|link| !link.is_broken) else { return };
         let last = &mut link.arrivals[usize::from(from > to)];
         *last = (self.now + latency).max(*last);
-        self.agenda.push(*last, Event::Arrives { from, to, link: link.number, frame });
+        self.queue.push(*last, Event::Arrives { from, to, link: link.number, frame });
     }
 }
 
@@ -379,7 +386,7 @@ fn pair(one: NodeIndex, other: NodeIndex) -> (NodeIndex, NodeIndex) {
 
 fn id(node: NodeIndex) -> NodeId {
     let mut bytes = [0; 32];
-    // Spread, so that each node keeps something.
+    // Scramble the id, so that objects are spread over all nodes.
     bytes[..4].copy_from_slice(&node.0.wrapping_mul(0x9e37_79b1).to_be_bytes());
     bytes[27] = node.0.wrapping_mul(31) as u8;
     bytes[28..].copy_from_slice(&node.0.to_be_bytes());

@@ -1,7 +1,7 @@
 use super::*;
 
-/// Runs a scenario for each seed twice, once with every message encoded and decoded on its way: it passes, and both runs
-/// are the same to the last bit.
+/// Runs a scenario for each seed with and without the codec, and asserts that it passes with identical
+/// results.
 fn holds(name: &str, nodes: u32, seeds: &[u64]) {
     let scenario = named(name).unwrap();
     let hashes = seeds.iter().map(|seed| {
@@ -9,17 +9,21 @@ fn holds(name: &str, nodes: u32, seeds: &[u64]) {
         let outcome = scenario.run(setting(true));
         assert!(outcome.violations.is_empty(), "{outcome}");
         let again = scenario.run(setting(false));
-        assert_eq!((outcome.trace, outcome.rows), (again.trace, again.rows), "the same seed, another run");
+        assert_eq!(
+            (outcome.trace, outcome.rows),
+            (again.trace, again.rows),
+            "the same seed must give the same run"
+        );
         outcome.trace.to_string()
     });
     let mut hashes: Vec<_> = hashes.collect();
     hashes.sort();
     hashes.dedup();
-    assert_eq!(hashes.len(), seeds.len(), "each seed is a run of its own");
+    assert_eq!(hashes.len(), seeds.len(), "different seeds must give different runs");
 }
 
 #[test]
-fn all_find_each_other() {
+fn joining_nodes_converge() {
     holds("join", 32, &[1, 2]);
 }
 
@@ -29,32 +33,32 @@ fn every_living_node_confirms_every_dead_one() {
 }
 
 #[test]
-fn loss_kills_nobody() {
+fn loss_causes_no_false_deaths() {
     holds("loss", 32, &[1, 2]);
 }
 
 #[test]
-fn halves_find_together_again() {
+fn partition_heals() {
     holds("partition", 32, &[1, 2]);
 }
 
 #[test]
-fn the_same_id_comes_back() {
+fn restarted_node_rejoins() {
     holds("restart", 32, &[1, 2]);
 }
 
 #[test]
-fn who_leaves_is_not_suspected() {
+fn leaving_node_is_not_suspected() {
     holds("leave", 32, &[1, 2]);
 }
 
 #[test]
-fn what_is_announced_is_found_from_anywhere() {
+fn announced_records_are_found() {
     holds("lookup", 32, &[1, 2]);
 }
 
 #[test]
-fn the_starved_take_no_healthy_one_down() {
+fn starved_nodes_cause_no_false_deaths() {
     holds("pause", 16, &[1]);
 }
 
@@ -64,18 +68,18 @@ fn the_newest_tags_win() {
 }
 
 #[test]
-fn one_way_cuts_hurt_nobody_else() {
+fn one_way_partition_spares_other_nodes() {
     holds("one-way", 24, &[1]);
 }
 
 #[test]
-fn who_accuses_everybody_kills_nobody() {
+fn mass_accusation_causes_no_false_deaths() {
     let scenario = named("slander").unwrap();
     let setting =
         |seed| Setting { nodes: 24, seed, span: Some(Duration::from_secs(20)), through_codec: false };
     let outcomes = [1, 1, 2].map(|seed| scenario.run(setting(seed)));
     outcomes.iter().for_each(|outcome| assert!(outcome.violations.is_empty(), "{outcome}"));
-    assert_eq!(outcomes[0].trace, outcomes[1].trace, "the same seed, another run");
+    assert_eq!(outcomes[0].trace, outcomes[1].trace, "the same seed must give the same run");
     assert_ne!(outcomes[0].trace, outcomes[2].trace);
 }
 
@@ -85,29 +89,29 @@ fn clocks_may_drift() {
 }
 
 #[test]
-fn a_mesh_in_churn_stays_right() {
+fn membership_converges_after_churn() {
     holds("churn", 24, &[1]);
 }
 
 #[test]
-fn the_dead_are_found_though_messages_get_lost() {
+fn crashes_are_detected_despite_loss() {
     holds("crash-loss", 32, &[1, 2]);
     holds("kill-100", 32, &[1]);
 }
 
 #[test]
-fn halves_find_together_after_hours() {
+fn long_partition_heals() {
     holds("hour-partition", 12, &[1]);
     holds("two-hour-partition", 12, &[1]);
 }
 
 #[test]
-fn liars_kill_nobody() {
+fn attackers_cause_no_false_deaths() {
     holds("attack", 24, &[1]);
 }
 
 #[test]
-fn what_membership_costs_is_measured() {
+fn membership_cost_is_measured() {
     holds("swim-cost", 100, &[1]);
 }
 

@@ -1,22 +1,22 @@
-//! Signatures that cost nothing.
+//! Cheap, insecure signatures for the simulation.
 //!
-//! Keys are real Ed25519 keys, because ids derive from them and decoders check that they are; a signature is a keyed
-//! hash instead. Anybody could forge it: nobody in a simulation tries.
+//! Keys are real Ed25519 keys, because node ids derive from them and decoders validate them. Signatures are
+//! plain hashes, which no simulated attacker tries to forge.
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
 use macula_proto::{Domain, PublicKey, SecretKey, Signature, Signer, Verifier};
 
-/// Signs with a hash.
+/// A signer that hashes instead of signing.
 #[derive(Clone, Debug)]
 pub(crate) struct CheapSigner(PublicKey);
 
-/// Checks what a [`CheapSigner`] signed.
+/// The verifier for [`CheapSigner`].
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct CheapVerifier;
 
 impl CheapSigner {
-    /// The signer of the `number`-th node of the simulation with this seed.
+    /// Derives the signer of node `number` from the simulation's seed.
     pub(crate) fn new(seed: u64, number: u32) -> Self {
         let mut bytes = [0; 32];
         bytes[..8].copy_from_slice(&seed.to_le_bytes());
@@ -42,7 +42,7 @@ impl Verifier for CheapVerifier {
 }
 
 fn signature(key: &PublicKey, domain: Domain, bytes: &[u8]) -> Signature {
-    // Its keys are fixed: the same in every run.
+    // `DefaultHasher::new` uses fixed keys, so the result is deterministic.
     let mut hasher = DefaultHasher::new();
     (key, domain, bytes).hash(&mut hasher);
     let word = hasher.finish().to_le_bytes();
@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_signature_fits_its_key_domain_and_bytes_only() {
+    fn signature_is_bound_to_key_domain_and_message() {
         let one = CheapSigner::new(1, 0);
         let other = CheapSigner::new(1, 1);
         let signature = one.sign(Domain::ALIVE, b"here");

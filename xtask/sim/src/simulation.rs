@@ -1,4 +1,4 @@
-//! The simulation: nodes, network and agenda, and the loop that turns them.
+//! The simulation state and its event loop.
 
 mod dialling;
 mod directory;
@@ -26,38 +26,39 @@ use event::Parcel;
 pub use liars::Lies;
 pub use options::{Layers, Options};
 
-use crate::agenda::Agenda;
 use crate::invariant::{Invariant, Violation, World};
 use crate::network::Network;
 use crate::node::{Layer, SimNode};
+use crate::queue::EventQueue;
 use crate::trace::{Trace, digest};
-use crate::{Belief, Figures, Life, NodeIndex, TraceHash};
+use crate::{Figures, NodeIndex, NodeStatus, Observation, TraceHash};
 use exchange::{Exchange, ExchangeId};
 
-/// Wall clock at the start of every run: 14 November 2023, because a run must not depend on today.
+/// Wall clock at the start of every run (14 November 2023), fixed for reproducibility.
 const UNIX_START: UnixMillis = UnixMillis(1_700_000_000_000);
 
-/// Timers are no finer than this, as in the real driver.
+/// Timer resolution, matching the real driver.
 const TICK: Duration = Duration::from_millis(1);
 
-/// How often idle links are closed.
+/// Interval between scans for idle links.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Violations that are kept; a broken rule is seldom broken once.
+/// Maximum number of recorded violations, since one failure usually repeats many times.
 const VIOLATIONS_MAX: usize = 32;
 
-/// Many nodes in one process, from one seed.
+/// A deterministic simulation of a mesh.
 ///
-/// Call order: [`new`](Self::new), [`add`](Self::add) and [`start`](Self::start) nodes, then [`run_for`](Self::run_for) and
-/// acts such as [`crash`](Self::crash) in turn; [`finish`](Self::finish) checks what must hold at the end.
+/// Create it with [`new`](Self::new), then [`add`](Self::add) and [`start`](Self::start) nodes. Alternate
+/// between [`run_for`](Self::run_for) and actions such as [`crash`](Self::crash), and call
+/// [`finish`](Self::finish) for the final checks.
 pub struct Simulation {
     options: Options,
     seed: u64,
     now: Timestamp,
-    agenda: Agenda<Event>,
+    queue: EventQueue<Event>,
     network: Network,
     nodes: Vec<SimNode>,
-    /// Hashed in the same way in every run.
+    /// Uses a fixed hasher for determinism.
     index: HashMap<NodeId, NodeIndex, BuildHasherDefault<DefaultHasher>>,
     exchanges: BTreeMap<ExchangeId, Exchange>,
     done: BTreeMap<(NodeIndex, Op), Done>,
@@ -66,7 +67,7 @@ pub struct Simulation {
     figures: Figures,
     links_max: usize,
     inbox_max: usize,
-    beliefs: Option<Vec<Belief>>,
+    observations: Option<Vec<Observation>>,
     invariants: Vec<Box<dyn Invariant>>,
     violations: Vec<Violation>,
     swim_metrics: SwimMetrics,
@@ -75,14 +76,14 @@ pub struct Simulation {
 }
 
 impl Simulation {
-    /// A simulation without nodes, with all invariants on watch.
+    /// Creates an empty simulation with all invariants enabled.
     pub fn new(options: Options, seed: u64) -> Self {
         let mut simulation = Self {
             network: Network::new(options.faults.clone(), seed ^ 0x6e65_7477_6f72_6b00),
             options,
             seed,
             now: Timestamp::ZERO,
-            agenda: Agenda::new(),
+            queue: EventQueue::new(),
             nodes: Vec::new(),
             index: HashMap::default(),
             exchanges: BTreeMap::new(),
@@ -92,98 +93,98 @@ impl Simulation {
             figures: Figures::default(),
             links_max: 0,
             inbox_max: 0,
-            beliefs: None,
+            observations: None,
             invariants: crate::invariant::all(),
             violations: Vec::new(),
             swim_metrics: SwimMetrics::default(),
             dht_metrics: DhtMetrics::default(),
             last_number: 0,
         };
-        simulation.agenda.push(Timestamp::ZERO + SWEEP_INTERVAL, Event::Sweep);
+        simulation.queue.push(Timestamp::ZERO + SWEEP_INTERVAL, Event::Sweep);
         for partition in simulation.options.faults.partitions.clone() {
             simulation.schedule_partition(partition);
         }
         simulation
     }
 
-    /// Simulated time since the start.
+    /// Returns the current simulated time.
     pub const fn now(&self) -> Timestamp {
         self.now
     }
 
-    /// The options given.
+    /// Returns the simulation's options.
     pub const fn options(&self) -> &Options {
         &self.options
     }
 
-    /// All nodes, the dead included, by number.
+    /// Returns all nodes in index order, including stopped ones.
     pub fn nodes(&self) -> &[SimNode] {
         &self.nodes
     }
 
-    /// The numbers of those that live and have not left.
+    /// Returns the indices of the running and paused nodes.
     pub fn living(&self) -> Vec<NodeIndex> {
         let numbers = NodeIndex::each(0..self.nodes.len() as u32);
-        numbers.filter(|node| self.nodes[node.place()].is_there()).collect()
+        numbers.filter(|node| self.nodes[node.as_usize()].is_member()).collect()
     }
 
-    /// What was counted so far.
+    /// Returns the current counters.
     pub fn figures(&self) -> Figures {
         Figures { time: self.now.since_start(), ..self.figures }
     }
 
-    /// The most links that one node had at any time.
+    /// Returns the highest number of links that any node has had.
     pub const fn links_max(&self) -> usize {
         self.links_max
     }
 
-    /// The longest queue of a paused node.
+    /// Returns the peak queue length of any paused or starved node.
     pub const fn inbox_max(&self) -> usize {
         self.inbox_max
     }
 
-    /// The hash of the run so far: the same for the same options, seed and acts.
+    /// Returns the hash of all events so far, which depends only on the options, seed and actions.
     pub fn trace_hash(&self) -> TraceHash {
         self.trace.hash()
     }
 
-    /// Events handled so far.
+    /// Returns the number of events handled.
     pub const fn events(&self) -> u64 {
         self.trace.events()
     }
 
-    /// What has been broken so far; at most 32 entries.
+    /// Returns the violations so far, limited to the first 32.
     pub fn violations(&self) -> &[Violation] {
         &self.violations
     }
 
-    /// From now on beliefs are kept, for [`beliefs`](Self::beliefs).
-    pub fn record_beliefs(&mut self) {
-        self.beliefs.get_or_insert_default();
+    /// Starts recording membership events for [`observations`](Self::observations).
+    pub fn record_observations(&mut self) {
+        self.observations.get_or_insert_default();
     }
 
-    /// The beliefs recorded so far.
-    pub fn beliefs(&self) -> &[Belief] {
-        self.beliefs.as_deref().unwrap_or_default()
+    /// Returns the recorded membership events.
+    pub fn observations(&self) -> &[Observation] {
+        self.observations.as_deref().unwrap_or_default()
     }
 
-    /// Random choices of a scenario, from the same seed.
+    /// Returns the seeded generator for a scenario's random choices.
     pub const fn rng(&mut self) -> &mut StdRng {
         &mut self.rng
     }
 
-    /// Lets simulated time pass.
+    /// Advances simulated time by `span`.
     pub fn run_for(&mut self, span: Duration) {
         let end = self.now + span;
-        while let Some((at, event)) = self.agenda.pop(end) {
+        while let Some((at, event)) = self.queue.pop(end) {
             self.now = at;
             self.handle(event);
         }
         self.now = end;
     }
 
-    /// Lets time pass until `is_over`, asked once a `step`, but no longer than `span`. Returns the time that passed, or
-    /// `None` if it never was.
+    /// Advances time in increments of `step` until `is_over` holds. Returns the elapsed time, or `None` if
+    /// `span` passes first.
     pub fn run_until(
         &mut self,
         step: Duration,
@@ -200,21 +201,21 @@ impl Simulation {
         None
     }
 
-    /// Whether every living node's list is as long as it should be: quick to tell, and true well before all lists are
-    /// known to be right, which [`finish`](Self::finish) checks.
+    /// Returns whether every member list has the expected length and no suspects. This is a cheap
+    /// approximation of the full comparison in [`finish`](Self::finish).
     pub fn is_settled(&self) -> bool {
-        let living = self.nodes.iter().filter(|node| node.is_there()).count();
+        let living = self.nodes.iter().filter(|node| node.is_member()).count();
         let machines = self.nodes.iter().filter_map(SimNode::membership);
         machines.into_iter().all(|machine| machine.members_len() == living && machine.suspects_len() == 0)
     }
 
-    /// Checks what must hold at the end. Returns everything that was broken in the whole run.
+    /// Runs the end-of-run checks and returns all recorded violations.
     pub fn finish(&mut self) -> Vec<Violation> {
         self.check(|invariant, world| invariant.at_end(world));
         self.violations.clone()
     }
 
-    /// A rule of the scenario's own is broken.
+    /// Records a violation of a scenario-specific check.
     pub fn violate(&mut self, rule: &'static str, what: String) {
         if self.violations.len() < VIOLATIONS_MAX {
             self.violations.push(Violation { rule, at: self.now, what });
@@ -252,23 +253,23 @@ impl Simulation {
 
     fn handle(&mut self, event: Event) {
         if let Some(to) = event.recipient() {
-            let node = &mut self.nodes[to.place()];
+            let node = &mut self.nodes[to.as_usize()];
             let is_timer = matches!(event, Event::Timer { .. });
-            match node.life {
-                // All timers are set anew when it goes on.
-                Life::Paused if is_timer => return,
-                Life::Paused => return self.put_off(to, event),
-                Life::Running if node.starved && !is_timer => return self.put_off(to, event),
-                Life::Down | Life::Departed => return,
-                Life::Running => {}
+            match node.status {
+                // Timers are re-armed on resume.
+                NodeStatus::Paused if is_timer => return,
+                NodeStatus::Paused => return self.defer(to, event),
+                NodeStatus::Running if node.starved && !is_timer => return self.defer(to, event),
+                NodeStatus::Down | NodeStatus::Departed => return,
+                NodeStatus::Running => {}
             }
         }
         self.dispatch(event);
     }
 
-    /// What arrives at a node that does not read now waits, if there is room.
-    fn put_off(&mut self, node: NodeIndex, event: Event) {
-        let inbox = &mut self.nodes[node.place()].inbox;
+    /// Queues an event for a paused or starved node, or drops it if the queue is full.
+    fn defer(&mut self, node: NodeIndex, event: Event) {
+        let inbox = &mut self.nodes[node.as_usize()].inbox;
         if inbox.len() >= self.options.swim.queue_max {
             self.figures.inputs_dropped += 1;
             return;
@@ -279,27 +280,33 @@ impl Simulation {
 
     fn dispatch(&mut self, event: Event) {
         match event {
-            Event::Timer { node, lives, layer, due } => self.on_timer(node, lives, layer, due),
+            Event::Timer { node, generation, layer, due } => self.on_timer(node, generation, layer, due),
             Event::Packet { from, to, parcel } => self.on_packet(from, to, &parcel),
-            Event::Dialled { from, lives, to, errand } => self.on_dialled(from, lives, to, errand),
-            Event::DialFailed { from, lives, to, errand } => self.on_dial_failed(from, lives, to, errand),
-            Event::LinkGone { node, lives, peer } => self.on_link_gone(node, lives, peer),
+            Event::Dialled { from, generation, to, purpose } => {
+                self.on_dialled(from, generation, to, purpose);
+            }
+            Event::DialFailed { from, generation, to, purpose } => {
+                self.on_dial_failed(from, generation, to, purpose);
+            }
+            Event::LinkGone { node, generation, peer } => self.on_link_gone(node, generation, peer),
             Event::Silence { partition } => self.on_silence(&partition),
             Event::Step { exchange, to, parcels } => self.on_step(exchange, to, parcels),
             Event::ExchangeRefused { exchange, .. } => self.on_exchange_refused(exchange),
-            Event::ExchangeOver { exchange } => self.on_exchange_over(exchange),
-            Event::JoinAgain { from, lives, join } => self.on_join_again(from, lives, join),
-            Event::Request { from, lives, to, id, parcel } => self.on_request(from, lives, to, id, parcel),
-            Event::Response { to, lives, id, parcel } => self.on_response(to, lives, id, parcel),
-            Event::RequestOver { node, lives, id } => self.on_request_over(node, lives, id),
-            Event::Lie { node, lives } => self.on_lie(node, lives),
+            Event::ExchangeTimeout { exchange } => self.on_exchange_timeout(exchange),
+            Event::JoinAgain { from, generation, join } => self.on_join_again(from, generation, join),
+            Event::Request { from, generation, to, id, parcel } => {
+                self.on_request(from, generation, to, id, parcel);
+            }
+            Event::Response { to, generation, id, parcel } => self.on_response(to, generation, id, parcel),
+            Event::RequestTimeout { node, generation, id } => self.on_request_timeout(node, generation, id),
+            Event::Lie { node, generation } => self.on_lie(node, generation),
             Event::Sweep => self.on_sweep(),
         }
     }
 
-    fn on_timer(&mut self, node: NodeIndex, lives: u32, layer: Layer, due: Timestamp) {
-        let state = &mut self.nodes[node.place()];
-        if state.lives != lives || state.timers[layer as usize] != Some(due) {
+    fn on_timer(&mut self, node: NodeIndex, generation: u32, layer: Layer, due: Timestamp) {
+        let state = &mut self.nodes[node.as_usize()];
+        if state.generation != generation || state.timers[layer as usize] != Some(due) {
             return;
         }
         state.timers[layer as usize] = None;
@@ -319,10 +326,10 @@ impl Simulation {
         self.arm(node, layer, self.now + TICK);
     }
 
-    /// Puts the layer's next timer on the agenda, unless one is there that is due no later.
+    /// Schedules the layer's next timer, unless one is already due at that time or earlier.
     fn arm(&mut self, node: NodeIndex, layer: Layer, not_before: Timestamp) {
-        let state = &mut self.nodes[node.place()];
-        if state.life != Life::Running {
+        let state = &mut self.nodes[node.as_usize()];
+        if state.status != NodeStatus::Running {
             return;
         }
         let deadline = match layer {
@@ -334,12 +341,12 @@ impl Simulation {
         let timer = &mut state.timers[layer as usize];
         if timer.is_none_or(|set| due < set) {
             *timer = Some(due);
-            self.agenda.push(due, Event::Timer { node, lives: state.lives, layer, due });
+            self.queue.push(due, Event::Timer { node, generation: state.generation, layer, due });
         }
     }
 
-    /// Makes a message ready to travel. With [`Options::through_codec`] it goes `through` the codec, which must change
-    /// nothing and take as many `bytes` as the message says.
+    /// Wraps a message for transit. With [`Options::through_codec`], also checks that it round-trips via
+    /// `through` and encodes to exactly `bytes` bytes.
     fn pack<M: Debug + Hash + PartialEq>(
         &mut self,
         mut message: M,
@@ -350,7 +357,7 @@ impl Simulation {
             match through(&message) {
                 Some((taken, decoded)) if taken == bytes && decoded == message => message = decoded,
                 other => {
-                    self.violate("codec", format!("{message:?} of {bytes} bytes comes out as {other:?}"));
+                    self.violate("codec", format!("{message:?} of {bytes} bytes was decoded as {other:?}"));
                     return None;
                 }
             }
@@ -358,9 +365,9 @@ impl Simulation {
         Some(Parcel { digest: digest(&message), bytes: bytes as u64, message })
     }
 
-    /// What time it is for one node.
+    /// Returns the monotonic and wall-clock time as seen by `node`.
     fn clocks(&self, node: NodeIndex) -> Now {
-        let node = &self.nodes[node.place()];
+        let node = &self.nodes[node.as_usize()];
         let at = node.clock(self.now);
         let passed = at.since_start().as_millis() as u64;
         let back = node.clock_back_ms;
@@ -383,7 +390,7 @@ impl Debug for Simulation {
     }
 }
 
-/// The next full tick; `None` for what lies beyond all time.
+/// Rounds up to the next tick. Returns `None` for deadlines that stand for "never".
 fn whole_tick(at: Timestamp) -> Option<Timestamp> {
     const FOREVER: Duration = Duration::from_secs(1 << 40);
     let passed = at.since_start();

@@ -1,4 +1,4 @@
-//! Many runs, several at a time. Each is decided by its own setting, so nothing depends on which ends first.
+//! Runs many scenarios in parallel. Runs are independent, so their completion order does not matter.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroUsize;
@@ -8,11 +8,13 @@ use std::thread;
 
 use crate::{Outcome, Scenario, Setting};
 
-/// Runs every scenario with its setting, `jobs` at a time. Passes each outcome to `done` in the order of `runs`, as
-/// soon as all before it have ended. A large mesh takes a gigabyte of memory, times `jobs`.
+/// Runs each scenario with its setting on `jobs` threads, and passes the outcomes to `done` in the order of
+/// `runs`.
+///
+/// A large mesh needs about a gigabyte of memory per job.
 pub fn sweep(runs: &[(Scenario, Setting)], jobs: NonZeroUsize, mut done: impl FnMut(Outcome)) {
     let next = AtomicUsize::new(0);
-    // A finished run waits while `jobs` outcomes have not been taken yet.
+    // Workers block while `jobs` outcomes are waiting to be received.
     let (sender, outcomes) = mpsc::sync_channel(jobs.get());
     thread::scope(|scope| {
         for _ in 0..jobs.get().min(runs.len()) {
@@ -47,10 +49,10 @@ mod tests {
     use crate::scenario::named;
 
     #[test]
-    fn outcomes_come_in_order_and_are_those_of_single_runs() {
+    fn parallel_outcomes_match_sequential_runs() {
         let join = named("join").unwrap();
         let setting = |seed, nodes| Setting { nodes, seed, span: None, through_codec: false };
-        // The first takes longest.
+        // The first run is the slowest, so the others finish out of order.
         let runs: Vec<_> = [(1, 40), (2, 8), (3, 8), (4, 8)].map(|(seed, n)| (join, setting(seed, n))).into();
         let alone: Vec<_> = runs.iter().map(|(scenario, setting)| scenario.run(*setting)).collect();
         for jobs in [1, 3, 9] {

@@ -1,4 +1,4 @@
-//! A running hash of everything that happened: equal hashes, equal runs.
+//! A running hash of all events, used to check that two runs are identical.
 
 use std::fmt;
 use std::hash::{DefaultHasher, Hash, Hasher as _};
@@ -26,7 +26,7 @@ pub(crate) struct Trace {
 }
 
 impl Trace {
-    /// Something happened to a node: of which kind, and a digest of what.
+    /// Adds an event at `node`, identified by its `kind` and a digest `what` of its content.
     pub(crate) fn fold(&mut self, at: Timestamp, node: NodeIndex, kind: u8, what: u64) {
         let mut bytes = [0; 29];
         bytes[..16].copy_from_slice(&at.since_start().as_nanos().to_le_bytes());
@@ -46,7 +46,7 @@ impl Trace {
     }
 }
 
-/// A short digest of a message, the same in every run.
+/// Returns a deterministic 64-bit digest of a message.
 pub(crate) fn digest(message: &impl Hash) -> u64 {
     let mut hasher = DefaultHasher::new();
     message.hash(&mut hasher);

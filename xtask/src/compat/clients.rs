@@ -1,7 +1,7 @@
 //! Runs the tests of a release's JavaScript and Python clients against the current gateway.
 //!
-//! They run twice. With the released libraries, they show that the protocol is compatible. With the current libraries in their
-//! place, they show that the libraries' API is.
+//! They run twice. With the released libraries, they show that the protocol is compatible. With the current
+//! libraries in their place, they show that the libraries' API is.
 
 use std::path::Path;
 use std::process::Command;

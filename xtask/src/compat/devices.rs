@@ -1,4 +1,5 @@
-//! MQTT traffic during an upgrade: every acknowledged reading must reach a persistent session whose client is offline.
+//! MQTT traffic during an upgrade: every acknowledged reading must reach a persistent session whose client is
+//! offline.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -50,7 +51,8 @@ impl Devices {
         Ok(Self { stop, sensor })
     }
 
-    /// Stops the sensor, resumes the subscriber's session at `gateway`, and checks that it has every acknowledged reading.
+    /// Stops the sensor, resumes the subscriber's session at `gateway`, and checks that it has every
+    /// acknowledged reading.
     pub(super) fn finish(self, gateway: &str) -> Result<String, String> {
         self.stop.store(true, Ordering::Relaxed);
         let mut missing = self.sensor.join().map_err(|_| "the sensor panicked")?;

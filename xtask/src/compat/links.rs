@@ -13,7 +13,8 @@ use crate::mesh::{NodeProcess, traffic};
 /// Time to wait for a probe before sending the next one.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(250);
 
-/// Configures `from` to dial the gateway of `to`. The link carries the topics below `name` both ways, and the MQTT readings.
+/// Configures `from` to dial the gateway of `to`. The link carries the topics below `name` both ways, and the
+/// MQTT readings.
 pub(super) fn configure(home: &Path, name: &str, from: &mut NodeProcess, to: &str) -> Result<(), String> {
     let file = home.join(format!("{name}.toml"));
     let procedure = traffic::PROCEDURE;

@@ -152,7 +152,8 @@ impl Upgrade {
         self.settle("the linked mesh was upgraded")
     }
 
-    /// Checks that a node sees all members and a healthy group of three voters, and can publish to every node.
+    /// Checks that a node sees all members and a healthy group of three voters, and can publish to every
+    /// node.
     fn check_node(&self, at: usize) -> Result<(), String> {
         let node = &self.mesh.nodes[at];
         let members = node.members()?.len();

@@ -74,7 +74,8 @@ impl Mesh {
     }
 }
 
-/// Polls `condition` until it holds, and returns the time that took. `expected` describes it in the timeout error.
+/// Polls `condition` until it holds, and returns the time that took. `expected` describes it in the timeout
+/// error.
 pub(super) fn wait(expected: &str, mut condition: impl FnMut() -> bool) -> Result<Duration, String> {
     let started = Instant::now();
     retry(TIMEOUT, || condition().then(|| started.elapsed()).ok_or(()))

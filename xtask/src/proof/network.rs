@@ -4,8 +4,8 @@
 //!   node a ──► front of b ── conditions ──► front of a ──► node b
 //! ```
 //!
-//! Each node advertises its *front*, a socket of the relay. A packet leaves through the front of its sender, so no node
-//! ever learns the real address of another.
+//! Each node advertises its *front*, a socket of the relay. A packet leaves through the front of its sender,
+//! so no node ever learns the real address of another.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
@@ -14,7 +14,7 @@ use std::sync::{Arc, Mutex, Weak};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::chaos::traffic::lock;
+use crate::mesh::traffic::lock;
 
 const PACKET_BYTES_MAX: usize = 65_536;
 

@@ -10,7 +10,8 @@ use crate::blocking::retry;
 
 /// A restartable child process that is killed and reaped on drop.
 ///
-/// The default value is not running and has no log file. Methods that act on the child fail while it is not running.
+/// The default value is not running and has no log file. Methods that act on the child fail while it is not
+/// running.
 #[derive(Debug, Default)]
 pub struct Process {
     child: Option<Child>,

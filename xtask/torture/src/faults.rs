@@ -127,8 +127,8 @@ impl FaultInjector {
         paused && is_paused
     }
 
-    /// Temporarily drops the victim's incoming packets if `drop_incoming` is set, and its outgoing packets if `drop_outgoing`
-    /// is set.
+    /// Temporarily drops the victim's incoming packets if `drop_incoming` is set, and its outgoing packets if
+    /// `drop_outgoing` is set.
     fn cut(
         &mut self,
         nodes: &mut [NodeProcess],

@@ -1,27 +1,28 @@
-//! Three voters and a client, each a process.
+//! A Raft group of three voters and one client, each in its own process.
 
-use std::net::{SocketAddr, UdpSocket};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::thread::sleep;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use macula_testkit::blocking::retry;
+use macula_testkit::reserve_addr;
 use serde::de::DeserializeOwned;
 
-use super::Wrote;
-use super::member::{Order, Status};
+use super::WriteStats;
+use super::member::{Request, Status};
 use crate::child::Child;
 
-/// How long anything may take.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// Time for the group to reach three voters and a leader.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// One of the processes, through all its lives.
-pub(crate) struct Process {
+/// A restartable node process.
+pub(crate) struct NodeProcess {
     arguments: Vec<String>,
     running: Option<Child>,
 }
 
-impl Process {
-    /// `more`: further arguments.
+impl NodeProcess {
+    /// Creates a node without starting it. `more` is appended to its command line.
     pub(crate) fn new(
         dir: &Path,
         listen: SocketAddr,
@@ -51,50 +52,49 @@ impl Process {
         Ok(())
     }
 
-    /// kill -9.
+    /// Kills the process with SIGKILL.
     pub(crate) fn kill(&mut self) {
         self.running = None;
     }
 
-    /// Tells it something without waiting for the answer.
-    pub(crate) fn tell(&mut self, order: &Order) -> Result<(), String> {
-        let child = self.running.as_mut().ok_or("the process does not run")?;
-        child.tell(&serde_json::to_string(order).map_err(|error| error.to_string())?)
+    /// Sends a request without waiting for the response.
+    pub(crate) fn send(&mut self, request: &Request) -> Result<(), String> {
+        let child = self.running.as_mut().ok_or("the process is not running")?;
+        child.send(&serde_json::to_string(request).map_err(|error| error.to_string())?)
     }
 
-    pub(crate) fn answer<A: DeserializeOwned>(&mut self) -> Result<A, String> {
-        self.running.as_mut().ok_or("the process does not run")?.figures()
+    pub(crate) fn response<A: DeserializeOwned>(&mut self) -> Result<A, String> {
+        self.running.as_mut().ok_or("the process is not running")?.figures()
     }
 
-    pub(crate) fn ask<A: DeserializeOwned>(&mut self, order: &Order) -> Result<A, String> {
-        self.tell(order)?;
-        self.answer()
+    pub(crate) fn request<A: DeserializeOwned>(&mut self, request: &Request) -> Result<A, String> {
+        self.send(request)?;
+        self.response()
     }
 }
 
-/// The group and its client.
 pub(crate) struct Group {
-    pub(crate) voters: Vec<Process>,
-    pub(crate) client: Process,
+    pub(crate) voters: Vec<NodeProcess>,
+    pub(crate) client: NodeProcess,
     pub(crate) founder: SocketAddr,
     pub(crate) dir: PathBuf,
 }
 
-/// What was measured of writes.
+/// Write results from the client and from the leader.
 pub(crate) struct Writes {
-    pub(crate) remote: Wrote,
-    pub(crate) at_leader: Wrote,
-    /// At the leader, a write of `remote`.
+    pub(crate) remote: WriteStats,
+    pub(crate) at_leader: WriteStats,
+    /// Syncs at the leader per write in `remote`.
     pub(crate) syncs: f64,
 }
 
 impl Group {
-    /// `more`: further arguments of all its processes.
+    /// Starts the group and waits until it is stable. `more` is appended to every command line.
     pub(crate) fn start(dir: &Path, more: &[&str]) -> Result<Self, String> {
-        let addrs = free_addrs(4)?;
+        let addrs = [(); 4].map(|()| reserve_addr());
         let process = |at: usize| {
             let join = (at > 0).then(|| addrs[0]);
-            Process::new(&dir.join(at.to_string()), addrs[at], join, at < 3, more)
+            NodeProcess::new(&dir.join(at.to_string()), addrs[at], join, at < 3, more)
         };
         let mut group = Self {
             voters: (0..3).map(process).collect(),
@@ -106,45 +106,37 @@ impl Group {
             voter.start()?;
         }
         group.client.start()?;
-        let _: Wrote = group.client.ask(&Order::Write(1, 0.1))?;
+        let _: WriteStats = group.client.request(&Request::Write(1, 0.1))?;
         group.settle()?;
         Ok(group)
     }
 
     pub(crate) fn status(&mut self) -> Result<Vec<Status>, String> {
-        self.voters.iter_mut().map(|voter| voter.ask(&Order::Status)).collect()
+        self.voters.iter_mut().map(|voter| voter.request(&Request::Status)).collect()
     }
 
-    /// Waits until all three vote, and one of them leads; returns which.
+    /// Waits until all three nodes are voters and one is the leader. Returns the leader's index.
     pub(crate) fn settle(&mut self) -> Result<usize, String> {
-        let until = Instant::now() + PATIENCE;
-        while Instant::now() < until {
-            let status = self.status()?;
-            if let Some(leader) = status.iter().position(|one| one.leads)
-                && status.iter().all(|one| one.votes && one.voters == 3)
-            {
-                return Ok(leader);
-            }
-            sleep(Duration::from_millis(50));
-        }
-        Err("no group of three voters".into())
+        // An error from a node ends the wait immediately.
+        retry(TIMEOUT, || self.stable_leader().transpose().ok_or(()))
+            .unwrap_or_else(|()| Err("the group did not reach three voters and a leader".into()))
+    }
+
+    fn stable_leader(&mut self) -> Result<Option<usize>, String> {
+        let status = self.status()?;
+        let all_vote = status.iter().all(|one| one.votes && one.voters == 3);
+        Ok(status.iter().position(|one| one.leads).filter(|_| all_vote))
     }
 
     pub(crate) fn write(&mut self, clients: usize, span: Duration) -> Result<Writes, String> {
         let leader = self.settle()?;
-        let syncs =
-            |group: &mut Self| group.voters[leader].ask::<Status>(&Order::Status).map(|status| status.syncs);
+        let syncs = |group: &mut Self| {
+            group.voters[leader].request::<Status>(&Request::Status).map(|status| status.syncs)
+        };
         let before = syncs(self)?;
-        let remote: Wrote = self.client.ask(&Order::Write(clients, span.as_secs_f64()))?;
+        let remote: WriteStats = self.client.request(&Request::Write(clients, span.as_secs_f64()))?;
         let syncs = (syncs(self)? - before) as f64 / (remote.writes as f64).max(1.0);
-        let at_leader = self.voters[leader].ask(&Order::Write(clients, span.as_secs_f64()))?;
+        let at_leader = self.voters[leader].request(&Request::Write(clients, span.as_secs_f64()))?;
         Ok(Writes { remote, at_leader, syncs })
     }
-}
-
-/// Addresses that nobody listens at now.
-pub(crate) fn free_addrs(count: usize) -> Result<Vec<SocketAddr>, String> {
-    let bound = (0..count).map(|_| UdpSocket::bind("127.0.0.1:0")).collect::<Result<Vec<_>, _>>();
-    let bound = bound.map_err(|cause| cause.to_string())?;
-    bound.iter().map(|socket| socket.local_addr().map_err(|cause| cause.to_string())).collect()
 }

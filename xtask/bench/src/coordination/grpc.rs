@@ -1,5 +1,5 @@
-//! Puts to etcd, as its own client makes them: gRPC over HTTP/2, a connection to each member, and for each request the
-//! next one in turn.
+//! A minimal etcd gRPC client. Like the official one, it keeps a connection to each member and sends requests
+//! round-robin.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -11,39 +11,39 @@ use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::{PAYLOAD_BYTES, Wrote};
+use super::{PAYLOAD_BYTES, WriteStats};
 use crate::role::text;
 
-/// How long they may take to elect a leader.
-const PATIENCE: Duration = Duration::from_secs(30);
+/// Time for etcd to elect a leader.
+const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// What answers that wait to be read may take, in bytes.
+/// Budget for buffered response frames.
 const ANSWERS_BYTES: usize = 64 << 20;
 
-/// A member of the cluster.
+/// A connection to one etcd member.
 #[derive(Clone)]
 struct Member {
     requests: SendRequest<Bytes>,
     authority: String,
 }
 
-/// Writes to these members until `span` is over, each client waiting for its answer.
-pub(crate) fn write(addrs: &[SocketAddr], clients: usize, span: Duration) -> Result<Wrote, String> {
+/// Runs `clients` writers for `span`, each with one request in flight.
+pub(crate) fn write(addrs: &[SocketAddr], clients: usize, span: Duration) -> Result<WriteStats, String> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(text)?;
     runtime.block_on(async {
         let mut members = Vec::new();
         for addr in addrs {
-            members.push(timeout(PATIENCE, connect(*addr)).await.map_err(text)??);
+            members.push(timeout(TIMEOUT, connect(*addr)).await.map_err(text)??);
         }
         let mut tasks = JoinSet::new();
-        let begun = Instant::now();
+        let started = Instant::now();
         for client in 0..clients {
             let mut members = members.clone();
             let first = client % members.len();
             members.rotate_left(first);
             tasks.spawn(async move {
                 let mut took = Vec::new();
-                while begun.elapsed() < span {
+                while started.elapsed() < span {
                     let sent = Instant::now();
                     let turn = took.len() % members.len();
                     members[turn].put(client).await?;
@@ -53,16 +53,16 @@ pub(crate) fn write(addrs: &[SocketAddr], clients: usize, span: Duration) -> Res
             });
         }
         let took = tasks.join_all().await.into_iter().collect::<Result<Vec<_>, _>>()?;
-        Ok(Wrote::of(&took.concat(), begun.elapsed()))
+        Ok(WriteStats::of(&took.concat(), started.elapsed()))
     })
 }
 
-/// Connects, and waits until a put is acknowledged.
+/// Connects to a member and retries until a put succeeds.
 async fn connect(addr: SocketAddr) -> Result<Member, String> {
     loop {
         if let Ok(stream) = TcpStream::connect(addr).await {
             stream.set_nodelay(true).map_err(text)?;
-            // Many small answers that wait to be read are what is wanted here, no attack.
+            // Raise h2's flood protection, since this benchmark expects many small buffered responses.
             let mut http = h2::client::Builder::new();
             let http = http.data_frame_budget(ANSWERS_BYTES);
             let (requests, connection) = http.handshake(stream).await.map_err(text)?;
@@ -77,7 +77,7 @@ async fn connect(addr: SocketAddr) -> Result<Member, String> {
 }
 
 impl Member {
-    /// One put of a key that is the client's own.
+    /// Writes the key that belongs to `client`.
     async fn put(&mut self, client: usize) -> Result<(), String> {
         let request = Request::post(format!("http://{}/etcdserverpb.KV/Put", self.authority))
             .header("content-type", "application/grpc")
@@ -101,7 +101,7 @@ impl Member {
     }
 }
 
-/// `PutRequest { key = 1, value = 2 }`, behind gRPC's five bytes.
+/// Encodes `PutRequest { key = 1, value = 2 }` with the five-byte gRPC prefix.
 fn message(client: usize) -> Bytes {
     let key = format!("bench-{client:04}");
     let mut put = BytesMut::new();
@@ -109,7 +109,7 @@ fn message(client: usize) -> Bytes {
     put.put_u8(key.len() as u8);
     put.put_slice(key.as_bytes());
     put.put_u8(0x12);
-    // 256 as a varint.
+    // The value length as a two-byte varint.
     put.put_slice(&[0x80 | (PAYLOAD_BYTES & 0x7f) as u8, (PAYLOAD_BYTES >> 7) as u8]);
     put.put_bytes(7, PAYLOAD_BYTES);
     let mut framed = BytesMut::new();

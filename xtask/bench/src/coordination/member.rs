@@ -1,4 +1,4 @@
-//! One node in a process of its own, and what it is told to do.
+//! The node process of the coordination benchmark, controlled through its standard input.
 
 use std::net::SocketAddr;
 use std::ops::Range;
@@ -19,22 +19,21 @@ use tokio::time::sleep;
 
 use super::held::Cost;
 use super::soak::{self, Stalls};
-use super::{PAYLOAD_BYTES, Wrote};
-use crate::role::{report, say, text};
+use super::{PAYLOAD_BYTES, WriteStats};
+use crate::role::{print_line, report, text};
 
 const LOG: &str = "bench";
 const ELECTION: &str = "bench";
 
-/// Writers of one log.
-const WRITERS_A_LOG: usize = 32;
+/// Number of writers that share one log.
+const WRITERS_PER_LOG: usize = 32;
 
-/// Campaigns that are begun at a time.
+/// Maximum number of concurrent campaigns.
 const CAMPAIGNS_MAX: usize = 64;
 
-/// Times that are kept of what one writer was answered, at most.
+/// Maximum number of acknowledgement timestamps that the background writer retains.
 const ANSWERS_MAX: usize = 1 << 20;
 
-/// One node of the group.
 #[derive(Args)]
 pub(crate) struct Member {
     #[arg(long)]
@@ -43,65 +42,65 @@ pub(crate) struct Member {
     listen: SocketAddr,
     #[arg(long)]
     join: Option<SocketAddr>,
-    /// It votes.
+    /// Make the node eligible as a voter
     #[arg(long)]
     voter: bool,
-    /// Its disk stalls now and then.
+    /// Inject occasional disk stalls
     #[arg(long)]
     stalls: bool,
-    /// The node has a thread of its own, as is the default.
+    /// Run the node on its own thread
     #[arg(long)]
     own_thread: bool,
 }
 
-/// What a node can be told. Each is answered with one line.
+/// A request to the node, which answers with one line of JSON. Timestamps come from [`now`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Order {
+pub(crate) enum Request {
     Status,
-    /// Run this many writers for this many seconds.
+    /// Runs the given number of writers for the given number of seconds.
     Write(usize, f64),
-    /// Start one writer that goes on writing.
+    /// Starts the background writer.
     Begin,
-    /// Answered with the longest time without an answer to the one writer that has a part between these instants.
+    /// Returns the background writer's longest [`Gap`] that overlaps the interval between these timestamps.
     Gap(u64, u64),
-    /// Campaign in the election, and note when it leads.
+    /// Campaigns in the election and records when the node wins.
     Campaign,
-    /// Answered with when it was told that it leads.
+    /// Waits until the node is elected and returns the time of its callback.
     Elected,
-    /// Answered with when it resigned.
+    /// Resigns and returns the time at which the resignation began.
     Resign,
-    /// Lead this many more elections, in which no other node campaigns. Answered with the number that it leads then.
+    /// Wins this many more uncontested elections and returns the total held.
     Hold(usize),
-    /// Answered with what the process has taken so far.
+    /// Returns the resource usage of the process.
     Cost,
-    /// Stop in order.
+    /// Shuts down gracefully.
     Stop,
 }
 
-/// How a node is. Times are nanoseconds of the machine's clock.
+/// A node's Raft role and storage counters.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Status {
     pub(crate) votes: bool,
     pub(crate) leads: bool,
     pub(crate) voters: usize,
     pub(crate) syncs: u64,
-    /// Those that took 0.4 s or longer.
+    /// Number of syncs that took 0.4 s or longer.
     pub(crate) slow_syncs: u64,
-    /// Grows with each election.
+    /// Current Raft term.
     pub(crate) term: u64,
-    /// Of its disk, if it has one that does.
+    /// Number of injected disk stalls.
     pub(crate) stalls: u64,
 }
 
-/// A time without answers.
+/// An interval without acknowledged writes.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Gap {
     pub(crate) from: u64,
     pub(crate) until: u64,
 }
 
-/// Nanoseconds of the clock that all processes share.
+/// Returns the system-wide monotonic time in nanoseconds.
 pub(crate) fn now() -> u64 {
     let time = clock_gettime(ClockId::Monotonic);
     let seconds = u64::try_from(time.tv_sec);
@@ -109,7 +108,7 @@ pub(crate) fn now() -> u64 {
     seconds.unwrap_or(0) * 1_000_000_000 + nanos.unwrap_or(0)
 }
 
-/// Runs one node until it is told to stop.
+/// Runs a node until it receives [`Request::Stop`] or its input ends.
 pub(crate) async fn run(member: Member) -> Result<(), String> {
     let mut builder = Node::builder()
         .name("bench")
@@ -128,37 +127,37 @@ pub(crate) async fn run(member: Member) -> Result<(), String> {
         builder = builder.injected(soak::injected(&member.dir, stalls.clone()));
     }
     let node = builder.start().await.map_err(text)?;
-    say("ready");
+    print_line("ready");
     let answers = Arc::<Mutex<Vec<u64>>>::default();
     let elected = Arc::<Mutex<Option<u64>>>::default();
     let mut held = Vec::new();
-    let mut orders = BufReader::new(stdin()).lines();
-    while let Ok(Some(line)) = orders.next_line().await {
-        match serde_json::from_str::<Order>(&line).map_err(text)? {
-            Order::Status => report(&Status { stalls: stalls.load(Relaxed), ..status(&node) })?,
-            Order::Write(clients, seconds) => report(&write(&node, clients, seconds).await?)?,
-            Order::Begin => {
+    let mut requests = BufReader::new(stdin()).lines();
+    while let Ok(Some(line)) = requests.next_line().await {
+        match serde_json::from_str::<Request>(&line).map_err(text)? {
+            Request::Status => report(&Status { stalls: stalls.load(Relaxed), ..status(&node) })?,
+            Request::Write(clients, seconds) => report(&write(&node, clients, seconds).await?)?,
+            Request::Begin => {
                 tokio::spawn(append(node.clone(), answers.clone()));
                 report(&now())?;
             }
-            Order::Gap(begin, end) => report(&gap(&answers, begin, end).await)?,
-            Order::Campaign => {
+            Request::Gap(begin, end) => report(&gap(&answers, begin, end).await)?,
+            Request::Campaign => {
                 campaign(&node, elected.clone()).await?;
                 report(&now())?;
             }
-            Order::Elected => report(&when(&elected).await)?,
-            Order::Resign => {
-                let begun = now();
+            Request::Elected => report(&when(&elected).await)?,
+            Request::Resign => {
+                let started = now();
                 node.election(ELECTION).map_err(text)?.resign().await.map_err(text)?;
                 *elected.lock() = None;
-                report(&begun)?;
+                report(&started)?;
             }
-            Order::Hold(count) => {
+            Request::Hold(count) => {
                 held.extend(hold(&node, held.len()..held.len() + count).await?);
                 report(&held.len())?;
             }
-            Order::Cost => report(&Cost::now())?,
-            Order::Stop => {
+            Request::Cost => report(&Cost::now())?,
+            Request::Stop => {
                 node.shutdown().await;
                 return report(&now());
             }
@@ -189,20 +188,20 @@ fn status(node: &Node) -> Status {
     }
 }
 
-/// Each writer waits for the answer to one before it writes the next.
-async fn write(node: &Node, clients: usize, seconds: f64) -> Result<Wrote, String> {
+/// Runs `clients` writers, each with one append in flight.
+async fn write(node: &Node, clients: usize, seconds: f64) -> Result<WriteStats, String> {
     let mut writers = JoinSet::new();
-    let begun = Instant::now();
+    let started = Instant::now();
     let span = Duration::from_secs_f64(seconds);
-    // A node has few writers of one log, and other ones for each measurement.
+    // A node limits its writers per log, so spread them over logs that are unique to this measurement.
     let part = now();
     for client in 0..clients {
-        let log = node.log(&format!("{LOG}-{part}-{}", client / WRITERS_A_LOG)).map_err(text)?;
+        let log = node.log(&format!("{LOG}-{part}-{}", client / WRITERS_PER_LOG)).map_err(text)?;
         writers.spawn(async move {
             let entry = Bytes::from(vec![7; PAYLOAD_BYTES]);
             let mut took = Vec::new();
-            // Once at least.
-            while took.is_empty() || begun.elapsed() < span {
+            // Write at least once, even if `span` is tiny.
+            while took.is_empty() || started.elapsed() < span {
                 let sent = Instant::now();
                 log.append(entry.clone()).await?;
                 took.push(sent.elapsed());
@@ -211,10 +210,10 @@ async fn write(node: &Node, clients: usize, seconds: f64) -> Result<Wrote, Strin
         });
     }
     let took = writers.join_all().await.into_iter().collect::<Result<Vec<_>, _>>().map_err(text)?;
-    Ok(Wrote::of(&took.concat(), begun.elapsed()))
+    Ok(WriteStats::of(&took.concat(), started.elapsed()))
 }
 
-/// Notes when each of its writes was acknowledged.
+/// Appends continuously and records the time of each acknowledgement.
 async fn append(node: Node, answers: Arc<Mutex<Vec<u64>>>) {
     let Ok(log) = node.log(LOG) else { return };
     let entry = Bytes::from(vec![7; PAYLOAD_BYTES]);
@@ -229,7 +228,7 @@ async fn append(node: Node, answers: Arc<Mutex<Vec<u64>>>) {
     }
 }
 
-/// The longest time between two answers, of which one came before `end`, and the later one after `begin`.
+/// Returns the longest gap between acknowledgements that overlaps the interval from `begin` to `end`.
 async fn gap(answers: &Mutex<Vec<u64>>, begin: u64, end: u64) -> Gap {
     while answers.lock().last().is_none_or(|last| *last <= end) {
         sleep(Duration::from_millis(20)).await;
@@ -251,20 +250,20 @@ async fn campaign(node: &Node, elected: Arc<Mutex<Option<u64>>>) -> Result<(), S
     election.campaign(Bytes::new()).await.map_err(text).map(drop)
 }
 
-/// Campaigns in elections of its own, many at a time.
+/// Campaigns concurrently in one uncontested election per number.
 async fn hold(node: &Node, numbers: Range<usize>) -> Result<Vec<Election>, String> {
     let mut held = Vec::new();
-    let mut begun = JoinSet::new();
+    let mut started = JoinSet::new();
     for number in numbers {
-        if begun.len() == CAMPAIGNS_MAX
-            && let Some(done) = begun.join_next().await
+        if started.len() == CAMPAIGNS_MAX
+            && let Some(done) = started.join_next().await
         {
             held.push(done.map_err(text)??);
         }
         let election = node.election(&format!("held.{number}")).map_err(text)?;
-        begun.spawn(async move { election.campaign(Bytes::new()).await.map(|_| election).map_err(text) });
+        started.spawn(async move { election.campaign(Bytes::new()).await.map(|_| election).map_err(text) });
     }
-    for done in begun.join_all().await {
+    for done in started.join_all().await {
         held.push(done?);
     }
     Ok(held)

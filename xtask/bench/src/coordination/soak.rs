@@ -1,4 +1,4 @@
-//! A long time of writes while disks stall: the group keeps its leader.
+//! Soak test that checks whether the group keeps its leader under sustained writes and disk stalls.
 
 use std::io;
 use std::path::Path;
@@ -14,37 +14,37 @@ use redb::StorageBackend;
 use redb::backends::FileBackend;
 
 use super::group::Group;
-use super::member::{Order, Status};
-use super::{Wrote, shown};
+use super::member::{Request, Status};
+use super::{WriteStats, shown};
 
-/// How long a stall takes, in milliseconds.
+/// Duration of a stall.
 const STALL_MILLIS: std::ops::Range<u64> = 100..1_000;
 
-/// Between one stall of a disk and the next, in milliseconds.
+/// Interval between stalls.
 const PAUSE_MILLIS: std::ops::Range<u64> = 1_000..10_000;
 
-/// Counts the stalls of this process's disk.
+/// Number of disk stalls in this process.
 pub(crate) type Stalls = Arc<AtomicU64>;
 
-/// What a node is started with to have such a disk.
+/// Returns node overrides that store the Raft log on a stalling disk.
 pub(crate) fn injected(dir: &Path, stalls: Stalls) -> Injected {
     let file = dir.join("stalling.redb");
     let open = move |options, metrics| {
         let disk =
             std::fs::OpenOptions::new().read(true).write(true).create(true).truncate(false).open(&file);
-        let disk = disk.expect("the bench's own directory can be written to");
-        let file = FileBackend::new(disk).expect("no other process uses it");
+        let disk = disk.expect("the benchmark directory is writable");
+        let file = FileBackend::new(disk).expect("the file is not locked by another process");
         let next = Mutex::new(Instant::now());
         RedbStore::on_backend(Disk { file, next, stalls }, options, metrics)
     };
     Injected { store: Some(Box::new(open)), ..Injected::default() }
 }
 
-/// A disk that now and then takes far longer to sync, as one that others use too.
+/// A storage backend with occasional slow syncs, like a disk shared with other workloads.
 #[derive(Debug)]
 struct Disk {
     file: FileBackend,
-    /// When it stalls the next time.
+    /// Time of the next stall.
     next: Mutex<Instant>,
     stalls: Stalls,
 }
@@ -86,20 +86,20 @@ impl StorageBackend for Disk {
     }
 }
 
-/// Lets `clients` write all the time; prints the result, and how often another leader was elected.
+/// Runs `clients` writers for `span`, and prints the throughput and the number of leader elections.
 pub(crate) fn measure(dir: &Path, clients: usize, span: Duration) -> Result<(), String> {
     let mut group = Group::start(dir, &["--stalls"])?;
     group.settle()?;
     let before = group.status()?;
-    let wrote: Wrote = group.client.ask(&Order::Write(clients, span.as_secs_f64()))?;
+    let stats: WriteStats = group.client.request(&Request::Write(clients, span.as_secs_f64()))?;
     let after = group.status()?;
     let term = |status: &[Status]| status.iter().map(|one| one.term).max().unwrap_or(0);
     let elections = term(&after) - term(&before);
     let stalls: u64 = after.iter().zip(&before).map(|(after, before)| after.stalls - before.stalls).sum();
     println!(
-        "{:.0} s, {clients} clients, {stalls} syncs that took up to 1 s longer: {elections} elections",
-        wrote.seconds
+        "{:.0} s, {clients} clients, {stalls} syncs stalled for up to 1 s: {elections} elections",
+        stats.seconds
     );
-    println!("  {}", shown(&wrote, None));
+    println!("  {}", shown(&stats, None));
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! What a group replicates. Limits that users have are lifted: the shape of the curve counts.
+//! Marginal costs in the replicated state machine, with its quotas disabled.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use macula_platform::{
 };
 use macula_proto::{NodeId, UnixMillis};
 
-use super::{Newcomers, timed};
+use super::{AddOne, timed};
 
 struct Group {
     objects: Objects,
@@ -36,7 +36,7 @@ impl Group {
         Self { objects: Objects::with_limits(limits), commands: 0, requests: 0 }
     }
 
-    fn ask(&mut self, request: Request) -> Answer {
+    fn apply(&mut self, request: Request) -> Answer {
         self.commands += 1;
         let by = NodeId::from_bytes([1; 32]);
         let stamp = UnixMillis(self.commands);
@@ -48,7 +48,7 @@ impl Group {
 
     fn open(&mut self) -> SessionId {
         let nonce = Nonce(self.commands);
-        match self.ask(Request::OpenSession { nonce, ttl: Duration::from_secs(10) }) {
+        match self.apply(Request::OpenSession { nonce, ttl: Duration::from_secs(10) }) {
             Answer::SessionOpened { session, .. } => session,
             other => unreachable!("{other:?}"),
         }
@@ -58,50 +58,50 @@ impl Group {
         self.requests += 1;
         let request = RequestId(self.requests);
         let election = name(election);
-        self.ask(Request::Campaign { session, election, request, value: Bytes::new() });
+        self.apply(Request::Campaign { session, election, request, value: Bytes::new() });
         request
     }
 
     fn resign(&mut self, session: SessionId, election: &str, campaign: RequestId) {
-        self.ask(Request::Resign { session, election: name(election), campaign });
+        self.apply(Request::Resign { session, election: name(election), campaign });
     }
 
     fn acquire(&mut self, session: SessionId, lock: &str) -> RequestId {
         self.requests += 1;
         let request = RequestId(self.requests);
         let lock = name(lock);
-        self.ask(Request::Acquire { session, lock, request, mode: LockMode::Exclusive, wait: true });
+        self.apply(Request::Acquire { session, lock, request, mode: LockMode::Exclusive, wait: true });
         request
     }
 
     fn release(&mut self, session: SessionId, lock: &str, acquired: RequestId) {
-        self.ask(Request::Release { session, lock: name(lock), acquired });
+        self.apply(Request::Release { session, lock: name(lock), acquired });
     }
 
     fn create(&mut self, log: &LogName, minutes: u32) {
-        self.ask(Request::OpenWriter { log: log.clone(), nonce: Nonce(0) });
+        self.apply(Request::OpenWriter { log: log.clone(), nonce: Nonce(0) });
         let age = Some(Duration::from_secs(60) * minutes);
         let retention = Retention { entries: 1_000, bytes: 1_000_000, age };
-        self.ask(Request::Retain { log: log.clone(), retention });
+        self.apply(Request::Retain { log: log.clone(), retention });
     }
 }
 
 fn name<N: std::str::FromStr<Err: std::fmt::Debug>>(text: &str) -> N {
-    text.parse().expect("a name")
+    text.parse().expect("valid name")
 }
 
-pub(super) fn sessions() -> Newcomers {
+pub(super) fn sessions() -> AddOne {
     let mut group = Group::new();
     Box::new(move |_| {
         timed(|| {
             group.open();
             let session = group.open();
-            group.ask(Request::CloseSession { session });
+            group.apply(Request::CloseSession { session });
         })
     })
 }
 
-pub(super) fn elections() -> Newcomers {
+pub(super) fn elections() -> AddOne {
     let mut group = Group::new();
     let session = group.open();
     Box::new(move |number| {
@@ -114,23 +114,23 @@ pub(super) fn elections() -> Newcomers {
     })
 }
 
-/// Who leads resigns, and stands again behind all others.
-pub(super) fn candidates() -> Newcomers {
+/// Adds a candidate, then has the leader resign and rejoin at the end of the queue.
+pub(super) fn candidates() -> AddOne {
     let mut group = Group::new();
-    let mut line = VecDeque::new();
+    let mut queue = VecDeque::new();
     Box::new(move |_| {
-        let newcomer = group.open();
+        let session = group.open();
         timed(|| {
-            line.push_back((newcomer, group.campaign(newcomer, "election")));
-            if let Some((leader, campaign)) = line.pop_front() {
+            queue.push_back((session, group.campaign(session, "election")));
+            if let Some((leader, campaign)) = queue.pop_front() {
                 group.resign(leader, "election", campaign);
-                line.push_back((leader, group.campaign(leader, "election")));
+                queue.push_back((leader, group.campaign(leader, "election")));
             }
         })
     })
 }
 
-pub(super) fn locks() -> Newcomers {
+pub(super) fn locks() -> AddOne {
     let mut group = Group::new();
     let session = group.open();
     Box::new(move |number| {
@@ -143,23 +143,23 @@ pub(super) fn locks() -> Newcomers {
     })
 }
 
-/// Who has the lock gives it back, and waits for it behind all others.
-pub(super) fn waiters() -> Newcomers {
+/// Adds a waiter, then has the holder release the lock and rejoin at the end of the queue.
+pub(super) fn waiters() -> AddOne {
     let mut group = Group::new();
-    let mut line = VecDeque::new();
+    let mut queue = VecDeque::new();
     let session = group.open();
     Box::new(move |_| {
         timed(|| {
-            line.push_back(group.acquire(session, "lock"));
-            if let Some(acquired) = line.pop_front() {
+            queue.push_back(group.acquire(session, "lock"));
+            if let Some(acquired) = queue.pop_front() {
                 group.release(session, "lock", acquired);
-                line.push_back(group.acquire(session, "lock"));
+                queue.push_back(group.acquire(session, "lock"));
             }
         })
     })
 }
 
-pub(super) fn logs() -> Newcomers {
+pub(super) fn logs() -> AddOne {
     let mut group = Group::new();
     let guest = name::<LogName>("guest");
     Box::new(move |number| {
@@ -167,17 +167,17 @@ pub(super) fn logs() -> Newcomers {
         timed(|| {
             group.create(&log, number + 1);
             group.create(&guest, 1);
-            group.ask(Request::DropLog { log: guest.clone() });
+            group.apply(Request::DropLog { log: guest.clone() });
         })
     })
 }
 
-/// A log forgets who was idle for longest.
-pub(super) fn writers() -> Newcomers {
+/// Opens writers on one log, which evicts the longest-idle writer once it reaches its limit.
+pub(super) fn writers() -> AddOne {
     let mut group = Group::new();
     let log = name::<LogName>("log");
     Box::new(move |number| {
         let open = Request::OpenWriter { log: log.clone(), nonce: Nonce(number.into()) };
-        timed(|| _ = group.ask(open))
+        timed(|| _ = group.apply(open))
     })
 }

@@ -1,4 +1,4 @@
-//! What a node offers and wants.
+//! Marginal costs of local procedures and subscriptions.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -11,33 +11,33 @@ use macula_rpc::{Call, Procedures as _, RegisterOptions, Registration, Rpc, RpcC
 use macula_transport::memory::{MemoryNetwork, MemoryTransport};
 use macula_transport::{TokioClock, Transport as _};
 
-use super::{Newcomers, timed};
+use super::{AddOne, timed};
 
-/// What a future gives that has nothing to wait for.
+/// Polls a future that is expected to complete immediately.
 fn at_once<R>(future: impl Future<Output = R>) -> R {
     match pin!(future).poll(&mut Context::from_waker(Waker::noop())) {
         Poll::Ready(done) => done,
-        Poll::Pending => unreachable!("the directory is in this process, and nobody else uses it"),
+        Poll::Pending => unreachable!("the uncontended in-memory directory never blocks"),
     }
 }
 
-/// A node without peers.
+/// Creates the transport and directory of a node without peers.
 fn alone() -> (MemoryTransport, MemoryDirectory) {
     let transport = MemoryNetwork::new(1).node(1u8);
     let directory = MemoryDirectoryNetwork::default().directory_of(transport.local());
     (transport, directory)
 }
 
-pub(super) fn procedures() -> Newcomers {
+pub(super) fn procedures() -> AddOne {
     let (transport, directory) = alone();
     let gate = Arc::new(AllowAll);
     let clock = Arc::new(TokioClock::default());
     let rpc = Rpc::new(transport, directory, gate, Arc::new(Unwatched), clock, RpcConfig::default());
     let register = move |name: &str| -> Registration {
         let echo = |call: Call| async move { Ok(call.payload.into()) };
-        let name = name.parse().expect("a name");
+        let name = name.parse().expect("valid name");
         at_once(rpc.register(Realm::default(), name, RegisterOptions::default(), echo))
-            .expect("a registration")
+            .expect("registration succeeds")
     };
     Box::new(move |number| {
         let name = format!("procedure.{number}");
@@ -48,23 +48,23 @@ pub(super) fn procedures() -> Newcomers {
     })
 }
 
-pub(super) fn subscriptions() -> Newcomers {
+pub(super) fn subscriptions() -> AddOne {
     let (transport, directory) = alone();
     let gate = Arc::new(AllowAll);
     let clock = Arc::new(TokioClock::default());
     let config = PubSubConfig::default();
     let bus = PubSub::new(transport, directory, gate, Arc::new(Unwatched), clock, 1, config);
     let subscribe = move |pattern: &str| -> Subscription {
-        let pattern = pattern.parse().expect("a pattern");
+        let pattern = pattern.parse().expect("valid pattern");
         at_once(bus.subscribe(&Realm::default(), pattern, SubscribeOptions::default()))
-            .expect("a subscription")
+            .expect("subscribing succeeds")
     };
     let mut kept = Vec::new();
     Box::new(move |number| {
         let pattern = format!("sensor.{number}.*");
         timed(|| {
             kept.push(subscribe(&pattern));
-            at_once(subscribe("sensor.guest.*").unsubscribe()).expect("an end");
+            at_once(subscribe("sensor.guest.*").unsubscribe()).expect("unsubscribing succeeds");
         })
     })
 }

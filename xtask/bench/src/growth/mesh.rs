@@ -1,4 +1,4 @@
-//! What a node knows of others, and keeps for them.
+//! Marginal costs of members, directory records and watches.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -15,15 +15,15 @@ use macula_proto::{
     Verifier,
 };
 
-use super::{Newcomers, timed};
+use super::{AddOne, timed};
 
-/// No time passes.
+/// The fixed time used throughout.
 const NOW: Now = Now { at: Timestamp::ZERO, unix: UnixMillis(1_800_000_000_000) };
 
-/// Accepts every signature: checking them costs the same however many there are, and more than everything else.
-struct Credulous;
+/// Accepts every signature, since verification has a constant cost that would dominate the measurement.
+struct AcceptAll;
 
-impl Verifier for Credulous {
+impl Verifier for AcceptAll {
     fn verify(&self, _: &PublicKey, _: Domain, _: &[u8], _: &Signature) -> bool {
         true
     }
@@ -47,7 +47,7 @@ fn member(number: u32, metrics: &SwimMetrics) -> Machine {
         tags: Tags::default(),
         incarnation_min: Default::default(),
         signer: Arc::new(key),
-        verifier: Arc::new(Credulous),
+        verifier: Arc::new(AcceptAll),
         metrics: metrics.clone(),
         unix: NOW.unix,
         seed: number.into(),
@@ -55,34 +55,35 @@ fn member(number: u32, metrics: &SwimMetrics) -> Machine {
     Machine::new(parts, NOW.at)
 }
 
-/// What a member says of itself.
-fn word(member: &mut Machine) -> SyncMessage {
-    let asker = NodeId::from_bytes([0; 32]);
+/// Returns the sync message in which `member` reports its own state.
+fn self_report(member: &mut Machine) -> SyncMessage {
+    let requester = NodeId::from_bytes([0; 32]);
     let wants = vec![member.id()];
     let question = SyncMessage::Exchange { updates: Vec::new(), wants, last: true };
     let mut answers = Vec::new();
-    member.on_sync(NOW.at, asker, &question, &mut answers, &mut Effects::new());
-    answers.pop().expect("a member knows itself")
+    member.on_sync(NOW.at, requester, &question, &mut answers, &mut Effects::new());
+    answers.pop().expect("a member reports its own state")
 }
 
-pub(super) fn members() -> Newcomers {
+pub(super) fn members() -> AddOne {
     let metrics = SwimMetrics::default();
     let mut me = member(0, &metrics);
     Box::new(move |number| {
         let mut stays = member(2 * number + 1, &metrics);
         let mut leaves = member(2 * number + 2, &metrics);
-        let mut words = vec![(stays.id(), word(&mut stays)), (leaves.id(), word(&mut leaves))];
+        let mut reports =
+            vec![(stays.id(), self_report(&mut stays)), (leaves.id(), self_report(&mut leaves))];
         leaves.leave(NOW.at, &mut Effects::new());
-        words.push((leaves.id(), word(&mut leaves)));
+        reports.push((leaves.id(), self_report(&mut leaves)));
         timed(|| {
-            for (from, word) in &words {
-                me.on_sync(NOW.at, *from, word, &mut Vec::new(), &mut Effects::new());
+            for (from, self_report) in &reports {
+                me.on_sync(NOW.at, *from, self_report, &mut Vec::new(), &mut Effects::new());
             }
         })
     })
 }
 
-/// The directory of a node without peers.
+/// The Kademlia state of a node without peers.
 struct Directory {
     node: Node,
     effects: Vec<Effect>,
@@ -103,31 +104,31 @@ impl Directory {
         let local = contact(key.node_id());
         let metrics = DhtMetrics::default();
         let signer = Arc::new(key);
-        let verifier = Arc::new(Credulous);
+        let verifier = Arc::new(AcceptAll);
         let node = Node::new(NOW, local, config, signer, verifier, Arc::new(AllowAll), metrics, 1);
         Self { node, effects: Vec::new() }
     }
 
-    /// Nobody is there to carry anything out.
+    /// Runs `work` on the node and discards the resulting effects.
     fn work(&mut self, work: impl FnOnce(&mut Node, &mut Vec<Effect>)) {
         work(&mut self.node, &mut self.effects);
         self.effects.clear();
     }
 
-    fn ask(&mut self, from: &Contact, request: Request) {
+    fn handle(&mut self, from: &Contact, request: Request) {
         self.work(|node, out| node.on_request(NOW, from.id, Some(from.clone()), request, ReplyTo(0), out));
     }
 }
 
-fn place(name: &str) -> Key {
+fn record_key(name: &str) -> Key {
     Key::derive("growth", &Realm::default(), name)
 }
 
-pub(super) fn announced() -> Newcomers {
+pub(super) fn announced() -> AddOne {
     let mut directory = Directory::new();
-    let guest = place("guest");
+    let guest = record_key("guest");
     Box::new(move |number| {
-        let key = place(&number.to_string());
+        let key = record_key(&number.to_string());
         timed(|| {
             directory.work(|node, out| node.announce(NOW, Op(0), key, Bytes::from_static(b"here"), out));
             directory.work(|node, out| node.announce(NOW, Op(0), guest, Bytes::from_static(b"here"), out));
@@ -136,13 +137,13 @@ pub(super) fn announced() -> Newcomers {
     })
 }
 
-pub(super) fn held() -> Newcomers {
+pub(super) fn held() -> AddOne {
     let mut directory = Directory::new();
     let announcer = key(1);
     let from = contact(announcer.node_id());
     Box::new(move |number| {
         let body = RecordBody {
-            key: place(&number.to_string()),
+            key: record_key(&number.to_string()),
             announcer: from.clone(),
             value: Bytes::from_static(b"here"),
             sequence: 1,
@@ -153,15 +154,15 @@ pub(super) fn held() -> Newcomers {
             life: 0,
         };
         let record = SignedRecord::sign(&announcer, body).envelope().clone();
-        timed(|| directory.ask(&from, Request::Store(vec![record])))
+        timed(|| directory.handle(&from, Request::Store(vec![record])))
     })
 }
 
-pub(super) fn watched() -> Newcomers {
+pub(super) fn watched() -> AddOne {
     let mut directory = Directory::new();
-    let guest = place("guest");
+    let guest = record_key("guest");
     Box::new(move |number| {
-        let key = place(&number.to_string());
+        let key = record_key(&number.to_string());
         timed(|| {
             directory.work(|node, out| node.watch(NOW, key, out));
             directory.work(|node, out| node.watch(NOW, guest, out));
@@ -170,13 +171,13 @@ pub(super) fn watched() -> Newcomers {
     })
 }
 
-pub(super) fn watchers() -> Newcomers {
+pub(super) fn watchers() -> AddOne {
     let mut directory = Directory::new();
     let from = contact(key(1).node_id());
     Box::new(move |number| {
-        let key = place(&number.to_string());
+        let key = record_key(&number.to_string());
         let watch = Some(Duration::from_secs(60));
         let find = Find { key, records: true, watch, after: None };
-        timed(|| directory.ask(&from, Request::Find(find)))
+        timed(|| directory.handle(&from, Request::Find(find)))
     })
 }

@@ -1,4 +1,4 @@
-//! A client of MQTT 3.1.1 that does as little as possible, so that it is not what is measured.
+//! A minimal MQTT 3.1.1 client, whose overhead must not dominate the measurements.
 
 use std::io;
 use std::net::SocketAddr;
@@ -8,10 +8,10 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 
-/// How much is read at once, in bytes.
+/// Size of the read buffer.
 const READ_BYTES: usize = 64 * 1024;
 
-/// Types of packets, with their flags.
+// Packet types, including their flags.
 const CONNECT: u8 = 0x10;
 const CONNACK: u8 = 0x20;
 const PUBLISH: u8 = 0x30;
@@ -20,13 +20,13 @@ const SUBSCRIBE: u8 = 0x82;
 const SUBACK: u8 = 0x90;
 const CLEAN_SESSION: u8 = 0b10;
 
-/// A connection that was accepted.
+/// An established MQTT connection.
 pub(super) struct Client {
     pub(super) reader: Reader,
     pub(super) writer: OwnedWriteHalf,
 }
 
-/// What a client is sent.
+/// The receiving half of a connection.
 pub(super) struct Reader {
     stream: OwnedReadHalf,
     pending: BytesMut,
@@ -35,23 +35,23 @@ pub(super) struct Reader {
 /// A packet from the broker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Packet<'a> {
-    /// With its packet identifier at QoS 1.
+    /// A PUBLISH, with its packet identifier at QoS 1.
     Message(Option<[u8; 2]>),
     Puback,
-    /// Its type, and all that follows its length.
+    /// Any other packet, as its first byte and its body.
     Other(u8, &'a [u8]),
 }
 
 impl Client {
-    /// `keeps_session`: the broker is to keep the session when the connection ends.
-    pub(super) async fn connect(at: SocketAddr, id: &str, keeps_session: bool) -> io::Result<Self> {
+    /// Connects and waits for the CONNACK. `persistent` requests a persistent session.
+    pub(super) async fn connect(at: SocketAddr, id: &str, persistent: bool) -> io::Result<Self> {
         let stream = TcpStream::connect(at).await?;
         stream.set_nodelay(true)?;
         let (stream, writer) = stream.into_split();
         let mut client = Self { reader: Reader { stream, pending: BytesMut::new() }, writer };
         let mut body = field("MQTT");
-        // The version, and no keep-alive.
-        body.extend([4, if keeps_session { 0 } else { CLEAN_SESSION }, 0, 0]);
+        // Protocol level 4, flags, and no keep-alive.
+        body.extend([4, if persistent { 0 } else { CLEAN_SESSION }, 0, 0]);
         body.extend(field(id));
         client.writer.write_all(&packet(CONNECT, &body)).await?;
         client.expect(CONNACK, &[0, 0]).await?;
@@ -72,13 +72,13 @@ impl Client {
         self.reader.read(take).await?;
         match answer {
             Some(true) => Ok(()),
-            _ => Err(io::Error::other("the broker refuses a client")),
+            _ => Err(io::Error::other("the broker rejected a request")),
         }
     }
 }
 
 impl Reader {
-    /// Waits until at least one packet has come, and hands over all that have.
+    /// Waits for at least one complete packet and passes all complete packets to `take`.
     pub(super) async fn read(&mut self, mut take: impl FnMut(Packet<'_>)) -> io::Result<()> {
         loop {
             self.pending.reserve(READ_BYTES);
@@ -99,7 +99,7 @@ impl Reader {
     }
 }
 
-/// The first packet, if all of it has come, and what follows it.
+/// Splits off the first packet. Returns `None` if it is incomplete.
 fn split(bytes: &[u8]) -> Option<(Packet<'_>, &[u8])> {
     let mut length = 0;
     let mut header = 1;
@@ -123,15 +123,15 @@ fn split(bytes: &[u8]) -> Option<(Packet<'_>, &[u8])> {
     Some((packet, rest))
 }
 
-/// Adds a PUBACK.
+/// Appends a PUBACK to `into`.
 pub(super) fn acknowledge(id: [u8; 2], into: &mut Vec<u8>) {
     into.extend([PUBACK, 2, id[0], id[1]]);
 }
 
-/// Messages that differ in nothing but their packet identifiers.
+/// A pre-encoded PUBLISH in which only the packet identifier varies.
 pub(super) struct Template {
     packet: Vec<u8>,
-    /// None at QoS 0.
+    /// Offset of the packet identifier, or `None` at QoS 0.
     id_at: Option<usize>,
 }
 
@@ -147,12 +147,12 @@ impl Template {
         Self { packet, id_at }
     }
 
-    /// Adds the message of this number.
+    /// Appends a copy whose packet identifier is derived from `number`.
     pub(super) fn put(&self, number: u64, into: &mut Vec<u8>) {
         let begin = into.len();
         into.extend(&self.packet);
         if let Some(id_at) = self.id_at {
-            // Zero is none.
+            // Packet identifiers must be non-zero.
             let id = (number % u64::from(u16::MAX)) as u16 + 1;
             into[begin + id_at..][..2].copy_from_slice(&id.to_be_bytes());
         }
@@ -185,7 +185,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn packets_are_cut_as_they_were_written() {
+    fn encoded_packets_are_split_correctly() {
         let mut bytes = Vec::new();
         Template::new("a/b", 1, false, &[7; 200]).put(258, &mut bytes);
         Template::new("a/b", 0, true, b"x").put(0, &mut bytes);

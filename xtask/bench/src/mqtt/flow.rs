@@ -1,4 +1,4 @@
-//! One publisher and its subscribers: how many messages arrive in a second, or how soon each does.
+//! Throughput and latency from one publisher to its subscribers.
 
 use std::cell::Cell;
 use std::convert::Infallible;
@@ -17,75 +17,74 @@ use super::client::{Client, Packet, Reader, Template, acknowledge};
 use super::table::Figure;
 use crate::usage;
 
-/// Messages that are published and have not arrived everywhere. No broker loses any of so few.
+/// Maximum number of messages in flight, small enough that no broker drops any.
 pub(super) const WINDOW: u64 = 256;
 
-/// Size of a message, in bytes.
 const PAYLOAD: [u8; 64] = [7; 64];
 
-/// How long the last messages may take.
-const PATIENCE: Duration = Duration::from_secs(10);
+/// Time to wait for outstanding messages before they count as lost.
+const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// See the module.
+/// Parameters of a throughput or latency case.
 #[derive(Clone, Copy)]
 pub(super) struct Flow {
     pub(super) qos: u8,
     pub(super) subscribers: usize,
-    /// With one message at a time, it is timed.
+    /// Number of messages in flight. A window of 1 measures latency instead of throughput.
     pub(super) window: u64,
-    /// Subscribers have sessions that outlive their connections.
-    pub(super) keeps_session: bool,
+    /// Whether subscribers use persistent sessions.
+    pub(super) persistent: bool,
     pub(super) span: Duration,
 }
 
-/// How far the messages have come.
+/// Delivery progress, shared by the publisher and the subscribers.
 struct Progress {
     sent: Cell<u64>,
-    /// How many copies of each message under way have arrived, by its number.
+    /// Delivery count of each message in flight, indexed by its number modulo the window.
     copies: Vec<Cell<usize>>,
-    /// Messages that have arrived everywhere, and when the last one had.
+    /// Number of messages that reached all subscribers. `completed` is the time of the latest.
     complete: Cell<u64>,
     completed: Cell<Instant>,
     acknowledged: Cell<u64>,
-    /// Notified when one of these has grown.
+    /// Notified when `complete` or `acknowledged` increases.
     grown: Notify,
 }
 
 impl Flow {
     pub(super) fn name(&self) -> String {
-        let Self { qos, subscribers, window, keeps_session, .. } = self;
+        let Self { qos, subscribers, window, persistent, .. } = self;
         let alone = if *window == 1 { ", one at a time" } else { "" };
-        let kept = if *keeps_session { ", lasting session" } else { "" };
+        let kept = if *persistent { ", lasting session" } else { "" };
         format!("QoS {qos}, 1 to {subscribers}{alone}{kept}")
     }
 
     pub(super) async fn measure(&self, broker: &Broker) -> io::Result<Vec<Figure>> {
-        // Sessions of earlier runs stay.
+        // Use unique client ids, because sessions from earlier runs persist.
         let run = rand::random::<u64>();
         let topic = format!("bench/{}", rand::random::<u32>());
         let mut readers = Vec::new();
         for at in 0..self.subscribers {
             let id = format!("sub-{run}-{at}");
-            let mut client = Client::connect(broker.subscribers_at(), &id, self.keeps_session).await?;
+            let mut client = Client::connect(broker.subscribers_at(), &id, self.persistent).await?;
             client.subscribe(&topic, self.qos).await?;
             readers.push(client);
         }
         let publisher = Client::connect(broker.publishers_at(), &format!("pub-{run}"), false).await?;
         let template = Template::new(&topic, self.qos, false, &PAYLOAD);
         let progress = Progress::new(self.window);
-        let began = Instant::now();
+        let started = Instant::now();
         let cpu = usage::cpu();
         let brokers_cpu = broker.cpu();
         let subscribe = try_join_all(readers.into_iter().map(|client| self.receive(client, &progress)));
         let Client { reader, writer } = publisher;
-        let latency_max = PATIENCE.as_nanos() as u64;
+        let latency_max = TIMEOUT.as_nanos() as u64;
         let mut latency = Histogram::new_with_bounds(1, latency_max, 3).expect("the bounds are constant");
         tokio::select! {
             published = self.publish(writer, &template, &progress, &mut latency) => published?,
             Err(ended) = subscribe => return Err(ended),
-            ended = count_answers(reader, &progress) => return Err(ended),
+            ended = count_pubacks(reader, &progress) => return Err(ended),
         }
-        let took = began.elapsed().as_secs_f64();
+        let took = started.elapsed().as_secs_f64();
         let cpu = usage::cpu().saturating_sub(cpu);
         let brokers_cpu = broker.cpu().saturating_sub(brokers_cpu);
         if self.window == 1 {
@@ -98,12 +97,15 @@ impl Flow {
         let delivered = (progress.complete.get() * self.subscribers as u64) as f64;
         Ok(vec![
             Figure { what: "deliveries a second", value: delivered / took },
-            Figure { what: "µs of CPU time for each", value: brokers_cpu.as_secs_f64() * 1e6 / delivered },
-            Figure { what: "processors that the clients take", value: cpu.as_secs_f64() / took },
+            Figure {
+                what: "µs of CPU time per delivery",
+                value: brokers_cpu.as_secs_f64() * 1e6 / delivered,
+            },
+            Figure { what: "cores used by the clients", value: cpu.as_secs_f64() / took },
         ])
     }
 
-    /// Publishes as much as the window allows until the time is over, and waits for the rest.
+    /// Keeps the window full until the time is up, then waits for the outstanding messages.
     async fn publish(
         &self,
         mut writer: OwnedWriteHalf,
@@ -111,23 +113,23 @@ impl Flow {
         progress: &Progress,
         latency: &mut Histogram<u64>,
     ) -> io::Result<()> {
-        let began = Instant::now();
+        let started = Instant::now();
         let mut packets = Vec::new();
-        while began.elapsed() < self.span {
+        while started.elapsed() < self.span {
             packets.clear();
             for _ in 0..progress.room(self.qos) {
                 template.put(progress.send(), &mut packets);
             }
             let sent = Instant::now();
             writer.write_all(&packets).await?;
-            // Half a window at a time: the client is not to be woken up for each message.
+            // Wait for half the window to be free, to avoid a wakeup per message.
             let next = progress.until(|| progress.room(self.qos) >= self.window.div_ceil(2));
-            timeout(PATIENCE, next).await.map_err(|_| progress.lost())?;
+            timeout(TIMEOUT, next).await.map_err(|_| progress.lost())?;
             let took = progress.completed.get().saturating_duration_since(sent);
             latency.saturating_record(took.as_nanos() as u64);
         }
         let all = progress.until(|| progress.room(self.qos) == self.window);
-        timeout(PATIENCE, all).await.map_err(|_| progress.lost())
+        timeout(TIMEOUT, all).await.map_err(|_| progress.lost())
     }
 
     async fn receive(&self, client: Client, progress: &Progress) -> io::Result<Infallible> {
@@ -151,8 +153,8 @@ impl Flow {
     }
 }
 
-/// Counts what the broker has confirmed, until the connection ends.
-async fn count_answers(mut reader: Reader, progress: &Progress) -> io::Error {
+/// Counts PUBACKs until the connection fails.
+async fn count_pubacks(mut reader: Reader, progress: &Progress) -> io::Error {
     loop {
         let mut count = 0;
         if let Err(ended) = reader.read(|packet| count += u64::from(packet == Packet::Puback)).await {
@@ -175,12 +177,12 @@ impl Progress {
         }
     }
 
-    /// The number of the next message.
+    /// Allocates the next message number.
     fn send(&self) -> u64 {
         self.sent.replace(self.sent.get() + 1)
     }
 
-    /// A subscriber has got the message of this number.
+    /// Records that one subscriber received message `number`.
     fn arrived(&self, number: u64, subscribers: usize) {
         let copies = &self.copies[(number % self.copies.len() as u64) as usize];
         copies.set(copies.get() + 1);
@@ -192,15 +194,15 @@ impl Progress {
         }
     }
 
-    /// How many more messages may be published.
+    /// Returns the free space in the window.
     fn room(&self, qos: u8) -> u64 {
         let done =
             if qos == 0 { self.complete.get() } else { self.complete.get().min(self.acknowledged.get()) };
         self.copies.len() as u64 - (self.sent.get() - done)
     }
 
-    async fn until(&self, is_so: impl Fn() -> bool) {
-        while !is_so() {
+    async fn until(&self, condition: impl Fn() -> bool) {
+        while !condition() {
             self.grown.notified().await;
         }
     }
@@ -210,7 +212,7 @@ impl Progress {
         let complete = self.complete.get();
         let acknowledged = self.acknowledged.get();
         io::Error::other(format!(
-            "of {sent} messages, {complete} have arrived everywhere and {acknowledged} are confirmed"
+            "of {sent} messages, {complete} reached all subscribers and {acknowledged} were acknowledged"
         ))
     }
 }

@@ -1,4 +1,4 @@
-//! What clients cost that are connected and do nothing.
+//! Broker memory per idle connection.
 
 use std::io;
 use std::time::Duration;
@@ -9,10 +9,9 @@ use super::broker::Broker;
 use super::client::Client;
 use super::table::Figure;
 
-/// What the broker does later for a new client, it has done by then.
+/// Time for the broker to finish deferred work before memory is sampled.
 const SETTLING: Duration = Duration::from_secs(2);
 
-/// See the module.
 #[derive(Clone, Copy)]
 pub(super) struct Idle {
     pub(super) clients: usize,
@@ -23,7 +22,8 @@ impl Idle {
         format!("{} idle clients", self.clients)
     }
 
-    /// Each subscribes to a topic of its own, as devices do.
+    /// Samples memory after connecting, after subscribing each client to its own topic, and after
+    /// disconnecting.
     pub(super) async fn measure(&self, broker: &Broker) -> io::Result<Vec<Figure>> {
         let before = broker.memory();
         let mut clients = Vec::with_capacity(self.clients);
@@ -46,8 +46,8 @@ impl Idle {
             figure("MB resident before", before.all, 0),
             figure("MB for connections", connected.private, before.private),
             figure("MB with a subscription each", subscribed.private, before.private),
-            figure("MB resident then", subscribed.all, 0),
-            figure("MB that the allocator keeps when all have left", after.private, before.private),
+            figure("MB resident with subscriptions", subscribed.all, 0),
+            figure("MB retained after all disconnect", after.private, before.private),
         ])
     }
 }

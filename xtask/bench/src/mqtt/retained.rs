@@ -1,4 +1,4 @@
-//! Messages that are kept as the last values of their topics, each confirmed.
+//! Time to publish retained messages at QoS 1.
 
 use std::io;
 use std::time::{Duration, Instant};
@@ -10,12 +10,11 @@ use super::broker::Broker;
 use super::client::{Client, Packet, Template};
 use super::table::Figure;
 
-/// Messages under way: what most clients allow themselves.
+/// Number of messages in flight, matching the default of most clients.
 const WINDOW: usize = 20;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// See the module.
 #[derive(Clone, Copy)]
 pub(super) struct Retained {
     pub(super) topics: usize,
@@ -29,7 +28,7 @@ impl Retained {
     pub(super) async fn measure(&self, broker: &Broker) -> io::Result<Vec<Figure>> {
         let run = rand::random::<u32>();
         let mut client = Client::connect(broker.publishers_at(), &format!("retain-{run}"), false).await?;
-        let began = Instant::now();
+        let started = Instant::now();
         let publish = async {
             let mut sent = 0;
             let mut confirmed = 0;
@@ -45,7 +44,10 @@ impl Retained {
             }
             Ok::<_, io::Error>(())
         };
-        timeout(PATIENCE, publish).await.map_err(io::Error::other)??;
-        Ok(vec![Figure { what: "ms until all are confirmed", value: began.elapsed().as_secs_f64() * 1e3 }])
+        timeout(TIMEOUT, publish).await.map_err(io::Error::other)??;
+        Ok(vec![Figure {
+            what: "ms until all are acknowledged",
+            value: started.elapsed().as_secs_f64() * 1e3,
+        }])
     }
 }

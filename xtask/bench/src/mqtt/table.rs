@@ -1,22 +1,22 @@
-//! Medians of all runs, and how Macula's compare.
+//! Per-broker medians and their ratios to Macula.
 
 use std::fmt;
 
-/// What one run of a case found out.
+/// One measurement from one run.
 #[derive(Clone, Copy)]
 pub(super) struct Figure {
-    /// With its unit.
+    /// Label, including the unit.
     pub(super) what: &'static str,
     pub(super) value: f64,
 }
 
-/// A figure, and whose it is.
+/// A measurement and the broker it belongs to.
 pub(super) struct Sample {
     pub(super) broker: &'static str,
     pub(super) figure: Figure,
 }
 
-/// The median of a figure with each broker. Macula is the first one.
+/// The median of one measurement for each broker, with Macula first.
 pub(super) struct Row {
     case: String,
     what: &'static str,
@@ -24,7 +24,7 @@ pub(super) struct Row {
 }
 
 impl Row {
-    /// One for each figure of a case.
+    /// Builds one row per distinct label in `samples`.
     pub(super) fn all(case: &str, samples: &[Sample]) -> Vec<Self> {
         let mut whats: Vec<&'static str> = Vec::new();
         for Sample { figure, .. } in samples {
@@ -53,7 +53,7 @@ fn median(mut values: Vec<f64>) -> f64 {
     values[values.len() / 2]
 }
 
-/// `messages a second: macula 250000, mosquitto 120000 (2.08 times)`
+/// Formats a row as `messages a second: macula 250000, mosquitto 120000 (2.08 times)`.
 impl fmt::Display for Row {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: ", self.what)?;
@@ -67,12 +67,12 @@ impl fmt::Display for Row {
     }
 }
 
-/// For a page: a line for each figure.
+/// Formats the rows as lines, each prefixed with its case.
 pub(super) fn of(rows: &[Row]) -> String {
     rows.iter().map(|row| format!("{}, {row}\n", row.case)).collect()
 }
 
-/// Three digits are enough.
+/// Formats a value with at least three digits.
 fn short(value: f64) -> String {
     match value {
         ..10.0 => format!("{value:.2}"),

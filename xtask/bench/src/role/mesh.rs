@@ -1,4 +1,4 @@
-//! The product: one node a process, used as an application would.
+//! Sources and sinks that use Macula through its public API, with one node per process.
 
 use std::iter::repeat_n;
 use std::net::SocketAddr;
@@ -12,23 +12,23 @@ use macula::{Call, Caller, LagPolicy, Message, Node, Publisher, Reply, Subscribe
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
 
-use super::{Parent, QUIET, Stack, Stopwatch, Tally, report, say, text};
+use super::{Parent, QUIET, Stack, Stopwatch, Tally, print_line, report, text};
 use crate::case::{Case, Load, Threads};
 
-/// What a sink queues. Publishers wait for room, so that nothing is dropped.
+/// Capacity of a sink's queue. Publishers wait when it is full, so nothing is dropped.
 const QUEUE: NonZeroUsize = NonZeroUsize::new(8192).expect("not zero");
 const WAIT: Duration = Duration::from_secs(5);
-/// Longest time until all nodes have found each other.
-const PATIENCE: Duration = Duration::from_secs(20);
-/// Messages on each topic between two looks at the clock.
+/// Time for the source to discover its sinks.
+const TIMEOUT: Duration = Duration::from_secs(20);
+/// Messages per topic between two clock reads.
 const CLOCK: usize = 64;
 const PROCEDURE: &str = "bench.echo";
-/// Before an idle node is watched, its mesh settles.
+/// Time for the mesh to settle before an idle node is measured.
 const SETTLING: Duration = Duration::from_secs(3);
-/// Shortest time for which an idle node is watched.
+/// Minimum duration of the idle measurement.
 const IDLE_MIN: Duration = Duration::from_secs(5);
 
-/// What a node with a policy may do: this, by rules that come with many others.
+/// Builds a policy that permits the benchmark and contains 100 unrelated roles.
 fn policy() -> Result<Policy, String> {
     let rules = |of: &str| {
         let rule = |right: &str| format!("{right} = [\"{of}.#\", \"idle.#\"]\n");
@@ -47,23 +47,23 @@ async fn node(case: &Case, stack: Stack, seeds: &[SocketAddr]) -> Result<Node, S
 
 pub(super) async fn sink(case: &Case, stack: Stack) -> Result<(), String> {
     let node = node(case, stack, &[]).await?;
-    let ready = || say(&node.listen_addrs()[0].to_string());
+    let ready = || print_line(&node.listen_addrs()[0].to_string());
     match case.load {
         Load::Publish { idle_subscriptions, .. } => subscribe(&node, idle_subscriptions, ready).await,
         Load::Call { .. } => {
             let echo = |call: Call| async move { Ok(Reply::new(call.payload)) };
             let _offer = node.register(PROCEDURE, echo).await.map_err(text)?;
             ready();
-            // Finding each other is not measured, but costs little beside what is.
+            // CPU accounting starts here and includes discovery, whose cost is negligible.
             let mut tally = Tally::default();
             tally.add(1);
             Parent::new().go().await?;
-            report(&tally.saw())
+            report(&tally.sink_report())
         }
         Load::Idle => {
             ready();
             Parent::new().go().await?;
-            report(&Tally::default().saw())
+            report(&Tally::default().sink_report())
         }
     }
 }
@@ -79,24 +79,23 @@ async fn subscribe(node: &Node, idle_subscriptions: usize, ready: impl Fn()) -> 
     ready();
     let mut tally = Tally::default();
     let mut parent = Parent::new();
-    let mut told = false;
+    let mut stopping = false;
     let mut taken = Vec::new();
-    while !told || !tally.is_quiet() {
+    while !stopping || !tally.is_quiet() {
         tokio::select! {
             biased;
             count = receive(&mut messages, &mut taken) => tally.add(count),
-            go = parent.go(), if !told => {
+            go = parent.go(), if !stopping => {
                 go?;
-                told = true;
+                stopping = true;
             }
-            () = tokio::time::sleep(QUIET), if told => {}
+            () = tokio::time::sleep(QUIET), if stopping => {}
         }
     }
-    report(&tally.saw())
+    report(&tally.sink_report())
 }
 
-/// Takes all that is queued, once there is something. Messages without payload are not counted: sources find out with them
-/// who is there.
+/// Waits for messages and drains the queue. Returns their number, excluding the empty discovery probes.
 async fn receive(messages: &mut Subscription, taken: &mut Vec<Message>) -> u64 {
     messages.recv_many(taken, QUEUE.get()).await;
     taken.drain(..).filter(|message| !message.payload.is_empty()).count() as u64
@@ -111,9 +110,9 @@ pub(super) async fn source(
     let node = node(case, stack, to).await?;
     let payload = Bytes::from(vec![7; case.payload]);
     match case.load {
-        Load::Publish { topics, subscribers, together, .. } => {
+        Load::Publish { topics, subscribers, batch, .. } => {
             let publishers = publishers(&node, topics, subscribers).await?;
-            publish(&node, &publishers, together, &payload, span).await
+            publish(&node, &publishers, batch, &payload, span).await
         }
         Load::Call { in_flight, by_name } => call(&node, in_flight, by_name, payload, span).await,
         Load::Idle => idle(&node, span).await,
@@ -124,51 +123,51 @@ async fn publishers(node: &Node, topics: usize, subscribers: usize) -> Result<Ve
     let mut publishers = Vec::new();
     for n in 0..topics {
         let topic = format!("bench.{n}");
-        known(node, &topic, subscribers).await?;
+        discover_subscribers(node, &topic, subscribers).await?;
         publishers.push(node.publisher(&topic).map_err(text)?.wait(WAIT));
     }
     Ok(publishers)
 }
 
-/// Publishes on the topics in turn, `together` messages at a time.
+/// Publishes to the topics round-robin, in batches of `batch` messages.
 async fn publish(
     node: &Node,
     publishers: &[Publisher],
-    together: usize,
+    batch: usize,
     payload: &Bytes,
     span: Duration,
 ) -> Result<(), String> {
-    say("ready");
+    print_line("ready");
     Parent::new().go().await?;
     let watch = Stopwatch::start();
     let mut sent = 0;
-    while watch.began.elapsed() < span {
-        // The clock is not read for each message.
-        for publisher in publishers.iter().cycle().take(publishers.len() * CLOCK.div_ceil(together.max(1))) {
-            match together {
+    while watch.started.elapsed() < span {
+        // Amortize the clock read over many messages.
+        for publisher in publishers.iter().cycle().take(publishers.len() * CLOCK.div_ceil(batch.max(1))) {
+            match batch {
                 0 => node.publish(publisher.topic(), payload.clone()).await,
                 1 => publisher.publish(payload.clone()).await,
-                _ => publisher.publish_many(repeat_n(payload.clone(), together)).await,
+                _ => publisher.publish_many(repeat_n(payload.clone(), batch)).await,
             }
             .map_err(text)?;
-            sent += together.max(1) as u64;
+            sent += batch.max(1) as u64;
         }
     }
-    report(&watch.did(sent))?;
-    // Queued messages still leave; then the process that started this one ends it.
+    report(&watch.source_report(sent))?;
+    // Keep running so that queued messages are sent. The parent kills this process.
     Parent::new().go().await
 }
 
-/// Waits until this many nodes subscribe to a topic.
-async fn known(node: &Node, topic: &str, subscribers: usize) -> Result<(), String> {
-    let deadline = Instant::now() + PATIENCE;
+/// Waits until `subscribers` nodes are known to subscribe to `topic`.
+async fn discover_subscribers(node: &Node, topic: &str, subscribers: usize) -> Result<(), String> {
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         let published = node.publish(topic, Bytes::new()).await;
         if published.is_ok_and(|published| published.peers == subscribers) {
             return Ok(());
         }
         if Instant::now() >= deadline {
-            return Err(format!("not all of {subscribers} subscribers were found in {PATIENCE:?}"));
+            return Err(format!("did not discover all {subscribers} subscribers within {TIMEOUT:?}"));
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
@@ -181,17 +180,17 @@ async fn call(
     payload: Bytes,
     span: Duration,
 ) -> Result<(), String> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while let Err(error) = node.call(PROCEDURE, payload.clone()).await {
         if Instant::now() >= deadline {
             return Err(error.to_string());
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    say("ready");
+    print_line("ready");
     Parent::new().go().await?;
     let watch = Arc::new(Mutex::new(Stopwatch::start()));
-    let end = watch.lock().began + span;
+    let end = watch.lock().started + span;
     let caller = (!by_name).then(|| node.caller(PROCEDURE)).transpose().map_err(text)?;
     let mut callers = JoinSet::new();
     for _ in 0..in_flight {
@@ -201,10 +200,10 @@ async fn call(
     while let Some(caller) = callers.join_next().await {
         answered += caller.map_err(text)??;
     }
-    report(&watch.lock().did(answered))
+    report(&watch.lock().source_report(answered))
 }
 
-/// Calls one after the other until `end`; says how many were answered.
+/// Makes sequential calls until `end` and returns their number.
 async fn call_on(
     node: Node,
     caller: Option<Caller>,
@@ -226,13 +225,13 @@ async fn call_on(
     Ok(answered)
 }
 
-/// Does nothing for a while.
+/// Measures the resource usage of an idle node.
 async fn idle(node: &Node, span: Duration) -> Result<(), String> {
     node.joined().await.map_err(text)?;
-    say("ready");
+    print_line("ready");
     Parent::new().go().await?;
     tokio::time::sleep(SETTLING).await;
     let watch = Stopwatch::start();
     tokio::time::sleep(span.max(IDLE_MIN)).await;
-    report(&watch.did(0))
+    report(&watch.source_report(0))
 }

@@ -1,4 +1,4 @@
-//! The baseline for publishing: quinn with the product's settings, frames of a length and a payload in batches.
+//! The publish baseline: batches of length-prefixed frames over quinn, with Macula's QUIC settings.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
@@ -7,9 +7,9 @@ use bytes::{BufMut as _, BytesMut};
 use macula_transport::{BareQuic, Identity, QuicConfig};
 use quinn::RecvStream;
 
-use super::{Parent, Stopwatch, Tally, report, say, text};
+use super::{Parent, Stopwatch, Tally, print_line, report, text};
 
-/// As much as a lane coalesces.
+/// Matches the amount that a Macula lane coalesces into one write.
 const BATCH_BYTES: usize = 16 * 1024;
 const LENGTH_BYTES: usize = 4;
 
@@ -22,30 +22,30 @@ pub(super) fn bare() -> Result<BareQuic, String> {
 pub(super) async fn sink() -> Result<(), String> {
     let quic = bare()?;
     let mut parent = Parent::new();
-    say(&quic.endpoint.local_addr().map_err(text)?.to_string());
+    print_line(&quic.endpoint.local_addr().map_err(text)?.to_string());
     let incoming = quic.endpoint.accept().await.ok_or("the endpoint is closed")?;
     let connection = incoming.await.map_err(text)?;
     let mut stream = connection.accept_uni().await.map_err(text)?;
     let mut tally = Tally::default();
     let mut counter = Counter::default();
-    let mut told = false;
+    let mut stopping = false;
     loop {
         tokio::select! {
             more = count(&mut stream, &mut counter) => match more? {
                 Some(frames) => tally.add(frames),
-                // The stream ends when all of it is read.
+                // All data has been read.
                 None => break,
             },
-            go = parent.go(), if !told => {
+            go = parent.go(), if !stopping => {
                 go?;
-                told = true;
+                stopping = true;
             }
         }
     }
-    if !told {
+    if !stopping {
         parent.go().await?;
     }
-    report(&tally.saw())
+    report(&tally.sink_report())
 }
 
 async fn count(stream: &mut RecvStream, counter: &mut Counter) -> Result<Option<u64>, String> {
@@ -53,7 +53,7 @@ async fn count(stream: &mut RecvStream, counter: &mut Counter) -> Result<Option<
     Ok(chunk.map(|chunk| counter.take(&chunk.bytes)))
 }
 
-/// Writes frames to every sink until the time is up, and waits until all of them have them.
+/// Writes frames to every sink for `span`, then waits until all data is acknowledged.
 pub(super) async fn source(payload: usize, to: &[SocketAddr], span: Duration) -> Result<(), String> {
     let quic = bare()?;
     let mut parent = Parent::new();
@@ -61,13 +61,13 @@ pub(super) async fn source(payload: usize, to: &[SocketAddr], span: Duration) ->
     for addr in to {
         streams.push(quic.connect(*addr).await?.open_uni().await.map_err(text)?);
     }
-    say("ready");
+    print_line("ready");
     parent.go().await?;
     let payload = vec![7; payload];
     let frames = (BATCH_BYTES / (LENGTH_BYTES + payload.len())).max(1);
     let watch = Stopwatch::start();
     let mut sent = 0;
-    while watch.began.elapsed() < span {
+    while watch.started.elapsed() < span {
         let mut batch = BytesMut::with_capacity(frames * (LENGTH_BYTES + payload.len()));
         for _ in 0..frames {
             batch.put_u32(payload.len() as u32);
@@ -83,23 +83,23 @@ pub(super) async fn source(payload: usize, to: &[SocketAddr], span: Duration) ->
         stream.finish().map_err(text)?;
         stream.stopped().await.map_err(text)?;
     }
-    report(&watch.did(sent))?;
-    // The sinks may still be reading; then the process that started this one ends it.
+    report(&watch.source_report(sent))?;
+    // Keep the connections open while the sinks read. The parent kills this process.
     parent.go().await
 }
 
-/// Cuts a stream into frames, and only counts them.
+/// Counts length-prefixed frames without buffering their payloads.
 #[derive(Default)]
 struct Counter {
     length: [u8; LENGTH_BYTES],
-    /// Bytes of `length` that are there.
+    /// Number of bytes of `length` received so far.
     have: usize,
-    /// Bytes of the payload that are still to come.
+    /// Number of payload bytes still expected.
     rest: usize,
 }
 
 impl Counter {
-    /// How many frames end in this chunk.
+    /// Consumes a chunk and returns the number of frames that it completes.
     fn take(&mut self, mut bytes: &[u8]) -> u64 {
         let mut frames = 0;
         loop {
@@ -130,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn frames_are_counted_however_they_are_cut() {
+    fn frame_count_is_independent_of_chunking() {
         let mut bytes = BytesMut::new();
         for length in [5_usize, 0, 300, 1] {
             bytes.put_u32(length as u32);

@@ -1,7 +1,7 @@
-//! The baseline for calls: frames of a length, a number and a payload on one stream, each answered by its number.
+//! The call baseline: requests and replies on one QUIC stream, framed as length, call number and payload.
 //!
-//! It does what anybody needs who calls over bare QUIC: callers that each wait for their own answer, frames that leave
-//! together when several are ready, a server that cuts the stream into requests and answers them one by one.
+//! It implements the minimum for RPC over QUIC. Each caller awaits its own reply, pending requests are
+//! written together, and the server parses and answers each request individually.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -15,16 +15,16 @@ use tokio::sync::{Notify, oneshot};
 use tokio::task::LocalSet;
 
 use super::raw::bare;
-use super::{Parent, Stopwatch, Tally, report, say, text};
+use super::{Parent, Stopwatch, Tally, print_line, report, text};
 
 const NUMBER_BYTES: usize = 8;
 const LENGTH_BYTES: usize = 4;
 
-/// Sends each request back as its answer.
+/// Echoes each request.
 pub(super) async fn sink() -> Result<(), String> {
     let quic = bare()?;
     let mut parent = Parent::new();
-    say(&quic.endpoint.local_addr().map_err(text)?.to_string());
+    print_line(&quic.endpoint.local_addr().map_err(text)?.to_string());
     let incoming = quic.endpoint.accept().await.ok_or("the endpoint is closed")?;
     let connection = incoming.await.map_err(text)?;
     let (mut tx, mut rx) = connection.accept_bi().await.map_err(text)?;
@@ -42,13 +42,13 @@ pub(super) async fn sink() -> Result<(), String> {
         tx.write_chunk(answers.split().freeze()).await.map_err(text)?;
     }
     parent.go().await?;
-    report(&tally.saw())
+    report(&tally.sink_report())
 }
 
-/// Callers of one process, and the one stream that they share.
+/// State shared by the callers that are multiplexed on one stream.
 #[derive(Default)]
 struct Calls {
-    /// Who waits for the answer of each number.
+    /// Reply channels, indexed by call number.
     waiting: RefCell<Vec<Option<oneshot::Sender<Bytes>>>>,
     free: RefCell<Vec<usize>>,
     requests: RefCell<BytesMut>,
@@ -84,17 +84,14 @@ impl Calls {
             frames.feed(chunk.bytes);
             while let Some((number, payload)) = frames.next() {
                 let waiting = self.waiting.borrow_mut().get_mut(number as usize).and_then(Option::take);
-                waiting
-                    .ok_or("an answer that nobody waits for")?
-                    .send(payload)
-                    .map_err(|_| "nobody waits")?;
+                waiting.ok_or("reply to an unknown call")?.send(payload).map_err(|_| "the caller is gone")?;
             }
         }
         Err("the stream ended".into())
     }
 }
 
-/// Asks until the time is up.
+/// Runs `in_flight` concurrent callers for `span`.
 pub(super) async fn source(
     in_flight: usize,
     payload: usize,
@@ -103,7 +100,7 @@ pub(super) async fn source(
 ) -> Result<(), String> {
     let quic = bare()?;
     let mut parent = Parent::new();
-    let connection = quic.connect(*to.first().ok_or("nobody to call")?).await?;
+    let connection = quic.connect(*to.first().ok_or("no sink address")?).await?;
     let (tx, rx) = connection.open_bi().await.map_err(text)?;
     let calls = Rc::new(Calls::default());
     let local = LocalSet::new();
@@ -111,7 +108,7 @@ pub(super) async fn source(
     let reads = calls.clone();
     let writing = local.spawn_local(async move { writes.write(tx).await });
     let reading = local.spawn_local(async move { reads.read(rx).await });
-    say("ready");
+    print_line("ready");
     parent.go().await?;
     let watch = Rc::new(RefCell::new(Stopwatch::start()));
     let end = Instant::now() + span;
@@ -136,12 +133,12 @@ pub(super) async fn source(
     for caller in callers {
         answered += local.run_until(caller).await.map_err(text)??;
     }
-    let did = watch.borrow().did(answered);
-    // The sink sees the end of the stream when its writer is gone.
+    let source_report = watch.borrow().source_report(answered);
+    // Dropping the send half ends the stream for the sink.
     writing.abort();
     reading.abort();
     local.await;
-    report(&did)?;
+    report(&source_report)?;
     parent.go().await
 }
 
@@ -151,7 +148,7 @@ fn put(out: &mut BytesMut, number: u64, payload: &[u8]) {
     out.put_slice(payload);
 }
 
-/// Cuts a stream into frames.
+/// Reassembles frames from stream chunks.
 #[derive(Default)]
 struct Frames {
     bytes: BytesMut,
@@ -164,7 +161,7 @@ impl Frames {
             self.chunk = chunk;
             return;
         }
-        // Rare: a frame that spans chunks.
+        // Slow path for a frame that spans chunks.
         self.bytes.extend_from_slice(&self.chunk);
         self.bytes.extend_from_slice(&chunk);
         self.chunk = self.bytes.split().freeze();
@@ -186,7 +183,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn frames_come_out_whole_however_they_are_cut() {
+    fn frames_are_reassembled_across_chunks() {
         let mut bytes = BytesMut::new();
         (0..5).for_each(|number| put(&mut bytes, number, &vec![number as u8; number as usize * 7]));
         for size in 1..bytes.len() {

@@ -1,24 +1,26 @@
-//! Counts on ten nodes that are killed now and then: in the end, all must know the exact sum.
+//! Increments counters on ten nodes that crash, and checks that all nodes converge on the exact sum.
 //!
-//! Each process counts in a field of its own of one shared map. So after its death it reads there which of its last increments counted,
-//! and neither repeats nor leaves out one.
+//! Each process increments its own field of a shared map. After a restart it resumes from the value of that
+//! field, so no increment is repeated or skipped.
 
 use std::net::SocketAddr;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use super::counter::TOGETHER;
+use macula_testkit::blocking::retry;
+use macula_testkit::reserve_addr;
+
+use super::counter::BATCH;
 use crate::child::Child;
-use crate::coordination::free_addrs;
 
 const PROCESSES: usize = 10;
 
-/// How long it may take until all know the sum.
-const AGREED_MAX: Duration = Duration::from_secs(60);
+/// Time for all nodes to converge on the sum.
+const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// All processes, which find each other at these addresses.
+/// Configuration shared by the counting processes.
 struct Counters<'a> {
-    place: &'a Path,
+    dir: &'a Path,
     addrs: Vec<SocketAddr>,
     share: u64,
 }
@@ -27,7 +29,7 @@ impl Counters<'_> {
     fn start(&self, at: usize) -> Result<Child, String> {
         let field = format!("n{at}");
         let mut arguments = ["state-counter", "--dir"].map(str::to_owned).to_vec();
-        arguments.push(self.place.join(&field).display().to_string());
+        arguments.push(self.dir.join(&field).display().to_string());
         arguments.extend(["--listen".into(), self.addrs[at].to_string(), "--field".into(), field]);
         arguments.extend(["--share".into(), self.share.to_string(), "--nodes".into(), PROCESSES.to_string()]);
         for seed in self.addrs.iter().filter(|addr| **addr != self.addrs[at]).take(3) {
@@ -36,15 +38,15 @@ impl Counters<'_> {
         Child::start(&arguments)
     }
 
-    /// Runs one of them until it has done its share, and kills it whenever it has got as far as one of these numbers.
+    /// Runs one process until it has finished its share, killing and restarting it at each count in `kills`.
     fn work(&self, at: usize, mut kills: impl Iterator<Item = u64>) -> Result<Child, String> {
         let mut acknowledged: u64 = 0;
         let mut kill_at = kills.next();
         loop {
             let mut child = self.start(at)?;
             let counted: u64 = child.figures()?;
-            if !(acknowledged..=acknowledged + TOGETHER).contains(&counted) {
-                return Err(format!("n{at} had counted up to {acknowledged}, and finds {counted}"));
+            if !(acknowledged..=acknowledged + BATCH).contains(&counted) {
+                return Err(format!("n{at} acknowledged {acknowledged} increments but recovered {counted}"));
             }
             child.go()?;
             loop {
@@ -52,7 +54,7 @@ impl Counters<'_> {
                 if line == "done" {
                     return Ok(child);
                 }
-                acknowledged = line.parse().map_err(|_| format!("`{line}` is no number"))?;
+                acknowledged = line.parse().map_err(|_| format!("`{line}` is not a number"))?;
                 if kill_at.is_some_and(|at| acknowledged >= at) {
                     kill_at = kills.next();
                     break;
@@ -63,13 +65,14 @@ impl Counters<'_> {
 }
 
 pub(super) fn measure(increments: u64, kills: usize) -> Result<(), String> {
-    let place = tempfile::Builder::new().prefix("state").tempdir().map_err(|cause| cause.to_string())?;
+    let dir = tempfile::Builder::new().prefix("state").tempdir().map_err(|cause| cause.to_string())?;
     let share = increments / PROCESSES as u64;
-    let counters = Counters { place: place.path(), addrs: free_addrs(PROCESSES)?, share };
-    let begun = Instant::now();
+    let addrs = (0..PROCESSES).map(|_| reserve_addr()).collect();
+    let counters = Counters { dir: dir.path(), addrs, share };
+    let started = Instant::now();
     let work = |at: usize| {
         let own = kills / PROCESSES + usize::from(at < kills % PROCESSES);
-        // Not all at once.
+        // Stagger the kills across processes.
         let parts = (own * (PROCESSES + 1)).max(1) as u64;
         let kill_at = move |number: usize| share * (number * (PROCESSES + 1) + at + 1) as u64 / parts;
         counters.work(at, (0..own).map(kill_at))
@@ -80,7 +83,7 @@ pub(super) fn measure(increments: u64, kills: usize) -> Result<(), String> {
             threads.into_iter().map(|thread| thread.join().map_err(|_| "a thread panicked".to_owned())?);
         joined.collect::<Result<Vec<_>, _>>()
     })?;
-    let took = begun.elapsed();
+    let took = started.elapsed();
     let expected = (share * PROCESSES as u64) as i64;
     let agreed = Instant::now();
     let mut sums = || {
@@ -90,18 +93,16 @@ pub(super) fn measure(increments: u64, kills: usize) -> Result<(), String> {
         };
         children.iter_mut().map(sum).collect::<Result<Vec<_>, String>>()
     };
-    let mut known = sums()?;
-    while known.iter().any(|sum| *sum != expected) {
-        if agreed.elapsed() > AGREED_MAX {
-            return Err(format!("{expected} increments are {known:?}"));
-        }
-        std::thread::sleep(Duration::from_millis(100));
-        known = sums()?;
-    }
+    // An error from a process ends the wait immediately.
+    let outcome = retry(CONVERGENCE_TIMEOUT, || match sums() {
+        Ok(sums) if sums.iter().any(|sum| *sum != expected) => Err(sums),
+        outcome => Ok(outcome),
+    });
+    let known = outcome.map_err(|sums| format!("expected a sum of {expected}, got {sums:?}"))??;
     println!(
-        "{expected} increments on {PROCESSES} processes, {kills} of them killed: all know {} after {:.0} s, {:.1} s after the last one",
-        known[0],
+        "{expected} increments on {PROCESSES} processes with {kills} kills: {:.0} s, and all converged on {} another {:.1} s later",
         took.as_secs_f64(),
+        known[0],
         agreed.elapsed().as_secs_f64()
     );
     Ok(())

@@ -1,4 +1,4 @@
-//! A process that does its share of the increments, and goes on where it was after it has been killed.
+//! The counting process, which resumes its share of the increments after a restart.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -10,36 +10,37 @@ use macula::{Counter, Map, Node};
 use tokio::io::{AsyncBufReadExt as _, BufReader, stdin};
 use tokio::time::sleep;
 
-use crate::role::{report, say, text};
+use crate::role::{print_line, report, text};
 
-/// Increments that wait for the disk together.
-pub(super) const TOGETHER: u64 = 256;
+/// Number of concurrent increments, which share a disk sync.
+pub(super) const BATCH: u64 = 256;
 
-/// What others have heard of a killed process gets around in this time. Then no more of it turns up.
+/// Time for the updates of a killed incarnation to finish propagating, after which its count is final.
 const SETTLED: Duration = Duration::from_secs(3);
 
-/// One of the processes.
+/// Arguments of a counting process.
 #[derive(Args)]
-pub(crate) struct Counting {
+pub(crate) struct CounterArgs {
     #[arg(long)]
     dir: PathBuf,
     #[arg(long)]
     listen: SocketAddr,
     #[arg(long)]
     join: Vec<String>,
-    /// The field that it alone counts in.
+    /// Map field that only this process increments
     #[arg(long)]
     field: String,
-    /// How far.
+    /// Number of increments to make
     #[arg(long)]
     share: u64,
-    /// How many nodes there are.
+    /// Number of nodes in the mesh
     #[arg(long)]
     nodes: usize,
 }
 
-/// Says how far it was when it started, after each batch how far it is, and then, for each line that it reads, what all fields add up to.
-pub(crate) async fn run(counting: Counting) -> Result<(), String> {
+/// Prints the recovered count, the count after each batch, and `done`. Then prints the sum of all fields for
+/// each line of input.
+pub(crate) async fn run(counting: CounterArgs) -> Result<(), String> {
     let builder = Node::builder()
         .name(&counting.field)
         .listen(&counting.listen.to_string())
@@ -57,10 +58,10 @@ pub(crate) async fn run(counting: Counting) -> Result<(), String> {
     let counter = map.counter(&counting.field);
     report(&counter.value())?;
     let mut orders = BufReader::new(stdin()).lines();
-    // Nobody counts before all are there.
+    // Wait for the parent to verify the recovered count.
     orders.next_line().await.map_err(text)?;
     count(&counter, counting.share).await?;
-    say("done");
+    print_line("done");
     while let Ok(Some(_)) = orders.next_line().await {
         report(&total(&map))?;
     }
@@ -70,7 +71,7 @@ pub(crate) async fn run(counting: Counting) -> Result<(), String> {
 async fn count(counter: &Counter, share: u64) -> Result<(), String> {
     let mut counted = u64::try_from(counter.value()).map_err(text)?;
     while counted < share {
-        let some = TOGETHER.min(share - counted);
+        let some = BATCH.min(share - counted);
         try_join_all((0..some).map(|_| counter.add(1))).await.map_err(text)?;
         counted += some;
         report(&counted)?;

@@ -1,4 +1,4 @@
-//! What it takes to join one more element into a large set, and to remove one.
+//! Cost of merging a single insertion or removal into a large set.
 
 use std::time::{Duration, Instant};
 
@@ -8,17 +8,17 @@ use macula_proto::{NodeId, Realm, Timestamp, UnixMillis};
 
 use super::quantile;
 
-/// Elements that are added at once while the set is filled.
-const TOGETHER: u32 = 1_000;
+/// Batch size while filling the set.
+const BATCH: u32 = 1_000;
 
-/// Changes that are timed.
+/// Number of timed changes.
 const SAMPLES: u32 = 2_000;
 
 fn now(seconds: u64) -> (Timestamp, UnixMillis) {
     (Timestamp::from_start(Duration::from_secs(seconds)), UnixMillis(1_800_000_000_000 + seconds * 1_000))
 }
 
-/// Two keepers, of which one changes the set and the other one is told.
+/// Two replicas, of which `author` edits the set and `other` receives the deltas.
 struct Pair {
     ids: [NodeId; 2],
     author: StateMachine,
@@ -31,34 +31,35 @@ impl Pair {
         let start =
             |at: usize| StateMachine::start(ids[at], Realm::default(), StateDisk::default(), at as u64);
         let mut pair = Self { ids, author: start(0), other: start(1) };
-        let around = ids.map(|node| Keeper { node, is_durable: true });
+        let replicas = ids.map(|node| Keeper { node, is_durable: true });
         for second in 1..5 {
-            pair.author.tick(now(second), &around);
-            pair.other.tick(now(second), &around);
-            while pair.tell() + pair.tell_back() > 0 {}
+            pair.author.tick(now(second), &replicas);
+            pair.other.tick(now(second), &replicas);
+            while pair.send_forward() + pair.send_back() > 0 {}
         }
         pair
     }
 
-    fn tell(&mut self) -> usize {
+    fn send_forward(&mut self) -> usize {
         let frames = self.author.take();
         frames.iter().for_each(|(_, frame)| self.other.receive(now(5), self.ids[0], frame));
         frames.len()
     }
 
-    fn tell_back(&mut self) -> usize {
+    fn send_back(&mut self) -> usize {
         let frames = self.other.take();
         frames.iter().for_each(|(_, frame)| self.author.receive(now(5), self.ids[1], frame));
         frames.len()
     }
 
-    /// How long it takes the other one to decode and join a change, and to know what to write.
+    /// Applies `edit` and returns the time that the other replica takes to decode and merge it, excluding the
+    /// save.
     fn time(&mut self, set: &ObjectId, edit: Edit) -> Result<Duration, String> {
         self.author.edit(now(5), set, edit).map_err(|cause| cause.to_string())?;
         let frames = self.author.take();
-        let begun = Instant::now();
+        let started = Instant::now();
         frames.iter().for_each(|(_, frame)| self.other.receive(now(5), self.ids[0], frame));
-        let took = begun.elapsed();
+        let took = started.elapsed();
         self.author.save();
         self.other.save();
         Ok(took)
@@ -72,8 +73,8 @@ fn element(number: u32) -> Bytes {
 pub(super) fn measure(elements: u32) -> Result<(), String> {
     let set = ObjectId { name: "bench".parse().map_err(|cause| format!("{cause}"))?, kind: Kind::Set };
     let mut pair = Pair::new();
-    for first in (0..elements).step_by(TOGETHER as usize) {
-        let some = (first..elements.min(first + TOGETHER)).map(element).collect();
+    for first in (0..elements).step_by(BATCH as usize) {
+        let some = (first..elements.min(first + BATCH)).map(element).collect();
         pair.time(&set, Edit::Insert(some))?;
     }
     let mut measure = |edit: fn(u32) -> Edit| {
@@ -85,8 +86,8 @@ pub(super) fn measure(elements: u32) -> Result<(), String> {
     let [added, added_p99] = measure(|number| Edit::Insert(vec![element(u32::MAX - number)]))?;
     let [removed, removed_p99] = measure(|number| Edit::Remove(vec![element(number)]))?;
     println!(
-        "a set of {elements} elements: {added:.1} µs for one more (p99 {added_p99:.1}), \
-         {removed:.1} µs for one less (p99 {removed_p99:.1})"
+        "a set of {elements} elements: {added:.1} µs per insertion (p99 {added_p99:.1}), \
+        {removed:.1} µs per removal (p99 {removed_p99:.1})"
     );
     Ok(())
 }

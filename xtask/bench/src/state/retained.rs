@@ -1,4 +1,4 @@
-//! Retained values by the hundred thousand: how long a node takes to start with them, and its subscribers to get them all.
+//! Restart time and initial delivery time with many retained values.
 
 use std::ops::Range;
 use std::time::Instant;
@@ -11,35 +11,36 @@ use crate::role::text;
 
 const VALUE_BYTES: usize = 300;
 
-/// Values that are published at the same time, and so share transactions.
-const AT_ONCE: usize = 2_000;
+/// Number of concurrent publishes, which share transactions.
+const CONCURRENCY: usize = 2_000;
 
-/// Prints how long a node takes to start with so many retained values, and the first and the second subscriber to have them: at that node, at
-/// one that joins it and keeps them as well, and at one that keeps nothing.
+/// Prints the time to restart a node with `values` retained values, and the time for two successive
+/// subscribers to receive them. Subscribers run on that node, on a new replica, and on a new node that stores
+/// no state.
 pub(super) async fn measure(values: usize) -> Result<(), String> {
     let folder = tempfile::tempdir().map_err(text)?;
-    let place = folder.path().join("keeper");
-    let keeper = start(&place).await?;
-    let begun = Instant::now();
-    for first in (0..values).step_by(AT_ONCE) {
-        publish(&keeper, first..values.min(first + AT_ONCE)).await?;
+    let dir = folder.path().join("keeper");
+    let replica = start(&dir).await?;
+    let started = Instant::now();
+    for first in (0..values).step_by(CONCURRENCY) {
+        publish(&replica, first..values.min(first + CONCURRENCY)).await?;
     }
-    println!("{:.0} retained values a second", values as f64 / begun.elapsed().as_secs_f64());
-    keeper.shutdown().await;
-    drop(keeper);
+    println!("{:.0} retained values per second", values as f64 / started.elapsed().as_secs_f64());
+    replica.shutdown().await;
+    drop(replica);
 
-    let begun = Instant::now();
-    let keeper = start(&place).await?;
-    println!("start with {values} retained values of {VALUE_BYTES} B: {:.2?}", begun.elapsed());
-    subscribe("that node", &keeper, values).await?;
-    let seed = keeper.listen_addrs()[0].to_string();
-    for (whose, keeps) in [("a new node", "true"), ("a new node that keeps nothing", "false")] {
+    let started = Instant::now();
+    let replica = start(&dir).await?;
+    println!("start with {values} retained values of {VALUE_BYTES} B: {:.2?}", started.elapsed());
+    subscribe("that node", &replica, values).await?;
+    let seed = replica.listen_addrs()[0].to_string();
+    for (location, keeps) in [("a new replica", "true"), ("a new node without storage", "false")] {
         let new = Node::builder().listen("127.0.0.1:0").seed(&seed).set("state.keep", keeps);
         let new = new.start().await.map_err(text)?;
-        subscribe(whose, &new, values).await?;
+        subscribe(location, &new, values).await?;
         new.shutdown().await;
     }
-    keeper.shutdown().await;
+    replica.shutdown().await;
     Ok(())
 }
 
@@ -52,18 +53,20 @@ async fn publish(node: &Node, numbers: Range<usize>) -> Result<(), String> {
     publishing.join_all().await.into_iter().try_for_each(|published| published.map(drop).map_err(text))
 }
 
-async fn subscribe(whose: &str, node: &Node, values: usize) -> Result<(), String> {
+async fn subscribe(location: &str, node: &Node, values: usize) -> Result<(), String> {
     for which in ["first", "second"] {
-        let begun = Instant::now();
+        let started = Instant::now();
         let subscribing = node.subscribe_with_retained(node.realm(), "#", SubscribeOptions::default());
         let mut subscription = subscribing.await.map_err(text)?;
         let found = subscription.retained();
         if found.queued != values {
-            return Err(format!("the {which} subscriber at {whose} gets {found:?}"));
+            return Err(format!(
+                "the {which} subscriber at {location} expected {values} values, got {found:?}"
+            ));
         }
         let mut messages = Vec::with_capacity(values);
         while messages.len() < values && subscription.recv_many(&mut messages, values).await > 0 {}
-        println!("{which} subscriber at {whose}: all values after {:.2?}", begun.elapsed());
+        println!("{which} subscriber at {location}: all values after {:.2?}", started.elapsed());
     }
     Ok(())
 }

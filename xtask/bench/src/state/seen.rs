@@ -1,4 +1,4 @@
-//! How long it takes until all nodes that have an object open see a change: nodes in this process, which talk over QUIC.
+//! Propagation latency of a change among in-process nodes that are connected over QUIC.
 
 use std::time::{Duration, Instant};
 
@@ -10,14 +10,14 @@ use tokio::time::{sleep, timeout};
 use super::quantile;
 use crate::role::text;
 
-/// Between one change and the next, so that they do not wait for each other.
+/// Interval between changes, which keeps them from queueing.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// How long a change may take before the measurement fails.
-const SEEN_MAX: Duration = Duration::from_secs(30);
+/// Timeout for a change to reach all nodes.
+const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How long the nodes may take to find each other.
-const GATHERED_MAX: Duration = Duration::from_secs(120);
+/// Timeout for the mesh to form.
+const MESH_TIMEOUT: Duration = Duration::from_secs(120);
 
 async fn mesh(count: usize) -> Result<Vec<Node>, String> {
     let start =
@@ -32,25 +32,25 @@ async fn mesh(count: usize) -> Result<Vec<Node>, String> {
         while nodes.iter().any(|node| node.members().len() < count) {
             sleep(Duration::from_millis(200)).await;
         }
-        // Keepers are worked out once a second.
+        // Replica placement is recomputed once per second.
         sleep(Duration::from_secs(3)).await;
     };
-    timeout(GATHERED_MAX, gathered).await.map_err(|_| "the nodes do not find each other")?;
+    timeout(MESH_TIMEOUT, gathered).await.map_err(|_| "the mesh did not form in time")?;
     Ok(nodes)
 }
 
-/// Waits until so many nodes have seen a change. Returns how long each took.
+/// Waits until `nodes` nodes have seen change `number`, and returns their latencies.
 async fn until_seen(
     seen: &mut mpsc::Receiver<(u64, Instant)>,
     number: u64,
     nodes: usize,
-    begun: Instant,
+    started: Instant,
 ) -> Option<Vec<Duration>> {
     let mut took = Vec::new();
     while took.len() < nodes {
         let (seen, at) = seen.recv().await?;
         if seen == number {
-            took.push(at.duration_since(begun));
+            took.push(at.duration_since(started));
         }
     }
     Some(took)
@@ -72,7 +72,7 @@ pub(super) async fn measure(count: usize, changes: u64) -> Result<(), String> {
                 let number = value.and_then(|value| std::str::from_utf8(&value).ok()?.parse().ok());
                 let Some(number) = number else { continue };
                 if sees.send((number, Instant::now())).await.is_err() {
-                    // The measurement is over.
+                    // The benchmark has finished.
                     return;
                 }
             }
@@ -82,10 +82,11 @@ pub(super) async fn measure(count: usize, changes: u64) -> Result<(), String> {
     let mut last = Vec::new();
     for number in 1..=changes {
         let author = &registers[number as usize * 7 % registers.len()];
-        let begun = Instant::now();
+        let started = Instant::now();
         author.set(number.to_string()).await.map_err(text)?;
-        let took = timeout(SEEN_MAX, until_seen(&mut seen, number, registers.len(), begun)).await;
-        let took = took.ok().flatten().ok_or("some node does not see a change")?;
+        let took =
+            timeout(PROPAGATION_TIMEOUT, until_seen(&mut seen, number, registers.len(), started)).await;
+        let took = took.ok().flatten().ok_or("a change did not reach all nodes in time")?;
         last.extend(took.iter().max());
         each.extend(took);
         sleep(PAUSE).await;
@@ -94,7 +95,7 @@ pub(super) async fn measure(count: usize, changes: u64) -> Result<(), String> {
     last.sort_unstable();
     let millis = |all: &[Duration], percent| quantile(all, percent).as_secs_f64() * 1e3;
     println!(
-        "a change on {count} nodes: the last one sees it after {:.1} ms (p99 {:.1}), any one after {:.1} ms (p99 {:.1})",
+        "a change on {count} nodes: {:.1} ms to the last node (p99 {:.1}), {:.1} ms per node (p99 {:.1})",
         millis(&last, 50),
         millis(&last, 99),
         millis(&each, 50),

@@ -1,4 +1,4 @@
-//! No collection that peers can fill grows beyond its limit.
+//! Collections that peers can fill never exceed their limits.
 
 use macula_membership::Queue;
 
@@ -16,7 +16,7 @@ impl Invariant for BoundedQueues {
     fn on_queues(&mut self, node: NodeIndex, queues: &[Queue]) -> Result<(), String> {
         match queues.iter().find(|queue| queue.len > queue.max) {
             Some(Queue { name, len, max }) => {
-                Err(format!("{node} holds {len} {name}, at most {max} are allowed"))
+                Err(format!("{node} holds {len} {name}, but the limit is {max}"))
             }
             None => Ok(()),
         }
@@ -28,12 +28,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_too_many_is_found() {
+    fn overfull_queue_is_detected() {
         let verdict = |len| {
-            let queues = [Queue { name: "probes", len: 0, max: 16 }, Queue { name: "news", len, max: 64 }];
+            let queues = [Queue { name: "probes", len: 0, max: 16 }, Queue { name: "updates", len, max: 64 }];
             BoundedQueues.on_queues(NodeIndex(3), &queues)
         };
         assert_eq!(verdict(64), Ok(()));
-        assert_eq!(verdict(65), Err("#3 holds 65 news, at most 64 are allowed".into()));
+        assert_eq!(verdict(65), Err("#3 holds 65 updates, but the limit is 64".into()));
     }
 }

@@ -1,10 +1,10 @@
-//! At the end of a run all living nodes agree on who lives, and are right.
+//! At the end of a run, every running node's member list matches the true state.
 
 use macula_membership::MemberState;
 
 use super::{Invariant, World};
 use crate::node::SimNode;
-use crate::{Life, NodeIndex};
+use crate::{NodeIndex, NodeStatus};
 
 #[derive(Debug)]
 pub(super) struct Convergence;
@@ -18,14 +18,14 @@ impl Invariant for Convergence {
         let mut wrong = 0usize;
         let mut first = None;
         for observer in NodeIndex::each(0..world.nodes.len() as u32) {
-            let node = &world.nodes[observer.place()];
-            if node.life() != Life::Running || !world.is_watched(observer) {
+            let node = &world.nodes[observer.as_usize()];
+            if node.status() != NodeStatus::Running || !world.is_watched(observer) {
                 continue;
             }
             let Some(machine) = node.membership() else { continue };
             let is_wrong = |subject: &&SimNode| {
                 let believed = machine.state_of(&subject.id()).is_some_and(MemberState::is_present);
-                believed != subject.is_there()
+                believed != subject.is_member()
             };
             for subject in world.nodes.iter().filter(is_wrong) {
                 wrong += 1;
@@ -33,14 +33,14 @@ impl Invariant for Convergence {
                     machine.state_of(&subject.id()).map_or("unknown".into(), |state| state.to_string());
                 first.get_or_insert_with(|| {
                     format!(
-                        "{observer} holds {} for {state}, which is {:?}",
+                        "{observer} sees {} as {state}, but it is {:?}",
                         subject.id().short(),
-                        subject.life()
+                        subject.status()
                     )
                 });
             }
         }
-        first.map_or(Ok(()), |first| Err(format!("{wrong} wrong entries in the lists; {first}")))
+        first.map_or(Ok(()), |first| Err(format!("{wrong} wrong member list entries; {first}")))
     }
 }
 
@@ -51,7 +51,7 @@ mod tests {
     use crate::{Options, Simulation};
 
     #[test]
-    fn a_death_that_nobody_had_time_to_notice_is_found() {
+    fn undetected_crash_is_a_violation() {
         let mut simulation = Simulation::new(Options::default(), 1);
         let seed = simulation.add(&[]);
         let other = simulation.add(&[seed]);

@@ -1,12 +1,12 @@
-//! What a node knows of another's incarnation never falls.
+//! The incarnation that a node has recorded for a member never decreases.
 //!
-//! Dead members are remembered for an hour. No scenario restarts a node with an earlier clock that long after its
-//! death.
+//! This only holds during the hour for which dead members are retained. No scenario restarts a node with an
+//! earlier clock later than that.
 
 use macula_membership::Incarnation;
 
 use super::{Invariant, Memory, World};
-use crate::Belief;
+use crate::Observation;
 
 #[derive(Debug, Default)]
 pub(super) struct IncarnationMonotonic {
@@ -18,16 +18,16 @@ impl Invariant for IncarnationMonotonic {
         "incarnation_monotonic"
     }
 
-    fn on_belief(&mut self, world: &World<'_>, belief: &Belief) -> Result<(), String> {
-        if !world.is_watched(belief.observer) {
+    fn on_observation(&mut self, world: &World<'_>, observation: &Observation) -> Result<(), String> {
+        if !world.is_watched(observation.observer) {
             return Ok(());
         }
-        let highest = self.highest.of(belief);
-        let before = highest.replace(belief.incarnation);
+        let highest = self.highest.of(observation);
+        let before = highest.replace(observation.incarnation);
         match before {
-            Some(before) if before > belief.incarnation => Err(format!(
-                "{} knew {} as of {before}, now as of {}",
-                belief.observer, belief.subject, belief.incarnation
+            Some(before) if before > observation.incarnation => Err(format!(
+                "{} saw the incarnation of {} drop from {before} to {}",
+                observation.observer, observation.subject, observation.incarnation
             )),
             _ => Ok(()),
         }
@@ -36,16 +36,21 @@ impl Invariant for IncarnationMonotonic {
 
 #[cfg(test)]
 mod tests {
-    use super::super::planted::{belief, verdicts};
+    use super::super::fixtures::{observation, verdicts};
     use super::*;
-    use crate::BeliefKind::{Joined, Updated};
+    use crate::ObservationKind::{Joined, Updated};
 
     #[test]
-    fn a_step_back_is_found_unless_the_observer_began_a_new_life() {
+    fn decrease_is_detected_unless_the_observer_restarted() {
         let mut rule = IncarnationMonotonic::default();
-        let new_life = Belief { observer_lives: 2, ..belief(Joined, 1) };
-        let beliefs =
-            [belief(Joined, 5), belief(Updated, 5), belief(Updated, 6), belief(Updated, 4), new_life];
-        assert_eq!(verdicts(&mut rule, &beliefs), [true, true, true, false, true]);
+        let restarted = Observation { observer_generation: 2, ..observation(Joined, 1) };
+        let observations = [
+            observation(Joined, 5),
+            observation(Updated, 5),
+            observation(Updated, 6),
+            observation(Updated, 4),
+            restarted,
+        ];
+        assert_eq!(verdicts(&mut rule, &observations), [true, true, true, false, true]);
     }
 }

@@ -1,17 +1,16 @@
-//! No node that is alive and reachable is declared dead.
+//! A live, reachable node is never declared dead.
 //!
-//! A partition excuses a false confirmation only if the suspicion began during it, or so soon after it that a probe
-//! sent during it may be the cause: a node that is cut off gets no refutation, and after the partition the suspicion
-//! may end before one arrives. Later suspicions have no excuse.
+//! A partition only excuses a false confirmation if the suspicion began during the partition, or soon enough
+//! afterwards to stem from a probe sent during it. Such a suspicion can expire before the refutation arrives.
 
 use macula_proto::Timestamp;
 
 use super::{Invariant, Memory, World};
-use crate::{Belief, BeliefKind};
+use crate::{Observation, ObservationKind};
 
 #[derive(Debug, Default)]
 pub(super) struct NoFalseConfirm {
-    /// Since when each observer suspects each other node.
+    /// Start time of each ongoing suspicion.
     since: Memory<Timestamp>,
 }
 
@@ -20,25 +19,25 @@ impl Invariant for NoFalseConfirm {
         "no_false_confirm"
     }
 
-    fn on_belief(&mut self, world: &World<'_>, belief: &Belief) -> Result<(), String> {
-        let Belief { observer, subject, incarnation, kind, .. } = *belief;
-        let since = if world.is_watched(observer) { self.remember(belief) } else { None };
-        if kind != BeliefKind::Confirmed || world.excuses(observer, subject, incarnation, since) {
+    fn on_observation(&mut self, world: &World<'_>, observation: &Observation) -> Result<(), String> {
+        let Observation { observer, subject, incarnation, kind, .. } = *observation;
+        let since = if world.is_watched(observer) { self.remember(observation) } else { None };
+        if kind != ObservationKind::Confirmed || world.excuses(observer, subject, incarnation, since) {
             return Ok(());
         }
-        Err(format!("{observer} holds {subject} for dead, which lives"))
+        Err(format!("{observer} declared the live node {subject} dead"))
     }
 }
 
 impl NoFalseConfirm {
-    /// Since when the belief's observer suspected its subject, up to this belief.
-    fn remember(&mut self, belief: &Belief) -> Option<Timestamp> {
-        let since = self.since.of(belief);
+    /// Updates the suspicion start for `observation` and returns its previous value.
+    fn remember(&mut self, observation: &Observation) -> Option<Timestamp> {
+        let since = self.since.of(observation);
         let before = since.take();
-        if belief.kind == BeliefKind::Suspected {
-            *since = Some(belief.at);
-        } else if belief.kind == BeliefKind::Updated {
-            // It may be another statement with the same incarnation, which refutes nothing.
+        if observation.kind == ObservationKind::Suspected {
+            *since = Some(observation.at);
+        } else if observation.kind == ObservationKind::Updated {
+            // An update may have the same incarnation, in which case the suspicion continues.
             *since = before;
         }
         before
@@ -49,18 +48,18 @@ impl NoFalseConfirm {
 mod tests {
     use std::time::Duration;
 
-    use super::super::planted::{belief, verdicts};
+    use super::super::fixtures::{observation, verdicts};
     use super::*;
-    use crate::{Faults, Options, Simulation, Stops};
+    use crate::{Direction, Faults, Options, Simulation};
 
     #[test]
-    fn a_confirmed_node_that_lives_is_found() {
-        let beliefs =
-            [BeliefKind::Suspected, BeliefKind::Refuted, BeliefKind::Confirmed].map(|kind| belief(kind, 1));
-        assert_eq!(verdicts(&mut NoFalseConfirm::default(), &beliefs), [true, true, false]);
+    fn false_confirmation_is_detected() {
+        let observations = [ObservationKind::Suspected, ObservationKind::Refuted, ObservationKind::Confirmed]
+            .map(|kind| observation(kind, 1));
+        assert_eq!(verdicts(&mut NoFalseConfirm::default(), &observations), [true, true, false]);
     }
 
-    /// A network that loses nearly everything, and does not say so, against one that is cut as announced.
+    /// Extreme loss makes false confirmations a violation, whereas a declared partition excuses them.
     #[test]
     fn loss_is_no_excuse_but_a_partition_is() {
         let run = |loss, cut: bool| {
@@ -72,7 +71,7 @@ mod tests {
             }
             if cut {
                 simulation.run_for(Duration::from_secs(5));
-                simulation.cut(nodes[0]..nodes[1], Stops::Both, Duration::from_secs(300));
+                simulation.cut(nodes[0]..nodes[1], Direction::Both, Duration::from_secs(300));
             }
             simulation.run_for(Duration::from_secs(120));
             assert!(simulation.figures().confirmed > 0);

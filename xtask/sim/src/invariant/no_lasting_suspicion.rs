@@ -1,18 +1,18 @@
-//! Every suspicion ends, by a refutation or a confirmation; and every node believes itself alive.
+//! Every suspicion is eventually refuted or confirmed, and no node suspects itself.
 
 use macula_membership::{Machine, MemberState};
 use macula_proto::Timestamp;
 
 use super::{Invariant, Memory, World};
-use crate::{Belief, BeliefKind, Life, NodeIndex};
+use crate::{NodeIndex, NodeStatus, Observation, ObservationKind};
 
-/// A suspicion lasts at most this many times the grace period, which is two of the shortest suspicions. The longest one
-/// is six of those.
+/// Limit on a suspicion's duration, in grace periods. One grace period is twice the minimum suspicion
+/// timeout, and the maximum timeout is six times the minimum.
 const GRACES: u32 = 4;
 
 #[derive(Debug, Default)]
 pub(super) struct NoLastingSuspicion {
-    /// Since when each observer suspects each other node.
+    /// Start time of each ongoing suspicion.
     since: Memory<Timestamp>,
 }
 
@@ -21,26 +21,27 @@ impl Invariant for NoLastingSuspicion {
         "no_lasting_suspicion"
     }
 
-    fn on_belief(&mut self, world: &World<'_>, belief: &Belief) -> Result<(), String> {
-        if belief.observer == belief.subject && belief.kind == BeliefKind::Suspected {
-            return Err(format!("{} suspects itself", belief.observer));
+    fn on_observation(&mut self, world: &World<'_>, observation: &Observation) -> Result<(), String> {
+        if observation.observer == observation.subject && observation.kind == ObservationKind::Suspected {
+            return Err(format!("{} suspects itself", observation.observer));
         }
-        if !world.is_watched(belief.observer) {
+        if !world.is_watched(observation.observer) {
             return Ok(());
         }
-        let since = self.since.of(belief);
+        let since = self.since.of(observation);
         let before = since.take();
-        if belief.kind == BeliefKind::Suspected {
-            *since = before.or(Some(belief.at));
+        if observation.kind == ObservationKind::Suspected {
+            *since = before.or(Some(observation.at));
         }
         let limit = world.grace * GRACES;
-        // A node that stood still could not end anything.
-        let stood_still =
-            world.nodes[belief.observer.place()].disturbed.is_some_and(|at| belief.at.since(at) <= limit);
+        // A paused observer cannot resolve its suspicions.
+        let stood_still = world.nodes[observation.observer.as_usize()]
+            .disturbed
+            .is_some_and(|at| observation.at.since(at) <= limit);
         match before {
-            Some(before) if !stood_still && belief.at.since(before) > limit => Err(format!(
+            Some(before) if !stood_still && observation.at.since(before) > limit => Err(format!(
                 "{} suspected {} for too long: since {before:?}",
-                belief.observer, belief.subject
+                observation.observer, observation.subject
             )),
             _ => Ok(()),
         }
@@ -48,9 +49,11 @@ impl Invariant for NoLastingSuspicion {
 
     fn at_end(&mut self, world: &World<'_>) -> Result<(), String> {
         for (observer, node) in NodeIndex::each(0..world.nodes.len() as u32).zip(world.nodes) {
-            let Some(machine) = node.membership().filter(|_| node.life() == Life::Running) else { continue };
+            let Some(machine) = node.membership().filter(|_| node.status() == NodeStatus::Running) else {
+                continue;
+            };
             own_state(observer, machine)?;
-            for (subject, since) in self.since.about(observer, node.lives) {
+            for (subject, since) in self.since.about(observer, node.generation) {
                 if world.now.since(since) > world.grace * GRACES {
                     return Err(format!("{observer} still suspects {subject}, since {since:?}"));
                 }
@@ -60,11 +63,11 @@ impl Invariant for NoLastingSuspicion {
     }
 }
 
-/// Who does not leave holds itself for alive.
+/// Checks that a node considers itself alive unless it has left.
 fn own_state(observer: NodeIndex, machine: &Machine) -> Result<(), String> {
     match machine.local().state {
         MemberState::Alive | MemberState::Left => Ok(()),
-        state => Err(format!("{observer} holds itself for {state}")),
+        state => Err(format!("{observer} considers itself {state}")),
     }
 }
 
@@ -72,34 +75,34 @@ fn own_state(observer: NodeIndex, machine: &Machine) -> Result<(), String> {
 mod tests {
     use std::time::Duration;
 
-    use super::super::planted::{belief, verdicts};
+    use super::super::fixtures::{observation, verdicts};
     use super::*;
-    use crate::BeliefKind::{Confirmed, Refuted, Suspected};
+    use crate::ObservationKind::{Confirmed, Refuted, Suspected};
     use crate::{Options, Simulation};
 
-    fn at(seconds: u64, belief: Belief) -> Belief {
-        Belief { at: Timestamp::from_start(Duration::from_secs(seconds)), ..belief }
+    fn at(seconds: u64, observation: Observation) -> Observation {
+        Observation { at: Timestamp::from_start(Duration::from_secs(seconds)), ..observation }
     }
 
     #[test]
-    fn a_suspicion_that_ends_too_late_is_found() {
-        let beliefs = [
-            at(1, belief(Suspected, 1)),
-            at(20, belief(Refuted, 2)),
-            at(40, belief(Suspected, 2)),
-            at(90, belief(Confirmed, 2)),
+    fn overlong_suspicion_is_detected() {
+        let observations = [
+            at(1, observation(Suspected, 1)),
+            at(20, observation(Refuted, 2)),
+            at(40, observation(Suspected, 2)),
+            at(90, observation(Confirmed, 2)),
         ];
-        assert_eq!(verdicts(&mut NoLastingSuspicion::default(), &beliefs), [true, true, true, false]);
+        assert_eq!(verdicts(&mut NoLastingSuspicion::default(), &observations), [true, true, true, false]);
     }
 
     #[test]
-    fn whoever_suspects_itself_is_found() {
-        let own = Belief { subject: NodeIndex(0), ..belief(Suspected, 1) };
+    fn self_suspicion_is_detected() {
+        let own = Observation { subject: NodeIndex(0), ..observation(Suspected, 1) };
         assert_eq!(verdicts(&mut NoLastingSuspicion::default(), &[own]), [false]);
     }
 
     #[test]
-    fn a_suspicion_that_never_ends_is_found() {
+    fn unresolved_suspicion_is_detected() {
         let mut simulation = Simulation::new(Options::default(), 1);
         let nodes = [simulation.add(&[]), simulation.add(&[NodeIndex(0)])];
         for node in nodes {
@@ -111,8 +114,8 @@ mod tests {
             let grace = Duration::from_secs(8);
             let forget_after = Duration::from_secs(3_600);
             let world = World { now, nodes: simulation.nodes(), partitions: &[], grace, forget_after };
-            let planted = Belief { observer_lives: 1, ..at(1, belief(Suspected, 1)) };
-            assert_eq!(rule.on_belief(&world, &planted), Ok(()));
+            let fixtures = Observation { observer_generation: 1, ..at(1, observation(Suspected, 1)) };
+            assert_eq!(rule.on_observation(&world, &fixtures), Ok(()));
             rule.at_end(&world).is_ok()
         };
         assert_eq!([verdict(30), verdict(40)], [true, false]);

@@ -1,15 +1,15 @@
-//! A member that died or left returns only with a newer statement of its own, for as long as it is remembered.
+//! While a dead or departed member is retained, it can only return with a higher incarnation.
 
 use macula_membership::Incarnation;
 use macula_proto::Timestamp;
 
 use super::{Invariant, Memory, World};
-use crate::{Belief, BeliefKind};
+use crate::{Observation, ObservationKind};
 
 #[derive(Debug, Default)]
 pub(super) struct NoResurrection {
-    /// The incarnation with which it died or left, and when.
-    buried: Memory<(Incarnation, Timestamp)>,
+    /// Incarnation and time at which each member died or left.
+    removed: Memory<(Incarnation, Timestamp)>,
 }
 
 impl Invariant for NoResurrection {
@@ -17,29 +17,32 @@ impl Invariant for NoResurrection {
         "no_resurrection"
     }
 
-    fn on_belief(&mut self, world: &World<'_>, belief: &Belief) -> Result<(), String> {
-        if !world.is_watched(belief.observer) {
+    fn on_observation(&mut self, world: &World<'_>, observation: &Observation) -> Result<(), String> {
+        if !world.is_watched(observation.observer) {
             return Ok(());
         }
-        let buried = self.buried.of(belief);
-        match (belief.kind, *buried) {
-            (BeliefKind::Confirmed | BeliefKind::Left, _) => {
-                *buried = Some((belief.incarnation, belief.at));
+        let removed = self.removed.of(observation);
+        match (observation.kind, *removed) {
+            (ObservationKind::Confirmed | ObservationKind::Left, _) => {
+                *removed = Some((observation.incarnation, observation.at));
             }
-            (BeliefKind::Joined, before) => {
-                *buried = None;
+            (ObservationKind::Joined, before) => {
+                *removed = None;
                 let is_old = |(before, at): &(Incarnation, Timestamp)| {
-                    *before >= belief.incarnation && belief.at.since(*at) < world.forget_after
+                    *before >= observation.incarnation && observation.at.since(*at) < world.forget_after
                 };
                 if let Some((before, _)) = before.filter(is_old) {
                     return Err(format!(
-                        "{} brings {} back at {}, which was gone as of {before}",
-                        belief.observer, belief.subject, belief.incarnation
+                        "{} revived {} at incarnation {}, although it was removed at {before}",
+                        observation.observer, observation.subject, observation.incarnation
                     ));
                 }
             }
             (_, Some(_)) => {
-                return Err(format!("{} goes on about {}, which is gone", belief.observer, belief.subject));
+                return Err(format!(
+                    "{} reported an event for the removed member {}",
+                    observation.observer, observation.subject
+                ));
             }
             (_, None) => {}
         }
@@ -51,29 +54,37 @@ impl Invariant for NoResurrection {
 mod tests {
     use std::time::Duration;
 
-    use super::super::planted::{belief, verdicts};
+    use super::super::fixtures::{observation, verdicts};
     use super::*;
-    use crate::BeliefKind::{Confirmed, Joined, Left, Suspected};
+    use crate::ObservationKind::{Confirmed, Joined, Left, Suspected};
 
     #[test]
-    fn a_return_at_the_old_incarnation_is_found() {
-        let beliefs =
-            [belief(Joined, 5), belief(Confirmed, 5), belief(Joined, 6), belief(Left, 6), belief(Joined, 6)];
-        assert_eq!(verdicts(&mut NoResurrection::default(), &beliefs), [true, true, true, true, false]);
+    fn return_with_old_incarnation_is_detected() {
+        let observations = [
+            observation(Joined, 5),
+            observation(Confirmed, 5),
+            observation(Joined, 6),
+            observation(Left, 6),
+            observation(Joined, 6),
+        ];
+        assert_eq!(verdicts(&mut NoResurrection::default(), &observations), [true, true, true, true, false]);
     }
 
     #[test]
-    fn a_return_after_it_was_forgotten_is_none() {
-        let later =
-            |seconds| Belief { at: Timestamp::from_start(Duration::from_secs(seconds)), ..belief(Joined, 5) };
-        let verdict =
-            |seconds| verdicts(&mut NoResurrection::default(), &[belief(Confirmed, 5), later(seconds)])[1];
+    fn return_after_retention_is_allowed() {
+        let later = |seconds| Observation {
+            at: Timestamp::from_start(Duration::from_secs(seconds)),
+            ..observation(Joined, 5)
+        };
+        let verdict = |seconds| {
+            verdicts(&mut NoResurrection::default(), &[observation(Confirmed, 5), later(seconds)])[1]
+        };
         assert_eq!([verdict(3_599), verdict(3_600)], [false, true]);
     }
 
     #[test]
-    fn news_of_the_dead_is_found() {
-        let beliefs = [belief(Confirmed, 5), belief(Suspected, 5)];
-        assert_eq!(verdicts(&mut NoResurrection::default(), &beliefs), [true, false]);
+    fn event_for_dead_member_is_detected() {
+        let observations = [observation(Confirmed, 5), observation(Suspected, 5)];
+        assert_eq!(verdicts(&mut NoResurrection::default(), &observations), [true, false]);
     }
 }

@@ -1,42 +1,45 @@
-//! Attack: one member in fifty lies, and messages get lost. Liars accuse healthy members in several names, two liars
-//! the same ones; they repeat outdated statements, change their tags all the time, start with the largest incarnation,
-//! invent members, withhold answers, and do not help with probes. No healthy member is declared dead, and once they
-//! stop, all lists are right.
+//! Malicious members on a lossy network. No healthy member may be declared dead, and membership must converge
+//! once the attack ends.
+//!
+//! Attackers accuse healthy members in pairs and under several identities. They also replay old updates,
+//! change their tags constantly, start at a huge incarnation, invent members, withhold acks and refuse
+//! indirect probes.
 
 use std::time::Duration;
 
-use super::mesh::{draw, gathered, lossy, settle};
+use super::mesh::{converged, draw, lossy, settle};
 use super::outcome::{row, seconds, traffic};
 use super::{Outcome, Setting};
-use crate::{BeliefKind, Lies, NodeIndex, Simulation};
+use crate::{Lies, NodeIndex, ObservationKind, Simulation};
 
-/// One node in this many lies.
+/// One in this many nodes is malicious.
 const ONE_IN: usize = 50;
 
-/// Liars that accuse the same members, and how many members those are. Three would be as many as watch each.
+/// Number of attackers that accuse the same victims. Three would match the number of members that monitor
+/// each node.
 const COLLUDING: usize = 2;
 const VICTIMS: usize = 4;
 
-/// In how many ways a liar accuses, in its own name and in others'.
+/// Number of accusations per victim, in the attacker's own and in forged names.
 const ACCUSERS: usize = 10;
 
-/// The same for a single liar that accuses all others.
+/// Number of accusations per victim in [`slander`].
 const SLANDERERS: usize = 4;
 
-/// Members that each liar invents.
+/// Number of fake members per attacker.
 const GHOSTS: usize = 10;
 
-/// How long they lie.
+/// Duration of the attack.
 const SPAN: Duration = Duration::from_secs(120);
 
-/// How long the lists may take to be right afterwards.
-const PATIENCE: Duration = Duration::from_secs(180);
+/// Time for membership to converge after the attack.
+const TIMEOUT: Duration = Duration::from_secs(180);
 
 pub(super) fn run(setting: Setting) -> Outcome {
     attack(setting, corrupt)
 }
 
-/// One member accuses all others at once.
+/// Runs the variant in which one member accuses all others.
 pub(super) fn slander(setting: Setting) -> Outcome {
     attack(setting, |simulation| {
         let liars = draw(simulation, 1);
@@ -50,32 +53,32 @@ pub(super) fn slander(setting: Setting) -> Outcome {
 }
 
 fn attack(setting: Setting, corrupt: impl FnOnce(&mut Simulation) -> Vec<NodeIndex>) -> Outcome {
-    let mut simulation = gathered(setting, lossy());
+    let mut simulation = converged(setting, lossy());
     simulation.run_for(Duration::from_secs(10));
-    simulation.record_beliefs();
+    simulation.record_observations();
     let before = simulation.figures();
     let liars = corrupt(&mut simulation);
     simulation.run_for(setting.span.unwrap_or(SPAN));
     let part = simulation.figures() - before;
-    simulation.reform();
-    let settled = settle(&mut simulation, PATIENCE);
+    simulation.end_attacks();
+    let settled = settle(&mut simulation, TIMEOUT);
     let healthy = |node: NodeIndex| !liars.contains(&node) && node.0 < setting.nodes;
     let count = |kind| {
-        let beliefs = simulation.beliefs().iter();
-        beliefs.filter(|belief| belief.kind == kind && healthy(belief.subject)).count()
+        let observations = simulation.observations().iter();
+        observations.filter(|observation| observation.kind == kind && healthy(observation.subject)).count()
     };
     let mut rows = vec![
-        row("liars, and lies in all", format!("{}, {}", liars.len(), part.lies)),
+        row("attackers, forged updates", format!("{}, {}", liars.len(), part.lies)),
         row("healthy suspected, confirmed", {
-            format!("{}, {}", count(BeliefKind::Suspected), count(BeliefKind::Confirmed))
+            format!("{}, {}", count(ObservationKind::Suspected), count(ObservationKind::Confirmed))
         }),
-        row("all lists right afterwards", seconds(settled)),
+        row("convergence afterwards", seconds(settled)),
     ];
     rows.extend(traffic(part, &simulation));
     Outcome::of(setting, simulation, rows)
 }
 
-/// Makes liars of some.
+/// Turns random nodes into attackers and returns them.
 fn corrupt(simulation: &mut Simulation) -> Vec<NodeIndex> {
     let count = (simulation.nodes().len() / ONE_IN).max(1);
     let mut nodes = draw(simulation, count * (1 + VICTIMS));

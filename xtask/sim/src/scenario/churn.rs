@@ -1,32 +1,32 @@
-//! Churn: every minute one node in twenty dies, as many leave, and as many as both join, some of them restarted dead
-//! ones. Messages get lost. No live node is declared dead, and afterwards all lists are right.
+//! Membership churn on a lossy network. Each minute 5 % of the nodes crash and 5 % leave, and new or
+//! restarted nodes replace them. No live node may be declared dead, and membership must converge afterwards.
 
 use std::time::Duration;
 
 use rand::RngExt as _;
 
-use super::mesh::{draw, gathered, lossy, settle};
+use super::mesh::{converged, draw, lossy, settle};
 use super::outcome::{row, seconds, traffic};
 use super::{Outcome, Setting};
 use crate::{NodeIndex, Simulation};
 
-/// In each minute, one node in this many dies, and as many leave.
-const ONE_IN_A_MINUTE: u32 = 20;
+/// Each minute, one in this many nodes crashes and another leaves.
+const CHURN_ONE_IN: u32 = 20;
 
 const SPAN: Duration = Duration::from_secs(180);
 
-/// How long the lists may take to be right afterwards.
-const PATIENCE: Duration = Duration::from_secs(120);
+/// Time for membership to converge afterwards.
+const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The dead that wait before one comes back.
+/// Number of crashed nodes that accumulate before one is restarted.
 const DOWN: usize = 3;
 
 pub(super) fn run(setting: Setting) -> Outcome {
-    let mut simulation = gathered(setting, lossy());
+    let mut simulation = converged(setting, lossy());
     let before = simulation.figures();
     let start = simulation.now();
     let span = setting.span.unwrap_or(SPAN);
-    let pause = Duration::from_secs(60) / (setting.nodes / ONE_IN_A_MINUTE).max(1);
+    let pause = Duration::from_secs(60) / (setting.nodes / CHURN_ONE_IN).max(1);
     let mut down = Vec::new();
     let mut turns = 0u32;
     while simulation.now() - start < span {
@@ -34,16 +34,15 @@ pub(super) fn run(setting: Setting) -> Outcome {
         turns += 1;
         simulation.run_for(pause);
     }
-    let settled = settle(&mut simulation, PATIENCE);
-    let mut rows = vec![
-        row("died or left, and as many came", (2 * turns).to_string()),
-        row("all lists right afterwards", seconds(settled)),
-    ];
+    let settled = settle(&mut simulation, TIMEOUT);
+    let mut rows =
+        vec![row("nodes replaced", (2 * turns).to_string()), row("convergence afterwards", seconds(settled))];
     rows.extend(traffic(simulation.figures() - before, &simulation));
     Outcome::of(setting, simulation, rows)
 }
 
-/// One dies, one leaves, one that died earlier comes back (or a new one comes), and a new one comes.
+/// Crashes one node, has another leave, and replaces both. One replacement is a restarted node if enough are
+/// down.
 fn turn_over(simulation: &mut Simulation, down: &mut Vec<NodeIndex>) {
     let nodes = draw(simulation, 2);
     if let [dies, leaves] = nodes[..] {
@@ -52,8 +51,8 @@ fn turn_over(simulation: &mut Simulation, down: &mut Vec<NodeIndex>) {
         down.push(dies);
     }
     if down.len() > DOWN {
-        let place = simulation.rng().random_range(0..DOWN);
-        let back = down.swap_remove(place);
+        let index = simulation.rng().random_range(0..DOWN);
+        let back = down.swap_remove(index);
         simulation.restart(back, Duration::ZERO);
     } else {
         join(simulation);

@@ -1,26 +1,26 @@
-//! Cost: what membership costs a node in each protocol period when nobody comes or goes, in meshes of growing size, over a
-//! healthy network and with loss. It stays the same, because lists are compared by digests.
+//! Steady-state membership traffic per node and protocol period, at growing mesh sizes, with and without
+//! loss. It should stay constant, because member lists are compared by digest.
 
 use std::time::Duration;
 
-use super::mesh::{each_size, gathered, lossy};
+use super::mesh::{converged, each_size, lossy};
 use super::outcome::row;
 use super::{Outcome, Row, Setting};
 use crate::{Options, Simulation};
 
-/// The sizes measured: those up to the number of nodes asked for.
+/// Mesh sizes to measure, limited by the requested number of nodes.
 const SIZES: [u32; 5] = [100, 300, 1_000, 3_000, 10_000];
 
-/// A quiet node may send at most this many times the bytes of one in the smallest mesh.
+/// Maximum ratio of a node's idle traffic to that in the smallest mesh.
 const GROWTH_MAX: f64 = 1.5;
 
-/// By then, the updates from the start have stopped spreading, and new nodes exchange lists as rarely as others.
+/// Time for the join updates to stop spreading and for new nodes to reach their normal sync interval.
 const QUIET_AFTER: Duration = Duration::from_secs(120);
 
-/// How long is measured: every node exchanges lists several times.
+/// Measurement period, which covers several list exchanges per node.
 const SPAN: Duration = Duration::from_secs(300);
 
-/// What one mesh costs each node in a period.
+/// Traffic per node and protocol period.
 struct Cost {
     bytes: f64,
     datagrams: f64,
@@ -41,8 +41,9 @@ pub(super) fn run(setting: Setting) -> Outcome {
     let least = points.first().map_or(f64::MAX, |point| point.quiet.bytes);
     for Point { nodes, quiet: Cost { bytes, .. }, .. } in &points {
         if *bytes > GROWTH_MAX * least {
-            let what =
-                format!("{bytes:.0} bytes a node and period at {nodes} nodes, {least:.0} in a small mesh");
+            let what = format!(
+                "{bytes:.0} bytes per node and period at {nodes} nodes, but {least:.0} in the smallest mesh"
+            );
             simulation.violate("cost", what);
         }
     }
@@ -58,7 +59,7 @@ impl Point {
 }
 
 fn cost(setting: Setting, options: Options) -> (Cost, Simulation) {
-    let mut simulation = gathered(setting, options);
+    let mut simulation = converged(setting, options);
     simulation.run_for(QUIET_AFTER);
     let before = simulation.figures();
     simulation.run_for(setting.span.unwrap_or(SPAN));

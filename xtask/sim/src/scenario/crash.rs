@@ -1,24 +1,23 @@
-//! Crash: some die at the same moment; every other node confirms every one of them. One node in twenty over a healthy
-//! network, the same with loss, and one in a hundred.
+//! Simultaneous crashes, each of which every surviving node must confirm.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use macula_proto::Timestamp;
 
-use super::mesh::{draw, gathered, lossy};
+use super::mesh::{converged, draw, lossy};
 use super::outcome::{percentiles, row, traffic};
 use super::{Outcome, Setting};
-use crate::{BeliefKind, NodeIndex, Options, Simulation};
+use crate::{NodeIndex, ObservationKind, Options, Simulation};
 
-/// How long the living have to find out.
+/// Time for the survivors to detect the crashes.
 const SPAN: Duration = Duration::from_secs(90);
 
-/// Most protocol periods until half of the dead nodes are suspected by at least one other.
+/// Limit on the median time to the first suspicion, in protocol periods.
 const DETECTION_PERIODS: u32 = 2;
 
-/// With fewer deaths than this, the median depends on chance. Then it is a violation only if chance alone would make so
-/// many of them late less often than [once in a thousand runs](CHANCE).
+/// With fewer crashes the median is too noisy. Late detections are then only a violation if their probability
+/// under pure chance is below [`CHANCE`].
 const DEATHS_MIN: usize = 30;
 
 const CHANCE: f64 = 0.001;
@@ -31,16 +30,16 @@ pub(super) fn with_loss(setting: Setting) -> Outcome {
     deaths(setting, lossy(), 20)
 }
 
-/// A hundred of ten thousand.
+/// Crashes 1 % of the nodes, which is 100 in a mesh of 10,000.
 pub(super) fn hundredth(setting: Setting) -> Outcome {
     deaths(setting, lossy(), 100)
 }
 
-/// Kills one node in `one_in`.
+/// Crashes one in every `one_in` nodes.
 fn deaths(setting: Setting, options: Options, one_in: usize) -> Outcome {
-    let mut simulation = gathered(setting, options);
+    let mut simulation = converged(setting, options);
     simulation.run_for(Duration::from_secs(10));
-    simulation.record_beliefs();
+    simulation.record_observations();
     let count = (setting.nodes as usize / one_in).max(1);
     let dead: BTreeSet<_> = draw(&mut simulation, count).into_iter().collect();
     let start = simulation.now();
@@ -53,12 +52,12 @@ fn deaths(setting: Setting, options: Options, one_in: usize) -> Outcome {
     Outcome::of(setting, simulation, rows)
 }
 
-/// How many of `deaths` may be found late, if each is late with a probability of one half.
+/// Returns the number of late detections to tolerate, assuming each is late with probability one half.
 fn late_max(deaths: usize) -> usize {
     if deaths >= DEATHS_MIN {
         return deaths.div_ceil(2) - 1;
     }
-    // Adds up, from the highest number down, the probability that this many are late.
+    // Sum the upper tail of the binomial distribution.
     let mut likely = 0.0;
     let mut ways = 1.0;
     for late in (1..=deaths).rev() {
@@ -71,24 +70,24 @@ fn late_max(deaths: usize) -> usize {
     deaths
 }
 
-/// When the deaths were noticed: by the first node, and by all.
+/// Checks and reports the times until the first node and until all nodes detected each crash.
 fn detection(simulation: &mut Simulation, dead: &BTreeSet<NodeIndex>, start: Timestamp) -> Vec<super::Row> {
     let mut suspected: BTreeMap<NodeIndex, Duration> = BTreeMap::new();
     let mut confirmed: BTreeMap<(NodeIndex, NodeIndex), Duration> = BTreeMap::new();
     let mut suspicions_of_living = 0usize;
-    for belief in simulation.beliefs() {
-        let after = belief.at - start;
-        match belief.kind {
-            BeliefKind::Suspected if !dead.contains(&belief.subject) => suspicions_of_living += 1,
-            BeliefKind::Suspected => drop(suspected.entry(belief.subject).or_insert(after)),
-            BeliefKind::Confirmed if dead.contains(&belief.subject) => {
-                confirmed.insert((belief.subject, belief.observer), after);
+    for observation in simulation.observations() {
+        let after = observation.at - start;
+        match observation.kind {
+            ObservationKind::Suspected if !dead.contains(&observation.subject) => suspicions_of_living += 1,
+            ObservationKind::Suspected => drop(suspected.entry(observation.subject).or_insert(after)),
+            ObservationKind::Confirmed if dead.contains(&observation.subject) => {
+                confirmed.insert((observation.subject, observation.observer), after);
             }
-            BeliefKind::Confirmed
-            | BeliefKind::Joined
-            | BeliefKind::Refuted
-            | BeliefKind::Left
-            | BeliefKind::Updated => {}
+            ObservationKind::Confirmed
+            | ObservationKind::Joined
+            | ObservationKind::Refuted
+            | ObservationKind::Left
+            | ObservationKind::Updated => {}
         }
     }
     let wanted = dead.len() * simulation.living().len();
@@ -108,7 +107,7 @@ fn detection(simulation: &mut Simulation, dead: &BTreeSet<NodeIndex>, start: Tim
     let limit = simulation.options().swim.protocol_period * DETECTION_PERIODS;
     let late = suspected.iter().filter(|after| **after > limit).count();
     if late > late_max(suspected.len()) {
-        let what = format!("{late} of {} dead are suspected after more than {limit:?}", suspected.len());
+        let what = format!("{late} of {} crashes took more than {limit:?} to be suspected", suspected.len());
         simulation.violate("detection", what);
     }
     vec![
@@ -116,7 +115,7 @@ fn detection(simulation: &mut Simulation, dead: &BTreeSet<NodeIndex>, start: Tim
         row("first confirmation of each", percentiles(first)),
         row("from first to last confirmation", percentiles(dissemination)),
         row("confirmation, by everybody", percentiles(confirmed.into_values().collect())),
-        row("suspicions of the living", suspicions_of_living.to_string()),
+        row("false suspicions", suspicions_of_living.to_string()),
     ]
 }
 
@@ -124,10 +123,10 @@ fn detection(simulation: &mut Simulation, dead: &BTreeSet<NodeIndex>, start: Tim
 mod tests {
     use super::*;
 
-    /// The rear of the binomial distribution: 1/1024 for ten late of ten, 11/1024 for nine.
+    /// The binomial probabilities are 1/1024 for ten late out of ten, and 11/1024 for at least nine.
     #[test]
-    fn few_deaths_may_be_late_by_chance_and_many_may_not() {
-        assert_eq!([1, 5, 9].map(late_max), [1, 5, 9], "even all of them are late once in 512 runs");
+    fn tolerance_for_late_detection_depends_on_sample_size() {
+        assert_eq!([1, 5, 9].map(late_max), [1, 5, 9], "all nine are late by chance once in 512 runs");
         assert_eq!([10, 20].map(late_max), [9, 17]);
         assert_eq!([30, 50, 100].map(late_max), [14, 24, 49]);
     }

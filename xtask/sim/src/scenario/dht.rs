@@ -1,4 +1,4 @@
-//! Meshes of directories that joined through one seed with empty tables: what the scenarios about them share.
+//! Shared setup for the DHT scenarios, in which nodes join through one seed with empty routing tables.
 
 pub(super) mod churn;
 pub(super) mod cost;
@@ -21,45 +21,44 @@ use super::outcome::row;
 use super::{Row, Setting};
 use crate::{Layers, NodeIndex, Options, Simulation};
 
-/// Between one node's start and the next.
+/// Interval between node starts.
 const STAGGER: Duration = Duration::from_millis(50);
 
-/// All nodes have started after this long, however many they are.
+/// Upper bound on the time to start all nodes.
 const GATHERING_MAX: Duration = Duration::from_secs(200);
 
-/// No command takes longer.
-pub(super) const PATIENCE: Duration = Duration::from_secs(30);
+/// Timeout for any DHT operation.
+pub(super) const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Keys announced, at most.
+/// Maximum number of announced keys.
 const KEYS_MAX: usize = 200;
 
-/// Look-ups of each key.
 const FINDS_PER_KEY: usize = 5;
 
-/// Directories that alone make up the nodes of a simulation.
+/// Returns options for nodes that only run the DHT.
 pub(super) fn options(setting: Setting) -> Options {
     Options { layers: Layers::Directory, through_codec: setting.through_codec, ..Options::default() }
 }
 
-/// Starts all nodes through the first, knowing nobody else, and lets the last of them get ready.
-pub(super) fn gathered(setting: Setting, options: Options) -> Simulation {
+/// Starts all nodes with the first as their seed, and waits for the last to finish bootstrapping.
+pub(super) fn converged(setting: Setting, options: Options) -> Simulation {
     let pause = STAGGER.min(GATHERING_MAX / setting.nodes.max(1));
     let mut simulation = Simulation::new(options, setting.seed);
     for _ in 0..setting.nodes {
         newcomer(&mut simulation);
         simulation.run_for(pause);
     }
-    simulation.run_for(PATIENCE);
+    simulation.run_for(TIMEOUT);
     simulation
 }
 
-/// One more node joins through the first.
+/// Adds a node that joins through the first.
 pub(super) fn newcomer(simulation: &mut Simulation) {
     let node = simulation.add(&[NodeIndex(0)]);
     simulation.start(node);
 }
 
-/// One record of a scenario: announced by whom, where, saying what.
+/// An announced record and its announcer.
 #[derive(Clone, Debug)]
 pub(super) struct Announced {
     pub(super) by: NodeIndex,
@@ -67,13 +66,13 @@ pub(super) struct Announced {
     pub(super) value: Bytes,
 }
 
-/// The scenario's key of that number.
+/// Derives a key from `number`.
 pub(super) fn key(number: usize) -> Key {
     Key::derive("simulation", &Realm::default(), &number.to_string())
 }
 
-/// As many records as are right for a mesh of this size, announced by as many nodes that are `honest`; and the fewest
-/// holders that one of them has. A record that nobody holds is a violation.
+/// Announces one record from each of a sample of `honest` nodes. Returns the records and the smallest replica
+/// count among them. A failed announcement is a violation.
 pub(super) fn announce(
     simulation: &mut Simulation,
     honest: impl Fn(NodeIndex) -> bool,
@@ -86,13 +85,13 @@ pub(super) fn announce(
         .enumerate()
         .map(|(number, by)| Announced { by, key: key(number), value: number.to_string().into() })
         .collect();
-    let begun: Vec<Op> = records
+    let started: Vec<Op> = records
         .iter()
         .map(|Announced { by, key, value }| simulation.announce(*by, *key, value.clone()))
         .collect();
-    simulation.run_for(PATIENCE);
+    simulation.run_for(TIMEOUT);
     let mut fewest = usize::MAX;
-    for (Announced { by, .. }, op) in records.iter().zip(begun) {
+    for (Announced { by, .. }, op) in records.iter().zip(started) {
         match simulation.take_done(*by, op) {
             Some(Done::Announced(Ok(announced))) => fewest = fewest.min(announced.holders),
             other => simulation.violate("announcing", format!("{by}'s announcement ended in {other:?}")),
@@ -101,32 +100,32 @@ pub(super) fn announce(
     (records, fewest)
 }
 
-/// Looks each record up from several nodes drawn for it, among those that live and are `honest`.
-pub(super) fn questions(
+/// Pairs each record with several random live, `honest` nodes that should look it up.
+pub(super) fn lookups(
     simulation: &mut Simulation,
     records: &[Announced],
     honest: impl Fn(NodeIndex) -> bool,
 ) -> Vec<(NodeIndex, Announced)> {
     let finders: Vec<_> = simulation.living().into_iter().filter(|node| honest(*node)).collect();
-    let mut questions = Vec::new();
+    let mut lookups = Vec::new();
     for record in std::iter::repeat_n(records, FINDS_PER_KEY).flatten() {
         let others = finders.len() - usize::from(finders.contains(&record.by));
         if others > 0 {
             let drawn = simulation.rng().random_range(0..others);
             let finder = finders.iter().filter(|node| **node != record.by).nth(drawn);
-            questions.extend(finder.map(|finder| (*finder, record.clone())));
+            lookups.extend(finder.map(|finder| (*finder, record.clone())));
         }
     }
-    questions
+    lookups
 }
 
-/// How many contacts the tables have.
+/// Reports the routing table sizes.
 pub(super) fn contacts(simulation: &Simulation) -> Row {
     let mut sizes: Vec<usize> =
         simulation.nodes().iter().filter_map(|node| Some(node.directory()?.table().len())).collect();
     sizes.sort_unstable();
     let middle = sizes.get(sizes.len() / 2).copied().unwrap_or(0);
-    row("contacts in a table", format!("least {}, median {middle}", sizes.first().copied().unwrap_or(0)))
+    row("routing table size", format!("least {}, median {middle}", sizes.first().copied().unwrap_or(0)))
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Fan-out: one topic with many subscribers, each of them a node of one tree; packets get lost, and the directory names only some.
+//! Broadcast of one topic over a tree, with packet loss and only some subscribers listed in the directory.
 
 use std::time::Duration;
 
@@ -10,57 +10,59 @@ use super::{Outcome, Row, Setting};
 use crate::NodeIndex;
 use crate::forest::{Forest, ForestOptions, Measured};
 
-/// The share of words and copies that are lost.
+/// Probability that a control or data message is lost.
 const LOSS: f64 = 0.05;
 
-/// Most subscribers that the directory names; at most half of all, so that small runs have others, too.
+/// Maximum number of subscribers in the directory. At most half are listed, so that small runs have unlisted
+/// ones too.
 const NAMED_MAX: u32 = 1_000;
 
-/// The subscribers find each other before the first message.
+/// Time for the subscribers to connect before the first message.
 const GATHERING: Duration = Duration::from_secs(30);
 
-/// Between one message and the next.
-const PACE: Duration = Duration::from_millis(200);
+/// Interval between messages.
+const INTERVAL: Duration = Duration::from_millis(200);
 
-/// After the last message: what is missing is asked for.
+/// Time after the last message for missing ones to be recovered.
 const ENDING: Duration = Duration::from_secs(10);
 
-/// The first messages shape the tree. Their ways are not counted, everything else is.
+/// Warm-up during which the tree forms. Only hop counts and latencies exclude this period.
 const SHAPING: Duration = Duration::from_secs(20);
 
-/// How long is published then, unless the setting says otherwise.
+/// Default duration of publishing after the warm-up.
 const SPAN: Duration = Duration::from_secs(60);
 
-/// How often a copy is sent at most on its way from one steady publisher to 1,000 subscribers; once more for twice as many.
+/// Hop limit for a single publisher and 1,000 subscribers. Each doubling of the subscribers allows one more
+/// hop.
 const HOPS_MAX: u32 = 12;
 
-/// Copies that had come before, for each one that is delivered, with one steady publisher.
+/// Limit on duplicates per delivery with a single publisher.
 const REDUNDANT_MAX: f64 = 0.2;
 
-/// What a node is asked for comes on top of what it pushes to its links: a quarter of that at most.
-const ASKED_FOR: f64 = 1.25;
+/// Limit on a node's sends relative to its maximum number of links. The extra 25 % covers repair requests.
+const UPLINK_FACTOR: f64 = 1.25;
 
-/// Between one death and the next.
+/// Interval between crashes.
 const DEATHS_EVERY: Duration = Duration::from_secs(2);
 
-/// One publisher, whose messages shape the tree.
+/// Runs with a single publisher.
 pub(super) fn steady(setting: Setting) -> Outcome {
-    let mut forest = gathered(setting, true);
+    let mut forest = converged(setting, true);
     during(&mut forest, setting, |forest| forest.publish(NodeIndex(0)));
     let doublings = (setting.nodes / 1_000).checked_ilog2().unwrap_or(0);
     outcome("fanout", setting, forest, Some(HOPS_MAX + doublings))
 }
 
-/// The same, but nothing that is lost is sent again: all repair is the tree's.
+/// Runs without retransmission, so the tree must repair all loss itself.
 pub(super) fn bare(setting: Setting) -> Outcome {
-    let mut forest = gathered(setting, false);
+    let mut forest = converged(setting, false);
     during(&mut forest, setting, |forest| forest.publish(NodeIndex(0)));
     outcome("fanout-bare", setting, forest, None)
 }
 
-/// Each message from another publisher.
+/// Runs with a random publisher for each message.
 pub(super) fn random(setting: Setting) -> Outcome {
-    let mut forest = gathered(setting, true);
+    let mut forest = converged(setting, true);
     during(&mut forest, setting, |forest| {
         let publisher = one_of(forest);
         forest.publish(publisher);
@@ -68,9 +70,9 @@ pub(super) fn random(setting: Setting) -> Outcome {
     outcome("fanout-random", setting, forest, None)
 }
 
-/// One publisher; meanwhile one subscriber in ten dies, one after the other.
+/// Runs with a single publisher while 10 % of the subscribers gradually crash.
 pub(super) fn dying(setting: Setting) -> Outcome {
-    let mut forest = gathered(setting, true);
+    let mut forest = converged(setting, true);
     let deaths = setting.nodes.div_ceil(10);
     let steps = setting.span.unwrap_or(SPAN).as_millis() / DEATHS_EVERY.as_millis();
     let at_once = deaths.div_ceil((steps as u32).max(1));
@@ -92,13 +94,13 @@ pub(super) fn dying(setting: Setting) -> Outcome {
     outcome("fanout-dying", setting, forest, None)
 }
 
-fn gathered(setting: Setting, repeats: bool) -> Forest {
+fn converged(setting: Setting, retransmits: bool) -> Forest {
     let options = ForestOptions {
         nodes: setting.nodes,
         named: NAMED_MAX.min(setting.nodes / 2),
         seed: setting.seed,
         loss: LOSS,
-        repeats,
+        retransmits,
         tree: TreeConfig::default(),
     };
     let mut forest = Forest::new(options);
@@ -111,13 +113,13 @@ fn during(forest: &mut Forest, setting: Setting, mut publish: impl FnMut(&mut Fo
     let shaped = forest.now() + SHAPING.min(span);
     while forest.now() < shaped {
         publish(forest);
-        forest.run_for(PACE);
+        forest.run_for(INTERVAL);
     }
-    forest.forget_ways();
+    forest.reset_path_stats();
     let end = forest.now() + span;
     while forest.now() < end {
         publish(forest);
-        forest.run_for(PACE);
+        forest.run_for(INTERVAL);
     }
     forest.run_for(ENDING);
 }
@@ -132,7 +134,7 @@ fn outcome(name: &'static str, setting: Setting, mut forest: Forest, hops_max: O
     let lacking: Vec<(NodeIndex, u64)> =
         living.iter().map(|node| (*node, forest.lacks(*node))).filter(|(_, lacks)| *lacks > 0).collect();
     if let Some((node, lacks)) = lacking.first() {
-        let what = format!("{} nodes lack messages; {node} lacks {lacks}", lacking.len());
+        let what = format!("{} nodes missed messages; {node} missed {lacks}", lacking.len());
         forest.violate("delivery", what);
     }
     let now = forest.now();
@@ -144,14 +146,14 @@ fn outcome(name: &'static str, setting: Setting, mut forest: Forest, hops_max: O
     let hops = measured.hops.iter().copied().max().unwrap_or(0);
     if let Some(hops_max) = hops_max {
         if hops > hops_max {
-            broken("hops", format!("a copy was sent {hops} times"));
+            broken("hops", format!("a message took {hops} hops"));
         }
         if redundant >= REDUNDANT_MAX {
-            broken("redundant", format!("{redundant:.3} redundant copies for each delivered one"));
+            broken("redundant", format!("{redundant:.3} redundant copies per delivery"));
         }
     }
     let share = share(&measured);
-    let allowed = TreeConfig::default().links_max as f64 * ASKED_FOR;
+    let allowed = TreeConfig::default().links_max as f64 * UPLINK_FACTOR;
     if share > allowed {
         broken("uplink", format!("a node sent {share:.2} copies of each message"));
     }
@@ -159,7 +161,7 @@ fn outcome(name: &'static str, setting: Setting, mut forest: Forest, hops_max: O
     Outcome { scenario: name, setting, simulated: now.since_start(), events, rows, trace, violations }
 }
 
-/// Copies of each message that the busiest node sent.
+/// Returns the number of copies per message sent by the busiest node.
 fn share(measured: &Measured) -> f64 {
     let most = measured.uplinks.iter().copied().max().unwrap_or(0);
     most as f64 / measured.published.max(1) as f64
@@ -169,18 +171,18 @@ fn rows(measured: Measured, living: usize, span: Duration) -> Vec<Row> {
     let published = measured.published.max(1) as f64;
     let each = |count: u64| count as f64 / measured.delivered.max(1) as f64;
     let share = share(&measured);
-    let per_second = measured.words as f64 / living.max(1) as f64 / span.as_secs_f64().max(1.0);
+    let per_second = measured.control_messages as f64 / living.max(1) as f64 / span.as_secs_f64().max(1.0);
     vec![
         row("messages published", measured.published.to_string()),
-        row("delivered of those due", format!("{} of {}", measured.delivered, measured.expected)),
+        row("deliveries", format!("{} of {}", measured.delivered, measured.expected)),
         row("hops", hops(&measured.hops)),
         row("latency", spread(measured.latencies)),
-        row("redundant copies, each delivery", format!("{:.3}", each(measured.redundant))),
-        row("asked for, each delivery", format!("{:.3}", each(measured.wanted))),
+        row("redundant copies per delivery", format!("{:.3}", each(measured.redundant))),
+        row("repair requests per delivery", format!("{:.3}", each(measured.wanted))),
         row("grafts", format!("{:.2} a message", measured.grafts as f64 / published)),
         row("copies sent, busiest node", format!("{share:.2} of each message")),
-        row("words said, a node and second", format!("{per_second:.1}")),
-        row("most links of one node", measured.links_most.to_string()),
+        row("control messages per node, second", format!("{per_second:.1}")),
+        row("maximum links per node", measured.links_max.to_string()),
     ]
 }
 
@@ -197,7 +199,7 @@ fn hops(hops: &[u32]) -> String {
 mod tests {
     use super::*;
 
-    /// Every message reaches all, half of whom the directory does not name.
+    /// Runs a small scenario and asserts that it has no violations.
     fn reaches_all(scenario: fn(Setting) -> Outcome) -> Outcome {
         let span = Some(Duration::from_secs(2));
         let outcome = scenario(Setting { nodes: 40, seed: 1, span, through_codec: false });
@@ -206,12 +208,12 @@ mod tests {
     }
 
     #[test]
-    fn one_publisher_reaches_all_and_the_same_seed_gives_the_same_run() {
+    fn single_publisher_run_is_complete_and_deterministic() {
         assert_eq!(reaches_all(steady).trace, reaches_all(steady).trace);
     }
 
     #[test]
-    fn all_are_reached_though_links_lose_messages() {
+    fn tree_repairs_loss_without_retransmission() {
         reaches_all(bare);
     }
 
@@ -221,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn the_others_are_reached_while_some_die() {
+    fn survivors_receive_all_messages() {
         reaches_all(dying);
     }
 }

@@ -1,4 +1,4 @@
-//! Join: all nodes start, one shortly after the other, through three seeds.
+//! All nodes join in quick succession through three seeds.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use super::outcome::{row, seconds, traffic};
 use super::{Outcome, Setting};
 use crate::{Figures, Options};
 
-/// How long the finished mesh is watched.
+/// Duration of the steady-state measurement after convergence.
 const SPAN: Duration = Duration::from_secs(30);
 
 pub(super) fn run(setting: Setting) -> Outcome {
@@ -19,9 +19,9 @@ pub(super) fn run(setting: Setting) -> Outcome {
     let mut rows = vec![
         row("after the last start: 99 % known", seconds(gathering.nearly)),
         row("after the last start: all known", seconds(gathering.complete)),
-        row("to join: datagrams a node", each(joining.datagrams)),
-        row("to join: bytes a node, in all", each(joining.datagram_bytes + joining.exchange_bytes)),
-        row("to join: exchanges and failed", format!("{}, {}", joining.exchanges, joining.exchanges_failed)),
+        row("to join: datagrams per node", each(joining.datagrams)),
+        row("to join: bytes per node", each(joining.datagram_bytes + joining.exchange_bytes)),
+        row("to join: exchanges, failures", format!("{}, {}", joining.exchanges, joining.exchanges_failed)),
     ];
     rows.extend(traffic(quiet, &simulation));
     Outcome::of(setting, simulation, rows)

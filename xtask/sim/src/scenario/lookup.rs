@@ -1,33 +1,36 @@
-//! Lookup: directories with empty tables join through one seed; some announce, others find.
+//! Success rate and cost of DHT lookups after all nodes have joined through one seed.
 
-use super::dht::{announce, contacts, find, gathered, key, options, questions, trace};
+use super::dht::{announce, contacts, converged, find, key, lookups, options, trace};
 use super::mesh::draw;
 use super::outcome::row;
 use super::{Outcome, Setting};
 
-/// Look-ups of the nodes closest to a place where nothing was announced, at most.
+/// Maximum number of node lookups, which target keys without records.
 const TRACES_MAX: usize = 500;
 
-/// Referrals to the closest node: fewer on average, and no more for 99 of 100.
+/// Limits on the referrals to the closest node: exclusive for the mean, inclusive for the 99th percentile.
 const REFERRALS_MEAN: f64 = 2.0;
 const REFERRALS_P99: u32 = 3;
 
-/// Records found, at least.
-const FOUND: f64 = 0.995;
+/// Minimum fraction of successful lookups.
+const SUCCESS_MIN: f64 = 0.995;
 
 pub(super) fn run(setting: Setting) -> Outcome {
-    let mut simulation = gathered(setting, options(setting));
+    let mut simulation = converged(setting, options(setting));
     simulation.run_for(setting.span.unwrap_or_default());
     let joining = simulation.figures();
     let mut rows = vec![
-        row("to join: requests a node", format!("{:.1}", joining.requests as f64 / f64::from(setting.nodes))),
+        row(
+            "to join: requests per node",
+            format!("{:.1}", joining.requests as f64 / f64::from(setting.nodes)),
+        ),
         contacts(&simulation),
     ];
     let (records, holders) = announce(&mut simulation, |_| true);
-    rows.push(row("holders of a record, at least", holders.to_string()));
-    let questions = questions(&mut simulation, &records, |_| true);
-    let finds = find(&mut simulation, questions, 1, |_| {});
-    finds.demand(&mut simulation, FOUND);
+    rows.push(row("minimum replicas of a record", holders.to_string()));
+    let lookups = lookups(&mut simulation, &records, |_| true);
+    let finds = find(&mut simulation, lookups, 1, |_| {});
+    finds.require_success(&mut simulation, SUCCESS_MIN);
     rows.extend(finds.rows());
     let count = TRACES_MAX.min(setting.nodes as usize);
     let finders = draw(&mut simulation, count);
@@ -41,6 +44,6 @@ pub(super) fn run(setting: Setting) -> Outcome {
         simulation.violate("recall", what);
     }
     rows.extend(traces.rows());
-    rows.push(row("most links of one node", simulation.links_max().to_string()));
+    rows.push(row("maximum links per node", simulation.links_max().to_string()));
     Outcome::of(setting, simulation, rows)
 }

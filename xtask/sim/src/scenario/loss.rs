@@ -1,8 +1,8 @@
-//! Loss: one message in twenty is lost, some arrive twice or out of order. No live node is declared dead.
+//! 5 % message loss with duplication and reordering. No live node may be declared dead.
 
 use std::time::Duration;
 
-use super::mesh::gathered;
+use super::mesh::converged;
 use super::outcome::traffic;
 use super::{Outcome, Setting};
 use crate::{Faults, Options};
@@ -11,7 +11,7 @@ const SPAN: Duration = Duration::from_secs(120);
 
 pub(super) fn run(setting: Setting) -> Outcome {
     let faults = Faults { loss: 0.05, duplication: 0.01, reordering: 0.05, ..Faults::default() };
-    let mut simulation = gathered(setting, Options { faults, ..Options::default() });
+    let mut simulation = converged(setting, Options { faults, ..Options::default() });
     let before = simulation.figures();
     simulation.run_for(setting.span.unwrap_or(SPAN));
     let rows = traffic(simulation.figures() - before, &simulation);

@@ -1,37 +1,37 @@
-//! A mesh that has come together: what most scenarios begin with.
+//! Shared setup for scenarios that start from a converged mesh.
 
 use std::time::Duration;
 
 use super::Setting;
 use crate::{Faults, NodeIndex, Options, SimNode, Simulation};
 
-/// Between one node's start and the next.
+/// Interval between node starts.
 const STAGGER: Duration = Duration::from_millis(10);
 
-/// How many nodes the others join through.
+/// Number of seed nodes.
 const SEEDS: u32 = 3;
 
-/// With more nodes than this a mesh begins complete.
+/// Larger meshes start with complete member lists instead of joining.
 const JOINING_MAX: u32 = 500;
 
-/// No mesh takes longer to come together.
-const PATIENCE: Duration = Duration::from_secs(300);
+/// Timeout for the initial convergence.
+const TIMEOUT: Duration = Duration::from_secs(300);
 
-/// How long a mesh took to come together, after the last start.
+/// Convergence times, measured from the start of the last node.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Gathering {
-    /// Until the lists held 99 of 100 entries.
+pub(super) struct ConvergenceTimes {
+    /// Time until the member lists were 99 % complete.
     pub(super) nearly: Duration,
-    /// Until every list was complete.
+    /// Time until all member lists were complete.
     pub(super) complete: Duration,
 }
 
-/// A network that loses one message in twenty.
+/// Returns options with 5 % message loss.
 pub(super) fn lossy() -> Options {
     Options { faults: Faults { loss: 0.05, ..Faults::default() }, ..Options::default() }
 }
 
-/// Measures one mesh after the other, up to the size asked for; the last is given back.
+/// Runs `measure` for each size up to the requested number of nodes. Also returns the last simulation.
 pub(super) fn each_size<P>(
     sizes: &[u32],
     setting: Setting,
@@ -41,18 +41,18 @@ pub(super) fn each_size<P>(
     let mut points = Vec::new();
     let mut last = None;
     for nodes in sizes.iter().copied().filter(|nodes| *nodes <= at_most) {
-        // Not two meshes in memory at a time.
+        // Free the previous mesh before building the next.
         drop(last.take());
         let (point, simulation) = measure(Setting { nodes, ..setting });
         points.push(point);
         last = Some(simulation);
     }
-    (points, last.expect("the least size is always measured"))
+    (points, last.expect("the smallest size is always measured"))
 }
 
-/// A mesh in which all nodes know each other. A large one starts like that, since joining takes ten times as long as
-/// the rest of most scenarios. In smaller ones the nodes [join](joined), so that sweeps test that too.
-pub(super) fn gathered(setting: Setting, options: Options) -> Simulation {
+/// Returns a converged mesh. Large meshes start converged, because joining takes ten times as long as most
+/// scenarios. Small ones [join](joined) normally, so that seed sweeps cover joining too.
+pub(super) fn converged(setting: Setting, options: Options) -> Simulation {
     if setting.nodes <= JOINING_MAX {
         return joined(setting, options).0;
     }
@@ -61,18 +61,18 @@ pub(super) fn gathered(setting: Setting, options: Options) -> Simulation {
     let seeds: Vec<_> = NodeIndex::each(0..SEEDS).collect();
     let nodes: Vec<_> = (0..setting.nodes).map(|_| simulation.add(&seeds)).collect();
     simulation.start_together(&nodes);
-    settle(&mut simulation, PATIENCE);
+    settle(&mut simulation, TIMEOUT);
     simulation
 }
 
-/// Starts all nodes through a few seeds and waits until every list is complete.
-pub(super) fn joined(setting: Setting, options: Options) -> (Simulation, Gathering) {
+/// Starts all nodes through a few seeds and waits until every member list is complete.
+pub(super) fn joined(setting: Setting, options: Options) -> (Simulation, ConvergenceTimes) {
     let options = Options { through_codec: setting.through_codec, ..options };
     let mut simulation = Simulation::new(options, setting.seed);
     let seeds: Vec<_> = NodeIndex::each(0..SEEDS).collect();
     for _ in 0..setting.nodes {
         let node = simulation.add(&seeds);
-        // The others must exist before they are dialled.
+        // Add all seeds before starting any, since they dial each other.
         if node.0 >= SEEDS {
             simulation.start(node);
             simulation.run_for(STAGGER);
@@ -85,7 +85,7 @@ pub(super) fn joined(setting: Setting, options: Options) -> (Simulation, Gatheri
     let start = simulation.now();
     let entries = u64::from(setting.nodes).pow(2);
     let mut nearly = None;
-    let complete = simulation.run_until(Duration::from_millis(100), PATIENCE, |simulation| {
+    let complete = simulation.run_until(Duration::from_millis(100), TIMEOUT, |simulation| {
         let machines = simulation.nodes().iter().filter_map(SimNode::membership);
         let known: u64 = machines.map(|machine| machine.members_len() as u64).sum();
         if nearly.is_none() && known * 100 >= entries * 99 {
@@ -94,23 +94,23 @@ pub(super) fn joined(setting: Setting, options: Options) -> (Simulation, Gatheri
         simulation.is_settled()
     });
     if complete.is_none() {
-        simulation.violate("gathering", format!("the lists are not complete after {PATIENCE:?}"));
+        simulation.violate("gathering", format!("member lists are incomplete after {TIMEOUT:?}"));
     }
-    let nearly = nearly.unwrap_or(PATIENCE);
-    let complete = complete.unwrap_or(PATIENCE);
-    (simulation, Gathering { nearly, complete })
+    let nearly = nearly.unwrap_or(TIMEOUT);
+    let complete = complete.unwrap_or(TIMEOUT);
+    (simulation, ConvergenceTimes { nearly, complete })
 }
 
-/// Waits until every list is right again; a violation if that takes longer than `patience`.
-pub(super) fn settle(simulation: &mut Simulation, patience: Duration) -> Duration {
-    let took = simulation.run_until(Duration::from_millis(100), patience, Simulation::is_settled);
+/// Runs until membership has converged and returns the time taken. Exceeding `timeout` is a violation.
+pub(super) fn settle(simulation: &mut Simulation, timeout: Duration) -> Duration {
+    let took = simulation.run_until(Duration::from_millis(100), timeout, Simulation::is_settled);
     if took.is_none() {
-        simulation.violate("settling", format!("the lists are not right again after {patience:?}"));
+        simulation.violate("settling", format!("membership did not converge within {timeout:?}"));
     }
-    took.unwrap_or(patience)
+    took.unwrap_or(timeout)
 }
 
-/// Some of the living, drawn at random; never a seed, so that others can always join.
+/// Picks up to `count` random live nodes. Seeds are excluded, so that joining always remains possible.
 pub(super) fn draw(simulation: &mut Simulation, count: usize) -> Vec<NodeIndex> {
     use rand::seq::SliceRandom as _;
     let mut nodes: Vec<_> = simulation.living().into_iter().filter(|node| node.0 >= SEEDS).collect();

@@ -1,4 +1,4 @@
-//! What a scenario found out, for people.
+//! The human-readable result of a scenario.
 
 use std::fmt;
 use std::time::Duration;
@@ -6,36 +6,37 @@ use std::time::Duration;
 use super::Setting;
 use crate::{Figures, Simulation, TraceHash, Violation};
 
-/// One figure.
+/// One line of a report.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Row {
-    /// Of what.
+    /// Name of the measurement.
     pub label: String,
-    /// In words, with its unit.
+    /// Formatted value, including its unit.
     pub value: String,
 }
 
-/// How a run went. Equal outcomes are the same run.
+/// The result of a run. Identical runs have equal outcomes.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Outcome {
-    /// Which scenario.
+    /// Name of the scenario.
     pub scenario: &'static str,
-    /// How.
+    /// Parameters of the run.
     pub setting: Setting,
-    /// Simulated time in all.
+    /// Total simulated time.
     pub simulated: Duration,
     /// Events handled.
     pub events: u64,
-    /// The figures.
+    /// Measurements.
     pub rows: Vec<Row>,
-    /// The hash of everything that happened.
+    /// Hash of all events.
     pub trace: TraceHash,
-    /// What was broken; empty if all is well.
+    /// Violations, empty if the run passed.
     pub violations: Vec<Violation>,
 }
 
 impl Outcome {
-    /// Ends a simulation and sums it up. [`Scenario::run`](super::Scenario::run) adds the name.
+    /// Finishes `simulation` and collects its results. [`Scenario::run`](super::Scenario::run) fills in the
+    /// name.
     pub(super) fn of(setting: Setting, mut simulation: Simulation, rows: Vec<Row>) -> Self {
         let violations = simulation.finish();
         Self {
@@ -49,7 +50,7 @@ impl Outcome {
         }
     }
 
-    /// The command that does the very same again.
+    /// Returns the command line that reproduces this run.
     pub fn command(&self) -> String {
         let Setting { nodes, seed, span, through_codec } = self.setting;
         let minutes =
@@ -72,23 +73,22 @@ impl fmt::Display for Outcome {
             writeln!(f, "  BROKEN  {violation}")?;
         }
         if !self.violations.is_empty() {
-            writeln!(f, "  again:  {}", self.command())?;
+            writeln!(f, "  replay: {}", self.command())?;
         }
         Ok(())
     }
 }
 
-/// One figure.
 pub(super) fn row(label: impl Into<String>, value: impl Into<String>) -> Row {
     Row { label: label.into(), value: value.into() }
 }
 
-/// Time in seconds.
+/// Formats a duration in seconds.
 pub(super) fn seconds(span: Duration) -> String {
     format!("{:.2} s", span.as_secs_f64())
 }
 
-/// Mean, 99th percentile and maximum.
+/// Formats the mean, 99th percentile and maximum.
 pub(super) fn spread(mut spans: Vec<Duration>) -> String {
     spans.sort_unstable();
     let Some(max) = spans.last() else { return "none".into() };
@@ -97,7 +97,7 @@ pub(super) fn spread(mut spans: Vec<Duration>) -> String {
     format!("mean {}, p99 {}, max {}", seconds(mean), seconds(p99), seconds(*max))
 }
 
-/// The first, the median, the 99th percentile and the last.
+/// Formats the minimum, median, 99th percentile and maximum.
 pub(super) fn percentiles(mut spans: Vec<Duration>) -> String {
     spans.sort_unstable();
     let (Some(first), Some(last)) = (spans.first(), spans.last()) else { return "none".into() };
@@ -105,21 +105,21 @@ pub(super) fn percentiles(mut spans: Vec<Duration>) -> String {
     format!("first {}, median {}, p99 {}, last {}", seconds(*first), at(50), at(99), seconds(*last))
 }
 
-/// What a part of a run cost, per node and protocol period.
+/// Reports the membership traffic in `part`, per node and protocol period.
 pub(super) fn traffic(part: Figures, simulation: &Simulation) -> Vec<Row> {
     let period = simulation.options().swim.protocol_period;
     let shares = simulation.living().len() as f64 * part.time.as_secs_f64() / period.as_secs_f64();
     let each = |count: u64| format!("{:.2}", count as f64 / shares);
     vec![
-        row("datagrams, a node and period", each(part.datagrams)),
-        row("their bytes, a node and period", each(part.datagram_bytes)),
-        row("bytes of list exchanges, the same", each(part.exchange_bytes)),
-        row("dials, the same", format!("{:.4}", part.dials as f64 / shares)),
-        row("datagrams lost and doubled", format!("{}, {}", part.datagrams_lost, part.datagrams_doubled)),
+        row("datagrams per node and period", each(part.datagrams)),
+        row("datagram bytes per node and period", each(part.datagram_bytes)),
+        row("sync bytes per node and period", each(part.exchange_bytes)),
+        row("dials per node and period", format!("{:.4}", part.dials as f64 / shares)),
+        row("datagrams lost, duplicated", format!("{}, {}", part.datagrams_lost, part.datagrams_doubled)),
         row(
             "suspected, refuted, confirmed",
             format!("{}, {}, {}", part.suspected, part.refuted, part.confirmed),
         ),
-        row("most links of one node", format!("{} ({} evicted)", simulation.links_max(), part.links_evicted)),
+        row("maximum links per node", format!("{} ({} evicted)", simulation.links_max(), part.links_evicted)),
     ]
 }

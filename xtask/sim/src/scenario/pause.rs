@@ -1,45 +1,46 @@
-//! Pause: some nodes repeatedly get no time to read messages, while their timers run. They do not declare healthy nodes
-//! dead. Without Lifeguard, which runs beside it, they do: such a node alone suspects others, receives no refutation,
-//! and declares them dead as soon as the shortest suspicion is over.
+//! Some nodes repeatedly stop reading messages while their timers keep firing, and must not declare healthy
+//! nodes dead.
+//!
+//! A control run without Lifeguard must show that failure: a starved node suspects its peers, misses their
+//! refutations, and confirms them after the minimum suspicion timeout.
 
 use std::time::Duration;
 
-use super::mesh::{draw, gathered, settle};
+use super::mesh::{converged, draw, settle};
 use super::outcome::{row, traffic};
 use super::{Outcome, Setting};
-use crate::{BeliefKind, Figures, NodeIndex, Options, Simulation};
+use crate::{Figures, NodeIndex, ObservationKind, Options, Simulation};
 
-/// How long a node gets no time to read. In a mesh of ten thousand, that is longer than the time to suspect a member
-/// plus the shortest suspicion; in a mesh of ten, it is shorter than an unconfirmed suspicion.
+/// Duration of each starvation. With 10,000 nodes it exceeds the detection time plus the minimum suspicion
+/// timeout. With ten it is shorter than an unconfirmed suspicion.
 const STARVED: Duration = Duration::from_secs(20);
 
-/// Between two spells.
+/// Interval between starvations.
 const REST: Duration = Duration::from_secs(20);
 
-/// How often it happens.
+/// Number of starvations.
 const SPELLS: u32 = 5;
 
 /// One node in this many is starved.
 const ONE_IN: usize = 20;
 
-/// How long the lists may take to be right again.
-const PATIENCE: Duration = Duration::from_secs(120);
+/// Time for membership to converge afterwards.
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 pub(super) fn run(setting: Setting) -> Outcome {
     let options = Options::default();
     let mut bare = options.clone();
-    // Local health and dynamic suspicion off: SWIM as it was, with the same shortest suspicion.
+    // Disable local health and dynamic suspicion, which leaves plain SWIM with the same minimum timeout.
     (bare.swim.health_max, bare.swim.suspect_timeout_max_factor) = (0, 1);
     let (_, without) = spells(setting, bare);
     let (mut simulation, with) = spells(setting, options);
     if with.confirmed > 0 {
-        simulation.violate("healthy", format!("{} times a healthy node was declared dead", with.confirmed));
+        simulation.violate("healthy", format!("healthy nodes were declared dead {} times", with.confirmed));
     }
     if without.confirmed == 0 {
-        simulation
-            .violate("contrast", "without Lifeguard no healthy node was declared dead either".to_owned());
+        simulation.violate("contrast", "the control run without Lifeguard had no false deaths".to_owned());
     }
-    settle(&mut simulation, PATIENCE);
+    settle(&mut simulation, TIMEOUT);
     let mut rows = vec![
         row("starved, 20 s each", with.starved.to_string()),
         row("healthy suspected, confirmed", format!("{}, {}", with.suspected, with.confirmed)),
@@ -49,18 +50,18 @@ pub(super) fn run(setting: Setting) -> Outcome {
     Outcome::of(setting, simulation, rows)
 }
 
-/// What was believed of nodes that were never starved.
-struct Toll {
+/// Suspicions and confirmations of nodes that were never starved.
+struct FalsePositives {
     starved: usize,
     suspected: usize,
     confirmed: usize,
     before: Figures,
 }
 
-fn spells(setting: Setting, options: Options) -> (Simulation, Toll) {
-    let mut simulation = gathered(setting, options);
+fn spells(setting: Setting, options: Options) -> (Simulation, FalsePositives) {
+    let mut simulation = converged(setting, options);
     simulation.run_for(setting.span.unwrap_or(STARVED));
-    simulation.record_beliefs();
+    simulation.record_observations();
     let before = simulation.figures();
     let mut starved: Vec<NodeIndex> = Vec::new();
     for _ in 0..SPELLS {
@@ -72,10 +73,12 @@ fn spells(setting: Setting, options: Options) -> (Simulation, Toll) {
         starved.extend(nodes);
     }
     let count = |kind| {
-        let beliefs = simulation.beliefs().iter();
-        beliefs.filter(|belief| belief.kind == kind && !starved.contains(&belief.subject)).count()
+        let observations = simulation.observations().iter();
+        observations
+            .filter(|observation| observation.kind == kind && !starved.contains(&observation.subject))
+            .count()
     };
-    let suspected = count(BeliefKind::Suspected);
-    let confirmed = count(BeliefKind::Confirmed);
-    (simulation, Toll { starved: starved.len(), suspected, confirmed, before })
+    let suspected = count(ObservationKind::Suspected);
+    let confirmed = count(ObservationKind::Confirmed);
+    (simulation, FalsePositives { starved: starved.len(), suspected, confirmed, before })
 }

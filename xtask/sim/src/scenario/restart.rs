@@ -1,26 +1,26 @@
-//! Restart: nodes die and start again with the same id, some at once, some after they were declared dead. Every other
-//! one has a wall clock that is an hour slow, so that its first incarnation is lower than the last one that others
-//! know.
+//! Nodes crash and restart with the same id, either immediately or after being declared dead. Half of them
+//! have a wall clock that is an hour slow, so they start with a lower incarnation than their peers have
+//! recorded.
 
 use std::time::Duration;
 
 use macula_membership::{Machine, MemberState};
 
-use super::mesh::{draw, gathered, settle};
+use super::mesh::{converged, draw, settle};
 use super::outcome::{row, seconds, traffic};
 use super::{Outcome, Setting};
 use crate::{NodeIndex, Options, SimNode, Simulation};
 
-/// Most protocol periods until a restarted node is a member everywhere.
+/// Limit on the protocol periods until all nodes list a restarted one.
 const KNOWN_PERIODS: u32 = 3;
 
-/// Long enough for all to declare the dead nodes dead.
+/// Long enough for every node to confirm the crashes.
 const SPAN: Duration = Duration::from_secs(60);
 
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 pub(super) fn run(setting: Setting) -> Outcome {
-    let mut simulation = gathered(setting, Options::default());
+    let mut simulation = converged(setting, Options::default());
     simulation.run_for(Duration::from_secs(10));
     let before = simulation.figures();
     let nodes = draw(&mut simulation, (setting.nodes as usize / 10).max(2));
@@ -28,16 +28,16 @@ pub(super) fn run(setting: Setting) -> Outcome {
     let (soon, late) = nodes.split_at(nodes.len() / 2);
     simulation.run_for(Duration::from_secs(1));
     restart(&mut simulation, soon);
-    let at_once = known_anew(&mut simulation, soon);
+    let at_once = await_rejoin(&mut simulation, soon);
     simulation.run_for(setting.span.unwrap_or(SPAN));
     restart(&mut simulation, late);
-    let late_known = known_anew(&mut simulation, late);
-    settle(&mut simulation, PATIENCE);
+    let late_known = await_rejoin(&mut simulation, late);
+    settle(&mut simulation, TIMEOUT);
     simulation.run_for(Duration::from_secs(30));
     let mut rows = vec![
-        row("restarted at once, and late", format!("{}, {}", soon.len(), late.len())),
-        row("known after a restart at once", seconds(at_once)),
-        row("known after a late restart", seconds(late_known)),
+        row("immediate, late restarts", format!("{}, {}", soon.len(), late.len())),
+        row("rejoin time, immediate restart", seconds(at_once)),
+        row("rejoin time, late restart", seconds(late_known)),
     ];
     rows.extend(traffic(simulation.figures() - before, &simulation));
     Outcome::of(setting, simulation, rows)
@@ -50,27 +50,27 @@ fn restart(simulation: &mut Simulation, nodes: &[NodeIndex]) {
     }
 }
 
-/// Waits until all nodes believe these alive, with their newest incarnation.
-fn known_anew(simulation: &mut Simulation, nodes: &[NodeIndex]) -> Duration {
+/// Runs until every node sees `nodes` as alive with their latest incarnation, and returns the time taken.
+fn await_rejoin(simulation: &mut Simulation, nodes: &[NodeIndex]) -> Duration {
     let is_known = |simulation: &Simulation| {
         let machines = || simulation.nodes().iter().filter_map(SimNode::membership);
-        let words = nodes.iter().filter_map(|node| simulation.nodes()[node.place()].membership());
-        words.map(Machine::local).all(|word| {
-            let id = word.id();
+        let statements = nodes.iter().filter_map(|node| simulation.nodes()[node.as_usize()].membership());
+        statements.map(Machine::local).all(|statement| {
+            let id = statement.id();
             machines().all(|machine| {
-                machine.incarnation_of(&id) == Some(word.incarnation)
+                machine.incarnation_of(&id) == Some(statement.incarnation)
                     && machine.state_of(&id) == Some(MemberState::Alive)
             })
         })
     };
-    let took = simulation.run_until(Duration::from_millis(100), PATIENCE, is_known);
+    let took = simulation.run_until(Duration::from_millis(100), TIMEOUT, is_known);
     if took.is_none() {
-        simulation.violate("settling", format!("the restarted are not known everywhere after {PATIENCE:?}"));
+        simulation.violate("settling", format!("some members have not seen the restarts after {TIMEOUT:?}"));
     }
-    let took = took.unwrap_or(PATIENCE);
+    let took = took.unwrap_or(TIMEOUT);
     let limit = simulation.options().swim.protocol_period * KNOWN_PERIODS;
     if took > limit {
-        simulation.violate("return", format!("members everywhere after {took:?}, not within {limit:?}"));
+        simulation.violate("return", format!("rejoining took {took:?}, but the limit is {limit:?}"));
     }
     took
 }

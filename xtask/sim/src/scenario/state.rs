@@ -1,4 +1,5 @@
-//! Shared state: the mesh is split for hours while half of the nodes die and start again from their disks, and all change the same objects.
+//! Concurrent edits to shared state during an hours-long partition, while half of the nodes crash and
+//! restart.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -12,24 +13,24 @@ use super::{Outcome, Setting};
 use crate::replicas::Replicas;
 use crate::{NodeIndex, Violation};
 
-/// How long the mesh is split, unless the setting says otherwise.
+/// Default duration of the partition.
 const SPAN: Duration = Duration::from_secs(3 * 3_600);
 
-/// How long all may take to agree after that.
-const PATIENCE: Duration = Duration::from_secs(300);
+/// Time for the replicas to converge after healing.
+const TIMEOUT: Duration = Duration::from_secs(300);
 
-/// When all agree, what an idle mesh exchanges is measured for so long.
+/// Duration of the idle traffic measurement.
 const IDLE: Duration = Duration::from_secs(3_600);
 
-/// Most bytes that an idle node sends in a second.
+/// Limit on an idle node's traffic, in bytes per second.
 const IDLE_BYTES_MAX: u64 = 100;
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// So many sets and as many counters are changed.
+/// Number of sets, and also of counters.
 const OBJECTS: u32 = 20;
 
-/// What was acknowledged.
+/// The expected state, built from the acknowledged edits.
 #[derive(Default)]
 struct History {
     changes: u64,
@@ -38,7 +39,7 @@ struct History {
 }
 
 fn object(kind: Kind, number: usize) -> ObjectId {
-    let name = format!("object.{number}").parse().expect("a name");
+    let name = format!("object.{number}").parse().expect("valid name");
     ObjectId { kind, name }
 }
 
@@ -48,7 +49,7 @@ impl History {
         Self { changes: 0, counted: vec![0; objects], added: vec![BTreeSet::new(); objects] }
     }
 
-    /// Somebody changes something.
+    /// Makes a random edit on a random node.
     fn change(&mut self, replicas: &mut Replicas) {
         let node = one_of(replicas);
         let number = replicas.rng().random_range(0..OBJECTS) as usize;
@@ -66,7 +67,8 @@ impl History {
             self.added[number].insert(element);
             self.changes += 1;
         }
-        // Elements that are as good as new go as well: whoever removes one has seen it.
+        // Cap the set's size. Only remove an element on a node that has seen it, or the removal would have no
+        // effect.
         let old = self.added[number].first().cloned().filter(|_| self.added[number].len() > 50);
         if let Some(old) = old
             && has(replicas, node, &set, &old)
@@ -76,13 +78,13 @@ impl History {
         }
     }
 
-    /// What is not as it should be at all who have it.
+    /// Describes the first object that is missing or differs from the expected state on some replica.
     fn wrong(&self, replicas: &Replicas) -> Option<String> {
         let wrong = |object: ObjectId, right: View| {
             let views = replicas.views(&object);
             let wrong = views.iter().filter(|view| **view != right).count();
             (wrong > 0 || views.is_empty())
-                .then(|| format!("{object} is wrong at {wrong} of {}", views.len()))
+                .then(|| format!("{object} is wrong on {wrong} of {} replicas", views.len()))
         };
         let counters = self.counted.iter().enumerate().filter(|(_, value)| **value != 0);
         let counters = counters.map(|(at, value)| (object(Kind::Counter, at), View::Counter(*value)));
@@ -120,7 +122,7 @@ pub(super) fn run(setting: Setting) -> Outcome {
     let healed = replicas.now();
     replicas.heal();
     replicas.all().for_each(|node| replicas.start(node));
-    while history.wrong(&replicas).is_some() && replicas.now().since(healed) < PATIENCE {
+    while history.wrong(&replicas).is_some() && replicas.now().since(healed) < TIMEOUT {
         replicas.run_for(SECOND);
     }
     let agreed = replicas.now().since(healed);
@@ -134,15 +136,15 @@ pub(super) fn run(setting: Setting) -> Outcome {
         replicas.violations.push(Violation { at: replicas.now(), rule: "nothing is lost", what });
     }
     if idle > IDLE_BYTES_MAX {
-        let what = format!("an idle node sends {idle} bytes a second");
+        let what = format!("an idle node sends {idle} bytes per second");
         replicas.violations.push(Violation { at: replicas.now(), rule: "idle", what });
     }
     let each = |bytes: u64| format!("{}", bytes / u64::from(setting.nodes));
     let rows = vec![
         row("changes acknowledged", history.changes.to_string()),
-        row("all agree after the heal", seconds(agreed)),
-        row("bytes to agree, a node", each(merging)),
-        row("bytes while idle, a node and second", idle.to_string()),
+        row("convergence after healing", seconds(agreed)),
+        row("bytes per node to converge", each(merging)),
+        row("idle bytes per node and second", idle.to_string()),
     ];
     let simulated = replicas.now().since_start();
     let events = replicas.events();
@@ -150,19 +152,19 @@ pub(super) fn run(setting: Setting) -> Outcome {
     Outcome { scenario: "state", setting, simulated, events, rows, trace, violations: replicas.violations }
 }
 
-/// How many objects there are for each node, and how many of them it has open.
-const KEPT: usize = 2_000;
+/// Number of objects created per node. Each node also has `OPEN` objects open.
+const OBJECTS_PER_NODE: usize = 2_000;
 const OPEN: usize = 10;
 
-/// How long it takes until nodes have given up what others keep.
-const GIVEN_UP: Duration = Duration::from_secs(1_800);
+/// Time for nodes to drop the objects for which they are not a replica.
+const HANDOFF_TIME: Duration = Duration::from_secs(1_800);
 
-/// Many objects, and nothing happens.
+/// Measures the idle traffic of a mesh with many unchanged objects.
 pub(super) fn idle(setting: Setting) -> Outcome {
     let mut replicas = Replicas::new(setting.nodes, setting.seed);
     replicas.run_for(Duration::from_secs(30));
     let nodes = setting.nodes as usize;
-    for number in 0..nodes * KEPT {
+    for number in 0..nodes * OBJECTS_PER_NODE {
         let author = NodeIndex((number % nodes) as u32);
         let lamp = object(Kind::Lww, number);
         replicas.edit(author, &lamp, Edit::Write(Bytes::from_static(b"on")));
@@ -171,19 +173,19 @@ pub(super) fn idle(setting: Setting) -> Outcome {
     for (at, node) in replicas.all().enumerate() {
         (0..OPEN).for_each(|number| replicas.use_object(node, &object(Kind::Lww, at + number * 7), true));
     }
-    replicas.run_for(GIVEN_UP);
+    replicas.run_for(HANDOFF_TIME);
     let span = setting.span.unwrap_or(IDLE);
     let before = replicas.bytes();
     replicas.run_for(span);
     let bytes = (replicas.bytes() - before) as f64 / f64::from(setting.nodes) / span.as_secs_f64();
     if bytes > IDLE_BYTES_MAX as f64 {
-        let what = format!("an idle node sends {bytes:.1} bytes a second");
+        let what = format!("an idle node sends {bytes:.1} bytes per second");
         replicas.violations.push(Violation { at: replicas.now(), rule: "idle", what });
     }
     let rows = vec![
-        row("objects", (nodes * KEPT).to_string()),
-        row("open at each node", OPEN.to_string()),
-        row("bytes, a node and second", format!("{bytes:.1}")),
+        row("objects", (nodes * OBJECTS_PER_NODE).to_string()),
+        row("open objects per node", OPEN.to_string()),
+        row("bytes per node and second", format!("{bytes:.1}")),
     ];
     let simulated = replicas.now().since_start();
     let events = replicas.events();
@@ -199,7 +201,7 @@ pub(super) fn idle(setting: Setting) -> Outcome {
     }
 }
 
-/// Of every other node, one in ten dies each minute, and starts again within some minutes.
+/// Crashes each odd-numbered node with 10 % probability per minute, and restarts it after 100 s on average.
 fn churn(replicas: &mut Replicas, second: u64) {
     let churning = replicas.all().filter(|node| node.0 % 2 == 1);
     for node in churning.collect::<Vec<_>>() {
@@ -216,7 +218,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_lost_is_noticed() {
+    fn lost_edit_is_detected() {
         let mut replicas = Replicas::new(4, 1);
         let mut history = History::new();
         replicas.run_for(Duration::from_secs(30));
@@ -232,7 +234,7 @@ mod tests {
         let span = Some(Duration::from_secs(100));
         let outcomes = [1, 1, 2].map(|seed| run(Setting { nodes: 10, seed, span, through_codec: false }));
         outcomes.iter().for_each(|outcome| assert!(outcome.violations.is_empty(), "{outcome}"));
-        assert_eq!(outcomes[0], outcomes[1], "the same seed, another run");
+        assert_eq!(outcomes[0], outcomes[1], "the same seed must give the same run");
         assert_ne!(outcomes[0].trace, outcomes[2].trace);
     }
 }

@@ -1,5 +1,4 @@
-//! Tags: some members change their tags repeatedly, while messages get lost and arrive out of order. All members end
-//! with the newest tags.
+//! Repeated tag changes under loss and reordering. All members must converge on the latest tags.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -8,26 +7,26 @@ use macula_membership::{Machine, TAGS_BYTES_MAX, Tags};
 use macula_proto::NodeId;
 use rand::RngExt as _;
 
-use super::mesh::{draw, gathered};
+use super::mesh::{converged, draw};
 use super::outcome::{row, seconds, traffic};
 use super::{Outcome, Setting};
 use crate::{Faults, NodeIndex, Options, SimNode, Simulation};
 
-/// How often each changes them.
+/// Number of changes per node.
 const CHANGES: u32 = 10;
 
-/// For one change of all, at most.
+/// Maximum duration of a round, in which each node makes one change.
 const ROUND_MS_MAX: u64 = 1_000;
 
-/// How long the last ones may take to be known everywhere.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// Time for the last change to reach all members.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Watched after that: old tags must not come back.
+/// Additional run time to check that old tags do not reappear.
 const AFTERMATH: Duration = Duration::from_secs(60);
 
 pub(super) fn run(setting: Setting) -> Outcome {
     let faults = Faults { loss: 0.05, duplication: 0.05, reordering: 0.2, ..Faults::default() };
-    let mut simulation = gathered(setting, Options { faults, ..Options::default() });
+    let mut simulation = converged(setting, Options { faults, ..Options::default() });
     simulation.run_for(Duration::from_secs(10));
     let before = simulation.figures();
     let nodes = draw(&mut simulation, (setting.nodes as usize / 20).max(1));
@@ -41,30 +40,30 @@ pub(super) fn run(setting: Setting) -> Outcome {
         }
     }
     let all_know = |simulation: &Simulation| stale(simulation, &nodes) == 0;
-    let took = simulation.run_until(Duration::from_millis(500), PATIENCE, all_know);
+    let took = simulation.run_until(Duration::from_millis(500), TIMEOUT, all_know);
     simulation.run_for(setting.span.unwrap_or(AFTERMATH));
     let wrong = stale(&simulation, &nodes);
     if took.is_none() || wrong > 0 {
-        simulation.violate("tags", format!("{wrong} lists hold old tags, known everywhere after {took:?}"));
+        simulation.violate("tags", format!("{wrong} members have stale tags; convergence time: {took:?}"));
     }
     let mut rows = vec![
-        row("members, and changes of each", format!("{}, {CHANGES}", nodes.len())),
-        row("the last known everywhere after", seconds(took.unwrap_or(PATIENCE))),
+        row("members, changes per member", format!("{}, {CHANGES}", nodes.len())),
+        row("convergence after the last change", seconds(took.unwrap_or(TIMEOUT))),
     ];
     rows.extend(traffic(simulation.figures() - before, &simulation));
     Outcome::of(setting, simulation, rows)
 }
 
-/// As large as tags may be.
+/// Returns tags of the maximum size for `round`.
 fn tags(round: u32) -> Tags {
     let (round, keys) = (round.to_string(), "round".len() + "fill".len());
     let fill = "x".repeat(TAGS_BYTES_MAX - keys - round.len());
     Tags::from([("round".to_owned(), round), ("fill".to_owned(), fill)])
 }
 
-/// How many lists hold old tags of one of these members.
+/// Counts the members that lack the latest tags of any of `nodes`.
 fn stale(simulation: &Simulation, nodes: &[NodeIndex]) -> usize {
-    let ids: BTreeSet<NodeId> = nodes.iter().map(|node| simulation.nodes()[node.place()].id()).collect();
+    let ids: BTreeSet<NodeId> = nodes.iter().map(|node| simulation.nodes()[node.as_usize()].id()).collect();
     let last = tags(CHANGES);
     let is_stale = |machine: &&Machine| {
         let theirs = machine.members().filter(|member| ids.contains(&member.id()));

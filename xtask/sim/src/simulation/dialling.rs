@@ -1,80 +1,92 @@
-//! Links come and go: dials, silence, idleness.
+//! Link lifecycle: dialling, eviction and timeouts.
 
-use super::event::{Errand, Event};
+use super::event::{DialPurpose, Event};
 use super::{SWEEP_INTERVAL, Simulation};
 use crate::faults::Partition;
-use crate::{Life, NodeIndex};
+use crate::{NodeIndex, NodeStatus};
 
-/// Messages that pass, one after the other, before the dialler has the peer's hello: the handshake takes two, the
-/// hellos two more, and the first of those travels with the end of the handshake.
+/// One-way trips until the dialler has the peer's hello. The handshake and the hellos take two each, but the
+/// first hello is sent with the end of the handshake.
 const DIAL_MESSAGES: u32 = 3;
 
 impl Simulation {
-    /// Does `errand` over the link to `to`, dialling first if there is none.
-    pub(super) fn connect(&mut self, from: NodeIndex, to: NodeIndex, errand: Errand) {
+    /// Runs `purpose` over the link to `to`, dialling first if necessary.
+    pub(super) fn connect(&mut self, from: NodeIndex, to: NodeIndex, purpose: DialPurpose) {
         if self.network.is_linked(from, to) {
-            self.run_errand(from, to, errand);
+            self.on_connected(from, to, purpose);
             return;
         }
         self.figures.dials += 1;
         let delay = (0..DIAL_MESSAGES).map(|_| self.network.stream_delay(self.now, from, to)).sum();
-        let lives = self.nodes[from.place()].lives;
-        self.agenda.push(self.now + delay, Event::Dialled { from, lives, to, errand });
+        let generation = self.nodes[from.as_usize()].generation;
+        self.queue.push(self.now + delay, Event::Dialled { from, generation, to, purpose });
     }
 
-    pub(super) fn on_dialled(&mut self, from: NodeIndex, lives: u32, to: NodeIndex, errand: Errand) {
-        if self.nodes[from.place()].lives != lives {
+    pub(super) fn on_dialled(
+        &mut self,
+        from: NodeIndex,
+        generation: u32,
+        to: NodeIndex,
+        purpose: DialPurpose,
+    ) {
+        if self.nodes[from.as_usize()].generation != generation {
             return;
         }
-        let answers =
-            self.nodes[to.place()].life == Life::Running && self.network.is_open(self.now, from, to);
+        let answers = self.nodes[to.as_usize()].status == NodeStatus::Running
+            && self.network.is_open(self.now, from, to);
         self.trace.fold(self.now, from, 3, u64::from(answers));
         if !answers {
             let at = self.now + self.options.dial_timeout;
-            self.agenda.push(at, Event::DialFailed { from, lives, to, errand });
+            self.queue.push(at, Event::DialFailed { from, generation, to, purpose });
             return;
         }
         if !self.network.is_live(from, to) {
             self.network.link(self.now, from, to);
-            self.tell_link(to, from);
-            self.tell_link(from, to);
+            self.notify_link_up(to, from);
+            self.notify_link_up(from, to);
             self.limit_links(to);
             self.limit_links(from);
         }
-        self.run_errand(from, to, errand);
+        self.on_connected(from, to, purpose);
     }
 
-    pub(super) fn on_dial_failed(&mut self, from: NodeIndex, lives: u32, to: NodeIndex, errand: Errand) {
-        if self.nodes[from.place()].lives != lives {
+    pub(super) fn on_dial_failed(
+        &mut self,
+        from: NodeIndex,
+        generation: u32,
+        to: NodeIndex,
+        purpose: DialPurpose,
+    ) {
+        if self.nodes[from.as_usize()].generation != generation {
             return;
         }
         self.figures.dials_failed += 1;
         self.trace.fold(self.now, from, 4, to.0.into());
-        let id = self.nodes[to.place()].id();
-        match errand {
-            Errand::Probe => {
+        let id = self.nodes[to.as_usize()].id();
+        match purpose {
+            DialPurpose::Probe => {
                 self.swim_turn(from, |machine, now, out| machine.on_dial_failed(now, id, false, out));
             }
-            Errand::Sync => self.swim_turn(from, |machine, _, _| machine.on_sync_end(id, false)),
-            Errand::Join(_) => self.figures.exchanges_failed += 1,
-            Errand::Bootstrap(op) => self.bootstrap(from, op),
-            // Its own timeout ends it.
-            Errand::Ask(..) => {}
+            DialPurpose::Sync => self.swim_turn(from, |machine, _, _| machine.on_sync_end(id, false)),
+            DialPurpose::Join(_) => self.figures.exchanges_failed += 1,
+            DialPurpose::Bootstrap(op) => self.bootstrap(from, op),
+            // The request fails through its own timeout.
+            DialPurpose::Ask(..) => {}
         }
     }
 
-    fn run_errand(&mut self, from: NodeIndex, to: NodeIndex, errand: Errand) {
-        let id = self.nodes[to.place()].id();
-        match errand {
-            Errand::Probe => self.swim_turn(from, |machine, now, out| machine.on_link_up(now, id, out)),
-            Errand::Sync => self.begin_exchange(from, to, None),
-            Errand::Join(join) => self.begin_exchange(from, to, Some(join)),
-            Errand::Bootstrap(op) => self.bootstrap(from, op),
-            Errand::Ask(id, parcel) => self.send_request(from, to, id, *parcel),
+    fn on_connected(&mut self, from: NodeIndex, to: NodeIndex, purpose: DialPurpose) {
+        let id = self.nodes[to.as_usize()].id();
+        match purpose {
+            DialPurpose::Probe => self.swim_turn(from, |machine, now, out| machine.on_link_up(now, id, out)),
+            DialPurpose::Sync => self.begin_exchange(from, to, None),
+            DialPurpose::Join(join) => self.begin_exchange(from, to, Some(join)),
+            DialPurpose::Bootstrap(op) => self.bootstrap(from, op),
+            DialPurpose::Ask(id, parcel) => self.send_request(from, to, id, *parcel),
         }
     }
 
-    /// A full pool closes the link that was not used for longest.
+    /// Closes the least recently used link if `node` exceeds its connection limit.
     fn limit_links(&mut self, node: NodeIndex) {
         let degree = self.network.degree(node);
         if degree > self.options.links_max
@@ -86,40 +98,42 @@ impl Simulation {
         self.links_max = self.links_max.max(degree.min(self.options.links_max));
     }
 
-    fn tell_link(&mut self, node: NodeIndex, peer: NodeIndex) {
-        let contact = self.nodes[peer.place()].contact.clone();
+    fn notify_link_up(&mut self, node: NodeIndex, peer: NodeIndex) {
+        let contact = self.nodes[peer.as_usize()].contact.clone();
         let id = contact.id;
         self.swim_turn(node, |machine, now, out| machine.on_link_up(now, id, out));
         self.directory_turn(node, |directory, now, out| directory.peer_up(now, contact, out));
     }
 
-    /// Something was sent to an end that does not know the link. One that runs says so; one that is dead does not.
+    /// Handles a send over a half-open link. A running peer resets the link, while a dead one stays silent.
     pub(super) fn on_unknown_link(&mut self, from: NodeIndex, to: NodeIndex) {
-        if self.nodes[to.place()].life != Life::Running || !self.network.is_open(self.now, from, to) {
+        if self.nodes[to.as_usize()].status != NodeStatus::Running
+            || !self.network.is_open(self.now, from, to)
+        {
             return;
         }
         let back =
             self.network.stream_delay(self.now, from, to) + self.network.stream_delay(self.now, to, from);
-        let lives = self.nodes[from.place()].lives;
-        self.agenda.push(self.now + back, Event::LinkGone { node: from, lives, peer: to });
+        let generation = self.nodes[from.as_usize()].generation;
+        self.queue.push(self.now + back, Event::LinkGone { node: from, generation, peer: to });
     }
 
-    pub(super) fn on_link_gone(&mut self, node: NodeIndex, lives: u32, peer: NodeIndex) {
-        if self.nodes[node.place()].lives != lives || self.network.is_live(node, peer) {
+    pub(super) fn on_link_gone(&mut self, node: NodeIndex, generation: u32, peer: NodeIndex) {
+        if self.nodes[node.as_usize()].generation != generation || self.network.is_live(node, peer) {
             return;
         }
         self.trace.fold(self.now, node, 5, peer.0.into());
         self.network.forget(node, peer);
-        let id = self.nodes[peer.place()].id();
+        let id = self.nodes[peer.as_usize()].id();
         self.swim_turn(node, |machine, now, _| machine.on_link_down(now, id));
     }
 
     pub(super) fn schedule_partition(&mut self, partition: Partition) {
         let at = partition.time.start + self.options.link_silence;
-        self.agenda.push(at, Event::Silence { partition });
+        self.queue.push(at, Event::Silence { partition });
     }
 
-    /// Links across a partition that lasts are dead by now.
+    /// Closes the links across `partition` if it is still active after the link timeout.
     pub(super) fn on_silence(&mut self, partition: &Partition) {
         if !partition.time.contains(&self.now) {
             return;
@@ -130,7 +144,7 @@ impl Simulation {
     }
 
     pub(super) fn on_sweep(&mut self) {
-        self.agenda.push(self.now + SWEEP_INTERVAL, Event::Sweep);
+        self.queue.push(self.now + SWEEP_INTERVAL, Event::Sweep);
         if self.now.since_start() < self.options.link_idle {
             return;
         }
@@ -140,12 +154,12 @@ impl Simulation {
         }
     }
 
-    /// A link ends, and both ends notice.
+    /// Closes a link and notifies both ends.
     fn close(&mut self, one: NodeIndex, other: NodeIndex) {
         for (node, peer) in [(one, other), (other, one)] {
             self.network.forget(node, peer);
-            let lives = self.nodes[node.place()].lives;
-            self.agenda.push(self.now, Event::LinkGone { node, lives, peer });
+            let generation = self.nodes[node.as_usize()].generation;
+            self.queue.push(self.now, Event::LinkGone { node, generation, peer });
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Carrying out what the directory's machine wants, as its driver does in a real node; and its users' commands.
+//! The simulated driver of the DHT state machine, and the DHT operations available to scenarios.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -13,49 +13,49 @@ use macula_proto::{Contact, Key, NodeId};
 use rand::Rng as _;
 
 use super::Simulation;
-use super::event::{Errand, Event, Parcel};
+use super::event::{DialPurpose, Event, Parcel};
 use crate::NodeIndex;
 use crate::node::Layer;
 
-/// Requests of one node under way at a time; beyond, they fail at once.
+/// Maximum number of outstanding requests per node. Further requests fail immediately.
 const REQUESTS_MAX: usize = 1_024;
 
-/// Directories that do not do what they should. [`Default`] has none.
+/// Misbehaviour of DHT nodes. The default has none.
 #[derive(Clone, Debug, Default)]
 pub struct DirectoryFaults {
-    /// Those that lie together. They say that they store what they are given, and do not; asked, they know no record
-    /// and refer to each other and to nodes that do not exist, which they say are closest to the key.
+    /// Colluding malicious nodes. They acknowledge stores without storing, return no records, and refer
+    /// lookups to each other and to nonexistent nodes close to the key.
     pub liars: BTreeSet<NodeIndex>,
-    /// Liars refer to each other alone, all of whom answer: nothing gives them away.
+    /// Whether malicious nodes only refer to each other, so that no unreachable contact exposes them.
     pub discreet: bool,
-    /// Those that are slow.
+    /// Nodes that respond slowly.
     pub slow: BTreeSet<NodeIndex>,
-    /// How long those take to answer, besides the way.
+    /// Response delay of the slow nodes, in addition to network latency.
     pub slowness: Duration,
 }
 
 impl Simulation {
-    /// From now on these directories misbehave.
+    /// Replaces the DHT faults.
     pub fn set_directory_faults(&mut self, faults: DirectoryFaults) {
         self.options.directory_faults = faults;
     }
 
-    /// Announces `value` at `key` in a node's name.
+    /// Starts announcing `value` under `key` from `node`.
     pub fn announce(&mut self, node: NodeIndex, key: Key, value: Bytes) -> Op {
         self.command(node, |directory, now, op, out| directory.announce(now, op, key, value, out))
     }
 
-    /// Looks up the records at `key` over several ways that have no node in common.
+    /// Starts a lookup of the records under `key` over `paths` disjoint paths.
     pub fn find_disjoint(&mut self, node: NodeIndex, key: Key, paths: usize) -> Op {
         self.command(node, |directory, now, op, out| directory.find(now, op, key, Some(paths), out))
     }
 
-    /// Looks up the nodes closest to `key`.
+    /// Starts a lookup of the nodes closest to `key`.
     pub fn find_node(&mut self, node: NodeIndex, key: Key) -> Op {
         self.command(node, |directory, now, op, out| directory.find_node(now, op, key, out))
     }
 
-    /// A command's result, once there is one. It is given only once.
+    /// Removes and returns the result of `op` if it has completed.
     pub fn take_done(&mut self, node: NodeIndex, op: Op) -> Option<Done> {
         self.done.remove(&(node, op))
     }
@@ -70,46 +70,46 @@ impl Simulation {
         self.directory_turn(node, |directory, now, out| directory.bootstrap(now, op, out));
     }
 
-    /// Lets a node's directory do something, and does what it wants done.
+    /// Runs `act` on the node's DHT state machine and executes the resulting effects.
     pub(super) fn directory_turn(
         &mut self,
         node: NodeIndex,
         act: impl FnOnce(&mut Node, Now, &mut Vec<Effect>),
     ) {
         let now = self.clocks(node);
-        let Some(directory) = self.nodes[node.place()].directory.as_mut() else { return };
+        let Some(directory) = self.nodes[node.as_usize()].directory.as_mut() else { return };
         let now = directory.correct(now);
         let mut out = Vec::new();
         act(directory, now, &mut out);
         for effect in out {
-            self.carry_out(node, effect);
+            self.execute(node, effect);
         }
         self.arm(node, Layer::Directory, self.now);
     }
 
-    fn carry_out(&mut self, node: NodeIndex, effect: Effect) {
+    fn execute(&mut self, node: NodeIndex, effect: Effect) {
         match effect {
             Effect::Send { id, to, request, timeout } => {
                 if matches!(&request, Request::Find(find) if find.records) {
                     self.figures.requests_for_records += 1;
                 }
-                let state = &mut self.nodes[node.place()];
+                let state = &mut self.nodes[node.as_usize()];
                 let sender = state.contact.clone();
                 let parcel = self.pack_request(sender, request);
-                let state = &mut self.nodes[node.place()];
-                let has_room = state.asking.len() < REQUESTS_MAX;
+                let state = &mut self.nodes[node.as_usize()];
+                let has_room = state.pending_requests.len() < REQUESTS_MAX;
                 let (Some(parcel), true) = (parcel, has_room) else {
                     self.directory_turn(node, |directory, now, out| {
                         directory.on_failure(now, id, Failure::Local, out);
                     });
                     return;
                 };
-                state.asking.insert(id);
-                let lives = state.lives;
-                self.agenda.push(self.now + timeout, Event::RequestOver { node, lives, id });
+                state.pending_requests.insert(id);
+                let generation = state.generation;
+                self.queue.push(self.now + timeout, Event::RequestTimeout { node, generation, id });
                 match self.index.get(&to.id).copied() {
-                    Some(to) => self.connect(node, to, Errand::Ask(id, Box::new(parcel))),
-                    // Nobody answers at a made-up address.
+                    Some(to) => self.connect(node, to, DialPurpose::Ask(id, Box::new(parcel))),
+                    // The contact was made up by an attacker, so the request times out.
                     None => {
                         self.figures.requests += 1;
                         self.figures.dials += 1;
@@ -120,13 +120,13 @@ impl Simulation {
             Effect::Done { op, outcome } => {
                 self.done.insert((node, op), outcome);
             }
-            // Nobody here watches.
+            // No scenario uses watches.
             Effect::Watched { .. } => {}
-            other => self.violate("effect", format!("the simulator does not know {other:?}")),
+            other => self.violate("effect", format!("unsupported effect {other:?}")),
         }
     }
 
-    /// Sends a request over a link. If it cannot arrive, its timeout ends it.
+    /// Sends a request over a link. An undeliverable request fails through its timeout.
     pub(super) fn send_request(
         &mut self,
         from: NodeIndex,
@@ -140,15 +140,15 @@ impl Simulation {
             self.on_unknown_link(from, to);
         } else if self.network.is_open(self.now, from, to) {
             let at = self.now + self.network.stream_delay(self.now, from, to);
-            let lives = self.nodes[from.place()].lives;
-            self.agenda.push(at, Event::Request { from, lives, to, id, parcel });
+            let generation = self.nodes[from.as_usize()].generation;
+            self.queue.push(at, Event::Request { from, generation, to, id, parcel });
         }
     }
 
     pub(super) fn on_request(
         &mut self,
         from: NodeIndex,
-        lives: u32,
+        generation: u32,
         to: NodeIndex,
         id: RequestId,
         parcel: Parcel<(Contact, Request)>,
@@ -158,8 +158,8 @@ impl Simulation {
         }
         self.trace.fold(self.now, to, 7, parcel.digest);
         let reply = ReplyTo(self.number());
-        self.nodes[to.place()].owed.insert(reply, (from, lives, id));
-        let asker = self.nodes[from.place()].id();
+        self.nodes[to.as_usize()].pending_replies.insert(reply, (from, generation, id));
+        let requester = self.nodes[from.as_usize()].id();
         let (sender, request) = parcel.message;
         if self.options.directory_faults.liars.contains(&to) {
             let lie = self.lie(&request);
@@ -167,37 +167,44 @@ impl Simulation {
             return;
         }
         self.directory_turn(to, |directory, now, out| {
-            directory.on_request(now, asker, Some(sender), request, reply, out);
+            directory.on_request(now, requester, Some(sender), request, reply, out);
         });
     }
 
     fn reply(&mut self, node: NodeIndex, to: ReplyTo, response: Response) {
-        let Some((asker, lives, id)) = self.nodes[node.place()].owed.remove(&to) else {
-            self.violate("replies", format!("{node} answers a request that nobody waits for"));
+        let Some((requester, generation, id)) = self.nodes[node.as_usize()].pending_replies.remove(&to)
+        else {
+            self.violate("replies", format!("{node} replied to an unknown request"));
             return;
         };
         let Some(parcel) = self.pack_response(response) else { return };
         self.figures.request_bytes += parcel.bytes;
-        if self.network.is_live(node, asker) && self.network.is_open(self.now, node, asker) {
+        if self.network.is_live(node, requester) && self.network.is_open(self.now, node, requester) {
             let faults = &self.options.directory_faults;
-            let dawdling = if faults.slow.contains(&node) { faults.slowness } else { Duration::ZERO };
-            let at = self.now + dawdling + self.network.stream_delay(self.now, node, asker);
-            self.agenda.push(at, Event::Response { to: asker, lives, id, parcel });
+            let delay = if faults.slow.contains(&node) { faults.slowness } else { Duration::ZERO };
+            let at = self.now + delay + self.network.stream_delay(self.now, node, requester);
+            self.queue.push(at, Event::Response { to: requester, generation, id, parcel });
         }
     }
 
-    pub(super) fn on_response(&mut self, to: NodeIndex, lives: u32, id: RequestId, parcel: Parcel<Response>) {
-        let state = &mut self.nodes[to.place()];
-        if state.lives != lives || !state.asking.remove(&id) {
+    pub(super) fn on_response(
+        &mut self,
+        to: NodeIndex,
+        generation: u32,
+        id: RequestId,
+        parcel: Parcel<Response>,
+    ) {
+        let state = &mut self.nodes[to.as_usize()];
+        if state.generation != generation || !state.pending_requests.remove(&id) {
             return;
         }
         self.trace.fold(self.now, to, 8, parcel.digest);
         self.directory_turn(to, |directory, now, out| directory.on_response(now, id, parcel.message, out));
     }
 
-    pub(super) fn on_request_over(&mut self, node: NodeIndex, lives: u32, id: RequestId) {
-        let state = &mut self.nodes[node.place()];
-        if state.lives != lives || !state.asking.remove(&id) {
+    pub(super) fn on_request_timeout(&mut self, node: NodeIndex, generation: u32, id: RequestId) {
+        let state = &mut self.nodes[node.as_usize()];
+        if state.generation != generation || !state.pending_requests.remove(&id) {
             return;
         }
         self.trace.fold(self.now, node, 9, 0);
@@ -218,14 +225,14 @@ impl Simulation {
         }
     }
 
-    /// As many as an answer holds: one half made up and closer to the key than anybody is, the other half liars; or all
-    /// liars.
+    /// Builds a malicious contact list of `k` entries. Half are attackers and half are made-up nodes next to
+    /// `key`, unless the attack is discreet.
     fn false_contacts(&mut self, key: &Key) -> Vec<Contact> {
         let count = self.options.kademlia.k;
         let real = if self.options.directory_faults.discreet { count } else { count / 2 };
-        // Some may not have been added yet.
+        // Some attackers may not have been added to the simulation yet.
         let liars = self.options.directory_faults.liars.iter();
-        let liars = liars.filter_map(|liar| self.nodes.get(liar.place()));
+        let liars = liars.filter_map(|liar| self.nodes.get(liar.as_usize()));
         let mut closest: Vec<_> =
             liars.map(|liar| (key.distance(&liar.id().into()), &liar.contact)).collect();
         closest.sort_unstable_by_key(|(distance, _)| *distance);

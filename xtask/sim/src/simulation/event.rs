@@ -1,4 +1,4 @@
-//! The events on the agenda.
+//! Simulation events.
 
 use macula_dht::kademlia::{Op, Request, RequestId, Response};
 use macula_membership::{Packet, SyncMessage};
@@ -9,22 +9,22 @@ use crate::NodeIndex;
 use crate::faults::Partition;
 use crate::node::Layer;
 
-/// A message on its way.
+/// A message in transit.
 #[derive(Clone, Debug)]
 pub(crate) struct Parcel<M> {
     pub(crate) message: M,
     /// See [`digest`](crate::trace::digest).
     pub(crate) digest: u64,
-    /// Its size as a frame.
+    /// Encoded size of the frame.
     pub(crate) bytes: u64,
 }
 
-/// Something that is going to happen. `lives` says to which life of its node it belongs.
+/// A scheduled event. `generation` identifies the run of the node to which it belongs.
 #[derive(Debug)]
 pub(crate) enum Event {
     Timer {
         node: NodeIndex,
-        lives: u32,
+        generation: u32,
         layer: Layer,
         due: Timestamp,
     },
@@ -33,26 +33,26 @@ pub(crate) enum Event {
         to: NodeIndex,
         parcel: Parcel<Packet>,
     },
-    /// A dial's handshake should be through by now.
+    /// The handshake of a dial is due to complete.
     Dialled {
         from: NodeIndex,
-        lives: u32,
+        generation: u32,
         to: NodeIndex,
-        errand: Errand,
+        purpose: DialPurpose,
     },
     DialFailed {
         from: NodeIndex,
-        lives: u32,
+        generation: u32,
         to: NodeIndex,
-        errand: Errand,
+        purpose: DialPurpose,
     },
-    /// A node's transport notices that a link is gone.
+    /// A node's transport detects that a link is closed.
     LinkGone {
         node: NodeIndex,
-        lives: u32,
+        generation: u32,
         peer: NodeIndex,
     },
-    /// A partition has lasted for so long that links across it count as dead.
+    /// The link timeout has elapsed since a partition began.
     Silence {
         partition: Partition,
     },
@@ -66,65 +66,65 @@ pub(crate) enum Event {
         exchange: ExchangeId,
         to: NodeIndex,
     },
-    /// The time of an exchange is over.
-    ExchangeOver {
+    /// An exchange times out.
+    ExchangeTimeout {
         exchange: ExchangeId,
     },
     JoinAgain {
         from: NodeIndex,
-        lives: u32,
+        generation: u32,
         join: Join,
     },
     Request {
         from: NodeIndex,
-        lives: u32,
+        generation: u32,
         to: NodeIndex,
         id: RequestId,
         parcel: Parcel<(Contact, Request)>,
     },
     Response {
         to: NodeIndex,
-        lives: u32,
+        generation: u32,
         id: RequestId,
         parcel: Parcel<Response>,
     },
-    /// The time of a request is over.
-    RequestOver {
+    /// A DHT request times out.
+    RequestTimeout {
         node: NodeIndex,
-        lives: u32,
+        generation: u32,
         id: RequestId,
     },
-    /// A liar says something.
+    /// A malicious member sends its next round of updates.
     Lie {
         node: NodeIndex,
-        lives: u32,
+        generation: u32,
     },
-    /// Links are looked through for idle ones.
+    /// The periodic scan for idle links.
     Sweep,
 }
 
-/// What a connection is wanted for.
+/// The action to perform once a connection is established.
 #[derive(Debug)]
-pub(crate) enum Errand {
-    /// To probe: the membership asked for the link itself.
+pub(crate) enum DialPurpose {
+    /// Notify membership, which requested the link for probing.
     Probe,
-    /// To exchange member lists.
+    /// Exchange member lists.
     Sync,
-    /// To exchange member lists with a seed.
+    /// Exchange member lists with a seed.
     Join(Join),
-    /// To fill an empty routing table.
+    /// Bootstrap the routing table.
     Bootstrap(Op),
-    /// To ask the other's directory.
+    /// Send a DHT request.
     Ask(RequestId, Box<Parcel<(Contact, Request)>>),
 }
 
 impl Event {
-    /// Whose process it reaches; `None` if it is none's.
+    /// Returns the node that handles this event, or `None` for global events.
     pub(crate) const fn recipient(&self) -> Option<NodeIndex> {
         match self {
             Self::Timer { node, .. }
             | Self::LinkGone { node, .. }
-            | Self::RequestOver { node, .. }
+            | Self::RequestTimeout { node, .. }
             | Self::Lie { node, .. } => Some(*node),
             Self::Packet { to, .. }
             | Self::Step { to, .. }
@@ -134,7 +134,7 @@ impl Event {
             Self::Dialled { from, .. } | Self::DialFailed { from, .. } | Self::JoinAgain { from, .. } => {
                 Some(*from)
             }
-            Self::Silence { .. } | Self::ExchangeOver { .. } | Self::Sweep => None,
+            Self::Silence { .. } | Self::ExchangeTimeout { .. } | Self::Sweep => None,
         }
     }
 }

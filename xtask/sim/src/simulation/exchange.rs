@@ -1,8 +1,8 @@
-//! Exchanges of member lists over a stream, as the membership's driver runs them.
+//! Member list exchanges over a stream, mirroring the real membership driver.
 //!
 //! ```text
-//!   asker                     answerer
-//!     │── Buckets ───────────────▶│  refused if it answers too many already
+//!   initiator                 responder
+//!     │── Buckets ───────────────▶│  refused if too many exchanges are in progress
 //!     │◀─────────────── Digest * ─│
 //!     │── Exchange * ────────────▶│
 //!     │◀─────────────── Supply * ─│
@@ -13,19 +13,19 @@ use std::time::Duration;
 use macula_membership::SyncMessage;
 
 use super::Simulation;
-use super::event::{Errand, Event, Parcel};
-use crate::{Life, NodeIndex};
+use super::event::{DialPurpose, Event, Parcel};
+use crate::{NodeIndex, NodeStatus};
 
-/// How often an exchange with a seed is tried that is too busy for it.
+/// Maximum number of attempts to join through a busy seed.
 const JOIN_ATTEMPTS: u32 = 5;
 
-/// A node exchanges lists with one seed at a time, unless that takes longer than this.
+/// A node syncs with one seed at a time, but proceeds to the next after this delay.
 const JOIN_TURN: Duration = Duration::from_secs(1);
 
-/// How often it looks whether it is the next one's turn.
-const JOIN_LOOK: Duration = Duration::from_millis(50);
+/// Interval at which a queued join checks whether it may start.
+const JOIN_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Before the first retry; it doubles with each.
+/// Delay before the first retry, which doubles on each further attempt.
 const JOIN_PAUSE: Duration = Duration::from_millis(250);
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -38,53 +38,61 @@ pub(crate) struct Join {
     seed: Option<NodeIndex>,
 }
 
-/// One exchange under way.
+/// An exchange in progress.
 #[derive(Debug)]
 pub(crate) struct Exchange {
-    asker: NodeIndex,
-    asker_lives: u32,
-    answerer: NodeIndex,
-    answerer_lives: u32,
-    /// Whether the answerer has it among those that it answers.
-    answering: bool,
+    initiator: NodeIndex,
+    initiator_generation: u32,
+    responder: NodeIndex,
+    responder_generation: u32,
+    /// Whether the exchange counts towards the responder's concurrency limit.
+    inbound_syncs: bool,
     join: Option<Join>,
 }
 
 impl Simulation {
-    pub(super) fn begin_exchange(&mut self, asker: NodeIndex, answerer: NodeIndex, join: Option<Join>) {
-        let lives = |node: NodeIndex| self.nodes[node.place()].lives;
-        let asker_lives = lives(asker);
-        let answerer_lives = lives(answerer);
-        let join = join.map(|join| Join { seed: Some(answerer), ..join });
+    pub(super) fn begin_exchange(&mut self, initiator: NodeIndex, responder: NodeIndex, join: Option<Join>) {
+        let generation = |node: NodeIndex| self.nodes[node.as_usize()].generation;
+        let initiator_generation = generation(initiator);
+        let responder_generation = generation(responder);
+        let join = join.map(|join| Join { seed: Some(responder), ..join });
         if let Some(join) = join
-            && self.nodes[asker.place()].joining.is_some_and(|since| self.now - since < JOIN_TURN)
+            && self.nodes[initiator.as_usize()].joining.is_some_and(|since| self.now - since < JOIN_TURN)
         {
-            let at = self.now + JOIN_LOOK;
-            self.agenda.push(at, Event::JoinAgain { from: asker, lives: asker_lives, join });
+            let at = self.now + JOIN_POLL_INTERVAL;
+            self.queue.push(at, Event::JoinAgain { from: initiator, generation: initiator_generation, join });
             return;
         }
         self.figures.exchanges += 1;
         let id = ExchangeId(self.number());
         if join.is_some() {
-            self.nodes[asker.place()].joining = Some(self.now);
+            self.nodes[initiator.as_usize()].joining = Some(self.now);
         }
-        let exchange = Exchange { asker, asker_lives, answerer, answerer_lives, answering: false, join };
+        let exchange = Exchange {
+            initiator,
+            initiator_generation,
+            responder,
+            responder_generation,
+            inbound_syncs: false,
+            join,
+        };
         self.exchanges.insert(id, exchange);
-        self.agenda.push(self.now + self.options.swim.stream_timeout, Event::ExchangeOver { exchange: id });
-        if !self.network.is_live(asker, answerer) {
-            self.on_unknown_link(asker, answerer);
+        self.queue.push(self.now + self.options.swim.stream_timeout, Event::ExchangeTimeout { exchange: id });
+        if !self.network.is_live(initiator, responder) {
+            self.on_unknown_link(initiator, responder);
         }
-        let first = self.nodes[asker.place()].swim.as_ref().map(macula_membership::Machine::begin_sync);
-        self.send_step(id, asker, answerer, first.into_iter().collect());
+        let first =
+            self.nodes[initiator.as_usize()].swim.as_ref().map(macula_membership::Machine::begin_sync);
+        self.send_step(id, initiator, responder, first.into_iter().collect());
     }
 
-    /// Sends what makes up one step. If it cannot arrive, the exchange runs into its timeout.
+    /// Sends the messages of one step. If they are undeliverable, the exchange times out.
     fn send_step(&mut self, id: ExchangeId, from: NodeIndex, to: NodeIndex, messages: Vec<SyncMessage>) {
         let parcels: Vec<_> = messages.into_iter().filter_map(|message| self.pack_sync(message)).collect();
         self.figures.exchange_bytes += parcels.iter().map(|parcel| parcel.bytes).sum::<u64>();
         if self.network.is_live(from, to) && self.network.is_open(self.now, from, to) {
             let at = self.now + self.network.stream_delay(self.now, from, to);
-            self.agenda.push(at, Event::Step { exchange: id, to, parcels });
+            self.queue.push(at, Event::Step { exchange: id, to, parcels });
         }
     }
 
@@ -99,24 +107,24 @@ impl Simulation {
 
     pub(super) fn on_step(&mut self, id: ExchangeId, to: NodeIndex, parcels: Vec<Parcel<SyncMessage>>) {
         let Some(exchange) = self.exchanges.get_mut(&id) else { return };
-        let lives = |node: NodeIndex| self.nodes[node.place()].lives;
-        let stale = lives(exchange.asker) != exchange.asker_lives
-            || lives(exchange.answerer) != exchange.answerer_lives;
+        let generation = |node: NodeIndex| self.nodes[node.as_usize()].generation;
+        let stale = generation(exchange.initiator) != exchange.initiator_generation
+            || generation(exchange.responder) != exchange.responder_generation;
         if stale {
             return;
         }
-        let from = if to == exchange.asker { exchange.answerer } else { exchange.asker };
+        let from = if to == exchange.initiator { exchange.responder } else { exchange.initiator };
         let is_first =
             matches!(parcels.first(), Some(parcel) if matches!(parcel.message, SyncMessage::Buckets(_)));
         if is_first {
-            let node = &mut self.nodes[to.place()];
-            if node.answering >= self.options.swim.syncs_max {
+            let node = &mut self.nodes[to.as_usize()];
+            if node.inbound_syncs >= self.options.swim.syncs_max {
                 let at = self.now + self.network.stream_delay(self.now, to, from);
-                self.agenda.push(at, Event::ExchangeRefused { exchange: id, to: from });
+                self.queue.push(at, Event::ExchangeRefused { exchange: id, to: from });
                 return;
             }
-            node.answering += 1;
-            exchange.answering = true;
+            node.inbound_syncs += 1;
+            exchange.inbound_syncs = true;
         }
         let is_last =
             matches!(parcels.last(), Some(parcel) if matches!(parcel.message, SyncMessage::Supply { .. }));
@@ -134,7 +142,7 @@ impl Simulation {
         to: NodeIndex,
         parcels: &[Parcel<SyncMessage>],
     ) -> Vec<SyncMessage> {
-        let sender = self.nodes[from.place()].id();
+        let sender = self.nodes[from.as_usize()].id();
         let mut replies = Vec::new();
         for parcel in parcels {
             self.trace.fold(self.now, to, 6, parcel.digest);
@@ -148,53 +156,54 @@ impl Simulation {
 
     pub(super) fn on_exchange_refused(&mut self, id: ExchangeId) {
         let Some(exchange) = self.exchanges.get(&id) else { return };
-        let from = exchange.asker;
-        let lives = exchange.asker_lives;
+        let from = exchange.initiator;
+        let generation = exchange.initiator_generation;
         let join = exchange.join;
         self.end_exchange(id, false);
         if let Some(mut join) = join {
             join.attempts += 1;
             let at = self.now + JOIN_PAUSE * 2u32.pow(join.attempts - 1);
             if join.attempts < JOIN_ATTEMPTS {
-                self.agenda.push(at, Event::JoinAgain { from, lives, join });
+                self.queue.push(at, Event::JoinAgain { from, generation, join });
             }
         }
     }
 
-    pub(super) fn on_join_again(&mut self, from: NodeIndex, lives: u32, join: Join) {
-        if self.nodes[from.place()].lives == lives
+    pub(super) fn on_join_again(&mut self, from: NodeIndex, generation: u32, join: Join) {
+        if self.nodes[from.as_usize()].generation == generation
             && let Some(seed) = join.seed
         {
-            self.connect(from, seed, Errand::Join(join));
+            self.connect(from, seed, DialPurpose::Join(join));
         }
     }
 
-    pub(super) fn on_exchange_over(&mut self, id: ExchangeId) {
+    pub(super) fn on_exchange_timeout(&mut self, id: ExchangeId) {
         let Some(exchange) = self.exchanges.get(&id) else { return };
-        if self.nodes[exchange.asker.place()].life == Life::Paused {
-            // Its timer fires when it goes on.
-            self.agenda.push(self.now + Duration::from_secs(1), Event::ExchangeOver { exchange: id });
+        if self.nodes[exchange.initiator.as_usize()].status == NodeStatus::Paused {
+            // A paused node's timer only fires after it resumes.
+            self.queue.push(self.now + Duration::from_secs(1), Event::ExchangeTimeout { exchange: id });
         } else {
             self.end_exchange(id, false);
         }
     }
 
-    /// An exchange is done, refused or too slow.
+    /// Cleans up an exchange that has completed, been refused or timed out.
     fn end_exchange(&mut self, id: ExchangeId, done: bool) {
         let Some(exchange) = self.exchanges.remove(&id) else { return };
         self.figures.exchanges_failed += u64::from(!done);
-        let answerer = &mut self.nodes[exchange.answerer.place()];
-        let peer = answerer.id();
-        if exchange.answering && answerer.lives == exchange.answerer_lives {
-            answerer.answering = answerer.answering.saturating_sub(1);
+        let responder = &mut self.nodes[exchange.responder.as_usize()];
+        let peer = responder.id();
+        if exchange.inbound_syncs && responder.generation == exchange.responder_generation {
+            responder.inbound_syncs = responder.inbound_syncs.saturating_sub(1);
         }
-        let asker = &mut self.nodes[exchange.asker.place()];
-        if exchange.join.is_some() && asker.lives == exchange.asker_lives {
-            asker.joining = None;
+        let initiator = &mut self.nodes[exchange.initiator.as_usize()];
+        if exchange.join.is_some() && initiator.generation == exchange.initiator_generation {
+            initiator.joining = None;
         }
-        let lives_on = asker.lives == exchange.asker_lives && asker.life != Life::Down;
-        if exchange.join.is_none() && lives_on {
-            self.swim_turn(exchange.asker, |machine, _, _| machine.on_sync_end(peer, done));
+        let is_alive =
+            initiator.generation == exchange.initiator_generation && initiator.status != NodeStatus::Down;
+        if exchange.join.is_none() && is_alive {
+            self.swim_turn(exchange.initiator, |machine, _, _| machine.on_sync_end(peer, done));
         }
     }
 }

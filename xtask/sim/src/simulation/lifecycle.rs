@@ -1,4 +1,4 @@
-//! What a scenario does to nodes and network: add, start, crash, restart, pause, leave, cut.
+//! Actions that scenarios apply to nodes and to the network.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -10,12 +10,12 @@ use macula_proto::{AllowAll, UnixMillis};
 use rand::{Rng as _, RngExt as _};
 
 use super::Simulation;
-use super::event::{Errand, Event};
+use super::event::{DialPurpose, Event};
 use super::exchange::Join;
-use crate::faults::{Partition, Stops};
+use crate::faults::{Direction, Partition};
 use crate::node::{Layer, SimNode};
 use crate::signing::CheapVerifier;
-use crate::{Life, NodeIndex};
+use crate::{NodeIndex, NodeStatus};
 
 impl Simulation {
     /// Adds a node that is not running yet. It will join through `seeds`.
@@ -32,31 +32,31 @@ impl Simulation {
         index
     }
 
-    /// Starts a node, for the first time or again, with an empty memory: it joins through its seeds. Returns the number
-    /// of the directory's bootstrap, if it has a directory and seeds.
+    /// Starts or restarts a node with empty state and joins it through its seeds. Returns the DHT bootstrap
+    /// operation, if there is one.
     pub fn start(&mut self, node: NodeIndex) -> Option<Op> {
         self.boot(node);
         self.join(node)
     }
 
-    /// Starts nodes that know each other from the first moment on, for what is to be seen in a mesh that stands. To
-    /// join costs the whole mesh much more, since each then hears of most others several times.
+    /// Starts nodes with complete member lists. This is much cheaper than joining, during which each node
+    /// receives most members' updates several times.
     pub fn start_together(&mut self, nodes: &[NodeIndex]) {
-        let mut words = Vec::with_capacity(nodes.len());
+        let mut statements = Vec::with_capacity(nodes.len());
         for node in nodes {
             self.boot(*node);
-            words.extend(self.own_word(*node));
+            statements.extend(self.own_statement(*node));
         }
-        let all = SyncMessage::Supply { updates: words, last: true };
+        let all = SyncMessage::Supply { updates: statements, last: true };
         for node in nodes {
-            let id = self.nodes[node.place()].id();
+            let id = self.nodes[node.as_usize()].id();
             self.swim_turn(*node, |machine, now, out| machine.on_sync(now, id, &all, &mut Vec::new(), out));
         }
     }
 
-    /// A node's statement about itself.
-    fn own_word(&mut self, node: NodeIndex) -> Vec<Update> {
-        let id = self.nodes[node.place()].id();
+    /// Returns the node's signed statement about itself.
+    fn own_statement(&mut self, node: NodeIndex) -> Vec<Update> {
+        let id = self.nodes[node.as_usize()].id();
         let question = SyncMessage::Exchange { updates: Vec::new(), wants: vec![id], last: true };
         let mut answers = Vec::new();
         self.swim_turn(node, |machine, now, out| machine.on_sync(now, id, &question, &mut answers, out));
@@ -70,18 +70,18 @@ impl Simulation {
     fn boot(&mut self, node: NodeIndex) {
         let now = self.clocks(node);
         let seeds = [self.rng.next_u64(), self.rng.next_u64()];
-        let state = &mut self.nodes[node.place()];
+        let state = &mut self.nodes[node.as_usize()];
         state.wipe();
-        state.lives += 1;
-        state.life = Life::Running;
+        state.generation += 1;
+        state.status = NodeStatus::Running;
         if self.options.layers.membership() {
             let machine = Machine::new(self.parts(node, now.unix, seeds[0]), now.at);
-            let state = &mut self.nodes[node.place()];
-            state.born = machine.local().incarnation;
+            let state = &mut self.nodes[node.as_usize()];
+            state.initial_incarnation = machine.local().incarnation;
             state.swim = Some(machine);
         }
         if self.options.layers.directory() {
-            let state = &mut self.nodes[node.place()];
+            let state = &mut self.nodes[node.as_usize()];
             let signer = Arc::new(state.signer.clone());
             let verifier = Arc::new(CheapVerifier);
             let contact = state.contact.clone();
@@ -96,9 +96,9 @@ impl Simulation {
         self.arm(node, Layer::Directory, self.now);
     }
 
-    /// What a node's membership is made of.
+    /// Builds the inputs for a node's membership state machine.
     pub(super) fn parts(&self, node: NodeIndex, unix: UnixMillis, seed: u64) -> MachineParts {
-        let state = &self.nodes[node.place()];
+        let state = &self.nodes[node.as_usize()];
         MachineParts {
             config: self.options.swim.clone(),
             contact: state.contact.clone(),
@@ -114,53 +114,53 @@ impl Simulation {
 
     fn join(&mut self, node: NodeIndex) -> Option<Op> {
         let mut bootstrap = None;
-        for seed in self.nodes[node.place()].seeds.clone() {
+        for seed in self.nodes[node.as_usize()].seeds.clone() {
             if seed == node {
                 continue;
             }
             if self.options.layers.membership() {
-                self.connect(node, seed, Errand::Join(Join::default()));
+                self.connect(node, seed, DialPurpose::Join(Join::default()));
             }
             if self.options.layers.directory() {
                 let op = Op(self.number());
-                self.connect(node, seed, Errand::Bootstrap(op));
+                self.connect(node, seed, DialPurpose::Bootstrap(op));
                 bootstrap = Some(op);
             }
         }
         bootstrap
     }
 
-    /// Kills a node. Others notice only much later that their links with it are dead.
+    /// Crashes a node. Its peers only notice the dead links after the link timeout.
     pub fn crash(&mut self, node: NodeIndex) {
-        let state = &mut self.nodes[node.place()];
+        let state = &mut self.nodes[node.as_usize()];
         state.wipe();
-        state.life = Life::Down;
+        state.status = NodeStatus::Down;
         state.disturbed = Some(self.now);
         self.trace.fold(self.now, node, 11, 0);
         self.lose_links(node, self.options.link_silence);
     }
 
-    /// Starts a dead node again: the same id, an empty memory, and a wall clock that is `clock_back` slow.
+    /// Restarts a stopped node with the same id, empty state, and a wall clock that lags by `clock_back`.
     pub fn restart(&mut self, node: NodeIndex, clock_back: Duration) {
-        let state = &mut self.nodes[node.place()];
+        let state = &mut self.nodes[node.as_usize()];
         state.clock_back_ms = clock_back.as_millis() as u64;
         state.disturbed = Some(self.now);
         self.start(node);
     }
 
-    /// Stops a node's process; the network goes on around it.
+    /// Suspends a node's process until [`resume`](Self::resume).
     pub fn pause(&mut self, node: NodeIndex) {
-        let state = &mut self.nodes[node.place()];
-        if state.life == Life::Running {
-            state.life = Life::Paused;
+        let state = &mut self.nodes[node.as_usize()];
+        if state.status == NodeStatus::Running {
+            state.status = NodeStatus::Paused;
             self.trace.fold(self.now, node, 12, 0);
         }
     }
 
-    /// Takes a node the time to read: its timers run, but what arrives waits until it [goes on](Self::resume).
+    /// Stops a node from reading messages until [`resume`](Self::resume), while its timers keep firing.
     pub fn starve(&mut self, node: NodeIndex) {
-        let state = &mut self.nodes[node.place()];
-        if state.life == Life::Running {
+        let state = &mut self.nodes[node.as_usize()];
+        if state.status == NodeStatus::Running {
             state.starved = true;
             self.trace.fold(self.now, node, 16, 0);
         }
@@ -169,51 +169,51 @@ impl Simulation {
     /// Replaces a node's tags.
     ///
     /// # Errors
-    /// [`TagsError`]; nothing has changed then.
+    /// Returns a [`TagsError`] and keeps the old tags if the new ones are invalid.
     pub fn set_tags(&mut self, node: NodeIndex, tags: Tags) -> Result<(), TagsError> {
         let mut outcome = Ok(());
         self.swim_turn(node, |machine, now, out| outcome = machine.set_tags(now, tags, out));
         outcome
     }
 
-    /// Lets a paused or starved node go on: first with what arrived meanwhile.
+    /// Resumes a paused or starved node, which first handles its queued events.
     pub fn resume(&mut self, node: NodeIndex) {
-        let state = &mut self.nodes[node.place()];
-        if state.life != Life::Paused && !state.starved {
+        let state = &mut self.nodes[node.as_usize()];
+        if state.status != NodeStatus::Paused && !state.starved {
             return;
         }
-        state.life = Life::Running;
+        state.status = NodeStatus::Running;
         state.starved = false;
         state.disturbed = Some(self.now);
         state.timers = [None; 2];
         let inbox = std::mem::take(&mut state.inbox);
         self.trace.fold(self.now, node, 13, inbox.len() as u64);
         for event in inbox {
-            self.agenda.push(self.now, event);
+            self.queue.push(self.now, event);
         }
         self.arm(node, Layer::Membership, self.now);
         self.arm(node, Layer::Directory, self.now);
     }
 
-    /// Lets a node leave the mesh. It ends once its neighbours know it.
+    /// Has a node leave gracefully. It exits once its neighbours have acknowledged the leave.
     pub fn leave(&mut self, node: NodeIndex) {
         self.trace.fold(self.now, node, 14, 0);
-        self.nodes[node.place()].disturbed = Some(self.now);
+        self.nodes[node.as_usize()].disturbed = Some(self.now);
         self.swim_turn(node, Machine::leave);
     }
 
-    /// Cuts some nodes off from all others, from now on for `span`.
-    pub fn cut(&mut self, side: Range<NodeIndex>, stops: Stops, span: Duration) {
+    /// Partitions the nodes in `side` from all others for `span`, starting now.
+    pub fn cut(&mut self, side: Range<NodeIndex>, stops: Direction, span: Duration) {
         let partition = Partition { time: self.now..self.now + span, side, stops };
         self.network.faults_mut().partitions.push(partition.clone());
         self.schedule_partition(partition);
     }
 
-    /// Ends a node that has left; its links are closed in order.
+    /// Stops a node that has left and closes its links gracefully.
     pub(super) fn end(&mut self, node: NodeIndex) {
-        let state = &mut self.nodes[node.place()];
+        let state = &mut self.nodes[node.as_usize()];
         state.wipe();
-        state.life = Life::Departed;
+        state.status = NodeStatus::Departed;
         self.trace.fold(self.now, node, 15, 0);
         let delay = self.options.faults.latency_mean;
         self.lose_links(node, delay);
@@ -221,8 +221,8 @@ impl Simulation {
 
     fn lose_links(&mut self, node: NodeIndex, after: Duration) {
         for other in self.network.abandon(node) {
-            let lives = self.nodes[other.place()].lives;
-            self.agenda.push(self.now + after, Event::LinkGone { node: other, lives, peer: node });
+            let generation = self.nodes[other.as_usize()].generation;
+            self.queue.push(self.now + after, Event::LinkGone { node: other, generation, peer: node });
         }
     }
 }

@@ -1,24 +1,24 @@
-//! Carrying out what the membership's machine wants, as its driver does in a real node.
+//! The simulated driver of the membership state machine.
 
 use macula_membership::{Effect, Effects, Event as Change, Machine, Packet};
 use macula_proto::{NodeId, Timestamp};
 
 use super::Simulation;
-use super::event::{Errand, Event, Parcel};
+use super::event::{DialPurpose, Event, Parcel};
 use super::exchange::Join;
 use crate::NodeIndex;
-use crate::belief::{Belief, BeliefKind};
-use crate::network::Fate;
+use crate::network::Delivery;
 use crate::node::Layer;
+use crate::observation::{Observation, ObservationKind};
 
 impl Simulation {
-    /// Lets a node's membership do something, and does what it wants done.
+    /// Runs `act` on the node's membership state machine and executes the resulting effects.
     pub(super) fn swim_turn(
         &mut self,
         node: NodeIndex,
         act: impl FnOnce(&mut Machine, Timestamp, &mut Effects),
     ) {
-        let state = &mut self.nodes[node.place()];
+        let state = &mut self.nodes[node.as_usize()];
         let now = state.clock(self.now);
         let Some(machine) = state.swim.as_mut() else { return };
         let mut out = Effects::new();
@@ -39,7 +39,7 @@ impl Simulation {
         if !self.liar_hears(from, to, &parcel.message) {
             return;
         }
-        let sender = self.nodes[from.place()].id();
+        let sender = self.nodes[from.as_usize()].id();
         self.swim_turn(to, |machine, now, out| machine.on_packet(now, sender, &parcel.message, out));
     }
 
@@ -52,22 +52,22 @@ impl Simulation {
                     self.send_packet(node, to, packet);
                 }
             }
-            Effect::Connect(contact) => self.errand(node, contact.id, Errand::Probe),
-            Effect::Sync(contact) => self.errand(node, contact.id, Errand::Sync),
+            Effect::Connect(contact) => self.connect_by_id(node, contact.id, DialPurpose::Probe),
+            Effect::Sync(contact) => self.connect_by_id(node, contact.id, DialPurpose::Sync),
             Effect::RetrySeeds => {
-                for seed in self.nodes[node.place()].seeds.clone() {
-                    self.connect(node, seed, Errand::Join(Join::default()));
+                for seed in self.nodes[node.as_usize()].seeds.clone() {
+                    self.connect(node, seed, DialPurpose::Join(Join::default()));
                 }
             }
             Effect::Event(change) => self.on_change(node, &change),
             Effect::Departed => self.end(node),
-            other => self.violate("effect", format!("the simulator does not know {other:?}")),
+            other => self.violate("effect", format!("unsupported effect {other:?}")),
         }
     }
 
-    fn errand(&mut self, node: NodeIndex, to: NodeId, errand: Errand) {
+    fn connect_by_id(&mut self, node: NodeIndex, to: NodeId, purpose: DialPurpose) {
         if let Some(to) = self.index.get(&to).copied() {
-            self.connect(node, to, errand);
+            self.connect(node, to, purpose);
         }
     }
 
@@ -81,21 +81,21 @@ impl Simulation {
         let Some(parcel) = parcel else { return };
         self.figures.datagrams += 1;
         self.figures.datagram_bytes += parcel.bytes;
-        let lives = self.nodes[from.place()].lives;
+        let generation = self.nodes[from.as_usize()].generation;
         match self.network.datagram(self.now, from, to) {
-            Fate::Arrives { at, again } => {
+            Delivery::Arrives { at, again } => {
                 if let Some(again) = again {
                     self.figures.datagrams_doubled += 1;
-                    self.agenda.push(again, Event::Packet { from, to, parcel: parcel.clone() });
+                    self.queue.push(again, Event::Packet { from, to, parcel: parcel.clone() });
                 }
-                self.agenda.push(at, Event::Packet { from, to, parcel });
+                self.queue.push(at, Event::Packet { from, to, parcel });
             }
-            Fate::Lost => self.figures.datagrams_lost += 1,
-            Fate::NoLink => {
+            Delivery::Lost => self.figures.datagrams_lost += 1,
+            Delivery::NoLink => {
                 self.figures.datagrams_lost += 1;
-                self.agenda.push(self.now, Event::LinkGone { node: from, lives, peer: to });
+                self.queue.push(self.now, Event::LinkGone { node: from, generation, peer: to });
             }
-            Fate::HalfOpen => {
+            Delivery::HalfOpen => {
                 self.figures.datagrams_lost += 1;
                 self.on_unknown_link(from, to);
             }
@@ -104,39 +104,43 @@ impl Simulation {
 
     fn on_change(&mut self, observer: NodeIndex, change: &Change) {
         let member = change.member();
-        let (Some(kind), Some(subject)) = (BeliefKind::of(change), self.index.get(&member.id()).copied())
+        let (Some(kind), Some(subject)) =
+            (ObservationKind::of(change), self.index.get(&member.id()).copied())
         else {
             return;
         };
         match kind {
-            BeliefKind::Suspected => self.figures.suspected += 1,
-            BeliefKind::Refuted => self.figures.refuted += 1,
-            BeliefKind::Confirmed => self.figures.confirmed += 1,
-            BeliefKind::Joined | BeliefKind::Left | BeliefKind::Updated => {}
+            ObservationKind::Suspected => self.figures.suspected += 1,
+            ObservationKind::Refuted => self.figures.refuted += 1,
+            ObservationKind::Confirmed => self.figures.confirmed += 1,
+            ObservationKind::Joined | ObservationKind::Left | ObservationKind::Updated => {}
         }
-        let observer_lives = self.nodes[observer.place()].lives;
+        let observer_generation = self.nodes[observer.as_usize()].generation;
         let incarnation = member.incarnation;
-        let belief = Belief { at: self.now, observer, observer_lives, subject, incarnation, kind };
-        self.check(|invariant, world| invariant.on_belief(world, &belief));
-        if let Some(beliefs) = &mut self.beliefs {
-            beliefs.push(belief);
+        let observation =
+            Observation { at: self.now, observer, observer_generation, subject, incarnation, kind };
+        self.check(|invariant, world| invariant.on_observation(world, &observation));
+        if let Some(observations) = &mut self.observations {
+            observations.push(observation);
         }
         let id = member.id();
-        let life = member.instance;
+        let instance = member.instance;
         match kind {
-            BeliefKind::Confirmed | BeliefKind::Left => {
+            ObservationKind::Confirmed | ObservationKind::Left => {
                 self.directory_turn(observer, |directory, now, out| directory.peer_lost(now, &id, out));
             }
-            BeliefKind::Joined => {
+            ObservationKind::Joined => {
                 self.directory_turn(observer, |directory, now, out| {
-                    directory.peer_is(now, &id, life, out);
+                    directory.peer_is(now, &id, instance, out);
                     directory.peer_back(now, &id, out);
                 });
             }
-            BeliefKind::Updated => {
-                self.directory_turn(observer, |directory, now, out| directory.peer_is(now, &id, life, out));
+            ObservationKind::Updated => {
+                self.directory_turn(observer, |directory, now, out| {
+                    directory.peer_is(now, &id, instance, out);
+                });
             }
-            BeliefKind::Suspected | BeliefKind::Refuted => {}
+            ObservationKind::Suspected | ObservationKind::Refuted => {}
         }
     }
 }

@@ -1,4 +1,4 @@
-//! What a simulation is made of.
+//! Simulation options.
 
 use std::time::Duration;
 
@@ -8,34 +8,34 @@ use macula_membership::SwimConfig;
 use super::directory::DirectoryFaults;
 use crate::faults::Faults;
 
-/// Everything that shapes a run, besides its seed. [`Default`] is production's configuration over a healthy network.
+/// Configuration of a run, apart from its seed. The default is the production configuration on a healthy
+/// network.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Of every node's membership.
+    /// Membership configuration of all nodes.
     pub swim: SwimConfig,
-    /// Of every node's directory.
+    /// DHT configuration of all nodes.
     pub kademlia: KademliaConfig,
-    /// Which layers the nodes run.
+    /// Layers that the nodes run.
     pub layers: Layers,
-    /// What goes wrong on the way.
+    /// Network latency and faults.
     pub faults: Faults,
-    /// Most millionths by which a node's clock is faster or slower than real time; each node's own value is random.
-    /// Below 1,000,000.
+    /// Maximum clock drift in parts per million, below 1,000,000. Each node draws its own drift from this
+    /// range.
     pub drift_ppm: u32,
-    /// Which directories misbehave, and how.
+    /// Misbehaviour of DHT nodes.
     pub directory_faults: DirectoryFaults,
-    /// Every message is encoded and decoded on its way, and what comes out is compared with what went in. Without, the
-    /// value itself is handed over and its size told without encoding it: statements are then shared in memory, which is
-    /// what makes ten thousand nodes fit.
+    /// Whether to encode and decode every message and check the round trip. Otherwise messages are passed by
+    /// value, so nodes share statements in memory, which is necessary to fit 10,000 nodes.
     pub through_codec: bool,
-    /// How long a dial without an answer takes to fail. 5 s, the transport's handshake timeout.
+    /// Time until an unanswered dial fails. Defaults to 5 s, the transport's handshake timeout.
     pub dial_timeout: Duration,
-    /// A link whose other end is silent is gone after this long. 75 s, the transport's `dead_after`.
+    /// Time until a link to a silent peer is closed. Defaults to 75 s, the transport's `dead_after`.
     pub link_silence: Duration,
-    /// A link that nobody uses is closed after this long. 60 s, the transport's `idle`.
+    /// Time until an unused link is closed. Defaults to 60 s, the transport's `idle`.
     pub link_idle: Duration,
-    /// Most links of a node. One more closes the link that was not used for longest. 100, the transport's
-    /// `connections_max`.
+    /// Maximum number of links per node, beyond which the least recently used one is closed. Defaults to 100,
+    /// the transport's `connections_max`.
     pub links_max: usize,
 }
 
@@ -58,18 +58,19 @@ impl Default for Options {
 }
 
 impl Options {
-    /// How long after a disturbance a node may still be believed dead: two shortest suspicions in a mesh of `nodes`.
+    /// Returns the time after a disturbance during which a node may be declared dead, which is twice the
+    /// minimum suspicion timeout for a mesh of `nodes`.
     pub(crate) fn grace(&self, nodes: usize) -> Duration {
         self.swim.suspect_timeout.mul_f64(2.0 * (nodes.max(10) as f64).log10())
     }
 }
 
-/// Which layers the nodes run.
+/// The layers that simulated nodes run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Layers {
-    /// SWIM alone.
+    /// SWIM only.
     Membership,
-    /// Kademlia alone: nobody tells it who died.
+    /// Kademlia only, without failure notifications from membership.
     Directory,
     /// Both, wired as in a real node.
     Both,

@@ -278,17 +278,17 @@ impl Mesh {
     }
 
     /// Polls `condition` until it holds. Returns `false` on a timeout.
-    pub(crate) async fn until(&self, timeout: Duration, condition: impl Fn(&Self) -> bool) -> bool {
+    pub(crate) async fn until(&self, limit: Duration, condition: impl Fn(&Self) -> bool) -> bool {
         let waiting = async {
             while !condition(self) {
                 sleep(Duration::from_millis(20)).await;
             }
         };
-        timeout(timeout, waiting).await.is_ok()
+        timeout(limit, waiting).await.is_ok()
     }
 
     /// Reads every log to its end on every node. Returns `false` on a timeout.
-    pub(crate) async fn read_all(&self, timeout: Duration) -> bool {
+    pub(crate) async fn read_all(&self, limit: Duration) -> bool {
         let reading = async {
             for running in self.nodes.iter().filter_map(|node| node.running.as_ref()) {
                 while !running.worker.read_all().await {
@@ -296,7 +296,7 @@ impl Mesh {
                 }
             }
         };
-        timeout(timeout, reading).await.is_ok()
+        timeout(limit, reading).await.is_ok()
     }
 
     /// Stops all nodes and returns the history and the resource's access log.

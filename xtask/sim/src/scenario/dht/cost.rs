@@ -1,21 +1,21 @@
-//! Cost: what a look-up costs in meshes of growing size; it grows as the logarithm of the size does.
+//! Lookup cost at growing mesh sizes, which must grow logarithmically.
 
-use super::{Setting, announce, find, gathered, key, options, questions, trace};
+use super::{Setting, announce, converged, find, key, lookups, options, trace};
 use crate::Simulation;
 use crate::scenario::mesh::{draw, each_size};
 use crate::scenario::outcome::row;
 use crate::scenario::{Outcome, Row};
 
-/// The sizes measured: those up to the number of nodes asked for.
+/// Mesh sizes to measure, limited by the requested number of nodes.
 const SIZES: [u32; 7] = [100, 300, 1_000, 3_000, 10_000, 30_000, 100_000];
 
-/// Look-ups of the closest nodes at each size, at most.
+/// Maximum number of node lookups per size.
 const TRACES_MAX: usize = 300;
 
-/// Most additional referrals of a lookup in a mesh ten times as large; each halves the distance several times.
+/// Allowed increase in referrals per tenfold size. Each referral halves the distance several times.
 const REFERRALS_PER_TENFOLD: f64 = 1.0;
 
-/// Most additional requests; whatever the size, 20 of them ask all of the closest nodes.
+/// Allowed increase in requests per tenfold size. Querying the closest nodes takes 20 requests at any size.
 const REQUESTS_PER_TENFOLD: f64 = 8.0;
 
 struct Point {
@@ -33,7 +33,7 @@ pub(in crate::scenario) fn run(setting: Setting) -> Outcome {
         if more.0 > REFERRALS_PER_TENFOLD * tenfolds || more.1 > REQUESTS_PER_TENFOLD * tenfolds {
             let sizes = (pair[0].nodes, pair[1].nodes);
             let what = format!(
-                "from {} to {} nodes: {:.2} referrals more, {:.1} requests",
+                "from {} to {} nodes, referrals grew by {:.2} and requests by {:.1}",
                 sizes.0, sizes.1, more.0, more.1
             );
             simulation.violate("cost", what);
@@ -51,10 +51,10 @@ impl Point {
 }
 
 fn measure(setting: Setting) -> (Point, Simulation) {
-    let mut simulation = gathered(setting, options(setting));
+    let mut simulation = converged(setting, options(setting));
     let (records, _) = announce(&mut simulation, |_| true);
-    let questions = questions(&mut simulation, &records, |_| true);
-    let finds = find(&mut simulation, questions, 1, |_| {});
+    let lookups = lookups(&mut simulation, &records, |_| true);
+    let finds = find(&mut simulation, lookups, 1, |_| {});
     let count = TRACES_MAX.min(setting.nodes as usize);
     let finders = draw(&mut simulation, count);
     let traces = trace(&mut simulation, &finders, (0..count).map(|number| key(1_000 + number)));

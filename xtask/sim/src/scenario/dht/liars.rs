@@ -1,55 +1,54 @@
-//! Liars: one directory in five lies together with its like from its start; honest nodes find over disjoint ways.
+//! Lookups over disjoint paths while 20 % of the DHT nodes collude maliciously.
 
 use macula_dht::KademliaConfig;
 
-use super::{Finds, announce, find, gathered, options, questions};
+use super::{Finds, announce, converged, find, lookups, options};
 use crate::scenario::outcome::row;
 use crate::scenario::{Outcome, Row, Setting};
 use crate::{DirectoryFaults, NodeIndex, Options, Simulation};
 
-/// The liars' part of the mesh.
+/// Fraction of malicious nodes.
 const SHARE: f64 = 0.2;
 
-/// Ways of a look-up that have no node in common.
+/// Number of disjoint lookup paths.
 pub(super) const PATHS: usize = 4;
 
-/// Records found, at least.
-const FOUND: f64 = 0.99;
+/// Minimum fraction of successful lookups.
+const SUCCESS_MIN: f64 = 0.99;
 
-/// The liars that are measured.
+/// The attack variants and their labels.
 const KINDS: [(Kind, &str); 4] = [
-    (Kind { coming: Coming::Evenly, discreet: false }, "liars among the others"),
-    (Kind { coming: Coming::Evenly, discreet: true }, "the same, naming liars only"),
-    (Kind { coming: Coming::First, discreet: false }, "liars before all others"),
-    (Kind { coming: Coming::First, discreet: true }, "the same, naming liars only"),
+    (Kind { join_order: JoinOrder::Evenly, discreet: false }, "attackers interleaved"),
+    (Kind { join_order: JoinOrder::Evenly, discreet: true }, "  with referrals to attackers only"),
+    (Kind { join_order: JoinOrder::First, discreet: false }, "attackers join first"),
+    (Kind { join_order: JoinOrder::First, discreet: true }, "  with referrals to attackers only"),
 ];
 
-/// What the liars do.
+/// An attack variant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Kind {
-    /// When they join.
-    pub(super) coming: Coming,
+    /// Position of the attackers in the join order.
+    pub(super) join_order: JoinOrder,
     /// See [`DirectoryFaults::discreet`].
     pub(super) discreet: bool,
 }
 
-/// When the liars join.
+/// Position of the attackers in the join order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Coming {
-    /// Among the others.
+pub(super) enum JoinOrder {
+    /// Interleaved with the honest nodes.
     Evenly,
-    /// Before any honest node but the seed, whose table they fill.
+    /// Right after the seed, so that they fill its routing table.
     First,
 }
 
-/// The results.
 pub(super) struct Measured {
     pub(super) simulation: Simulation,
-    /// Over one path.
+    /// Lookups over a single path.
     pub(super) one: Finds,
-    /// Over several.
+    /// Lookups over disjoint paths.
     pub(super) disjoint: Finds,
-    /// The fewest nodes that say that they hold a record.
+    /// Smallest number of nodes that claimed to store a record.
     holders: usize,
 }
 
@@ -59,13 +58,13 @@ pub(in crate::scenario) fn run(setting: Setting) -> Outcome {
     let mut broken = Vec::new();
     for (kind, label) in KINDS {
         let measured = among_liars(setting, SHARE, kind);
-        if measured.disjoint.share() < FOUND {
-            broken.push(format!("{label}: {}", measured.disjoint.told()));
+        if measured.disjoint.share() < SUCCESS_MIN {
+            broken.push(format!("{label}: {}", measured.disjoint.summary()));
         }
         rows.push(measured.row(label));
         last = Some(measured.simulation);
     }
-    let mut simulation = last.expect("there are several kinds of liars");
+    let mut simulation = last.expect("`KINDS` is not empty");
     broken.into_iter().for_each(|what| simulation.violate("finding", what));
     Outcome::of(setting, simulation, rows)
 }
@@ -80,24 +79,24 @@ impl Measured {
     }
 }
 
-/// What is found over one path and over several, where a part of the mesh lies.
+/// Measures single-path and disjoint-path lookups when the fraction `share` of the nodes is malicious.
 pub(super) fn among_liars(setting: Setting, share: f64, kind: Kind) -> Measured {
-    // Their ids are as random as anybody's. The first node is honest.
+    // Attackers have random ids like all other nodes. The seed is always honest.
     let count = move |number: u32| (f64::from(number) * share) as u32;
-    let is_liar = move |NodeIndex(number): NodeIndex| match kind.coming {
-        Coming::Evenly => number > 0 && count(number) != count(number - 1),
-        Coming::First => (1..=count(setting.nodes)).contains(&number),
+    let is_liar = move |NodeIndex(number): NodeIndex| match kind.join_order {
+        JoinOrder::Evenly => number > 0 && count(number) != count(number - 1),
+        JoinOrder::First => (1..=count(setting.nodes)).contains(&number),
     };
     let liars = NodeIndex::each(0..setting.nodes).filter(|node| is_liar(*node)).collect();
     let directory_faults = DirectoryFaults { liars, discreet: kind.discreet, ..DirectoryFaults::default() };
     let options = options(setting);
     let kademlia = KademliaConfig { paths: PATHS, ..options.kademlia.clone() };
-    let mut simulation = gathered(setting, Options { directory_faults, kademlia, ..options });
+    let mut simulation = converged(setting, Options { directory_faults, kademlia, ..options });
     let honest = |node: NodeIndex| !is_liar(node);
     let (records, holders) = announce(&mut simulation, honest);
     let [one, disjoint] = [1, PATHS].map(|paths| {
-        let questions = questions(&mut simulation, &records, honest);
-        find(&mut simulation, questions, paths, |_| {})
+        let lookups = lookups(&mut simulation, &records, honest);
+        find(&mut simulation, lookups, paths, |_| {})
     });
     Measured { simulation, one, disjoint, holders }
 }

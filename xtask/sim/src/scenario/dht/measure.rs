@@ -1,57 +1,57 @@
-//! Look-ups by the hundred, and what came of them.
+//! Runs batches of DHT lookups and aggregates their results.
 
 use std::time::Duration;
 
 use macula_dht::kademlia::{Done, LookupTrace, Op};
 use macula_proto::Key;
 
-use super::{Announced, PATIENCE};
+use super::{Announced, TIMEOUT};
 use crate::scenario::Row;
 use crate::scenario::outcome::{row, spread};
 use crate::{NodeIndex, Simulation};
 
-/// Between one look-up's start and the next.
-const PACE: Duration = Duration::from_millis(20);
+/// Interval between lookup starts.
+const INTERVAL: Duration = Duration::from_millis(20);
 
-/// How exactly the end of a look-up is noticed.
+/// Polling interval for lookup results.
 const STEP: Duration = Duration::from_millis(10);
 
-/// What came of many look-ups of records. Those whose asker died meanwhile do not count.
+/// Results of a batch of record lookups, excluding those whose requester crashed.
 #[derive(Debug, Default)]
 pub(in crate::scenario) struct Finds {
     pub(in crate::scenario) asked: usize,
     pub(in crate::scenario) found: usize,
-    /// How long each took, those that failed included.
+    /// Duration of each lookup, including failed ones.
     pub(in crate::scenario) took: Vec<Duration>,
-    /// Requests for records sent meanwhile.
+    /// Number of record requests sent during the batch.
     pub(in crate::scenario) requests: u64,
-    /// What some of those that failed ended in.
+    /// Descriptions of the first few failures.
     pub(in crate::scenario) failures: Vec<String>,
 }
 
-/// Failures that are told.
+/// Maximum number of failures to describe.
 const FAILURES_MAX: usize = 3;
 
 impl Finds {
-    /// The share found, 0 to 1.
+    /// Returns the fraction of successful lookups.
     pub(in crate::scenario) fn share(&self) -> f64 {
         self.found as f64 / self.asked.max(1) as f64
     }
 
-    /// A violation if fewer than `share` of the records were found.
-    pub(in crate::scenario) fn demand(&self, simulation: &mut Simulation, share: f64) {
+    /// Records a violation if the success rate is below `share` or there were no lookups.
+    pub(in crate::scenario) fn require_success(&self, simulation: &mut Simulation, share: f64) {
         if self.share() < share || self.asked == 0 {
-            simulation.violate("finding", self.told());
+            simulation.violate("finding", self.summary());
         }
     }
 
-    /// How many were found, and how some of the others ended.
-    pub(in crate::scenario) fn told(&self) -> String {
+    /// Describes the success count and the first few failures.
+    pub(in crate::scenario) fn summary(&self) -> String {
         let Self { asked, found, failures, .. } = self;
         format!("{found} of {asked} found; {}", failures.join("; "))
     }
 
-    /// The figures.
+    /// Formats the results as report rows.
     pub(in crate::scenario) fn rows(&self) -> Vec<Row> {
         let Self { asked, found, .. } = self;
         vec![
@@ -61,12 +61,12 @@ impl Finds {
         ]
     }
 
-    /// Requests for each look-up.
+    /// Returns the mean number of requests per lookup.
     pub(in crate::scenario) fn requests_each(&self) -> f64 {
         self.requests as f64 / self.asked.max(1) as f64
     }
 
-    /// The time that 99 of 100 did not exceed.
+    /// Returns the 99th percentile of the lookup durations.
     pub(in crate::scenario) fn p99(&self) -> Duration {
         let mut took = self.took.clone();
         took.sort_unstable();
@@ -74,40 +74,40 @@ impl Finds {
     }
 }
 
-/// Asks all questions, one after the other without waiting for answers, over `paths` disjoint ways. `meanwhile` is
-/// called at each step.
+/// Starts the lookups at a fixed interval, each over `paths` disjoint paths, and waits for all of them. Calls
+/// `meanwhile` after every time step.
 pub(in crate::scenario) fn find(
     simulation: &mut Simulation,
-    questions: Vec<(NodeIndex, Announced)>,
+    lookups: Vec<(NodeIndex, Announced)>,
     paths: usize,
     mut meanwhile: impl FnMut(&mut Simulation),
 ) -> Finds {
     let before = simulation.figures();
     let mut finds = Finds::default();
-    let mut questions = questions.into_iter();
+    let mut lookups = lookups.into_iter();
     let mut pending: Vec<(NodeIndex, Announced, Op, Duration)> = Vec::new();
     let mut next = simulation.now();
     loop {
         if simulation.now() >= next
-            && let Some((finder, record)) = questions.next()
+            && let Some((finder, record)) = lookups.next()
         {
-            next = simulation.now() + PACE;
-            if simulation.nodes()[finder.place()].is_there() {
+            next = simulation.now() + INTERVAL;
+            if simulation.nodes()[finder.as_usize()].is_member() {
                 let op = simulation.find_disjoint(finder, record.key, paths);
                 pending.push((finder, record, op, simulation.now().since_start()));
             }
         }
-        if pending.is_empty() && questions.len() == 0 {
+        if pending.is_empty() && lookups.len() == 0 {
             break;
         }
         simulation.run_for(STEP);
         meanwhile(simulation);
-        pending.retain(|(finder, record, op, begun)| {
-            let took = simulation.now().since_start() - *begun;
+        pending.retain(|(finder, record, op, started)| {
+            let took = simulation.now().since_start() - *started;
             match simulation.take_done(*finder, *op) {
                 Some(done) => finds.note(*finder, record, took, Some(done)),
-                None if !simulation.nodes()[finder.place()].is_there() => {}
-                None if took > PATIENCE => finds.note(*finder, record, took, None),
+                None if !simulation.nodes()[finder.as_usize()].is_member() => {}
+                None if took > TIMEOUT => finds.note(*finder, record, took, None),
                 None => return true,
             }
             false
@@ -133,16 +133,16 @@ impl Finds {
     }
 }
 
-/// How look-ups of the closest nodes went.
+/// Results of a batch of node lookups.
 #[derive(Debug, Default)]
 pub(in crate::scenario) struct Traces {
     all: Vec<LookupTrace>,
-    /// Which part of the truly closest each found, 0 to 1.
+    /// For each lookup, the fraction of the true closest nodes that it found.
     recall: Vec<f64>,
 }
 
 impl Traces {
-    /// Referrals until the closest node was known: mean and 99th percentile.
+    /// Returns the mean and 99th percentile of the referrals needed to learn the closest node.
     pub(in crate::scenario) fn referrals(&self) -> (f64, u32) {
         let mut referrals: Vec<u32> = self.all.iter().map(|trace| trace.hops.saturating_sub(1)).collect();
         referrals.sort_unstable();
@@ -151,18 +151,18 @@ impl Traces {
         (f64::from(sum) / referrals.len().max(1) as f64, referrals.get(p99).copied().unwrap_or(0))
     }
 
-    /// Requests of each.
+    /// Returns the mean number of requests per lookup.
     pub(in crate::scenario) fn requests_each(&self) -> f64 {
         let sum: usize = self.all.iter().map(|trace| trace.steps.len()).sum();
         sum as f64 / self.all.len().max(1) as f64
     }
 
-    /// The mean part of the truly closest that was found, 0 to 1.
+    /// Returns the mean recall, from 0 to 1.
     pub(in crate::scenario) fn recall(&self) -> f64 {
         self.recall.iter().sum::<f64>() / self.recall.len().max(1) as f64
     }
 
-    /// The figures.
+    /// Formats the results as report rows.
     pub(in crate::scenario) fn rows(&self) -> Vec<Row> {
         let (mean, p99) = self.referrals();
         let hops = || self.all.iter().map(|trace| trace.hops);
@@ -171,27 +171,28 @@ impl Traces {
             row("referrals to the closest node", format!("mean {mean:.2}, p99 {p99}")),
             row("hops of a lookup, on average", format!("{hops_mean:.2}")),
             row("hops of a lookup, at most", hops().max().unwrap_or(0).to_string()),
-            row("requests to ask all the closest", format!("{:.1}", self.requests_each())),
-            row("time to ask all the closest", spread(self.all.iter().map(|trace| trace.took).collect())),
-            row("of the truly closest found", format!("{:.1} %", 100.0 * self.recall())),
+            row("requests per node lookup", format!("{:.1}", self.requests_each())),
+            row("time per node lookup", spread(self.all.iter().map(|trace| trace.took).collect())),
+            row("recall of the closest nodes", format!("{:.1} %", 100.0 * self.recall())),
         ]
     }
 }
 
-/// Looks for the nodes closest to each of `keys` from one of `finders`, and compares with the truth.
+/// Looks up the closest nodes for each key, cycling through `finders`, and compares them with the true
+/// closest nodes.
 pub(in crate::scenario) fn trace(
     simulation: &mut Simulation,
     finders: &[NodeIndex],
     keys: impl Iterator<Item = Key>,
 ) -> Traces {
-    let mut begun: Vec<(Key, NodeIndex, Op)> = Vec::new();
+    let mut started: Vec<(Key, NodeIndex, Op)> = Vec::new();
     for (key, node) in keys.zip(finders.iter().cycle()) {
-        begun.push((key, *node, simulation.find_node(*node, key)));
-        simulation.run_for(PACE);
+        started.push((key, *node, simulation.find_node(*node, key)));
+        simulation.run_for(INTERVAL);
     }
-    simulation.run_for(PATIENCE);
+    simulation.run_for(TIMEOUT);
     let mut traces = Traces::default();
-    for (key, node, op) in begun {
+    for (key, node, op) in started {
         match simulation.take_done(node, op) {
             Some(Done::Nodes(Ok(trace))) => {
                 traces.recall.push(recall(simulation, node, &key, &trace));
@@ -203,10 +204,10 @@ pub(in crate::scenario) fn trace(
     traces
 }
 
-/// Which part of the truly closest nodes a lookup found.
+/// Returns the fraction of the true closest nodes that a lookup found.
 fn recall(simulation: &Simulation, finder: NodeIndex, key: &Key, trace: &LookupTrace) -> f64 {
     let others = simulation.living().into_iter().filter(|node| *node != finder);
-    let mut closest: Vec<_> = others.map(|node| simulation.nodes()[node.place()].id()).collect();
+    let mut closest: Vec<_> = others.map(|node| simulation.nodes()[node.as_usize()].id()).collect();
     let count = simulation.options().kademlia.k.min(closest.len());
     if count == 0 {
         return 0.0;

@@ -1,46 +1,46 @@
-//! Changes of one node's view of another.
+//! Membership events as observed by individual nodes.
 
 use macula_membership::{Event, Incarnation};
 use macula_proto::Timestamp;
 
 use crate::NodeIndex;
 
-/// One change.
+/// A change in one node's view of another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Belief {
-    /// The time.
+pub struct Observation {
+    /// Simulated time of the change.
     pub at: Timestamp,
     /// The node whose view changed.
     pub observer: NodeIndex,
-    /// Which of its runs: a new one starts with empty memory.
-    pub observer_lives: u32,
+    /// The observer's start count. A restart clears its view.
+    pub observer_generation: u32,
     /// The node that the change is about.
     pub subject: NodeIndex,
     /// The subject's incarnation.
     pub incarnation: Incarnation,
-    /// The change.
-    pub kind: BeliefKind,
+    /// Kind of change.
+    pub kind: ObservationKind,
 }
 
-/// The kinds of change.
+/// The kind of a [`Observation`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum BeliefKind {
+pub enum ObservationKind {
     /// The subject joined or returned.
     Joined,
-    /// It is suspected.
+    /// The subject became suspect.
     Suspected,
-    /// It refuted a suspicion.
+    /// The subject refuted a suspicion.
     Refuted,
-    /// It counts as dead.
+    /// The subject was declared dead.
     Confirmed,
-    /// It left.
+    /// The subject left gracefully.
     Left,
-    /// Its contact or tags changed.
+    /// The subject's contact or tags changed.
     Updated,
 }
 
-impl BeliefKind {
-    /// The kind of a membership's event; `None` for a kind that this crate does not know yet.
+impl ObservationKind {
+    /// Classifies a membership event. Returns `None` for variants unknown to the simulator.
     pub(crate) const fn of(event: &Event) -> Option<Self> {
         match event {
             Event::Joined(_) => Some(Self::Joined),

@@ -1,28 +1,28 @@
-//! What is going to happen: events in the order of time and, at one moment, in the order in which they were put down.
+//! The event queue, ordered by time and then by insertion order.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
 use macula_proto::Timestamp;
 
-/// The event heap. Only short entries move about in it; the events stay in their slots.
+/// A priority queue of events. The heap only holds small entries, so events are never moved.
 #[derive(Debug)]
-pub(crate) struct Agenda<E> {
+pub(crate) struct EventQueue<E> {
     heap: BinaryHeap<Reverse<Entry>>,
     slots: Vec<Option<E>>,
     free: Vec<u32>,
     serial: u64,
 }
 
-/// When, as which one put down, and in which slot.
+/// Due time, sequence number and slot index.
 type Entry = (Timestamp, u64, u32);
 
-impl<E> Agenda<E> {
+impl<E> EventQueue<E> {
     pub(crate) const fn new() -> Self {
         Self { heap: BinaryHeap::new(), slots: Vec::new(), free: Vec::new(), serial: 0 }
     }
 
-    /// Puts an event down.
+    /// Schedules `event` for the time `at`.
     pub(crate) fn push(&mut self, at: Timestamp, event: E) {
         let slot = self.free.pop().unwrap_or_else(|| {
             self.slots.push(None);
@@ -33,7 +33,7 @@ impl<E> Agenda<E> {
         self.heap.push(Reverse((at, self.serial, slot)));
     }
 
-    /// Takes the next event if it is due by `until`.
+    /// Removes the next event if it is due no later than `until`.
     pub(crate) fn pop(&mut self, until: Timestamp) -> Option<(Timestamp, E)> {
         if self.heap.peek()?.0.0 > until {
             return None;
@@ -51,13 +51,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn events_come_in_the_order_of_time_then_of_putting_down() {
+    fn events_are_ordered_by_time_then_insertion() {
         let at = |seconds| Timestamp::from_start(Duration::from_secs(seconds));
-        let mut agenda = Agenda::new();
+        let mut queue = EventQueue::new();
         for (seconds, event) in [(2, 'c'), (1, 'a'), (2, 'd'), (1, 'b'), (9, 'z')] {
-            agenda.push(at(seconds), event);
+            queue.push(at(seconds), event);
         }
-        let order: String = std::iter::from_fn(|| agenda.pop(at(5))).map(|(_, event)| event).collect();
-        assert_eq!(order, "abcd", "what is due later stays");
+        let order: String = std::iter::from_fn(|| queue.pop(at(5))).map(|(_, event)| event).collect();
+        assert_eq!(order, "abcd", "later events stay queued");
     }
 }
