@@ -1,4 +1,4 @@
-//! Reads the whole ledger and says whether every player has exactly one game.
+//! The `check` command, which verifies that no player was matched twice.
 
 use std::error::Error;
 
@@ -6,7 +6,8 @@ use macula::{LogOffset, Node};
 
 use crate::ledger::{LEDGER, Ledger};
 
-/// Fails if somebody has more than one game, or has none although nobody is left to wait for.
+/// Reads the whole ledger and prints a summary. Fails if a player is in several games, or if two or more
+/// players are still waiting.
 pub(crate) async fn check(node: &Node) -> Result<(), Box<dyn Error>> {
     let log = node.log(LEDGER)?;
     let mut ledger = Ledger::default();
@@ -35,6 +36,6 @@ pub(crate) async fn check(node: &Node) -> Result<(), Box<dyn Error>> {
     if twice.is_empty() && ledger.waiting.len() < 2 {
         Ok(())
     } else {
-        Err("the ledger does not add up".into())
+        Err("a player was matched twice, or waiting players were left unmatched".into())
     }
 }

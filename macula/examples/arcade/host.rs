@@ -1,4 +1,4 @@
-//! A host: keeps the ledger together with the others, and matches players while it coordinates.
+//! The `host` command, which replicates the ledger and matches players while it is the coordinator.
 
 use std::error::Error;
 use std::time::Duration;
@@ -7,41 +7,42 @@ use macula::{Call, Election, FencingToken, HandlerError, Log, Node, Registration
 
 use crate::ledger::{Entry, LEDGER, Reader};
 
-/// The election of the coordinator.
+/// Name of the election that chooses the coordinator.
 pub(crate) const ELECTION: &str = "arcade.coordinator";
 
-/// The procedure by which players enter.
+/// Procedure that adds a player to the ledger.
 pub(crate) const ENTER: &str = "arcade.enter";
 
-/// Between two tries to stand for election, while the group does not answer.
-const PAUSE: Duration = Duration::from_millis(500);
+/// Delay before retrying while the consensus group is unavailable.
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 
-/// Takes part until the process ends.
+/// Campaigns for the coordinator role, and matches players whenever it wins. Runs until the process exits.
 pub(crate) async fn host(node: &Node) -> Result<(), Box<dyn Error>> {
     let election = node.election(ELECTION)?;
-    let _enter = offer_enter(node).await?;
-    println!("open");
+    let _enter = register_enter(node).await?;
+    println!("ready");
     loop {
         if let Err(error) = election.campaign("").await {
-            println!("cannot stand for election yet: {error}");
-            tokio::time::sleep(PAUSE).await;
+            println!("campaign failed, retrying: {error}");
+            tokio::time::sleep(RETRY_DELAY).await;
             continue;
         }
-        let token = until_leading(&election).await;
-        let why = match coordinate(node, token).await {
-            Ok(()) => "another does".into(),
+        let token = wait_for_leadership(&election).await;
+        let reason = match coordinate(node, token).await {
+            Ok(()) => "another host took over".into(),
             Err(error) => error.to_string(),
         };
-        // Also if its own lease is still good: it does not know what it wrote last, and another token makes that void.
-        println!("coordinates no more: {why}");
+        // Resign even if the lease is still valid. The outcome of the last write may be unknown, and only a
+        // new token invalidates that write.
+        println!("coordinator stepped down: {reason}");
         if let Err(error) = election.resign().await {
-            println!("could not resign: {error}");
-            tokio::time::sleep(PAUSE).await;
+            println!("failed to resign: {error}");
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 }
 
-async fn until_leading(election: &Election) -> FencingToken {
+async fn wait_for_leadership(election: &Election) -> FencingToken {
     let mut changes = election.changes();
     loop {
         changes.next().await;
@@ -51,20 +52,21 @@ async fn until_leading(election: &Election) -> FencingToken {
     }
 }
 
-/// Matches players as they come. Returns when another coordinates.
+/// Matches players as they arrive. Returns when another host becomes the coordinator.
 ///
-/// It never asks whether it still leads: between the question and the write it could be paused. It writes, and what it wrote
-/// counts if no other `Lead` came before it. Three things make that enough:
+/// Checking for leadership before a write would not help, because the process could be paused between the
+/// check and the write. Instead, a write is valid only if no newer `Lead` entry precedes it in the log. This
+/// is safe because the coordinator follows three rules:
 ///
-/// 1. It matches nobody before it has read its own `Lead`, and so every match that counts before.
-/// 2. It matches nobody while it has not read what it wrote last.
-/// 3. If it does not know whether something was written, it stops and needs a new token: what it left behind could come late,
-///    and counts no more.
+/// 1. It reads its own `Lead` entry, and therefore all earlier matches, before making a match.
+/// 2. It reads back its last write before making the next match.
+/// 3. If the outcome of a write is unknown, it stops and obtains a new token, which invalidates that write
+///    should it arrive late.
 async fn coordinate(node: &Node, token: FencingToken) -> Result<(), Box<dyn Error>> {
-    let ours = node.log(LEDGER)?;
+    let log = node.log(LEDGER)?;
     let mut reader = Reader::new(node)?;
-    let mut read_through = write(&ours, &[Entry::Lead { token: token.to_string() }]).await?;
-    println!("coordinates with token {token}");
+    let mut read_through = write(&log, &[Entry::Lead { token: token.to_string() }]).await?;
+    println!("coordinator elected with token {token}");
     loop {
         reader.next().await?;
         let ledger = &reader.ledger;
@@ -77,24 +79,26 @@ async fn coordinate(node: &Node, token: FencingToken) -> Result<(), Box<dyn Erro
         let game = |players| Entry::Match { token: token.to_string(), players };
         let games: Vec<_> = ledger.pairs().into_iter().take(GAMES_MAX).map(game).collect();
         if !games.is_empty() {
-            read_through = write(&ours, &games).await?;
+            read_through = write(&log, &games).await?;
         }
     }
 }
 
-/// Games that are written at once, at most.
+/// Maximum number of games per append.
 const GAMES_MAX: usize = 512;
 
-/// Writes entries, all or none, and returns the offset behind them.
-async fn write(ours: &Log, entries: &[Entry]) -> Result<u64, Box<dyn Error>> {
-    let bytes = entries.iter().map(|entry| Ok(entry.to_bytes()?.into())).collect::<Result<Vec<_>, _>>();
-    let bytes = bytes.map_err(|error: serde_json::Error| error)?;
-    Ok(ours.append_all(bytes).await?.0 + entries.len() as u64)
+/// Appends `entries` atomically, and returns the offset after the last one.
+async fn write(log: &Log, entries: &[Entry]) -> Result<u64, Box<dyn Error>> {
+    let mut bytes = Vec::new();
+    for entry in entries {
+        bytes.push(entry.to_bytes()?.into());
+    }
+    Ok(log.append_all(bytes).await?.0 + entries.len() as u64)
 }
 
-/// Players enter with whoever coordinates, though any host could write it down: that is one question less, for it has
-/// heard of everything there is.
-async fn offer_enter(node: &Node) -> Result<Registration, Box<dyn Error>> {
+/// Registers the procedure that adds a player to the ledger. Every host offers it, but players call it on the
+/// current coordinator.
+async fn register_enter(node: &Node) -> Result<Registration, Box<dyn Error>> {
     let log = node.log(LEDGER)?;
     let enter = move |call: Call| {
         let log = log.clone();

@@ -1,12 +1,12 @@
-//! The ledger: a log of the group in which everything that is decided is written down, and what it means.
+//! The ledger, a replicated log of players, coordinators and matches.
 //!
 //! ```text
 //!   Enter anna   Lead 0.17   Enter bert   Match 0.17: anna, bert   Lead 0.42   Match 0.17: …
-//!                   │                          counts                  │         void: 0.42 leads from here on
-//!                   └── only what carries 0.17 counts ─────────────────┘
+//!                   │                          valid                   │         void: 0.42 leads from here on
+//!                   └── only token 0.17 is valid ──────────────────────┘
 //! ```
 //!
-//! Everybody who reads it comes to the same result, so nobody has to be asked who is right.
+//! The state is a deterministic function of the log, so all readers agree on which matches are valid.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
@@ -15,20 +15,20 @@ use std::time::Duration;
 use macula::{CoordinationError, FencingToken, LogOffset, LogTail, Node};
 use serde::{Deserialize, Serialize};
 
-/// The log's name.
+/// Name of the replicated log.
 pub(crate) const LEDGER: &str = "arcade.ledger";
 
-/// Between two tries while the group does not answer.
-const PAUSE: Duration = Duration::from_millis(200);
+/// Delay before retrying while the consensus group is unavailable.
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 
-/// One entry of the ledger.
+/// An entry in the ledger.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Entry {
-    /// A player wants a game. Whoever enters twice has entered once.
+    /// A player's request for a game. Duplicates are ignored.
     Enter { player: String },
-    /// From here on only matches with this token count, or with a larger one.
+    /// The start of a coordinator's term. Later matches with a smaller token are void.
     Lead { token: String },
-    /// These two play.
+    /// A pairing of two players.
     Match { token: String, players: [String; 2] },
 }
 
@@ -38,34 +38,34 @@ impl Entry {
     }
 }
 
-/// A match that counts.
+/// A valid match.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Game {
-    /// Its number: where it stands in the ledger.
+    /// Offset of the match in the ledger.
     pub(crate) number: u64,
     pub(crate) players: [String; 2],
 }
 
-/// What the ledger says, up to some entry.
+/// The state that results from applying a prefix of the ledger.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Ledger {
-    /// The token that counts.
+    /// Fencing token of the current coordinator.
     pub(crate) token: FencingToken,
-    /// Players without a game, in the order in which they came.
+    /// Players without a game, in order of arrival.
     pub(crate) waiting: Vec<String>,
     pub(crate) entered: BTreeSet<String>,
-    /// Each player's games: one, if all is well.
+    /// Game numbers by player. More than one game for a player indicates a bug.
     pub(crate) games: BTreeMap<String, Vec<u64>>,
-    /// So many changed the coordinator.
+    /// Number of coordinator terms.
     pub(crate) coordinators: u64,
-    /// So many matches came from a coordinator that was none any more.
+    /// Number of matches that were ignored because of a stale token.
     pub(crate) void: u64,
-    /// The offset behind the last entry.
+    /// Offset of the next entry to apply.
     pub(crate) next: u64,
 }
 
 impl Ledger {
-    /// Reads one more entry; returns the game that it is, if it is one that counts.
+    /// Applies an entry, and returns the new game if the entry is a valid match.
     pub(crate) fn read(&mut self, offset: LogOffset, entry: &[u8]) -> Result<Option<Game>, Box<dyn Error>> {
         self.next = offset.0 + 1;
         match serde_json::from_slice(entry)? {
@@ -82,7 +82,7 @@ impl Ledger {
                 }
             }
             Entry::Match { token, players } => {
-                // Whoever wrote it may have been paused, or cut off, and has not heard that another coordinates.
+                // A paused or partitioned coordinator may keep writing after it has been replaced.
                 if token.parse::<FencingToken>()? != self.token {
                     self.void += 1;
                     return Ok(None);
@@ -97,32 +97,32 @@ impl Ledger {
         Ok(None)
     }
 
-    /// Those who have waited for longest, two by two.
+    /// Pairs up the waiting players in order of arrival.
     pub(crate) fn pairs(&self) -> Vec<[String; 2]> {
         self.waiting.chunks_exact(2).map(|pair| [pair[0].clone(), pair[1].clone()]).collect()
     }
 }
 
-/// Reads the ledger as it grows.
+/// A reader that follows the ledger and applies each entry.
 pub(crate) struct Reader {
     tail: LogTail,
     pub(crate) ledger: Ledger,
 }
 
 impl Reader {
-    /// From the beginning.
+    /// Creates a reader that starts at the first entry.
     pub(crate) fn new(node: &Node) -> Result<Self, macula::Error> {
         Ok(Self { tail: node.log(LEDGER)?.tail(LogOffset(0)), ledger: Ledger::default() })
     }
 
-    /// Waits for the next entry, while the group cannot be reached as well.
+    /// Waits for the next entry and applies it, retrying while the consensus group is unavailable.
     pub(crate) async fn next(&mut self) -> Result<Option<Game>, Box<dyn Error>> {
         loop {
             match self.tail.next().await {
                 Ok(entry) => return self.ledger.read(entry.offset, &entry.entry),
                 Err(macula::Error::Coordination(
                     CoordinationError::Unavailable { .. } | CoordinationError::NoGroup { .. },
-                )) => tokio::time::sleep(PAUSE).await,
+                )) => tokio::time::sleep(RETRY_DELAY).await,
                 Err(other) => return Err(other.into()),
             }
         }

@@ -1,13 +1,15 @@
-//! The Arcade: players on different nodes are matched into games of two by one elected coordinator. It may be killed in the
-//! middle of anything: no player is lost, and none is matched twice.
+//! Matchmaking with leader election, fencing tokens and a replicated log.
+//!
+//! An elected coordinator pairs players from different nodes. It can be killed at any time without losing a
+//! player or matching one twice.
 //!
 //! ```text
-//!   play ── arcade.enter, to whoever leads the election ──► coordinator ── Enter, Match ──► ledger (a log of three hosts)
+//!   play ── arcade.enter, called on the election leader ──► coordinator ── Enter, Match ──► ledger (a log of three hosts)
 //!     ▲                                                                                       │
-//!     └──────────────────────── everybody reads who plays whom ───────────────────────────────┘
+//!     └──────────────────────── players look up their matches ────────────────────────────────┘
 //! ```
 //!
-//! See this folder's README for how to run it, and for why it holds.
+//! See `README.md` for usage and an explanation of the guarantees.
 
 mod check;
 mod host;
@@ -21,10 +23,10 @@ use std::time::Duration;
 use clap::{Parser, Subcommand};
 use macula::Node;
 
-/// How long to look for the mesh before beginning alone.
-const JOINING: Duration = Duration::from_secs(10);
+/// Time to wait for a seed before continuing without peers.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Runs a host or players of an arcade, or checks what the hosts have written down.
+/// Matchmaking with an elected coordinator and a replicated ledger
 #[derive(Parser)]
 struct Args {
     #[command(subcommand)]
@@ -32,47 +34,49 @@ struct Args {
     /// UDP address to listen on
     #[arg(long, global = true, default_value = "[::]:0")]
     listen: String,
-    /// Somebody of the mesh, as host:port; may be given several times
+    /// Address of a running node, as host:port (repeatable)
     #[arg(long, global = true)]
     join: Vec<String>,
 }
 
 #[derive(Subcommand)]
 enum Role {
-    /// Keep the ledger with two others, and match players while this host coordinates
+    /// Replicate the ledger, and match players when elected coordinator
     Host {
-        /// Where its part of the ledger is kept
+        /// Data directory for this host's replica of the ledger
         #[arg(long)]
         data: PathBuf,
     },
-    /// Bring players, and wait until each has a game
+    /// Add players and wait until each has a game
     Play {
-        /// Their name; each gets a number behind it
+        /// Prefix of the player names, to which a number is appended
         #[arg(long)]
         name: String,
-        /// How many
+        /// Number of players
         #[arg(long, default_value_t = 1)]
         players: u32,
-        /// Milliseconds between one and the next
+        /// Interval between players, in milliseconds
         #[arg(long, default_value_t = 100)]
         every: u64,
     },
-    /// Read the ledger, and fail if a player is in two games
+    /// Verify that no player is in two games
     Check,
 }
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
     let args = Args::parse();
-    let builder = Node::builder().name("arcade").listen(&args.listen);
-    let builder = match &args.role {
-        Role::Host { data } => builder.data_dir(data),
-        Role::Play { .. } | Role::Check => builder,
-    };
-    let node = args.join.iter().fold(builder, |builder, seed| builder.seed(seed)).start().await?;
+    let mut builder = Node::builder().name("arcade").listen(&args.listen);
+    if let Role::Host { data } = &args.role {
+        builder = builder.data_dir(data);
+    }
+    for seed in &args.join {
+        builder = builder.seed(seed);
+    }
+    let node = builder.start().await?;
     println!("listening on port {}", node.listen_addrs()[0].port());
-    if !args.join.is_empty() && tokio::time::timeout(JOINING, node.joined()).await.is_err() {
-        println!("nobody answers yet; they are tried until somebody does");
+    if !args.join.is_empty() && tokio::time::timeout(JOIN_TIMEOUT, node.joined()).await.is_err() {
+        println!("no seed has responded yet; retrying in the background");
     }
     let work = async {
         match &args.role {

@@ -1,6 +1,6 @@
 #!/bin/sh
-# Three hosts and two crowds of players as processes of their own; the coordinator is killed with -9 three times. In the end the
-# ledger is checked. Give the program as an argument, or have it built.
+# Runs three hosts and two groups of players, kills the coordinator three times, and then checks the ledger.
+# Usage: run.sh [PROGRAM]. Without an argument, the example is built first.
 set -eu
 if [ $# -gt 0 ]; then
     program=$(realpath "$1")
@@ -12,13 +12,13 @@ fi
 dir=$(mktemp -d)
 trap 'kill $(cat "$dir"/*.pid) 2>/dev/null || true; rm -rf "$dir"' EXIT
 
-start() { # start NAME ARGS…: runs the program in the background, its output in NAME.log
+start() { # start NAME ARGS…: runs the program in the background and logs to NAME.log
     name=$1; shift
     : > "$dir/$name.log"
     "$program" "$@" --listen 127.0.0.1:0 >> "$dir/$name.log" 2>&1 &
     echo $! > "$dir/$name.pid"
 }
-address() { # address NAME: what to join it by
+address() { # address NAME: prints the address that the process listens on
     tries=0
     until grep -q '^listening on port' "$dir/$1.log"; do
         tries=$((tries + 1))
@@ -27,16 +27,16 @@ address() { # address NAME: what to join it by
     done
     echo "127.0.0.1:$(sed -n 's/^listening on port //p' "$dir/$1.log" | tail -n 1)"
 }
-coordinator() { # the host that said last that it coordinates, and did not say that it does no more; waits for one
+coordinator() { # waits until a host is the coordinator, and prints its name
     tries=0
     while [ $tries -lt 300 ]; do
         for host in a b c; do
-            case $(grep '^coordinates' "$dir/$host.log" | tail -n 1) in 'coordinates with'*) echo $host; return;; esac
+            case $(grep '^coordinator' "$dir/$host.log" | tail -n 1) in 'coordinator elected'*) echo $host; return;; esac
         done
         tries=$((tries + 1))
         sleep 0.1
     done
-    echo "nobody coordinates" >&2
+    echo "timed out waiting for a coordinator" >&2
     exit 1
 }
 
@@ -50,7 +50,7 @@ join=$(address anna)
 for kill in 1 2 3; do
     sleep 2
     host=$(coordinator)
-    echo "kill -9 $host: $(grep '^coordinates' "$dir/$host.log" | tail -n 1)"
+    echo "kill -9 $host: $(grep '^coordinator' "$dir/$host.log" | tail -n 1)"
     kill -9 "$(cat "$dir/$host.pid")"
     sleep 1
     start "$host" host --data "$dir/$host" --join "$join"

@@ -1,6 +1,6 @@
-//! A chat without a server: rooms are topics, and who is in a room stands in the directory.
+//! A peer-to-peer chat. Each room is a topic, and the directory tracks its members.
 //!
-//! See this folder's README for how to run it.
+//! See `README.md` for usage.
 
 #[path = "../shared/typed.rs"]
 mod typed;
@@ -14,46 +14,46 @@ use macula::{Call, Decode, Json, Message, Node, Publish, RegisterOptions, Regist
 use serde::{Deserialize, Serialize};
 use tokio::task::AbortHandle;
 
-use crate::typed::typed_lines;
+use crate::typed::stdin_lines;
 
-/// How long to wait for everybody in the room to have taken a line.
-const DELIVERY: Duration = Duration::from_secs(3);
+/// Time to wait for all members of a room to acknowledge a message.
+const ACK_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How long to look for the mesh before beginning alone.
-const JOINING: Duration = Duration::from_secs(10);
+/// Time to wait for a seed before continuing without peers.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 const HELP: &str = "\
-lines are said in the room that you entered last
-/join ROOM   enter a room          /who    who is in the room
-/leave       leave the room        /rooms  the rooms that you are in
-/quit        end (so do Ctrl-D and Ctrl-C)";
+messages are sent to the room that you joined last
+/join ROOM   join a room           /who    list the room's members
+/leave       leave the room        /rooms  list your rooms
+/quit        exit (also Ctrl-D or Ctrl-C)";
 
-/// Chats with whoever else runs this.
+/// A peer-to-peer chat
 #[derive(Parser)]
 struct Args {
-    /// What the others call you
+    /// Nickname shown to other users
     #[arg(long)]
     nick: String,
-    /// The room to enter first
+    /// Room to join at startup
     #[arg(long, default_value = "lobby")]
     room: String,
     /// UDP address to listen on
     #[arg(long, default_value = "[::]:0")]
     listen: String,
-    /// Somebody who chats already, as host:port; may be given several times
+    /// Address of a running node, as host:port (repeatable)
     #[arg(long)]
     join: Vec<String>,
 }
 
-/// What travels on a room's topic.
+/// A message published on a room's topic.
 #[derive(Serialize, Deserialize)]
 struct Line {
     nick: String,
-    what: What,
+    what: Action,
 }
 
 #[derive(Serialize, Deserialize)]
-enum What {
+enum Action {
     Entered,
     Left,
     Said(String),
@@ -63,33 +63,36 @@ struct Chat {
     node: Node,
     nick: String,
     rooms: BTreeMap<String, Room>,
-    /// Where lines go.
+    /// The room that typed messages are sent to.
     current: Option<String>,
 }
 
-/// A room that this node is in.
+/// A room that this node has joined.
 struct Room {
-    /// Says in the directory that somebody with this nick is here.
+    /// Registration that lists this user as a member in the directory.
     presence: Registration,
-    /// Prints what the others say.
+    /// Task that prints incoming messages.
     reader: AbortHandle,
 }
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
     let args = Args::parse();
-    let builder = Node::builder().name(&args.nick).listen(&args.listen);
-    let node = args.join.iter().fold(builder, |builder, seed| builder.seed(seed)).start().await?;
+    let mut builder = Node::builder().name(&args.nick).listen(&args.listen);
+    for seed in &args.join {
+        builder = builder.seed(seed);
+    }
+    let node = builder.start().await?;
     println!("listening on port {}", node.listen_addrs()[0].port());
-    if !args.join.is_empty() && tokio::time::timeout(JOINING, node.joined()).await.is_err() {
-        println!("* nobody answers yet; they are tried until somebody does");
+    if !args.join.is_empty() && tokio::time::timeout(JOIN_TIMEOUT, node.joined()).await.is_err() {
+        println!("* no seed has responded yet; retrying in the background");
     }
     let mut chat = Chat { node, nick: args.nick, rooms: BTreeMap::new(), current: None };
     chat.enter(&args.room).await?;
-    let mut typed = typed_lines();
+    let mut input = stdin_lines();
     loop {
         let line = tokio::select! {
-            line = typed.recv() => line,
+            line = input.recv() => line,
             _ = tokio::signal::ctrl_c() => None,
         };
         let Some(line) = line.filter(|line| line != "/quit") else { break };
@@ -110,10 +113,10 @@ impl Chat {
             ("", _) => Ok(()),
             ("/join", room) => self.enter(room.trim()).await,
             ("/leave", _) => {
-                let room = self.here()?.to_owned();
+                let room = self.current_room()?.to_owned();
                 self.leave(&room).await
             }
-            ("/who", _) => self.who().await,
+            ("/who", _) => self.print_members().await,
             ("/rooms", _) => {
                 println!("* {}", self.rooms.keys().cloned().collect::<Vec<_>>().join(", "));
                 Ok(())
@@ -122,13 +125,13 @@ impl Chat {
                 println!("{HELP}");
                 Ok(())
             }
-            _ => self.say(self.here()?, What::Said(line.to_owned())).await,
+            _ => self.send(self.current_room()?, Action::Said(line.to_owned())).await,
         }
     }
 
     async fn enter(&mut self, room: &str) -> Result<(), Box<dyn Error>> {
         if !self.rooms.contains_key(room) {
-            // Subscribed first: whoever sees this nick in the room can count on its hearing what is said.
+            // Subscribe before announcing presence, so that every listed member receives messages.
             let mut messages = self.node.subscribe(&topic(room)).await?;
             let me = self.node.node_id();
             let shown_as = room.to_owned();
@@ -148,7 +151,7 @@ impl Chat {
             };
             let presence = self.node.register_in(self.node.realm(), &presence(room), options, answer).await?;
             self.rooms.insert(room.to_owned(), Room { presence, reader });
-            self.say(room, What::Entered).await?;
+            self.send(room, Action::Entered).await?;
         }
         self.current = Some(room.to_owned());
         println!("* you are in {room}");
@@ -158,37 +161,37 @@ impl Chat {
     async fn leave(&mut self, room: &str) -> Result<(), Box<dyn Error>> {
         let Some(left) = self.rooms.remove(room) else { return Ok(()) };
         self.node.unregister(left.presence).await?;
-        // This node is among those who are to take the line.
-        let said = self.say(room, What::Left).await;
+        // This node also has to acknowledge the message, so stop the reader only afterwards.
+        let sent = self.send(room, Action::Left).await;
         left.reader.abort();
-        said?;
+        sent?;
         self.current = self.rooms.keys().next().cloned();
         println!("* you left {room}");
         Ok(())
     }
 
-    /// Publishes a line, and names those who are in the room but could not be given it.
-    async fn say(&self, room: &str, what: What) -> Result<(), Box<dyn Error>> {
+    /// Publishes a message, and reports the members that did not acknowledge it.
+    async fn send(&self, room: &str, what: Action) -> Result<(), Box<dyn Error>> {
         let line = Publish::new(&topic(room), Json(Line { nick: self.nick.clone(), what }))?;
-        let delivered = self.node.publish_acknowledged(line, DELIVERY).await?;
+        let delivered = self.node.publish_acknowledged(line, ACK_TIMEOUT).await?;
         for missed in &delivered.missed {
-            println!("* node {} did not get that: {}", missed.node.short(), missed.reason);
+            println!("* message not delivered to node {}: {}", missed.node.short(), missed.reason);
         }
         Ok(())
     }
 
-    /// Lists who is in the room by the directory, which forgets those who died.
-    async fn who(&self) -> Result<(), Box<dyn Error>> {
-        let room = self.here()?;
+    /// Prints the members of the current room. The directory omits nodes that have failed.
+    async fn print_members(&self) -> Result<(), Box<dyn Error>> {
+        let room = self.current_room()?;
         let mut nicks: Vec<_> = self.node.providers(&presence(room)).await?;
         nicks.sort_by(|a, b| a.description.cmp(&b.description));
-        let nicks: Vec<_> = nicks.iter().map(|one| harmless(&one.description)).collect();
+        let nicks: Vec<_> = nicks.iter().map(|one| sanitize(&one.description)).collect();
         println!("* in {room}: {}", nicks.join(", "));
         Ok(())
     }
 
-    fn here(&self) -> Result<&str, String> {
-        self.current.as_deref().ok_or_else(|| "you are in no room: /join one".into())
+    fn current_room(&self) -> Result<&str, String> {
+        self.current.as_deref().ok_or_else(|| "you are not in a room: use /join ROOM".into())
     }
 }
 
@@ -196,24 +199,24 @@ fn topic(room: &str) -> String {
     format!("chat.{room}")
 }
 
-/// The procedure that everybody in a room offers.
+/// Returns the name of the procedure that members of `room` register to announce their presence.
 fn presence(room: &str) -> String {
     format!("chat.{room}.here")
 }
 
 fn print(room: &str, message: &Message) {
     let Ok(Json(line)) = message.decode::<Json<Line>>() else {
-        return println!("[{room}] * node {} says something unintelligible", message.publisher.short());
+        return println!("[{room}] * node {} sent a malformed message", message.publisher.short());
     };
-    let nick = harmless(&line.nick);
+    let nick = sanitize(&line.nick);
     match line.what {
-        What::Entered => println!("[{room}] * {nick} entered"),
-        What::Left => println!("[{room}] * {nick} left"),
-        What::Said(text) => println!("[{room}] {nick}: {}", harmless(&text)),
+        Action::Entered => println!("[{room}] * {nick} entered"),
+        Action::Left => println!("[{room}] * {nick} left"),
+        Action::Said(text) => println!("[{room}] {nick}: {}", sanitize(&text)),
     }
 }
 
-/// What others wrote must not steer this terminal.
-fn harmless(text: &str) -> String {
+/// Replaces control characters, so that peers cannot inject terminal escape sequences.
+fn sanitize(text: &str) -> String {
     text.chars().map(|c| if c.is_control() { '\u{fffd}' } else { c }).collect()
 }

@@ -1,4 +1,4 @@
-//! The log on disk: one JSON document a line, each on disk before it counts.
+//! The log file, with one JSON document per line. Each append is synced to disk.
 
 use std::collections::BTreeSet;
 use std::fs::{File, OpenOptions};
@@ -11,16 +11,18 @@ use crate::Event;
 pub(crate) struct LogFile {
     path: PathBuf,
     file: File,
-    /// Where the next event goes.
+    /// Length of the valid part of the file.
     end_bytes: u64,
-    /// How many events there are: the offset of the next one.
+    /// Offset of the next event, which equals the number of events.
     next: u64,
     ids: BTreeSet<String>,
 }
 
 impl LogFile {
-    /// Opens the log and reads what is there. A last line without its end was being written when its keeper died: nobody was
-    /// told that it is kept, and it goes.
+    /// Opens or creates the log and indexes its events.
+    ///
+    /// An unterminated last line is the result of a crash during a write. That event was never acknowledged,
+    /// so the line is truncated.
     pub(crate) fn open(path: &Path) -> io::Result<Self> {
         let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path)?;
         let mut log = Self { path: path.to_owned(), file, end_bytes: 0, next: 0, ids: BTreeSet::new() };
@@ -29,8 +31,8 @@ impl LogFile {
         while lines.read_line(&mut line)? > 0 && line.ends_with('\n') {
             let event: Event = serde_json::from_str(&line)?;
             if event.offset != log.next {
-                let what = format!("event {} stands where {} belongs", event.offset, log.next);
-                return Err(io::Error::new(io::ErrorKind::InvalidData, what));
+                let message = format!("expected event {}, found event {}", log.next, event.offset);
+                return Err(io::Error::new(io::ErrorKind::InvalidData, message));
             }
             log.ids.insert(event.id);
             log.next += 1;
@@ -42,7 +44,8 @@ impl LogFile {
         Ok(log)
     }
 
-    /// Adds an event and returns once it is on disk; `None` if it is there already. If this fails, nothing was added.
+    /// Appends an event and syncs it to disk. Returns `None` if an event with this `id` already exists. On
+    /// error, the event is not added.
     pub(crate) fn append(&mut self, topic: &str, id: &str, text: String) -> io::Result<Option<Event>> {
         if self.ids.contains(id) {
             return Ok(None);
@@ -51,7 +54,8 @@ impl LogFile {
         let mut line = serde_json::to_vec(&event)?;
         line.push(b'\n');
         if let Err(error) = self.file.write_all(&line).and_then(|()| self.file.sync_data()) {
-            // Half a line may be there. What a failed sync left cannot be known, so the process has to end if this fails, too.
+            // Roll back a partial write. If that fails too, the file's contents are unknown and the process
+            // must exit.
             self.file.set_len(self.end_bytes)?;
             self.file.seek(SeekFrom::Start(self.end_bytes))?;
             return Err(error);
@@ -66,16 +70,22 @@ impl LogFile {
         self.next
     }
 
-    /// Where the part of the file ends that counts now.
-    pub(crate) fn end(&self) -> (PathBuf, u64) {
-        (self.path.clone(), self.end_bytes)
+    /// Returns the part of the file that is safe to read now.
+    pub(crate) fn extent(&self) -> Extent {
+        Extent { path: self.path.clone(), end_bytes: self.end_bytes }
     }
 }
 
-/// A reader of the same file, at its own pace.
+/// The prefix of a log file that contains only complete, synced events.
+pub(crate) struct Extent {
+    path: PathBuf,
+    end_bytes: u64,
+}
+
+/// An independent read position in the log file.
 pub(crate) struct Cursor {
     at_bytes: u64,
-    /// The first event that is wanted.
+    /// Offset of the first event to return.
     from: u64,
 }
 
@@ -84,11 +94,11 @@ impl Cursor {
         Self { at_bytes: 0, from }
     }
 
-    /// The next events up to `end`, at most so many; none if there are no more.
-    pub(crate) fn read(&mut self, (path, end): (PathBuf, u64), events_max: usize) -> io::Result<Vec<Event>> {
-        let mut file = File::open(path)?;
+    /// Reads up to `events_max` events from `extent`. Returns an empty list at the end.
+    pub(crate) fn read(&mut self, extent: &Extent, events_max: usize) -> io::Result<Vec<Event>> {
+        let mut file = File::open(&extent.path)?;
         file.seek(SeekFrom::Start(self.at_bytes))?;
-        let mut lines = BufReader::new(file.take(end - self.at_bytes));
+        let mut lines = BufReader::new(file.take(extent.end_bytes - self.at_bytes));
         let mut events = Vec::new();
         let mut line = String::new();
         while events.len() < events_max && lines.read_line(&mut line)? > 0 {

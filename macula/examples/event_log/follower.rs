@@ -1,4 +1,4 @@
-//! A follower: reads from an offset on, and goes on where it was when its keeper is gone and back.
+//! The `follow` command, which streams events from an offset and resumes after a disconnect.
 
 use std::error::Error;
 use std::time::Duration;
@@ -7,11 +7,12 @@ use macula::{CallRequest, Decode, IntoPayload, Json, Node};
 
 use crate::{Event, READ};
 
-/// How long one call goes on; then the next begins where it ended. Within the hour that a node gives a handler.
-const CALL: Duration = Duration::from_secs(30 * 60);
+/// Timeout of each streaming call, after which a new call resumes the stream. It is shorter than the node's
+/// one-hour limit for handlers.
+const CALL_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 
-/// Pause before a keeper that cannot be reached is called again.
-const AGAIN_AFTER: Duration = Duration::from_millis(500);
+/// Delay before calling the recorder again.
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 pub(crate) async fn follow(node: &Node, from: u64) -> Result<(), Box<dyn Error>> {
     let mut next = from;
@@ -19,31 +20,31 @@ pub(crate) async fn follow(node: &Node, from: u64) -> Result<(), Box<dyn Error>>
         if let Err(error) = read(node, &mut next).await {
             println!("(at {next}: {error})");
         }
-        tokio::time::sleep(AGAIN_AFTER).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 
-/// Prints events until the call ends; `next` is the one to go on with.
+/// Prints events until the call ends, advancing `next` past each one.
 async fn read(node: &Node, next: &mut u64) -> Result<(), Box<dyn Error>> {
     let (payload, content_type) = Json(*next).into_payload()?;
     let request = CallRequest::new(READ.parse()?)
         .realm(node.realm())
         .payload(payload)
         .content_type(content_type)
-        .timeout(CALL);
+        .timeout(CALL_TIMEOUT);
     let mut events = node.call_stream(request).await?;
     while let Some(part) = events.next().await? {
         let Json(event) = part.decode::<Json<Event>>()?;
         if event.offset != *next {
-            return Err(format!("event {} came where {next} belongs", event.offset).into());
+            return Err(format!("expected event {next}, received event {}", event.offset).into());
         }
         *next += 1;
-        println!("{} {} {}", event.offset, event.topic, harmless(&event.text));
+        println!("{} {} {}", event.offset, event.topic, sanitize(&event.text));
     }
     Ok(())
 }
 
-/// What others wrote must not steer this terminal.
-fn harmless(text: &str) -> String {
+/// Replaces control characters, so that peers cannot inject terminal escape sequences.
+fn sanitize(text: &str) -> String {
     text.chars().map(|c| if c.is_control() { '\u{fffd}' } else { c }).collect()
 }

@@ -1,16 +1,16 @@
-//! An event log: a keeper writes down what is published on matching topics; followers read it from any point on, over a
-//! streamed call, and go on live.
+//! A durable event log. A recorder writes published events to disk. Followers replay them from any offset
+//! over a streaming call, and then receive new events live.
 //!
 //! ```text
-//!   publish ── acknowledged ──► keeper: file ── log.read (streamed call) ──► follow, from any offset
+//!   publish ── acknowledged ──► recorder: file ── log.read (streaming call) ──► follow, from any offset
 //! ```
 //!
-//! See this folder's README for how to run it, and for what it promises.
+//! See `README.md` for usage and guarantees.
 
 mod file;
 mod follower;
-mod keeper;
 mod publisher;
+mod recorder;
 #[path = "../shared/typed.rs"]
 mod typed;
 
@@ -22,10 +22,10 @@ use clap::{Parser, Subcommand};
 use macula::Node;
 use serde::{Deserialize, Serialize};
 
-/// How long to look for the mesh before beginning alone.
-const JOINING: Duration = Duration::from_secs(10);
+/// Time to wait for a seed before continuing without peers.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Keeps, follows or writes an event log.
+/// A durable event log with replay
 #[derive(Parser)]
 struct Args {
     #[command(subcommand)]
@@ -33,65 +33,68 @@ struct Args {
     /// UDP address to listen on
     #[arg(long, global = true, default_value = "[::]:0")]
     listen: String,
-    /// Somebody of the mesh, as host:port; may be given several times
+    /// Address of a running node, as host:port (repeatable)
     #[arg(long, global = true)]
     join: Vec<String>,
 }
 
 #[derive(Subcommand)]
 enum Role {
-    /// Write down what is published
+    /// Record published events in a file
     Keep {
-        /// Which topics; `*` is one segment, `#` zero or more
+        /// Topic pattern to record; `*` matches one segment, `#` zero or more
         #[arg(long, default_value = "events.#")]
         topics: String,
-        /// Where; made if it is not there
+        /// Path of the log file, created if missing
         #[arg(long)]
         file: PathBuf,
     },
-    /// Print the log, and what is added to it
+    /// Print stored events, then new ones as they arrive
     Follow {
-        /// Begin with this event
+        /// Offset of the first event to print
         #[arg(long, default_value_t = 0)]
         from: u64,
     },
-    /// Publish each line of stdin, and wait until it is kept
+    /// Publish each line of stdin and wait until it is stored
     Publish {
-        /// The topic
+        /// Topic to publish to
         #[arg(long, default_value = "events.test")]
         topic: String,
     },
 }
 
-/// One event, as it stands in the file and goes to followers.
+/// An event, as stored in the file and sent to followers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Event {
-    /// Its place in the log, from zero, without gaps.
+    /// Position in the log. Offsets start at zero and have no gaps.
     offset: u64,
     topic: String,
-    /// The publisher's own number for it: who sends it again uses the same.
+    /// Id chosen by the publisher. Retries use the same id, so duplicates can be detected.
     id: String,
     text: String,
 }
 
-/// The header with an event's id.
+/// Message header that carries the event id.
 const ID_HEADER: &str = "event-id";
 
-/// The procedure that reads the log.
+/// Procedure that streams the log.
 const READ: &str = "log.read";
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
     let args = Args::parse();
-    let builder = Node::builder().name("event-log").listen(&args.listen);
-    let node = args.join.iter().fold(builder, |builder, seed| builder.seed(seed)).start().await?;
+    let mut builder = Node::builder().name("event-log").listen(&args.listen);
+    for seed in &args.join {
+        builder = builder.seed(seed);
+    }
+    let node = builder.start().await?;
     println!("listening on port {}", node.listen_addrs()[0].port());
-    if !args.join.is_empty() && tokio::time::timeout(JOINING, node.joined()).await.is_err() {
-        println!("nobody answers yet; they are tried until somebody does");
+    if !args.join.is_empty() && tokio::time::timeout(JOIN_TIMEOUT, node.joined()).await.is_err() {
+        println!("no seed has responded yet; retrying in the background");
     }
     let work = async {
         match &args.role {
-            Role::Keep { topics, file } => keeper::keep(&node, topics, file).await,
+            Role::Keep { topics, file } => recorder::record(&node, topics, file).await,
             Role::Follow { from } => follower::follow(&node, *from).await,
             Role::Publish { topic } => publisher::publish(&node, topic).await,
         }

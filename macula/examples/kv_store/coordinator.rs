@@ -1,4 +1,4 @@
-//! Reads and writes: a majority of a key's owners has to answer.
+//! Quorum reads and writes, which need a response from a majority of the key's owners.
 
 use std::sync::Arc;
 
@@ -6,47 +6,47 @@ use macula::{Error, Node, NodeId};
 use tokio::task::JoinSet;
 
 use crate::owners::{holders, owners};
-use crate::replica::{Request, ask};
+use crate::replica::{Request, call_replica};
 use crate::store::{Entry, Store};
 
-/// Longest key and value, in bytes: a digest of some thousand keys has to fit one message.
+/// Size limits for keys and values. A digest of a few thousand keys must fit in one message.
 const KEY_BYTES_MAX: usize = 128;
 const VALUE_BYTES_MAX: usize = 64 * 1024;
 
-/// Why the store could not do something. A write may have reached some of its owners then.
+/// A failed read or write. A failed write may still have reached some owners.
 #[derive(Debug)]
-pub(crate) enum Unavailable {
+pub(crate) enum StoreError {
     Mesh(Error),
-    /// Fewer answered than are needed, and what the others said.
+    /// Fewer than a majority of the owners responded.
     NoQuorum {
         answered: usize,
         needed: usize,
         failures: Vec<String>,
     },
     TooLong {
-        what: &'static str,
+        field: &'static str,
         bytes: usize,
         bytes_max: usize,
     },
 }
 
-impl std::fmt::Display for Unavailable {
+impl std::fmt::Display for StoreError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Mesh(error) => write!(f, "{error}"),
             Self::NoQuorum { answered, needed, failures } => {
-                write!(f, "{answered} owners answered, {needed} are needed: {}", failures.join("; "))
+                write!(f, "no quorum: {answered} of {needed} required responses: {}", failures.join("; "))
             }
-            Self::TooLong { what, bytes, bytes_max } => {
-                write!(f, "a {what} of {bytes} bytes: at most {bytes_max} are allowed")
+            Self::TooLong { field, bytes, bytes_max } => {
+                write!(f, "{field} of {bytes} bytes exceeds the limit of {bytes_max} bytes")
             }
         }
     }
 }
 
-impl std::error::Error for Unavailable {}
+impl std::error::Error for StoreError {}
 
-impl From<Error> for Unavailable {
+impl From<Error> for StoreError {
     fn from(error: Error) -> Self {
         Self::Mesh(error)
     }
@@ -62,8 +62,9 @@ impl Coordinator {
         Self { node, store }
     }
 
-    /// The newest value that a majority of the key's owners know of. Owners that have an older one are given it.
-    pub(crate) async fn get(&self, key: &str) -> Result<Option<String>, Unavailable> {
+    /// Returns the newest value among a majority of the key's owners, and repairs stale replicas in the
+    /// background.
+    pub(crate) async fn get(&self, key: &str) -> Result<Option<String>, StoreError> {
         let owners = self.owners(key).await?;
         let found = self.read(key, &owners).await?;
         let newest = found.iter().filter_map(|(_, entry)| entry.as_ref()).max_by_key(|entry| &entry.version);
@@ -76,12 +77,13 @@ impl Coordinator {
         Ok(newest.value)
     }
 
-    /// Writes to all owners; returns how many took it before a majority had, which is enough. `None` deletes.
-    pub(crate) async fn put(&self, key: &str, value: Option<String>) -> Result<usize, Unavailable> {
+    /// Writes `value` to all owners, or deletes the key if it is `None`. Returns the number of
+    /// acknowledgements as soon as they form a majority.
+    pub(crate) async fn put(&self, key: &str, value: Option<String>) -> Result<usize, StoreError> {
         check("key", key, KEY_BYTES_MAX)?;
         value.iter().try_for_each(|value| check("value", value, VALUE_BYTES_MAX))?;
         let owners = self.owners(key).await?;
-        // The new version has to be newer than any that a reader may have seen.
+        // The new version must exceed every version that a reader may have seen.
         let seen = self.read(key, &owners).await?;
         let seen = seen.iter().filter_map(|(_, entry)| entry.as_ref()).map(|entry| &entry.version).max();
         let entry = Entry { version: self.store.next_version(seen), value };
@@ -90,13 +92,13 @@ impl Coordinator {
             let node = self.node.clone();
             let owner = *owner;
             let request = Request::Put(key.to_owned(), entry.clone());
-            writes.spawn(async move { (owner, ask::<()>(&node, owner, &request).await) });
+            writes.spawn(async move { (owner, call_replica::<()>(&node, owner, &request).await) });
         }
         Ok(quorum(writes, owners.len()).await?.len())
     }
 
-    /// Which nodes hold the newest version of a key.
-    pub(crate) async fn copies(&self, key: &str) -> Result<Vec<String>, Unavailable> {
+    /// Returns the short ids of the nodes that hold the newest version of `key`.
+    pub(crate) async fn copies(&self, key: &str) -> Result<Vec<String>, StoreError> {
         let mut reads = self.reads(key, &holders(&self.node).await?);
         let mut found = Vec::new();
         while let Some(Ok((owner, read))) = reads.join_next().await {
@@ -109,18 +111,18 @@ impl Coordinator {
         Ok(holders)
     }
 
-    pub(crate) async fn status(&self) -> Result<String, Unavailable> {
+    pub(crate) async fn status(&self) -> Result<String, StoreError> {
         let holders = holders(&self.node).await?.len();
         let held = self.store.digest().len();
-        Ok(format!("status: {holders} nodes hold the store, this one has {held} keys"))
+        Ok(format!("status: {holders} nodes in the store, {held} keys on this node"))
     }
 
-    async fn owners(&self, key: &str) -> Result<Vec<NodeId>, Unavailable> {
+    async fn owners(&self, key: &str) -> Result<Vec<NodeId>, StoreError> {
         Ok(owners(key, &holders(&self.node).await?))
     }
 
-    /// What a majority of the owners hold.
-    async fn read(&self, key: &str, owners: &[NodeId]) -> Result<Vec<(NodeId, Option<Entry>)>, Unavailable> {
+    /// Reads `key` from a majority of `owners`.
+    async fn read(&self, key: &str, owners: &[NodeId]) -> Result<Vec<(NodeId, Option<Entry>)>, StoreError> {
         quorum(self.reads(key, owners), owners.len()).await
     }
 
@@ -130,7 +132,7 @@ impl Coordinator {
             let node = self.node.clone();
             let owner = *owner;
             let request = Request::Get(key.to_owned());
-            reads.spawn(async move { (owner, ask(&node, owner, &request).await) });
+            reads.spawn(async move { (owner, call_replica(&node, owner, &request).await) });
         }
         reads
     }
@@ -138,33 +140,33 @@ impl Coordinator {
     fn repair(&self, owner: NodeId, key: &str, entry: Entry) {
         let node = self.node.clone();
         let request = Request::Put(key.to_owned(), entry);
-        // If it fails, the next reader or the repair of its holders does it.
-        tokio::spawn(async move { ask::<()>(&node, owner, &request).await });
+        // Errors are ignored, because the next read or the periodic repair tries again.
+        tokio::spawn(async move { call_replica::<()>(&node, owner, &request).await });
     }
 }
 
-fn check(what: &'static str, text: &str, bytes_max: usize) -> Result<(), Unavailable> {
+fn check(field: &'static str, text: &str, bytes_max: usize) -> Result<(), StoreError> {
     let bytes = text.len();
-    if bytes > bytes_max { Err(Unavailable::TooLong { what, bytes, bytes_max }) } else { Ok(()) }
+    if bytes > bytes_max { Err(StoreError::TooLong { field, bytes, bytes_max }) } else { Ok(()) }
 }
 
-/// Waits until a majority has answered; the others go on in the background.
+/// Waits for successful responses from a majority of the owners.
 async fn quorum<A: Send + 'static>(
-    mut asked: JoinSet<(NodeId, Result<A, Error>)>,
+    mut requests: JoinSet<(NodeId, Result<A, Error>)>,
     owners: usize,
-) -> Result<Vec<(NodeId, A)>, Unavailable> {
+) -> Result<Vec<(NodeId, A)>, StoreError> {
     let needed = owners / 2 + 1;
     let mut answers = Vec::new();
     let mut failures = Vec::new();
     while answers.len() < needed {
-        match asked.join_next().await {
+        match requests.join_next().await {
             Some(Ok((owner, Ok(answer)))) => answers.push((owner, answer)),
             Some(Ok((owner, Err(error)))) => failures.push(format!("{}: {error}", owner.short())),
             Some(Err(error)) => failures.push(error.to_string()),
-            None => return Err(Unavailable::NoQuorum { answered: answers.len(), needed, failures }),
+            None => return Err(StoreError::NoQuorum { answered: answers.len(), needed, failures }),
         }
     }
-    // Those that are late are not cancelled: they are copies, too.
-    asked.detach_all();
+    // Let the remaining requests finish, so that slower owners also receive the write.
+    requests.detach_all();
     Ok(answers)
 }

@@ -1,12 +1,12 @@
-//! A key-value store on every node that runs this: values are copied to the three nodes nearest to their key, survive the
-//! loss of nodes, and are copied again when one dies.
+//! A replicated key-value store. Each value is stored on three nodes, and is replicated again when one of
+//! them fails.
 //!
 //! ```text
 //!   kv.get, kv.put ──► coordinator (any node) ──► kv.replica at the owners of the key: rendezvous hashing over
-//!                                                 whoever the directory shows as offering `kv.replica`
+//!                                                 the providers of `kv.replica` in the directory
 //! ```
 //!
-//! See this folder's README for how to run it, and for what it promises.
+//! See `README.md` for usage and guarantees.
 
 mod coordinator;
 mod owners;
@@ -26,25 +26,25 @@ use serde::{Deserialize, Serialize};
 
 use crate::coordinator::Coordinator;
 use crate::store::Store;
-use crate::typed::typed_lines;
+use crate::typed::stdin_lines;
 
-/// How long to look for the mesh before beginning alone.
-const JOINING: Duration = Duration::from_secs(10);
+/// Time to wait for a seed before continuing without peers.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 const HELP: &str = "put KEY VALUE · get KEY · delete KEY · where KEY · status · quit";
 
-/// Holds a share of the store, and gives access to all of it.
+/// A node of a replicated key-value store
 #[derive(Parser)]
 struct Args {
     /// UDP address to listen on
     #[arg(long, default_value = "[::]:0")]
     listen: String,
-    /// Somebody who runs the store already, as host:port; may be given several times
+    /// Address of a running node, as host:port (repeatable)
     #[arg(long)]
     join: Vec<String>,
 }
 
-/// Arguments of `kv.put`; without a value the key is deleted.
+/// Arguments of `kv.put`. Omitting the value deletes the key.
 #[derive(Serialize, Deserialize)]
 struct Put {
     key: String,
@@ -54,24 +54,27 @@ struct Put {
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
     let args = Args::parse();
-    let builder = Node::builder().name("kv-store").listen(&args.listen);
-    let node = args.join.iter().fold(builder, |builder, seed| builder.seed(seed)).start().await?;
+    let mut builder = Node::builder().name("kv-store").listen(&args.listen);
+    for seed in &args.join {
+        builder = builder.seed(seed);
+    }
+    let node = builder.start().await?;
     println!("listening on port {}", node.listen_addrs()[0].port());
     println!("this is node {}", node.node_id().short());
-    if !args.join.is_empty() && tokio::time::timeout(JOINING, node.joined()).await.is_err() {
-        println!("nobody answers yet; they are tried until somebody does");
+    if !args.join.is_empty() && tokio::time::timeout(JOIN_TIMEOUT, node.joined()).await.is_err() {
+        println!("no seed has responded yet; retrying in the background");
     }
     let store = Arc::new(Store::new(node.node_id()));
-    let _replica = replica::offer(&node, &store).await?;
+    let _replica = replica::register(&node, &store).await?;
     let coordinator = Arc::new(Coordinator::new(node.clone(), store.clone()));
-    let _access = offer(&node, &coordinator).await?;
-    let repair = tokio::spawn(repair::keep(node.clone(), store));
+    let _access = register(&node, &coordinator).await?;
+    let repair = tokio::spawn(repair::run(node.clone(), store));
     println!("ready: {HELP}");
 
-    let mut typed = typed_lines();
+    let mut input = stdin_lines();
     loop {
         let line = tokio::select! {
-            line = typed.recv() => line,
+            line = input.recv() => line,
             _ = tokio::signal::ctrl_c() => None,
         };
         let Some(line) = line.filter(|line| line != "quit") else { break };
@@ -94,7 +97,7 @@ async fn answer(coordinator: &Coordinator, line: &str) -> Result<String, Box<dyn
         ["delete", key] => format!("deleted on {} nodes", coordinator.put(key, None).await?),
         ["get", key] => match coordinator.get(key).await? {
             Some(value) => format!("{key} = {value}"),
-            None => format!("{key} is not there"),
+            None => format!("{key} not found"),
         },
         ["where", key] => {
             let copies = coordinator.copies(key).await?;
@@ -105,8 +108,8 @@ async fn answer(coordinator: &Coordinator, line: &str) -> Result<String, Box<dyn
     })
 }
 
-/// The store as procedures, for other programs: they reach it through whichever node is nearest.
-async fn offer(
+/// Registers `kv.get` and `kv.put`, so that other programs can use the store through any node.
+async fn register(
     node: &Node,
     coordinator: &Arc<Coordinator>,
 ) -> Result<[macula::Registration; 2], macula::Error> {
@@ -114,18 +117,18 @@ async fn offer(
     let writes = coordinator.clone();
     let get = move |call: Call| {
         let reads = reads.clone();
-        async move { served(reads.get(&call.text()?).await) }
+        async move { json_reply(reads.get(&call.text()?).await) }
     };
     let put = move |call: Call| {
         let writes = writes.clone();
         async move {
             let Json(Put { key, value }) = call.decode::<Json<Put>>()?;
-            served(writes.put(&key, value).await)
+            json_reply(writes.put(&key, value).await)
         }
     };
     Ok([node.register("kv.get", get).await?, node.register("kv.put", put).await?])
 }
 
-fn served(outcome: Result<impl Serialize, coordinator::Unavailable>) -> Result<Reply, HandlerError> {
+fn json_reply(outcome: Result<impl Serialize, coordinator::StoreError>) -> Result<Reply, HandlerError> {
     macula::reply(Json(outcome?))
 }

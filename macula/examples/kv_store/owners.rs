@@ -1,20 +1,22 @@
-//! Which nodes hold a key: the three that score highest for it (rendezvous hashing), so that a node that comes or goes
-//! moves only the keys that it holds.
+//! Key placement by rendezvous hashing.
+//!
+//! A key belongs to the three nodes that rank first for it. When a node joins or leaves, only that node's
+//! keys move.
 
 use macula::{Error, Key, Node, NodeId, Realm};
 
-/// Copies of each value.
+/// Replication factor.
 pub(crate) const COPIES: usize = 3;
 
-/// The procedure that every holder offers.
+/// Procedure that every storage node registers.
 pub(crate) const REPLICA: &str = "kv.replica";
 
-/// Everybody who holds a share of the store, as far as this node knows.
+/// Returns the storage nodes currently listed in the directory.
 pub(crate) async fn holders(node: &Node) -> Result<Vec<NodeId>, Error> {
     Ok(node.providers(REPLICA).await?.iter().map(|provider| provider.contact.id).collect())
 }
 
-/// Who of `holders` owns `key`, the first owner first.
+/// Returns the owners of `key` among `holders`, in rank order.
 pub(crate) fn owners(key: &str, holders: &[NodeId]) -> Vec<NodeId> {
     let score = |holder: &NodeId| Key::derive("kv-owner", &Realm::default(), &format!("{holder}/{key}"));
     let mut scored: Vec<_> = holders.iter().map(|holder| (score(holder), *holder)).collect();

@@ -1,4 +1,4 @@
-//! Keeps each value on its owners, whoever comes and goes: holders compare what they have and hand on what is missing.
+//! Anti-entropy repair. Nodes compare key versions and send each owner the entries that it lacks.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,22 +7,23 @@ use std::time::Duration;
 use macula::{Error, Node, NodeId};
 
 use crate::owners::{holders, owners};
-use crate::replica::{Request, ask};
+use crate::replica::{Request, call_replica};
 use crate::store::{Digest, Store};
 
-/// How often. The list of holders is watched by the node, so looking at it costs nothing.
-const EVERY: Duration = Duration::from_secs(1);
+/// Interval between checks for membership changes. A check is cheap, because the node watches the provider
+/// list.
+const INTERVAL: Duration = Duration::from_secs(1);
 
-/// Rounds after which everything is compared although nobody came or went: a put may have failed at an owner.
+/// Maximum number of intervals between repairs. A write can fail at an owner even if membership is stable.
 const ROUNDS_MAX: u32 = 15;
 
-/// Keys in one comparison, so that it fits a message.
+/// Maximum number of keys per comparison, so that the request fits in one message.
 const KEYS_MAX: usize = 2_000;
 
-pub(crate) async fn keep(node: Node, store: Arc<Store>) {
+pub(crate) async fn run(node: Node, store: Arc<Store>) {
     let mut known = Vec::new();
     let mut rounds = 0;
-    let mut ticks = tokio::time::interval(EVERY);
+    let mut ticks = tokio::time::interval(INTERVAL);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
@@ -31,49 +32,51 @@ pub(crate) async fn keep(node: Node, store: Arc<Store>) {
         if now == known && rounds < ROUNDS_MAX {
             continue;
         }
-        // Where a holder does not answer, all is compared again in the next round.
-        if hand_on(&node, &store, &now).await.is_ok() {
-            (known, rounds) = (now, 0);
+        // If a node does not respond, the next tick repeats the whole repair.
+        if repair_all(&node, &store, &now).await.is_ok() {
+            known = now;
+            rounds = 0;
         }
     }
 }
 
-/// Gives every owner what it lacks of what is here; then gives up what others own.
-async fn hand_on(node: &Node, store: &Store, holders: &[NodeId]) -> Result<(), Error> {
+/// Sends every owner the local entries that it lacks. If that succeeds, removes the keys that this node no
+/// longer owns.
+async fn repair_all(node: &Node, store: &Store, holders: &[NodeId]) -> Result<(), Error> {
     let me = node.node_id();
     let mut shares: BTreeMap<NodeId, Digest> = BTreeMap::new();
-    let mut strangers = Digest::new();
+    let mut unowned = Digest::new();
     for (key, version) in store.digest() {
         let owners = owners(&key, holders);
         for owner in owners.iter().filter(|owner| **owner != me) {
             shares.entry(*owner).or_default().insert(key.clone(), version.clone());
         }
         if !owners.is_empty() && !owners.contains(&me) {
-            strangers.insert(key, version);
+            unowned.insert(key, version);
         }
     }
     let mut failed = None;
     for (owner, share) in shares {
-        if let Err(error) = hand_to(node, store, owner, share).await {
+        if let Err(error) = repair_owner(node, store, owner, share).await {
             failed = Some(error);
         }
     }
     match failed {
         Some(error) => Err(error),
         None => {
-            strangers.iter().for_each(|(key, version)| store.remove(key, version));
+            unowned.iter().for_each(|(key, version)| store.remove(key, version));
             Ok(())
         }
     }
 }
 
-async fn hand_to(node: &Node, store: &Store, owner: NodeId, share: Digest) -> Result<(), Error> {
+async fn repair_owner(node: &Node, store: &Store, owner: NodeId, share: Digest) -> Result<(), Error> {
     let share: Vec<_> = share.into_iter().collect();
-    for some in share.chunks(KEYS_MAX) {
-        let request = Request::Compare(some.iter().cloned().collect());
-        for key in ask::<Vec<String>>(node, owner, &request).await? {
+    for chunk in share.chunks(KEYS_MAX) {
+        let request = Request::Compare(chunk.iter().cloned().collect());
+        for key in call_replica::<Vec<String>>(node, owner, &request).await? {
             if let Some(entry) = store.get(&key) {
-                ask::<()>(node, owner, &Request::Put(key, entry)).await?;
+                call_replica::<()>(node, owner, &Request::Put(key, entry)).await?;
             }
         }
     }

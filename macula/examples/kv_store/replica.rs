@@ -1,4 +1,4 @@
-//! What a holder does for coordinators and other holders: `kv.replica`, always called at a given node.
+//! The internal `kv.replica` procedure, which reads and writes the local store of one specific node.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,24 +12,24 @@ use serde::{Deserialize, Serialize};
 use crate::owners::REPLICA;
 use crate::store::{Digest, Entry, Store};
 
-/// How long one holder may take; the others are asked at the same time.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(2);
+/// Timeout for a request to one replica.
+pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Calls that one holder serves at once.
+/// Maximum number of concurrent requests per replica.
 const CALLS_MAX: u32 = 256;
 
-/// What is asked of a holder.
+/// A request to a replica.
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Request {
-    /// Answered with an `Option<Entry>`.
+    /// Reads a key. The reply is an `Option<Entry>`.
     Get(String),
-    /// Answered with `()`.
+    /// Writes a key. The reply is `()`.
     Put(String, Entry),
-    /// Which of these do you lack? Answered with a list of keys.
+    /// Compares versions. The reply lists the keys that are missing or stale on the replica.
     Compare(Digest),
 }
 
-pub(crate) async fn offer(node: &Node, store: &Arc<Store>) -> Result<Registration, Error> {
+pub(crate) async fn register(node: &Node, store: &Arc<Store>) -> Result<Registration, Error> {
     let store = store.clone();
     let handler = move |call: Call| {
         let store = store.clone();
@@ -46,12 +46,12 @@ fn serve(store: &Store, call: Call) -> Result<Reply, HandlerError> {
             store.put(key, entry);
             macula::reply(Json(()))
         }
-        Request::Compare(offered) => macula::reply(Json(store.wanted(offered))),
+        Request::Compare(offered) => macula::reply(Json(store.stale_keys(offered))),
     }
 }
 
-/// Asks one holder. All requests may be repeated without harm, and say so.
-pub(crate) async fn ask<A: DeserializeOwned>(
+/// Sends a request to one replica. All requests are idempotent, so the call may be retried.
+pub(crate) async fn call_replica<A: DeserializeOwned>(
     node: &Node,
     holder: NodeId,
     request: &Request,
@@ -62,7 +62,7 @@ pub(crate) async fn ask<A: DeserializeOwned>(
         .payload(payload)
         .content_type(content_type)
         .to(holder)
-        .timeout(PATIENCE)
+        .timeout(CALL_TIMEOUT)
         .idempotent(true);
     Ok(node.call_with(call).await?.decode::<Json<A>>()?.0)
 }

@@ -1,4 +1,4 @@
-//! What one node holds: the newest version of each value that it was given.
+//! The local in-memory store, which holds the newest known version of each value.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -7,7 +7,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use macula::NodeId;
 use serde::{Deserialize, Serialize};
 
-/// Which of two values is the newer one: later by the writers' clocks, then by their ids, so that all agree.
+/// A last-writer-wins version, ordered by timestamp and then by writer id to break ties.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Version {
     at_ms: u64,
@@ -18,11 +18,11 @@ pub(crate) struct Version {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Entry {
     pub(crate) version: Version,
-    /// `None`: deleted. That has to be remembered, or an older copy elsewhere would bring the value back.
+    /// `None` is a tombstone, which prevents a stale replica from restoring a deleted value.
     pub(crate) value: Option<String>,
 }
 
-/// Keys with their versions, to compare with another node's.
+/// The version of each key, used to compare replicas.
 pub(crate) type Digest = BTreeMap<String, Version>;
 
 pub(crate) struct Store {
@@ -35,7 +35,7 @@ impl Store {
         Self { me, entries: Mutex::default() }
     }
 
-    /// A version for a write that follows `seen`, whatever the clocks say.
+    /// Returns a version that is newer than `seen`, even if the local clock is behind.
     pub(crate) fn next_version(&self, seen: Option<&Version>) -> Version {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let now = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);
@@ -47,7 +47,7 @@ impl Store {
         self.entries().get(key).cloned()
     }
 
-    /// Takes a value unless a newer one is here; taking it twice changes nothing.
+    /// Stores `entry` if it is newer than the current one.
     pub(crate) fn put(&self, key: String, entry: Entry) {
         let mut entries = self.entries();
         if entries.get(&key).is_none_or(|held| held.version < entry.version) {
@@ -55,7 +55,7 @@ impl Store {
         }
     }
 
-    /// Gives up a value that others hold, unless it has changed meanwhile.
+    /// Removes `key` if it is still at `version`.
     pub(crate) fn remove(&self, key: &str, version: &Version) {
         let mut entries = self.entries();
         if entries.get(key).is_some_and(|held| held.version == *version) {
@@ -67,8 +67,8 @@ impl Store {
         self.entries().iter().map(|(key, entry)| (key.clone(), entry.version.clone())).collect()
     }
 
-    /// Those of `offered` that are newer than what is here.
-    pub(crate) fn wanted(&self, offered: Digest) -> Vec<String> {
+    /// Returns the keys in `offered` that are missing or older in this store.
+    pub(crate) fn stale_keys(&self, offered: Digest) -> Vec<String> {
         let entries = self.entries();
         let is_new =
             |(key, version): &(String, Version)| entries.get(key).is_none_or(|held| held.version < *version);
@@ -76,7 +76,7 @@ impl Store {
     }
 
     fn entries(&self) -> MutexGuard<'_, BTreeMap<String, Entry>> {
-        // Every change is a single insertion or removal: a panic elsewhere leaves nothing half done.
+        // Poisoning is harmless, because every update is a single insertion or removal.
         self.entries.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,4 +1,4 @@
-//! One instance of a service: its procedure, its health, and what its operator can do to it.
+//! Code shared by all service instances: registration, health reporting and operator commands.
 
 use std::error::Error;
 use std::future::Future;
@@ -9,25 +9,25 @@ use std::time::Duration;
 use macula::{Call, HandlerError, Json, Node, RegisterOptions, Registration, Reply};
 use serde::{Deserialize, Serialize};
 
-use crate::typed::typed_lines;
+use crate::typed::stdin_lines;
 
-/// The procedure by which every instance says how it is.
+/// Procedure that reports an instance's health.
 pub(crate) const HEALTH: &str = "mesh.health";
 
 const HELP: &str = "slow MS · drain · resume · metrics · quit";
 
-/// What an instance says of itself.
+/// The health report of an instance.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Health {
     pub(crate) service: String,
-    /// It takes no new calls.
+    /// Whether the instance has stopped accepting new calls.
     pub(crate) draining: bool,
     pub(crate) served: u64,
     pub(crate) failed: u64,
     pub(crate) running: u32,
 }
 
-/// What a service is called, and how it is offered.
+/// A service's name, procedure and registration options.
 pub(crate) struct Service {
     pub(crate) name: &'static str,
     pub(crate) procedure: &'static str,
@@ -39,35 +39,35 @@ struct State {
     draining: AtomicBool,
     served: AtomicU64,
     failed: AtomicU64,
-    /// How much longer each call takes than it has to.
+    /// Artificial delay added to each call.
     slow_ms: AtomicU64,
 }
 
-/// Runs an instance until its operator ends it.
+/// Serves calls with `handle` and runs operator commands from stdin, until `quit` or the end of input.
 pub(crate) async fn run<H, W>(node: &Node, service: Service, handle: H) -> Result<(), Box<dyn Error>>
 where
     H: Fn(Call) -> W + Clone + Send + Sync + 'static,
     W: Future<Output = Result<Reply, HandlerError>> + Send + 'static,
 {
     let state = Arc::new(State::default());
-    let _health = offer_health(node, &service, &state).await?;
-    let mut offer = Some(offer(node, &service, &state, &handle).await?);
+    let _health = register_health(node, &service, &state).await?;
+    let mut registration = Some(register_service(node, &service, &state, &handle).await?);
     println!("ready: {HELP}");
-    let mut typed = typed_lines();
-    while let Some(line) = typed.recv().await {
+    let mut input = stdin_lines();
+    while let Some(line) = input.recv().await {
         match line.trim().split_once(' ').unwrap_or((line.trim(), "")) {
             ("slow", millis) => state.slow_ms.store(millis.parse()?, Ordering::Relaxed),
             ("drain", _) => {
-                // Callers that have not heard of it yet are turned away, and go to another instance.
+                // Callers with a stale provider list are rejected and fail over to another instance.
                 state.draining.store(true, Ordering::Relaxed);
-                if let Some(offer) = offer.take() {
-                    node.unregister(offer).await?;
+                if let Some(registration) = registration.take() {
+                    node.unregister(registration).await?;
                 }
                 println!("draining");
             }
             ("resume", _) => {
-                if offer.is_none() {
-                    offer = Some(self::offer(node, &service, &state, &handle).await?);
+                if registration.is_none() {
+                    registration = Some(register_service(node, &service, &state, &handle).await?);
                 }
                 state.draining.store(false, Ordering::Relaxed);
                 println!("resumed");
@@ -86,8 +86,8 @@ where
     Ok(())
 }
 
-/// Offers the service itself, counted.
-async fn offer<H, W>(
+/// Registers the service's procedure, wrapping `handle` to add the delay and count outcomes.
+async fn register_service<H, W>(
     node: &Node,
     service: &Service,
     state: &Arc<State>,
@@ -114,7 +114,7 @@ where
     node.register_in(node.realm(), service.procedure, service.options.clone(), counted).await
 }
 
-async fn offer_health(
+async fn register_health(
     node: &Node,
     service: &Service,
     state: &Arc<State>,
@@ -122,9 +122,9 @@ async fn offer_health(
     let name = service.name;
     let procedure = service.procedure;
     let state = state.clone();
-    let of = node.clone();
+    let provider = node.clone();
     let answer = move |_: Call| {
-        let running = of.registrations().into_iter().find(|info| info.procedure.as_str() == procedure);
+        let running = provider.registrations().into_iter().find(|info| info.procedure.as_str() == procedure);
         let health = Health {
             service: name.into(),
             draining: state.draining.load(Ordering::Relaxed),

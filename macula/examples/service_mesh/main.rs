@@ -1,14 +1,14 @@
-//! A small web shop as services that find and call each other without a proxy, a registry or a load balancer.
+//! A web shop made of services that discover and call each other without a proxy, registry or load balancer.
 //!
 //! ```text
-//!   orders ──► shop.order ──► prices.of         nearest, answers kept for a second
+//!   orders ──► shop.order ──► prices.of         nearest, replies cached for a second
 //!              (several)      (several)
 //!                       └───► payments.charge   least loaded, never run twice
 //!                             (several)
 //!   watch ──► mesh.health of every instance
 //! ```
 //!
-//! See this folder's README for how to run it.
+//! See `README.md` for usage.
 
 mod instance;
 mod orders;
@@ -23,10 +23,10 @@ use std::time::Duration;
 use clap::{Parser, Subcommand};
 use macula::Node;
 
-/// How long to look for the mesh before beginning alone.
-const JOINING: Duration = Duration::from_secs(10);
+/// Time to wait for a seed before continuing without peers.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Runs one instance of a service of a shop, orders from it, or watches it.
+/// A web shop made of services that call each other directly
 #[derive(Parser)]
 struct Args {
     #[command(subcommand)]
@@ -34,40 +34,43 @@ struct Args {
     /// UDP address to listen on
     #[arg(long, global = true, default_value = "[::]:0")]
     listen: String,
-    /// Somebody of the mesh, as host:port; may be given several times
+    /// Address of a running node, as host:port (repeatable)
     #[arg(long, global = true)]
     join: Vec<String>,
 }
 
 #[derive(Subcommand)]
 enum Role {
-    /// Says what things cost
+    /// Run the service that looks up prices
     Prices,
-    /// Charges orders, each at most once
+    /// Run the service that charges each order at most once
     Payments,
-    /// Takes orders: asks for the price and has it charged
+    /// Run the service that accepts orders and calls the other two
     Shop,
-    /// Orders things and prints how that went
+    /// Place orders and print a summary
     Orders {
-        /// How many
+        /// Number of orders
         #[arg(long, default_value_t = 100)]
         count: u64,
-        /// How many a second
+        /// Orders per second
         #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..=1_000))]
         rate: u32,
     },
-    /// Prints the health of every instance, again and again
+    /// Print the health of every instance once per second
     Watch,
 }
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
     let args = Args::parse();
-    let builder = Node::builder().name("service").listen(&args.listen);
-    let node = args.join.iter().fold(builder, |builder, seed| builder.seed(seed)).start().await?;
+    let mut builder = Node::builder().name("service").listen(&args.listen);
+    for seed in &args.join {
+        builder = builder.seed(seed);
+    }
+    let node = builder.start().await?;
     println!("listening on port {}", node.listen_addrs()[0].port());
-    if !args.join.is_empty() && tokio::time::timeout(JOINING, node.joined()).await.is_err() {
-        println!("nobody answers yet; they are tried until somebody does");
+    if !args.join.is_empty() && tokio::time::timeout(JOIN_TIMEOUT, node.joined()).await.is_err() {
+        println!("no seed has responded yet; retrying in the background");
     }
     let work = async {
         match args.role {
@@ -82,7 +85,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         outcome = work => outcome,
         _ = tokio::signal::ctrl_c() => Ok(()),
     };
-    // Calls that run here are finished first; their callers do not notice that this instance goes.
+    // A graceful shutdown lets running calls finish, so their callers see no errors.
     node.shutdown().await;
     outcome
 }

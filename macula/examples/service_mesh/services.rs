@@ -1,4 +1,4 @@
-//! What the services do, and how they call each other.
+//! The prices, payments and shop services.
 
 use std::error::Error;
 use std::time::Duration;
@@ -15,21 +15,21 @@ pub(crate) const ORDER: &str = "shop.order";
 const PRICE: &str = "prices.of";
 const CHARGE: &str = "payments.charge";
 
-/// The handler error of an order that certainly was not charged: it may be ordered again.
+/// Error code for an order that was definitely not charged and is safe to retry.
 pub(crate) const NOT_CHARGED: u32 = 503;
-/// The handler error of an order that may have been charged: somebody has to look.
+/// Error code for an order that may have been charged and needs manual review.
 pub(crate) const UNCLEAR: u32 = 504;
 
-/// How long each part of an order may take. An order has less time than its parts together: its caller's deadline holds.
-const PRICE_WAIT: Duration = Duration::from_millis(500);
-const CHARGE_WAIT: Duration = Duration::from_secs(1);
+/// Timeouts for the steps of an order. Each is also capped by the caller's remaining deadline.
+const PRICE_TIMEOUT: Duration = Duration::from_millis(500);
+const CHARGE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long others may keep a price.
-const PRICE_KEPT: Duration = Duration::from_secs(1);
+/// Time for which callers may cache a price.
+const PRICE_TTL: Duration = Duration::from_secs(1);
 
-/// What looking up a price and talking to a bank take.
-const PRICE_WORK: Duration = Duration::from_millis(2);
-const CHARGE_WORK: Duration = Duration::from_millis(10);
+/// Simulated latencies of a price lookup and a bank transaction.
+const PRICE_LATENCY: Duration = Duration::from_millis(2);
+const CHARGE_LATENCY: Duration = Duration::from_millis(10);
 
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Order {
@@ -46,23 +46,23 @@ struct Charge {
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Receipt {
     pub(crate) cents: u64,
-    /// The instance that charged it.
+    /// Short id of the payments instance that made the charge.
     pub(crate) charged_by: String,
 }
 
 pub(crate) async fn prices(node: &Node) -> Result<(), Box<dyn Error>> {
-    let options = RegisterOptions { cache_for: Some(PRICE_KEPT), ..RegisterOptions::default() };
+    let options = RegisterOptions { cache_for: Some(PRICE_TTL), ..RegisterOptions::default() };
     let service = Service { name: "prices", procedure: PRICE, options };
     instance::run(node, service, |call: Call| async move {
         let item = call.text()?;
-        tokio::time::sleep(PRICE_WORK).await;
+        tokio::time::sleep(PRICE_LATENCY).await;
         macula::reply(Json(item.len() as u64 * 100))
     })
     .await
 }
 
 pub(crate) async fn payments(node: &Node) -> Result<(), Box<dyn Error>> {
-    // A bank takes few calls at once; more are told so, and go elsewhere.
+    // Simulate a bank with limited concurrency. Excess calls are rejected and go to another instance.
     let options = RegisterOptions { concurrency_max: 16, ..RegisterOptions::default() };
     let service = Service { name: "payments", procedure: CHARGE, options };
     let me = node.node_id().short().to_string();
@@ -70,9 +70,9 @@ pub(crate) async fn payments(node: &Node) -> Result<(), Box<dyn Error>> {
         let me = me.clone();
         async move {
             let Json(charge) = call.decode::<Json<Charge>>()?;
-            // This is where money moves: it must not happen twice for one order.
+            // This stands in for the actual payment, which must happen at most once per order.
             println!("charged {}", charge.order);
-            tokio::time::sleep(CHARGE_WORK).await;
+            tokio::time::sleep(CHARGE_LATENCY).await;
             macula::reply(Json(me))
         }
     })
@@ -91,13 +91,13 @@ pub(crate) async fn shop(node: &Node) -> Result<(), Box<dyn Error>> {
 
 async fn order(node: &Node, call: Call) -> Result<Reply, HandlerError> {
     let Json(order) = call.decode::<Json<Order>>()?;
-    // Asking for a price twice does no harm: if an instance is lost, another one is asked within the same call.
-    let ask = request(node, PRICE, order.item)?.strategy(Strategy::Nearest).idempotent(true);
-    let cents: u64 = ask_for(node, ask.timeout(PRICE_WAIT.min(call.remaining()))).await?;
-    // Charging twice does: an instance that may have charged is not tried again elsewhere, and the error says so.
+    // A price lookup is idempotent, so the call fails over to another instance if one is lost.
+    let lookup = request(node, PRICE, order.item)?.strategy(Strategy::Nearest).idempotent(true);
+    let cents: u64 = call_service(node, lookup.timeout(PRICE_TIMEOUT.min(call.remaining()))).await?;
+    // A charge is not idempotent. If it may have run, the call fails instead of being retried.
     let charge = request(node, CHARGE, Json(Charge { order: order.id, cents }))?;
-    let charge = charge.strategy(Strategy::LeastLoaded).timeout(CHARGE_WAIT.min(call.remaining()));
-    let charged_by: String = ask_for(node, charge).await?;
+    let charge = charge.strategy(Strategy::LeastLoaded).timeout(CHARGE_TIMEOUT.min(call.remaining()));
+    let charged_by: String = call_service(node, charge).await?;
     macula::reply(Json(Receipt { cents, charged_by }))
 }
 
@@ -111,8 +111,9 @@ pub(crate) fn request(
     Ok(request.payload(payload).content_type(content_type))
 }
 
-/// Calls, and tells failures after which nothing has happened from those after which something may have.
-async fn ask_for<A: DeserializeOwned>(node: &Node, request: CallRequest) -> Result<A, HandlerError> {
+/// Calls another service. Maps an error to [`UNCLEAR`] if a charge may have run, and to [`NOT_CHARGED`]
+/// otherwise.
+async fn call_service<A: DeserializeOwned>(node: &Node, request: CallRequest) -> Result<A, HandlerError> {
     let is_charge = request.procedure.as_str() == CHARGE;
     match node.call_with(request).await {
         Ok(reply) => Ok(reply.decode::<Json<A>>()?.0),

@@ -1,4 +1,4 @@
-//! The health of every instance: found through the directory, each asked by itself.
+//! The `watch` command, which finds all instances in the directory and polls their health.
 
 use std::error::Error;
 use std::time::Duration;
@@ -9,22 +9,22 @@ use tokio::task::JoinSet;
 use crate::instance::{HEALTH, Health};
 use crate::services::request;
 
-/// How often.
-const EVERY: Duration = Duration::from_secs(1);
+/// Interval between polls.
+const INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long an instance may take to say how it is.
-const PATIENCE: Duration = Duration::from_millis(800);
+/// Timeout for one health check.
+const CALL_TIMEOUT: Duration = Duration::from_millis(800);
 
 pub(crate) async fn watch(node: &Node) -> Result<(), Box<dyn Error>> {
-    let mut ticks = tokio::time::interval(EVERY);
+    let mut ticks = tokio::time::interval(INTERVAL);
     loop {
         ticks.tick().await;
-        let mut asked = JoinSet::new();
+        let mut checks = JoinSet::new();
         for instance in node.providers(HEALTH).await? {
             let node = node.clone();
-            asked.spawn(async move { line(&node, instance).await });
+            checks.spawn(async move { line(&node, instance).await });
         }
-        let mut lines = asked.join_all().await;
+        let mut lines = checks.join_all().await;
         lines.sort();
         println!("{} instances", lines.len());
         lines.iter().for_each(|line| println!("{line}"));
@@ -45,6 +45,6 @@ async fn line(node: &Node, instance: ProviderInfo) -> String {
 }
 
 async fn health(node: &Node, id: macula::NodeId) -> Result<Health, macula::Error> {
-    let request = request(node, HEALTH, "")?.to(id).timeout(PATIENCE);
+    let request = request(node, HEALTH, "")?.to(id).timeout(CALL_TIMEOUT);
     Ok(node.call_with(request).await?.decode::<Json<Health>>()?.0)
 }

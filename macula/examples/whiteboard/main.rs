@@ -1,6 +1,6 @@
-//! A whiteboard without a server: notes that everybody sees, and may change at any moment.
+//! A peer-to-peer whiteboard, stored in a replicated map that all nodes can edit concurrently.
 //!
-//! See this folder's README for how to run it.
+//! See `README.md` for usage.
 
 #[path = "../shared/typed.rs"]
 mod typed;
@@ -11,15 +11,15 @@ use std::error::Error;
 use clap::Parser;
 use macula::{Kind, Node, View};
 
-use crate::typed::typed_lines;
+use crate::typed::stdin_lines;
 
-/// Shows a whiteboard, and changes it: `TITLE TEXT` writes a note, `TITLE` alone wipes it off, `/quit` ends
+/// A shared whiteboard. Type `TITLE TEXT` to write a note, `TITLE` to erase it, or `/quit` to exit
 #[derive(Parser)]
 struct Args {
     /// UDP address to listen on
     #[arg(long, default_value = "[::]:0")]
     listen: String,
-    /// Somebody who has the whiteboard open already, as host:port
+    /// Address of a running node, as host:port (repeatable)
     #[arg(long)]
     join: Vec<String>,
 }
@@ -27,17 +27,20 @@ struct Args {
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
     let args = Args::parse();
-    let builder = Node::builder().listen(&args.listen);
-    let node = args.join.iter().fold(builder, |builder, seed| builder.seed(seed)).start().await?;
+    let mut builder = Node::builder().listen(&args.listen);
+    for seed in &args.join {
+        builder = builder.seed(seed);
+    }
+    let node = builder.start().await?;
     println!("listening on port {}", node.listen_addrs()[0].port());
 
     let board = node.state().map("whiteboard").await?;
     let mut changes = board.changes();
-    let mut typed = typed_lines();
+    let mut input = stdin_lines();
     loop {
         tokio::select! {
             Some(notes) = changes.next() => show(&notes),
-            line = typed.recv() => {
+            line = input.recv() => {
                 let Some(line) = line.filter(|line| line != "/quit") else { break };
                 let changed = match line.split_once(' ') {
                     Some((title, text)) => board.lww(title).set(text.to_owned()),
@@ -57,12 +60,12 @@ fn show(notes: &BTreeMap<(String, Kind), View>) {
     println!("--- the whiteboard");
     for ((title, _), note) in notes {
         if let View::Lww(Some(text)) = note {
-            println!("{}: {}", harmless(title), harmless(&String::from_utf8_lossy(text)));
+            println!("{}: {}", sanitize(title), sanitize(&String::from_utf8_lossy(text)));
         }
     }
 }
 
-/// What others wrote must not steer this terminal.
-fn harmless(text: &str) -> String {
+/// Replaces control characters, so that peers cannot inject terminal escape sequences.
+fn sanitize(text: &str) -> String {
     text.chars().map(|c| if c.is_control() { '\u{fffd}' } else { c }).collect()
 }

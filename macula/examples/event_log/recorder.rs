@@ -1,4 +1,4 @@
-//! The keeper: subscribes, writes down, and lets others read.
+//! The recorder, which appends published events to the log and streams them to followers.
 
 use std::error::Error;
 use std::path::Path;
@@ -12,19 +12,19 @@ use tokio::sync::watch;
 use crate::file::{Cursor, LogFile};
 use crate::{ID_HEADER, READ};
 
-/// Followers at once; more are told that there is no room.
+/// Maximum number of concurrent followers. Further calls are rejected as overloaded.
 const FOLLOWERS_MAX: u32 = 64;
 
-/// Events that are read from the file at a time, before the follower is waited for.
+/// Maximum number of events per read from the file.
 const BATCH: usize = 256;
 
-/// The log, and how long it is.
+/// The log file, and a channel that notifies followers of its length.
 struct Log {
     file: Mutex<LogFile>,
     length: watch::Sender<u64>,
 }
 
-pub(crate) async fn keep(node: &Node, topics: &str, path: &Path) -> Result<(), Box<dyn Error>> {
+pub(crate) async fn record(node: &Node, topics: &str, path: &Path) -> Result<(), Box<dyn Error>> {
     let file = LogFile::open(path)?;
     println!("{} holds {} events", path.display(), file.next());
     let (length, _) = watch::channel(file.next());
@@ -39,23 +39,24 @@ pub(crate) async fn keep(node: &Node, topics: &str, path: &Path) -> Result<(), B
         let log = to_read.clone();
         async move { log.read(call).await }
     };
-    let _offer = node.register_in(node.realm(), READ, options, read).await?;
-    // Nothing is dropped for want of room: publishers wait, and hear of it if they waited in vain.
+    let _registration = node.register_in(node.realm(), READ, options, read).await?;
+    // Apply backpressure instead of dropping events. A publisher that waits too long gets a timeout.
     let subscribe = SubscribeOptions { lag: LagPolicy::Wait, ..SubscribeOptions::default() };
     let mut events = node.subscribe_in(node.realm(), topics, subscribe).await?;
-    println!("keeping {topics}");
+    println!("recording {topics}");
     while let Some(message) = events.recv().await {
-        log.take(message).await?;
+        log.append(message).await?;
     }
     Ok(())
 }
 
 impl Log {
-    /// Writes an event down. Its publisher hears that it is kept when the message is dropped, which is after that.
-    async fn take(self: &Arc<Self>, mut message: Message) -> Result<(), Box<dyn Error>> {
+    /// Appends an event to the log. The message is acknowledged when it is dropped, which happens after the
+    /// write.
+    async fn append(self: &Arc<Self>, mut message: Message) -> Result<(), Box<dyn Error>> {
         let (Ok(text), Some(id)) = (message.text(), id(&message)) else {
             message.decline();
-            println!("declined: {} is no text with an id", message.topic);
+            println!("declined an event on {}: expected text and an id header", message.topic);
             return Ok(());
         };
         let log = self.clone();
@@ -65,9 +66,9 @@ impl Log {
         match written {
             Ok(Some(event)) => {
                 self.length.send_replace(event.offset + 1);
-                println!("kept {}: {}", event.offset, event.topic);
+                println!("stored event {}: {}", event.offset, event.topic);
             }
-            Ok(None) => println!("kept before: {}", message.topic),
+            Ok(None) => println!("ignored a duplicate: {}", message.topic),
             Err(error) => {
                 message.decline();
                 return Err(error.into());
@@ -76,18 +77,18 @@ impl Log {
         Ok(())
     }
 
-    /// Sends all events from an offset on, and then each new one, until the follower goes away or its deadline ends the
-    /// call. The follower's pace is the pace: what it does not read stays in the file.
+    /// Streams stored events from the requested offset and then new ones, until the follower disconnects or
+    /// the call times out. Sending waits for a slow follower, so its backlog stays on disk.
     async fn read(self: Arc<Self>, call: Call) -> Result<Reply, HandlerError> {
         let Json(from) = call.decode::<Json<u64>>()?;
         let mut cursor = Cursor::new(from);
         let mut length = self.length.subscribe();
         loop {
-            // What is added from here on is seen as a change below.
+            // Mark the length as seen before reading, so that `changed` reports any later append.
             length.borrow_and_update();
-            let end = self.file().end();
+            let extent = self.file().extent();
             let (read, events) = tokio::task::spawn_blocking(move || {
-                let events = cursor.read(end, BATCH);
+                let events = cursor.read(&extent, BATCH);
                 (cursor, events)
             })
             .await?;
@@ -104,7 +105,7 @@ impl Log {
     }
 
     fn file(&self) -> MutexGuard<'_, LogFile> {
-        // An append that panicked has not counted its event.
+        // Poisoning is harmless, because `append` only counts an event after writing it.
         self.file.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
