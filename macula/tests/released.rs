@@ -1,4 +1,6 @@
-//! Released configurations keep working: every key and variable, with values from both ends of its range.
+//! Checks that every released configuration key and environment variable still accepts its boundary values.
+
+#![allow(deprecated)]
 
 use macula::config::{Origin, RawConfig};
 
@@ -19,7 +21,7 @@ const FILES: [&str; 8] = [
 ];
 
 #[test]
-fn every_released_key_and_variable_takes_what_it_took() {
+fn released_keys_and_variables_accept_released_values() {
     let mut refused = Vec::new();
     for line in RELEASED.lines() {
         let (key, rest) = line.split_once(' ').unwrap();

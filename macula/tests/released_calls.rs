@@ -1,6 +1,8 @@
-//! Calls as the first release's README, documentation and examples make them: what compiled then compiles, with the same types inferred.
+//! Checks that code from the first release's documentation and examples still compiles, with the same
+//! inferred types.
 
-// Programs borrow where they need not.
+// Existing programs may contain needless borrows, and use names that are now deprecated.
+#![allow(deprecated)]
 #![allow(clippy::needless_borrows_for_generic_args)]
 
 use std::time::Duration;
@@ -11,7 +13,7 @@ use macula::{
     Node, Published, Reply, Standing, SubscribeOptions,
 };
 
-/// A program's own type, which it had made into bytes.
+/// An application type that converts into `Bytes`.
 struct Order(u8);
 
 impl From<Order> for Bytes {
@@ -20,14 +22,14 @@ impl From<Order> for Bytes {
     }
 }
 
-/// The same by reference.
+/// The same conversion for a reference.
 impl From<&Order> for Bytes {
     fn from(order: &Order) -> Self {
         vec![order.0].into()
     }
 }
 
-/// A function that asks for what the methods asked for.
+/// A generic wrapper with the same bounds as the released method.
 async fn stand(election: &Election, value: impl Into<Bytes>) -> Result<Standing, Error> {
     election.campaign(value).await
 }
@@ -73,7 +75,7 @@ async fn appends(node: &Node) -> Result<u64, Error> {
 }
 
 #[tokio::test]
-async fn campaigns_and_entries_take_what_becomes_bytes() -> Result<(), Box<dyn std::error::Error>> {
+async fn campaigns_and_entries_accept_into_bytes() -> Result<(), Box<dyn std::error::Error>> {
     let node = Node::builder().listen("127.0.0.1:0").start().await?;
     campaigns(&node).await?;
     let guard = node.lock("inventory")?.acquire(Duration::from_secs(5)).await?;
@@ -87,7 +89,7 @@ async fn campaigns_and_entries_take_what_becomes_bytes() -> Result<(), Box<dyn s
 }
 
 #[tokio::test]
-async fn entries_and_values_are_typed_as_messages_are() -> Result<(), Box<dyn std::error::Error>> {
+async fn entries_and_values_accept_typed_payloads() -> Result<(), Box<dyn std::error::Error>> {
     let node = Node::builder().listen("127.0.0.1:0").start().await?;
     let election = node.election("matchmaking")?;
     election.campaign(Json(("10.0.0.7", 9000))).await?;
@@ -105,7 +107,7 @@ async fn entries_and_values_are_typed_as_messages_are() -> Result<(), Box<dyn st
     assert_eq!(log.append_fenced(leader.token, Json(23.0)).await?, LogOffset(3));
 
     let wrong = std::collections::BTreeMap::from([((1, 2), 3)]);
-    assert!(matches!(log.append(Json(wrong)).await, Err(Error::Codec(_))), "JSON has text for keys only");
+    assert!(matches!(log.append(Json(wrong)).await, Err(Error::Codec(_))), "JSON keys must be strings");
     node.shutdown().await;
     Ok(())
 }

@@ -1,5 +1,4 @@
-//! Calls between nodes over real sockets: each failure reaches its caller as itself, whatever is streamed waits for whoever
-//! takes it, and answers are kept where that is allowed.
+//! RPC over real sockets: error reporting, backpressure on streams, and the reply cache.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -9,13 +8,16 @@ use macula::{
     Access, Action, Call, CallError, CallRequest, Decode, Error, Forbidden, Gate, HandlerError, Node,
     RegisterOptions, Registration, Reply,
 };
+use macula_testkit::wait_until;
 use tokio_util::sync::CancellationToken;
 
-/// Does not let others call what is secret.
-#[derive(Debug)]
-struct KeepsSecrets;
+use crate::support::{addr_of, loopback};
 
-impl Gate for KeepsSecrets {
+/// A gate that forbids calls to `secret.*`.
+#[derive(Debug)]
+struct DenySecretCalls;
+
+impl Gate for DenySecretCalls {
     fn check(&self, access: Access<'_>) -> Result<(), Forbidden> {
         match access.action {
             Action::Call(procedure) if procedure.as_str().starts_with("secret.") => Err(access.forbidden()),
@@ -27,31 +29,30 @@ impl Gate for KeepsSecrets {
 struct Pair {
     provider: Node,
     caller: Node,
-    _offers: Vec<Registration>,
+    _registrations: Vec<Registration>,
 }
 
-/// A provider with one procedure for each way to fail, and a caller.
+/// Starts a caller, and a provider with one procedure per failure mode.
 async fn pair() -> Pair {
-    let provider =
-        Node::builder().name("provider").listen("127.0.0.1:0").gate(Arc::new(KeepsSecrets)).start();
+    let provider = loopback().name("provider").gate(Arc::new(DenySecretCalls)).start();
     let provider = provider.await.unwrap();
-    let caller = Node::builder().name("caller").listen("127.0.0.1:0").start().await.unwrap();
-    caller.join(&provider.listen_addrs()[0].to_string()).await.unwrap();
-    let mut offers = Vec::new();
+    let caller = loopback().name("caller").start().await.unwrap();
+    caller.join(&addr_of(&provider)).await.unwrap();
+    let mut registrations = Vec::new();
     for name in ["secret.plan", "fail", "panic", "hang", "huge", "one"] {
         let options = RegisterOptions {
             concurrency_max: if name == "one" { 1 } else { 64 },
             ..RegisterOptions::default()
         };
-        offers.push(provider.register_in(provider.realm(), name, options, misbehave).await.unwrap());
+        registrations.push(provider.register_in(provider.realm(), name, options, misbehave).await.unwrap());
     }
-    Pair { provider, caller, _offers: offers }
+    Pair { provider, caller, _registrations: registrations }
 }
 
 async fn misbehave(call: Call) -> Result<Reply, HandlerError> {
     match call.procedure.as_str() {
         "fail" => Err(HandlerError::new("out of stock").code(17)),
-        "panic" => panic!("on purpose"),
+        "panic" => panic!("injected panic"),
         "huge" => Ok(Reply::new(vec![0; macula::PAYLOAD_BYTES_MAX + 1])),
         _ => std::future::pending().await,
     }
@@ -68,55 +69,56 @@ async fn failure(node: &Node, request: CallRequest) -> CallError {
     }
 }
 
-/// Waits until so many calls of a procedure run.
-async fn until_running(provider: &Node, procedure: &str, calls: u32) {
+/// Waits until exactly `calls` calls of `procedure` are in flight.
+async fn wait_for_in_flight(provider: &Node, procedure: &str, calls: u32) {
     let runs =
         |info: &macula::RegistrationInfo| info.procedure.as_str() == procedure && info.in_flight == calls;
-    while !provider.registrations().iter().any(runs) {
-        tokio::task::yield_now().await;
-    }
+    wait_until(&format!("{calls} calls of `{procedure}` are in flight"), || {
+        provider.registrations().iter().any(runs)
+    })
+    .await;
 }
 
 #[tokio::test]
-async fn each_failure_reaches_its_caller_as_itself() {
-    let Pair { provider, caller, _offers } = pair().await;
+async fn each_failure_has_a_distinct_error() {
+    let Pair { provider, caller, _registrations } = pair().await;
     let forbidden = failure(&caller, ask("secret.plan")).await;
     assert!(matches!(&forbidden, CallError::Forbidden { provider: by, .. } if *by == provider.node_id()));
     let expected = [
-        ("nothing", "unknown_procedure", false, "nobody offers procedure `nothing`"),
+        ("nothing", "unknown_procedure", false, "no node offers procedure `nothing`"),
         ("secret.plan", "forbidden", false, "forbidden by node"),
         ("fail", "handler_error", true, "out of stock (code 17)"),
-        ("panic", "handler_panic", true, "on purpose"),
+        ("panic", "handler_panic", true, "injected panic"),
         ("huge", "reply_too_large", true, "1048577 bytes"),
         ("hang", "deadline", true, "no result within 300ms"),
     ];
-    for (procedure, kind, ran, says) in expected {
+    for (procedure, kind, ran, message) in expected {
         let timeout = Duration::from_millis(if procedure == "hang" { 300 } else { 30_000 });
         let error = failure(&caller, ask(procedure).timeout(timeout)).await;
         assert_eq!((error.kind(), error.may_have_run()), (kind, ran), "{procedure}: {error}");
-        assert!(error.to_string().contains(says), "{error}");
+        assert!(error.to_string().contains(message), "{error}");
     }
     let large = failure(&caller, ask("fail").payload(vec![0; macula::PAYLOAD_BYTES_MAX + 1])).await;
     assert_eq!((large.kind(), large.may_have_run()), ("too_large", false), "{large}");
 
     let held = caller.clone();
     let held = tokio::spawn(async move { held.call_with(ask("one").timeout(Duration::from_secs(60))).await });
-    until_running(&provider, "one", 1).await;
+    wait_for_in_flight(&provider, "one", 1).await;
     let full = failure(&caller, ask("one")).await;
     assert_eq!((full.kind(), full.may_have_run()), ("overloaded", false), "{full}");
     held.abort();
 
-    // The one that ran out of time was stopped.
-    until_running(&provider, "hang", 0).await;
+    // The handler of the call that timed out has been cancelled.
+    wait_for_in_flight(&provider, "hang", 0).await;
     let cancel = CancellationToken::new();
     let cancelled = ask("hang").cancelled_by(cancel.clone());
     let (error, ()) = tokio::join!(failure(&caller, cancelled), async {
-        until_running(&provider, "hang", 1).await;
+        wait_for_in_flight(&provider, "hang", 1).await;
         cancel.cancel();
     });
     assert_eq!((error.kind(), error.may_have_run()), ("cancelled", true), "{error}");
 
-    // Who shuts down lets its calls end, within reason; whoever comes later finds nobody.
+    // Calls made after the provider has shut down fail without running.
     provider.shutdown().await;
     let gone = failure(&caller, ask("fail").to(provider.node_id()).timeout(Duration::from_secs(20))).await;
     assert!(["unreachable", "unknown_procedure"].contains(&gone.kind()) && !gone.may_have_run(), "{gone}");
@@ -126,10 +128,10 @@ async fn each_failure_reaches_its_caller_as_itself() {
 }
 
 #[tokio::test]
-async fn requests_and_results_in_parts_wait_for_whoever_takes_them() {
+async fn duplex_calls_apply_backpressure() {
     const PARTS: usize = 400;
     const PART_BYTES: usize = 64 * 1024;
-    let Pair { provider, caller, _offers } = pair().await;
+    let Pair { provider, caller, _registrations } = pair().await;
     let taken = Arc::new(AtomicUsize::new(0));
     let counted = taken.clone();
     let go = CancellationToken::new();
@@ -158,13 +160,14 @@ async fn requests_and_results_in_parts_wait_for_whoever_takes_them() {
         }
         parts.finish();
     });
-    // A handler that takes nothing holds the sender up: it stops somewhere far from the end.
+    // While the handler is not reading, the sender blocks long before it has sent everything.
     let mut before = usize::MAX;
     while before != sent.load(Ordering::Relaxed) || before == 0 {
         before = sent.load(Ordering::Relaxed);
-        tokio::time::sleep(Duration::from_millis(300)).await; // tidy: allow(sleep): that nothing more happens has no event
+        // tidy: allow(sleep): a stall emits no event
+        tokio::time::sleep(Duration::from_millis(300)).await;
     }
-    assert!(before < PARTS / 2, "{before} parts were taken by nobody");
+    assert!(before < PARTS / 2, "{before} parts were sent before the handler read any");
     go.cancel();
     for _ in 0..PARTS {
         assert_eq!(results.next().await.unwrap().unwrap().text().unwrap(), PART_BYTES.to_string());
@@ -174,8 +177,8 @@ async fn requests_and_results_in_parts_wait_for_whoever_takes_them() {
 }
 
 #[tokio::test]
-async fn answers_are_kept_where_provider_and_configuration_allow_it() {
-    let Pair { provider, caller, _offers } = pair().await;
+async fn replies_are_cached_if_provider_and_config_allow_it() {
+    let Pair { provider, caller, _registrations } = pair().await;
     let runs = Arc::new(AtomicUsize::new(0));
     let count = move |_: Call| {
         let run = runs.fetch_add(1, Ordering::Relaxed) + 1;
@@ -189,7 +192,7 @@ async fn answers_are_kept_where_provider_and_configuration_allow_it() {
     caller.set_config("rpc.cache_enabled", false).unwrap();
     assert_eq!((call().await, call().await), ("2".into(), "3".into()));
     caller.set_config("rpc.cache_enabled", true).unwrap();
-    assert_eq!(call().await, "1", "it is still good");
+    assert_eq!(call().await, "1", "the cached reply should still be valid");
     let providers = caller.providers("count").await.unwrap();
     assert_eq!(providers.len(), 1);
     assert_eq!(providers[0].cache_for, Some(Duration::from_secs(600)));

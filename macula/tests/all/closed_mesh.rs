@@ -8,47 +8,42 @@ use std::time::{Duration, Instant};
 use macula::mesh::Invite;
 use macula::{Call, Config, Decode, Health, Node, NodeBuilder, Subscription};
 use macula_proto::{Clock as _, Signer as _, SystemClock, UnixMillis};
+use macula_testkit::{in_time, reserve_addr, wait_until};
 use macula_transport::{Authority, Claims, Identity, certificates_pem};
 
-/// Timeout for any single wait.
-const TIMEOUT: Duration = Duration::from_secs(60);
-
-/// Polls until a condition holds. Nodes run in real time, and most of these changes emit no event.
-async fn until(what: &str, is: impl Fn() -> bool) {
-    let deadline = Instant::now() + TIMEOUT;
-    while !is() {
-        assert!(Instant::now() < deadline, "timed out waiting until {what}");
-        tokio::time::sleep(Duration::from_millis(10)).await; // tidy: allow(sleep): polling, see above
-    }
-}
+use crate::support::{addr_of, loopback};
 
 fn builder(dir: &Path, name: &str) -> NodeBuilder {
-    Node::builder().name(name).listen("127.0.0.1:0").data_dir(dir.join(name))
+    loopback().name(name).data_dir(dir.join(name))
 }
 
-/// Starts the first node of a mesh, which issues certificates with the given lifetime.
+/// Like [`builder`], but reserves the port so that the node can later restart at the same address.
+fn restartable(dir: &Path, name: &str) -> NodeBuilder {
+    builder(dir, name).listen(&reserve_addr().to_string())
+}
+
+/// Starts a node on a reserved port and creates a mesh whose certificates are valid for `lifetime`.
 async fn issuer(dir: &Path, lifetime: &str) -> Node {
-    let node = builder(dir, "issuer").set("security.certificate_life", lifetime).start().await.unwrap();
+    let node = restartable(dir, "issuer").set("security.certificate_life", lifetime).start().await.unwrap();
     node.mesh().create("home", Vec::new()).await.unwrap();
     node
 }
 
 async fn invited(dir: &Path, name: &str, by: &Node, invite: Invite, lifetime: &str) -> Node {
     let ticket = by.mesh().invite(invite).await.unwrap().to_string();
-    let builder = builder(dir, name).ticket(&ticket).set("security.certificate_life", lifetime);
+    let builder = restartable(dir, name).ticket(&ticket).set("security.certificate_life", lifetime);
     let node = builder.start().await.unwrap();
     node.joined().await.unwrap();
     node
 }
 
-/// Receives numbers until the end marker. Returns the missing ones, and how many were dropped because the
-/// test lagged.
+/// Receives consecutive numbers until the end marker. Returns the missing numbers, and the count of messages
+/// dropped because the subscriber lagged.
 async fn missing(mut messages: Subscription, last: Arc<AtomicBool>) -> (Vec<u64>, u64) {
     let mut next = 0;
     let mut missing = Vec::new();
     loop {
-        let received = tokio::time::timeout(TIMEOUT, messages.recv()).await;
-        let message = received.expect("the end marker arrives").expect("the node is running");
+        let message = in_time("the next message", messages.recv()).await.expect("the node is running");
         if message.text().unwrap() == "end" {
             assert!(last.load(Relaxed), "the end marker arrived before it was sent");
             return (missing, messages.lagged());
@@ -65,7 +60,7 @@ async fn closing_a_busy_mesh_loses_no_message() {
     let count = std::env::var("MESH_NODES").map_or(6, |nodes| nodes.parse().unwrap());
     let dir = tempfile::tempdir().unwrap();
     let first = builder(dir.path(), "first").start().await.unwrap();
-    let entry = first.listen_addrs()[0].to_string();
+    let entry = addr_of(&first);
     let mut others = Vec::new();
     let mut receivers = Vec::new();
     let is_finished = Arc::new(AtomicBool::new(false));
@@ -75,7 +70,7 @@ async fn closing_a_busy_mesh_loses_no_message() {
         receivers.push(tokio::spawn(missing(node.subscribe("numbers").await.unwrap(), is_finished.clone())));
         others.push(node);
     }
-    until("all nodes have joined", || first.members().len() == count).await;
+    wait_until("all nodes have joined", || first.members().len() == count).await;
 
     let publisher = first.clone();
     let stop = Arc::new(AtomicBool::new(false));
@@ -86,7 +81,8 @@ async fn closing_a_busy_mesh_loses_no_message() {
             let published = publisher.publish("numbers", number.to_string()).await.unwrap();
             assert_eq!(published.peers, count - 1, "{number}: {published:?}");
             number += 1;
-            tokio::time::sleep(Duration::from_millis(1)).await; // tidy: allow(sleep): the pace of the messages
+            // tidy: allow(sleep): limits the publish rate
+            tokio::time::sleep(Duration::from_millis(1)).await;
         }
         number
     });
@@ -97,22 +93,23 @@ async fn closing_a_busy_mesh_loses_no_message() {
         assert!(first.mesh().close(false).await.is_err(), "a member has no certificate yet");
         node.mesh().join(&ticket).await.unwrap();
     }
-    until("all are certified", || first.mesh().info().unwrap().strangers.is_empty()).await;
+    wait_until("all nodes have certificates", || first.mesh().info().unwrap().strangers.is_empty()).await;
     first.mesh().close(false).await.unwrap();
-    until("all nodes see the mesh as closed", || {
+    wait_until("all nodes see the mesh as closed", || {
         others.iter().all(|node| node.mesh().info().unwrap().is_closed)
     })
     .await;
     // Connections made before the mesh was closed are replaced within seconds.
-    tokio::time::sleep(Duration::from_secs(1)).await; // tidy: allow(sleep): more messages on the new connections
+    // tidy: allow(sleep): keeps publishing over the new connections
+    tokio::time::sleep(Duration::from_secs(1)).await;
     stop.store(true, Relaxed);
     let sent = publishing.await.unwrap();
     is_finished.store(true, Relaxed);
     first.publish("numbers", "end").await.unwrap();
     for receiver in receivers {
-        assert_eq!(receiver.await.unwrap(), (Vec::new(), 0), "of {sent}");
+        assert_eq!(receiver.await.unwrap(), (Vec::new(), 0), "{sent} messages were sent");
     }
-    let stranger = Node::builder().listen("127.0.0.1:0").start().await.unwrap();
+    let stranger = loopback().start().await.unwrap();
     assert!(stranger.join(&entry).await.is_err());
     eprintln!("{count} nodes, {sent} messages to each");
 }
@@ -130,8 +127,8 @@ async fn concurrent_enrolments_all_succeed() {
         starting.spawn(async move { builder.start().await.unwrap() });
     }
     let _nodes = starting.join_all().await;
-    until("all nodes have joined", || first.members().len() == 1 + count as usize).await;
-    assert_eq!(first.mesh().invitations()[0].used.len(), count as usize, "no use was counted twice");
+    wait_until("all nodes have joined", || first.members().len() == 1 + count as usize).await;
+    assert_eq!(first.mesh().invitations()[0].used.len(), count as usize, "each use should be counted once");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -143,7 +140,7 @@ async fn certificates_are_renewed_when_the_issuer_is_gone() {
     let expires = || member.mesh().certificate().unwrap().expires;
     let before = expires();
     first.shutdown().await;
-    until("the other holder of the key has renewed it", || expires().0 > before.0 + 3_000).await;
+    wait_until("the second issuer has renewed the certificate", || expires().0 > before.0 + 3_000).await;
     assert_eq!(member.mesh().certificate().unwrap().roles, ["sensor"]);
     assert!(second.mesh().info().unwrap().holds_key && !member.mesh().info().unwrap().holds_key);
     assert_eq!(member.members().len(), 2);
@@ -157,7 +154,10 @@ async fn mesh_created_offline_announces_that_it_is_closed() {
     let config = config.unwrap();
     macula::mesh::create(&config, "home", &[]).unwrap();
     let node = Node::start(config).await.unwrap();
-    until("a certificate and a statement", || node.metrics().contains("macula_notices_known 2\n")).await;
+    wait_until("the CA certificate and the closing statement are known", || {
+        node.metrics().contains("macula_notices_known 2\n")
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -168,11 +168,11 @@ async fn node_with_expired_certificate_rejoins() {
     let ends = Instant::now() + Duration::from_secs(3);
     member.shutdown().await;
     drop(member);
-    until("the certificate has expired", || Instant::now() > ends).await;
+    wait_until("the certificate has expired", || Instant::now() > ends).await;
     // Restart without the ticket. The node finds the issuer from its saved state.
     let member = builder(dir.path(), "member").start().await.unwrap();
     member.joined().await.unwrap();
-    until("both see each other", || first.members().len() == 2).await;
+    wait_until("both nodes see each other", || first.members().len() == 2).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -183,17 +183,17 @@ async fn the_authority_is_replaced_while_the_mesh_runs() {
     let member = invited(dir.path(), "member", &first, Invite::new(), "1h").await;
     let before = first.mesh().info().unwrap().fingerprint;
     first.mesh().rotate().await.unwrap();
-    assert!(first.mesh().rotate().await.is_err(), "one at a time");
-    until("all have new certificates", || first.mesh().outdated().is_empty()).await;
+    assert!(first.mesh().rotate().await.is_err(), "only one rotation may be in progress");
+    wait_until("all nodes have new certificates", || first.mesh().outdated().is_empty()).await;
     first.mesh().retire_former().await.unwrap();
-    until("all know one authority", || {
+    wait_until("all nodes use the new authority", || {
         let info = [&second, &member].map(|node| node.mesh().info().unwrap());
         info.iter().all(|info| info.fingerprint != before && info.is_closed)
     })
     .await;
-    // The other holder has the new key.
+    // The second issuer has received the new key.
     let late = invited(dir.path(), "late", &second, Invite::new(), "1h").await;
-    until("all see each other", || late.members().len() == 4 && first.members().len() == 4).await;
+    wait_until("all nodes see each other", || late.members().len() == 4 && first.members().len() == 4).await;
     let backup = first.mesh().export(true).await.unwrap();
     assert!(member.mesh().export(true).await.is_err());
     member.mesh().import(&backup).await.unwrap();
@@ -205,9 +205,9 @@ async fn node_admitted_by_isolated_issuer_rejoins_after_rotation() {
     let dir = tempfile::tempdir().unwrap();
     let first = issuer(dir.path(), "1h").await;
     let for_second = first.mesh().invite(Invite::new().authority()).await.unwrap().to_string();
-    let second = builder(dir.path(), "second").ticket(&for_second).start().await.unwrap();
+    let second = restartable(dir.path(), "second").ticket(&for_second).start().await.unwrap();
     second.joined().await.unwrap();
-    let [first_at, second_at] = [&first, &second].map(|node| node.listen_addrs()[0].to_string());
+    let [first_at, second_at] = [&first, &second].map(addr_of);
     first.shutdown().await;
     let for_late = second.mesh().invite(Invite::new().role("sensor")).await.unwrap().to_string();
     let late = builder(dir.path(), "late").ticket(&for_late).start().await.unwrap();
@@ -220,9 +220,9 @@ async fn node_admitted_by_isolated_issuer_rejoins_after_rotation() {
     first.mesh().retire_former().await.unwrap();
     let second = builder(dir.path(), "second").listen(&second_at).ticket(&for_second);
     let _second = second.start().await.unwrap();
-    until("the other holder is back", || first.members().len() == 2).await;
+    wait_until("the second issuer has rejoined", || first.members().len() == 2).await;
     let late = builder(dir.path(), "late").ticket(&for_late).start().await.unwrap();
-    until("the node that only it admitted is back", || first.members().len() == 3).await;
+    wait_until("the node admitted by the second issuer has rejoined", || first.members().len() == 3).await;
     assert_eq!(late.mesh().certificate().unwrap().roles, ["sensor"]);
 }
 
@@ -233,13 +233,13 @@ async fn leaked_key_is_useless_after_emergency_rotation() {
     let holder = Invite::new().role("sensor").authority();
     let second = invited(dir.path(), "second", &first, holder, "1h").await;
     let asleep = invited(dir.path(), "asleep", &first, Invite::new(), "1h").await;
-    let entry = first.listen_addrs()[0].to_string();
+    let entry = addr_of(&first);
     asleep.shutdown().await;
     drop(asleep);
     let copy = first.mesh().export(true).await.unwrap();
     first.mesh().rotate_at_once().await.unwrap();
-    until("the former authority is retired", || !first.mesh().info().unwrap().believes_former).await;
-    until("the other holder has no key", || !second.mesh().info().unwrap().holds_key).await;
+    wait_until("the former authority is retired", || !first.mesh().info().unwrap().believes_former).await;
+    wait_until("the second issuer has dropped its key", || !second.mesh().info().unwrap().holds_key).await;
     assert_eq!(second.mesh().certificate().unwrap().roles, ["sensor"]);
     assert!(!dir.path().join("second/mesh/authority.key").exists());
 
@@ -251,7 +251,7 @@ async fn leaked_key_is_useless_after_emergency_rotation() {
     assert!(with_copy.join(&entry).await.is_err(), "certificates from the old key are refused");
 
     let _asleep = builder(dir.path(), "asleep").start().await.unwrap();
-    until("it is back without a ticket", || first.members().len() == 3).await;
+    wait_until("the offline node has rejoined without a ticket", || first.members().len() == 3).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -269,7 +269,7 @@ async fn certificate_determines_realms() {
         refusal.contains("this node's certificate is valid only for these realms: default, factory"),
         "{refusal}"
     );
-    let without_dir = Node::builder().listen("127.0.0.1:0").ticket(&ticket).start().await;
+    let without_dir = loopback().ticket(&ticket).start().await;
     assert!(without_dir.unwrap_err().to_string().contains("needs a data directory"));
 }
 
@@ -279,18 +279,24 @@ async fn revocation_drops_announcements_and_new_ticket_readmits() {
     let first = issuer(dir.path(), "1d").await;
     let second = invited(dir.path(), "second", &first, Invite::new(), "1d").await;
     let third = invited(dir.path(), "third", &first, Invite::new(), "1d").await;
-    until("all nodes have joined", || [&first, &second].iter().all(|node| node.members().len() == 3)).await;
+    wait_until("all nodes have joined", || [&first, &second].iter().all(|node| node.members().len() == 3))
+        .await;
     let _rooms = third.subscribe("home.*").await.unwrap();
-    let _offer = third.register("who", |_: Call| async { macula::reply("third") }).await.unwrap();
+    let _registration = third.register("who", |_: Call| async { macula::reply("third") }).await.unwrap();
     assert_eq!(second.publish("home.kitchen", "1").await.unwrap().peers, 1);
     assert_eq!(second.providers("who").await.unwrap().len(), 1);
 
-    assert!(!first.mesh().revoke(third.node_id()).await.unwrap(), "it does not hold the key");
-    until("the revoked node is removed", || [&first, &second].iter().all(|node| node.members().len() == 2))
-        .await;
+    assert!(
+        !first.mesh().revoke(third.node_id()).await.unwrap(),
+        "the revoked node should not hold the CA key"
+    );
+    wait_until("the revoked node is removed", || {
+        [&first, &second].iter().all(|node| node.members().len() == 2)
+    })
+    .await;
     assert_eq!(second.publish("home.kitchen", "2").await.unwrap().peers, 0);
     assert_eq!(second.providers("who").await.unwrap().len(), 0);
-    until(
+    wait_until(
         "the node reports its revocation",
         || matches!(third.health(), Health::Unhealthy(why) if why.contains("revoked")),
     )
@@ -298,13 +304,13 @@ async fn revocation_drops_announcements_and_new_ticket_readmits() {
 
     let ticket = first.mesh().invite(Invite::new()).await.unwrap().to_string();
     third.mesh().join(&ticket).await.unwrap();
-    until("it is back", || second.members().len() == 3).await;
+    wait_until("the node has rejoined", || second.members().len() == 3).await;
     assert!(first.mesh().revoked().is_empty());
 }
 
 /// Stops a node and returns its address.
 async fn stop(node: Node) -> String {
-    let addr = node.listen_addrs()[0].to_string();
+    let addr = addr_of(&node);
     node.shutdown().await;
     addr
 }
@@ -336,7 +342,7 @@ async fn certificates_from_a_wrong_clock_are_replaced() {
         }
         let first = builder(dir, "issuer").listen(&addr).start().await.unwrap();
         let member = builder(dir, "member").start().await.unwrap();
-        until("they are one mesh", || first.members().len() == 2).await;
+        wait_until("both nodes have rejoined", || first.members().len() == 2).await;
         assert_eq!(member.mesh().certificate().unwrap().roles, ["sensor"]);
     }
 }
@@ -346,7 +352,7 @@ async fn a_new_ticket_readmits_a_node_whose_revocation_is_postdated() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
     let addr = stop(issuer(dir, "30d").await).await;
-    // The holder once issued a certificate while its clock was far ahead.
+    // Simulate an issuer that once signed a certificate while its clock was far ahead.
     let far_ahead = "4000000000000\n";
     std::fs::write(dir.join("issuer/mesh/issued"), far_ahead).unwrap();
     let first = builder(dir, "issuer").listen(&addr).start().await.unwrap();
@@ -356,7 +362,7 @@ async fn a_new_ticket_readmits_a_node_whose_revocation_is_postdated() {
     member.joined().await.unwrap();
     member.mesh().join(&old).await.unwrap();
     first.mesh().revoke(member.node_id()).await.unwrap();
-    until(
+    wait_until(
         "the node reports its revocation",
         || matches!(member.health(), Health::Unhealthy(why) if why.contains("revoked")),
     )
@@ -367,18 +373,19 @@ async fn a_new_ticket_readmits_a_node_whose_revocation_is_postdated() {
     }
     let new = first.mesh().invite(Invite::new()).await.unwrap().to_string();
     member.mesh().join(&new).await.unwrap();
-    until("it is back", || first.members().len() == 2).await;
+    wait_until("the node has rejoined", || first.members().len() == 2).await;
     assert!(member.mesh().certificate().unwrap().expires.0 < 4_000_000_000_000);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn partition_with_own_holder_catches_up_with_rotation() {
+async fn partition_with_own_issuer_catches_up_with_rotation() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
     let first = issuer(dir, "30d").await;
     let second = invited(dir, "second", &first, Invite::new().authority(), "30d").await;
     let member = invited(dir, "member", &first, Invite::new(), "30d").await;
-    until("all nodes have joined", || [&second, &member].iter().all(|node| node.members().len() == 3)).await;
+    wait_until("all nodes have joined", || [&second, &member].iter().all(|node| node.members().len() == 3))
+        .await;
     stop(member).await;
     let second_addr = stop(second).await;
     first.mesh().rotate().await.unwrap();
@@ -387,13 +394,13 @@ async fn partition_with_own_holder_catches_up_with_rotation() {
 
     let second = builder(dir, "second").listen(&second_addr).seed(&first_addr).start().await.unwrap();
     let member = builder(dir, "member").seed(&second_addr).start().await.unwrap();
-    until("the other half is a mesh", || member.members().len() == 2).await;
+    wait_until("the other partition has formed", || member.members().len() == 2).await;
     let first = builder(dir, "issuer").listen(&first_addr).seed(&second_addr).start().await.unwrap();
     let all = [&first, &second, &member];
     let is_merged =
         |node: &&Node| node.members().len() == 3 && node.mesh().info().unwrap().fingerprint == rotated;
-    until("the halves are one mesh", || all.iter().all(is_merged)).await;
-    until("all have new certificates", || first.mesh().outdated().is_empty()).await;
+    wait_until("the partitions have merged", || all.iter().all(is_merged)).await;
+    wait_until("all nodes have new certificates", || first.mesh().outdated().is_empty()).await;
 }
 
 #[tokio::test]
@@ -409,7 +416,7 @@ async fn misplaced_ticket_is_rejected_and_redacted() {
     }
     let unquoted = format!("[bootstrap]\nticket = {ticket}\n");
     errors.push(Config::builder().text("macula.toml", &unquoted).build().unwrap_err().to_string());
-    let node = Node::builder().listen("127.0.0.1:0").start().await.unwrap();
+    let node = loopback().start().await.unwrap();
     for value in [&ticket, &wrapped, &as_host] {
         errors.push(node.join(value).await.unwrap_err().to_string());
     }

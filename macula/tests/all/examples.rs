@@ -1,8 +1,10 @@
-//! The programs in `examples/`, run as their READMEs say: each in several processes over real sockets.
+//! Runs each program in `examples/` as its README describes, as several processes over real sockets.
 
 use std::io::Write;
 
-use crate::processes::{Program, until};
+use macula_testkit::blocking::wait_until;
+
+use crate::processes::Program;
 
 #[test]
 fn chat_room() {
@@ -15,60 +17,60 @@ fn chat_room() {
     let mut cleo = Program::start("chat_room", &["--nick", "cleo", "--join", &join, "--room", "garden"]);
     cleo.expect("* you are in garden");
 
-    bert.say("hello anna");
+    bert.send_line("hello anna");
     anna.expect("[lobby] bert: hello anna");
-    anna.say("hello \u{7}bert");
+    anna.send_line("hello \u{7}bert");
     bert.expect("[lobby] anna: hello \u{fffd}bert");
-    bert.say("/join garden");
+    bert.send_line("/join garden");
     cleo.expect("[garden] * bert entered");
-    cleo.say("nobody else here");
+    cleo.send_line("nobody else here");
     bert.expect("[garden] cleo: nobody else here");
 
-    until("both rooms are told apart", || {
-        anna.say("/who");
-        anna.expect_start("* in ") == "* in lobby: anna, bert"
+    wait_until("the lobby lists only its own members", || {
+        anna.send_line("/who");
+        anna.expect_prefix("* in ") == "* in lobby: anna, bert"
     });
-    // Whoever dies without a word is forgotten.
+    // A member that crashes disappears from the room.
     bert.kill();
-    until("bert is forgotten", || {
-        anna.say("/who");
-        anna.expect_start("* in ") == "* in lobby: anna"
+    wait_until("bert is no longer listed", || {
+        anna.send_line("/who");
+        anna.expect_prefix("* in ") == "* in lobby: anna"
     });
-    anna.say("/leave");
+    anna.send_line("/leave");
     anna.expect("* you left lobby");
-    anna.say("anybody?");
-    anna.expect("* you are in no room: /join one");
-    anna.say("/quit");
-    assert_eq!(anna.end(), Some(0));
-    cleo.end_of_input();
-    assert_eq!(cleo.end(), Some(0));
+    anna.send_line("anybody?");
+    anna.expect("* you are not in a room: use /join ROOM");
+    anna.send_line("/quit");
+    assert_eq!(anna.wait(), Some(0));
+    cleo.close_stdin();
+    assert_eq!(cleo.wait(), Some(0));
 }
 
 #[test]
 fn whiteboard() {
     let mut anna = Program::start("whiteboard", &[]);
     let mut bert = Program::start("whiteboard", &["--join", &anna.join_addr()]);
-    anna.say("milk two bottles");
+    anna.send_line("milk two bottles");
     bert.expect("milk: two bottles");
-    // Both write, and neither waits for the other.
-    anna.say("bread one");
-    bert.say("eggs \u{7}six");
+    // Concurrent writes to different notes are both applied.
+    anna.send_line("bread one");
+    bert.send_line("eggs \u{7}six");
     anna.expect("eggs: \u{fffd}six");
     bert.expect("bread: one");
-    bert.say("milk");
-    bert.say("tea hot");
-    until("the note about milk is wiped off", || {
+    bert.send_line("milk");
+    bert.send_line("tea hot");
+    wait_until("the note about milk is erased", || {
         anna.expect("eggs: \u{fffd}six");
-        anna.expect_start("") == "tea: hot"
+        anna.expect_prefix("") == "tea: hot"
     });
-    // Whoever stays has all notes.
-    bert.say("/quit");
-    assert_eq!(bert.end(), Some(0));
-    anna.say("milk three bottles");
+    // The notes survive when their author exits.
+    bert.send_line("/quit");
+    assert_eq!(bert.wait(), Some(0));
+    anna.send_line("milk three bottles");
     anna.expect("bread: one");
     anna.expect("milk: three bottles");
-    anna.say("/quit");
-    assert_eq!(anna.end(), Some(0));
+    anna.send_line("/quit");
+    assert_eq!(anna.wait(), Some(0));
 }
 
 #[test]
@@ -79,27 +81,29 @@ fn kv_store() {
     nodes.extend((0..4).map(|_| Program::start("kv_store", &["--join", &join])));
     let mut ids: Vec<String> = Vec::new();
     for node in &mut nodes {
-        let id = node.expect_start("this is node ");
+        let id = node.expect_prefix("this is node ");
         ids.push(id.rsplit(' ').next().unwrap().to_owned());
-        node.expect_start("ready");
+        node.expect_prefix("ready");
     }
     for node in &mut nodes {
-        until("everybody knows everybody", || node.ask("status", "status:").starts_with("status: 5 nodes"));
+        wait_until("the node sees all five replicas", || {
+            node.ask("status", "status:").starts_with("status: 5 nodes")
+        });
     }
     for n in 0..20 {
-        nodes[n % 5].say(&format!("put key-{n} value {n}"));
-        nodes[n % 5].expect_start("stored on ");
+        nodes[n % 5].send_line(&format!("put key-{n} value {n}"));
+        nodes[n % 5].expect_prefix("stored on ");
     }
-    nodes[0].say("put colour green");
-    nodes[0].expect_start("stored on ");
-    nodes[1].say("put colour dark green");
-    nodes[1].expect_start("stored on ");
-    nodes[2].say("get colour");
+    nodes[0].send_line("put colour green");
+    nodes[0].expect_prefix("stored on ");
+    nodes[1].send_line("put colour dark green");
+    nodes[1].expect_prefix("stored on ");
+    nodes[2].send_line("get colour");
     nodes[2].expect("colour = dark green");
-    nodes[2].say("delete key-0");
-    nodes[2].expect_start("deleted on ");
+    nodes[2].send_line("delete key-0");
+    nodes[2].expect_prefix("deleted on ");
 
-    // Two of its three owners die, one after the other: reads and writes go on, and it is copied again.
+    // Kill two of the key's three owners in turn. Reads and writes continue, and the key is replicated again.
     for value in ["blue", "red"] {
         let copies = copies_of(&mut nodes[0], "colour");
         assert_eq!(copies.len(), 3, "{copies:?}");
@@ -107,37 +111,37 @@ fn kv_store() {
         nodes[victim].kill();
         nodes.remove(victim);
         ids.remove(victim);
-        nodes[0].say("get colour");
-        nodes[0].expect_start("colour = ");
-        nodes[1].say(&format!("put colour {value}"));
-        nodes[1].expect_start("stored on ");
-        nodes[0].say("get colour");
+        nodes[0].send_line("get colour");
+        nodes[0].expect_prefix("colour = ");
+        nodes[1].send_line(&format!("put colour {value}"));
+        nodes[1].expect_prefix("stored on ");
+        nodes[0].send_line("get colour");
         nodes[0].expect(&format!("colour = {value}"));
         let left = format!("status: {} nodes", nodes.len());
         for node in &mut nodes {
-            until("the death is known", || node.ask("status", "status:").starts_with(&left));
+            wait_until("the failure is detected", || node.ask("status", "status:").starts_with(&left));
         }
-        until("there are three copies again", || {
+        wait_until("there are three copies again", || {
             let copies = copies_of(&mut nodes[0], "colour");
             copies.len() == 3 && copies.iter().all(|copy| ids.contains(copy))
         });
         for n in 1..20 {
-            nodes[2].say(&format!("get key-{n}"));
+            nodes[2].send_line(&format!("get key-{n}"));
             nodes[2].expect(&format!("key-{n} = value {n}"));
             let key = format!("key-{n}");
-            until("it has three copies again", || copies_of(&mut nodes[0], &key).len() == 3);
+            wait_until("the key has three copies again", || copies_of(&mut nodes[0], &key).len() == 3);
         }
     }
-    nodes[0].say("get key-0");
-    nodes[0].expect("key-0 is not there");
-    nodes[0].say("quit");
-    assert_eq!(nodes[0].end(), Some(0));
+    nodes[0].send_line("get key-0");
+    nodes[0].expect("key-0 not found");
+    nodes[0].send_line("quit");
+    assert_eq!(nodes[0].wait(), Some(0));
 }
 
-/// The nodes that hold a key's newest version.
+/// Returns the nodes that hold the newest version of `key`.
 fn copies_of(node: &mut Program, key: &str) -> Vec<String> {
-    let said = node.ask(&format!("where {key}"), &format!("{key} has "));
-    said.rsplit(": ").next().unwrap().split(", ").map(str::to_owned).collect()
+    let output = node.ask(&format!("where {key}"), &format!("{key} has "));
+    output.rsplit(": ").next().unwrap().split(", ").map(str::to_owned).collect()
 }
 
 #[test]
@@ -148,15 +152,15 @@ fn event_log() {
     let mut early = Program::start("event_log", &["follow"]);
     let join = early.join_addr();
     let keep = ["keep", "--file", file, "--join", &join];
-    let mut keeper = Program::start("event_log", &keep);
-    keeper.expect_start("keeping ");
+    let mut recorder = Program::start("event_log", &keep);
+    recorder.expect_prefix("recording ");
     let publish = |topic: &str| Program::start("event_log", &["publish", "--topic", topic, "--join", &join]);
     let mut web = publish("events.web");
     let mut shop = publish("events.shop.north");
     for n in 0..10 {
-        web.say(&format!("web {n}"));
+        web.send_line(&format!("web {n}"));
         web.expect(&format!("published {n}"));
-        shop.say(&format!("shop {n}"));
+        shop.send_line(&format!("shop {n}"));
         shop.expect(&format!("published {n}"));
     }
     let event = |offset: usize| match offset % 2 {
@@ -165,32 +169,33 @@ fn event_log() {
     };
     (0..20).for_each(|offset| early.expect(&event(offset)));
     let mut late = Program::start("event_log", &["follow", "--from", "15", "--join", &join]);
-    assert_eq!(late.expect_start("1"), event(15), "not what came before");
+    assert_eq!(late.expect_prefix("1"), event(15), "earlier events should be skipped");
     (16..20).for_each(|offset| late.expect(&event(offset)));
 
-    // The keeper dies in the middle of a line; what is published meanwhile is kept when it is back.
-    keeper.kill();
-    web.say("web 10");
-    web.expect("waiting for a keeper");
+    // Simulate a crash in the middle of a write. Events published during the outage are stored after the
+    // restart.
+    recorder.kill();
+    web.send_line("web 10");
+    web.expect("waiting for a recorder");
     std::fs::OpenOptions::new()
         .append(true)
         .open(file)
         .and_then(|mut file| file.write_all(b"{\"off"))
         .unwrap();
-    let mut keeper = Program::start("event_log", &keep);
-    keeper.expect(&format!("{file} holds 20 events"));
+    let mut recorder = Program::start("event_log", &keep);
+    recorder.expect(&format!("{file} holds 20 events"));
     web.expect("published 10");
-    shop.say("shop 10");
+    shop.send_line("shop 10");
     shop.expect("published 10");
     for follower in [&mut early, &mut late] {
         follower.expect(&event(20));
         follower.expect(&event(21));
     }
-    let kept = std::fs::read_to_string(file).unwrap();
-    assert_eq!(kept.lines().count(), 22, "nothing twice: {kept}");
+    let stored = std::fs::read_to_string(file).unwrap();
+    assert_eq!(stored.lines().count(), 22, "each event should be stored once: {stored}");
     for publisher in [&mut web, &mut shop] {
-        publisher.end_of_input();
-        assert_eq!(publisher.end(), Some(0));
+        publisher.close_stdin();
+        assert_eq!(publisher.wait(), Some(0));
     }
 }
 
@@ -202,60 +207,60 @@ fn service_mesh() {
     let mut payments = [start("payments"), start("payments"), start("payments")];
     let mut shops = [start("shop"), start("shop")];
     let mut others = [start("prices"), start("watch")];
-    prices.expect_start("ready");
-    others[0].expect_start("ready");
-    payments.iter_mut().chain(&mut shops).for_each(|instance| drop(instance.expect_start("ready")));
+    prices.expect_prefix("ready");
+    others[0].expect_prefix("ready");
+    payments.iter_mut().chain(&mut shops).for_each(|instance| drop(instance.expect_prefix("ready")));
     others[1].expect("7 instances");
 
-    // While orders are placed, one instance is drained, one gets slow and one dies.
+    // While orders are being placed, drain one instance, slow down another and kill two more.
     const ORDERS: usize = 400;
     let orders = ["orders", "--count", &ORDERS.to_string(), "--rate", "50", "--join", &join];
     let mut orders = Program::start("service_mesh", &orders);
-    orders.expect_start("placing ");
-    payments[0].expect_start("charged ");
-    payments[1].expect_start("charged ");
-    payments[2].expect_start("charged ");
-    shops[0].say("drain");
+    orders.expect_prefix("placing ");
+    payments[0].expect_prefix("charged ");
+    payments[1].expect_prefix("charged ");
+    payments[2].expect_prefix("charged ");
+    shops[0].send_line("drain");
     shops[0].expect("draining");
-    others[1].find_start_and("shop ", "draining");
+    others[1].expect_containing("shop ", "draining");
     prices.kill();
-    payments[1].say("slow 300");
+    payments[1].send_line("slow 300");
     payments[0].kill();
-    let summary = orders.expect_start("orders: ");
-    assert_eq!(orders.end(), Some(0));
+    let summary = orders.expect_prefix("orders: ");
+    assert_eq!(orders.wait(), Some(0));
 
     let counts: Vec<usize> = summary.split(' ').filter_map(|word| word.parse().ok()).collect();
     let [charged, failed, unclear] = counts[..] else { panic!("{summary}") };
     println!("{summary}");
     assert_eq!((charged + unclear, failed), (ORDERS, 0), "{summary}");
-    // What the dead instance had when it died, and what it was sent until that was noticed.
+    // Only calls that were in flight at the crash, or were sent before it was detected, can be unclear.
     assert!(unclear <= ORDERS / 10, "{summary}");
     let mut all: Vec<String> = Vec::new();
-    until("all that was said has come", || {
-        all = payments.iter_mut().flat_map(|one| one.all_that_start("charged ")).collect();
+    wait_until("all output has been read", || {
+        all = payments.iter_mut().flat_map(|one| one.lines_with_prefix("charged ")).collect();
         all.len() >= charged
     });
-    // The slow one has most calls running and gets few more: the third takes the load.
-    let shares = payments.each_mut().map(|one| one.all_that_start("charged ").len());
+    // The slow instance has the most calls in flight, so most new calls go to the third instance.
+    let shares = payments.each_mut().map(|one| one.lines_with_prefix("charged ").len());
     assert!(shares[1] * 2 < shares[2], "{shares:?}");
     all.sort();
     let distinct = all.len();
     all.dedup();
-    assert_eq!(all.len(), distinct, "charged twice");
+    assert_eq!(all.len(), distinct, "an order was charged twice");
     assert!((charged..=charged + unclear).contains(&distinct), "{distinct} were charged: {summary}");
 
-    shops[0].say("resume");
+    shops[0].send_line("resume");
     shops[0].expect("resumed");
-    payments[2].say("metrics");
-    payments[2].expect_start("macula_rpc_handlers_started_total ");
-    payments[2].say("quit");
-    assert_eq!(payments[2].end(), Some(0));
+    payments[2].send_line("metrics");
+    payments[2].expect_prefix("macula_rpc_handlers_started_total ");
+    payments[2].send_line("quit");
+    assert_eq!(payments[2].wait(), Some(0));
 }
 
 #[test]
 fn arcade() {
     const PLAYERS: usize = 40;
-    const DEATHS: usize = 3;
+    const CRASHES: usize = 3;
     let folder = tempfile::tempdir().unwrap();
     let data = |host: usize| folder.path().join(host.to_string()).display().to_string();
     let mut first = Program::start("arcade", &["host", "--data", &data(0)]);
@@ -265,7 +270,7 @@ fn arcade() {
     let mut hosts = vec![first, host(1, &join), host(2, &join)];
     for host in &mut hosts {
         host.join_addr();
-        host.expect("open");
+        host.expect("ready");
     }
     let crowd = |name: &str| {
         let players = PLAYERS.to_string();
@@ -273,56 +278,56 @@ fn arcade() {
         Program::start("arcade", &args)
     };
     let mut crowds = [crowd("anna"), crowd("bert")];
-    // Hosts come and go, so those who come back join by somebody who stays.
-    let stays = crowds[0].join_addr();
+    // Restarted hosts join through a player process, since any other host may be killed.
+    let stable_seed = crowds[0].join_addr();
 
     let mut coordinator = 0;
-    for death in 0..DEATHS {
-        until("somebody coordinates", || {
+    for crash in 0..CRASHES {
+        wait_until("a coordinator is elected", || {
             let coordinates = |host: &mut Program| {
-                host.all_that_start("coordinates ").last().is_some_and(|line| line.contains("with token"))
+                host.lines_with_prefix("coordinator ").last().is_some_and(|line| line.contains("with token"))
             };
             let found = hosts.iter_mut().position(coordinates);
             coordinator = found.unwrap_or(coordinator);
             found.is_some()
         });
-        // In the middle of the game: some have one, and others come.
-        let goal = (death + 1) * PLAYERS / (DEATHS + 1);
-        until("players have games", || crowds[1].all_that_start("bert-").len() >= goal);
+        // Kill the coordinator while some players have a game and others are still arriving.
+        let goal = (crash + 1) * PLAYERS / (CRASHES + 1);
+        wait_until("players have games", || crowds[1].lines_with_prefix("bert-").len() >= goal);
         hosts[coordinator].kill();
-        crowds[0].expect_start("anna-");
-        hosts[coordinator] = host(coordinator, &stays);
+        crowds[0].expect_prefix("anna-");
+        hosts[coordinator] = host(coordinator, &stable_seed);
         hosts[coordinator].join_addr();
-        hosts[coordinator].expect("open");
+        hosts[coordinator].expect("ready");
     }
     let games = games_of(&mut crowds, PLAYERS);
-    assert_eq!(games.len(), 2 * PLAYERS, "each player has one game");
+    assert_eq!(games.len(), 2 * PLAYERS, "each player should have one game");
     for (number, player, other) in &games {
         let back = (number.clone(), other.clone(), player.clone());
-        assert!(games.contains(&back), "{other} does not know of game {number} against {player}");
+        assert!(games.contains(&back), "{other} did not report game {number} against {player}");
     }
     let mut check = Program::start("arcade", &["check", "--join", &hosts[0].join_addr()]);
-    let summary = check.find_start_and("", " players, ");
-    assert_eq!(check.end(), Some(0), "{summary}");
+    let summary = check.expect_containing("", " players, ");
+    assert_eq!(check.wait(), Some(0), "{summary}");
     let all = 2 * PLAYERS;
     assert!(
         summary.starts_with(&format!("{all} players, {all} with a game, 0 waiting, 0 twice")),
         "{summary}"
     );
     let coordinators = summary.split(", ").nth(4).unwrap().split(' ').next().unwrap();
-    assert!(coordinators.parse::<usize>().unwrap() > DEATHS, "{summary}");
+    assert!(coordinators.parse::<usize>().unwrap() > CRASHES, "{summary}");
 }
 
-/// What players that have all left said of their games: the number, the player, and against whom.
+/// Waits for the player processes to exit, and returns each reported game as (number, player, opponent).
 fn games_of(crowds: &mut [Program], players: usize) -> Vec<(String, String, String)> {
     let mut games = Vec::new();
     for crowd in crowds {
-        assert_eq!(crowd.end(), Some(0));
-        until("all that was said has come", || {
-            let said = crowd.all_that_start("");
-            said.iter().filter(|line| line.contains(" plays game ")).count() == players
+        assert_eq!(crowd.wait(), Some(0));
+        wait_until("all output has been read", || {
+            let output = crowd.lines_with_prefix("");
+            output.iter().filter(|line| line.contains(" plays game ")).count() == players
         });
-        for line in crowd.all_that_start("") {
+        for line in crowd.lines_with_prefix("") {
             let words: Vec<&str> = line.split(' ').collect();
             if let [player, "plays", "game", number, "against", other] = words[..] {
                 games.push((number.into(), player.into(), other.into()));

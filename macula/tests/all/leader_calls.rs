@@ -1,4 +1,4 @@
-//! Calls to whoever leads an election, over real sockets.
+//! Calls to the leader of an election, over real sockets.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -8,20 +8,23 @@ use macula::{
     Call, CallError, CallRequest, CoordinationError, Decode, Election, Error, HandlerError, Node,
     Registration, Reply,
 };
+use macula_testkit::wait_until;
+
+use crate::support::{addr_of, loopback};
 
 const ELECTION: &str = "matchmaking";
 
-/// A candidate, and how often its handlers ran.
+/// A candidate node that counts its handler invocations.
 struct Candidate {
     node: Node,
     runs: Arc<AtomicUsize>,
-    _offers: [Registration; 2],
+    _registrations: [Registration; 2],
 }
 
 impl Candidate {
     async fn start(name: &'static str, seed: &Node) -> Self {
-        let node = Node::builder().name(name).listen("127.0.0.1:0").start().await.unwrap();
-        node.join(&seed.listen_addrs()[0].to_string()).await.unwrap();
+        let node = loopback().name(name).start().await.unwrap();
+        node.join(&addr_of(seed)).await.unwrap();
         let runs = Arc::new(AtomicUsize::new(0));
         let counted = runs.clone();
         let who = move |_: Call| {
@@ -33,9 +36,10 @@ impl Candidate {
             counted.fetch_add(1, Ordering::SeqCst);
             std::future::pending::<Result<Reply, HandlerError>>()
         };
-        let offers = [node.register("who", who).await.unwrap(), node.register("hang", hang).await.unwrap()];
+        let registrations =
+            [node.register("who", who).await.unwrap(), node.register("hang", hang).await.unwrap()];
         node.election(ELECTION).unwrap().campaign(name).await.unwrap();
-        Self { node, runs, _offers: offers }
+        Self { node, runs, _registrations: registrations }
     }
 
     fn runs(&self) -> usize {
@@ -48,17 +52,21 @@ async fn who(election: &Election) -> Result<String, Error> {
 }
 
 #[tokio::test]
-async fn a_call_goes_to_the_leader_and_to_the_next_one_only_if_it_ran_nowhere() {
-    let caller = Node::builder().name("caller").listen("127.0.0.1:0").start().await.unwrap();
+async fn leader_call_fails_over_only_if_it_has_not_run() {
+    let caller = loopback().name("caller").start().await.unwrap();
     let election = caller.election(ELECTION).unwrap();
-    let nobody = who(&election).await.unwrap_err();
-    assert!(matches!(&nobody, Error::Coordination(CoordinationError::NoLeader { .. })), "{nobody}");
+    let error = who(&election).await.unwrap_err();
+    assert!(matches!(&error, Error::Coordination(CoordinationError::NoLeader { .. })), "{error}");
     let first = Candidate::start("first", &caller).await;
     let second = Candidate::start("second", &caller).await;
     assert_eq!(who(&election).await.unwrap(), "first");
-    assert_eq!(who(&first.node.election(ELECTION).unwrap()).await.unwrap(), "first", "at the leader itself");
+    assert_eq!(
+        who(&first.node.election(ELECTION).unwrap()).await.unwrap(),
+        "first",
+        "the leader should be able to call itself"
+    );
 
-    // It resigns, and the next one is called.
+    // After the leader resigns, calls go to its successor.
     first.node.election(ELECTION).unwrap().resign().await.unwrap();
     let mut changes = election.changes();
     let follows =
@@ -67,22 +75,21 @@ async fn a_call_goes_to_the_leader_and_to_the_next_one_only_if_it_ran_nowhere() 
     assert_eq!(who(&election).await.unwrap(), "second");
     first.node.election(ELECTION).unwrap().campaign("first").await.unwrap();
 
-    // It dies in the middle of a call: that may have run, so it is not made again.
+    // The leader crashes during a call. The call may have run, so it is not retried.
     let ran_first = first.runs();
     let ran_second = second.runs();
     let calling = tokio::spawn({
         let election = election.clone();
         async move { election.call("hang", "").await }
     });
-    while second.runs() == ran_second {
-        tokio::task::yield_now().await;
-    }
+    wait_until("the handler starts", || second.runs() != ran_second).await;
     drop(second);
     let lost = calling.await.unwrap().unwrap_err();
     assert!(matches!(&lost, Error::Call(error) if error.may_have_run()), "{lost}");
-    assert_eq!(first.runs(), ran_first, "nobody else got it");
+    assert_eq!(first.runs(), ran_first, "the call should not be retried on the next leader");
 
-    // Its session goes on for a moment. A call made now waits for the next leader, for it ran nowhere.
+    // The dead leader's session has not expired yet. A new call cannot have run there, so it waits for the
+    // next leader.
     let request = CallRequest::new("who".parse().unwrap()).timeout(Duration::from_secs(20));
     let reply = election.call_with(request).await.unwrap();
     assert_eq!(reply.text().unwrap(), "first");

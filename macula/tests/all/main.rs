@@ -1,25 +1,26 @@
-//! Nodes as an application has them, a file a subject. One program, since each further one costs its own compiling;
-//! programs of the first release stay as they are, beside it.
+//! Integration tests of the public API, with one module per topic.
+//!
+//! They share one binary to save build time. The compatibility tests in `released*.rs` are separate binaries.
 
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking, in its own functions too")]
+#![allow(clippy::unwrap_used, reason = "test support code also fails by panicking")]
 
 #[path = "../processes/mod.rs"]
 mod processes;
 
 mod calls;
 mod closed_mesh;
-mod early;
 mod examples;
 mod health;
 mod hostile;
 mod leader_calls;
-mod mesh;
 #[cfg(feature = "coordination")]
 mod metrics;
 mod policy;
 mod retained;
 mod runtime;
+mod startup;
 #[cfg(feature = "coordination")]
 mod state;
 mod supervision;
+mod support;
 mod trace;

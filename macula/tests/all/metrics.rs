@@ -1,10 +1,10 @@
-//! Nodes do everything once, and each of their metrics counts something.
+//! Exercises every feature once, and checks that each metric records something.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::{Pending, pending};
 use std::num::NonZeroUsize;
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use macula::authorization::Policy;
 use macula::mesh::Invite;
@@ -12,11 +12,13 @@ use macula::{
     Call, CallRequest, HandlerError, LockMode, Node, Publish, RegisterOptions, Reply, SubscribeOptions,
     Subscription,
 };
+use macula_testkit::{TIMEOUT, wait_for, wait_until};
 
-use crate::mesh::{PATIENCE, all_know, builder};
+use crate::support::{builder, wait_for_members};
 
-/// What only faults, floods, intruders and nodes of older releases bring about: the tests of the layers do.
-const OF_TROUBLE: &str = "
+/// Metrics that only change under faults, floods, attacks or with older peers. The tests of each layer cover
+/// them.
+const FAULT_METRICS: &str = "
     frames_misplaced health
     membership_contested membership_gossip_dropped membership_local_health membership_refutations membership_refuted
     membership_suspects membership_syncs_failed
@@ -32,8 +34,8 @@ const OF_TROUBLE: &str = "
     supervisor_tasks_failed
 ";
 
-/// Those that are not shown before they have counted something.
-const BY_LABEL: &str = "
+/// Labelled metrics, which have no samples until they are first incremented.
+const LABELLED_METRICS: &str = "
     transport_frames_sent transport_frames_received transport_handshakes transport_closes
     membership_sent membership_received
     pubsub_dropped pubsub_refused pubsub_filtered pubsub_acknowledgements
@@ -44,8 +46,8 @@ fn words(text: &str) -> BTreeSet<String> {
     text.split_whitespace().map(str::to_owned).collect()
 }
 
-/// The metrics that the files of docs/monitoring name.
-fn shown() -> BTreeSet<String> {
+/// Returns the metric names used by the alerts and dashboard in `docs/monitoring`.
+fn monitored() -> BTreeSet<String> {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/monitoring");
     let texts =
         ["alerts.yml", "grafana.json"].map(|file| std::fs::read_to_string(folder.join(file)).unwrap());
@@ -58,7 +60,7 @@ fn shown() -> BTreeSet<String> {
     names.map(of).collect()
 }
 
-/// The values of a node's metrics, by name; those of one name are added up.
+/// Returns a node's metrics by name, summed over all labels.
 fn values(node: &Node) -> BTreeMap<String, f64> {
     let text = node.metrics();
     let mut values = BTreeMap::new();
@@ -75,31 +77,28 @@ fn values(node: &Node) -> BTreeMap<String, f64> {
     values
 }
 
-/// The metrics that these nodes show, and those of which one of them has counted something.
+/// Returns the names of all metrics that `nodes` export, and of those that are nonzero on some node.
 fn counted(nodes: &[&Node]) -> (BTreeSet<String>, BTreeSet<String>) {
     let values: Vec<_> = nodes.iter().flat_map(|node| values(node)).collect();
     let names = values.iter().map(|(name, _)| name.clone()).collect();
     (names, values.into_iter().filter(|(_, value)| *value > 0.0).map(|(name, _)| name).collect())
 }
 
-/// The time series that a node shows.
+/// Returns the time series that `node` exports.
 fn series(node: &Node) -> BTreeSet<String> {
     let text = node.metrics();
     let lines = text.lines().filter(|line| !line.starts_with('#'));
     lines.map(|line| line.rsplit_once(' ').unwrap().0.to_owned()).collect()
 }
 
-async fn until(what: &str, is: impl AsyncFn() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
-    while !is().await {
-        assert!(Instant::now() < deadline, "still not so: {what}");
-        tokio::time::sleep(Duration::from_millis(20)).await; // tidy: allow(sleep): a node tells nobody what it has counted
-    }
+/// Repeats an asynchronous `attempt` until it returns `true`.
+async fn retry_until(expected: &str, attempt: impl AsyncFn() -> bool) {
+    wait_for(expected, async || attempt().await.then_some(()).ok_or(())).await;
 }
 
-/// A node of a closed mesh, with small tables, so that they fill.
-async fn member(name: &str, place: &Path, issuer: Option<&Node>) -> Node {
-    let mut builder = builder(name, Some(place), None)
+/// Starts a member of a closed mesh, with limits low enough for the test to reach them.
+async fn member(name: &str, dir: &Path, issuer: Option<&Node>) -> Node {
+    let mut builder = builder(name, Some(dir), None)
         .set("routing.k", "3")
         .set("routing.refresh_interval", "1s")
         .set("pubsub.max_cache_size", "20")
@@ -114,7 +113,7 @@ async fn member(name: &str, place: &Path, issuer: Option<&Node>) -> Node {
     node
 }
 
-/// Returns a subscription in which messages wait, and those of a topic that has a tree.
+/// Exercises pub/sub. Returns a subscription with a backlog, and two that form a broadcast tree.
 async fn send_messages(from: &Node, to: &Node, third: &Node) -> [Subscription; 3] {
     let realm = from.realm();
     let filter = SubscribeOptions {
@@ -125,7 +124,7 @@ async fn send_messages(from: &Node, to: &Node, third: &Node) -> [Subscription; 3
     let _filtered = to.subscribe_in(realm.clone(), "filtered", filter).await.unwrap();
     let slow = to.subscribe_in(realm.clone(), "slow", few).await.unwrap();
     from.publish("filtered", "no").await.unwrap();
-    until("a full queue drops messages", async || {
+    retry_until("a full queue drops messages", async || {
         from.publish("slow", "a").await.unwrap();
         to.subscriptions().iter().any(|subscription| subscription.dropped > 0)
     })
@@ -135,7 +134,7 @@ async fn send_messages(from: &Node, to: &Node, third: &Node) -> [Subscription; 3
     }
     let mut taken = to.subscribe("taken").await.unwrap();
     let taking = tokio::spawn(async move { taken.recv().await.map(drop) });
-    let sent = from.publish_acknowledged(Publish::new("taken", "b").unwrap(), PATIENCE).await.unwrap();
+    let sent = from.publish_acknowledged(Publish::new("taken", "b").unwrap(), TIMEOUT).await.unwrap();
     assert!(sent.is_complete(), "{sent:?}");
     taking.await.unwrap().unwrap();
     from.publish_retained(Publish::new("kept", "c").unwrap()).await.unwrap();
@@ -144,7 +143,7 @@ async fn send_messages(from: &Node, to: &Node, third: &Node) -> [Subscription; 3
     to.unsubscribe(kept).await.unwrap();
 
     let [one, other] = [to.subscribe("news").await.unwrap(), third.subscribe("news").await.unwrap()];
-    until("a tree passes messages on", async || {
+    retry_until("a broadcast tree forwards messages", async || {
         from.publish("news", "d").await.unwrap();
         [from, to, third].iter().any(|node| values(node)["pubsub_tree_pushed"] > 0.0)
     })
@@ -157,7 +156,7 @@ fn never(_: Call) -> Pending<Result<Reply, HandlerError>> {
 }
 
 fn panics() -> HandlerError {
-    panic!("as was asked for")
+    panic!("injected panic")
 }
 
 async fn make_calls(from: &Node, to: &Node) {
@@ -169,7 +168,7 @@ async fn make_calls(from: &Node, to: &Node) {
     let _never = to.register_in(realm, "never", one, never).await.unwrap();
     let _panics = to.register("panics", |_: Call| async { Err(panics()) }).await.unwrap();
     let _fails = to.register("fails", |_: Call| async { Err(HandlerError::new("no")) }).await.unwrap();
-    until("an answer is kept", async || {
+    retry_until("a reply is cached", async || {
         from.call("fixed", "").await.unwrap();
         values(from)["rpc_cache_hits"] > 0.0
     })
@@ -181,11 +180,11 @@ async fn make_calls(from: &Node, to: &Node) {
         let soon = soon.clone();
         async move { from.call_with(soon).await }
     });
-    until("the handler runs", async || values(to)["rpc_handlers_in_flight"] > 0.0).await;
-    assert!(from.call_with(soon).await.is_err(), "there is room for one");
-    assert!(first.await.unwrap().is_err(), "its time is over");
-    // The provider may still have to notice that its only place is free.
-    until("a handler is stopped", async || {
+    wait_until("the handler runs", || values(to)["rpc_handlers_in_flight"] > 0.0).await;
+    assert!(from.call_with(soon).await.is_err(), "the second call should exceed the concurrency limit");
+    assert!(first.await.unwrap().is_err(), "the first call should time out");
+    // Retry, because the provider may not have released its only handler slot yet.
+    retry_until("a handler is cancelled", async || {
         let _dropped = tokio::time::timeout(Duration::from_millis(200), from.call("never", "")).await;
         values(to)["rpc_handlers_cancelled"] > 0.0
     })
@@ -199,63 +198,63 @@ async fn coordinate(one: &Node, other: &Node) {
     let visits = one.state().counter("visits").await.unwrap();
     visits.add(1).await.unwrap();
     let seen = other.state().counter("visits").await.unwrap();
-    until("the other one counts with it", async || seen.value() == 1).await;
-    // A member's share of the state is looked at once a second.
-    until("it is counted", async || values(one)["state_shards_complete"] > 0.0).await;
+    wait_until("the counter is replicated", || seen.value() == 1).await;
+    // Shard metrics are updated once per second.
+    wait_until("the shard is reported as complete", || values(one)["state_shards_complete"] > 0.0).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn each_metric_counts_something_once_nodes_have_done_everything() {
-    let place = tempfile::tempdir().unwrap();
-    let a = member("a", place.path(), None).await;
-    let b = member("b", place.path(), Some(&a)).await;
-    let c = member("c", place.path(), Some(&a)).await;
-    let lost = member("d", place.path(), Some(&a)).await;
-    let gone = member("e", place.path(), Some(&a)).await;
-    all_know(&[&a, &b, &c, &lost, &gone]).await;
+async fn every_metric_is_nonzero_after_a_full_workload() {
+    let dir = tempfile::tempdir().unwrap();
+    let a = member("a", dir.path(), None).await;
+    let b = member("b", dir.path(), Some(&a)).await;
+    let c = member("c", dir.path(), Some(&a)).await;
+    let lost = member("d", dir.path(), Some(&a)).await;
+    let gone = member("e", dir.path(), Some(&a)).await;
+    wait_for_members(&[&a, &b, &c, &lost, &gone]).await;
     let ticket = a.mesh().invite(Invite::new()).await.unwrap().to_string();
     a.mesh().withdraw(&ticket).await.unwrap();
-    assert!(builder("f", Some(place.path()), None).ticket(&ticket).start().await.is_err());
+    assert!(builder("f", Some(dir.path()), None).ticket(&ticket).start().await.is_err());
     coordinate(&a, &b).await;
     let _waiting = send_messages(&a, &b, &c).await;
     make_calls(&a, &b).await;
-    let _offer = b.register("long", never).await.unwrap();
-    let long = a.call_with(CallRequest::new("long".parse().unwrap()).timeout(PATIENCE));
-    let under_way = tokio::spawn(long);
+    let _registration = b.register("long", never).await.unwrap();
+    let long = a.call_with(CallRequest::new("long".parse().unwrap()).timeout(TIMEOUT));
+    let in_flight = tokio::spawn(long);
     let rules = "[everybody]\nsubscribe = [\"#\"]\ncall = [\"#\"]\nregister = [\"#\"]\n";
     b.set_policy(Some(Policy::parse("test", rules).unwrap()));
     a.publish("slow", "forbidden").await.unwrap();
     let nodes = [&a, &b, &c, &gone];
-    // Some show what is so at the moment, as that there is a leader.
-    let (_, mut counting) = counted(&nodes);
+    // Sample now, because some gauges may return to zero once nodes leave.
+    let (_, mut nonzero) = counted(&nodes);
     drop(lost);
     gone.leave().await.unwrap();
     assert!(b.kill_task("bridge"));
 
-    let excused = words(OF_TROUBLE);
-    let named = excused.iter().cloned().chain(words(BY_LABEL)).chain(shown()).collect::<BTreeSet<_>>();
-    let deadline = Instant::now() + Duration::from_secs(10);
-    loop {
+    let exempt = words(FAULT_METRICS);
+    let named =
+        exempt.iter().cloned().chain(words(LABELLED_METRICS)).chain(monitored()).collect::<BTreeSet<_>>();
+    wait_for("every metric is exported and nonzero", async || {
         let (names, more) = counted(&nodes);
-        counting.extend(more);
-        let silent: BTreeSet<String> = names.difference(&counting).cloned().collect();
-        let unexcused: Vec<_> = silent.difference(&excused).collect();
+        nonzero.extend(more);
+        let zeros: BTreeSet<String> = names.difference(&nonzero).cloned().collect();
+        let unexpected_zeros: Vec<_> = zeros.difference(&exempt).collect();
         let unknown: Vec<_> = named.difference(&names).collect();
-        if unexcused.is_empty() && unknown.is_empty() {
-            break;
+        if unexpected_zeros.is_empty() && unknown.is_empty() {
+            return Ok(());
         }
-        assert!(Instant::now() < deadline, "zero: {unexcused:?}; not there: {unknown:?}");
-        tokio::time::sleep(Duration::from_millis(50)).await; // tidy: allow(sleep): as above
-    }
+        Err(format!("zero: {unexpected_zeros:?}; missing: {unknown:?}"))
+    })
+    .await;
 
     let before = series(&a);
     for n in 0..300 {
         a.publish(&format!("many.{n}"), "").await.unwrap();
     }
     let new: Vec<_> = series(&a).difference(&before).cloned().collect();
-    // An outcome or a reason may have occurred for the first time.
-    assert!(new.len() < 30, "topics make series: {new:?}");
-    under_way.abort();
+    // A few new series are expected, since an outcome or reason label may occur for the first time.
+    assert!(new.len() < 30, "the number of series should not grow with topics: {new:?}");
+    in_flight.abort();
     for node in nodes {
         node.shutdown().await;
     }

@@ -2,9 +2,11 @@
 
 use std::fs;
 
+use macula::Decode;
 use macula::authorization::{Permission, Policy, Principal};
 use macula::mesh::Invite;
-use macula::{Decode, Node};
+
+use crate::support::{addr_of, loopback};
 
 fn policy(publish: &str) -> String {
     format!("[everybody]\nsubscribe = [\"#\"]\npublish = [{publish}]\n")
@@ -13,9 +15,9 @@ fn policy(publish: &str) -> String {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn receiver_drops_forbidden_messages_until_policy_allows_them() {
     let parsed = |publish| Policy::parse("test", &policy(publish)).unwrap();
-    let strict = Node::builder().listen("127.0.0.1:0").policy(parsed("\"open\"")).start().await.unwrap();
-    let free = Node::builder().listen("127.0.0.1:0").start().await.unwrap();
-    free.join(&strict.listen_addrs()[0].to_string()).await.unwrap();
+    let strict = loopback().policy(parsed("\"open\"")).start().await.unwrap();
+    let free = loopback().start().await.unwrap();
+    free.join(&addr_of(&strict)).await.unwrap();
     let mut received = strict.subscribe("#").await.unwrap();
     for (topic, text) in [("secret", "1"), ("open", "2")] {
         assert_eq!(free.publish(topic, text).await.unwrap().peers, 1, "the sender has no policy");
@@ -35,7 +37,7 @@ async fn missing_policy_fails_start_and_invalid_reload_is_ignored() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("policy.toml");
     let path = file.to_str().unwrap();
-    let start = || Node::builder().listen("127.0.0.1:0").set("security.policy_file", path).start();
+    let start = || loopback().set("security.policy_file", path).start();
     let missing = start().await.unwrap_err().to_string();
     assert!(missing.contains("`security.policy_file` is") && missing.contains("No such file"), "{missing}");
 
@@ -57,9 +59,8 @@ async fn missing_policy_fails_start_and_invalid_reload_is_ignored() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn policy_uses_roles_from_certificates() {
     let dir = tempfile::tempdir().unwrap();
-    let builder =
-        |name: &str| Node::builder().name(name).listen("127.0.0.1:0").data_dir(dir.path().join(name));
-    let entry = builder("door").start().await.unwrap();
+    let builder = |name: &str| loopback().name(name).data_dir(dir.path().join(name));
+    let entry = builder("entry").start().await.unwrap();
     entry.mesh().create("home", Vec::new()).await.unwrap();
     let rules = "[everybody]\nsubscribe = [\"#\"]\n[role.sensor]\npublish = [\"#\"]\n";
     entry.set_policy(Some(Policy::parse("test", rules).unwrap()));

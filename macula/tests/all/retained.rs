@@ -1,12 +1,12 @@
-//! Retained values in shared state, between nodes that talk QUIC.
+//! Retained values stored in shared state, over QUIC.
 
 use std::time::Duration;
 
 use macula::{Decode, Node, Publish, SubscribeOptions, Subscription};
 
 #[cfg(feature = "testing")]
-use crate::mesh::builder;
-use crate::mesh::{all_know, node};
+use crate::support::builder;
+use crate::support::{node, wait_for_members};
 
 async fn retain(node: &Node, topic: &str, value: impl Into<String>) -> usize {
     let message = Publish::new(topic, value.into()).unwrap();
@@ -24,13 +24,13 @@ async fn found(node: &Node, pattern: &str) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn values_outlive_their_publisher_and_the_restart_of_every_node() {
+async fn values_survive_publisher_exit_and_full_restart() {
     let folder = tempfile::tempdir().unwrap();
     let data = Some(folder.path());
     let a = node("retained-a", data, None).await;
     let b = node("retained-b", data, Some(&a)).await;
     let publisher = node("retained-p", None, Some(&a)).await;
-    all_know(&[&a, &b, &publisher]).await;
+    wait_for_members(&[&a, &b, &publisher]).await;
     let large = "x".repeat(64 * 1024);
     assert_eq!(retain(&publisher, "large", large.as_str()).await, 3);
     for n in 0..100 {
@@ -38,7 +38,7 @@ async fn values_outlive_their_publisher_and_the_restart_of_every_node() {
     }
     let id = publisher.node_id();
     for node in [publisher, b, a] {
-        // Dropping it gives its folder back.
+        // The node is dropped after each iteration, which releases its data directory.
         node.shutdown().await;
     }
 
@@ -58,26 +58,30 @@ async fn values_outlive_their_publisher_and_the_restart_of_every_node() {
 }
 
 #[tokio::test]
-async fn a_value_is_kept_for_as_long_as_its_publisher_says() {
+async fn values_expire_after_their_retention_time() {
     let a = node("lifetime-a", None, None).await;
     let b = node("lifetime-b", None, Some(&a)).await;
     let short = Publish::new("t.short", "1").unwrap().retain_for(Duration::from_millis(700));
     b.publish_retained(short).await.unwrap();
     retain(&b, "t.long", "2").await;
     assert_eq!(found(&a, "t.#").await, ["t.long", "t.short"]);
-    tokio::time::sleep(Duration::from_millis(701)).await; // tidy: allow(sleep): its time has to pass
+    // tidy: allow(sleep): the value expires in real time
+    tokio::time::sleep(Duration::from_millis(701)).await;
     assert_eq!(found(&a, "t.#").await, ["t.long"]);
     assert_eq!(found(&b, "t.short").await, [""; 0]);
     assert!(a.clear_retained(a.realm(), "t.long").await.unwrap());
     assert_eq!(found(&b, "#").await, [""; 0]);
-    assert!(a.state().objects("", 0).await.unwrap().is_empty(), "it is none of the application's objects");
+    assert!(
+        a.state().objects("", 0).await.unwrap().is_empty(),
+        "retained values should not be listed as objects"
+    );
     b.shutdown().await;
     a.shutdown().await;
 }
 
 #[cfg(feature = "testing")]
 #[tokio::test]
-async fn members_that_know_the_directory_alone_see_the_same_values_and_leave_theirs_behind() {
+async fn directory_only_nodes_share_values_and_hand_them_over() {
     let a = node("mixed-a", None, None).await;
     let older = builder("mixed-b", None, Some(&a)).without_shared_values().start().await.unwrap();
     let value = async |node: &Node, topic: &str| {

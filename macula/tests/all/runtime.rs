@@ -1,59 +1,55 @@
-//! Nodes without a thread of their own, and topics that are kept at hand.
+//! Nodes that run on the caller's runtime, and reusable publisher handles.
 
 use std::num::NonZeroUsize;
-use std::time::{Duration, Instant};
 
 use macula::{Call, Decode, Node, Reply, SubscribeOptions};
+use macula_testkit::{TIMEOUT, in_time, reserve_addr, wait_for};
 
-/// How long anything may take before it counts as hung.
-const PATIENCE: Duration = Duration::from_secs(30);
+use crate::support::{addr_of, loopback};
 
+/// Starts two connected nodes on the current runtime. The first one listens on a reserved port.
 async fn pair() -> (Node, Node) {
-    let a = Node::builder().listen("127.0.0.1:0").on_this_runtime().start().await.unwrap();
-    let seed = a.listen_addrs()[0].to_string();
-    let b = Node::builder().listen("127.0.0.1:0").on_this_runtime().seed(&seed).start().await.unwrap();
-    tokio::time::timeout(PATIENCE, b.joined()).await.unwrap().unwrap();
+    let a = loopback().listen(&reserve_addr().to_string()).on_this_runtime().start().await.unwrap();
+    let seed = addr_of(&a);
+    let b = loopback().on_this_runtime().seed(&seed).start().await.unwrap();
+    in_time("b joins", b.joined()).await.unwrap();
     (a, b)
 }
 
 #[tokio::test]
 async fn nodes_on_one_runtime_publish_call_and_shut_down() {
     let (a, b) = pair().await;
-    // Room for all: this task gives the nodes no turn while it publishes.
+    // The queue must hold every message, because the loop below may not yield to the nodes.
     let queue_messages = NonZeroUsize::new(4096).unwrap();
     let options = SubscribeOptions { queue_messages, ..SubscribeOptions::default() };
     let mut rooms = b.subscribe_in(b.realm(), "home.*", options).await.unwrap();
-    let kitchen = a.publisher("home.kitchen").unwrap().wait(PATIENCE);
+    let kitchen = a.publisher("home.kitchen").unwrap().wait(TIMEOUT);
     let mut last = 0;
     for n in 0..2_000 {
         let published = kitchen.publish(n.to_string()).await.unwrap();
         assert_eq!((published.peers, published.dropped), (1, 0));
         if n % 7 == 0 {
-            // By its name it is the same topic, and in the same order.
+            // Publishing by name shares the handle's sequence numbers and ordering.
             a.publish("home.kitchen", "between").await.unwrap();
         }
     }
     while last < 2_000 + 286 {
-        let message = tokio::time::timeout(PATIENCE, rooms.recv()).await.unwrap().unwrap();
+        let message = in_time("a message", rooms.recv()).await.unwrap();
         assert_eq!((message.sequence, message.topic.as_str()), (last + 1, "home.kitchen"));
         last = message.sequence;
     }
     let echo = |call: Call| async move { Ok(Reply::new(call.payload)) };
-    let _offer = b.register("test.echo", echo).await.unwrap();
+    let _registration = b.register("test.echo", echo).await.unwrap();
     assert_eq!(a.call("test.echo", "here").await.unwrap().text().unwrap(), "here");
     a.shutdown().await;
     b.shutdown().await;
 }
 
 #[tokio::test]
-async fn a_node_that_is_dropped_gives_its_port_back() {
+async fn dropping_a_node_releases_its_port() {
     let (a, b) = pair().await;
-    let addr = a.listen_addrs()[0].to_string();
+    let addr = addr_of(&a);
     drop(a);
-    let deadline = Instant::now() + PATIENCE;
-    while let Err(error) = Node::builder().listen(&addr).on_this_runtime().start().await {
-        assert!(Instant::now() < deadline, "{addr} is still taken: {error}");
-        tokio::time::sleep(Duration::from_millis(20)).await; // tidy: allow(sleep): polling a socket, which tells nobody
-    }
+    wait_for("the port is released", async || loopback().listen(&addr).on_this_runtime().start().await).await;
     b.shutdown().await;
 }

@@ -1,4 +1,4 @@
-//! Shared state between nodes that talk QUIC, on disks.
+//! Shared state over QUIC, with and without persistence.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -6,18 +6,19 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use macula::{Access, Action, Changes, Decode, Error, Forbidden, Gate, Health, StateError};
+use macula_testkit::{TIMEOUT, wait_until};
 
-use crate::mesh::{PATIENCE, all_know, builder, node};
+use crate::support::{addr_of, builder, node, wait_for_members};
 
-async fn until<T: PartialEq + std::fmt::Debug>(changes: &mut Changes<T>, wanted: T) {
+async fn wait_for_value<T: PartialEq + std::fmt::Debug>(changes: &mut Changes<T>, wanted: T) {
     let mut last = None;
-    let is_so = async {
+    let reached = async {
         while last.as_ref() != Some(&wanted) {
-            last = Some(changes.next().await.expect("the node runs"));
+            last = Some(changes.next().await.expect("the node is running"));
         }
     };
-    let came = tokio::time::timeout(PATIENCE, is_so).await;
-    assert!(came.is_ok(), "{last:?} does not become {wanted:?}");
+    let outcome = tokio::time::timeout(TIMEOUT, reached).await;
+    assert!(outcome.is_ok(), "timed out waiting for {wanted:?}; last value: {last:?}");
 }
 
 fn names(names: &[&'static str]) -> BTreeSet<Bytes> {
@@ -25,9 +26,9 @@ fn names(names: &[&'static str]) -> BTreeSet<Bytes> {
 }
 
 #[tokio::test]
-async fn what_nodes_share_is_seen_by_others_and_outlives_all_of_them() {
+async fn state_is_replicated_and_survives_a_full_restart() {
     let folder = tempfile::tempdir().unwrap();
-    live(folder.path()).await;
+    populate(folder.path()).await;
     for name in ["state-a", "state-b"] {
         let again = node(name, Some(folder.path()), None).await;
         assert_eq!(again.state().set("present").await.unwrap().members(), names(&["bob", "eve"]), "{name}");
@@ -36,12 +37,12 @@ async fn what_nodes_share_is_seen_by_others_and_outlives_all_of_them() {
     }
 }
 
-/// The first life of these nodes.
-async fn live(folder: &Path) {
+/// Starts three nodes, edits shared state on them, and shuts them down.
+async fn populate(folder: &Path) {
     let data = Some(folder);
     let a = node("state-a", data, None).await;
     let b = node("state-b", data, None).await;
-    b.join(&a.listen_addrs()[0].to_string()).await.unwrap();
+    b.join(&addr_of(&a)).await.unwrap();
     let c = node("state-c", None, Some(&a)).await;
 
     let present = a.state().set("present").await.unwrap();
@@ -50,37 +51,37 @@ async fn live(folder: &Path) {
     let at_c = c.state().set("present").await.unwrap();
     let mut seen = at_c.changes();
     let mut counted = b.state().counter("visits").await.unwrap().changes();
-    until(&mut seen, names(&["ada"])).await;
+    wait_for_value(&mut seen, names(&["ada"])).await;
     at_c.add_all(["bob", "eve"]).await.unwrap();
     present.remove("ada").await.unwrap();
     let at_b = b.state().set("present").await.unwrap();
     for seen in [&mut seen, &mut at_b.changes(), &mut present.changes()] {
-        until(seen, names(&["bob", "eve"])).await;
+        wait_for_value(seen, names(&["bob", "eve"])).await;
     }
 
-    // What is under way when a node ends gets to the others.
-    all_know(&[&a, &b, &c]).await;
+    // A change that is in progress during shutdown still reaches the other nodes.
+    wait_for_members(&[&a, &b, &c]).await;
     visits.add(2).await.unwrap();
     let last = tokio::spawn(async move { visits.add(3).await });
-    until(&mut a.state().counter("visits").await.unwrap().changes(), 5).await;
+    wait_for_value(&mut a.state().counter("visits").await.unwrap().changes(), 5).await;
     a.shutdown().await;
-    until(&mut counted, 5).await;
-    // Its disk may have been slower than its end.
+    wait_for_value(&mut counted, 5).await;
+    // The call may fail if the node shut down before the disk write finished.
     let _ = last.await.unwrap();
 
     c.shutdown().await;
-    assert_eq!(seen.next().await, None, "its node is over");
+    assert_eq!(seen.next().await, None, "the stream should end with its node");
     b.shutdown().await;
 }
 
 #[tokio::test]
-async fn a_change_is_on_as_many_disks_as_wanted_or_nothing_has_changed() {
+async fn write_is_rejected_without_enough_persistent_replicas() {
     let folder = tempfile::tempdir().unwrap();
     let data = Some(folder.path());
     let a = node("copies-a", data, None).await;
     let b = node("copies-b", data, Some(&a)).await;
     let memory = node("copies-c", None, Some(&a)).await;
-    all_know(&[&a, &b, &memory]).await;
+    wait_for_members(&[&a, &b, &memory]).await;
     for author in [&a, &memory] {
         let visits = author.state().counter("visits").await.unwrap();
         let before = visits.value();
@@ -98,7 +99,7 @@ async fn a_change_is_on_as_many_disks_as_wanted_or_nothing_has_changed() {
 }
 
 #[tokio::test]
-async fn a_node_without_room_says_so_and_still_lets_things_be_deleted() {
+async fn full_node_rejects_writes_but_allows_deletes() {
     let lone = builder("full", None, None).set("state.memory_max", "2MiB").start().await.unwrap();
     let notes = lone.state().map("notes").await.unwrap();
     let mut written = 0;
@@ -121,11 +122,11 @@ async fn a_node_without_room_says_so_and_still_lets_things_be_deleted() {
 }
 
 #[tokio::test]
-async fn nodes_of_which_none_keeps_shared_state_say_so() {
-    let unwilling = |name, seed| builder(name, None, seed).set("state.keep", "false").start();
-    let a = unwilling("unkept-a", None).await.unwrap();
-    let b = unwilling("unkept-b", Some(&a)).await.unwrap();
-    all_know(&[&a, &b]).await;
+async fn mesh_without_replicas_reports_degraded_health() {
+    let without_storage = |name, seed| builder(name, None, seed).set("state.keep", "false").start();
+    let a = without_storage("unkept-a", None).await.unwrap();
+    let b = without_storage("unkept-b", Some(&a)).await.unwrap();
+    wait_for_members(&[&a, &b]).await;
     let visits = a.state().counter("visits").await.unwrap();
     visits.add(1).await.unwrap();
     assert_eq!(b.state().counter("visits").await.unwrap().value(), 0);
@@ -137,10 +138,10 @@ async fn nodes_of_which_none_keeps_shared_state_say_so() {
     a.shutdown().await;
 }
 
-/// Nobody may use one object.
-struct Secretive;
+/// A gate that forbids access to the object `secret`.
+struct DenySecretObject;
 
-impl Gate for Secretive {
+impl Gate for DenySecretObject {
     fn check(&self, access: Access<'_>) -> Result<(), Forbidden> {
         match access.action {
             Action::Share(name) if name.as_str() == "secret" => Err(access.forbidden()),
@@ -150,8 +151,8 @@ impl Gate for Secretive {
 }
 
 #[tokio::test]
-async fn a_node_asks_its_gate_about_itself_too() {
-    let node = builder("gate", None, None).gate(Arc::new(Secretive)).start().await.unwrap();
+async fn gate_applies_to_local_access() {
+    let node = builder("gate", None, None).gate(Arc::new(DenySecretObject)).start().await.unwrap();
     let refused = node.state().counter("secret").await.err().unwrap();
     assert!(matches!(refused, Error::State(StateError::Forbidden(_))), "{refused}");
     node.state().counter("visits").await.unwrap().add(1).await.unwrap();
@@ -159,13 +160,13 @@ async fn a_node_asks_its_gate_about_itself_too() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_last_node_has_everything_after_the_others_stop_or_leave() {
+async fn last_node_has_all_objects_after_the_others_leave() {
     let last = node("last", None, None).await;
     let mut others = Vec::new();
     for number in 0..7 {
         others.push(builder(&format!("other-{number}"), None, Some(&last)).start().await.unwrap());
     }
-    all_know(&others.iter().chain([&last]).collect::<Vec<_>>()).await;
+    wait_for_members(&others.iter().chain([&last]).collect::<Vec<_>>()).await;
     for number in 0..40 {
         others[0].state().lww(&format!("key.{number}")).await.unwrap().set("value").await.unwrap();
     }
@@ -186,13 +187,13 @@ async fn the_last_node_has_everything_after_the_others_stop_or_leave() {
 }
 
 #[tokio::test]
-async fn the_last_keeper_reports_that_the_remaining_members_lose_its_data() {
-    let keeper = node("keeper", None, None).await;
-    let reader = builder("reader", None, Some(&keeper)).set("state.keep", "false").start().await.unwrap();
-    all_know(&[&keeper, &reader]).await;
-    keeper.state().lww("key").await.unwrap().set("value").await.unwrap();
-    keeper.shutdown().await;
-    let failure = keeper.handover_failure().unwrap();
+async fn last_replica_reports_failed_handover() {
+    let replica = node("replica", None, None).await;
+    let reader = builder("reader", None, Some(&replica)).set("state.keep", "false").start().await.unwrap();
+    wait_for_members(&[&replica, &reader]).await;
+    replica.state().lww("key").await.unwrap().set("value").await.unwrap();
+    replica.shutdown().await;
+    let failure = replica.handover_failure().unwrap();
     assert_eq!((failure.objects, failure.cause), (1, macula::HandoverCause::NoSuccessor));
 }
 
@@ -200,17 +201,12 @@ async fn the_last_keeper_reports_that_the_remaining_members_lose_its_data() {
 async fn health_warns_of_missing_replicas_after_a_crash() {
     let survivor = node("survivor", None, None).await;
     let crashing = node("crashing", None, Some(&survivor)).await;
-    all_know(&[&survivor, &crashing]).await;
+    wait_for_members(&[&survivor, &crashing]).await;
     survivor.state().lww("key").await.unwrap().set("value").await.unwrap();
     drop(crashing);
     let warns =
         || matches!(survivor.health(), Health::Degraded(why) if why.contains("too few replicas of 1 object"));
-    let warned = async {
-        while !warns() {
-            tokio::time::sleep(std::time::Duration::from_millis(50)).await; // tidy: allow(sleep): health has no events
-        }
-    };
-    tokio::time::timeout(PATIENCE, warned).await.expect("health warns");
+    wait_until("health reports the missing replica", warns).await;
     assert!(survivor.metrics().contains("macula_state_objects_under_replicated 1"));
     survivor.shutdown().await;
     assert_eq!(survivor.handover_failure().unwrap().cause, macula::HandoverCause::Unreachable);

@@ -6,14 +6,15 @@ use std::time::Duration;
 use macula::authorization::Policy;
 use macula::trace::{Trace, TraceCause, TraceOptions, TraceOutcome, TracedAnswer};
 use macula::{Call, CallRequest, Event, HandlerError, Node, Publish, Reply, SubscribeOptions};
+use macula_testkit::in_time;
 
-use crate::mesh::{PATIENCE, all_know, builder};
+use crate::support::{builder, wait_for_members};
 
 /// Starts two connected nodes that are both in the realms `home` and `shop`.
 async fn pair() -> [Node; 2] {
     let near = builder("near", None, None).realm("home").realm("shop").start().await.unwrap();
     let far = builder("far", None, Some(&near)).realm("home").realm("shop").start().await.unwrap();
-    all_know(&[&near, &far]).await;
+    wait_for_members(&[&near, &far]).await;
     [near, far]
 }
 
@@ -74,7 +75,7 @@ async fn trace_explains_undelivered_messages() {
     // Dropping the node stops it without leaving the mesh, like a killed process.
     drop(far);
     let died = async { while !matches!(events.recv().await, Ok(Event::Confirmed(_))) {} };
-    tokio::time::timeout(PATIENCE, died).await.unwrap();
+    in_time("the failure is detected", died).await;
     let dead = trace(&near, "home.temp", "23").await;
     assert_eq!(diagnosis(&dead).1, Some(TraceCause::Dead), "{dead:?}");
     near.shutdown().await;
@@ -84,7 +85,7 @@ async fn trace_explains_undelivered_messages() {
 async fn trace_explains_failed_call_and_survey_lists_procedure() {
     let [near, far] = pair().await;
     let echo = |call: Call| async move { Ok::<_, HandlerError>(Reply::new(call.payload)) };
-    let _offer = far.register("text.echo", echo).await.unwrap();
+    let _registration = far.register("text.echo", echo).await.unwrap();
     let call = async |name: &str| {
         let request = CallRequest::new(name.parse().unwrap()).realm(near.realm()).payload("hi");
         near.trace_call(request, TraceOptions::default()).await.unwrap()

@@ -1,38 +1,37 @@
-//! Example programs as processes: what they are told, what they say, how they end.
+//! Runs example programs as child processes, and interacts with them through stdin and stdout.
 
 use std::io::{BufRead, BufReader, Write};
 use std::path::PathBuf;
 use std::process::{Child, ChildStdin, Command, Stdio};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-/// How long anything in these tests may take before it counts as hung.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+use macula_testkit::{TIMEOUT, blocking};
 
-/// Lines that wait to be looked at; a program that says more waits.
+/// Maximum number of unread output lines. The program blocks once the buffer is full.
 const LINES_MAX: usize = 10_000;
 
-/// A running example; killed when dropped.
+/// A running example, which is killed on drop.
 pub(crate) struct Program {
     name: String,
     child: Child,
     input: Option<ChildStdin>,
     lines: Receiver<String>,
-    /// All that was said so far, for when a test fails.
-    said: Vec<String>,
+    /// All output read so far, for failure messages.
+    output: Vec<String>,
     port: Option<u16>,
 }
 
-/// Where cargo puts examples: beside the folder of this test.
+/// Returns the path of an example's binary, relative to the test binary.
 fn binary(example: &str) -> PathBuf {
     let test = std::env::current_exe().unwrap();
     let path = test.parent().and_then(std::path::Path::parent).unwrap().join("examples").join(example);
-    assert!(path.exists(), "{} is not built: `cargo build --examples` first", path.display());
+    assert!(path.exists(), "{} is missing: run `cargo build --examples` first", path.display());
     path
 }
 
 impl Program {
-    /// Starts an example on a free port of the loopback.
+    /// Starts an example on an ephemeral loopback port.
     pub(crate) fn start(example: &str, args: &[&str]) -> Self {
         let mut child = Command::new(binary(example))
             .args(args)
@@ -41,122 +40,106 @@ impl Program {
             .stdout(Stdio::piped())
             .spawn()
             .unwrap();
-        let (said, lines) = sync_channel(LINES_MAX);
+        let (sender, lines) = sync_channel(LINES_MAX);
         let stdout = BufReader::new(child.stdout.take().unwrap());
         std::thread::spawn(move || {
             for line in stdout.lines().map_while(Result::ok) {
-                if said.send(line).is_err() {
+                if sender.send(line).is_err() {
                     break;
                 }
             }
         });
         let input = child.stdin.take();
         let name = format!("{example} {}", args.join(" "));
-        Self { name, child, input, lines, said: Vec::new(), port: None }
+        Self { name, child, input, lines, output: Vec::new(), port: None }
     }
 
-    /// What to join it by, as it says when it starts.
+    /// Returns the address that the program listens on, as printed at startup.
     pub(crate) fn join_addr(&mut self) -> String {
         let port = match self.port {
             Some(port) => port,
-            None => self.expect_start("listening on port ").rsplit(' ').next().unwrap().parse().unwrap(),
+            None => self.expect_prefix("listening on port ").rsplit(' ').next().unwrap().parse().unwrap(),
         };
         self.port = Some(port);
         format!("127.0.0.1:{port}")
     }
 
-    /// Types a line.
-    pub(crate) fn say(&mut self, line: &str) {
-        let input = self.input.as_mut().expect("its input is open");
-        writeln!(input, "{line}").unwrap_or_else(|error| panic!("{}: {error}: {:#?}", self.name, self.said));
+    /// Writes a line to stdin.
+    pub(crate) fn send_line(&mut self, line: &str) {
+        let input = self.input.as_mut().expect("stdin is open");
+        writeln!(input, "{line}")
+            .unwrap_or_else(|error| panic!("{}: {error}: {:#?}", self.name, self.output));
     }
 
-    /// Types a line and returns the next one that begins like this.
+    /// Writes a line to stdin, and returns the next output line that begins with `start`.
     pub(crate) fn ask(&mut self, line: &str, start: &str) -> String {
-        self.say(line);
-        self.expect_start(start)
+        self.send_line(line);
+        self.expect_prefix(start)
     }
 
-    /// Ends its input, as Ctrl-D does.
-    pub(crate) fn end_of_input(&mut self) {
+    /// Closes stdin, like Ctrl-D.
+    pub(crate) fn close_stdin(&mut self) {
         self.input = None;
     }
 
-    /// Waits for this line, whatever comes before it.
+    /// Skips output until a line equals `line`.
     pub(crate) fn expect(&mut self, line: &str) {
-        self.find(&format!("`{line}`"), |said| said == line);
+        self.find(&format!("`{line}`"), |text| text == line);
     }
 
-    /// Waits for a line that begins like this.
-    pub(crate) fn expect_start(&mut self, start: &str) -> String {
-        self.find(&format!("`{start}…`"), |said| said.starts_with(start))
+    /// Skips output until a line begins with `start`, and returns that line.
+    pub(crate) fn expect_prefix(&mut self, start: &str) -> String {
+        self.find(&format!("`{start}…`"), |text| text.starts_with(start))
     }
 
-    /// Waits for a line that begins like this and holds that.
-    pub(crate) fn find_start_and(&mut self, start: &str, part: &str) -> String {
-        self.find(&format!("`{start}…{part}…`"), |said| said.starts_with(start) && said.contains(part))
+    /// Skips output until a line begins with `start` and contains `part`, and returns that line.
+    pub(crate) fn expect_containing(&mut self, start: &str, part: &str) -> String {
+        self.find(&format!("`{start}…{part}…`"), |text| text.starts_with(start) && text.contains(part))
     }
 
-    /// All lines until now that begin like this.
-    pub(crate) fn all_that_start(&mut self, start: &str) -> Vec<String> {
-        self.said.extend(self.lines.try_iter());
-        self.said.iter().filter(|line| line.starts_with(start)).cloned().collect()
+    /// Returns all output lines so far that begin with `start`.
+    pub(crate) fn lines_with_prefix(&mut self, start: &str) -> Vec<String> {
+        self.output.extend(self.lines.try_iter());
+        self.output.iter().filter(|line| line.starts_with(start)).cloned().collect()
     }
 
-    fn find(&mut self, what: &str, is: impl Fn(&str) -> bool) -> String {
-        let deadline = Instant::now() + PATIENCE;
+    fn find(&mut self, what: &str, matches: impl Fn(&str) -> bool) -> String {
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             match self.lines.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
                 Ok(line) => {
-                    self.said.push(line.clone());
-                    if is(&line) {
+                    self.output.push(line.clone());
+                    if matches(&line) {
                         return line;
                     }
                 }
                 Err(RecvTimeoutError::Timeout) => {
-                    panic!("{} does not say {what}, but: {:#?}", self.name, self.said)
+                    panic!("timed out waiting for {} to print {what}; output: {:#?}", self.name, self.output)
                 }
                 Err(RecvTimeoutError::Disconnected) => {
-                    panic!("{} ended without saying {what}, but: {:#?}", self.name, self.said)
+                    panic!("{} exited without printing {what}; output: {:#?}", self.name, self.output)
                 }
             }
         }
     }
 
-    /// SIGKILL: no goodbye.
+    /// Kills the process with SIGKILL.
     pub(crate) fn kill(&mut self) {
         self.child.kill().unwrap();
         self.child.wait().unwrap();
     }
 
-    /// Waits for the end of the process; returns its exit code.
-    pub(crate) fn end(&mut self) -> Option<i32> {
-        let deadline = Instant::now() + PATIENCE;
-        loop {
-            if let Some(status) = self.child.try_wait().unwrap() {
-                return status.code();
-            }
-            assert!(Instant::now() < deadline, "{} does not end", self.name);
-            // tidy: allow(sleep): the standard library has no wait with a deadline
-            std::thread::sleep(Duration::from_millis(20));
-        }
+    /// Waits for the process to exit, and returns its exit code.
+    pub(crate) fn wait(&mut self) -> Option<i32> {
+        let expected = format!("{} exits", self.name);
+        blocking::wait_for(&expected, || self.child.try_wait().unwrap().ok_or("still running")).code()
     }
 }
 
 impl Drop for Program {
     fn drop(&mut self) {
-        // Already dead is what is wanted.
+        // Errors mean that the process has already exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
-    }
-}
-
-/// Waits until something is so.
-pub(crate) fn until(what: &str, mut is: impl FnMut() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
-    while !is() {
-        assert!(Instant::now() < deadline, "still not so: {what}");
-        // tidy: allow(sleep): polling another process, which has no event to wait for
-        std::thread::sleep(Duration::from_millis(100));
     }
 }

@@ -1,64 +1,66 @@
-//! What a node can do to others that is allowed everything: it gets its share, and they get theirs.
+//! A fully authorized peer cannot starve other peers by flooding a node.
 
 use std::future::pending;
 use std::pin::Pin;
 
 use macula::{Call, Handler, HandlerError, RegisterOptions, Registration, Reply};
+use macula_testkit::wait_until;
 use tokio::task::{JoinSet, yield_now};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::*;
 
-/// More requests than one peer has served at a time.
-const MANY: usize = 500;
+/// Number of concurrent requests in a flood, which exceeds the per-peer limit.
+const CONCURRENCY: usize = 500;
 
-/// The hostile node's connection.
+/// A source of floods over the hostile peer's connection.
 #[derive(Clone)]
-struct Line {
+struct Flooder {
     transport: QuicTransport,
     victim: NodeId,
 }
 
 type Flood = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-impl Line {
-    /// Asks the same on many streams at once, for ever.
-    fn ask(&self, question: Frame) -> Flood {
-        let line = self.clone();
+impl Flooder {
+    /// Sends `request` on many concurrent streams, endlessly.
+    fn requests(&self, request: Frame) -> Flood {
+        let flooder = self.clone();
         Box::pin(async move {
             let mut asking = JoinSet::new();
             loop {
-                let line = line.clone();
-                let question = question.clone();
+                let flooder = flooder.clone();
+                let request = request.clone();
                 asking.spawn(async move {
-                    if let Ok((mut tx, mut rx)) = line.transport.stream(line.victim, question).await {
+                    if let Ok((mut tx, mut rx)) = flooder.transport.stream(flooder.victim, request).await {
                         let _ = tx.finish();
                         let _ = rx.recv().await;
                     }
                 });
-                if asking.len() >= MANY {
+                if asking.len() >= CONCURRENCY {
                     asking.join_next().await;
                 }
             }
         })
     }
 
-    /// Sends the same datagram for ever.
-    fn send(&self, packet: Frame) -> Flood {
-        let line = self.clone();
+    /// Sends `packet` as a datagram, endlessly.
+    fn datagrams(&self, packet: Frame) -> Flood {
+        let flooder = self.clone();
         Box::pin(async move {
             loop {
-                (0..MANY).for_each(|_| drop(line.transport.datagram(line.victim, packet.clone())));
+                (0..CONCURRENCY)
+                    .for_each(|_| drop(flooder.transport.datagram(flooder.victim, packet.clone())));
                 yield_now().await;
             }
         })
     }
 
-    /// Sends frames on a lane for ever.
-    fn tell(&self, lane: LaneId, frame: impl Fn(u64) -> Frame + Send + 'static) -> Flood {
-        let line = self.clone();
+    /// Sends numbered frames on `lane`, endlessly.
+    fn lane_frames(&self, lane: LaneId, frame: impl Fn(u64) -> Frame + Send + 'static) -> Flood {
+        let flooder = self.clone();
         Box::pin(async move {
-            let lane = line.transport.lane(line.victim, lane).await.unwrap();
+            let lane = flooder.transport.lane(flooder.victim, lane).await.unwrap();
             for number in 1.. {
                 lane.send(frame(number)).await.unwrap();
             }
@@ -71,7 +73,7 @@ fn publish(sequence: u64) -> Frame {
     frame(FrameKind::PUBLISH, &header, "flood")
 }
 
-/// Says that its sender has another shared object open.
+/// Builds a frame that subscribes the sender to a different shared object for each `number`.
 fn follow(number: u64) -> Frame {
     let name = format!("{number:08}");
     let payload = [&[0, 4, 1, 1, name.len() as u8][..], name.as_bytes(), &[0]].concat();
@@ -82,7 +84,7 @@ async fn echo(call: Call) -> Result<Reply, HandlerError> {
     Ok(Reply::new(call.payload))
 }
 
-/// Offers a procedure with room for all that can come.
+/// Registers a procedure whose concurrency limit the tests never reach.
 async fn offer(victim: &Node, procedure: &str, handler: impl Handler) -> Registration {
     let options = RegisterOptions { concurrency_max: 10_000, ..RegisterOptions::default() };
     victim.register_in(Realm::default(), procedure, options, handler).await.unwrap()
@@ -93,43 +95,43 @@ fn call(procedure: &str) -> wire::Call {
 }
 
 #[tokio::test]
-async fn others_are_served_whatever_one_node_floods() {
-    let scene = Scene::new(&[""]).await;
-    let _offer = offer(&scene.victim, "echo", echo).await;
-    let _unread = scene.victim.subscribe("a.#").await.unwrap();
-    let line = Line { transport: scene.hostile.transport.clone(), victim: scene.hostile.victim };
+async fn other_peers_are_served_during_floods() {
+    let fixture = Fixture::new(&[""]).await;
+    let _registration = offer(&fixture.victim, "echo", echo).await;
+    let _unread = fixture.victim.subscribe("a.#").await.unwrap();
+    let flooder = Flooder { transport: fixture.hostile.transport.clone(), victim: fixture.hostile.victim };
     let find = wire::DhtFind { key: vec![7; 32].into(), records: true, ..wire::DhtFind::default() };
     let find = frame(FrameKind::DHT_FIND, &find, "");
     let floods = [
-        line.send(frame(FrameKind::SWIM_PING, &wire::SwimPacket::default(), "")),
-        line.ask(frame(FrameKind::SWIM_SYNC, &wire::SwimSync::default(), "")),
-        line.ask(find.clone()),
-        line.ask(frame(FrameKind::CALL, &call("echo"), "flood")),
-        line.ask(frame(FrameKind::GROUP_ASK, &wire::GroupAsk::default(), "")),
-        line.tell(LaneId::DATA, publish),
-        line.tell(LaneId::STATE, follow),
+        flooder.datagrams(frame(FrameKind::SWIM_PING, &wire::SwimPacket::default(), "")),
+        flooder.requests(frame(FrameKind::SWIM_SYNC, &wire::SwimSync::default(), "")),
+        flooder.requests(find.clone()),
+        flooder.requests(frame(FrameKind::CALL, &call("echo"), "flood")),
+        flooder.requests(frame(FrameKind::GROUP_ASK, &wire::GroupAsk::default(), "")),
+        flooder.lane_frames(LaneId::DATA, publish),
+        flooder.lane_frames(LaneId::STATE, follow),
     ];
     for flood in floods {
         let _flooding = AbortOnDropHandle::new(tokio::spawn(flood));
         for _ in 0..5 {
-            let answer = scene.friend.ask(frame(FrameKind::CALL, &call("echo"), "x")).await.unwrap();
+            let answer = fixture.friend.ask(frame(FrameKind::CALL, &call("echo"), "x")).await.unwrap();
             assert_eq!((answer.kind(), answer.payload().as_ref()), (FrameKind::RESULT, &b"x"[..]));
-            assert_eq!(scene.friend.ask(find.clone()).await.unwrap().kind(), FrameKind::DHT_FOUND);
+            assert_eq!(fixture.friend.ask(find.clone()).await.unwrap().kind(), FrameKind::DHT_FOUND);
         }
     }
 }
 
 #[tokio::test]
-async fn one_caller_does_not_take_all_handlers() {
-    let scene = Scene::new(&[""]).await;
+async fn one_caller_cannot_exhaust_the_handlers() {
+    let fixture = Fixture::new(&[""]).await;
     let hang =
         |call: Call| async move { if call.payload.is_empty() { pending().await } else { echo(call).await } };
-    let _offer = offer(&scene.victim, "hang", hang).await;
+    let _registration = offer(&fixture.victim, "hang", hang).await;
     let body: Bytes = wire::Call { timeout_ms: 0, ..call("hang") }.encode_to_vec().into();
     let opening = frame(FrameKind::CALLS, &wire::Calls {}, "");
     let mut streams = Vec::new();
     for calls in [1_024, 1] {
-        let stream = scene.hostile.transport.stream(scene.hostile.victim, opening.clone()).await;
+        let stream = fixture.hostile.transport.stream(fixture.hostile.victim, opening.clone()).await;
         let (mut tx, rx) = stream.unwrap();
         for number in 1..=calls {
             let call = body.clone();
@@ -137,16 +139,14 @@ async fn one_caller_does_not_take_all_handlers() {
             tx.send(frame(FrameKind::NUMBERED_CALL, &numbered, "")).await.unwrap();
         }
         streams.push((tx, rx));
-        // They are begun in order.
+        // Wait for the first batch to start, so that the extra call is the one that is rejected.
         let in_flight =
-            || scene.victim.metrics().lines().any(|line| line == "macula_rpc_handlers_in_flight 1024");
-        while !in_flight() {
-            yield_now().await;
-        }
+            || fixture.victim.metrics().lines().any(|line| line == "macula_rpc_handlers_in_flight 1024");
+        wait_until("1024 handlers are in flight", in_flight).await;
     }
     let refused: wire::NumberedAnswer = streams[1].1.recv().await.unwrap().unwrap().header().unwrap();
     let refused = wire::CallFailure::decode(refused.failure).unwrap();
     assert_eq!(refused.code, wire::CallFailureCode::CallFailureOverloaded as u32);
-    let answer = scene.friend.ask(frame(FrameKind::CALL, &call("hang"), "x")).await.unwrap();
+    let answer = fixture.friend.ask(frame(FrameKind::CALL, &call("hang"), "x")).await.unwrap();
     assert_eq!(answer.kind(), FrameKind::RESULT);
 }

@@ -1,6 +1,8 @@
-//! A hostile node against real ones: it has a key that proves who it is, speaks the wire by itself and not by our API, and is allowed
-//! nothing. Whatever it tries is refused, counted, and in the log with its id. A friend that does the same is let through, so that a test
-//! cannot pass because the attack is no good.
+//! Access control against a hostile peer.
+//!
+//! The peer has a valid identity but no permissions, and sends raw frames instead of using the API. Each
+//! attempt must be refused, counted and logged with the peer's id. As a control, an authorized peer sends the
+//! same frames and must succeed, so a test cannot pass merely because a frame is malformed.
 
 #[cfg(feature = "coordination")]
 mod groups;
@@ -12,11 +14,11 @@ mod replays;
 use std::fmt::{Debug, Write as _};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
-use std::time::Duration;
 
 use bytes::Bytes;
 use macula::{Access, Forbidden, Gate, Key, Node, NodeId, Object, Realm};
 use macula_proto::{Clock as _, Domain, Frame, FrameKind, SecretKey, SystemClock, seal, wire};
+use macula_testkit::in_time;
 use macula_transport::{
     AddressBook, Identity, Inbound, LaneId, PeerEvent, QuicConfig, QuicTransport, ResetCode, StreamRx as _,
     StreamTx as _, Target, Transport as _,
@@ -30,41 +32,40 @@ use tracing::span::{Attributes, Id, Record};
 use tracing::subscriber::DefaultGuard;
 use tracing::{Event, Level, Metadata};
 
-/// Longer than anything here takes.
-const PATIENCE: Duration = Duration::from_secs(10);
+use crate::support::loopback;
 
-/// Lets one node do nothing but what begins with certain words.
-pub(crate) struct Guard {
+/// A gate that denies one node every action except those that start with an allowed prefix.
+pub(crate) struct DenyGate {
     barred: NodeId,
-    but: &'static [&'static str],
-    /// Another number, and another friend may be barred.
+    allowed: &'static [&'static str],
+    /// Must be incremented after changing `also_barred`, to invalidate cached decisions.
     pub(crate) generation: AtomicU64,
     pub(crate) also_barred: Mutex<Option<NodeId>>,
 }
 
-impl Guard {
-    pub(crate) fn new(barred: NodeId, but: &'static [&'static str]) -> Arc<Self> {
-        Arc::new(Self { barred, but, generation: AtomicU64::new(1), also_barred: Mutex::default() })
+impl DenyGate {
+    pub(crate) fn new(barred: NodeId, allowed: &'static [&'static str]) -> Arc<Self> {
+        Arc::new(Self { barred, allowed, generation: AtomicU64::new(1), also_barred: Mutex::default() })
     }
 
-    fn judge(&self, forbidden: Forbidden) -> Result<(), Forbidden> {
+    fn decide(&self, forbidden: Forbidden) -> Result<(), Forbidden> {
         let is_barred = forbidden.peer == self.barred || *self.also_barred.lock() == Some(forbidden.peer);
-        let is_excepted = self.but.iter().any(|words| forbidden.action.starts_with(words));
+        let is_excepted = self.allowed.iter().any(|prefix| forbidden.action.starts_with(prefix));
         if is_barred && !is_excepted { Err(forbidden) } else { Ok(()) }
     }
 }
 
-impl Gate for Guard {
+impl Gate for DenyGate {
     fn check(&self, access: Access<'_>) -> Result<(), Forbidden> {
-        self.judge(access.forbidden())
+        self.decide(access.forbidden())
     }
 
     fn check_further(&self, access: Access<'_>) -> Result<(), Forbidden> {
-        self.judge(access.forbidden())
+        self.decide(access.forbidden())
     }
 
     fn check_object(&self, peer: NodeId, realm: &Realm, object: Object<'_>) -> Result<(), Forbidden> {
-        self.judge(Forbidden { peer, realm: realm.clone(), action: object.to_string() })
+        self.decide(Forbidden { peer, realm: realm.clone(), action: object.to_string() })
     }
 
     fn generation(&self) -> u64 {
@@ -72,60 +73,61 @@ impl Gate for Guard {
     }
 }
 
-/// A node of ours, and two that are connected to it.
-pub(crate) struct Scene {
+/// A node under test, with one hostile and one authorized peer connected to it.
+pub(crate) struct Fixture {
     pub(crate) victim: Node,
-    pub(crate) guard: Arc<Guard>,
+    pub(crate) gate: Arc<DenyGate>,
     pub(crate) hostile: Peer,
     pub(crate) friend: Peer,
-    log: Log,
-    _heard: DefaultGuard,
+    log: LogCapture,
+    _log_guard: DefaultGuard,
 }
 
-impl Scene {
-    /// The hostile node may do nothing but what begins `but` so.
-    pub(crate) async fn new(but: &'static [&'static str]) -> Self {
-        let log = Log::default();
-        let heard = tracing::subscriber::set_default(log.clone());
+impl Fixture {
+    /// Starts the nodes. The hostile peer may only perform actions that start with one of `allowed`.
+    pub(crate) async fn new(allowed: &'static [&'static str]) -> Self {
+        let log = LogCapture::default();
+        let log_guard = tracing::subscriber::set_default(log.clone());
         let hostile = SecretKey::from_seed([66; 32]);
-        let guard = Guard::new(hostile.node_id(), but);
-        // All of it on this thread, so that the log is heard.
-        let victim = Node::builder().name("victim").listen("127.0.0.1:0").on_this_runtime();
-        let victim = victim.gate(guard.clone()).start().await.unwrap();
+        let gate = DenyGate::new(hostile.node_id(), allowed);
+        // Run the node on this thread, so that the thread-local subscriber captures its log.
+        let victim = loopback().name("victim").on_this_runtime();
+        let victim = victim.gate(gate.clone()).start().await.unwrap();
         let hostile = Peer::connected(hostile, &victim).await;
         let friend = Peer::connected(SecretKey::from_seed([1; 32]), &victim).await;
-        Self { victim, guard, hostile, friend, log, _heard: heard }
+        Self { victim, gate, hostile, friend, log, _log_guard: log_guard }
     }
 
-    /// The log names the hostile node and what it was refused, and it was counted.
+    /// Asserts that the refusal of `action` was logged with the hostile peer's id, and that refusals were
+    /// counted.
     pub(crate) fn assert_refused(&self, action: &str) {
         let id = self.hostile.id().to_string();
         let log = self.log.0.lock();
         let is_named = log.iter().any(|line| line.contains(&id) && line.contains(action));
-        assert!(is_named, "nothing about `{action}` of {id} in {log:#?}");
+        assert!(is_named, "no refusal of `{action}` by {id} in the log: {log:#?}");
         let metrics = self.victim.metrics();
         let count = metrics.lines().find_map(|line| line.strip_prefix("macula_refusals_total "));
         assert!(count.is_some_and(|count| count != "0"), "{metrics}");
     }
 
-    pub(crate) fn counts(&self, metric: &str) -> bool {
+    pub(crate) fn has_nonzero_metric(&self, metric: &str) -> bool {
         self.victim.metrics().lines().any(|line| line.starts_with(metric) && !line.ends_with(" 0"))
     }
 }
 
-/// A node that consists of a transport and a key.
+/// A minimal peer that consists of only a transport and a key.
 pub(crate) struct Peer {
     pub(crate) transport: QuicTransport,
     pub(crate) secret: SecretKey,
     pub(crate) victim: NodeId,
-    heard: mpsc::Receiver<Frame>,
+    inbox: mpsc::Receiver<Frame>,
     _stop: tokio_util::sync::DropGuard,
 }
 
-/// Takes note of every frame.
-struct Ears(mpsc::Sender<Frame>);
+/// Forwards lane frames and the first frame of each incoming stream to a channel.
+struct FrameCollector(mpsc::Sender<Frame>);
 
-impl Inbound<QuicTransport> for Ears {
+impl Inbound<QuicTransport> for FrameCollector {
     fn on_peer(&self, _event: PeerEvent) {}
 
     fn on_datagram(&self, _from: NodeId, _frame: Frame) {}
@@ -151,13 +153,13 @@ impl Peer {
         let identity = Identity::from_secret(secret.clone());
         let config = QuicConfig::new(identity, "127.0.0.1:0".parse().unwrap());
         let transport = QuicTransport::bind(config, Arc::new(AddressBook::new(8))).unwrap();
-        let (ears, heard) = mpsc::channel(1_024);
+        let (sender, inbox) = mpsc::channel(1_024);
         let stop = CancellationToken::new();
         let serving = transport.clone();
         let stopped = stop.clone();
-        tokio::spawn(async move { serving.serve(Ears(ears), stopped).await });
+        tokio::spawn(async move { serving.serve(FrameCollector(sender), stopped).await });
         transport.connect(Target::Addr(victim.listen_addrs()[0])).await.unwrap();
-        Self { transport, secret, victim: victim.node_id(), heard, _stop: stop.drop_guard() }
+        Self { transport, secret, victim: victim.node_id(), inbox, _stop: stop.drop_guard() }
     }
 
     pub(crate) fn id(&self) -> NodeId {
@@ -165,45 +167,45 @@ impl Peer {
     }
 
     /// Sends a frame on a lane.
-    pub(crate) async fn tell(&self, lane: LaneId, frame: Frame) {
+    pub(crate) async fn send(&self, lane: LaneId, frame: Frame) {
         self.transport.lane(self.victim, lane).await.unwrap().send(frame).await.unwrap();
     }
 
-    /// Sends a frame on a stream of its own. `None`: the stream was reset.
+    /// Sends a frame on a new stream and returns the response, or `None` if the stream was reset.
     pub(crate) async fn ask(&self, frame: Frame) -> Option<Frame> {
         let asking = async {
             let (mut tx, mut rx) = self.transport.stream(self.victim, frame).await.unwrap();
             let _ = tx.finish();
             rx.recv().await.ok().flatten()
         };
-        tokio::time::timeout(PATIENCE, asking).await.unwrap()
+        in_time("a response", asking).await
     }
 
-    /// The next frame of a kind that the victim sends by itself.
-    pub(crate) async fn hears(&mut self, kind: FrameKind) -> Frame {
-        let hearing = async {
+    /// Waits for the next unsolicited frame of `kind` from the node under test.
+    pub(crate) async fn recv_kind(&mut self, kind: FrameKind) -> Frame {
+        let receiving = async {
             loop {
-                let frame = self.heard.recv().await.unwrap();
+                let frame = self.inbox.recv().await.unwrap();
                 if frame.kind() == kind {
                     return frame;
                 }
             }
         };
-        tokio::time::timeout(PATIENCE, hearing).await.unwrap()
+        in_time("a matching frame", receiving).await
     }
 
-    /// Waits for a frame that holds these bytes.
-    pub(crate) async fn hears_of(&mut self, secret: &str) {
-        let hearing = async { while !holds(&self.heard.recv().await.unwrap(), secret) {} };
-        tokio::time::timeout(PATIENCE, hearing).await.unwrap();
+    /// Waits for a frame that contains `secret`.
+    pub(crate) async fn recv_containing(&mut self, secret: &str) {
+        let receiving = async { while !contains_text(&self.inbox.recv().await.unwrap(), secret) {} };
+        in_time("a matching frame", receiving).await;
     }
 
-    /// Whether a frame has come that holds these bytes.
-    pub(crate) fn has_heard(&mut self, secret: &str) -> bool {
-        std::iter::from_fn(|| self.heard.try_recv().ok()).any(|frame| holds(&frame, secret))
+    /// Drains received frames, and returns whether one contains `secret`.
+    pub(crate) fn has_received(&mut self, secret: &str) -> bool {
+        std::iter::from_fn(|| self.inbox.try_recv().ok()).any(|frame| contains_text(&frame, secret))
     }
 
-    /// A record of this node for the directory, as it was signed so many milliseconds ago.
+    /// Returns a directory record signed by this peer.
     pub(crate) fn record(&self, key: Key, value: &impl Message, sequence: u64) -> wire::Signed {
         let record = wire::DhtRecord {
             key: Bytes::copy_from_slice(key.as_bytes()),
@@ -217,7 +219,7 @@ impl Peer {
         seal(&self.secret, Domain::RECORD, record.encode_to_vec().into())
     }
 
-    /// Has the victim store a record. Returns why it does not; 0: it does.
+    /// Asks the node under test to store `record`. Returns the refusal code, or 0 on success.
     pub(crate) async fn announce(&self, record: wire::Signed) -> u32 {
         let store = wire::DhtStore { sender: None, records: vec![record] };
         let stored = self.ask(frame(FrameKind::DHT_STORE, &store, "")).await.unwrap();
@@ -230,16 +232,16 @@ pub(crate) fn frame(kind: FrameKind, header: &impl Message, payload: &'static st
     Frame::new(kind, header, Bytes::from_static(payload.as_bytes())).unwrap()
 }
 
-pub(crate) fn holds(frame: &Frame, secret: &str) -> bool {
+pub(crate) fn contains_text(frame: &Frame, secret: &str) -> bool {
     let all = [frame.header_slice(), &frame.payload()[..]].concat();
     all.windows(secret.len()).any(|bytes| bytes == secret.as_bytes())
 }
 
-/// Keeps the warnings of one thread.
+/// A tracing subscriber that captures warnings and errors.
 #[derive(Clone, Default)]
-struct Log(Arc<Mutex<Vec<String>>>);
+struct LogCapture(Arc<Mutex<Vec<String>>>);
 
-impl tracing::Subscriber for Log {
+impl tracing::Subscriber for LogCapture {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
         *metadata.level() <= Level::WARN
     }

@@ -1,4 +1,4 @@
-//! Calling, and answering calls, without the right to.
+//! Unauthorized calls and procedure registrations.
 
 use macula::{Call, CallError, CallRequest, Error, HandlerError, Reply};
 
@@ -9,52 +9,56 @@ fn call() -> wire::Call {
 }
 
 #[tokio::test]
-async fn it_calls_nothing_neither_on_a_stream_of_its_own_nor_on_a_shared_one() {
-    let scene = Scene::new(&[]).await;
+async fn calls_are_refused_on_dedicated_and_shared_streams() {
+    let fixture = Fixture::new(&[]).await;
     let answer = |_: Call| async { Ok::<_, HandlerError>(Reply::new("42")) };
-    let _offer = scene.victim.register("secret", answer).await.unwrap();
-    let refused = scene.hostile.ask(frame(FrameKind::CALL, &call(), "")).await.unwrap();
+    let _registration = fixture.victim.register("secret", answer).await.unwrap();
+    let refused = fixture.hostile.ask(frame(FrameKind::CALL, &call(), "")).await.unwrap();
     assert_eq!(refused.kind(), FrameKind::ERROR);
     let refused: wire::CallFailure = refused.header().unwrap();
     assert_eq!(refused.code, wire::CallFailureCode::CallFailureForbidden as u32, "{}", refused.text);
 
     let opening = frame(FrameKind::CALLS, &wire::Calls {}, "");
-    let (mut tx, mut rx) = scene.hostile.transport.stream(scene.hostile.victim, opening).await.unwrap();
+    let (mut tx, mut rx) = fixture.hostile.transport.stream(fixture.hostile.victim, opening).await.unwrap();
     let body = wire::Call { timeout_ms: 0, ..call() }.encode_to_vec();
     let numbered =
         wire::NumberedCall { number: 3, timeout_ms: 5_000, call: body.into(), ..Default::default() };
     tx.send(frame(FrameKind::NUMBERED_CALL, &numbered, "")).await.unwrap();
-    let told: wire::NumberedAnswer = rx.recv().await.unwrap().unwrap().header().unwrap();
-    let failure = wire::CallFailure::decode(told.failure).unwrap();
+    let response: wire::NumberedAnswer = rx.recv().await.unwrap().unwrap().header().unwrap();
+    let failure = wire::CallFailure::decode(response.failure).unwrap();
     assert_eq!(failure.code, wire::CallFailureCode::CallFailureForbidden as u32);
-    scene.assert_refused("call `secret`");
+    fixture.assert_refused("call `secret`");
 
-    let answered = scene.friend.ask(frame(FrameKind::CALL, &call(), "")).await.unwrap();
+    let answered = fixture.friend.ask(frame(FrameKind::CALL, &call(), "")).await.unwrap();
     assert_eq!((answered.kind(), answered.payload().as_ref()), (FrameKind::RESULT, &b"42"[..]));
 }
 
 #[tokio::test]
-async fn nobody_calls_what_it_offers() {
-    let mut scene = Scene::new(&["announce"]).await;
-    let key = scene.victim.procedure_key("bank").unwrap();
+async fn forbidden_provider_is_never_called() {
+    let mut fixture = Fixture::new(&["announce"]).await;
+    let key = fixture.victim.procedure_key("bank").unwrap();
     let offer = wire::ProcedureOffer::default();
-    assert_eq!(scene.hostile.announce(scene.hostile.record(key, &offer, 1)).await, 0);
-    let by_id = CallRequest::new("bank".parse().unwrap()).to(scene.hostile.id()).payload("my pin");
+    assert_eq!(fixture.hostile.announce(fixture.hostile.record(key, &offer, 1)).await, 0);
+    let by_id = CallRequest::new("bank".parse().unwrap()).to(fixture.hostile.id()).payload("my pin");
     for request in [CallRequest::new("bank".parse().unwrap()).payload("my pin"), by_id] {
-        match scene.victim.call_with(request).await {
+        match fixture.victim.call_with(request).await {
             Err(Error::Call(CallError::Forbidden { provider, text })) => {
-                assert_eq!(provider, scene.victim.node_id(), "it is this node's policy");
+                assert_eq!(
+                    provider,
+                    fixture.victim.node_id(),
+                    "the caller's own policy should refuse the call"
+                );
                 assert!(text.contains("register `bank`"), "{text}");
             }
             other => panic!("{other:?}"),
         }
     }
-    assert!(!scene.hostile.has_heard("my pin"));
-    scene.assert_refused("register `bank`");
-    assert!(scene.victim.providers("bank").await.unwrap().is_empty());
+    assert!(!fixture.hostile.has_received("my pin"));
+    fixture.assert_refused("register `bank`");
+    assert!(fixture.victim.providers("bank").await.unwrap().is_empty());
 
-    assert_eq!(scene.friend.announce(scene.friend.record(key, &offer, 1)).await, 0);
-    let asked = scene.victim.call("bank", "my pin").await;
-    assert!(asked.is_err(), "the friend answers nothing: {asked:?}");
-    assert!(scene.friend.has_heard("my pin"));
+    assert_eq!(fixture.friend.announce(fixture.friend.record(key, &offer, 1)).await, 0);
+    let asked = fixture.victim.call("bank", "my pin").await;
+    assert!(asked.is_err(), "the test peer never replies: {asked:?}");
+    assert!(fixture.friend.has_received("my pin"));
 }

@@ -1,20 +1,22 @@
-//! What a program does first, right after it started its node, waits until that has joined.
+//! Operations issued immediately after startup wait until the node has joined the mesh.
 
 use macula::{Call, Decode, HandlerError, Node, Publish, Reply, SubscribeOptions};
+
+use crate::support::{addr_of, loopback};
 
 async fn lamp(_: Call) -> Result<Reply, HandlerError> {
     Ok(Reply::new("on"))
 }
 
-/// A node that has not met anybody yet, and knows where to.
+/// Starts a node with `home` as its seed, without waiting for it to join.
 async fn newcomer(home: &Node, name: &str) -> Node {
-    let seed = home.listen_addrs()[0].to_string();
-    Node::builder().name(name).listen("127.0.0.1:0").seed(&seed).start().await.unwrap()
+    let seed = addr_of(home);
+    loopback().name(name).seed(&seed).start().await.unwrap()
 }
 
 #[tokio::test]
-async fn whoever_looks_right_after_the_start_finds_what_is_there() {
-    let home = Node::builder().name("early-home").listen("127.0.0.1:0").start().await.unwrap();
+async fn lookups_right_after_startup_wait_for_the_join() {
+    let home = loopback().name("early-home").start().await.unwrap();
     let _lamp = home.register("lamp", lamp).await.unwrap();
     home.publish_retained(Publish::new("home.light", "on").unwrap()).await.unwrap();
 
