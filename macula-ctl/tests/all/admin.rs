@@ -30,7 +30,7 @@ fn ask(socket: &Path, head: &str, body: &[u8]) -> (u16, Value) {
     let mut text = String::new();
     // Closing with unread data resets the connection, but the response has already arrived.
     let _ = send(socket, head, body).read_to_string(&mut text);
-    let (head, body) = text.split_once("\r\n\r\n").unwrap_or_else(|| panic!("{head}: no answer: {text}"));
+    let (head, body) = text.split_once("\r\n\r\n").unwrap_or_else(|| panic!("{head}: no response: {text}"));
     let status = head.split(' ').nth(1).unwrap().parse().unwrap();
     (status, serde_json::from_str(body).unwrap_or_else(|error| panic!("{head}: {error}: {body}")))
 }
@@ -102,7 +102,7 @@ fn invalid_requests_get_a_uniform_error() {
 }
 
 #[test]
-fn slow_client_has_bounded_memory_and_is_told_its_losses() {
+fn slow_client_has_bounded_memory_and_sees_its_losses() {
     let user = User::new();
     let node = user.start("node", &[]);
     let socket = node.socket();
@@ -114,7 +114,7 @@ fn slow_client_has_bounded_memory_and_is_told_its_losses() {
     (0..MESSAGES).for_each(|_| _ = publish(&socket, "flood", &payload));
     let after = resident_kib(node.pid());
     println!("64 MiB published past a client that does not read: {before} KiB before, {after} KiB after");
-    assert!(after < before + 40 * 1024, "{before} KiB became {after} KiB");
+    assert!(after < before + 40 * 1024, "{before} KiB grew to {after} KiB");
     let row = user.json(&["subscriptions"])[0].clone();
     let dropped = row["dropped"].as_u64().unwrap();
     assert!(dropped > 0, "{row}");
@@ -139,7 +139,7 @@ fn slow_client_has_bounded_memory_and_is_told_its_losses() {
     }
     assert_eq!(got + lost, MESSAGES + 1, "{got} read, {lost} reported as lost");
     drop(idle);
-    user.wait_for(&["subscriptions"], "gone with its client", |rows| rows == &json!([]));
+    user.wait_for(&["subscriptions"], "no subscriptions", |rows| rows == &json!([]));
 }
 
 #[test]
@@ -201,7 +201,7 @@ fn every_list_supports_json() {
     ];
     for list in lists {
         let whole = user.json(list);
-        let rows = whole.as_array().unwrap_or_else(|| panic!("{list:?}: no array: {whole}"));
+        let rows = whole.as_array().unwrap_or_else(|| panic!("{list:?}: not an array: {whole}"));
         let lines = user.ctl(&[*list, &["-o", "ndjson"]].concat()).stdout();
         assert!(lines.lines().all(|line| serde_json::from_str::<Value>(line).is_ok()), "{list:?}: {lines}");
         assert_eq!(lines.lines().count(), rows.len(), "{list:?}");

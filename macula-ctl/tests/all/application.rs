@@ -50,7 +50,7 @@ fn application_is_reachable_by_name_until_it_exits() {
     let set = user.ctl(&["--node", "thermostat", "call", "thermostat.set", "21.5"]);
     assert_eq!(set.stdout().trim(), "21.5", "{}", set.stderr());
     let refused = user.ctl(&["--node", "thermostat", "log", "debug"]);
-    assert!(refused.stderr().contains("its program"), "{}", refused.stderr());
+    assert!(refused.stderr().contains("controlled by its application"), "{}", refused.stderr());
     assert_eq!(user.json(&["--node", "thermostat", "config", "get", "log.level"])["value"], "info");
 
     // A remote query needs no local node and leaves no trace in the mesh.

@@ -95,7 +95,7 @@ impl Target {
             "{what}: publications took {calm:?} before, at most {longest:?} during; memory {before} KiB before, at most {highest} KiB"
         );
         assert!(longest < LATENCY_MAX, "{what}: a publication took {longest:?}");
-        assert!(highest < before + GROWTH_KIB_MAX, "{what}: {before} KiB became {highest} KiB");
+        assert!(highest < before + GROWTH_KIB_MAX, "{what}: {before} KiB grew to {highest} KiB");
     }
 }
 
@@ -123,21 +123,21 @@ fn survives_a_flood_of_garbage_packets() {
         assert!(sent > 1_000, "{sent}");
         println!("{sent} packets of noise");
     });
-    target.under("10,000 packets like Initials", |addr| hostile::initials(addr, 10_000));
+    target.under("10,000 fake Initial packets", |addr| hostile::initials(addr, 10_000));
     assert_eq!(target.count("handshakes", "ok"), 1.0, "no attacker completed a handshake");
 }
 
 #[test]
 fn survives_unfinished_handshakes() {
     let mut target = Target::new();
-    for (what, ending) in [("broken off", Ending::Aborted), ("left hanging", Ending::Hanging)] {
-        target.under(&format!("10,000 handshakes begun and {what}"), move |addr| {
+    for (what, ending) in [("aborted", Ending::Aborted), ("left hanging", Ending::Hanging)] {
+        target.under(&format!("10,000 handshakes started and {what}"), move |addr| {
             (0..200).for_each(|_| hostile::begin_handshakes(addr, 50, ending));
         });
     }
     let failed = |target: &Target| target.count("handshakes", "failed");
     let before = failed(&target);
-    target.under("50 clients that say nothing after TLS", |addr| {
+    target.under("50 clients that stay silent after TLS", |addr| {
         run(async move {
             let silent = all((0..50).map(|_| async move {
                 let client = Client::new();
@@ -157,7 +157,7 @@ fn survives_unfinished_handshakes() {
 #[test]
 fn invalid_hellos_are_counted() {
     let mut target = Target::new();
-    target.under("noise and giants as hello", |addr| {
+    target.under("garbage and oversized hellos", |addr| {
         run(async move {
             let ended = all((0..60).map(|n| async move {
                 let client = Client::new();
@@ -187,7 +187,7 @@ fn invalid_hellos_are_counted() {
 #[test]
 fn survives_a_misbehaving_peer() {
     let mut target = Target::new();
-    target.under("5,000 streams begun and abandoned, by each of 4 peers", |addr| {
+    target.under("5,000 streams opened and abandoned by each of 4 peers", |addr| {
         run(async move {
             let held = all((0..4).map(|_| async move {
                 let client = Client::new();
@@ -198,7 +198,7 @@ fn survives_a_misbehaving_peer() {
             assert!(held.iter().any(|held| *held > 0), "{held:?}");
         });
     });
-    target.under("giant frames on lanes and streams, and noise", |addr| {
+    target.under("oversized frames and garbage on lanes and streams", |addr| {
         run(async move {
             all((0..40).map(|n| async move {
                 let client = Client::new();
@@ -221,7 +221,7 @@ fn survives_a_misbehaving_peer() {
 #[test]
 fn survives_more_clients_than_the_connection_limit() {
     let mut target = Target::new();
-    target.under("150 strangers come in and stay for 3 s", |addr| {
+    target.under("150 unknown peers connected for 3 s", |addr| {
         run(async move {
             let entered = all((0..150).map(|_| async move {
                 let client = Client::new();

@@ -37,9 +37,9 @@ fn mesh_without_an_authority_suggests_creating_one() {
     ctl_prints(&user, "mesh show", 0, &["open: any node", "mesh create NAME"]);
     ctl_prints(&user, "cert show", 4, &["no authority has certified this node", "mesh create NAME"]);
     for args in ["invite", "cert renew", "cert export", "mesh open", "mesh rekey"] {
-        ctl_prints(&user, args, 2, &["no mesh that has an authority", "mesh create NAME"]);
+        ctl_prints(&user, args, 2, &["not in a mesh with an authority", "mesh create NAME"]);
     }
-    ctl_prints(&user, "mesh create 'a b'", 2, &["`a b` is no name for a mesh"]);
+    ctl_prints(&user, "mesh create 'a b'", 2, &["`a b` is not a valid mesh name"]);
     ctl_prints(&user, "mesh create home", 0, &["mesh `home` is closed"]);
     ctl_prints(&user, "mesh create again", 9, &["in mesh `home` already"]);
 }
@@ -156,7 +156,7 @@ fn encrypted_key_issues_nothing_until_unlocked() {
     };
 
     let node = start_with("empty");
-    user.wait_for_log("node", "its first line should be a passphrase, and is empty");
+    user.wait_for_log("node", "its first line should be a passphrase, but is empty");
     ctl_prints(&user, "mesh show", 0, &["this node, after `macula_ctl cert unlock`"]);
     ctl_prints(&user, "cert unlock --passphrase-file wrong", 2, &["the passphrase is wrong"]);
     ctl_prints(&user, "invite", 9, &["is locked", "cert unlock"]);
@@ -247,7 +247,7 @@ fn mismatched_keys_and_tickets_are_reported() {
         &user,
         "mesh create home --realm two",
         2,
-        &["in realm `default`, and its certificate would not name it"],
+        &["in realm `default`, which its certificate would omit"],
     );
     ctl_prints(&user, "mesh create home --realm default --realm two", 0, &[]);
     ctl_prints(&user, "cert export --key backup", 0, &[]);
@@ -256,7 +256,7 @@ fn mismatched_keys_and_tickets_are_reported() {
         &user,
         "--node b mesh import backup",
         9,
-        &["that is for mesh `home`, and this node is in mesh `works`"],
+        &["the ticket or key is for mesh `home`, and this node is in mesh `works`"],
     );
     let join = "--node c join $(macula_ctl invite --realm two)";
     ctl_prints(&user, join, 0, &["this node is in mesh `home`", "Restart the node to join two"]);

@@ -50,7 +50,7 @@ fn filter_realm_and_pattern_mismatches_are_reported() {
         &user,
         cold,
         10,
-        &["no, filtered", filtered, "nobody took it, though somebody subscribes"],
+        &["no, filtered", filtered, "no node received it, although there are subscribers"],
     );
     eventually_prints(
         &user,
@@ -73,8 +73,8 @@ fn filter_realm_and_pattern_mismatches_are_reported() {
     );
 
     let _all = user.stream(&["subscribe", "home.temp"], "Ctrl-C");
-    eventually_prints(&user, cold, 10, &[filtered, "1 node took it, but not everybody who subscribes"]);
-    eventually_prints(&user, r#"trace publish home.temp '{"t":11}'"#, 0, &["2 nodes took it"]);
+    eventually_prints(&user, cold, 10, &[filtered, "1 node received it, but not all subscribers"]);
+    eventually_prints(&user, r#"trace publish home.temp '{"t":11}'"#, 0, &["2 nodes received it"]);
     assert_eq!(warm.json()["payload"]["t"], 11, "the other messages were filtered out");
 }
 
@@ -90,9 +90,9 @@ fn failing_hung_and_overloaded_handlers_are_reported() {
         &user,
         "trace call job.fails",
         7,
-        &["why: the handler failed", "its program says more"],
+        &["why: the handler failed", "see the provider's output or log"],
     );
-    let late = ["why: no result within 300ms", "wait for longer with `--timeout`"];
+    let late = ["why: no result within 300ms", "wait longer with `--timeout`"];
     eventually_prints(&user, "trace call job.late --to b --timeout 300ms", 5, &late);
 
     let mut waits = user.command(&["--node", "b", "call", "job.full", "--timeout", "2m"]).spawn().unwrap();
@@ -131,7 +131,7 @@ fn policy_of_either_node_is_reported() {
         &user,
         "trace call other.thing",
         4,
-        &["node `b` does not say what it has, as its policy forbids"],
+        &["node `b` did not list its procedures, because its policy forbids"],
     );
 
     enforce(&user, "node", "[everybody]\npublish = [\"#\"]\n");
@@ -148,7 +148,7 @@ fn hung_node_is_reported() {
     let user = User::new();
     let [_node, b] = two(&user, [&[], &[]]);
     let _wanted = at_b(&user, &["subscribe", "jobs.new", "--group", "workers"]);
-    eventually_prints(&user, "trace publish jobs.new", 0, &["taken for queue group `workers`"]);
+    eventually_prints(&user, "trace publish jobs.new", 0, &["accepted for queue group `workers`"]);
     b.signal("STOP");
     let printed = user.ctl(&["trace", "publish", "jobs.new", "--timeout", "300ms"]);
     // The second reason applies once the node has been declared dead.

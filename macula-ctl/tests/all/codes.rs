@@ -76,14 +76,14 @@ fn transient_errors_are_not_invalid() {
     is(Error::Closed, Closed, "");
     is(PublishError::Closed, Closed, "");
     is(SubscribeError::Closed, Closed, "");
-    is(CoordinationError::Stopped("it shuts down".into()), Closed, "");
+    is(CoordinationError::Stopped("shutting down".into()), Closed, "");
     is(SubscribeError::Full(1), Overloaded, "");
     is(RetainError::Full, Overloaded, "");
-    is(DirectoryError::Refused("it is full".into()), Overloaded, "");
+    is(DirectoryError::Refused("store is full".into()), Overloaded, "");
     is(StateError::Edit(EditError::Full { bytes_max: 1 }), Overloaded, "");
-    is(MeshError::Unsaid("too much waits".into()), Overloaded, "");
+    is(MeshError::Unsaid("queue is full".into()), Overloaded, "");
     is(MeshError::Full, Overloaded, "invite withdraw");
-    is(CoordinationError::Refused(Refusal::DiskFull), Overloaded, "whose disk is full");
+    is(CoordinationError::Refused(Refusal::DiskFull), Overloaded, "find the full disk");
     is(CoordinationError::Refused(Refusal::Recovering), Timeout, "raft status");
     is(CoordinationError::Timeout(WAITED), Timeout, "lock list");
     is(CoordinationError::Busy, Conflict, "");
@@ -96,12 +96,12 @@ fn unreachable_nodes_differ_from_disk_failures() {
     is(Error::NotJoined { waited: WAITED, cause: None }, Unreachable, "seeds list");
     is(JoinError::Timeout { addr: "there:4000".into(), waited: WAITED }, Unreachable, "firewalls");
     is(DirectoryError::NoPeers, Unreachable, "join a mesh first");
-    is(SubscribeError::Directory(silent()), Unreachable, "do not answer");
-    is(RegisterError::Directory(silent()), Unreachable, "do not answer");
-    is(RetainError::Earlier(silent()), Unreachable, "do not answer");
+    is(SubscribeError::Directory(silent()), Unreachable, "are not responding");
+    is(RegisterError::Directory(silent()), Unreachable, "are not responding");
+    is(RetainError::Earlier(silent()), Unreachable, "are not responding");
     is(CoordinationError::Unreachable("no answer".into()), Unreachable, "raft status");
     is(StateError::TooFewKeepers { possible: 0, wanted: 1 }, Unreachable, "members");
-    is(StateError::Copies { copies: 0, wanted: 1, waited: WAITED }, Unreachable, "once they are there");
+    is(StateError::Copies { copies: 0, wanted: 1, waited: WAITED }, Unreachable, "when they are back");
     is(MeshError::NoIssuer, Unreachable, "holds the authority's key");
     is(CoordinationError::NoLeader { election: "boss".parse().unwrap() }, NotFound, "election list");
 

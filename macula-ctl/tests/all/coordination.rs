@@ -54,7 +54,7 @@ fn acknowledged_entries_survive_killing_each_node() {
     let append = |node: &str, expected: &mut Vec<Value>| {
         let entry = format!("entry {}", expected.len());
         let appended = user.json(&["--node", node, "log", "append", "orders", &entry]);
-        assert_eq!(appended["first"], expected.len(), "each once, in order");
+        assert_eq!(appended["first"], expected.len(), "entries are appended once and in order");
         expected.push(json!(entry));
     };
     for name in names {
@@ -103,9 +103,9 @@ fn next_candidate_leads_with_a_higher_token_after_a_crash() {
     let mut first = campaign(others[0]);
     let token = leads(&mut first);
     let twice = user.ctl(&["--node", others[0], "election", "campaign", "matchmaking"]);
-    assert_eq!(twice.code(), 9, "a node is one candidate: {}", twice.stderr());
+    assert_eq!(twice.code(), 9, "a node cannot campaign twice: {}", twice.stderr());
     let mut second = campaign(others[1]);
-    user.wait_for(&["--node", leader, "election", "list"], "one waits", |elections| {
+    user.wait_for(&["--node", leader, "election", "list"], "one waiting candidate", |elections| {
         elections[0]["waiting"] == 1
     });
     let mut observer =
@@ -142,7 +142,7 @@ fn leadership_is_transferred_and_a_member_replaced() {
     let voters = |user: &User| -> Vec<Value> {
         user.json(&["--node", "b", "raft", "status"])[0]["voters"].as_array().unwrap().clone()
     };
-    user.wait_for(&["--node", "b", "raft", "status"], "the fourth has a vote", |groups| {
+    user.wait_for(&["--node", "b", "raft", "status"], "the fourth node as a voter", |groups| {
         groups[0]["voters"].as_array().unwrap().contains(&json!(id("d")))
     });
     assert!(!voters(&user).contains(&json!(id("a"))), "{:?}", voters(&user));
@@ -183,7 +183,7 @@ fn lock_serialises_programs_with_increasing_tokens() {
     assert!(tokens.is_sorted_by(|a, b| a < b), "{tokens:?}");
     for (ends, code) in [("exit 37", 37), ("kill -TERM $$", 143)] {
         let failed = user.ctl(&["--node", "a", "lock", "run", "inventory", "--", "sh", "-c", ends]);
-        assert_eq!(failed.code(), code, "the program's own: {}", failed.stderr());
+        assert_eq!(failed.code(), code, "the program's exit code is passed on: {}", failed.stderr());
     }
     let held = user.script("held.sh", "#!/bin/sh\necho held\nexec tail -f /dev/null\n").display().to_string();
     let holder = user.stream(&["--node", "a", "lock", "run", "inventory", "--", &held], "");
@@ -221,7 +221,7 @@ fn locked_program_gets_signals_and_is_killed_when_its_node_hangs() {
         user.stream(&["--node", names[at], "election", "campaign", "matchmaking", "-o", "ndjson"], "");
     while candidate.json()["is_leader"] != true {}
     nodes[at].signal("STOP");
-    assert_eq!(hung.wait(), Some(11), "the lock times out without word from the node");
+    assert_eq!(hung.wait(), Some(11), "the lock times out when the node stops responding");
     assert_eq!(candidate.json()["is_leader"], false, "the leadership times out too");
     let last = run(leader);
     // SIGKILL would leave its program running.
@@ -246,14 +246,14 @@ fn lock_waiter_keeps_waiting_after_missing_its_turn() {
     let mut holder = run(leader);
     assert_eq!(holder.line(), "held");
     let mut waiting = run(names[at]);
-    locks("somebody waits", &|lock| lock["waiting"] == 1);
+    locks("one waiter", &|lock| lock["waiting"] == 1);
     nodes[at].signal("STOP");
     drop(holder);
-    locks("it is free, as the session of the one that hangs is over", &Value::is_null);
+    locks("the lock as free after the hung waiter's session expired", &Value::is_null);
     let between = run(leader);
-    locks("somebody else holds it", &|lock| lock["holders"] == 1);
+    locks("another holder", &|lock| lock["holders"] == 1);
     nodes[at].signal("CONT");
-    locks("it waits again", &|lock| lock["waiting"] == 1);
+    locks("the waiter back in the queue", &|lock| lock["waiting"] == 1);
     drop(between);
     assert_eq!(waiting.line(), "held");
 }
@@ -269,7 +269,7 @@ fn independently_founded_groups_report_each_other() {
     let joined = user.ctl(&["--node", "b", "join", &a.addr()]);
     assert_eq!(joined.code(), 0, "{}", joined.stderr());
     let foreign = |name: &str, other: &str| {
-        user.wait_for(&["--node", name, "raft", "status"], "the other group is seen", |groups| {
+        user.wait_for(&["--node", name, "raft", "status"], "the other group", |groups| {
             groups[0]["foreign"]["node"] == other
         })
     };
@@ -303,13 +303,13 @@ fn group_is_abandoned_by_each_member_in_turn() {
     let names = ["a", "b", "c"];
     let nodes = voters(&user, &names);
     let refused = user.ctl(&["--node", "a", "raft", "abandon", "--yes"]);
-    assert_eq!(refused.code(), 2, "it would be missed: {}", refused.stderr());
+    assert_eq!(refused.code(), 2, "the group still needs this node: {}", refused.stderr());
     let _alone = user.start("alone", &[]);
     user.json(&["--node", "alone", "log", "append", "notes", "kept"]);
     let kept = user.json(&["--node", "alone", "raft", "status"])[0]["group"].clone();
     assert_eq!(user.ctl(&["--node", "alone", "join", &nodes[0].addr()]).code(), 0);
     for name in names {
-        user.wait_for(&["--node", name, "raft", "status"], "the other group is seen", |groups| {
+        user.wait_for(&["--node", name, "raft", "status"], "the other group", |groups| {
             groups[0]["foreign"]["group"] == kept
         });
         assert_eq!(user.ctl(&["--node", name, "raft", "abandon", "--yes"]).code(), 0);
@@ -509,7 +509,7 @@ fn leaving_releases_locks_and_vote_until_rejoining() {
     let taken = user.ctl(&["--node", "a", "lock", "run", "--try", "inventory", "--", "true"]);
     assert_eq!(taken.code(), 0, "{}", taken.stderr());
     let voters_are = |count: usize| {
-        user.wait_for(&["--node", "a", "raft", "status"], "as many vote", |groups| {
+        user.wait_for(&["--node", "a", "raft", "status"], "the expected number of voters", |groups| {
             groups[0]["voters"].as_array().unwrap().len() == count && groups[0]["silent"] == json!([])
         })
     };

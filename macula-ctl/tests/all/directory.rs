@@ -56,7 +56,7 @@ fn announcement_is_found_from_all_thirty_nodes() {
     let holding = holding.count();
     assert!(
         (1..NODES / 2).contains(&holding),
-        "{holding} nodes hold records: looking elsewhere was the rule"
+        "{holding} nodes hold records, but most lookups should be remote"
     );
 }
 
@@ -111,7 +111,7 @@ fn routing_table_is_restored_without_seeds_or_peers() {
     let c = user.start_reserved("c", &["--join", &a.addr()]);
     let kept = user.home().join(".local/state/macula/c");
     let both = [a.addr(), b.addr()];
-    wait_until("c has written both others to its routing table", || {
+    wait_until("c has saved both peers in its routing table", || {
         let Some(saved) = macula::bootstrap::TableFile::new(kept.join("routing.table")).load() else {
             return false;
         };
@@ -125,6 +125,6 @@ fn routing_table_is_restored_without_seeds_or_peers() {
 
     let c = launch(&user, "c", &addr, None, &[]);
     assert_eq!(c.id(), id);
-    user.wait_for(&["--node", "c", "routing-table"], "full again", |table| contacts(table) == 2);
+    user.wait_for(&["--node", "c", "routing-table"], "both contacts", |table| contacts(table) == 2);
     user.wait_for_members("c", 3);
 }

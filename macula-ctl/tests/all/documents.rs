@@ -184,6 +184,6 @@ fn failures_are_printed_as_json() {
         assert_eq!((&error["code"], &error["exit_code"]), (&code.into(), &exit.into()), "{args:?}: {error}");
         assert_eq!(outcome.code(), exit, "{args:?}");
         assert!(!error["message"].as_str().unwrap().is_empty() && !outcome.stderr().is_empty(), "{args:?}");
-        assert_eq!(user.ctl(args).stdout(), "", "{args:?}: people read stderr");
+        assert_eq!(user.ctl(args).stdout(), "", "{args:?}: table output reports errors on stderr");
     }
 }

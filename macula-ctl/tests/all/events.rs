@@ -110,10 +110,10 @@ fn bundle_is_complete_and_contains_no_secrets() {
     let log = text.split("===== log").nth(1).unwrap();
     assert!(log.lines().count() > 100, "{log}");
     let keys = private_keys(user.home());
-    assert!(keys.len() >= 3, "two nodes and their authority have one each: {}", keys.len());
+    assert!(keys.len() >= 3, "expected keys for two nodes and their authority: {}", keys.len());
     let planted = ["planted-tag", "planted-payload", "planted-header", "planted-retained", "planted-state"];
     for secret in planted.into_iter().chain(keys.iter().map(String::as_str)).chain([&*ticket]) {
-        assert!(!text.contains(secret), "`{secret}` got into the bundle");
+        assert!(!text.contains(secret), "`{secret}` leaked into the bundle");
     }
     assert_eq!(user.ctl(&[&["--node", "second"], &bundle[..]].concat()).code(), 2, "no file is overwritten");
 }

@@ -60,7 +60,7 @@ fn killed_node_rejoins_with_its_identity_without_seeds() {
         user.wait_for_members(&node.name, 3);
     }
     let mut sub = user.stream(&["--node", "c", "subscribe", "x.y", "-o", "ndjson"], "subscribed");
-    user.wait_for(&["--node", "a", "publish", "x.y", "1"], "reaching c", |sent| sent["peers"] == 1);
+    user.wait_for(&["--node", "a", "publish", "x.y", "1"], "c as a recipient", |sent| sent["peers"] == 1);
     assert_eq!(sub.json()["payload"], 1);
 }
 
@@ -129,7 +129,7 @@ fn publisher_continues_while_a_subscriber_crashes_and_returns() {
     let first_seen = at_c.json()["payload"].as_u64().unwrap();
     let (n, _) = publish(&user);
     let all: Vec<_> = (first_seen + 1..=n).map(|_| at_c.json()["payload"].as_u64().unwrap()).collect();
-    assert_eq!(all, (first_seen + 1..=n).collect::<Vec<_>>(), "in order, none missing, none twice");
+    assert_eq!(all, (first_seen + 1..=n).collect::<Vec<_>>(), "in order, without gaps or duplicates");
     drop(b);
 }
 
@@ -198,7 +198,7 @@ fn paused_node_is_declared_dead_and_recovers() {
     let after = user.json(&["--node", "a", "members"]);
     assert!(incarnation(&after) > incarnation(&before), "the node refuted its death: {after:#}");
     let mut sub = user.stream(&["--node", "c", "subscribe", "x", "-o", "ndjson"], "subscribed");
-    user.wait_for(&["--node", "a", "publish", "x", "1"], "reaching c", |sent| sent["peers"] == 1);
+    user.wait_for(&["--node", "a", "publish", "x", "1"], "c as a recipient", |sent| sent["peers"] == 1);
     assert_eq!(sub.json()["payload"], 1);
 }
 
@@ -211,13 +211,13 @@ fn stop_ends_the_process_despite_busy_clients() {
     let _serving = user.stream(&["--node", "b", "serve", "x.hang", "--exec", exec], "serving x.hang");
     let _subscribed = user.stream(&["--node", "b", "subscribe", "#"], "subscribed");
     let mut call = user.command(&["--node", "a", "call", "x.hang", "--timeout", "120s"]).spawn().unwrap();
-    user.wait_for(&["--node", "b", "registrations"], "at work", |rows| rows[0]["in_flight"] == 1);
+    user.wait_for(&["--node", "b", "registrations"], "a call in flight", |rows| rows[0]["in_flight"] == 1);
     let begun = std::time::Instant::now();
     b.signal("TERM");
     assert_eq!(b.wait(), Some(0));
-    assert!(begun.elapsed().as_secs() < 20, "each stage has its deadline: {:?}", begun.elapsed());
+    assert!(begun.elapsed().as_secs() < 20, "each shutdown stage has a deadline: {:?}", begun.elapsed());
     // The call fails immediately instead of waiting for its deadline.
     assert!(!call.wait().unwrap().success());
     assert!(begun.elapsed().as_secs() < 30, "{:?}", begun.elapsed());
-    assert!(!Path::new(&user.home().join("run/macula/b.sock")).exists(), "the socket's file is gone");
+    assert!(!Path::new(&user.home().join("run/macula/b.sock")).exists(), "the socket file is removed");
 }

@@ -191,7 +191,7 @@ fn node_switches_to_other_files_with_the_same_key() {
     fs::write(&config, "[quic]\ncert_file = 'old.pem'\nkey_file = 'old.key'\n").unwrap();
     let _node = user.start("node", &["--config", config.to_str().unwrap()]);
 
-    ctl_prints(&user, "config set quic.cert_file other.pem", 2, &["other.pem", "for this node's key"]);
+    ctl_prints(&user, "config set quic.cert_file other.pem", 2, &["other.pem", "matches this node's key"]);
     ctl_prints(
         &user,
         "config set quic.cert_file other.pem quic.key_file other.pem",

@@ -323,13 +323,13 @@ fn policy_denials_are_counted() {
     std::fs::write(&policy, "[user.anonymous]\npublish = [\"home.door\"]\n").unwrap();
     let _node = start(&user, "node", &[("MACULA_SECURITY_POLICY_FILE", policy.to_str().unwrap())]);
     let (mut device, _) = Device::connect(&mqtt(&user, "node"), "thermostat", None);
-    // SUBSCRIBE to `home/listener` (§3.8), which the policy does not allow.
+    // SUBSCRIBE to `home/door` (§3.8), which the policy does not allow.
     device.0.write_all(b"\x82\x0e\0\x01\0\x09home/door\0").unwrap();
     let mut answer = [0; 5];
     device.0.read_exact(&mut answer).unwrap();
     assert_eq!(answer, [0x90, 3, 0, 1, 0x80]);
     assert!(user.metric("node", "macula_gateway_refused_total", "forbidden") >= 1.0);
-    user.wait_for_log("node", "the policy forbids something to a client");
+    user.wait_for_log("node", "the policy denied a client's request");
 }
 
 #[test]
@@ -443,5 +443,5 @@ openssl x509 -in anna.pem -noout -text";
     client.wait().unwrap();
     let answer = String::from_utf8_lossy(&answer);
     assert!(answer.contains("X.509 version 1") && answer.contains("-extfile"), "{answer}");
-    user.wait_for_log("node", "a client's certificate does not count");
+    user.wait_for_log("node", "rejected a client certificate");
 }

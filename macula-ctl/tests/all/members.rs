@@ -68,7 +68,7 @@ fn invalid_tags_are_rejected() {
     let too_long = format!("zone={}", "x".repeat(509));
     let comma = "zone=a,b";
     for (args, code, rule) in [
-        (&["set", too_long.as_str()][..], 2, "names and values must have at most 512 bytes in all"),
+        (&["set", too_long.as_str()][..], 2, "names and values must have at most 512 bytes in total"),
         (&["set", "role=edge", comma], 2, "',' is not allowed in the value of `zone`"),
         (&["set", "my zone=x"], 2, "' ' is not allowed in the name of `my zone=x`"),
         (&["set", "zone"], 2, "expected NAME=VALUE"),
@@ -159,7 +159,7 @@ fn watch_reports_joins_and_departures() {
 }
 
 #[test]
-fn slow_watcher_is_told_how_much_it_missed() {
+fn slow_watcher_sees_how_many_events_it_missed() {
     let user = User::new();
     let node = user.start("node", &[]);
     let mut idle = request(&node.socket(), "GET /v1/members/events", "");
@@ -209,7 +209,7 @@ fn duplicate_node_stands_by_until_it_has_its_own_key() {
     let original = start(0);
     user.wait_for_members("hub", 2);
     // If two nodes start within half a second, either may be treated as the original.
-    user.wait_for(&["--node", "a", "status"], "a second old", |status| {
+    user.wait_for(&["--node", "a", "status"], "one second of uptime", |status| {
         status["uptime_s"].as_u64() >= Some(1)
     });
     std::fs::create_dir(&dirs[1]).unwrap();

@@ -29,7 +29,7 @@ fn refusal(user: &User, name: &str, join: &str) -> (i32, String) {
 #[test]
 fn closed_mesh_admits_valid_tickets_and_explains_bad_ones() {
     let user = User::new();
-    let listener = first(&user);
+    let issuer = first(&user);
     let good = ticket(&user, &["--role", "sensor"]);
     let b = user.start("b", &["--join", &good]);
     user.wait_for_members("node", 2);
@@ -65,7 +65,7 @@ fn closed_mesh_admits_valid_tickets_and_explains_bad_ones() {
     let kept = ticket(&user, &[]);
     assert_eq!(other.ctl(&["mesh", "join", &kept]).code(), 9);
     drop(user.start("c", &["--join", &kept]));
-    let stranger = user.start("stranger", &["--join", &listener.addr()]);
+    let stranger = user.start("stranger", &["--join", &issuer.addr()]);
     user.wait_for(&["--node", "stranger", "status"], "refused", |status| {
         status["join_failure"]
             .as_str()
@@ -102,9 +102,9 @@ fn reformatted_ticket_is_accepted_and_never_printed() {
 fn running_mesh_is_closed_without_a_restart() {
     let user = User::new();
     let first = user.start("node", &[]);
-    let listener = first.addr();
-    let _b = user.start("b", &["--join", &listener]);
-    let _c = user.start("c", &["--join", &listener]);
+    let seed = first.addr();
+    let _b = user.start("b", &["--join", &seed]);
+    let _c = user.start("c", &["--join", &seed]);
     user.wait_for_members("node", 3);
     let made = user.ctl(&["mesh", "create", "home"]);
     assert!(made.code() == 0 && made.stderr().contains("2 members have no certificate yet"), "{made:?}");
@@ -135,7 +135,7 @@ fn node_has_one_kind_of_certificate() {
 #[test]
 fn revoked_node_is_excluded_until_readmitted() {
     let user = User::new();
-    let listener = first(&user);
+    let issuer = first(&user);
     let pass = ticket(&user, &["--count", "2"]);
     let _b = user.start("b", &["--join", &pass]);
     let c = user.start("c", &["--join", &pass]);
@@ -148,7 +148,7 @@ fn revoked_node_is_excluded_until_readmitted() {
 
     let id = c.id();
     c.kill();
-    let _c = user.start("c", &["--join", &listener.addr()]);
+    let _c = user.start("c", &["--join", &issuer.addr()]);
     user.wait_for(&["--node", "c", "status"], "refused", |status| {
         status["join_failure"].as_str().is_some_and(|why| why.contains("revoked"))
     });
@@ -157,13 +157,13 @@ fn revoked_node_is_excluded_until_readmitted() {
         log.lines().any(|line| line.contains("revoked") && line.contains(&id[..10]))
     });
     assert_eq!(alive(&user.json(&["--node", "b", "members"])).len(), 2);
-    for args in [&["mesh", "join", &pass][..], &["join", &listener.addr()], &["cert", "renew"]] {
+    for args in [&["mesh", "join", &pass][..], &["join", &issuer.addr()], &["cert", "renew"]] {
         let refused = user.ctl(&[&["--node", "c"], args].concat());
         assert!(refused.code() == 6 && refused.stderr().contains("revoked"), "{refused:?}");
     }
 
     assert_eq!(user.ctl(&["cert", "revoke", "--undo", &id[..10]]).code(), 0);
-    wait_until("the node can rejoin", || user.ctl(&["--node", "c", "join", &listener.addr()]).code() == 0);
+    wait_until("the node can rejoin", || user.ctl(&["--node", "c", "join", &issuer.addr()]).code() == 0);
     user.wait_for_members("b", 3);
 }
 

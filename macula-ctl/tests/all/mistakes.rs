@@ -40,7 +40,7 @@ fn port_or_socket_in_use_is_reported() {
     prints(&user, &start(&format!("MACULA_ADMIN_HTTP={port}")), 9, &["`admin.http`", "choose another port"]);
     ctl_prints(&user, &format!("config set admin.http {port}"), 9, &["`admin.http`", "choose another port"]);
     let socket = format!("MACULA_ADMIN_SOCKET={}", node.socket().display());
-    prints(&user, &start(&socket), 9, &["another node answers there"]);
+    prints(&user, &start(&socket), 9, &["another node is listening on this socket"]);
     prints(&user, "touch plain", 0, &[]);
     let below_a_file = "MACULA_ADMIN_SOCKET=$HOME/plain/b.sock";
     prints(&user, &start(below_a_file), 1, &["a file is where the directory should be"]);

@@ -30,7 +30,7 @@ fn hung_node_is_reported_and_hides_no_others() {
     assert!(started.elapsed() < Duration::from_secs(30), "{:?}", started.elapsed());
     b.signal("CONT");
     let done = json!([{ "name": "late", "value": "yes" }]);
-    user.wait_for(&["--node", "b", "tags", "list"], "done after all", |tags| *tags == done);
+    user.wait_for(&["--node", "b", "tags", "list"], "the delayed change", |tags| *tags == done);
     assert_eq!(user.json(&["--node", "b", "status"])["name"], "b");
 }
 
@@ -120,7 +120,7 @@ fn node_that_is_its_own_seed_logs_it_once() {
     wait_until("the message is logged", || lines("this node is its own seed") > 0);
     // The seed is retried within seconds.
     let up = user.json(&["status"])["uptime_s"].as_u64().unwrap();
-    user.wait_for(&["status"], "up for longer", |status| status["uptime_s"].as_u64() >= Some(up + 6));
+    user.wait_for(&["status"], "6 s more uptime", |status| status["uptime_s"].as_u64() >= Some(up + 6));
     assert_eq!((lines("this node is its own seed"), lines("could not join")), (1, 0));
 }
 

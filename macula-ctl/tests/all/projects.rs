@@ -150,7 +150,7 @@ fn background_program_outlives_the_command_or_reports_its_exit() {
     let user = User::new();
     let program = user.script("shop", "#!/bin/sh\necho 'the port is taken' >&2\nexit 3\n");
     cargo_builds(&user, &[&program]);
-    cargo_macula(&user, "start", 1, &["it ended with exit status: 3", "the port is taken"]);
+    cargo_macula(&user, "start", 1, &["the program ended with exit status: 3", "the port is taken"]);
 
     user.script("shop", "#!/bin/sh\necho \"process $$ got $*\"\nexec timeout 120 tail -f /dev/null\n");
     let printed = cargo_macula(&user, "start -- --join there", 0, &["shop.log"]);

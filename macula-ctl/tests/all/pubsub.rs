@@ -104,7 +104,7 @@ fn acknowledged_publish_lists_its_recipients() {
     nodes[2].signal("STOP");
     let silent = user.ctl(&["--node", "a", "publish", "t", "2", "--ack", "--timeout", "1s"]);
     let publish = ["--node", "a", "publish", "t", "3"];
-    user.wait_for(&publish, "aware of who is silent", |sent| sent["silent"][0]["node"] == nodes[2].id());
+    user.wait_for(&publish, "the silent subscriber", |sent| sent["silent"][0]["node"] == nodes[2].id());
     let printed = user.ctl(&publish);
     nodes[2].signal("CONT");
     assert!(printed.stderr().contains("sent to 2 remote nodes"), "{}", printed.stderr());

@@ -97,7 +97,7 @@ fn errors_have_hints_and_exit_codes() {
     for (args, code, expected) in [
         (&["publish", "a..b", "x"][..], 2, "empty segment"),
         (&["subscribe", "a.b*"], 2, "b*"),
-        (&["call", "nobody.home"], 4, "nobody offers procedure"),
+        (&["call", "nobody.home"], 4, "no node offers procedure"),
         (&["join", "nowhere"], 2, "nowhere"),
         (&["config", "get", "quic.idle_timout"], 4, "did you mean `quic.idle_timeout`"),
         (&["config", "set", "node.name", "x"], 2, "cannot be changed while the node runs"),

@@ -74,7 +74,7 @@ fn last_voter_recovers_the_group_and_others_join() {
     });
     let group = status(&user, "a")["group"].as_str().unwrap().to_owned();
     let well = user.ctl(&["--node", "a", "raft", "recover", "--yes"]);
-    assert_ne!(well.code(), 0, "nothing is lost: {}", well.stdout());
+    assert_ne!(well.code(), 0, "a healthy group cannot be recovered: {}", well.stdout());
     assert!(user.ctl(&["--node", "a", "raft", "recover"]).stderr().contains("needs no recovery"));
 
     // Two of three voters crash, and one of them loses its disk.

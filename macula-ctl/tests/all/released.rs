@@ -1,6 +1,7 @@
 //! Data written by a release still opens, and its routes and metrics still exist.
 //!
-//! The files in `tests/released` are named after the release's commit. `record.sh` there writes those of a new release.
+//! The files in `tests/released` are named after the release's commit. Run `record.sh` there to record a new
+//! release.
 
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
@@ -74,7 +75,8 @@ fn three_released_voters_keep_all_acknowledged_entries() {
     assert_eq!(numbers, (1..=5_000).map(|number: u32| number.to_string()).collect::<Vec<_>>());
 }
 
-/// Starts the two nodes in the data of `09837065`, which `record.sh` filled and then killed. Node `a` opens all plain listeners.
+/// Starts the two nodes in the data of `09837065`, which `record.sh` filled and then killed. Node `a` opens
+/// all plain listeners.
 fn start_closed_mesh(user: &User) -> [NodeProcess; 2] {
     let place = unpacked(user, "09837065");
     let data = place.join("a").display().to_string();

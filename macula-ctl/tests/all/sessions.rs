@@ -38,11 +38,11 @@ fn node_is_found_from_any_session() {
         }
         let listed = ask(&["nodes"]);
         let listed: Vec<_> = listed.as_array().unwrap().iter().map(|row| row["name"].clone()).collect();
-        assert_eq!(listed, ["bare", "login", "service"], "each once");
+        assert_eq!(listed, ["bare", "login", "service"], "each node is listed once");
     }
     drop(nodes);
     let refused = user.ctl(&["--node", "service", "status"]);
-    assert_eq!(refused.code(), 3, "what a dead node left is no node: {}", refused.stderr());
+    assert_eq!(refused.code(), 3, "a stale socket is not a running node: {}", refused.stderr());
     let _again = start_without(&user, "service", &[]);
     assert_eq!(user.json(&["--node", "service", "status"])["name"], "service");
 }
@@ -210,13 +210,13 @@ fn node_survives_running_out_of_file_descriptors() {
     let subscribed = user.ctl(&["subscribe", "a.b"]);
     assert_eq!(subscribed.code(), 8);
     assert!(subscribed.stderr().contains("48 open files"), "{}", subscribed.stderr());
-    let log = user.wait_for_log("node", "only one client at a time is served");
-    assert_eq!(log.matches("only one client at a time is served").count(), 1, "{log}");
+    let log = user.wait_for_log("node", "serving only one client at a time");
+    assert_eq!(log.matches("serving only one client at a time").count(), 1, "{log}");
     for client in &mut clients {
         client.kill().unwrap();
         client.wait().unwrap();
     }
-    user.wait_for(&["status"], "well again", |status| status["health"] == "healthy");
+    user.wait_for(&["status"], "a healthy node", |status| status["health"] == "healthy");
     drop(node);
 }
 

@@ -100,17 +100,17 @@ fn users_file_is_edited_without_a_node() {
     let user = User::new();
     let add = |password: &str, args: &str| format!("echo {password} | macula_ctl user add {args}");
     let file = || fs::read_to_string(user.home().join("users")).unwrap();
-    prints(&user, &add("first-secret", "ann --file users"), 0, &["user ann is added"]);
+    prints(&user, &add("first-secret", "ann --file users"), 0, &["user ann added"]);
     let before = file();
     let typed =
         Dialogue::begin(&user, "user add ann --file users").answer("Password of ann: ", "other-secret\r");
-    typed.answer("Repeat to confirm: ", "other-secret\r").ends(0, "user ann has another password");
+    typed.answer("Repeat to confirm: ", "other-secret\r").ends(0, "password of user ann changed");
     assert!(file() != before && !file().contains("secret"), "{}", file());
-    prints(&user, &add("x", "a:b --file users"), 2, &["`a:b` cannot be the name of a user"]);
+    prints(&user, &add("x", "a:b --file users"), 2, &["`a:b` is not a valid user name"]);
     prints(&user, &add("''", "bob --file users"), 2, &["the password is empty"]);
     assert_eq!(ctl_prints(&user, "user list --file users", 0, &[]), "USER ann");
     ctl_prints(&user, "user list --file .", 1, &["Is a directory"]);
-    ctl_prints(&user, "user remove ann --file users", 0, &["user ann is removed"]);
+    ctl_prints(&user, "user remove ann --file users", 0, &["user ann removed"]);
     ctl_prints(
         &user,
         "user remove ann --file users",

@@ -34,7 +34,7 @@ pub(crate) fn ctl_prints(user: &User, args: &str, code: i32, words: &[&str]) -> 
 /// Repeats a command until it exits with `code` and prints all of `words`.
 pub(crate) fn eventually_prints(user: &User, args: &str, code: i32, words: &[&str]) -> String {
     let mut last = (None, String::new());
-    wait_until(&format!("`{args}` ends with {code} and says {words:?}"), || {
+    wait_until(&format!("`{args}` exits with {code} and prints {words:?}"), || {
         let now = run(user, &format!("macula_ctl {args}"));
         if now != last {
             // Record each change to help diagnose a failure.
