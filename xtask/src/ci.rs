@@ -1,9 +1,8 @@
 //! `cargo xtask ci`: everything a change must pass, cheapest first.
 //!
-//! All code is compiled only twice: once as metadata (clippy, docs), once to machine code (tests, doctests). All steps
-//! use the same features, so that cargo reuses what it has built. Warnings become errors by arguments, and not by
-//! `RUSTFLAGS`, which would rebuild everything. Only `check` builds something else: the program as its users build it,
-//! without the features that tests turn on.
+//! The code is compiled twice: as metadata for clippy and the docs, and as machine code for tests and doctests. These
+//! steps enable the same features so that they share artifacts, and deny warnings by argument because `RUSTFLAGS`
+//! would force a rebuild. Only `check` differs: it checks the program with its default features, as users build it.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -12,10 +11,10 @@ use crate::command::{cargo, output, watch};
 use crate::tally::Tally;
 use crate::{clients, tidy, web};
 
-/// A step's name, and what cargo is asked for.
+/// A step's name and its cargo arguments.
 type Step = (&'static str, &'static str);
 
-/// These steps need other tools than cargo's. They are skipped where these are missing.
+// These steps need tools other than cargo, and are skipped if those are missing.
 const WEB: &str = "web";
 const CLIENTS: &str = "clients";
 
@@ -35,13 +34,13 @@ const STEPS: [Step; 9] = [
 /// filtered out and counted as skipped here if the program is missing.
 const TEST_PROGRAMS: [&str; 4] = ["curl", "mosquitto", "openssl", "promtool"];
 
-/// In place of nextest, which builds by itself the example programs that tests run.
+/// Replaces the nextest step. Unlike nextest, these `cargo test` flags do not build the examples that tests run.
 const WITHOUT_NEXTEST: [Step; 2] = [
     ("examples", "build --workspace --examples --all-features --locked"),
     ("tests", "test --workspace --all-features --locked --lib --bins --tests --no-fail-fast"),
 ];
 
-/// Runs all steps; stops at the first failure unless `keep_going`. The last line printed counts what ran.
+/// Runs all steps and prints a summary. Stops at the first failure unless `keep_going` is set.
 pub(crate) fn run(root: &Path, keep_going: bool) -> Result<(), String> {
     let begun = Instant::now();
     let mut report = Report::default();
@@ -73,14 +72,14 @@ pub(crate) fn run(root: &Path, keep_going: bool) -> Result<(), String> {
 fn steps(has_nextest: bool) -> Vec<Step> {
     let mut steps = STEPS.to_vec();
     if !has_nextest {
-        println!("note: cargo-nextest is not installed; `cargo test` takes its place");
+        println!("note: cargo-nextest is not installed; using `cargo test` instead");
         let tests = steps.iter().position(|(name, _)| *name == "tests").expect("there are tests");
         steps.splice(tests..=tests, WITHOUT_NEXTEST);
     }
     steps
 }
 
-/// Returns the tests counted, also where the step failed.
+/// Runs one step. The test counts are returned even if it fails.
 fn run_step(root: &Path, name: &str, arguments: &str) -> (Result<(), String>, Tally) {
     let mut tests = Tally::default();
     let mut summaries = 0u32;
@@ -127,7 +126,7 @@ struct Report {
     passed: usize,
     failed: Vec<&'static str>,
     not_run: Vec<&'static str>,
-    /// The steps that could not run, and what is missing.
+    /// Steps that were skipped, each with the tools it needs.
     without_tools: Vec<String>,
     took: Vec<(&'static str, Duration)>,
     tests: Tally,

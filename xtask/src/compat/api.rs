@@ -1,7 +1,7 @@
-//! The libraries' public items, compared with those of each release by `cargo semver-checks`.
+//! Compares the public API of each library with that of each release, using `cargo semver-checks`.
 //!
-//! Rustdoc describes all libraries of one side at once, and all sides share a target folder: left to itself, the tool
-//! would compile the dependencies of each library anew, twice.
+//! We run rustdoc ourselves, once per version and with a shared target directory. The tool would otherwise compile
+//! the dependencies of each library twice.
 
 use std::path::{Path, PathBuf};
 
@@ -31,11 +31,11 @@ const GATEWAY_LIBRARIES: [&str; 2] = ["macula-http", "macula-gateway"];
 const UNRELEASED_LIBRARIES: [&str; 4] =
     ["macula-trust", "macula-discovery", "macula-config", "macula-diagnostics"];
 
-/// What `cargo semver-checks` asks of rustdoc, which writes JSON on a stable toolchain only where it is let to.
-const DESCRIBE: &str = "-Zunstable-options --document-private-items --document-hidden-items --output-format=json --cap-lints=allow";
+/// The rustdoc flags that `cargo semver-checks` needs. They require `RUSTC_BOOTSTRAP` on a stable toolchain.
+const RUSTDOC_FLAGS: &str = "-Zunstable-options --document-private-items --document-hidden-items --output-format=json --cap-lints=allow";
 
-/// Where types are declared that may get fields and variants: wire messages, commands of a group, documents of the
-/// admin API. Their readers skip what they do not know, and whoever builds one takes the rest from `Default`.
+/// Files whose types may gain fields and variants: wire messages, Raft commands and admin API documents. Readers
+/// ignore unknown fields, and callers fill the remaining fields from `Default`.
 const GROWING: [&str; 4] = [
     "macula.v1.rs:",
     "/objects/command.rs:",
@@ -43,7 +43,7 @@ const GROWING: [&str; 4] = [
     "macula-console/src/api",
 ];
 
-/// What may happen to these types.
+/// Lints that are allowed for the types in [`GROWING`].
 const GROWTH: [&str; 2] = ["constructible_struct_adds_field", "enum_variant_added"];
 
 /// Differences between `fb0b506` and `09837065`. Undoing one would break programs of the later release, so that one counts. The
@@ -58,7 +58,7 @@ const SUPERSEDED: [&str; 7] = [
     "field headers of variant ServeEvent::Call ",
 ];
 
-/// Compares each library; an error names what breaks programs.
+/// Compares each library. The error lists the breaking changes.
 pub(super) fn run(root: &Path, releases: &[&Release]) -> Result<(), String> {
     if output(cargo(root, &["semver-checks", "--version"])).is_err() {
         println!("cargo-semver-checks is missing: installing it");
@@ -100,14 +100,14 @@ fn compare(root: &Path, before: &Path, today: &Path) -> Result<Vec<String>, Stri
     }
 }
 
-/// What the tool says of one library.
+/// The parsed output of the tool for one library.
 #[derive(Default)]
 struct Report {
     lint: String,
-    /// The lines that follow name items.
+    /// Whether the following lines list items.
     listing: bool,
     findings: u32,
-    /// Findings that are not the growth of a type that may grow.
+    /// Findings other than permitted growth.
     breaks: Vec<String>,
 }
 
@@ -132,7 +132,7 @@ impl Report {
 fn describe(root: &Path, sources: &Path, side: &str, libraries: &[&str]) -> Result<PathBuf, String> {
     let target = root.join("target/api");
     let packages = libraries.iter().flat_map(|library| ["--package", library]);
-    // All sides give their libraries the same file names, and cargo would take those of another side for fresh.
+    // All versions produce the same file names, so cargo would consider the output of another version fresh.
     let mut clean = cargo(root, &["clean", "--locked"]);
     clean.args(packages.clone()).current_dir(sources).env("CARGO_TARGET_DIR", &target);
     watch(clean, |_| ())?;
@@ -141,7 +141,7 @@ fn describe(root: &Path, sources: &Path, side: &str, libraries: &[&str]) -> Resu
     let mut doc = cargo(root, &args);
     doc.current_dir(sources)
         .env("CARGO_TARGET_DIR", &target)
-        .env("RUSTDOCFLAGS", DESCRIBE)
+        .env("RUSTDOCFLAGS", RUSTDOC_FLAGS)
         .env("RUSTC_BOOTSTRAP", "1");
     watch(doc, |_| ())?;
     let kept = target.join(side);
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wire_message_may_grow_and_a_setting_may_not() {
+    fn only_listed_types_may_grow() {
         let added = "--- failure constructible_struct_adds_field: struct adds field ---";
         let grown =
             read(&[added, "", "Failed in:", "  field Hello.age in target/out/macula.v1.rs:59", "", "done"]);

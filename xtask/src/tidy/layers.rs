@@ -1,19 +1,12 @@
-//! Rule `layers`: dependencies run one way only.
-//!
-//! ```text
-//!   proto ◄─ transport ◄┬─ membership
-//!                       ├─ dht ◄─┬─ pubsub
-//!                       │        └─ rpc          ◄─ macula ◄─ http ◄┬─ console ◄─ ctl
-//!                       └─ platform                            └─ gateway
-//! ```
+//! Rule `layers`: dependencies between the crates point downwards only. See ARCHITECTURE.md.
 
 use super::Finding;
 use super::metadata::{Dependency, Package};
 
 const RULE: &str = "layers";
 
-/// Each crate with its height and the crates of this workspace that it may use; `None`: all that are lower. Tests of a
-/// crate may use all that are lower, and the crate itself.
+/// Each crate with its level and the workspace crates that it may depend on, where `None` allows all lower ones.
+/// A crate's tests may use all lower crates and the crate itself.
 const LAYERS: [(&str, u8, Option<&[&str]>); 24] = [
     // These two are used by openraft alone.
     ("base2histogram", 0, Some(&[])),
@@ -50,7 +43,7 @@ fn check_package(package: &Package) -> Vec<Finding> {
     let manifest = format!("{}/Cargo.toml", package.name);
     let layer = |name: &str| LAYERS.into_iter().find(|(layer, ..)| *layer == name);
     let Some((_, height, uses)) = layer(&package.name) else {
-        let advice = "this crate has no place in the layers: give it one in xtask's `tidy/layers.rs` and in the design";
+        let advice = "this crate has no layer: add it to xtask/src/tidy/layers.rs and ARCHITECTURE.md";
         return vec![Finding::new(&manifest, 1, RULE, advice)];
     };
     let is_allowed = |dep: &Dependency| {

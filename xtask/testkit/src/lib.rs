@@ -1,4 +1,4 @@
-//! Waiting and port reservation for the tests and tools of this workspace.
+//! Waiting, port reservation and child processes for the tests and tools of this workspace.
 //!
 //! Prefer waiting for an event. Poll with [`blocking`] or the async functions only where there is none, as with
 //! another process or a metric.
