@@ -2,5 +2,5 @@
 
 #[allow(deprecated)]
 pub use macula_config::data_dir::Places;
-pub(crate) use macula_config::data_dir::create_adopted;
 pub use macula_config::data_dir::{BaseDirs, DataDir, DataDirError, SOCKET_PATH_BYTES_MAX, create_private};
+pub use macula_transport::file;

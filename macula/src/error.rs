@@ -6,12 +6,15 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use macula_dht::DirectoryError;
+pub use macula_discovery::JoinError;
 #[cfg(feature = "coordination")]
 use macula_platform::{CoordinationError, StateError, StoreError};
-use macula_proto::{NameError, Realm, RealmError};
+use macula_proto::Realm;
+pub use macula_proto::{NameError, RealmError};
 use macula_pubsub::{FilterError, GroupError, PatternError, PublishError, RetainError, SubscribeError};
 use macula_rpc::{CallError, RegisterError};
-use macula_transport::{BindError, IdentityError, Refusal, TransportError};
+use macula_transport::IdentityError;
+pub use macula_transport::{BindError, TransportError};
 
 use crate::config::{ConfigError, ConfigErrors};
 use crate::data_dir::DataDirError;
@@ -26,7 +29,8 @@ use crate::payload::CodecError;
 /// ```
 /// # #[tokio::main]
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// use macula::{CallError, Error};
+/// use macula::rpc::CallError;
+/// use macula::Error;
 ///
 /// let node = macula::Node::builder().listen("127.0.0.1:0").start().await?;
 /// assert!(matches!(node.publish("home..kitchen", "on").await, Err(Error::Name(_))));
@@ -100,8 +104,8 @@ pub enum Error {
     /// An operation on an election, a lock or a log failed.
     ///
     /// Any of them can fail with [`NoGroup`](CoordinationError::NoGroup) or
-    /// [`Unavailable`](CoordinationError::Unavailable) if the realm's group does not answer in time: 10 s for
-    /// most operations. It can also fail with [`Forbidden`](CoordinationError::Forbidden) if the policy
+    /// [`Unavailable`](CoordinationError::Unavailable) if the realm's group does not respond in time: 10 s
+    /// for most operations. It can also fail with [`Forbidden`](CoordinationError::Forbidden) if the policy
     /// forbids it, or with [`Left`](CoordinationError::Left) after [`Node::leave`](crate::Node::leave).
     #[cfg(feature = "coordination")]
     #[error("{0}")]
@@ -121,80 +125,13 @@ pub enum Error {
     Closed,
 }
 
-// Some causes are an `io::Error`, which is not unwind safe. They are never mutated, so a panic cannot leave them inconsistent.
+// Some causes are an `io::Error`, which is not unwind safe. They are never mutated, so a panic cannot leave
+// them inconsistent.
 impl std::panic::UnwindSafe for Error {}
 impl std::panic::RefUnwindSafe for Error {}
 
 fn because(cause: Option<&JoinError>) -> String {
     cause.map(|cause| format!(": {cause}")).unwrap_or_default()
-}
-
-/// Why a mesh could not be joined.
-#[derive(Debug, Clone, thiserror::Error)]
-#[non_exhaustive]
-pub enum JoinError {
-    /// The address is malformed, or its name does not resolve.
-    #[error("`{addr}` is not an address that can be joined: {cause}")]
-    Address {
-        /// The address as given.
-        addr: String,
-        /// What is wrong with it.
-        cause: String,
-    },
-    /// No connection could be made: nobody answered, or one side refused the other.
-    #[error("no connection to {addr}: {}", explained(addr, cause))]
-    Connect {
-        /// The address as given.
-        addr: String,
-        /// What the transport says.
-        cause: TransportError,
-    },
-    /// The node there answered, but the exchange of member lists failed.
-    #[error("{addr} answers, but joining through it failed: {cause}")]
-    Sync {
-        /// The address as given.
-        addr: String,
-        /// What membership says.
-        cause: String,
-    },
-    /// The attempt ran out of time.
-    #[error("joining through {addr} took longer than {waited:?}")]
-    Timeout {
-        /// The address as given.
-        addr: String,
-        /// How long the attempt ran.
-        waited: Duration,
-    },
-}
-
-impl JoinError {
-    /// Returns whether the connection was refused because a certificate is revoked, outside its dates, or of an unknown authority.
-    pub const fn is_certificate_refused(&self) -> bool {
-        matches!(
-            self,
-            Self::Connect {
-                cause: TransportError::Refused {
-                    refusal: Refusal::Revoked | Refusal::Expired | Refusal::UnknownAuthority,
-                    ..
-                },
-                ..
-            }
-        )
-    }
-}
-
-/// What the transport says, without the address if that was said already, and what to do where a node lacks a certificate.
-fn explained(addr: &str, cause: &TransportError) -> String {
-    let said = cause.to_string();
-    let said = said.strip_prefix(addr).and_then(|rest| rest.strip_prefix(": ")).unwrap_or(&said);
-    match cause {
-        TransportError::Refused { refusal: Refusal::UnknownAuthority, .. } => {
-            format!(
-                "{said}. This mesh is closed: join with a ticket, which `macula_ctl invite` prints at one of its nodes"
-            )
-        }
-        _ => said.to_owned(),
-    }
 }
 
 /// An error from starting a node.
@@ -266,10 +203,12 @@ impl StartError {
 
 #[cfg(test)]
 mod tests {
+    use macula_transport::Refusal;
+
     use super::*;
 
     #[test]
-    fn an_address_is_said_once() {
+    fn join_error_does_not_repeat_the_address() {
         let cause = |at: &str| TransportError::Refused { addr: at.parse().unwrap(), refusal: Refusal::Realm };
         let shown = |addr: &str, at| JoinError::Connect { addr: addr.into(), cause: cause(at) }.to_string();
         assert_eq!(
@@ -281,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_without_the_certificate_that_a_mesh_wants_is_told_so() {
+    fn unknown_authority_suggests_a_ticket() {
         let cause = TransportError::Refused {
             addr: "192.0.2.1:1".parse().unwrap(),
             refusal: Refusal::UnknownAuthority,

@@ -81,8 +81,8 @@
 //!
 //! #[tokio::main]
 //! async fn main() -> Result<(), Box<dyn std::error::Error>> {
-//!     # let place = tempfile::tempdir()?;
-//!     # let data = place.path();
+//!     # let dir = tempfile::tempdir()?;
+//!     # let data = dir.path();
 //!     let node = Node::builder().listen("127.0.0.1:0").data_dir(data).start().await?;
 //!     node.election("matchmaking")?.campaign("10.0.0.7:9000").await?;
 //!     let guard = node.lock("inventory")?.acquire(Duration::from_secs(5)).await?;
@@ -106,121 +106,64 @@
 //!
 //! This crate must not depend on HTML, HTTP or terminals.
 
-mod answer;
 pub mod authorization;
-mod boot_clock;
 pub mod bootstrap;
-mod builder;
-mod calls;
-mod check;
-mod checkup;
 pub mod config;
-#[cfg_attr(not(feature = "coordination"), path = "no_coordination.rs")]
-mod coordination;
-mod core;
-mod credentials;
-pub mod data_dir;
-pub mod descriptors;
-mod dial;
-mod doors;
-mod error;
-mod events;
-mod followed;
-mod health;
-mod join;
-pub mod layers;
-mod life;
-pub mod mesh;
-mod message;
-mod metrics;
-#[cfg(feature = "msgpack")]
-mod msgpack;
-mod names;
-mod nearby;
-mod news;
-mod node;
-mod payload;
-mod realm_keys;
-mod reconfigure;
-mod refusals;
-mod router;
-mod shutdown;
-#[cfg_attr(not(feature = "otel"), path = "no_spans.rs")]
-mod spans;
-mod started;
 #[cfg(feature = "coordination")]
-mod state;
+pub mod coordination;
+#[cfg(not(feature = "coordination"))]
+#[path = "coordination/disabled.rs"]
+mod coordination;
+pub mod data_dir;
+mod deprecated;
+pub mod descriptors;
+pub mod diagnostics;
+pub mod directory;
+pub mod error;
+pub mod gateway;
+pub mod layers;
+pub mod membership;
+pub mod mesh;
+mod node;
+pub mod payload;
+pub mod pubsub;
+pub mod rpc;
+#[cfg(feature = "coordination")]
+pub mod state;
 pub mod supervisor;
-mod tags;
 #[cfg(feature = "otel")]
 pub mod telemetry;
 #[cfg(feature = "testing")]
 pub mod testing;
-mod thread;
-mod topics;
 pub mod trace;
-mod visitor;
 
-pub use answer::Answer;
-pub use builder::NodeBuilder;
-pub use calls::Caller;
-pub use check::Findings;
-pub use checkup::{Check, Subject, Verdict};
-pub use config::{Config, ConfigError, ConfigErrors};
+#[doc(inline)]
+pub use config::Config;
 #[cfg(feature = "coordination")]
-pub use coordination::{
-    CoordinationError, Election, ElectionChanges, FOUNDING_ADVICE, Lock, LockGuard, Log, LogPage, LogTail,
-};
-pub use doors::{ClientInfo, Doors, MeshLink, OpenDoor, SESSIONS_PROCEDURE, UserError};
-pub use error::{Error, JoinError, StartError};
-pub use events::{Layer, NodeEvent, NodeEvents, UnknownLayer};
-pub use health::{Health, HealthCheck, HealthReport};
-pub use join::{Joined, REJOIN_ADVICE};
-pub use life::WeakNode;
-pub use macula_dht::kademlia::{BucketSnapshot, Known, LookupTrace, StepOutcome, TableSnapshot};
-pub use macula_dht::{DirectoryError, Found, Record};
-pub use macula_membership::{Event, EventError, Incarnation, Member, MemberState, Tags};
-#[cfg(feature = "coordination")]
-pub use macula_platform::objects::limits::APPEND_BYTES_MAX;
-#[cfg(feature = "coordination")]
-pub use macula_platform::{
-    CallbackId, CandidateInfo, Edit, EditError, ElectionInfo, ElectionName, ElectionView, Epoch, FenceError,
-    FencedStore, Fences, FencingToken, FileFences, Foreign, GroupId, GroupStatus, HandoverCause,
-    HandoverError, Kind, KindError, Kinship, Leader, LockInfo, LockMode, LockName, LogEntry, LogInfo,
-    LogName, LogOffset, LogRecovery, Manage, MemoryFences, ObjectId, ObjectInfo, RealmStatus, Recovered,
-    Refusal, RequestInfo, Retention, SessionId, SessionInfo, Standing, StateError, StateStatus, View,
-    VoterId,
-};
-pub use macula_proto::limits::PAYLOAD_BYTES_MAX;
-pub use macula_proto::{
-    Access, Action, AllowAll, Contact, Forbidden, Gate, Key, Name, NameError, NodeId, Object, Realm,
-    RealmError, Severity,
-};
-pub use macula_pubsub::tree::LinkInfo;
-pub use macula_pubsub::{
-    Acknowledged, Envelope, Feed, FeedHandle, FeedInterest, Filter, FilterError, Group, GroupError, Headers,
-    LagPolicy, MESSAGE_ID, Message, MissReason, Missed, Pattern, PatternError, Payload, PublishError,
-    PublishOptions, Published, RetainError, Retained, RetainedFound, RetainedMessage, RetainedReport,
-    RouteInfo, SilentNode, SubscribeError, SubscribeOptions, Subscription, SubscriptionInfo, TreeInfo, Trie,
-};
-pub use macula_rpc::{
-    Attempt, Caching, Call, CallError, CallRequest, CallerGone, Cause, Handler, HandlerError, PartError,
-    PartSender, ProviderInfo, RegisterError, RegisterOptions, Registration, RegistrationInfo, Reply,
-    RequestParts, ResultStream, Strategy,
-};
-pub use macula_transport::{BindError, PeerInfo, TransportError, file, tls_files};
-pub use message::{Decode, Publish, Publisher, reply};
-pub use metrics::MetricsFormat;
+#[doc(inline)]
+pub use coordination::{Election, Lock, Log};
+pub use deprecated::*;
+#[doc(inline)]
+pub use error::{Error, StartError};
+pub use macula_proto::{Name, NodeId, Realm};
+#[doc(inline)]
+pub use membership::Member;
+pub use node::answer::Answer;
+pub use node::builder::NodeBuilder;
+pub use node::lifetime::WeakNode;
+pub use node::{Node, Operator};
 #[cfg(feature = "msgpack")]
-pub use msgpack::MsgPack;
-pub use names::EventReceiver;
-pub use node::Node;
-pub use payload::{CodecError, FromPayload, IntoEntry, IntoPayload, Json, Protobuf};
-pub use reconfigure::ConfigChange;
+#[doc(inline)]
+pub use payload::MsgPack;
+#[doc(inline)]
+pub use payload::{Decode, Json, Protobuf, reply};
+#[doc(inline)]
+pub use pubsub::{Message, Publish, Subscription};
+#[doc(inline)]
+pub use rpc::{Call, CallRequest, HandlerError, Registration, Reply};
 #[cfg(feature = "coordination")]
-pub use state::{Changes, Counter, Map, Register, Set, Shared, State, Values};
-pub use tags::{NAME_TAG, claimed_name, configured_tags};
-pub use visitor::Visitor;
+#[doc(inline)]
+pub use state::State;
 
 /// Runs the examples in docs/LIBRARY.md as doctests.
 #[cfg(doctest)]

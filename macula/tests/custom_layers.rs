@@ -11,10 +11,12 @@ mod foca_peer;
 
 use std::time::Duration;
 
+use macula::diagnostics::Health;
 use macula::layers::{LayerError, MemoryDirectory, MemoryDirectoryNetwork, Transport as _};
+use macula::membership::MemberState;
 use macula::mesh::MeshError;
 use macula::testing::MemoryNetwork;
-use macula::{Call, Decode, Error, Health, MemberState, Node, NodeBuilder, Publish, StartError};
+use macula::{Call, Decode, Error, Node, NodeBuilder, Publish, StartError};
 use tokio::time::{Instant, sleep, timeout};
 
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -83,24 +85,27 @@ async fn features_of_default_layers_degrade_without_panicking() {
     assert_state_is_shared(&first, &second).await;
     sleep(Duration::from_secs(60)).await;
 
-    assert_eq!(first.health(), Health::Healthy);
-    assert!(first.routing_table().await.unwrap().buckets.is_empty());
+    assert_eq!(first.operator().health(), Health::Healthy);
+    assert!(first.operator().routing_table().await.unwrap().buckets.is_empty());
     let _rooms = second.subscribe("room").await.unwrap();
-    let (trace, found) = first.lookup(first.topic_key("room").unwrap()).await.unwrap();
+    let (trace, found) = first.operator().lookup(first.operator().topic_key("room").unwrap()).await.unwrap();
     assert_eq!((trace.steps.len(), found.records.len()), (0, 1));
-    assert!(!first.check_production().await.unwrap().is_empty());
-    assert!(first.metrics().contains("macula_pubsub_published"));
-    assert!(first.set_tags([("zone", "a")]).unwrap_err().to_string().contains("does not support tags"));
-    assert!(first.mesh().certificate().is_none());
-    let created = first.mesh().create("home", Vec::new()).await;
+    assert!(!first.operator().check_production().await.unwrap().is_empty());
+    assert!(first.operator().metrics().contains("macula_pubsub_published"));
+    assert!(
+        first.operator().set_tags([("zone", "a")]).unwrap_err().to_string().contains("does not support tags")
+    );
+    assert!(first.operator().mesh().certificate().is_none());
+    let created = first.operator().mesh().create("home", Vec::new()).await;
     assert!(matches!(created, Err(Error::Mesh(MeshError::CustomLayer("transport")))), "{created:?}");
 
     network.crash(second.node_id());
     sleep(Duration::from_secs(60)).await;
-    let gone: Vec<_> = first.gone_members().iter().map(|member| (member.id(), member.state)).collect();
+    let gone: Vec<_> =
+        first.operator().gone_members().iter().map(|member| (member.id(), member.state)).collect();
     assert_eq!(gone, [(second.node_id(), MemberState::Dead)]);
     first.leave().await.unwrap();
-    assert!(first.has_left() && first.members().len() == 1);
+    assert!(first.operator().has_left() && first.members().len() == 1);
     first.shutdown().await;
 }
 
@@ -121,8 +126,8 @@ async fn unusable_layers_fail_at_start() {
 async fn closed_mesh_is_rejected_at_start() {
     let dir = tempfile::tempdir().unwrap();
     let founder = Node::builder().listen("127.0.0.1:0").data_dir(dir.path()).start().await.unwrap();
-    founder.mesh().create("home", Vec::new()).await.unwrap();
-    let ticket = founder.mesh().invite(macula::mesh::Invite::new()).await.unwrap();
+    founder.operator().mesh().create("home", Vec::new()).await.unwrap();
+    let ticket = founder.operator().mesh().invite(macula::mesh::Invite::new()).await.unwrap();
     founder.shutdown().await;
 
     let network = MemoryNetwork::new(1);

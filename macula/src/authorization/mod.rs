@@ -9,6 +9,7 @@ mod permission;
 mod policy;
 mod wiring;
 
+pub use macula_proto::{Access, Action, AllowAll, Forbidden, Gate, Object};
 pub use macula_trust::policy::{AdminLevel, Principal, PrincipalError, Right};
 
 pub use node::PolicyStatus;

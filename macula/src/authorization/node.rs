@@ -1,4 +1,4 @@
-//! The policy methods of [`Node`].
+//! The policy methods of [`Node`](crate::Node).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,7 +6,7 @@ use std::time::Duration;
 use macula_proto::Realm;
 
 use super::{Explanation, Permission, Policy, Principal, Right};
-use crate::Node;
+use crate::Operator;
 
 /// The state of a node's policy.
 #[derive(Clone, Debug)]
@@ -21,10 +21,10 @@ pub struct PolicyStatus {
 }
 
 /// Access control.
-impl Node {
+impl Operator<'_> {
     /// Returns the active policy and its status.
-    pub fn policy(&self) -> PolicyStatus {
-        let status = self.inner.authorization.source.status();
+    pub fn policy(self) -> PolicyStatus {
+        let status = self.node.inner.authorization.source.status();
         let policy = status.policy.map(|policy| Arc::new(Policy::new(policy)));
         PolicyStatus { policy, since: status.since, trouble: status.reload_error }
     }
@@ -38,15 +38,15 @@ impl Node {
     /// # #[tokio::main]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// let node = macula::Node::builder().listen("127.0.0.1:0").start().await?;
-    /// node.set_policy(Some(Policy::parse("built in", "[everybody]\npublish = [\"home.#\"]\n")?));
+    /// node.operator().set_policy(Some(Policy::parse("built in", "[everybody]\npublish = [\"home.#\"]\n")?));
     /// assert!(node.publish("home.door", "open").await.is_ok());
     /// assert!(node.publish("office.door", "open").await.is_err());
     /// # node.shutdown().await;
     /// # Ok(())
     /// # }
     /// ```
-    pub fn set_policy(&self, policy: Option<Policy>) {
-        self.inner.authorization.source.set(policy.map(Policy::into_inner));
+    pub fn set_policy(self, policy: Option<Policy>) {
+        self.node.inner.authorization.source.set(policy.map(Policy::into_inner));
     }
 
     /// Returns whether `who` has `right` to a name, or to every name that a pattern matches. Intended for
@@ -58,27 +58,27 @@ impl Node {
     /// # #[tokio::main]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// let node = macula::Node::builder().listen("127.0.0.1:0").start().await?;
-    /// node.set_policy(Some(Policy::parse("built in", "[user.anna]\nsubscribe = [\"home.#\"]\n")?));
+    /// node.operator().set_policy(Some(Policy::parse("built in", "[user.anna]\nsubscribe = [\"home.#\"]\n")?));
     /// let (anna, realm) = ("user:anna".parse()?, node.realm());
-    /// assert!(node.allows(&anna, &realm, Right::Subscribe, "home.kitchen.*"));
-    /// assert!(!node.allows(&anna, &realm, Right::Subscribe, "#"));
+    /// assert!(node.operator().allows(&anna, &realm, Right::Subscribe, "home.kitchen.*"));
+    /// assert!(!node.operator().allows(&anna, &realm, Right::Subscribe, "#"));
     /// # node.shutdown().await;
     /// # Ok(())
     /// # }
     /// ```
-    pub fn allows(&self, who: &Principal, realm: &Realm, right: Right, names: &str) -> bool {
-        self.inner.authorization.gate.allows(who, realm, right, names)
+    pub fn allows(self, who: &Principal, realm: &Realm, right: Right, names: &str) -> bool {
+        self.node.inner.authorization.gate.allows(who, realm, right, names)
     }
 
     /// Returns a counter that grows whenever the policy is replaced. Use it to invalidate cached results of
     /// [`allows`](Self::allows).
-    pub fn policy_generation(&self) -> u64 {
-        self.inner.authorization.gate.policy_generation()
+    pub fn policy_generation(self) -> u64 {
+        self.node.inner.authorization.gate.policy_generation()
     }
 
     /// Decides whether `who` has a permission on this node, and reports the rules responsible. Roles in a
     /// node's certificate are taken into account.
-    pub fn explain(&self, who: &Principal, realm: &Realm, permission: &Permission) -> Explanation {
-        Explanation::new(self.inner.authorization.gate.explain(who, realm, permission.as_request()))
+    pub fn explain(self, who: &Principal, realm: &Realm, permission: &Permission) -> Explanation {
+        Explanation::new(self.node.inner.authorization.gate.explain(who, realm, permission.as_request()))
     }
 }

@@ -15,7 +15,7 @@ use crate::config::{self, ConfigError, ConfigErrors, Origin};
 pub(super) const LOADER: PolicyLoader = PolicyLoader {
     read_text: config::read_text,
     check_pattern: |text| text.parse::<Pattern>().map(drop).map_err(|error| error.to_string()),
-    explain_syntax: config::explained,
+    explain_syntax: config::explain_toml_error,
     suggest: |word, candidates| config::nearest(word, candidates.iter().copied()),
 };
 
@@ -36,7 +36,7 @@ pub(super) const LOADER: PolicyLoader = PolicyLoader {
 /// assert!(may("role:sensor", "publish", "home.hall.temperature").is_allowed);
 /// assert!(may("role:sensor", "subscribe", "weather.*.wind").is_allowed);
 /// assert!(!may("role:sensor", "subscribe", "#").is_allowed, "the rules cover only part of `#`");
-/// # Ok::<(), macula::ConfigErrors>(())
+/// # Ok::<(), macula::config::ConfigErrors>(())
 /// ```
 #[derive(Clone, Debug)]
 pub struct Policy {

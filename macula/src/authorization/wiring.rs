@@ -9,10 +9,11 @@ use macula_trust::policy::{NodeGate, PolicySource};
 use tokio_util::sync::CancellationToken;
 
 use super::policy::{LOADER, config_errors};
+use crate::StartError;
+use crate::config::check;
 use crate::config::{Config, ConfigErrors};
-use crate::doors::SESSIONS_PROCEDURE;
-use crate::thread::Extras;
-use crate::{StartError, check};
+use crate::gateway::SESSIONS_PROCEDURE;
+use crate::node::startup::StartOptions;
 
 /// A node's gate and the source of its policy.
 pub(crate) struct Authorization {
@@ -21,21 +22,21 @@ pub(crate) struct Authorization {
 }
 
 impl Authorization {
-    /// Loads the application's policy, or else the configured one, and wraps the gate in `extras`.
+    /// Loads the application's policy, or else the configured one, and wraps the gate in `start_options`.
     pub(crate) fn open(
         config: &Config,
-        extras: &mut Extras,
+        start_options: &mut StartOptions,
         statuses: Arc<dyn StatusSource>,
         clock: Arc<dyn Clock>,
         events: Events,
     ) -> Result<Arc<Self>, StartError> {
         // Gateways replicate sessions among themselves without needing a rule in the policy.
-        let gate =
-            NodeGate::new(statuses, extras.gate.clone(), events.clone()).exempt_procedure(SESSIONS_PROCEDURE);
+        let gate = NodeGate::new(statuses, start_options.gate.clone(), events.clone())
+            .exempt_procedure(SESSIONS_PROCEDURE);
         let gate = Arc::new(gate);
         let source = Arc::new(PolicySource::new(gate.clone(), LOADER, clock, events));
         let authorization = Self { gate, source };
-        match extras.policy.take() {
+        match start_options.policy.take() {
             Some(policy) => {
                 if let Some(file) = &config.security.policy_file {
                     let file = file.display();
@@ -47,12 +48,12 @@ impl Authorization {
                 .use_file(config.security.policy_file.as_deref())
                 .map_err(|errors| check::of_policy(config, errors))?,
         }
-        extras.gate = authorization.gate.clone();
+        start_options.gate = authorization.gate.clone();
         Ok(Arc::new(authorization))
     }
 
     /// Calls `listener` with the digest of the active policy, now and after every change.
-    pub(crate) fn tell(&self, listener: impl Fn(Option<[u8; 8]>) + Send + Sync + 'static) {
+    pub(crate) fn on_change(&self, listener: impl Fn(Option<[u8; 8]>) + Send + Sync + 'static) {
         self.source.set_listener(listener);
     }
 

@@ -3,13 +3,14 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use macula_platform::{CallbackId, CandidateInfo, ElectionView, FencingToken, Leader, Standing, node};
+use macula_platform::{CallbackId, CandidateInfo, ElectionView, FencingToken, GrantStatus, Leader, node};
 use macula_proto::Realm;
 
 #[cfg(doc)]
 use crate::Error;
-use crate::answer::BoxFuture;
-use crate::{Answer, CodecError, IntoEntry, Node};
+use crate::node::answer::BoxFuture;
+use crate::payload::{CodecError, IntoEntry};
+use crate::{Answer, Node};
 
 /// A leader election, returned by [`Node::election`]. Clones refer to the same election.
 ///
@@ -17,7 +18,7 @@ use crate::{Answer, CodecError, IntoEntry, Node};
 /// [`is_leader`](Self::is_leader) returns `true` on at most one node of the realm at a time, provided that
 /// clock drift stays within the bound documented for [`macula_platform::Election`]. A process can be paused
 /// right after that check, so send the [`token`](Self::token) with every write, to a resource that rejects
-/// older tokens, such as a [`FencedStore`](crate::FencedStore).
+/// older tokens, such as a [`FencedStore`](crate::coordination::FencedStore).
 #[derive(Clone)]
 pub struct Election {
     pub(crate) node: Node,
@@ -48,14 +49,14 @@ impl Election {
     ///
     /// # Errors
     /// [`Error::Codec`] if the value cannot be encoded. [`Error::Coordination`] if a limit or the policy
-    /// forbids the candidacy, or if the group does not answer within 10 s. In the last case the node still
+    /// forbids the candidacy, or if the group does not respond within 10 s. In the last case the node still
     /// becomes a candidate as soon as it can.
-    pub fn campaign(&self, value: impl IntoEntry) -> Answer<Standing> {
+    pub fn campaign(&self, value: impl IntoEntry) -> Answer<GrantStatus> {
         self.campaign_with(value.into_entry())
     }
 
-    fn campaign_with(&self, value: Result<Bytes, CodecError>) -> Answer<Standing> {
-        self.node.note_coordination();
+    fn campaign_with(&self, value: Result<Bytes, CodecError>) -> Answer<GrantStatus> {
+        self.node.warn_if_volatile();
         let inner = self.inner.clone();
         self.node.on_node_with(value, |value| async move { Ok(inner.campaign(value).await?) })
     }
@@ -104,7 +105,7 @@ impl Election {
     /// Queries the group for the current leader, if there is one.
     ///
     /// # Errors
-    /// [`Error::Coordination`] if the group does not answer.
+    /// [`Error::Coordination`] if the group does not respond.
     pub fn get_leader(&self) -> Answer<Option<Leader>> {
         let inner = self.inner.clone();
         self.node.on_node(async move { Ok(inner.get_leader().await?) })
@@ -113,7 +114,7 @@ impl Election {
     /// Returns up to 256 candidates in order of succession, starting with the leader.
     ///
     /// # Errors
-    /// [`Error::Coordination`] if the group does not answer.
+    /// [`Error::Coordination`] if the group does not respond.
     pub fn get_members(&self) -> Answer<Vec<CandidateInfo>> {
         let inner = self.inner.clone();
         self.node.on_node(async move { Ok(inner.get_members().await?) })
@@ -137,7 +138,7 @@ impl Election {
     /// # fn example(election: macula::Election) {
     /// let mut last = None;
     /// election.register_callback(move |view| match view.leader {
-    ///     Some(leader) if view.is_leader && last.replace(leader.token) == Some(leader.token) => println!("goes on"),
+    ///     Some(leader) if view.is_leader && last.replace(leader.token) == Some(leader.token) => println!("resumed"),
     ///     Some(leader) if view.is_leader => println!("begins, with token {}", leader.token),
     ///     _ => println!("pauses: this node does not lead, or cannot be sure"),
     /// });

@@ -15,14 +15,14 @@ use macula_transport::{HangUp as _, TokioClock, Transport as _};
 use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
 
-use crate::boot_clock::{BootClock, DatedClock};
+use crate::bootstrap::join::Discovery;
 use crate::config::{Config, GroupTiming};
-use crate::core::{Around, Core, Platform, Streams, task};
 use crate::data_dir::DataDir;
-use crate::events::Layer;
-use crate::join::Presence;
+use crate::diagnostics::events::Layer;
+use crate::node::clock::{BootClock, DatedClock};
+use crate::node::core::{Core, PeerView, Platform, Streams, task};
+use crate::node::startup::StartOptions;
 use crate::supervisor::{SpawnError, Supervisor};
-use crate::thread::Extras;
 use crate::{StartError, state};
 
 /// A node's consensus and shared state layers.
@@ -34,10 +34,10 @@ pub(crate) struct Groups {
     is_durable: bool,
     /// The failure of the last handover of shared state.
     pub(crate) handover_failure: Arc<Mutex<Option<HandoverError>>>,
-    /// See [`Extras::is_older`].
-    is_older: bool,
+    /// See [`StartOptions::emulates_first_release`].
+    emulates_first_release: bool,
     /// Whether the warning about coordination without a data directory has been logged.
-    pub(super) is_noted: Arc<AtomicBool>,
+    pub(super) has_warned: Arc<AtomicBool>,
     metrics: StoreMetrics,
     /// Realms whose groups are founded at startup, because the number of nodes may differ from the expected
     /// one by the time of first use.
@@ -48,30 +48,30 @@ impl Groups {
     pub(crate) fn new(
         core: &Core,
         config: &Config,
-        extras: &mut Extras,
+        start_options: &mut StartOptions,
         data: Option<&DataDir>,
         seed: u64,
     ) -> Result<Self, StartError> {
         let metrics = StoreMetrics::default();
-        let store = Arc::new(store(data, extras, metrics.clone())?);
+        let store = Arc::new(store(data, start_options, metrics.clone())?);
         let environment = CoordinationEnvironment {
             transport: core.transport.clone(),
             store: Arc::new(NodeStore::new(store.clone(), core.transport.is_in_process())),
-            peers: core.around.clone(),
-            clock: boot_clock(core, extras),
-            gate: extras.gate.clone(),
+            peers: core.peer_view.clone(),
+            clock: boot_clock(core, start_options),
+            gate: start_options.gate.clone(),
             seed,
         };
-        let settings = settings(config, extras, core.transport.local().id, data.is_some());
+        let settings = settings(config, start_options, core.transport.local().id, data.is_some());
         let layer = Coordination::new(environment, config.node.realms.clone(), &settings);
-        let state = state::layer(core, config, extras, data, seed);
-        if !extras.is_older {
-            state::share_retained(core, &state, extras.gate.clone());
+        let state = state::layer(core, config, start_options, data, seed);
+        if !start_options.emulates_first_release {
+            state::share_retained(core, &state, start_options.gate.clone());
         }
         core.feed.follow(Layer::Coordination, layer.events());
         core.feed.follow(Layer::State, state.events());
         let is_durable = data.is_some();
-        let is_older = extras.is_older;
+        let emulates_first_release = start_options.emulates_first_release;
         let founded_early =
             if settings.founders_expected > 0 { config.node.realms.clone() } else { Vec::new() };
         Ok(Self {
@@ -80,26 +80,30 @@ impl Groups {
             store,
             is_durable,
             handover_failure: Arc::default(),
-            is_older,
-            is_noted: Arc::default(),
+            emulates_first_release,
+            has_warned: Arc::default(),
             metrics,
             founded_early,
         })
     }
 
-    pub(crate) fn spawn(&self, supervisor: &Supervisor, presence: &Arc<Presence>) -> Result<(), SpawnError> {
+    pub(crate) fn spawn(
+        &self,
+        supervisor: &Supervisor,
+        discovery: &Arc<Discovery>,
+    ) -> Result<(), SpawnError> {
         let layer = self.layer.clone();
-        let presence = presence.clone();
+        let discovery = discovery.clone();
         let realms = self.founded_early.clone();
         supervisor.spawn(task::COORDINATION, move |stop| {
             let layer = layer.clone();
-            let presence = presence.clone();
+            let discovery = discovery.clone();
             let realms = realms.clone();
             async move {
                 // Wait for multicast discovery first, because separately founded groups never merge.
                 tokio::select! {
                     () = stop.cancelled() => {}
-                    () = presence.met_neighbours() => {}
+                    () = discovery.wait_for_multicast() => {}
                 }
                 tokio::select! {
                     () = layer.run(stop) => {}
@@ -133,8 +137,9 @@ impl Groups {
     }
 
     /// Returns the tag that advertises support for shared state, and whether this node stores replicas.
-    pub(crate) fn keeper_tag(&self, config: &Config) -> Option<(&'static str, String)> {
-        (!self.is_older).then(|| (state::KEEPER_TAG, state::keeper_tag(config, self.is_durable)))
+    pub(crate) fn replica_tag(&self, config: &Config) -> Option<(&'static str, String)> {
+        (!self.emulates_first_release)
+            .then(|| (state::REPLICA_TAG, state::replica_tag(config, self.is_durable)))
     }
 
     pub(crate) fn register_metrics(&self, registry: &mut Registry) {
@@ -164,7 +169,7 @@ impl Groups {
     }
 }
 
-impl Peers for Around {
+impl Peers for PeerView {
     /// Omits members whose certificate excludes the realm. Other members outside the realm reject requests.
     fn others(&self, realm: &Realm) -> Vec<NodeId> {
         let me = self.transport.local().id;
@@ -172,7 +177,7 @@ impl Peers for Around {
         let mut others: Vec<_> = members
             .iter()
             .map(Member::id)
-            .filter(|id| *id != me && self.notices.may_be_in(id, realm))
+            .filter(|id| *id != me && self.trust_store.may_be_in(id, realm))
             .collect();
         // Cache the keys, because connections may change during the sort, which would make it panic.
         others.sort_by_cached_key(|id| !self.transport.is_connected(id));
@@ -201,9 +206,9 @@ async fn ask_for_groups(layer: &Coordination, realms: &[Realm]) {
 }
 
 /// Returns the clock that measures leases.
-fn boot_clock(core: &Core, _extras: &Extras) -> Arc<dyn Clock> {
+fn boot_clock(core: &Core, _start_options: &StartOptions) -> Arc<dyn Clock> {
     #[cfg(feature = "testing")]
-    if let Some(clock) = &_extras.injected.boot_clock {
+    if let Some(clock) = &_start_options.injected.boot_clock {
         return clock.clone();
     }
     if core.transport.is_in_process() {
@@ -215,12 +220,12 @@ fn boot_clock(core: &Core, _extras: &Extras) -> Arc<dyn Clock> {
 /// Opens the store of the groups, in the data directory or else in memory.
 fn store(
     data: Option<&DataDir>,
-    _extras: &mut Extras,
+    _start_options: &mut StartOptions,
     metrics: StoreMetrics,
 ) -> Result<RedbStore, StartError> {
     let options = StoreOptions::default();
     #[cfg(feature = "testing")]
-    if let Some(open) = _extras.injected.store.take() {
+    if let Some(open) = _start_options.injected.store.take() {
         return Ok(open(options, metrics)?);
     }
     Ok(match data {
@@ -231,7 +236,7 @@ fn store(
 }
 
 /// Derives the founding mode and voter settings from the configuration.
-fn settings(config: &Config, _extras: &Extras, me: NodeId, kept: bool) -> CoordinationConfig {
+fn settings(config: &Config, _start_options: &StartOptions, me: NodeId, kept: bool) -> CoordinationConfig {
     let platform = &config.platform;
     let founders: BTreeSet<NodeId> = platform.founders.iter().copied().collect();
     let is_first = config.bootstrap.seeds.is_empty() && config.bootstrap.ticket.is_none();
@@ -252,7 +257,7 @@ fn settings(config: &Config, _extras: &Extras, me: NodeId, kept: bool) -> Coordi
             _ => Timing::LAN,
         },
         #[cfg(feature = "testing")]
-        plant: _extras.injected.plant,
+        plant: _start_options.injected.plant,
         ..CoordinationConfig::default()
     }
 }

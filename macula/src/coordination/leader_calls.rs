@@ -6,8 +6,9 @@ use macula_platform::{CoordinationError, FencingToken, Leader};
 use macula_rpc::{Caching, CallError, CallRequest, Reply};
 use tokio::time::Instant;
 
-use crate::calls::request;
-use crate::{Answer, Election, Error, IntoPayload};
+use crate::payload::IntoPayload;
+use crate::rpc::request;
+use crate::{Answer, Election, Error};
 
 impl Election {
     /// Calls a procedure on the election's leader, which must have registered it.
@@ -31,31 +32,31 @@ impl Election {
         Answer::new(async move { election.call_leader(request?).await })
     }
 
-    /// As [`call`](Self::call), with the options of a [`CallRequest`]. Its realm and target are replaced with
-    /// the election's realm and leader, and cached replies are not used.
+    /// Like [`call`](Self::call), with the options of a [`CallRequest`]. Its realm and target are replaced
+    /// with the election's realm and leader, and cached replies are not used.
     ///
     /// If the leader is unreachable and the call has certainly not run, the call waits for the next leader
     /// until its timeout. A call that may have run fails instead, unless it is idempotent: then the next
     /// leader gets it too.
     ///
     /// # Errors
-    /// As [`call`](Self::call).
+    /// As for [`call`](Self::call).
     pub fn call_with(&self, request: CallRequest) -> Answer<Reply> {
         let election = self.clone();
         Answer::new(async move { election.call_leader(request).await })
     }
 
     async fn call_leader(&self, mut request: CallRequest) -> Result<Reply, Error> {
-        let timeout = request.timeout.unwrap_or_else(|| self.node.config().rpc.default_timeout);
+        let timeout = request.timeout.unwrap_or_else(|| self.node.operator().config().rpc.default_timeout);
         let until = Instant::now() + timeout;
         request.realm = self.realm.clone();
         request.caching = Some(Caching::Off);
-        let mut leader = self.some_leader().await?;
+        let mut leader = self.current_leader().await?;
         loop {
             request.target = Some(leader.owner);
-            request.timeout = Some(until.saturating_duration_since(Instant::now()).max(AT_LEAST));
+            request.timeout = Some(until.saturating_duration_since(Instant::now()).max(ATTEMPT_TIMEOUT_MIN));
             let failed = match self.node.call_with(request.clone()).await {
-                Err(Error::Call(error)) if may_go_on(&error, request.idempotent) => error,
+                Err(Error::Call(error)) if is_retryable(&error, request.idempotent) => error,
                 done => return done,
             };
             match tokio::time::timeout_at(until, self.leader_after(leader.token)).await {
@@ -66,12 +67,12 @@ impl Election {
     }
 
     /// Returns the last known leader, or queries the group if none is known.
-    async fn some_leader(&self) -> Result<Leader, Error> {
+    async fn current_leader(&self) -> Result<Leader, Error> {
         if let Some(leader) = self.view().leader {
             return Ok(leader);
         }
-        let nobody = || CoordinationError::NoLeader { election: self.inner.name().clone() };
-        Ok(self.get_leader().await?.ok_or_else(nobody)?)
+        let no_leader = || CoordinationError::NoLeader { election: self.inner.name().clone() };
+        Ok(self.get_leader().await?.ok_or_else(no_leader)?)
     }
 
     async fn leader_after(&self, token: FencingToken) -> Leader {
@@ -85,10 +86,10 @@ impl Election {
 }
 
 /// Minimum timeout of an attempt.
-const AT_LEAST: Duration = Duration::from_millis(1);
+const ATTEMPT_TIMEOUT_MIN: Duration = Duration::from_millis(1);
 
 /// Returns whether the call can be retried on the next leader.
-fn may_go_on(error: &CallError, idempotent: bool) -> bool {
+fn is_retryable(error: &CallError, idempotent: bool) -> bool {
     match error {
         CallError::NoProviderReachable { .. } => idempotent || !error.may_have_run(),
         CallError::Lost { .. } => idempotent,

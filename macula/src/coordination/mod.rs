@@ -6,26 +6,30 @@
 mod election;
 mod groups;
 mod leader_calls;
-mod levels;
+mod metrics;
 mod voting;
 
 use std::mem::ManuallyDrop;
 use std::time::Duration;
 
 use bytes::Bytes;
-use macula_platform::{
-    CandidateInfo, ElectionInfo, ElectionName, FencingToken, GroupId, GroupStatus, Leader, LockInfo,
-    LockMode, LockName, LogEntry, LogInfo, LogName, LogOffset, Manage, RealmStatus, Recovered, RequestInfo,
-    Retention, SessionId, SessionInfo, node,
+use macula_platform::node;
+pub use macula_platform::objects::limits::APPEND_BYTES_MAX;
+pub use macula_platform::{
+    CallbackId, CandidateInfo, ElectionInfo, ElectionName, ElectionView, Epoch, FenceError, FencedStore,
+    Fences, FencingToken, FileFences, GrantStatus, GroupId, GroupLineage, GroupStatus, Leader, LockInfo,
+    LockMode, LockName, LogEntry, LogInfo, LogName, LogOffset, LogRecovery, Manage, MemoryFences,
+    RealmStatus, Recovered, Refusal, RequestInfo, Retention, RivalGroup, SessionId, SessionInfo, VoterId,
 };
+pub use macula_platform::{CoordinationError, LogPage};
 use macula_proto::{Name, Realm};
 
-use crate::answer::BoxFuture;
-use crate::{Answer, CodecError, Decode, Error, IntoEntry, Node};
-
+use crate::Operator;
+use crate::node::answer::BoxFuture;
+use crate::payload::{CodecError, IntoEntry};
+use crate::{Answer, Decode, Error, Node};
 pub use election::{Election, ElectionChanges};
 pub(crate) use groups::Groups;
-pub use macula_platform::{CoordinationError, LogPage};
 
 /// Advice to append to a message that says that a realm's group was not found.
 pub const FOUNDING_ADVICE: &str = "if all nodes were started with `--join`, none of them founds a group: restart one without `--join`, \
@@ -42,7 +46,7 @@ impl Node {
     /// election.on_change(|view| println!("leads: {}", view.is_leader));
     /// election.campaign("10.0.0.7:9000").await?;
     /// if let Some(token) = election.token() {
-    ///     println!("this node leads; what it does carries {token}");
+    ///     println!("this node leads with token {token}");
     /// }
     /// # Ok(())
     /// # }
@@ -54,7 +58,7 @@ impl Node {
         self.election_in(self.realm(), name)
     }
 
-    /// As [`election`](Self::election), in a given realm.
+    /// Like [`election`](Self::election), in a given realm.
     ///
     /// # Errors
     /// [`Error::Name`] for an invalid name, [`CoordinationError::NotInRealm`] for a realm that the node is
@@ -72,7 +76,7 @@ impl Node {
     /// use std::time::Duration;
     ///
     /// let guard = node.lock("inventory")?.acquire(Duration::from_secs(5)).await?;
-    /// println!("alone here; what is written carries {}", guard.token());
+    /// println!("holding the lock with token {}", guard.token());
     /// guard.release().await?;
     /// # Ok(())
     /// # }
@@ -84,7 +88,7 @@ impl Node {
         self.lock_in(self.realm(), name)
     }
 
-    /// As [`lock`](Self::lock), in a given realm.
+    /// Like [`lock`](Self::lock), in a given realm.
     ///
     /// # Errors
     /// [`Error::Name`] for an invalid name, [`CoordinationError::NotInRealm`] for a realm that the node is
@@ -98,7 +102,7 @@ impl Node {
     ///
     /// ```no_run
     /// # async fn example(node: macula::Node) -> Result<(), macula::Error> {
-    /// use macula::LogOffset;
+    /// use macula::coordination::LogOffset;
     ///
     /// let log = node.log("orders")?;
     /// log.append("one chair").await?;
@@ -116,7 +120,7 @@ impl Node {
         self.log_in(self.realm(), name)
     }
 
-    /// As [`log`](Self::log), in a given realm.
+    /// Like [`log`](Self::log), in a given realm.
     ///
     /// # Errors
     /// [`Error::Name`] for an invalid name, [`CoordinationError::NotInRealm`] for a realm that the node is
@@ -126,92 +130,6 @@ impl Node {
         Ok(Log { node: self.clone(), inner: self.inner.groups.layer.log(&realm, name)? })
     }
 
-    /// Returns the last known status of each realm's group.
-    pub fn groups(&self) -> Vec<RealmStatus> {
-        self.inner.groups.layer.status()
-    }
-
-    /// Like [`groups`](Self::groups), but first queries each leader, because the cached status may be seconds
-    /// old.
-    ///
-    /// # Errors
-    /// [`Error::Closed`] if the node is shut down.
-    pub fn groups_asked(&self) -> Answer<Vec<RealmStatus>> {
-        self.coordinate(|layer| async move { Ok(layer.status_asked().await) })
-    }
-
-    /// Returns whether this node has a copy of a realm's group on disk, even an unusable one.
-    /// [`recover_group`](Self::recover_group) starts from that copy.
-    pub fn has_group_part(&self, realm: &Realm) -> bool {
-        self.inner.groups.layer.has_part(realm)
-    }
-
-    /// Returns the status of this node's copy of a realm's group, if it is readable and the node is not an
-    /// active member.
-    pub fn group_part_at_rest(&self, realm: &Realm) -> Option<GroupStatus> {
-        self.inner.groups.layer.part_at_rest(realm)
-    }
-
-    /// Asks the leader of a realm's group to change its members.
-    ///
-    /// # Errors
-    /// [`CoordinationError::Unwilling`] with the reason if the leader refuses.
-    pub fn manage_group(&self, realm: Realm, change: Manage) -> Answer<()> {
-        self.coordinate(|layer| async move { layer.manage(&realm, change).await })
-    }
-
-    /// Leaves a realm's group and discards this node's copy of it; see
-    /// [`Coordination::abandon`](macula_platform::Coordination::abandon).
-    ///
-    /// # Errors
-    /// [`CoordinationError::NoMember`] if this node is not a member. [`CoordinationError::Unwilling`] if it
-    /// is the only voter and knows no other group, or the other group does not answer.
-    pub fn abandon_group(&self, realm: Realm) -> Answer<GroupId> {
-        self.coordinate(|layer| async move { layer.abandon(&realm).await })
-    }
-
-    /// Creates a new group from this node's copy, after a majority of the voters is lost for good.
-    /// [`Coordination::recover`](macula_platform::Coordination::recover) says what may be lost.
-    ///
-    /// # Errors
-    /// [`CoordinationError::NoMember`] if this node is not a member. [`CoordinationError::Unwilling`] if the
-    /// group has a leader or a running majority, unless `force` is set.
-    pub fn recover_group(&self, realm: Realm, force: bool) -> Answer<Recovered> {
-        self.coordinate(|layer| async move { layer.recover(&realm, force).await })
-    }
-
-    /// Lists up to 256 elections that have a leader, sorted by name and starting after `after`.
-    ///
-    /// # Errors
-    /// [`CoordinationError`] if the group does not answer.
-    pub fn elections(&self, realm: Realm, after: Option<ElectionName>) -> Answer<Vec<ElectionInfo>> {
-        self.coordinate(|layer| async move { layer.elections(&realm, after).await })
-    }
-
-    /// Lists up to 256 held locks, sorted by name and starting after `after`.
-    ///
-    /// # Errors
-    /// [`CoordinationError`] if the group does not answer.
-    pub fn locks(&self, realm: Realm, after: Option<LockName>) -> Answer<Vec<LockInfo>> {
-        self.coordinate(|layer| async move { layer.locks(&realm, after).await })
-    }
-
-    /// Lists up to 256 logs, sorted by name and starting after `after`.
-    ///
-    /// # Errors
-    /// [`CoordinationError`] if the group does not answer.
-    pub fn logs(&self, realm: Realm, after: Option<LogName>) -> Answer<Vec<LogInfo>> {
-        self.coordinate(|layer| async move { layer.logs(&realm, after).await })
-    }
-
-    /// Lists up to 256 sessions, sorted by age and starting after `after`.
-    ///
-    /// # Errors
-    /// [`CoordinationError`] if the group does not answer.
-    pub fn sessions(&self, realm: Realm, after: Option<SessionId>) -> Answer<Vec<SessionInfo>> {
-        self.coordinate(|layer| async move { layer.sessions(&realm, after).await })
-    }
-
     fn coordinate<F, R>(&self, work: impl FnOnce(node::Coordination) -> F) -> Answer<R>
     where
         F: Future<Output = Result<R, CoordinationError>> + Send + 'static,
@@ -219,6 +137,94 @@ impl Node {
     {
         let work = work(self.inner.groups.layer.clone());
         self.on_node(async move { Ok(work.await?) })
+    }
+}
+
+impl Operator<'_> {
+    /// Returns the last known status of each realm's group.
+    pub fn groups(self) -> Vec<RealmStatus> {
+        self.node.inner.groups.layer.status()
+    }
+
+    /// Like [`groups`](Self::groups), but first queries each leader, because the cached status may be seconds
+    /// old.
+    ///
+    /// # Errors
+    /// [`Error::Closed`] if the node is shut down.
+    pub fn refresh_groups(self) -> Answer<Vec<RealmStatus>> {
+        self.node.coordinate(|layer| async move { Ok(layer.status_asked().await) })
+    }
+
+    /// Returns whether this node has a copy of a realm's group on disk, even an unusable one.
+    /// [`recover_group`](Self::recover_group) starts from that copy.
+    pub fn has_group_copy(self, realm: &Realm) -> bool {
+        self.node.inner.groups.layer.has_part(realm)
+    }
+
+    /// Returns the status of this node's copy of a realm's group, if it is readable and the node is not an
+    /// active member.
+    pub fn inactive_group_status(self, realm: &Realm) -> Option<GroupStatus> {
+        self.node.inner.groups.layer.part_at_rest(realm)
+    }
+
+    /// Asks the leader of a realm's group to change its members.
+    ///
+    /// # Errors
+    /// [`CoordinationError::Unwilling`] with the reason if the leader refuses.
+    pub fn manage_group(self, realm: Realm, change: Manage) -> Answer<()> {
+        self.node.coordinate(|layer| async move { layer.manage(&realm, change).await })
+    }
+
+    /// Leaves a realm's group and discards this node's copy of it; see
+    /// [`Coordination::abandon`](macula_platform::Coordination::abandon).
+    ///
+    /// # Errors
+    /// [`CoordinationError::NoMember`] if this node is not a member. [`CoordinationError::Unwilling`] if it
+    /// is the only voter and knows no other group, or the other group does not respond.
+    pub fn abandon_group(self, realm: Realm) -> Answer<GroupId> {
+        self.node.coordinate(|layer| async move { layer.abandon(&realm).await })
+    }
+
+    /// Creates a new group from this node's copy, after a majority of the voters is permanently lost.
+    /// [`Coordination::recover`](macula_platform::Coordination::recover) describes which data may be lost.
+    ///
+    /// # Errors
+    /// [`CoordinationError::NoMember`] if this node is not a member. [`CoordinationError::Unwilling`] if the
+    /// group has a leader or a running majority, unless `force` is set.
+    pub fn recover_group(self, realm: Realm, force: bool) -> Answer<Recovered> {
+        self.node.coordinate(|layer| async move { layer.recover(&realm, force).await })
+    }
+
+    /// Lists up to 256 elections that have a leader, sorted by name and starting after `after`.
+    ///
+    /// # Errors
+    /// [`CoordinationError`] if the group does not respond.
+    pub fn elections(self, realm: Realm, after: Option<ElectionName>) -> Answer<Vec<ElectionInfo>> {
+        self.node.coordinate(|layer| async move { layer.elections(&realm, after).await })
+    }
+
+    /// Lists up to 256 held locks, sorted by name and starting after `after`.
+    ///
+    /// # Errors
+    /// [`CoordinationError`] if the group does not respond.
+    pub fn locks(self, realm: Realm, after: Option<LockName>) -> Answer<Vec<LockInfo>> {
+        self.node.coordinate(|layer| async move { layer.locks(&realm, after).await })
+    }
+
+    /// Lists up to 256 logs, sorted by name and starting after `after`.
+    ///
+    /// # Errors
+    /// [`CoordinationError`] if the group does not respond.
+    pub fn logs(self, realm: Realm, after: Option<LogName>) -> Answer<Vec<LogInfo>> {
+        self.node.coordinate(|layer| async move { layer.logs(&realm, after).await })
+    }
+
+    /// Lists up to 256 sessions, sorted by age and starting after `after`.
+    ///
+    /// # Errors
+    /// [`CoordinationError`] if the group does not respond.
+    pub fn sessions(self, realm: Realm, after: Option<SessionId>) -> Answer<Vec<SessionInfo>> {
+        self.node.coordinate(|layer| async move { layer.sessions(&realm, after).await })
     }
 }
 
@@ -235,9 +241,9 @@ impl Lock {
     ///
     /// # Errors
     /// [`CoordinationError::Timeout`] if the lock was not granted in time; the request is withdrawn. Another
-    /// [`Error::Coordination`] if the group does not answer.
+    /// [`Error::Coordination`] if the group does not respond.
     pub fn acquire(&self, timeout: Duration) -> Answer<LockGuard> {
-        self.node.note_coordination();
+        self.node.warn_if_volatile();
         let lock = self.clone();
         self.node.on_node(async move { Ok(lock.guard(lock.inner.acquire(timeout).await?)) })
     }
@@ -245,9 +251,9 @@ impl Lock {
     /// Waits at most `timeout` for the lock, and holds it together with other shared holders.
     ///
     /// # Errors
-    /// As [`acquire`](Self::acquire).
+    /// As for [`acquire`](Self::acquire).
     pub fn acquire_shared(&self, timeout: Duration) -> Answer<LockGuard> {
-        self.node.note_coordination();
+        self.node.warn_if_volatile();
         let lock = self.clone();
         self.node.on_node(async move { Ok(lock.guard(lock.inner.acquire_shared(timeout).await?)) })
     }
@@ -256,9 +262,9 @@ impl Lock {
     ///
     /// # Errors
     /// [`CoordinationError::Busy`] if it is not. Another [`Error::Coordination`] if the group does not
-    /// answer.
+    /// respond.
     pub fn try_lock(&self, mode: LockMode) -> Answer<LockGuard> {
-        self.node.note_coordination();
+        self.node.warn_if_volatile();
         let lock = self.clone();
         self.node.on_node(async move { Ok(lock.guard(lock.inner.try_lock(mode).await?)) })
     }
@@ -266,7 +272,7 @@ impl Lock {
     /// Lists up to 256 requests: first the holders, then the waiters in order.
     ///
     /// # Errors
-    /// [`Error::Coordination`] if the group does not answer.
+    /// [`Error::Coordination`] if the group does not respond.
     pub fn requests(&self) -> Answer<Vec<RequestInfo>> {
         let inner = self.inner.clone();
         self.node.on_node(async move { Ok(inner.requests().await?) })
@@ -283,8 +289,8 @@ impl Lock {
 /// paused right after that check, so send the [`token`](Self::token) with every write.
 ///
 /// ```no_run
-/// # async fn count_stock(_: macula::FencingToken) {}
-/// # async fn example(guard: macula::LockGuard) -> Result<(), macula::Error> {
+/// # async fn count_stock(_: macula::coordination::FencingToken) {}
+/// # async fn example(guard: macula::coordination::LockGuard) -> Result<(), macula::Error> {
 /// tokio::select! {
 ///     () = count_stock(guard.token()) => {}
 ///     () = guard.lost() => eprintln!("lost the lock; stopped counting"),
@@ -304,7 +310,7 @@ impl LockGuard {
         self.inner.as_ref().expect("the guard is present until it is released or dropped")
     }
 
-    /// The fencing token of this grant.
+    /// Returns the fencing token of this grant.
     pub fn token(&self) -> FencingToken {
         self.held().token()
     }
@@ -335,7 +341,7 @@ impl LockGuard {
     /// Releases the lock, and returns once the group has recorded that.
     ///
     /// # Errors
-    /// [`Error::Coordination`] if the group does not answer; the lock is then free when this node's session
+    /// [`Error::Coordination`] if the group does not respond; the lock is then free when this node's session
     /// ends.
     pub fn release(mut self) -> Answer<()> {
         let node = self.node.clone();
@@ -385,12 +391,12 @@ impl Log {
     ///
     /// # Errors
     /// [`Error::Codec`] if the entry cannot be encoded, [`CoordinationError::Refused`] if it breaks a limit.
-    /// [`CoordinationError::Unavailable`] if the group does not answer: the entry may have been appended.
+    /// [`CoordinationError::Unavailable`] if the group does not respond: the entry may have been appended.
     pub fn append(&self, entry: impl IntoEntry) -> Answer<LogOffset> {
         self.append_read(None, entry.into_entry().map(|entry| vec![entry]))
     }
 
-    /// As [`append_all`](Self::append_all), for any entries that [`append`](Self::append) takes.
+    /// Like [`append_all`](Self::append_all), for any entries that [`append`](Self::append) takes.
     ///
     /// ```no_run
     /// # async fn example(node: macula::Node, samples: Vec<f64>) -> Result<(), macula::Error> {
@@ -402,7 +408,7 @@ impl Log {
     /// ```
     ///
     /// # Errors
-    /// As [`append`](Self::append).
+    /// As for [`append`](Self::append).
     pub fn append_many(&self, entries: impl IntoIterator<Item: IntoEntry>) -> Answer<LogOffset> {
         self.append_read(None, entries.into_iter().map(IntoEntry::into_entry).collect())
     }
@@ -411,7 +417,7 @@ impl Log {
     /// 1,024 entries, with 960 KiB in all.
     ///
     /// # Errors
-    /// As [`append`](Self::append).
+    /// As for [`append`](Self::append).
     pub fn append_all(&self, entries: Vec<Bytes>) -> Answer<LogOffset> {
         self.append_read(None, Ok(entries))
     }
@@ -421,7 +427,7 @@ impl Log {
         token: Option<FencingToken>,
         entries: Result<Vec<Bytes>, CodecError>,
     ) -> Answer<LogOffset> {
-        self.node.note_coordination();
+        self.node.warn_if_volatile();
         let inner = self.inner.clone();
         self.node.on_node_with(entries, move |entries| async move {
             Ok(match token {
@@ -440,24 +446,24 @@ impl Log {
     /// election.campaign("till 3").await?;
     /// if let Some(token) = election.token() {
     ///     ledger.append_fenced(token, "till 3 is open").await?;
-    ///     // What is in the log now is all that earlier leaders have appended, and will ever have.
+    ///     // Earlier leaders can no longer append.
     /// }
     /// # Ok(())
     /// # }
     /// ```
     ///
     /// # Errors
-    /// [`Refusal::Fenced`](crate::Refusal::Fenced) if an entry came with a newer token,
-    /// [`Refusal::Version`](crate::Refusal::Version) while a member of the group runs a release without
-    /// fencing; nothing was appended then. Otherwise as [`append`](Self::append).
+    /// [`Refusal::Fenced`](crate::coordination::Refusal::Fenced) if an entry came with a newer token,
+    /// [`Refusal::Version`](crate::coordination::Refusal::Version) while a member of the group runs a release
+    /// without fencing; nothing was appended then. Otherwise as [`append`](Self::append).
     pub fn append_fenced(&self, token: FencingToken, entry: impl IntoEntry) -> Answer<LogOffset> {
         self.append_read(Some(token), entry.into_entry().map(|entry| vec![entry]))
     }
 
-    /// As [`append_all`](Self::append_all), under a fencing token.
+    /// Like [`append_all`](Self::append_all), under a fencing token.
     ///
     /// # Errors
-    /// As [`append_fenced`](Self::append_fenced).
+    /// As for [`append_fenced`](Self::append_fenced).
     pub fn append_all_fenced(&self, token: FencingToken, entries: Vec<Bytes>) -> Answer<LogOffset> {
         self.append_read(Some(token), Ok(entries))
     }
@@ -466,7 +472,7 @@ impl Log {
     /// end of the log.
     ///
     /// # Errors
-    /// [`Error::Coordination`] if the group does not answer.
+    /// [`Error::Coordination`] if the group does not respond.
     pub fn read(&self, from: LogOffset) -> Answer<LogPage> {
         let inner = self.inner.clone();
         self.node.on_node(async move { Ok(inner.read(from).await?) })
@@ -478,10 +484,10 @@ impl Log {
         LogTail { log: self.clone(), inner: None, position: from }
     }
 
-    /// The log's offsets, size and retention; `None` if the log does not exist.
+    /// Returns the log's offsets, size and retention; `None` if the log does not exist.
     ///
     /// # Errors
-    /// [`Error::Coordination`] if the group does not answer.
+    /// [`Error::Coordination`] if the group does not respond.
     pub fn info(&self) -> Answer<Option<LogInfo>> {
         let inner = self.inner.clone();
         self.node.on_node(async move { Ok(inner.info().await?) })
@@ -491,13 +497,13 @@ impl Log {
     ///
     /// ```no_run
     /// # async fn example(log: macula::Log) -> Result<(), macula::Error> {
-    /// log.retain(macula::Retention { entries: 10_000, ..Default::default() }).await
+    /// log.retain(macula::coordination::Retention { entries: 10_000, ..Default::default() }).await
     /// # }
     /// ```
     ///
     /// # Errors
     /// [`CoordinationError::Refused`] if the log does not exist, or the retention keeps nothing or breaks a
-    /// limit. Another [`Error::Coordination`] if the group does not answer.
+    /// limit. Another [`Error::Coordination`] if the group does not respond.
     pub fn retain(&self, retention: Retention) -> Answer<()> {
         let inner = self.inner.clone();
         self.node.on_node(async move { Ok(inner.retain(retention).await?) })
@@ -506,7 +512,7 @@ impl Log {
     /// Deletes the log with all its entries. A later append creates a new log, with offsets from 0.
     ///
     /// # Errors
-    /// [`Error::Coordination`] if the group does not answer.
+    /// [`Error::Coordination`] if the group does not respond.
     pub fn delete(&self) -> Answer<()> {
         let inner = self.inner.clone();
         self.node.on_node(async move { Ok(inner.delete().await?) })
@@ -522,7 +528,7 @@ pub struct LogTail {
 }
 
 impl LogTail {
-    /// The offset of the next entry. Save it to resume after a crash.
+    /// Returns the offset of the next entry. Save it to resume after a crash.
     pub const fn position(&self) -> LogOffset {
         self.position
     }
@@ -533,7 +539,7 @@ impl LogTail {
     /// # Errors
     /// [`CoordinationError::LogRewound`] if entries that this tail has returned are gone, after a recovery or
     /// because the log was replaced; the next call resumes at the first offset that may differ. Another
-    /// [`Error::Coordination`] if the group does not answer for 10 s; the tail keeps its position.
+    /// [`Error::Coordination`] if the group does not respond for 10 s; the tail keeps its position.
     pub async fn next(&mut self) -> Result<LogEntry, Error> {
         let (inner, entry) = self.upcoming().await?;
         self.position = inner.position();

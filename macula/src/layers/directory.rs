@@ -10,7 +10,7 @@ use macula_transport::{AnyRx, AnyTransport, AnyTx, PeerEvent, Target};
 use tokio_util::sync::CancellationToken;
 
 use super::reject_stream;
-use crate::answer::BoxFuture;
+use crate::node::answer::BoxFuture;
 
 /// The hooks through which a node drives a custom [`Directory`].
 ///
@@ -57,6 +57,7 @@ impl DirectoryLayer for MemoryDirectory {}
 
 /// A node's directory. Kademlia is dispatched statically, and other implementations are boxed.
 #[derive(Clone)]
+#[allow(clippy::large_enum_variant, reason = "the large variant is the usual one, and should not be boxed")]
 pub(crate) enum AnyDirectory {
     Kademlia(Kademlia<AnyTransport>),
     Custom(Arc<dyn DynDirectory>),

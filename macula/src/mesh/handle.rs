@@ -9,10 +9,11 @@ use macula_transport::{CertificateDer, Claims, Transport as _, certificate_name}
 use macula_trust::gossip::{TrustStore, fingerprint};
 use macula_trust::{CertificateManager, Invitation, Invite, MeshError, NodeStatus, Ticket};
 
+use crate::Operator;
 use crate::{Answer, Error, Node};
 
 /// A handle for managing the certificates, tickets and authority of a node's mesh. Returned by
-/// [`Node::mesh`].
+/// [`Operator::mesh`](Operator::mesh).
 ///
 /// ```
 /// use macula::Node;
@@ -22,13 +23,13 @@ use crate::{Answer, Error, Node};
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// # let dir = tempfile::tempdir()?;
 /// let first = Node::builder().listen("127.0.0.1:0").data_dir(dir.path().join("a")).start().await?;
-/// first.mesh().create("home", Vec::new()).await?;
-/// let ticket = first.mesh().invite(Invite::new().role("sensor")).await?;
+/// first.operator().mesh().create("home", Vec::new()).await?;
+/// let ticket = first.operator().mesh().invite(Invite::new().role("sensor")).await?;
 ///
 /// let builder = Node::builder().listen("127.0.0.1:0").data_dir(dir.path().join("b"));
 /// let second = builder.ticket(&ticket.to_string()).start().await?;
 /// second.joined().await?;
-/// assert_eq!(second.mesh().certificate().unwrap().roles, ["sensor"]);
+/// assert_eq!(second.operator().mesh().certificate().unwrap().roles, ["sensor"]);
 /// # second.shutdown().await;
 /// # first.shutdown().await;
 /// # Ok(())
@@ -89,13 +90,15 @@ pub struct CertifiedNode {
 }
 
 impl Node {
-    /// Returns a handle for managing this node's mesh.
-    pub fn mesh(&self) -> Mesh {
-        Mesh { node: self.clone() }
-    }
-
     fn manager(&self) -> Result<Arc<CertificateManager>, MeshError> {
-        self.inner.keeper.as_ref().map(|wiring| wiring.manager.clone()).map_err(MeshError::clone)
+        self.inner.certificates.running().cloned().map_err(MeshError::clone)
+    }
+}
+
+impl Operator<'_> {
+    /// Returns a handle for managing this node's mesh.
+    pub fn mesh(self) -> Mesh {
+        Mesh { node: self.node.clone() }
     }
 }
 
@@ -103,7 +106,7 @@ impl Mesh {
     /// Returns information about the mesh, or `None` if it has no authority and is open to any node that can
     /// reach it.
     pub fn info(&self) -> Option<MeshInfo> {
-        let store = &self.node.inner.notices;
+        let store = &self.node.inner.trust_store;
         let core = &self.node.inner.core;
         let authority = store.authorities().pop()?;
         let own = core.transport.local().id;
@@ -163,7 +166,7 @@ impl Mesh {
             if node.members().len() < 2 {
                 for addr in &ticket.issuer().addrs {
                     // One address suffices, since the other members are contacted automatically.
-                    if node.inner.presence.join(&addr.to_string()).await.is_ok() {
+                    if node.inner.discovery.join(&addr.to_string()).await.is_ok() {
                         break;
                     }
                 }
@@ -366,7 +369,7 @@ impl Mesh {
     }
 
     fn store(&self) -> &TrustStore {
-        &self.node.inner.notices
+        &self.node.inner.trust_store
     }
 
     /// Runs an operation of the certificate manager on the node's thread.

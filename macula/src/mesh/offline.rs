@@ -10,8 +10,8 @@ use macula_trust::{MeshError, MeshFiles, check_mesh_name};
 use super::read_passphrase;
 use crate::StartError;
 use crate::config::{Config, Origin};
-use crate::credentials::CredentialFiles;
 use crate::data_dir::DataDir;
+use crate::mesh::credentials::CredentialFiles;
 
 /// Creates an authority and a closed mesh whose first member is the node that `config` describes. Other nodes
 /// need a ticket to join. Returns the node's data directory.
@@ -26,7 +26,7 @@ use crate::data_dir::DataDir;
 /// let config = Config::builder().set("node.data_dir", data).set("node.address", "127.0.0.1:0").build()?;
 /// macula::mesh::create(&config, "home", &[])?;
 /// let node = Node::start(config).await?;
-/// assert!(node.mesh().info().is_some_and(|mesh| mesh.name == "home" && mesh.is_closed));
+/// assert!(node.operator().mesh().info().is_some_and(|mesh| mesh.name == "home" && mesh.is_closed));
 /// # node.shutdown().await;
 /// # Ok(())
 /// # }

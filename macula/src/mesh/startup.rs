@@ -12,9 +12,9 @@ use macula_trust::{MeshError, MeshFiles, Ticket, enrol_with_retries};
 use crate::StartError;
 use crate::bootstrap::Resolver;
 use crate::config::{Config, ConfigError, first_line};
-use crate::credentials::CredentialFiles;
 use crate::data_dir::DataDir;
 use crate::layers::LayerError;
+use crate::mesh::credentials::CredentialFiles;
 
 /// Fails if the node is set up for a closed mesh, which a custom `layer` cannot enforce.
 pub(crate) fn check_open(
@@ -81,7 +81,7 @@ pub(crate) fn enter_realms(config: &mut Config, own: &Identity) -> Result<(), Co
 }
 
 /// Logs a warning if the mesh is open and the node is reachable from other machines.
-pub(crate) fn note_if_open(store: &TrustStore, listen: SocketAddr) {
+pub(crate) fn warn_if_open(store: &TrustStore, listen: SocketAddr) {
     if store.is_closed() || listen.ip().is_loopback() {
         return;
     }

@@ -5,46 +5,44 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use macula_membership::Membership as _;
-use macula_proto::{Clock, NodeId};
-
-use macula_trust::gossip::TrustStore;
+use macula_proto::{NodeId, SystemClock};
 use macula_trust::policy::NodeGate;
 use macula_trust::{CertificateManager, CertificateSettings, MeshError, MeshFiles, NodeHooks, NodeParts};
-use prometheus_client::registry::Registry;
-use tokio_util::sync::CancellationToken;
 
 use super::read_passphrase;
+use crate::bootstrap::join::Discovery;
 use crate::config::Config;
-use crate::core::Core;
-use crate::credentials::CredentialFiles;
 use crate::data_dir::DataDir;
-use crate::join::Presence;
+use crate::mesh::credentials::CredentialFiles;
+use crate::node::core::Core;
 
-/// The supervised task that runs a node's certificate manager.
-pub(crate) struct CertificateTask {
-    pub(super) manager: Arc<CertificateManager>,
+/// A node's certificate manager, or the reason why the node cannot have one.
+pub(crate) enum Certificates {
+    Running(Arc<CertificateManager>),
+    /// Every mesh operation returns this error.
+    Unavailable(MeshError),
 }
 
-impl CertificateTask {
-    /// Opens the node's certificate manager.
-    ///
-    /// The outer error prevents the node from starting. The inner error means that the node runs without a
-    /// manager, and is returned by every mesh operation.
-    pub(crate) fn of_node(
+impl Certificates {
+    /// Opens the node's certificate manager. An error prevents the node from starting.
+    pub(crate) fn open(
         config: &Config,
         data: Option<&DataDir>,
         core: &Core,
-        (store, clock): (&TrustStore, Arc<dyn Clock>),
         credentials: &CredentialFiles,
-        (presence, gate): (&Arc<Presence>, &Arc<NodeGate>),
-    ) -> Result<Result<Arc<Self>, MeshError>, MeshError> {
+        discovery: &Arc<Discovery>,
+        gate: &Arc<NodeGate>,
+    ) -> Result<Self, MeshError> {
         let (Some(transport), None) = (core.transport.as_quic(), core.custom_layer) else {
-            return Ok(Err(MeshError::CustomLayer(core.custom_layer.unwrap_or("transport"))));
+            return Ok(Self::Unavailable(MeshError::CustomLayer(core.custom_layer.unwrap_or("transport"))));
         };
-        let Some(data) = data else { return Ok(Err(MeshError::NoDirectory)) };
+        let Some(data) = data else { return Ok(Self::Unavailable(MeshError::NoDirectory)) };
         let files = MeshFiles::of(data.path());
         if let Some(key) = credentials.configured() {
-            return Ok(Err(MeshError::Configured { key, directory: files.directory().to_owned() }));
+            return Ok(Self::Unavailable(MeshError::Configured {
+                key,
+                directory: files.directory().to_owned(),
+            }));
         }
         let settings = CertificateSettings {
             name: config.node.name.clone(),
@@ -56,29 +54,28 @@ impl CertificateTask {
         };
         let parts = NodeParts {
             transport: transport.clone(),
-            store: store.clone(),
+            store: core.peer_view.trust_store.clone(),
             credentials: (**credentials).clone(),
             gate: gate.clone(),
-            hooks: Arc::new(Hooks { core: core.clone(), presence: presence.clone() }),
-            clock,
+            hooks: Arc::new(Hooks { core: core.clone(), discovery: discovery.clone() }),
+            // Certificates expire by the system date, which can be set and advances during suspend.
+            clock: Arc::new(SystemClock::default()),
             events: core.events.clone(),
         };
-        let manager = Arc::new(CertificateManager::open(files, settings, parts)?);
-        Ok(Ok(Arc::new(Self { manager })))
+        Ok(Self::Running(Arc::new(CertificateManager::open(files, settings, parts)?)))
     }
 
-    pub(crate) fn register_metrics(&self, registry: &mut Registry) {
-        self.manager.register_metrics(registry);
-    }
-
-    pub(crate) async fn run(self: Arc<Self>, stop: CancellationToken) {
-        self.manager.clone().run(stop).await;
+    pub(crate) const fn running(&self) -> Result<&Arc<CertificateManager>, &MeshError> {
+        match self {
+            Self::Running(manager) => Ok(manager),
+            Self::Unavailable(error) => Err(error),
+        }
     }
 }
 
 struct Hooks {
     core: Core,
-    presence: Arc<Presence>,
+    discovery: Arc<Discovery>,
 }
 
 impl NodeHooks for Hooks {
@@ -95,7 +92,7 @@ impl NodeHooks for Hooks {
     }
 
     fn is_alone(&self) -> bool {
-        self.presence.is_alone()
+        self.discovery.is_alone()
     }
 
     fn addrs(&self, id: &NodeId) -> Vec<SocketAddr> {
@@ -103,15 +100,15 @@ impl NodeHooks for Hooks {
     }
 
     fn discovered_addrs(&self) -> Pin<Box<dyn Future<Output = Vec<SocketAddr>> + Send + '_>> {
-        Box::pin(self.presence.discovered_addrs())
+        Box::pin(self.discovery.discovered_addrs())
     }
 
     fn join_peer(&self, id: NodeId) -> Pin<Box<dyn Future<Output = ()> + Send + '_>> {
-        Box::pin(self.presence.join_peer(id))
+        Box::pin(self.discovery.join_peer(id))
     }
 
     fn certificate_changed(&self) {
-        self.presence.changed.notify_one();
+        self.discovery.changed.notify_one();
     }
 
     fn realm_keys_changed(&self) {

@@ -3,11 +3,13 @@
 use macula_diagnostics::health::{StateFacts, shared_state};
 use macula_proto::Realm;
 
-use crate::{HealthCheck, Node};
+use crate::Node;
+use crate::diagnostics::HealthCheck;
 
 impl Node {
     pub(crate) fn state_check(&self) -> HealthCheck {
-        let realms: Vec<_> = self.realms().into_iter().filter_map(|realm| self.state_facts(realm)).collect();
+        let realms: Vec<_> =
+            self.operator().realms().into_iter().filter_map(|realm| self.state_facts(realm)).collect();
         HealthCheck::from_finding(shared_state(&realms, self.members().len() < 2))
     }
 

@@ -10,23 +10,26 @@ mod wiring;
 
 use std::time::Duration;
 
-use macula_platform::{Edit, Kind, ObjectId, ObjectInfo, StateStatus, View, node};
+use macula_platform::node;
+pub use macula_platform::{
+    Edit, EditError, HandoverCause, HandoverError, Kind, KindError, ObjectId, ObjectInfo, StateError,
+    StateStatus, View,
+};
 use macula_proto::{Name, Realm};
 use tokio::sync::watch;
 
+use crate::{Answer, Error, Node};
 pub use objects::{Changes, Counter, Map, Register, Set, Values};
 pub(crate) use retained::share_retained;
-pub(crate) use wiring::{KEEPER_TAG, keeper_tag, layer};
-
-use crate::{Answer, Error, Node};
+pub(crate) use wiring::{REPLICA_TAG, layer, replica_tag};
 
 /// Maximum time after startup for which opening an object waits for the node to join.
-const ARRIVAL_MAX: Duration = Duration::from_secs(2);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Shared state: values that every node may change at any time, even while it is cut off. Replicas that have
 /// received the same changes are equal.
 impl Node {
-    /// The shared state of the node's first realm.
+    /// Returns the shared state of the node's first realm.
     ///
     /// ```
     /// # #[tokio::main]
@@ -60,7 +63,7 @@ impl Node {
         self.state_in(self.realm())
     }
 
-    /// As [`state`](Self::state), in a given realm.
+    /// Like [`state`](Self::state), in a given realm.
     pub fn state_in(&self, realm: Realm) -> State {
         State { node: self.clone(), realm }
     }
@@ -88,7 +91,7 @@ impl State {
     /// Opens a multi-value register, which keeps all values that were written concurrently.
     ///
     /// # Errors
-    /// As [`lww`](Self::lww).
+    /// As for [`lww`](Self::lww).
     pub fn mv(&self, name: &str) -> Answer<Values> {
         self.open_as(Kind::Mv, name, Values::of)
     }
@@ -96,7 +99,7 @@ impl State {
     /// Opens a counter that goes up and down.
     ///
     /// # Errors
-    /// As [`lww`](Self::lww).
+    /// As for [`lww`](Self::lww).
     pub fn counter(&self, name: &str) -> Answer<Counter> {
         self.open_as(Kind::Counter, name, Counter::of)
     }
@@ -104,7 +107,7 @@ impl State {
     /// Opens a set. If an element is added and removed concurrently, it stays.
     ///
     /// # Errors
-    /// As [`lww`](Self::lww).
+    /// As for [`lww`](Self::lww).
     pub fn set(&self, name: &str) -> Answer<Set> {
         self.open_as(Kind::Set, name, Set::of)
     }
@@ -112,7 +115,7 @@ impl State {
     /// Opens a map, whose fields hold registers, counters, sets and further maps.
     ///
     /// # Errors
-    /// As [`lww`](Self::lww).
+    /// As for [`lww`](Self::lww).
     pub fn map(&self, name: &str) -> Answer<Map> {
         self.open_as(Kind::Map, name, Map::of)
     }
@@ -138,7 +141,11 @@ impl State {
 
     async fn open_here(self, id: ObjectId) -> Result<Shared, Error> {
         // Until it has joined, a new node would consider itself the only replica.
-        self.node.inner.presence.arrived_at_best(ARRIVAL_MAX.saturating_sub(self.node.uptime())).await;
+        self.node
+            .inner
+            .discovery
+            .arrived_or_timeout(JOIN_TIMEOUT.saturating_sub(self.node.operator().uptime()))
+            .await;
         let inner = self.node.inner.groups.state.open(self.realm, id).await?;
         Ok(Shared { node: self.node, inner, copies: 0 })
     }
@@ -181,7 +188,7 @@ impl Shared {
     /// Makes each change through this handle wait until `copies` other replicas have written it to disk. The
     /// maximum is 4, and the default is 0.
     #[must_use]
-    pub fn on_keepers(self, copies: usize) -> Self {
+    pub fn on_replicas(self, copies: usize) -> Self {
         Self { copies, ..self }
     }
 
@@ -189,8 +196,9 @@ impl Shared {
     ///
     /// # Errors
     /// [`Error::State`]. Nothing has changed if the policy forbids the change, it breaks a limit, or there
-    /// are [too few keepers](crate::StateError::TooFewKeepers). After [`Unsaved`](crate::StateError::Unsaved)
-    /// or [`Copies`](crate::StateError::Copies) the change is made, but is on fewer disks than requested.
+    /// are [too few replicas](crate::state::StateError::TooFewKeepers). After
+    /// [`Unsaved`](crate::state::StateError::Unsaved) or [`Copies`](crate::state::StateError::Copies) the
+    /// change is made, but is on fewer disks than requested.
     pub fn edit(&self, edit: Edit) -> Answer<()> {
         let inner = self.inner.clone();
         let copies = self.copies;
@@ -200,7 +208,7 @@ impl Shared {
     /// Deletes the object on all nodes, including concurrent changes. If it is used again, it starts empty.
     ///
     /// # Errors
-    /// As [`edit`](Self::edit).
+    /// As for [`edit`](Self::edit).
     pub fn delete(&self) -> Answer<()> {
         let inner = self.inner.clone();
         let copies = self.copies;

@@ -11,15 +11,16 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use super::Shared;
-use crate::{Answer, CodecError, Decode, IntoEntry, Node};
+use crate::payload::{CodecError, IntoEntry};
+use crate::{Answer, Decode, Node};
 
-/// After a slow read, a watcher pauses for this multiple of the read's duration, up to `REST_MAX`. Reading
+/// After a slow read, a watcher pauses for this multiple of the read's duration, up to `PAUSE_MAX`. Reading
 /// blocks writers, which matters for objects with tens of thousands of elements.
-const REST: u32 = 9;
-const REST_MAX: Duration = Duration::from_secs(2);
+const PAUSE_FACTOR: u32 = 9;
+const PAUSE_MAX: Duration = Duration::from_secs(2);
 
 /// Reads up to this duration need no pause.
-const SHORT: Duration = Duration::from_millis(1);
+const FAST_READ: Duration = Duration::from_millis(1);
 
 /// A stream of an object's content after each change, returned by [`Shared::changes`].
 ///
@@ -54,12 +55,12 @@ impl<T> Changes<T> {
     /// If the object takes more than 1 ms to read, the next call first pauses for up to 2 s, and reports all
     /// changes of that time as one.
     pub async fn next(&mut self) -> Option<T> {
-        let rest = self.not_before.saturating_duration_since(Instant::now());
-        if !rest.is_zero() {
+        let delay = self.not_before.saturating_duration_since(Instant::now());
+        if !delay.is_zero() {
             // Sleep on the node's runtime, because the caller's may have no timers. A shutdown is detected
             // below.
             let pause = async move {
-                sleep(rest).await;
+                sleep(delay).await;
                 Ok(())
             };
             let _ = self.node.on_node(pause).await;
@@ -72,8 +73,8 @@ impl<T> Changes<T> {
         let begun = Instant::now();
         let value = (self.read)();
         let took = begun.elapsed();
-        if took > SHORT {
-            self.not_before = Instant::now() + REST_MAX.min(took * REST);
+        if took > FAST_READ {
+            self.not_before = Instant::now() + PAUSE_MAX.min(took * PAUSE_FACTOR);
         }
         Some(value)
     }
@@ -88,20 +89,20 @@ impl Decode for Bytes {
 
 /// A whole object, or a field nested in a map.
 #[derive(Clone)]
-struct Place {
+struct ObjectPath {
     shared: Shared,
     /// The path to the field, as names and kinds. Empty for a whole object.
-    way: Vec<(String, Kind)>,
+    fields: Vec<(String, Kind)>,
 }
 
-impl Place {
+impl ObjectPath {
     const fn whole(shared: Shared) -> Self {
-        Self { shared, way: Vec::new() }
+        Self { shared, fields: Vec::new() }
     }
 
     fn edit(&self, edit: Edit) -> Answer<()> {
         let into = |edit, (field, kind): &(String, Kind)| Edit::Field(field.clone(), *kind, Box::new(edit));
-        self.shared.edit(self.way.iter().rev().fold(edit, into))
+        self.shared.edit(self.fields.iter().rev().fold(edit, into))
     }
 
     fn edit_with(&self, value: Result<Bytes, CodecError>, edit: impl FnOnce(Bytes) -> Edit) -> Answer<()> {
@@ -112,18 +113,18 @@ impl Place {
     }
 
     fn view(&self) -> View {
-        self.shared.inner.view(&self.way)
+        self.shared.inner.view(&self.fields)
     }
 
     fn field(&self, name: &str, kind: Kind) -> Self {
-        let mut place = self.clone();
-        place.way.push((name.to_owned(), kind));
-        place
+        let mut target = self.clone();
+        target.fields.push((name.to_owned(), kind));
+        target
     }
 
     fn changes<T>(&self, read: impl Fn(View) -> T + Send + 'static) -> Changes<T> {
-        let place = self.clone();
-        self.shared.watch(move || read(place.view()))
+        let target = self.clone();
+        self.shared.watch(move || read(target.view()))
     }
 }
 
@@ -131,11 +132,11 @@ macro_rules! objects {
     ($($(#[$doc:meta])* $name:ident;)*) => {$(
         $(#[$doc])*
         #[derive(Clone)]
-        pub struct $name(Place);
+        pub struct $name(ObjectPath);
 
         impl $name {
             pub(super) const fn of(shared: Shared) -> Self {
-                Self(Place::whole(shared))
+                Self(ObjectPath::whole(shared))
             }
 
             /// Returns the underlying object, which for a field is the outermost map.
@@ -146,7 +147,7 @@ macro_rules! objects {
             /// Makes each change through this handle wait until `copies` other replicas have written it to
             /// disk. The maximum is 4, and the default is 0.
             #[must_use]
-            pub fn on_keepers(mut self, copies: usize) -> Self {
+            pub fn on_replicas(mut self, copies: usize) -> Self {
                 self.0.shared.copies = copies;
                 self
             }
@@ -181,7 +182,7 @@ impl Register {
     /// expire.
     ///
     /// # Errors
-    /// As [`set`](Self::set).
+    /// As for [`set`](Self::set).
     pub fn set_for(&self, value: impl IntoEntry, lifetime: Duration) -> Answer<()> {
         self.0.edit_with(value.into_entry(), |value| Edit::WriteFor(value, lifetime))
     }
@@ -189,7 +190,7 @@ impl Register {
     /// Removes the value.
     ///
     /// # Errors
-    /// As [`Shared::edit`].
+    /// As for [`Shared::edit`].
     pub fn clear(&self) -> Answer<()> {
         self.0.edit(Edit::Clear)
     }
@@ -221,7 +222,7 @@ impl Values {
     /// Removes all values that this node knows.
     ///
     /// # Errors
-    /// As [`Shared::edit`].
+    /// As for [`Shared::edit`].
     pub fn clear(&self) -> Answer<()> {
         self.0.edit(Edit::Clear)
     }
@@ -245,7 +246,7 @@ impl Counter {
     /// Adds `by`, which may be negative.
     ///
     /// # Errors
-    /// As [`Shared::edit`]; for instance, if the value would leave the range of an `i64`.
+    /// As for [`Shared::edit`]; for instance, if the value would leave the range of an `i64`.
     pub fn add(&self, by: i64) -> Answer<()> {
         self.0.edit(Edit::Count(by))
     }
@@ -277,7 +278,7 @@ impl Set {
     /// Adds several elements atomically. If one is too long, none is added.
     ///
     /// # Errors
-    /// As [`add`](Self::add).
+    /// As for [`add`](Self::add).
     pub fn add_all(&self, elements: impl IntoIterator<Item: IntoEntry>) -> Answer<()> {
         match elements.into_iter().map(IntoEntry::into_entry).collect() {
             Ok(elements) => self.0.edit(Edit::Insert(elements)),
@@ -288,14 +289,14 @@ impl Set {
     /// Removes an element, if it is there.
     ///
     /// # Errors
-    /// As [`add`](Self::add).
+    /// As for [`add`](Self::add).
     pub fn remove(&self, element: impl IntoEntry) -> Answer<()> {
         self.0.edit_with(element.into_entry(), |element| Edit::Remove(vec![element]))
     }
 
     /// Returns whether the set contains `element`.
     pub fn contains(&self, element: impl AsRef<[u8]>) -> bool {
-        self.0.shared.inner.contains(&self.0.way, element.as_ref())
+        self.0.shared.inner.contains(&self.0.fields, element.as_ref())
     }
 
     /// Returns all elements of the local copy.
@@ -315,31 +316,31 @@ impl Set {
 
 /// Field names can contain any characters, up to 255 bytes. Maps can be nested eight levels deep.
 impl Map {
-    /// The register in a field.
+    /// Returns the register in a field.
     #[must_use]
     pub fn lww(&self, field: &str) -> Register {
         Register(self.0.field(field, Kind::Lww))
     }
 
-    /// The multi-value register in a field.
+    /// Returns the multi-value register in a field.
     #[must_use]
     pub fn mv(&self, field: &str) -> Values {
         Values(self.0.field(field, Kind::Mv))
     }
 
-    /// The counter in a field.
+    /// Returns the counter in a field.
     #[must_use]
     pub fn counter(&self, field: &str) -> Counter {
         Counter(self.0.field(field, Kind::Counter))
     }
 
-    /// The set in a field.
+    /// Returns the set in a field.
     #[must_use]
     pub fn set(&self, field: &str) -> Set {
         Set(self.0.field(field, Kind::Set))
     }
 
-    /// The map in a field.
+    /// Returns the map in a field.
     #[must_use]
     pub fn map(&self, field: &str) -> Self {
         Self(self.0.field(field, Kind::Map))
@@ -348,12 +349,12 @@ impl Map {
     /// Removes a field of any kind, with all of its content.
     ///
     /// # Errors
-    /// As [`Shared::edit`].
+    /// As for [`Shared::edit`].
     pub fn remove(&self, field: &str) -> Answer<()> {
         self.0.edit(Edit::RemoveFields(vec![field.to_owned()]))
     }
 
-    /// The content of all fields. A name occurs with several kinds if nodes wrote those concurrently.
+    /// Returns the content of all fields. A name occurs with several kinds if nodes wrote those concurrently.
     pub fn fields(&self) -> BTreeMap<(String, Kind), View> {
         Self::read(self.0.view())
     }
@@ -373,7 +374,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn whoever_follows_something_large_leaves_the_node_time_for_others() {
+    async fn watcher_pauses_after_slow_read() {
         let node = Node::builder().listen("127.0.0.1:0").start().await.unwrap();
         let (sender, mut changed) = watch::channel(());
         changed.mark_changed();
@@ -384,7 +385,7 @@ mod tests {
         let begun = Instant::now();
         sender.send_replace(());
         assert!(changes.next().await.is_some());
-        assert!(begun.elapsed() >= reading * REST);
+        assert!(begun.elapsed() >= reading * PAUSE_FACTOR);
         node.shutdown().await;
         assert!(changes.next().await.is_none());
     }

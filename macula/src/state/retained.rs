@@ -8,24 +8,26 @@ use macula_membership::{Member, Membership as _};
 use macula_platform::node::SharedState;
 use macula_platform::{Proofs, SealedValue, StateError, Written};
 use macula_proto::{Ed25519Verifier, Gate, Name, Realm, UnixMillis, wire};
-use macula_pubsub::{FoundValue, Keeping, KeptFound, KeptMark, KeptReader, KeptValue, LastValues};
+use macula_pubsub::{
+    FoundValue, LastValues, StoreFuture, StoredValue, StoredValueReader, StoredValues, ValueVersion,
+};
 
-use super::KEEPER_TAG;
-use crate::core::{Around, Core};
+use super::REPLICA_TAG;
 use crate::layers::AnyDirectory;
+use crate::node::core::{Core, PeerView};
 
 /// Makes pub/sub store its retained values in `state`.
 pub(crate) fn share_retained(core: &Core, state: &SharedState, gate: Arc<dyn Gate>) {
-    let reader = KeptReader::new(gate, Arc::new(Ed25519Verifier));
+    let reader = StoredValueReader::new(gate, Arc::new(Ed25519Verifier));
     state.with_proofs(Arc::new(Signatures(reader.clone())));
     let state = state.clone();
-    let around = core.around.clone();
+    let peer_view = core.peer_view.clone();
     let directory = core.directory.clone();
-    core.pubsub.keep_in(Arc::new(RetainedValues { state, around, directory }), reader);
+    core.pubsub.set_retained_store(Arc::new(RetainedValues { state, peer_view, directory }), reader);
 }
 
 /// Authenticates the writer of a retained value by its signature.
-struct Signatures(KeptReader);
+struct Signatures(StoredValueReader);
 
 impl Proofs for Signatures {
     fn written(&self, realm: &Realm, name: &Name, value: &Bytes) -> Option<Written> {
@@ -41,13 +43,13 @@ impl Proofs for Signatures {
     }
 }
 
-fn written(mark: KeptMark) -> Written {
+fn written(mark: ValueVersion) -> Written {
     Written { at: mark.at, by: mark.publisher, number: mark.number, until: mark.until }
 }
 
 struct RetainedValues {
     state: SharedState,
-    around: Arc<Around>,
+    peer_view: Arc<PeerView>,
     directory: AnyDirectory,
 }
 
@@ -56,8 +58,8 @@ impl LastValues for RetainedValues {
         &'a self,
         realm: &'a Realm,
         topic: &'a Name,
-        value: KeptValue,
-    ) -> Keeping<'a, Result<usize, DirectoryError>> {
+        value: StoredValue,
+    ) -> StoreFuture<'a, Result<usize, DirectoryError>> {
         Box::pin(async move {
             let kept = self.state.seal(realm, topic, value.bytes, written(value.mark)).await;
             kept.map_err(|error| match error {
@@ -70,7 +72,7 @@ impl LastValues for RetainedValues {
         })
     }
 
-    fn last<'a>(&'a self, realm: &'a Realm, topic: &'a Name) -> Keeping<'a, KeptFound> {
+    fn last<'a>(&'a self, realm: &'a Realm, topic: &'a Name) -> StoreFuture<'a, StoredValues> {
         Box::pin(async move {
             match self.state.sealed(realm, topic).await {
                 Ok((value, is_known)) => found(value, usize::from(!is_known)),
@@ -79,7 +81,12 @@ impl LastValues for RetainedValues {
         })
     }
 
-    fn find<'a>(&'a self, realm: &'a Realm, prefix: &'a str, with_over: bool) -> Keeping<'a, KeptFound> {
+    fn find<'a>(
+        &'a self,
+        realm: &'a Realm,
+        prefix: &'a str,
+        with_over: bool,
+    ) -> StoreFuture<'a, StoredValues> {
         Box::pin(async move {
             match self.state.all_sealed(realm, prefix, with_over).await {
                 Ok((values, failed)) => found(values, failed),
@@ -90,11 +97,11 @@ impl LastValues for RetainedValues {
 
     /// Nodes that support shared state always have the tag, even if they store no replicas.
     fn has_older_members(&self) -> bool {
-        let is_older = |member: &Member| member.state.is_present() && !member.tags.contains_key(KEEPER_TAG);
-        self.around.membership.supports_tags() && self.around.membership.members().iter().any(is_older)
+        let is_older = |member: &Member| member.state.is_present() && !member.tags.contains_key(REPLICA_TAG);
+        self.peer_view.membership.supports_tags() && self.peer_view.membership.members().iter().any(is_older)
     }
 
-    fn directory_records(&self) -> Keeping<'_, Vec<wire::Signed>> {
+    fn directory_records(&self) -> StoreFuture<'_, Vec<wire::Signed>> {
         // A directory that has shut down has no records.
         Box::pin(async {
             let Some(kademlia) = self.directory.as_kademlia() else { return Vec::new() };
@@ -117,7 +124,7 @@ impl LastValues for RetainedValues {
     }
 }
 
-fn found(values: impl IntoIterator<Item = SealedValue>, failed: usize) -> KeptFound {
+fn found(values: impl IntoIterator<Item = SealedValue>, failed: usize) -> StoredValues {
     let value = |SealedValue { name, value, is_proven }| FoundValue { topic: name, bytes: value, is_proven };
-    KeptFound { values: values.into_iter().map(value).collect(), failed }
+    StoredValues { values: values.into_iter().map(value).collect(), failed }
 }

@@ -4,25 +4,25 @@ use std::sync::Arc;
 
 use macula_membership::{Member, MemberState, Membership as _, Tags};
 use macula_platform::node::SharedState;
-use macula_platform::{Keeper, StateConfig, StateEnvironment, StatePeers, StateStore};
+use macula_platform::{ReplicaNode, StateConfig, StateEnvironment, StatePeers, StateStore};
 use macula_proto::{Frame, Key, NodeId, Realm};
 use macula_transport::{PeerEvent, TokioClock, Transport as _};
 
-use crate::boot_clock::DatedClock;
 use crate::config::Config;
-use crate::core::{Around, Core, StateFrames};
 use crate::data_dir::DataDir;
-use crate::thread::Extras;
+use crate::node::clock::DatedClock;
+use crate::node::core::{Core, PeerView, StateFrames};
+use crate::node::startup::StartOptions;
 
 /// The tag that lists the realms whose shared state a node stores. Nodes of version 0.1.0 forward and display
 /// it as an ordinary tag.
-pub(crate) const KEEPER_TAG: &str = "@state";
+pub(crate) const REPLICA_TAG: &str = "@state";
 
-/// The first character of the tag's value says whether replicas are durable. `NOT_KEPT` is the whole value of
-/// a node that stores none.
+/// The first character of the tag's value says whether replicas are durable. `NO_REPLICAS` is the whole value
+/// of a node that stores none.
 const ON_DISK: char = 'd';
 const IN_MEMORY: char = 'm';
-const NOT_KEPT: &str = "n";
+const NO_REPLICAS: &str = "n";
 
 /// Length of a realm's hash in the tag.
 const REALM_CHARS: usize = 4;
@@ -30,7 +30,7 @@ const REALM_CHARS: usize = 4;
 pub(crate) fn layer(
     core: &Core,
     config: &Config,
-    extras: &Extras,
+    start_options: &StartOptions,
     data: Option<&DataDir>,
     seed: u64,
 ) -> SharedState {
@@ -38,9 +38,9 @@ pub(crate) fn layer(
     let environment = StateEnvironment {
         transport: core.transport.clone(),
         store,
-        peers: core.around.clone(),
+        peers: core.peer_view.clone(),
         clock: Arc::new(DatedClock(Arc::new(TokioClock::default()))),
-        gate: extras.gate.clone(),
+        gate: start_options.gate.clone(),
         seed: seed.wrapping_add(1 << 32),
     };
     let mut limits = StateConfig::default();
@@ -49,54 +49,54 @@ pub(crate) fn layer(
 }
 
 /// Returns the value of this node's tag.
-pub(crate) fn keeper_tag(config: &Config, is_durable: bool) -> String {
+pub(crate) fn replica_tag(config: &Config, is_durable: bool) -> String {
     if !config.state.keep {
-        return NOT_KEPT.into();
+        return NO_REPLICAS.into();
     }
     let kind = if is_durable { ON_DISK } else { IN_MEMORY };
-    let realms = config.node.realms.iter().map(short);
+    let realms = config.node.realms.iter().map(realm_hash);
     std::iter::once(kind.to_string()).chain(realms).collect()
 }
 
 /// Returns a short hash of a realm's name. A collision only makes a node appear to store an additional realm.
-fn short(realm: &Realm) -> String {
+fn realm_hash(realm: &Realm) -> String {
     let mut text = Key::derive("state-realm", realm, "").to_string();
     text.truncate(REALM_CHARS);
     text
 }
 
 /// Returns whether a node's replicas of a realm are durable, or `None` if it stores none.
-fn keeps(tags: &Tags, realm: &str) -> Option<bool> {
-    let said = tags.get(KEEPER_TAG)?;
-    let (kind, realms) = said.split_at_checked(1)?;
+fn replica_durability(tags: &Tags, realm: &str) -> Option<bool> {
+    let value = tags.get(REPLICA_TAG)?;
+    let (kind, realms) = value.split_at_checked(1)?;
     let is_named = realms.as_bytes().chunks(REALM_CHARS).any(|one| one == realm.as_bytes());
     is_named.then_some(kind.starts_with(ON_DISK))
 }
 
 /// Returns whether a node with these tags stores shared state of any realm.
-pub(super) fn is_keeper(tags: &Tags) -> bool {
-    tags.get(KEEPER_TAG).is_some_and(|said| said != NOT_KEPT)
+pub(super) fn is_replica(tags: &Tags) -> bool {
+    tags.get(REPLICA_TAG).is_some_and(|value| value != NO_REPLICAS)
 }
 
-impl StatePeers for Around {
-    fn keepers(&self, realm: &Realm) -> Vec<(Keeper, u64)> {
-        let realm = short(realm);
-        let keeper = |member: &Member| {
+impl StatePeers for PeerView {
+    fn keepers(&self, realm: &Realm) -> Vec<(ReplicaNode, u64)> {
+        let realm = realm_hash(realm);
+        let replica = |member: &Member| {
             // Without tags, all nodes assume that every member stores replicas, in memory only.
-            let is_durable = self.membership.supports_tags() && keeps(&member.tags, &realm)?;
+            let is_durable = self.membership.supports_tags() && replica_durability(&member.tags, &realm)?;
             // A node that has left remains the replica of its own objects.
             let is_there = member.state.is_present() || member.id() == self.transport.local().id;
-            is_there.then(|| (Keeper { node: member.id(), is_durable }, member.instance))
+            is_there.then(|| (ReplicaNode { node: member.id(), is_durable }, member.instance))
         };
-        self.membership.members().iter().filter_map(keeper).collect()
+        self.membership.members().iter().filter_map(replica).collect()
     }
 
     fn failed_keepers(&self, realm: &Realm) -> Vec<NodeId> {
-        let realm = short(realm);
+        let realm = realm_hash(realm);
         // Members that left gracefully have no tags.
         let gone = self.membership.gone_members();
         let was_replica = |member: &&Member| match self.membership.supports_tags() {
-            true => keeps(&member.tags, &realm).is_some(),
+            true => replica_durability(&member.tags, &realm).is_some(),
             false => member.state == MemberState::Dead,
         };
         gone.iter().filter(was_replica).map(Member::id).collect()
@@ -123,18 +123,19 @@ mod tests {
     use crate::config::RawConfig;
 
     #[test]
-    fn a_node_says_in_which_realms_it_keeps_shared_state() {
+    fn tag_lists_the_replicated_realms() {
         let config = RawConfig::new().set_list("node.realms", ["default", "acme"]).build().unwrap();
-        let tags: Tags = [(KEEPER_TAG.to_owned(), keeper_tag(&config, true))].into();
-        let kept = |realm: &str| keeps(&tags, &short(&realm.parse().unwrap()));
+        let tags: Tags = [(REPLICA_TAG.to_owned(), replica_tag(&config, true))].into();
+        let kept = |realm: &str| replica_durability(&tags, &realm_hash(&realm.parse().unwrap()));
         assert_eq!((kept("default"), kept("acme"), kept("other")), (Some(true), Some(true), None));
-        let garbage = |said: &str| keeps(&[(KEEPER_TAG.to_owned(), said.to_owned())].into(), "abcd");
+        let garbage =
+            |value: &str| replica_durability(&[(REPLICA_TAG.to_owned(), value.to_owned())].into(), "abcd");
         assert_eq!(
             (garbage(""), garbage("dabc"), garbage("é"), garbage("mabcd")),
             (None, None, None, Some(false))
         );
-        let unwilling = RawConfig::new().set("state.keep", "false").build().unwrap();
-        let tags: Tags = [(KEEPER_TAG.to_owned(), keeper_tag(&unwilling, true))].into();
-        assert_eq!(keeps(&tags, &short(&Realm::default())), None);
+        let disabled = RawConfig::new().set("state.keep", "false").build().unwrap();
+        let tags: Tags = [(REPLICA_TAG.to_owned(), replica_tag(&disabled, true))].into();
+        assert_eq!(replica_durability(&tags, &realm_hash(&Realm::default())), None);
     }
 }

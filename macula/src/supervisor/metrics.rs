@@ -30,7 +30,7 @@ pub struct SupervisorMetrics {
 
 impl SupervisorMetrics {
     /// Creates a task's counters at zero, because rate queries would otherwise miss the first increment.
-    pub(super) fn show(&self, task: &Arc<str>) {
+    pub(super) fn init_counters(&self, task: &Arc<str>) {
         let label = TaskLabel { task: task.clone() };
         for counters in [&self.failures, &self.restarts] {
             drop(counters.get_or_create(&label));

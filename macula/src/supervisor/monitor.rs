@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::metrics::TaskLabel;
-use super::restart::{Intensity, Verdict};
+use super::restart::{RestartHistory, Verdict};
 use super::{Factory, Failure, Hook, RestartPolicy, Shared, TaskEvent, TaskEventKind, TaskState};
 
 /// Maximum length of a recorded panic message, in bytes.
@@ -23,13 +23,13 @@ pub(super) struct Monitor {
     pub(super) factory: Factory,
     pub(super) hook: Option<Hook>,
     pub(super) stop: CancellationToken,
-    pub(super) over: CancellationToken,
+    pub(super) ended: CancellationToken,
 }
 
 impl Monitor {
     /// Runs the task until it is stopped or exceeds its restart limit.
     pub(super) async fn run(self) {
-        let mut intensity = Intensity::new(self.policy);
+        let mut history = RestartHistory::new(self.policy);
         let mut restarted = false;
         let end = loop {
             let Some(failure) = self.run_once(restarted).await else { break TaskState::Stopped };
@@ -37,7 +37,7 @@ impl Monitor {
             if self.stop.is_cancelled() {
                 break TaskState::Stopped;
             }
-            let verdict = intensity.on_failure(self.shared.clock.now(), &mut *self.shared.rng.lock());
+            let verdict = history.on_failure(self.shared.clock.now(), &mut *self.shared.rng.lock());
             let Verdict::Restart(pause) = verdict else { break TaskState::Failed };
             if !self.pause(pause, &failure).await {
                 break TaskState::Stopped;
@@ -98,7 +98,7 @@ impl Monitor {
         if restarted {
             self.shared.metrics.restarts.get_or_create(&self.label()).inc();
             report!(self.shared.reports, Info, "task_restarted", "task restarted", task = self.name);
-            self.tell(TaskEventKind::Restarted);
+            self.emit(TaskEventKind::Restarted);
         }
     }
 
@@ -115,7 +115,7 @@ impl Monitor {
             task = self.name,
             failure = failure
         );
-        self.tell(TaskEventKind::Failed(failure.clone()));
+        self.emit(TaskEventKind::Failed(failure.clone()));
     }
 
     /// Waits before a restart. Returns `false` if the task was asked to stop in the meantime.
@@ -145,20 +145,21 @@ impl Monitor {
             );
             self.shared.metrics.failed.inc();
             self.shared.failed.send_modify(|failed| failed.push(self.name.clone()));
-            self.tell(TaskEventKind::GaveUp);
+            self.emit(TaskEventKind::GaveUp);
         }
-        self.over.cancel();
+        self.ended.cancel();
     }
 
     fn change(&self, state: TaskState, also: impl FnOnce(&mut super::Task)) {
         let since = self.shared.clock.unix();
         if let Some(task) = self.shared.tasks.lock().get_mut(&self.name) {
-            (task.state, task.since) = (state, since);
+            task.state = state;
+            task.since = since;
             also(task);
         }
     }
 
-    fn tell(&self, kind: TaskEventKind) {
+    fn emit(&self, kind: TaskEventKind) {
         // Sending fails only if there are no subscribers.
         let _listeners = self.shared.events.send(TaskEvent { task: self.name.clone(), kind });
     }

@@ -42,12 +42,12 @@ pub(super) enum Verdict {
 
 /// The times of a task's recent restarts, at most `restarts_max` of them.
 #[derive(Debug)]
-pub(super) struct Intensity {
+pub(super) struct RestartHistory {
     policy: RestartPolicy,
     restarts: VecDeque<Timestamp>,
 }
 
-impl Intensity {
+impl RestartHistory {
     pub(super) fn new(policy: RestartPolicy) -> Self {
         Self { policy, restarts: VecDeque::new() }
     }
@@ -80,43 +80,43 @@ mod tests {
     }
 
     #[test]
-    fn the_sixth_failure_within_the_window_is_one_too_many() {
-        let mut intensity = Intensity::new(RestartPolicy::default());
+    fn sixth_failure_in_window_gives_up() {
+        let mut history = RestartHistory::new(RestartPolicy::default());
         let mut rng = StdRng::seed_from_u64(1);
         for n in 0..5 {
-            assert!(matches!(intensity.on_failure(at(n * 1_000), &mut rng), Verdict::Restart(_)));
+            assert!(matches!(history.on_failure(at(n * 1_000), &mut rng), Verdict::Restart(_)));
         }
-        assert_eq!(intensity.on_failure(at(10_000), &mut rng), Verdict::GiveUp);
+        assert_eq!(history.on_failure(at(10_000), &mut rng), Verdict::GiveUp);
     }
 
     #[test]
-    fn failures_that_are_far_enough_apart_are_forgiven_for_ever() {
-        let mut intensity = Intensity::new(RestartPolicy::default());
+    fn spaced_failures_always_restart() {
+        let mut history = RestartHistory::new(RestartPolicy::default());
         let mut rng = StdRng::seed_from_u64(1);
         for n in 0..1_000 {
-            assert!(matches!(intensity.on_failure(at(n * 2_001), &mut rng), Verdict::Restart(_)), "{n}");
+            assert!(matches!(history.on_failure(at(n * 2_001), &mut rng), Verdict::Restart(_)), "{n}");
         }
     }
 
     #[test]
-    fn no_restart_at_all_is_a_possible_policy() {
-        let mut intensity = Intensity::new(RestartPolicy { restarts_max: 0, ..RestartPolicy::default() });
-        assert_eq!(intensity.on_failure(at(0), &mut StdRng::seed_from_u64(1)), Verdict::GiveUp);
+    fn zero_restarts_gives_up_immediately() {
+        let mut history = RestartHistory::new(RestartPolicy { restarts_max: 0, ..RestartPolicy::default() });
+        assert_eq!(history.on_failure(at(0), &mut StdRng::seed_from_u64(1)), Verdict::GiveUp);
     }
 
     proptest! {
         #[test]
-        fn pauses_grow_within_their_bounds_and_no_window_has_too_many(
+        fn backoff_and_restart_rate_stay_within_limits(
             gaps in prop::collection::vec(0u64..5_000, 1..200), seed: u64,
         ) {
             let policy = RestartPolicy::default();
-            let mut intensity = Intensity::new(policy);
+            let mut history = RestartHistory::new(policy);
             let mut rng = StdRng::seed_from_u64(seed);
             let mut now = 0;
             let mut restarts = vec![];
             for gap in gaps {
                 now += gap;
-                if let Verdict::Restart(pause) = intensity.on_failure(at(now), &mut rng) {
+                if let Verdict::Restart(pause) = history.on_failure(at(now), &mut rng) {
                     prop_assert!(pause >= policy.backoff_min / 2 && pause <= policy.backoff_max);
                     restarts.push(now);
                 }

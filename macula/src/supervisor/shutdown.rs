@@ -94,7 +94,7 @@ mod tests {
     use parking_lot::Mutex;
 
     #[tokio::test(start_paused = true)]
-    async fn stages_run_in_order_and_a_late_one_holds_up_nobody_for_longer_than_its_deadline() {
+    async fn stages_run_in_order_within_deadlines() {
         let order = Mutex::new(vec![]);
         let reports = Shutdown::new()
             .stage("intake", Duration::from_secs(1), async { order.lock().push("intake") })

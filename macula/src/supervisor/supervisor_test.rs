@@ -23,7 +23,7 @@ async fn next(events: &mut broadcast::Receiver<TaskEvent>) -> TaskEventKind {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_panicking_task_restarts_alone_and_its_intent_is_replayed() {
+async fn panicked_task_restarts_alone_and_runs_hook() {
     let supervisor = supervisor();
     let mut events = supervisor.events();
     let (replayed, mut replays) = mpsc::channel(8);
@@ -31,7 +31,7 @@ async fn a_panicking_task_restarts_alone_and_its_intent_is_replayed() {
     let crashes = Arc::new(AtomicUsize::new(0));
     supervisor.spawn("steady", |stop| async move { stop.cancelled().await }).unwrap();
     let trigger = crash.clone();
-    let lives = crashes.clone();
+    let starts = crashes.clone();
     supervisor
         .task("fragile")
         .on_restart(move || {
@@ -40,9 +40,9 @@ async fn a_panicking_task_restarts_alone_and_its_intent_is_replayed() {
         })
         .spawn(move |_stop| {
             let trigger = trigger.clone();
-            let lives = lives.clone();
+            let starts = starts.clone();
             async move {
-                lives.fetch_add(1, Ordering::Relaxed);
+                starts.fetch_add(1, Ordering::Relaxed);
                 trigger.notified().await;
                 panic!("as {}", "told");
             }
@@ -70,7 +70,7 @@ async fn a_panicking_task_restarts_alone_and_its_intent_is_replayed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_task_that_fails_too_often_stays_down_and_is_reported() {
+async fn task_over_restart_limit_stays_down() {
     let supervisor = supervisor();
     let mut events = supervisor.events();
     let mut failed = supervisor.failed();
@@ -100,7 +100,7 @@ async fn a_task_that_fails_too_often_stays_down_and_is_reported() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn rare_failures_are_forgiven_for_ever() {
+async fn rare_failures_always_restart() {
     let supervisor = supervisor();
     supervisor.spawn("ends", |_stop| tokio::time::sleep(3 * SECOND)).unwrap();
     tokio::time::sleep(300 * SECOND).await;
@@ -124,7 +124,7 @@ async fn kill_is_a_crash_that_is_restarted() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn panics_of_the_factory_and_of_the_replay_are_failures_of_the_task() {
+async fn factory_and_hook_panics_count_as_failures() {
     let supervisor = supervisor();
     let mut events = supervisor.events();
     let policy = RestartPolicy { restarts_max: 0, ..RestartPolicy::default() };
@@ -155,7 +155,7 @@ async fn panics_of_the_factory_and_of_the_replay_are_failures_of_the_task() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn stopping_waits_for_the_willing_and_aborts_the_others() {
+async fn stop_aborts_tasks_that_miss_the_deadline() {
     let supervisor = supervisor();
     supervisor
         .spawn("willing", |stop| async move {
@@ -192,7 +192,7 @@ async fn one_task_can_be_stopped_by_itself_and_names_are_unique() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn when_the_supervisor_goes_so_do_its_tasks() {
+async fn dropping_supervisor_aborts_tasks() {
     let supervisor = supervisor();
     let (alive, mut gone) = mpsc::channel::<()>(1);
     supervisor

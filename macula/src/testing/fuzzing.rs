@@ -1,12 +1,11 @@
 //! Fuzzing entry points for private decoders. Each returns whether the input was accepted, and panics if an
 //! invariant is violated.
 
-pub use crate::bootstrap::fuzzing::{peers_file, table_file};
-pub use crate::mesh::fuzzing::{certified, tickets_file};
-pub use crate::mesh::notices::fuzzing::{notices_file, statement};
-use crate::nearby::beacon::Beacon;
-use crate::realm_keys::KeyRing;
-pub use crate::trace::fuzzing::trace;
+pub use macula_diagnostics::trace::fuzzing::trace;
+pub use macula_discovery::fuzzing::{peers_file, table_file};
+use macula_discovery::multicast::Beacon;
+use macula_trust::KeyRing;
+pub use macula_trust::fuzzing::{certified, notices_file, statement, tickets_file};
 
 /// Round-trips a multicast beacon.
 pub fn beacon(input: &[u8]) -> bool {

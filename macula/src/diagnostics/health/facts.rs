@@ -1,0 +1,152 @@
+//! Collects the facts that a node's health is evaluated from.
+
+use macula_diagnostics::health::{
+    self, CertificateFacts, DuplicateIdentity, HealthFacts, LayerTasks, ListenerCertificate, MeshFacts,
+    TaskCondition,
+};
+use macula_diagnostics::probe::runtime::RuntimeProbe;
+use macula_diagnostics::probe::{descriptors, host};
+use macula_membership::{Member, MemberState, Membership as _};
+use macula_transport::QuicTransport;
+
+use super::HealthCheck;
+use crate::Node;
+use crate::data_dir::DataDir;
+use crate::node::core::task;
+use crate::supervisor::{TaskState, TaskStatus};
+
+impl Node {
+    pub(crate) fn health_facts(&self) -> HealthFacts {
+        let core = &self.inner.core;
+        let probes = &self.inner.runtime_probes;
+        let config = self.operator().config();
+        let tasks = self.operator().tasks();
+        let failed_tasks = tasks.iter().filter(|task| task.state == TaskState::Failed);
+        let listen_addr = core.transport.local_addr();
+        let handlers = probes.handlers.as_ref().filter(|_| !self.operator().registrations().is_empty());
+        let components = self.platform_checks().into_iter().chain(self.gateway_checks());
+        let kademlia = core.directory.as_kademlia();
+        HealthFacts {
+            uptime: self.operator().uptime(),
+            is_shutting_down: self.operator().is_shutting_down(),
+            task_count: tasks.len(),
+            failed_tasks: failed_tasks.map(|task| task.name.to_string()).collect(),
+            layers: LayerTasks {
+                transport: task_condition(&tasks, task::TRANSPORT),
+                membership: task_condition(&tasks, task::MEMBERSHIP),
+                directory: task_condition(&tasks, task::DIRECTORY),
+                pubsub: task_condition(&tasks, task::PUBSUB),
+                rpc: task_condition(&tasks, task::RPC),
+            },
+            duplicate: self.duplicate_identity(),
+            listen_addr,
+            has_listen_addr: core.transport.as_quic().is_none() || host::has_address(listen_addr),
+            mesh: self.mesh_facts(),
+            contacts: kademlia
+                .map_or(0, |kademlia| usize::try_from(kademlia.metrics().table_size.get()).unwrap_or(0)),
+            // A custom directory has no routing table in which members could be missing.
+            settled_members: kademlia.map_or(0, |_| self.settled_members()),
+            bucket_size: config.routing.k,
+            node_delay: probes.node.delay(),
+            handler_delay: handlers.map(RuntimeProbe::delay),
+            topic_cache_size: config.pubsub.max_cache_size,
+            is_topic_cache_thrashing: core.pubsub.is_cache_thrashing(),
+            is_procedure_cache_thrashing: core.rpc.is_cache_thrashing(),
+            descriptor_shortage: descriptors::shortage(),
+            policy_error: self.operator().policy().trouble,
+            components: components.map(HealthCheck::into_finding).collect(),
+            listener_certificates: self.listener_certificates(),
+            certificate: self.certificate_facts(),
+        }
+    }
+
+    pub(crate) fn mesh_facts(&self) -> MeshFacts {
+        MeshFacts {
+            members: self.members().len(),
+            has_joined: self.inner.discovery.has_arrived(),
+            has_left: self.operator().has_left(),
+            join_failure: self.operator().join_failure().map(|failure| failure.to_string()),
+        }
+    }
+
+    /// Checks that the disk with the data directory has free space.
+    pub(crate) fn check_disk_space(&self) -> HealthCheck {
+        let data = self.inner.data.as_ref();
+        HealthCheck::from_finding(health::disk(
+            data.map(DataDir::path),
+            data.is_some_and(DataDir::is_disk_full),
+        ))
+    }
+
+    fn duplicate_identity(&self) -> Option<DuplicateIdentity> {
+        let core = &self.inner.core;
+        if let Some(original) = core.transport.as_quic().and_then(QuicTransport::stands_by_for) {
+            let key_file = self.operator().config().quic.key_file.clone().or(self
+                .inner
+                .data
+                .as_ref()
+                .map(DataDir::key_file));
+            return Some(DuplicateIdentity::Standby { original, key_file });
+        }
+        core.membership
+            .as_swim()?
+            .rival()
+            .map(|rival| DuplicateIdentity::Active { addrs: rival.addrs.clone() })
+    }
+
+    fn settled_members(&self) -> usize {
+        let local = self.node_id();
+        let is_settled = |member: &&Member| {
+            member.state == MemberState::Alive
+                && member.id() != local
+                && self.operator().since(member.since) > HealthFacts::SETTLED_AFTER
+        };
+        self.inner.core.membership.members().iter().filter(is_settled).count()
+    }
+
+    /// Loads each configured certificate that an open listener uses.
+    fn listener_certificates(&self) -> Vec<ListenerCertificate> {
+        let config = self.operator().config();
+        let admin = &config.admin;
+        let gateway = &config.gateway;
+        let is_gateway_open = self.operator().gateway().is_some_and(|listeners| !listeners.open().is_empty());
+        // A gateway without its own certificate uses that of the admin listener.
+        let uses_admin_certificate = admin.http.is_some() || is_gateway_open && gateway.cert_file.is_none();
+        let mut certificates = Vec::new();
+        if let Some(chain) = admin.https_cert_file.as_deref().filter(|_| uses_admin_certificate) {
+            let status = host::listener_certificate(chain, admin.https_key_file.as_deref());
+            certificates.push(ListenerCertificate { key: "admin.https_cert_file", status });
+        }
+        if let Some(chain) = gateway.cert_file.as_deref().filter(|_| is_gateway_open) {
+            let status = host::listener_certificate(chain, gateway.key_file.as_deref());
+            certificates.push(ListenerCertificate { key: "gateway.cert_file", status });
+        }
+        certificates
+    }
+
+    fn certificate_facts(&self) -> CertificateFacts {
+        let Some(transport) = self.inner.core.transport.as_quic() else {
+            return CertificateFacts { is_refused: false, health: health::Health::Healthy };
+        };
+        let files = &self.inner.credentials;
+        let warnings = transport.certificate_warnings();
+        let refusal = files.refusal(&warnings, transport);
+        CertificateFacts {
+            is_refused: refusal.is_some(),
+            health: refusal.unwrap_or_else(|| files.health(&warnings)),
+        }
+    }
+}
+
+fn task_condition(tasks: &[TaskStatus], name: &str) -> TaskCondition {
+    let Some(status) = tasks.iter().find(|status| &*status.name == name) else {
+        return TaskCondition::Stopped;
+    };
+    let cause = status.last_failure.as_ref().map(ToString::to_string);
+    match status.state {
+        TaskState::Running => TaskCondition::Running,
+        TaskState::Restarting => TaskCondition::Restarting(cause),
+        TaskState::Failed => TaskCondition::Failed(cause),
+        TaskState::Stopped => TaskCondition::Stopped,
+    }
+}

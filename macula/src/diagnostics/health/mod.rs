@@ -1,0 +1,145 @@
+//! Health reports of a node, evaluated by [`macula_diagnostics::health`].
+
+mod facts;
+
+use macula_diagnostics::Finding;
+pub use macula_diagnostics::health::Health;
+pub(crate) use macula_diagnostics::health::name::GATEWAY;
+#[cfg(feature = "coordination")]
+pub(crate) use macula_diagnostics::health::name::{DISK, GROUP, STORE};
+use macula_diagnostics::health::{self, HealthEvaluation, HealthFinding};
+
+use crate::Node;
+use crate::Operator;
+use crate::diagnostics::Verdict;
+
+/// The result of one health check.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct HealthCheck {
+    /// Name of the check: `tasks`, `identity`, `listener`, `membership`, `routing_table`, `pubsub`, `rpc`,
+    /// `mesh`, `files`, `policy`, `disk`, `store`, `group`, `state`, `gateway`, `port_certificate` or
+    /// `certificate`. Future versions may add more.
+    pub name: &'static str,
+    /// Severity of the result.
+    pub verdict: Verdict,
+    /// Human-readable description of the result.
+    pub message: String,
+    /// Suggested fix. Present for every warning and failure.
+    pub mend: Option<String>,
+}
+
+/// Detailed health of a node, returned by [`Operator::health_report`](Operator::health_report).
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct HealthReport {
+    /// Results of all checks.
+    pub checks: Vec<HealthCheck>,
+    /// The reason the process must be restarted, if any: a task has failed permanently, or a thread is
+    /// blocked.
+    pub not_live: Option<String>,
+    /// The reason the node should not be given work, if any: it has not joined its mesh yet, has left it, or
+    /// can deliver neither messages nor calls. A Raft group without a majority does not affect readiness.
+    pub not_ready: Option<String>,
+}
+
+impl HealthReport {
+    /// Summarizes the report by its most severe check.
+    pub fn health(&self) -> Health {
+        let findings: Vec<_> = self.checks.iter().cloned().map(HealthCheck::into_finding).collect();
+        Health::from_findings(&findings)
+    }
+
+    /// Returns `false` if the node's process must be restarted.
+    pub const fn is_live(&self) -> bool {
+        self.not_live.is_none()
+    }
+
+    /// Returns whether the node can be given work.
+    pub const fn is_ready(&self) -> bool {
+        self.not_ready.is_none()
+    }
+}
+
+impl HealthCheck {
+    pub(crate) fn from_finding(finding: HealthFinding) -> Self {
+        Self {
+            name: finding.subject,
+            verdict: finding.severity,
+            message: finding.message,
+            mend: finding.advice,
+        }
+    }
+
+    pub(crate) fn into_finding(self) -> HealthFinding {
+        let mut finding = Finding::new(self.verdict, self.name, self.message);
+        finding.advice = self.mend;
+        finding
+    }
+
+    pub(crate) fn ok(name: &'static str, message: impl Into<String>) -> Self {
+        Self::from_finding(Finding::ok(name, message))
+    }
+
+    pub(crate) fn warning(name: &'static str, message: impl Into<String>, advice: impl Into<String>) -> Self {
+        Self::from_finding(Finding::warning(name, message, advice))
+    }
+
+    pub(crate) fn failure(name: &'static str, message: impl Into<String>, advice: impl Into<String>) -> Self {
+        Self::from_finding(Finding::failure(name, message, advice))
+    }
+}
+
+/// Returns the first check with the highest severity, or `None` if all checks pass.
+#[cfg(feature = "coordination")]
+pub(crate) fn worst(checks: &[HealthCheck]) -> Option<&HealthCheck> {
+    let verdict = checks.iter().map(|check| check.verdict).max()?;
+    checks.iter().find(|check| check.verdict == verdict && verdict > Verdict::Ok)
+}
+
+/// Returns the phrase by which messages refer to the disk that holds `data`.
+#[cfg(feature = "coordination")]
+pub(crate) fn disk_of(data: &crate::data_dir::DataDir) -> String {
+    health::describe_disk(data.path())
+}
+
+impl Node {
+    /// Evaluates the node's health without waiting for the runtime probes.
+    pub(crate) fn health_now(&self) -> HealthReport {
+        let HealthEvaluation { findings, not_live, not_ready } = health::evaluate(&self.health_facts());
+        HealthReport {
+            checks: findings.into_iter().map(HealthCheck::from_finding).collect(),
+            not_live,
+            not_ready,
+        }
+    }
+}
+
+/// Health monitoring.
+impl Operator<'_> {
+    /// Returns the node's overall health. See [`health_report`](Self::health_report) for the details.
+    pub fn health(self) -> Health {
+        self.node.health_now().health()
+    }
+
+    /// Runs every [health check](HealthCheck), and determines whether the node is live and ready.
+    ///
+    /// Completes immediately, unless one of the node's threads is blocked, in which case it takes up to 2 s.
+    /// Must be awaited within a tokio runtime.
+    ///
+    /// ```
+    /// # #[tokio::main]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// let node = macula::Node::builder().listen("127.0.0.1:0").start().await?;
+    /// node.arrived().await;
+    /// let report = node.operator().health_report().await;
+    /// assert!(report.is_live() && report.is_ready(), "{report:?}");
+    /// assert_eq!(report.health(), macula::diagnostics::Health::Healthy);
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn health_report(self) -> HealthReport {
+        self.node.inner.runtime_probes.refresh().await;
+        self.node.health_now()
+    }
+}

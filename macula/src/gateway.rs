@@ -1,0 +1,214 @@
+//! Hooks through which a gateway for MQTT, HTTP and WebSocket clients attaches to a node.
+//!
+//! The `macula-gateway` crate implements [`GatewayHooks`]. The node uses them to include the gateway in its
+//! health, metrics, admin API and shutdown.
+
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use macula_proto::{Events, UnixMillis};
+use prometheus_client::registry::Registry;
+
+use crate::Node;
+use crate::Operator;
+use crate::diagnostics::health::GATEWAY;
+use crate::diagnostics::{HealthCheck, Layer};
+use crate::node::answer::BoxFuture;
+
+/// The procedure that gateways use to transfer client sessions.
+///
+/// Any node of a realm may register and call it regardless of the policy, because the gateway authorizes each
+/// request itself. Clients may not.
+pub const SESSIONS_PROCEDURE: &str = "-_24gateway.sessions";
+
+/// The interface of a gateway that serves external clients next to a [`Node`].
+pub trait GatewayHooks: Send + Sync + 'static {
+    /// Returns the open listeners.
+    fn open(&self) -> Vec<GatewayListener>;
+
+    /// Returns the connected clients, and the disconnected ones that have a persistent session.
+    fn clients(&self) -> Vec<ClientInfo>;
+
+    /// Returns the links to other meshes.
+    fn links(&self) -> Vec<MeshLink> {
+        Vec::new()
+    }
+
+    /// Disconnects all clients of a user, or only `client`, and returns how many there were. If `forgets` is
+    /// set, also discards their subscriptions and queued messages.
+    fn disconnect(&self, user: &str, client: Option<&str>, forgets: bool) -> usize;
+
+    /// Returns the current problems, each as a description and a suggested fix.
+    fn troubles(&self) -> Vec<(String, String)>;
+
+    /// Returns those of the [`troubles`](Self::troubles) that make the node unhealthy. The others are
+    /// warnings.
+    fn failures(&self) -> Vec<(String, String)> {
+        Vec::new()
+    }
+
+    /// Registers the gateway's metrics. Called on every scrape.
+    fn register(&self, registry: &mut Registry);
+
+    /// Applies changes of the node's configuration.
+    ///
+    /// # Errors
+    /// Returns a description of the settings that could not be applied. They are retried later.
+    fn follow(&self) -> BoxFuture<'_, Result<(), String>>;
+
+    /// Keeps [`follow`](Self::follow) from ending connections and sessions while a change of the
+    /// configuration may still be undone. Dropping the returned guard enforces the configuration that is
+    /// current then.
+    fn defer_revocations(&self) -> Box<dyn Send> {
+        Box::new(())
+    }
+
+    /// Returns the names of the users that have a password.
+    ///
+    /// # Errors
+    /// [`UserError::Unavailable`] if the users file cannot be read.
+    fn users(&self) -> Result<Vec<String>, UserError>;
+
+    /// Sets a user's password, or with `None` removes and disconnects the user. Returns whether the user
+    /// existed. May block for about a second.
+    ///
+    /// # Errors
+    /// Returns a [`UserError`], and leaves the users unchanged.
+    fn set_user(&self, name: &str, password: Option<&str>) -> Result<bool, UserError>;
+
+    /// Shuts down gracefully by notifying the clients and forwarding their pending messages. The node waits
+    /// up to three seconds for this.
+    fn close(&self) -> BoxFuture<'_, ()>;
+}
+
+/// An error from reading or changing the gateway's users.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum UserError {
+    /// The name or password is invalid.
+    #[error("{0}")]
+    Invalid(String),
+    /// The users file cannot be read or written.
+    #[error("{0}")]
+    Unavailable(String),
+}
+
+/// An open listener of the gateway.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct GatewayListener {
+    /// The configuration key that enables it, such as `gateway.mqtt`.
+    pub key: &'static str,
+    /// The bound address.
+    pub addr: SocketAddr,
+}
+
+impl GatewayListener {
+    /// Creates the description of a listener.
+    pub const fn new(key: &'static str, addr: SocketAddr) -> Self {
+        Self { key, addr }
+    }
+}
+
+/// The status of a gateway client.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ClientInfo {
+    /// The user name as it appears in the policy, without the `user:` prefix.
+    pub user: String,
+    /// The identifier that the client chose, such as its MQTT client id.
+    pub client: String,
+    /// The protocol: `mqtt`, `http` or `websocket`.
+    pub protocol: &'static str,
+    /// The remote address, or `None` while the client is disconnected.
+    pub from: Option<IpAddr>,
+    /// Time of the last connect or disconnect.
+    pub since: UnixMillis,
+    /// Number of messages that the client published.
+    pub received: u64,
+    /// Number of messages delivered to the client.
+    pub sent: u64,
+    /// Number of the client's messages that were rejected, for example as too large or forbidden.
+    pub refused: u64,
+    /// Total time for which reading was paused because the client exceeded its rate limit.
+    pub paused: Duration,
+    /// Number of messages queued for the client.
+    pub queued: u64,
+    /// Total size of the queued messages in bytes.
+    pub queued_bytes: u64,
+    /// Number of messages dropped because the queue was full.
+    pub dropped: u64,
+    /// Number of subscriptions.
+    pub subscriptions: usize,
+}
+
+/// The status of a link to another mesh. See docs/LINKS.md.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct MeshLink {
+    /// The configured name of an outbound link, or the user name of an inbound one.
+    pub name: String,
+    /// The target of an outbound link, or the remote address of an inbound one.
+    pub with: String,
+    /// The reason why the link is down, or `None` if it is up.
+    pub trouble: Option<String>,
+    /// Time since the link last went up or down.
+    pub since: Duration,
+    /// Number of messages sent to the other mesh.
+    pub sent: u64,
+    /// Number of messages received from the other mesh and published here.
+    pub received: u64,
+    /// Number of calls in both directions.
+    pub calls: u64,
+    /// Number of outbound messages that are queued until the link is up.
+    pub waiting: u64,
+    /// Number of outbound messages dropped because the queue was full or they exceeded the hop limit.
+    pub dropped: u64,
+    /// Number of inbound messages and calls that were not permitted.
+    pub refused: u64,
+}
+
+impl MeshLink {
+    /// Creates the status of a link that has carried no traffic.
+    pub fn new(name: &str, with: &str) -> Self {
+        Self { name: name.into(), with: with.into(), ..Self::default() }
+    }
+}
+
+impl Node {
+    /// Returns the gateway's health checks, if one is attached.
+    pub(crate) fn gateway_checks(&self) -> Vec<HealthCheck> {
+        let Some(gateway) = self.operator().gateway() else { return Vec::new() };
+        let failures = gateway.failures();
+        let trouble = |trouble: (String, String)| match failures.contains(&trouble) {
+            true => HealthCheck::failure(GATEWAY, trouble.0, trouble.1),
+            false => HealthCheck::warning(GATEWAY, trouble.0, trouble.1),
+        };
+        let troubles: Vec<HealthCheck> = gateway.troubles().into_iter().map(trouble).collect();
+        let open = gateway.open().len();
+        if !troubles.is_empty() || open == 0 {
+            return troubles;
+        }
+        vec![HealthCheck::ok(GATEWAY, format!("{open} ports are open"))]
+    }
+}
+
+/// Gateway integration.
+impl<'a> Operator<'a> {
+    /// Returns the attached gateway, if any.
+    pub fn gateway(self) -> Option<&'a Arc<dyn GatewayHooks>> {
+        self.node.inner.gateway.get()
+    }
+
+    /// Attaches a gateway, which then appears in the admin API and shuts down with the node. Returns `false`
+    /// if one is already attached.
+    pub fn attach_gateway(self, gateway: Arc<dyn GatewayHooks>) -> bool {
+        self.node.inner.gateway.set(gateway).is_ok()
+    }
+
+    /// Returns an event source whose reports appear in this node's [`events`](Self::events), for use by a
+    /// gateway.
+    pub fn gateway_events(self) -> Events {
+        self.node.inner.core.feed.events(Layer::Gateway)
+    }
+}

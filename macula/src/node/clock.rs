@@ -1,0 +1,79 @@
+//! Clocks that read the wall clock on every call, unlike the timer clock, which reads it once at startup.
+
+use std::sync::Arc;
+
+use macula_proto::{Clock, SystemClock, Timestamp, UnixMillis};
+
+/// A clock that keeps running while the machine is suspended. Used for leases, log timestamps and epochs.
+///
+/// Linux stops `CLOCK_MONOTONIC`, and with it `Instant`, during suspend, so a lease would still look valid
+/// after an hour of sleep. `CLOCK_BOOTTIME` keeps counting. Other platforms fall back to `Instant`.
+///
+/// The wall clock is read on every call, because it may be set long after startup, as on a board that boots
+/// in 1970. The directory and membership use a clock that never jumps, and correct it from their peers.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct BootClock(SystemClock);
+
+impl Clock for BootClock {
+    #[cfg(target_os = "linux")]
+    fn now(&self) -> Timestamp {
+        let now = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
+        let seconds = u64::try_from(now.tv_sec);
+        let nanos = u32::try_from(now.tv_nsec);
+        // The time since boot is never negative.
+        Timestamp::from_start(std::time::Duration::new(seconds.unwrap_or(0), nanos.unwrap_or(0)))
+    }
+
+    #[cfg(not(target_os = "linux"))]
+    fn now(&self) -> Timestamp {
+        self.0.now()
+    }
+
+    fn unix(&self) -> UnixMillis {
+        self.0.unix()
+    }
+}
+
+/// A timer clock combined with the current wall clock, for dates that are shown to users.
+pub(crate) struct DatedClock(pub(crate) Arc<dyn Clock>);
+
+impl Clock for DatedClock {
+    fn now(&self) -> Timestamp {
+        self.0.now()
+    }
+
+    fn unix(&self) -> UnixMillis {
+        SystemClock::default().unix()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use macula_transport::TokioClock;
+
+    use super::*;
+
+    #[test]
+    fn boot_clock_is_monotonic() {
+        let clock = BootClock::default();
+        let before = clock.now();
+        assert!(clock.now() >= before && before > Timestamp::ZERO);
+    }
+
+    /// Advancing the timer clock alone simulates a wall clock that was set.
+    #[tokio::test(start_paused = true)]
+    async fn unix_time_follows_the_wall_clock() {
+        let boot = BootClock::default();
+        let dated = DatedClock(Arc::new(TokioClock::default()));
+        let before = boot.unix();
+        let begun = dated.now();
+        tokio::time::advance(Duration::from_secs(3_600)).await;
+        for clock in [&boot as &dyn Clock, &dated] {
+            let passed = clock.unix().0 - before.0;
+            assert!(passed < 1_800_000, "the wall clock advanced by {passed} ms");
+        }
+        assert_eq!(dated.now() - begun, Duration::from_secs(3_600));
+    }
+}

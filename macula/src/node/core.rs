@@ -1,0 +1,451 @@
+//! Creates a node's layers and connects them to each other.
+//!
+//! ```text
+//!   transport ──► router ──┬─► certificate gossip ──► admission rules
+//!                          ├─► membership ── events ──► bridge ──► address book, directory, …
+//!                          ├─► directory ◄──┬── announce, watch
+//!                          ├─► pubsub ──────┤
+//!                          ├─► rpc ─────────┘
+//!                          └─► coordination (optional)
+//! ```
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use arc_swap::ArcSwap;
+use macula_dht::{Kademlia, KademliaConfig};
+use macula_membership::{Event, EventError, MemberState, Membership, Swim, SwimConfig};
+use macula_proto::{Clock, Ed25519Verifier, Events, Frame, Gate, Liveness, NodeId, Signer};
+use macula_pubsub::{PubSub, PubSubConfig};
+use macula_rpc::{Rpc, RpcConfig};
+use macula_transport::{AddressBook, AnyRx, AnyTransport, AnyTx, HangUp as _, PeerEvent, Transport as _};
+use macula_trust::gossip::TrustStore;
+use parking_lot::RwLock;
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::registry::Registry;
+use tokio_util::sync::CancellationToken;
+
+use crate::diagnostics::events::{EventLog, Layer};
+use crate::layers::{self, AnyDirectory, AnyMembership, CustomLayers, LayerContext, LayerError};
+use crate::membership::member_log::MemberLog;
+use crate::membership::names::Names;
+use crate::mesh::gossip::NodeGossip;
+use crate::node::answer::BoxFuture;
+use crate::node::clock::DatedClock;
+use crate::node::router::Router;
+use crate::node::spans;
+use crate::supervisor::{SpawnError, Supervisor};
+use crate::trace::TraceExchange;
+
+/// The settings of the default layers.
+pub(crate) struct CoreConfig {
+    pub(crate) swim: SwimConfig,
+    pub(crate) directory: KademliaConfig,
+    pub(crate) pubsub: PubSubConfig,
+    pub(crate) rpc: RpcConfig,
+}
+
+/// The key, clock, access control and randomness that the layers depend on.
+pub(crate) struct Environment {
+    pub(crate) signer: Arc<dyn Signer>,
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) gate: Arc<dyn Gate>,
+    pub(crate) trust_store: TrustStore,
+    pub(crate) feed: EventLog,
+    pub(crate) seed: u64,
+    /// A random value that differs for each start of the process.
+    pub(crate) epoch: u64,
+    /// The name of the lowest custom layer, if there is one.
+    pub(crate) custom_layer: Option<&'static str>,
+}
+
+/// A node's layers. Clones are cheap and refer to the same node.
+#[derive(Clone)]
+pub(crate) struct Core {
+    pub(crate) transport: AnyTransport,
+    pub(crate) book: Arc<AddressBook>,
+    pub(crate) membership: AnyMembership,
+    pub(crate) directory: AnyDirectory,
+    pub(crate) pubsub: PubSub<AnyTransport, AnyDirectory>,
+    pub(crate) rpc: Rpc<AnyTransport, AnyDirectory>,
+    pub(crate) traces: TraceExchange,
+    pub(crate) peer_view: Arc<PeerView>,
+    pub(crate) names: Arc<Names>,
+    pub(crate) feed: EventLog,
+    /// The source of events that belong to no particular layer.
+    pub(crate) events: Events,
+    /// The name of the lowest custom layer, if there is one.
+    pub(crate) custom_layer: Option<&'static str>,
+    gossip: NodeGossip,
+    gone: Arc<LivenessCache>,
+    misplaced: Counter,
+}
+
+/// A handler for coordination streams. It is type-erased because coordination is an optional feature.
+pub(crate) type Streams = Arc<dyn Fn(NodeId, Frame, AnyTx, AnyRx) -> BoxFuture<'static, ()> + Send + Sync>;
+
+/// A handler for inbound shared state frames.
+pub(crate) trait StateFrames: Send + Sync {
+    /// Handles a frame, possibly buffering it until the next pause. Returns whether the caller should yield.
+    fn on_frame(&self, from: NodeId, frame: &Frame) -> bool;
+
+    /// Processes buffered frames, because no more are available for now.
+    fn on_pause(&self);
+
+    fn on_peer(&self, event: &PeerEvent);
+}
+
+/// The inbound handlers of coordination and shared state.
+#[derive(Clone)]
+pub(crate) struct Platform {
+    pub(crate) streams: Streams,
+    pub(crate) state: Arc<dyn StateFrames>,
+}
+
+/// The names of the supervised tasks.
+pub(crate) mod task {
+    pub(crate) const TRANSPORT: &str = "transport";
+    pub(crate) const MEMBERSHIP: &str = "membership";
+    pub(crate) const DIRECTORY: &str = "directory";
+    pub(crate) const PUBSUB: &str = "pubsub";
+    pub(crate) const RPC: &str = "rpc";
+    pub(crate) const COORDINATION: &str = "coordination";
+    pub(crate) const STATE: &str = "state";
+    pub(crate) const BRIDGE: &str = "bridge";
+    pub(crate) const BOOTSTRAP: &str = "bootstrap";
+    pub(crate) const POLICY: &str = "policy";
+    /// Runs only if `bootstrap.multicast` is enabled.
+    pub(crate) const MULTICAST: &str = "multicast";
+    pub(crate) const NOTICES: &str = "notices";
+    /// Runs only if the node can store a certificate in its data directory.
+    pub(crate) const RENEWAL: &str = "renewal";
+    /// Runs only if the node has a certificate or may obtain one.
+    pub(crate) const CERTIFICATES: &str = "certificates";
+}
+
+impl Core {
+    pub(crate) fn new(
+        transport: AnyTransport,
+        book: Arc<AddressBook>,
+        config: CoreConfig,
+        env: Environment,
+        custom: CustomLayers,
+    ) -> Result<Self, LayerError> {
+        let Environment { signer, clock, gate, trust_store, feed, seed, epoch, custom_layer } = env;
+        let verifier = Arc::new(Ed25519Verifier);
+        let context = |seed| LayerContext {
+            transport: transport.clone(),
+            signer: signer.clone(),
+            clock: clock.clone(),
+            gate: gate.clone(),
+            seed,
+        };
+        // The drivers are discarded here, because each start of a task creates its own.
+        let membership = match custom.membership {
+            Some(create) => {
+                create(context(seed)).map_err(|cause| LayerError::Create { layer: "membership", cause })?
+            }
+            None => {
+                let (swim, _driver) = Swim::new(
+                    transport.clone(),
+                    config.swim,
+                    signer.clone(),
+                    verifier.clone(),
+                    clock.clone(),
+                    seed,
+                );
+                AnyMembership::Swim(swim)
+            }
+        };
+        layers::check_id("membership", transport.local().id, membership.local().id())?;
+        let directory = match custom.directory {
+            Some(create) => create(context(seed.wrapping_add(1)))
+                .map_err(|cause| LayerError::Create { layer: "directory", cause })?,
+            None => {
+                let (kademlia, _driver) = Kademlia::new(
+                    transport.clone(),
+                    KademliaConfig { life: membership.local().instance, ..config.directory },
+                    signer.clone(),
+                    verifier.clone(),
+                    clock.clone(),
+                    gate.clone(),
+                    seed.wrapping_add(1),
+                );
+                feed.follow(Layer::Directory, kademlia.events());
+                AnyDirectory::Kademlia(kademlia)
+            }
+        };
+        let gone = Arc::new(LivenessCache::default());
+        let realms = config.pubsub.realms.clone();
+        let peer_view = Arc::new(PeerView {
+            membership: membership.clone(),
+            transport: transport.clone(),
+            directory: directory.clone(),
+            gone: gone.clone(),
+            trust_store: trust_store.clone(),
+        });
+        let pubsub = PubSub::new(
+            transport.clone(),
+            directory.clone(),
+            gate.clone(),
+            peer_view.clone(),
+            Arc::new(DatedClock(clock.clone())),
+            epoch,
+            config.pubsub,
+        )
+        .with_trees(signer, verifier, seed.wrapping_add(2));
+        pubsub.observe_headers(spans::delivered);
+        let rpc = Rpc::new(
+            transport.clone(),
+            directory.clone(),
+            gate.clone(),
+            peer_view.clone(),
+            clock,
+            config.rpc,
+        );
+        let traces = TraceExchange::new(transport.clone(), pubsub.clone(), rpc.clone(), gate, realms);
+        let gossip = NodeGossip::new(transport.clone(), membership.clone(), trust_store);
+        let names = Arc::default();
+        let misplaced = Counter::default();
+
+        feed.follow(Layer::PubSub, pubsub.events());
+        feed.follow(Layer::Rpc, rpc.events());
+        let events = feed.events(Layer::Node);
+        Ok(Self {
+            transport,
+            book,
+            membership,
+            directory,
+            pubsub,
+            rpc,
+            traces,
+            peer_view,
+            names,
+            feed,
+            events,
+            custom_layer,
+            gossip,
+            gone,
+            misplaced,
+        })
+    }
+
+    /// Starts a supervised task for each layer. The state lives in the layer's handle, so it survives a
+    /// restart of the task.
+    pub(crate) fn spawn(
+        &self,
+        supervisor: &Supervisor,
+        platform: Option<Platform>,
+    ) -> Result<(), SpawnError> {
+        self.feed.follow(Layer::Node, supervisor.reports());
+        let core = self.clone();
+        supervisor.spawn(task::TRANSPORT, move |stop| {
+            let core = core.clone();
+            let platform = platform.clone();
+            async move { core.transport.serve(core.router(platform), stop).await }
+        })?;
+        let gossip = self.gossip.clone();
+        supervisor.spawn(task::NOTICES, move |stop| gossip.clone().run(stop))?;
+        let membership = self.membership.clone();
+        supervisor.spawn(task::MEMBERSHIP, move |stop| membership.clone().run(stop))?;
+        let directory = self.directory.clone();
+        let replay = self.clone();
+        let replay = move || {
+            let core = replay.clone();
+            async move { core.replay().await }
+        };
+        supervisor.task(task::DIRECTORY).on_restart(replay).spawn(move |stop| directory.clone().run(stop))?;
+        let pubsub = self.pubsub.clone();
+        supervisor.spawn(task::PUBSUB, move |stop| {
+            let pubsub = pubsub.clone();
+            async move { pubsub.run(stop).await }
+        })?;
+        let rpc = self.rpc.clone();
+        supervisor.spawn(task::RPC, move |stop| {
+            let rpc = rpc.clone();
+            async move { rpc.run(stop).await }
+        })?;
+        let core = self.clone();
+        supervisor.spawn(task::BRIDGE, move |stop| {
+            let core = core.clone();
+            async move { core.bridge(stop).await }
+        })
+    }
+
+    /// Registers the metrics of all layers.
+    pub(crate) fn register_metrics(&self, registry: &mut Registry) {
+        self.gossip.store().metrics().register(registry);
+        if let Some(swim) = self.membership.as_swim() {
+            swim.metrics().register(registry);
+        }
+        if let Some(kademlia) = self.directory.as_kademlia() {
+            kademlia.metrics().register(registry);
+        }
+        self.pubsub.register_metrics(registry);
+        self.rpc.register_metrics(registry);
+        registry.register(
+            "frames_misplaced",
+            "Frames skipped because no layer handles their kind on the channel where they arrived",
+            self.misplaced.clone(),
+        );
+    }
+
+    fn router(&self, platform: Option<Platform>) -> Router {
+        Router {
+            gossip: self.gossip.clone(),
+            traces: self.traces.clone(),
+            membership: self.membership.clone(),
+            directory: self.directory.clone(),
+            pubsub: self.pubsub.clone(),
+            rpc: self.rpc.clone(),
+            platform,
+            events: self.feed.events(Layer::Transport),
+            misplaced: self.misplaced.clone(),
+        }
+    }
+
+    /// Announces all subscriptions and procedures again after the directory's task has restarted.
+    async fn replay(&self) {
+        if let Err(error) = self.pubsub.replay().await {
+            tracing::warn!(%error, "could not announce all subscriptions again; retrying");
+        }
+        if let Err(error) = self.rpc.replay().await {
+            tracing::warn!(%error, "could not announce all procedures again; retrying");
+        }
+    }
+
+    /// Forwards membership events to the address book, the directory and the liveness cache.
+    async fn bridge(&self, stop: CancellationToken) {
+        let mut log = MemberLog::new(self.feed.events(Layer::Membership));
+        let mut events = self.membership.subscribe();
+        let mut is_gone_stale = false;
+        self.apply_snapshot();
+        loop {
+            let event = tokio::select! {
+                biased;
+                () = stop.cancelled() => return,
+                event = events.recv() => event,
+                // Thousands of members may fail at once, so rebuild the set only when no event is pending.
+                () = std::future::ready(()), if is_gone_stale => {
+                    is_gone_stale = false;
+                    self.refresh_gone();
+                    continue;
+                }
+            };
+            match event {
+                Ok(event) => is_gone_stale |= self.learn(&event, &mut log),
+                Err(EventError::Closed) => return,
+                // Recover from lost events with a snapshot.
+                Err(_) => self.apply_snapshot(),
+            }
+        }
+    }
+
+    fn apply_snapshot(&self) {
+        let members = self.membership.members();
+        self.membership.record_snapshot(&members);
+        for member in members.iter() {
+            self.book.learn(&member.contact);
+            self.names.learn(member);
+            self.directory.on_known_member(member);
+            self.gone.set_suspect(member.contact.id, member.state == MemberState::Suspect);
+        }
+        self.refresh_gone();
+    }
+
+    /// Applies a membership event. Returns whether the set of gone members may have changed.
+    fn learn(&self, event: &Event, log: &mut MemberLog) -> bool {
+        let member = event.member();
+        log.report(event, self.gone.is_gone(&member.contact.id));
+        self.gone.set_suspect(member.contact.id, matches!(event, Event::Suspected(_)));
+        self.names.learn(member);
+        self.membership.record(event);
+        if !matches!(event, Event::Confirmed(_) | Event::Left(_)) {
+            self.book.learn(&member.contact);
+        }
+        if let Event::Joined(_) = event {
+            self.transport.is_back(&member.contact.id);
+        }
+        self.directory.on_member(event);
+        match event {
+            Event::Confirmed(_) => {
+                // Fail pending operations now, instead of when the connection times out.
+                self.transport.hang_up(&member.contact.id);
+                true
+            }
+            // The connection stays open, so that the member receives the frames in flight.
+            Event::Left(_) => true,
+            Event::Joined(_) => self.gone.is_gone(&member.contact.id),
+            _ => false,
+        }
+    }
+
+    fn refresh_gone(&self) {
+        self.gone.gone.store(Arc::new(self.membership.gone()));
+        self.pubsub.liveness_changed();
+    }
+}
+
+/// The view of the other members that the upper layers use.
+pub(crate) struct PeerView {
+    pub(crate) membership: AnyMembership,
+    #[cfg_attr(not(feature = "coordination"), expect(dead_code, reason = "only coordination uses it"))]
+    pub(crate) transport: AnyTransport,
+    directory: AnyDirectory,
+    gone: Arc<LivenessCache>,
+    pub(crate) trust_store: TrustStore,
+}
+
+impl Liveness for PeerView {
+    fn is_gone(&self, id: &NodeId) -> bool {
+        self.gone.is_gone(id)
+    }
+
+    fn is_present(&self, id: &NodeId) -> bool {
+        self.membership.is_member(id)
+    }
+
+    fn is_suspect(&self, id: &NodeId) -> bool {
+        self.gone.is_suspect(id) || self.directory.is_silent(id)
+    }
+
+    fn has_left(&self, id: &NodeId) -> bool {
+        self.gone.has_left(id)
+    }
+}
+
+/// A cache of gone and suspected members, so that messages and calls never wait for the membership's lock.
+#[derive(Default)]
+struct LivenessCache {
+    gone: ArcSwap<BTreeMap<NodeId, MemberState>>,
+    suspects: RwLock<BTreeSet<NodeId>>,
+}
+
+impl LivenessCache {
+    fn set_suspect(&self, id: NodeId, is_suspect: bool) {
+        let mut suspects = self.suspects.write();
+        if is_suspect {
+            suspects.insert(id)
+        } else {
+            suspects.remove(&id)
+        };
+    }
+}
+
+impl Liveness for LivenessCache {
+    fn is_gone(&self, id: &NodeId) -> bool {
+        self.gone.load().contains_key(id)
+    }
+
+    fn has_left(&self, id: &NodeId) -> bool {
+        self.gone.load().get(id) == Some(&MemberState::Left)
+    }
+
+    fn is_suspect(&self, id: &NodeId) -> bool {
+        self.suspects.read().contains(id)
+    }
+}
+
+#[cfg(test)]
+#[path = "core_test.rs"]
+mod tests;

@@ -1,0 +1,124 @@
+//! Ties a node and its admin socket to the lifetime of its handles.
+
+use std::fmt;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, OnceLock, Weak};
+
+use parking_lot::Mutex;
+
+use crate::Node;
+use crate::Operator;
+use crate::node::Inner;
+
+/// A guard shared by all clones of a [`Node`], which stops the node when the last clone is dropped.
+pub(crate) struct LifetimeGuard(Weak<Inner>);
+
+impl LifetimeGuard {
+    pub(crate) fn of(inner: &Arc<Inner>) -> Arc<Self> {
+        Arc::new(Self(Arc::downgrade(inner)))
+    }
+}
+
+impl Drop for LifetimeGuard {
+    fn drop(&mut self) {
+        if let Some(inner) = self.0.upgrade() {
+            inner.admin.close();
+            inner.dropped.cancel();
+            inner.closed.cancel();
+        }
+    }
+}
+
+/// A handle to a [`Node`] that does not keep it running. Use it in background tasks that should end when the
+/// application drops the node.
+///
+/// ```
+/// # #[tokio::main]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// let node = macula::Node::builder().listen("127.0.0.1:0").start().await?;
+/// let (seen, closed) = (node.downgrade(), node.closed());
+/// assert_eq!(seen.upgrade().map(|node| node.members().len()), Some(1));
+/// drop(node);
+/// closed.cancelled().await;
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Clone)]
+pub struct WeakNode(Weak<Inner>);
+
+impl WeakNode {
+    /// Returns the node if it still exists. The returned handle does not keep it running either.
+    pub fn upgrade(&self) -> Option<Node> {
+        Some(Node { _lifetime: None, inner: self.0.upgrade()? })
+    }
+}
+
+impl fmt::Debug for WeakNode {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("WeakNode")
+    }
+}
+
+/// The location and state of a node's admin socket.
+pub(crate) struct AdminSocket {
+    /// The path at which `macula_ctl` expects the socket.
+    place: PathBuf,
+    open: OnceLock<Open>,
+}
+
+struct Open {
+    path: PathBuf,
+    /// Removes the socket when the node stops.
+    close: Mutex<Option<Box<dyn FnOnce() + Send>>>,
+}
+
+impl AdminSocket {
+    pub(crate) const fn at(place: PathBuf) -> Self {
+        Self { place, open: OnceLock::new() }
+    }
+
+    /// Removes the socket if it is open.
+    pub(crate) fn close(&self) {
+        if let Some(close) = self.open.get().and_then(|open| open.close.lock().take()) {
+            close();
+        }
+    }
+}
+
+impl Node {
+    /// Returns a handle that does not keep this node running.
+    pub fn downgrade(&self) -> WeakNode {
+        WeakNode(Arc::downgrade(&self.inner))
+    }
+}
+
+impl<'a> Operator<'a> {
+    /// Returns the path of the admin socket: the actual one if it is open, and otherwise the one at which
+    /// `macula_ctl --node NAME` expects it.
+    ///
+    /// The socket is opened by `macula_ctl start`, or by `NodeBuilder::admin()` from the `macula-console`
+    /// crate. Use [`open_admin_socket`](Self::open_admin_socket) to find out whether it is open.
+    pub fn admin_socket(self) -> &'a Path {
+        self.node.inner.admin.open.get().map_or(&self.node.inner.admin.place, |open| &open.path)
+    }
+
+    /// Returns the path of the admin socket if it is open.
+    pub fn open_admin_socket(self) -> Option<&'a Path> {
+        let open = self.node.inner.admin.open.get()?;
+        open.close.lock().is_some().then_some(open.path.as_path())
+    }
+
+    /// Records that the admin API is served at `path`. The node calls `close` when it stops, which must
+    /// remove the socket.
+    ///
+    /// Returns `false` and drops `close` if an admin socket is already attached.
+    pub fn attach_admin_socket(self, path: PathBuf, close: impl FnOnce() + Send + 'static) -> bool {
+        let open = Open { path, close: Mutex::new(Some(Box::new(close))) };
+        let is_first = self.node.inner.admin.open.set(open).is_ok();
+        // The node may have stopped concurrently.
+        if self.node.inner.closed.is_cancelled() {
+            self.node.inner.admin.close();
+        }
+        is_first
+    }
+}

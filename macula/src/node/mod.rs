@@ -1,0 +1,608 @@
+//! [`Node`], and the code that starts, wires and stops its layers.
+
+pub(crate) mod answer;
+pub(crate) mod builder;
+pub(crate) mod clock;
+pub(crate) mod core;
+mod deprecated;
+pub(crate) mod lifetime;
+mod router;
+mod shutdown;
+#[cfg_attr(not(feature = "otel"), path = "no_spans.rs")]
+pub(crate) mod spans;
+mod start_time;
+pub(crate) mod startup;
+
+use std::collections::BTreeMap;
+use std::future::ready;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use macula_dht::kademlia::{LookupTrace, TableSnapshot};
+use macula_dht::{Directory as _, Found};
+use macula_diagnostics::probe::runtime::RuntimeProbes;
+use macula_membership::{EventError, Member, MemberState, Membership};
+use macula_proto::{Contact, Key, NodeId, Realm, Timestamp};
+use macula_transport::{PeerInfo, Transport};
+use macula_trust::gossip::TrustStore;
+use parking_lot::Mutex;
+use prometheus_client::registry::Registry;
+use tokio::runtime::Handle;
+use tokio::task::JoinHandle;
+use tokio_util::sync::CancellationToken;
+
+use crate::authorization::Authorization;
+use crate::bootstrap::join::{Discovery, Joined};
+use crate::bootstrap::{SeedEntry, SeedError, SeedOrigin, TargetStatus};
+use crate::config::{Config, ConfigError, Entry, Raw};
+use crate::coordination::Groups;
+use crate::data_dir::DataDir;
+use crate::error::JoinError;
+use crate::gateway::GatewayHooks;
+use crate::membership::names::EventReceiver;
+use crate::membership::tags;
+use crate::mesh::Certificates;
+use crate::mesh::credentials::CredentialFiles;
+use crate::node::builder::NodeBuilder;
+use crate::node::core::Core;
+use crate::node::lifetime::{AdminSocket, LifetimeGuard};
+use crate::node::start_time::StartTime;
+use crate::supervisor::{Supervisor, TaskStatus};
+use crate::{Answer, Error, StartError};
+
+/// A running node of a mesh.
+///
+/// Clones are cheap and refer to the same node. If the last clone is dropped without
+/// [`shutdown`](Self::shutdown), the node stops without notifying the other members. The node runs on its own
+/// thread, and procedure handlers run on the tokio runtime that started it.
+///
+/// | task | methods |
+/// |---|---|
+/// | start and stop | [`builder`](Self::builder), [`shutdown`](Self::shutdown) |
+/// | join and list members | [`arrived`](Self::arrived), [`members`](Self::members) |
+/// | send messages | [`publish`](Self::publish), [`subscribe`](Self::subscribe) |
+/// | retain a topic's last value | [`publish_retained`](Self::publish_retained) |
+/// | call procedures | [`register`](Self::register), [`call`](Self::call) |
+/// | share values | [`state`](Self::state) |
+/// | coordinate | [`election`](Self::election), [`lock`](Self::lock), [`log`](Self::log) |
+/// | monitor and administer | [`operator`](Self::operator) |
+///
+/// # Guarantees
+/// - Peers are authenticated by their keys, and the default transport encrypts all traffic.
+/// - [`subscribe`](Self::subscribe) returns once the subscription is announced. From then on, messages from
+///   publishers that watch the topic arrive at most once, in order per publisher and topic.
+/// - A handler never runs twice for one call, unless the call is marked idempotent.
+/// - A failed task is restarted on its own, and subscriptions and registrations survive the restart.
+#[derive(Clone)]
+pub struct Node {
+    /// `None` if this handle does not keep the node running. Declared first, because its `Drop` needs
+    /// `inner`.
+    pub(crate) _lifetime: Option<Arc<LifetimeGuard>>,
+    pub(crate) inner: Arc<Inner>,
+}
+
+/// The methods for monitoring and administering a node, returned by [`Node::operator`].
+///
+/// | task | methods |
+/// |---|---|
+/// | monitor | [`health_report`](Self::health_report), [`metrics`](Self::metrics), [`events`](Self::events) |
+/// | troubleshoot | [`check`](Self::check), [`trace_publish`](Self::trace_publish), [`peers`](Self::peers) |
+/// | configure | [`config`](Self::config), [`set_config`](Self::set_config), [`set_tags`](Self::set_tags) |
+/// | control access | [`mesh`](Self::mesh), [`set_policy`](Self::set_policy) |
+/// | manage Raft groups | `groups`, `manage_group`, `recover_group` |
+#[derive(Clone, Copy, Debug)]
+pub struct Operator<'a> {
+    pub(crate) node: &'a Node,
+}
+
+pub(crate) struct Inner {
+    pub(crate) core: Core,
+    #[cfg_attr(not(feature = "coordination"), allow(dead_code, reason = "only coordination uses it"))]
+    pub(crate) groups: Groups,
+    pub(crate) supervisor: Supervisor,
+    pub(crate) runtime_probes: RuntimeProbes,
+    pub(crate) config: ArcSwap<Config>,
+    /// The first configured realm.
+    pub(crate) realm: Realm,
+    /// Serialises changes of `config`.
+    pub(crate) config_lock: Mutex<()>,
+    pub(crate) discovery: Arc<Discovery>,
+    pub(crate) authorization: Arc<Authorization>,
+    pub(crate) registry: Registry,
+    /// The application's metrics, by name prefix.
+    pub(crate) app_metrics: Mutex<BTreeMap<String, Registry>>,
+    pub(crate) trust_store: TrustStore,
+    pub(crate) credentials: CredentialFiles,
+    pub(crate) certificates: Certificates,
+    pub(crate) clock: Arc<dyn macula_proto::Clock>,
+    pub(crate) admin: AdminSocket,
+    pub(crate) gateway: OnceLock<Arc<dyn GatewayHooks>>,
+    pub(crate) data: Option<DataDir>,
+    pub(crate) started: StartTime,
+    pub(crate) runtime: Handle,
+    /// Cancelled once the node has shut down or its last handle was dropped.
+    pub(crate) closed: CancellationToken,
+    /// Cancelled when the last handle is dropped, which ends the node's thread.
+    pub(crate) dropped: CancellationToken,
+    pub(crate) shutdown: tokio::sync::Mutex<()>,
+}
+
+/// Starting and stopping.
+impl Node {
+    /// Returns a builder with the defaults: a temporary identity and a free port.
+    pub fn builder() -> NodeBuilder {
+        NodeBuilder::new()
+    }
+
+    /// Starts a node with this configuration. Opens and locks its data directory, and reads or creates its
+    /// identity there.
+    ///
+    /// # Errors
+    /// [`StartError`] if the data directory, the identity or the port cannot be used. Nothing is left
+    /// running.
+    pub async fn start(config: Config) -> Result<Self, StartError> {
+        startup::start(config, startup::StartOptions::persistent()).await
+    }
+
+    /// Returns the methods for monitoring and administering this node.
+    ///
+    /// ```
+    /// # #[tokio::main]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// let node = macula::Node::builder().listen("127.0.0.1:0").start().await?;
+    /// node.operator().set_config("rpc.default_timeout", "2s")?;
+    /// println!("{:?} after {:?}", node.operator().health(), node.operator().uptime());
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub const fn operator(&self) -> Operator<'_> {
+        Operator { node: self }
+    }
+
+    pub(crate) fn from_inner(inner: Inner) -> Self {
+        let inner = Arc::new(inner);
+        Self { _lifetime: Some(LifetimeGuard::of(&inner)), inner }
+    }
+
+    /// Shuts the node down gracefully.
+    ///
+    /// The node stops accepting work, hands its shared state and retained values to the remaining nodes,
+    /// announces its departure, gives running handlers up to 5 s to finish, and closes its connections. Each
+    /// stage has a deadline. `Operator::handover_failure` reports data that could not be handed over.
+    ///
+    /// On return, the data directory and ports are released, so a new node can use them even while clones of
+    /// this one exist. A second call waits for the same shutdown.
+    pub async fn shutdown(&self) {
+        // The task is cancelled if the node's thread has already ended.
+        let _ = self.shutting_down().await;
+        self.inner.closed.cancelled().await;
+    }
+
+    fn shutting_down(&self) -> JoinHandle<()> {
+        let node = self.clone();
+        self.inner.runtime.spawn(async move { shutdown::shutdown(&node).await })
+    }
+
+    /// Returns a token that is cancelled once the node has shut down, or its last clone was dropped.
+    ///
+    /// ```no_run
+    /// # async fn example(node: macula::Node) {
+    /// let closed = node.closed();
+    /// tokio::select! {
+    ///     () = closed.cancelled() => println!("the node was stopped"),
+    ///     _ = tokio::signal::ctrl_c() => node.shutdown().await,
+    /// }
+    /// # }
+    /// ```
+    pub fn closed(&self) -> CancellationToken {
+        self.inner.closed.clone()
+    }
+}
+
+impl Operator<'_> {
+    /// Returns whether [`shutdown`](Node::shutdown) has started. Early in a shutdown, the node hands its
+    /// elections and locks to other nodes.
+    pub fn is_shutting_down(self) -> bool {
+        self.node.inner.closed.is_cancelled() || self.node.inner.shutdown.try_lock().is_err()
+    }
+}
+
+/// Identity and status.
+impl Node {
+    /// Returns the node's id, which is the hash of its public key.
+    pub fn node_id(&self) -> NodeId {
+        self.inner.core.transport.local().id
+    }
+
+    /// Returns the node's name, as configured in `node.name`.
+    pub fn name(&self) -> String {
+        self.operator().config().node.name.clone()
+    }
+
+    /// Returns the addresses that the node listens on, including the assigned port.
+    pub fn listen_addrs(&self) -> Vec<SocketAddr> {
+        vec![self.inner.core.transport.local_addr()]
+    }
+
+    /// Returns the first configured realm. Methods that take no realm use this one.
+    pub fn realm(&self) -> Realm {
+        self.inner.realm.clone()
+    }
+}
+
+impl<'a> Operator<'a> {
+    /// Returns the node's id and the addresses that it advertises.
+    pub fn contact(self) -> Contact {
+        self.node.inner.core.transport.local()
+    }
+
+    /// Returns all realms that the node is in.
+    pub fn realms(self) -> Vec<Realm> {
+        self.config().node.realms.clone()
+    }
+
+    /// Returns the time since the node started, including any time that the machine was suspended.
+    pub fn uptime(self) -> Duration {
+        self.node.inner.started.elapsed()
+    }
+
+    /// Returns the time since a timestamp recorded by this node, such as [`Member::since`].
+    pub fn since(self, moment: Timestamp) -> Duration {
+        self.node.inner.clock.now().since(moment)
+    }
+
+    /// Returns the status of the node's supervised tasks.
+    pub fn tasks(self) -> Vec<TaskStatus> {
+        self.node.inner.supervisor.status()
+    }
+
+    /// Makes one of the node's [tasks](Self::tasks) fail as if it had crashed, to test that the node
+    /// survives. Returns whether there was such a task.
+    pub fn kill_task(self, name: &str) -> bool {
+        self.node.inner.supervisor.kill(name)
+    }
+
+    /// Returns the data directory, or `None` if the node persists nothing.
+    pub fn data_dir(self) -> Option<&'a Path> {
+        self.node.inner.data.as_ref().map(DataDir::path)
+    }
+}
+
+/// Membership.
+///
+/// A node with [seeds](NodeBuilder::seed) joins automatically, and retries until it succeeds. There are three
+/// ways to wait for a mesh:
+///
+/// | method | completion | use |
+/// |---|---|---|
+/// | [`arrived`](Self::arrived) | the node has joined, or has no seeds | most applications, including the first node of a mesh |
+/// | [`joined`](Self::joined) | another member is known | applications that cannot work alone, and tests |
+/// | [`join`](Self::join) | the given address has admitted or refused the node | addresses that are known only at run time |
+impl Node {
+    /// Joins a mesh through the node at `host:port`, in one attempt of at most 20 s. Use it for an address
+    /// that is known only at run time. The builder's [seeds](NodeBuilder::seed) need no such call, and are
+    /// retried.
+    ///
+    /// ```no_run
+    /// # async fn example(node: macula::Node) -> Result<(), macula::Error> {
+    /// let joined = node.join("10.0.0.1:4000").await?;
+    /// println!("{} members", joined.members);
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// [`Error::Join`] if the address is invalid, the peer does not respond in time, or it refuses this node.
+    pub fn join(&self, addr: &str) -> Answer<Joined> {
+        let discovery = self.inner.discovery.clone();
+        let addr = addr.to_owned();
+        self.on_node(async move { Ok(discovery.join(&addr).await?) })
+    }
+
+    /// Waits until at least one other member is known.
+    ///
+    /// The first node of a mesh waits indefinitely for the second one, so add a timeout or use
+    /// [`arrived`](Self::arrived).
+    ///
+    /// ```no_run
+    /// # async fn example(node: macula::Node) -> Result<(), Box<dyn std::error::Error>> {
+    /// tokio::time::timeout(std::time::Duration::from_secs(30), node.joined()).await??;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// [`Error::Closed`] if the node is shut down.
+    pub async fn joined(&self) -> Result<(), Error> {
+        let mut events = self.member_events();
+        let closed = self.closed();
+        while self.members().len() < 2 {
+            tokio::select! {
+                () = closed.cancelled() => return Err(Error::Closed),
+                event = events.recv() => {
+                    if matches!(event, Err(EventError::Closed)) {
+                        return Err(Error::Closed);
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits until the node has joined a mesh, or returns immediately if it has no peers to join through.
+    ///
+    /// Until then, the node does not know of remote subscribers or providers. Calls wait for this
+    /// automatically, but [`publish`](Self::publish) does not. While no seed responds, this keeps waiting and
+    /// [`join_failure`](Operator::join_failure) reports the cause.
+    ///
+    /// ```no_run
+    /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
+    /// let node = macula::Node::builder().seed("10.0.0.1:4000").start().await?;
+    /// node.arrived().await;
+    /// println!("{} members, {} providers", node.members().len(), node.operator().providers("math.add").await?.len());
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn arrived(&self) {
+        self.inner.discovery.arrived().await;
+    }
+
+    /// Leaves the mesh, but keeps the node running. Seeds are not retried until the next
+    /// [`join`](Self::join).
+    ///
+    /// The node first hands over its shared state and retained values, as in [`shutdown`](Self::shutdown). It
+    /// gives up its elections and locks and is replaced as a voter, but its copies of logs stay on disk.
+    /// Until it rejoins, elections, locks and logs fail with
+    /// [`CoordinationError::Left`](crate::coordination::CoordinationError::Left). The exception is a group in
+    /// which this node is the only voter and has no successor, which keeps working locally.
+    ///
+    /// # Errors
+    /// [`Error::Closed`] if the node is shut down.
+    pub fn leave(&self) -> Answer<()> {
+        let node = self.clone();
+        self.on_node(async move {
+            let _resume = ResumeReplication(node.clone());
+            node.hand_over_state().await;
+            node.inner.discovery.leave().await;
+            Ok(())
+        })
+    }
+
+    /// Returns the members that are alive or suspect, this node included. After [`leave`](Self::leave), the
+    /// list holds only this node, in the state [`Left`](MemberState::Left).
+    ///
+    /// ```
+    /// # #[tokio::main]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// let node = macula::Node::builder().listen("127.0.0.1:0").tag("role", "edge").start().await?;
+    /// let members = node.members();
+    /// let edge = members.iter().find(|member| member.tags.get("role").is_some_and(|role| role == "edge"));
+    /// assert_eq!(edge.map(|member| member.id()), Some(node.node_id()));
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn members(&self) -> Arc<[Member]> {
+        self.inner.core.names.without_reserved_tags(self.inner.core.membership.members())
+    }
+
+    /// Subscribes to changes of the member list, from now on.
+    ///
+    /// ```no_run
+    /// # async fn example(node: macula::Node) {
+    /// use macula::membership::{Event, EventError};
+    ///
+    /// let mut events = node.member_events();
+    /// loop {
+    ///     match events.recv().await {
+    ///         Ok(Event::Joined(member)) => println!("{} joined", member.id()),
+    ///         Ok(Event::Confirmed(member)) => println!("{} is dead", member.id()),
+    ///         Ok(_) => {}
+    ///         Err(EventError::Closed) => break,
+    ///         Err(_) => println!("missed events; there are {} members", node.members().len()),
+    ///     }
+    /// }
+    /// # }
+    /// ```
+    pub fn member_events(&self) -> EventReceiver {
+        EventReceiver::of(self.inner.core.membership.subscribe())
+    }
+}
+
+impl Operator<'_> {
+    /// Returns the error of the last automatic join attempt, unless one has succeeded since. Errors returned
+    /// by [`join`](Node::join) are not included.
+    pub fn join_failure(self) -> Option<JoinError> {
+        self.node.inner.discovery.failure()
+    }
+
+    /// Returns whether the node has called [`leave`](Node::leave) and has not rejoined since.
+    pub fn has_left(self) -> bool {
+        self.node.inner.core.membership.local().state == MemberState::Left
+    }
+
+    /// Returns the members that are dead or have left, until this node forgets them. Each has its last known
+    /// addresses. A member that left has no tags.
+    pub fn gone_members(self) -> Vec<Member> {
+        let mut gone = self.node.inner.core.membership.gone_members();
+        for member in gone.iter_mut().filter(|member| member.contact.addrs.is_empty()) {
+            let id = member.id();
+            member.contact = Arc::new(Contact { id, addrs: self.node.inner.core.book.addrs(&id) });
+        }
+        gone.into_iter().map(tags::without_reserved_tags).collect()
+    }
+
+    /// Returns the open connections.
+    pub fn peers(self) -> Vec<PeerInfo> {
+        self.node.inner.core.transport.peers()
+    }
+
+    /// Returns a snapshot of the directory's routing table, which is empty for a custom directory.
+    ///
+    /// # Errors
+    /// [`Error::Directory`] if the directory's task is down.
+    pub fn routing_table(self) -> Answer<TableSnapshot> {
+        let node = self.node.clone();
+        Answer::new(async move {
+            let Some(kademlia) = node.inner.core.directory.as_kademlia() else {
+                return Ok(TableSnapshot {
+                    own: node.node_id().into(),
+                    at: node.inner.clock.now(),
+                    buckets: Vec::new(),
+                });
+            };
+            Ok(kademlia.routing_table().await?)
+        })
+    }
+
+    /// Looks up a key in the directory, and returns a trace of the queries along with the records. The trace
+    /// is empty for a custom directory.
+    ///
+    /// # Errors
+    /// [`Error::Directory`] if no node responds.
+    pub fn lookup(self, key: Key) -> Answer<(LookupTrace, Found)> {
+        let directory = self.node.inner.core.directory.clone();
+        self.node.on_node(async move {
+            if let Some(kademlia) = directory.as_kademlia() {
+                return Ok(kademlia.lookup_trace(key).await?);
+            }
+            let started = tokio::time::Instant::now();
+            let found = directory.find(key).await?;
+            Ok((
+                LookupTrace { key, took: started.elapsed(), steps: Vec::new(), closest: Vec::new(), hops: 0 },
+                found,
+            ))
+        })
+    }
+
+    /// Returns the addresses through which the node can join, with their origin and the result of the last
+    /// attempt. They include seeds, nodes on the local network, and saved peers that have been tried.
+    ///
+    /// ```
+    /// # #[tokio::main]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// let first = macula::Node::builder().listen("127.0.0.1:0").start().await?;
+    /// let seed = first.listen_addrs()[0].to_string();
+    /// let node = macula::Node::builder().listen("127.0.0.1:0").seed(&seed).start().await?;
+    /// node.joined().await?;
+    /// let target = &node.operator().bootstrap_targets()[0];
+    /// assert_eq!((&target.addr, target.origin.to_string()), (&seed, "configuration".into()));
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn bootstrap_targets(self) -> Vec<TargetStatus> {
+        self.node.inner.discovery.targets()
+    }
+
+    /// Returns the seeds, each with its origin.
+    pub fn seeds(self) -> Vec<SeedEntry> {
+        self.node.inner.discovery.seeds.lock().entries()
+    }
+
+    /// Adds a seed, as `host:port` or as a domain with SRV records. The node tries it when it is alone.
+    ///
+    /// # Errors
+    /// [`SeedError`] if `addr` is not a valid seed, or the list of seeds is full.
+    pub fn add_seed(self, addr: &str) -> Result<(), SeedError> {
+        self.node.inner.discovery.seeds.lock().add(addr.parse()?, SeedOrigin::Runtime)?;
+        self.node.inner.discovery.changed.notify_one();
+        Ok(())
+    }
+
+    /// Removes a seed. Returns whether it was in the list.
+    pub fn remove_seed(self, addr: &str) -> bool {
+        addr.parse().is_ok_and(|seed| self.node.inner.discovery.seeds.lock().remove(&seed))
+    }
+}
+
+impl Node {
+    fn set_raw(&self, key: &str, value: Raw) -> Result<Entry, ConfigError> {
+        self.change_config(key, |_| value)
+    }
+}
+
+/// Configuration.
+impl Operator<'_> {
+    /// Returns the current configuration.
+    pub fn config(self) -> Arc<Config> {
+        self.node.inner.config.load_full()
+    }
+
+    /// Returns the value of a configuration key, and the source that set it.
+    ///
+    /// # Errors
+    /// [`ConfigError::Unknown`] if there is no such key; the error has a hint.
+    pub fn get_config(self, key: &str) -> Result<Entry, ConfigError> {
+        self.node.inner.config.load().entry(key)
+    }
+
+    /// Changes a configuration key while the node runs, and applies the new value.
+    ///
+    /// ```
+    /// # #[tokio::main]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// let node = macula::Node::builder().listen("127.0.0.1:0").start().await?;
+    /// node.operator().set_config("rpc.default_timeout", "2s")?;
+    /// assert_eq!(node.operator().config().rpc.default_timeout.as_secs(), 2);
+    /// assert!(node.operator().set_config("node.name", "kitchen").is_err(), "this key needs a restart");
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// [`ConfigError::Unknown`] if there is no such key, [`ConfigError::Fixed`] if it needs a restart,
+    /// [`ConfigError::Invalid`] if the value breaks a rule. Nothing has changed then.
+    pub fn set_config(self, key: &str, value: impl Into<Raw>) -> Result<Entry, ConfigError> {
+        self.node.set_raw(key, value.into())
+    }
+
+    /// Returns every configuration key with its value and source.
+    pub fn config_entries(self) -> Vec<Entry> {
+        self.node.inner.config.load().entries()
+    }
+}
+
+impl Node {
+    /// Runs `work` on the node's thread, which drives its timers and tasks.
+    pub(crate) fn on_node<T: Send + 'static>(
+        &self,
+        work: impl Future<Output = Result<T, Error>> + Send + 'static,
+    ) -> Answer<T> {
+        Answer::from_node(self.clone(), Box::pin(work))
+    }
+
+    /// Like `on_node`, but fails immediately if `argument` could not be parsed.
+    pub(crate) fn on_node_with<A, T, W>(
+        &self,
+        argument: Result<A, impl Into<Error>>,
+        work: impl FnOnce(A) -> W,
+    ) -> Answer<T>
+    where
+        T: Send + 'static,
+        W: Future<Output = Result<T, Error>> + Send + 'static,
+    {
+        match argument {
+            Ok(argument) => self.on_node(work(argument)),
+            Err(error) => Answer::new(ready(Err(error.into()))),
+        }
+    }
+}
+
+/// Ends the handover of [`Node::leave`] on drop, because the caller may cancel it and keep using the node.
+struct ResumeReplication(Node);
+
+impl Drop for ResumeReplication {
+    fn drop(&mut self) {
+        if !self.0.operator().is_shutting_down() {
+            self.0.end_state_handover();
+        }
+    }
+}
+
+impl std::fmt::Debug for Node {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "Node({})", self.node_id().short())
+    }
+}

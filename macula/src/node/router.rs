@@ -1,0 +1,108 @@
+//! Dispatches inbound traffic to the layer that handles it.
+
+use macula_proto::{Events, Frame, FrameKind, NodeId, Service, report};
+use macula_pubsub::PubSub;
+use macula_rpc::Rpc;
+use macula_transport::{AnyRx, AnyTransport, AnyTx, Inbound, LaneId, LaneMemory, PeerEvent};
+use prometheus_client::metrics::counter::Counter;
+
+use crate::layers::{AnyDirectory, AnyMembership, reject_stream};
+use crate::mesh::gossip::NodeGossip;
+use crate::node::core::Platform;
+use crate::trace::TraceExchange;
+
+/// The transport's inbound handler.
+pub(crate) struct Router {
+    pub(crate) gossip: NodeGossip,
+    pub(crate) membership: AnyMembership,
+    pub(crate) directory: AnyDirectory,
+    pub(crate) pubsub: PubSub<AnyTransport, AnyDirectory>,
+    pub(crate) traces: TraceExchange,
+    pub(crate) rpc: Rpc<AnyTransport, AnyDirectory>,
+    pub(crate) platform: Option<Platform>,
+    pub(crate) events: Events,
+    /// Counts frames that arrived on a channel (datagram, lane or stream) that their layer does not use.
+    pub(crate) misplaced: Counter,
+}
+
+impl Inbound<AnyTransport> for Router {
+    fn on_peer(&self, event: PeerEvent) {
+        self.gossip.on_peer(&event);
+        match &event {
+            PeerEvent::Up(peer) => {
+                report!(
+                    self.events,
+                    Debug,
+                    "connection_opened",
+                    "connected",
+                    peer = peer.id,
+                    remote = peer.remote,
+                    direction = if peer.dialled { "out" } else { "in" },
+                );
+            }
+            PeerEvent::Down { id, reason } => {
+                report!(self.events, Debug, "connection_closed", "disconnected", peer = id, reason = reason);
+            }
+            _ => {}
+        }
+        self.directory.on_peer(&event);
+        self.membership.on_peer(&event);
+        if let Some(platform) = &self.platform {
+            platform.state.on_peer(&event);
+        }
+        self.rpc.on_peer(&event);
+    }
+
+    fn on_datagram(&self, from: NodeId, frame: Frame) {
+        match frame.kind().service() {
+            Service::Membership => self.membership.on_datagram(from, frame),
+            _ => self.misplaced(from, &frame),
+        }
+    }
+
+    async fn on_lane(&self, from: NodeId, lane: LaneId, frame: Frame) {
+        self.on_lane_with(from, lane, frame, &mut LaneMemory::default()).await;
+    }
+
+    async fn on_lane_with(&self, from: NodeId, _lane: LaneId, frame: Frame, memory: &mut LaneMemory) {
+        match (frame.kind().service(), &self.platform) {
+            (Service::PubSub, _) => self.pubsub.on_lane_frame_with(from, frame, memory).await,
+            (Service::Platform, Some(platform)) if frame.kind() == FrameKind::STATE => {
+                if platform.state.on_frame(from, &frame) {
+                    tokio::task::yield_now().await;
+                }
+            }
+            _ => self.misplaced(from, &frame),
+        }
+    }
+
+    fn on_lane_pause(&self, _from: NodeId, lane: LaneId) {
+        match &self.platform {
+            Some(platform) if lane == LaneId::STATE => platform.state.on_pause(),
+            _ => self.pubsub.on_lane_pause(),
+        }
+    }
+
+    async fn on_stream(&self, from: NodeId, first: Frame, tx: AnyTx, rx: AnyRx) {
+        match (first.kind().service(), &self.platform) {
+            // Boxed to keep the future of each RPC stream small.
+            (Service::Mesh, _) => Box::pin(self.gossip.on_stream(from, first, tx, rx)).await,
+            (Service::Trace, _) => Box::pin(self.traces.on_stream(from, first, tx, rx)).await,
+            (Service::Membership, _) => Box::pin(self.membership.on_stream(from, first, tx, rx)).await,
+            (Service::Directory, _) => Box::pin(self.directory.on_stream(from, first, tx, rx)).await,
+            (Service::Rpc, _) => self.rpc.on_stream(from, first, tx, rx).await,
+            (Service::Platform, Some(platform)) => (platform.streams)(from, first, tx, rx).await,
+            _ => {
+                self.misplaced(from, &first);
+                reject_stream(tx, rx);
+            }
+        }
+    }
+}
+
+impl Router {
+    fn misplaced(&self, from: NodeId, frame: &Frame) {
+        self.misplaced.inc();
+        tracing::debug!(peer = %from, kind = %frame.kind(), "skipped a frame that has no handler");
+    }
+}

@@ -1,0 +1,92 @@
+//! Graceful shutdown of a node.
+
+use std::time::Duration;
+
+use macula_proto::report;
+
+use crate::Node;
+use crate::supervisor::Shutdown;
+
+/// Time allowed for running handlers and deliveries to finish.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Time allowed for each short stage, such as notifying the neighbours.
+const STAGE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Time allowed for connections to flush and close.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(7);
+
+/// Runs the shutdown stages in order, each with a deadline. A concurrent caller waits for the first.
+pub(crate) async fn shutdown(node: &Node) {
+    let inner = &node.inner;
+    let _first = inner.shutdown.lock().await;
+    if inner.closed.is_cancelled() {
+        return;
+    }
+    report!(inner.core.events, Info, "node_stopping", "shutting down");
+    let core = &inner.core;
+    let tasks = &inner.supervisor;
+    use crate::node::core::task::{
+        BOOTSTRAP, BRIDGE, COORDINATION, DIRECTORY, MEMBERSHIP, PUBSUB, RPC, STATE, TRANSPORT,
+    };
+    Shutdown::new()
+        // Disconnect gateway clients while the layers that they use are still running.
+        .stage("close doors", STAGE_TIMEOUT, async {
+            if let Some(gateway) = inner.gateway.get() {
+                gateway.close().await;
+            }
+        })
+        // Stop joining.
+        .stage("stop intake", STAGE_TIMEOUT, async {
+            tasks.stop_task(BOOTSTRAP, STAGE_TIMEOUT).await;
+        })
+        // Transfer leadership before peers consider this node gone.
+        .stage("hand over", STAGE_TIMEOUT, async {
+            tasks.stop_task(COORDINATION, STAGE_TIMEOUT).await;
+        })
+        // The handover has its own timeout, and reports the objects that remain.
+        .stage(
+            "hand over state",
+            node.operator().config().state.handover_timeout + STAGE_TIMEOUT,
+            node.hand_over_state(),
+        )
+        .stage("leave", STAGE_TIMEOUT, async {
+            inner.groups.say_goodbye();
+            inner.discovery.announce_leave().await;
+        })
+        // Withdraw announcements while the directory is still running.
+        .stage("drain", DRAIN_TIMEOUT, async {
+            core.rpc.drain().await;
+            tasks.stop_task(RPC, DRAIN_TIMEOUT).await;
+            tasks.stop_task(PUBSUB, DRAIN_TIMEOUT).await;
+        })
+        // Persist and replicate the last changes made by handlers.
+        .stage("keep state", STAGE_TIMEOUT, async {
+            tasks.stop_task(STATE, STAGE_TIMEOUT).await;
+        })
+        .stage("close", CLOSE_TIMEOUT, async {
+            tasks.stop_task(TRANSPORT, CLOSE_TIMEOUT).await;
+        })
+        .stage("join", STAGE_TIMEOUT, async {
+            for task in [BRIDGE, MEMBERSHIP, DIRECTORY] {
+                tasks.stop_task(task, STAGE_TIMEOUT).await;
+            }
+            tasks.stop(STAGE_TIMEOUT).await;
+        })
+        // The application may start a new node while it still holds this one. If the disk hangs, the
+        // directory stays locked.
+        .stage("release", CLOSE_TIMEOUT, async {
+            if let Some(quic) = core.transport.as_quic() {
+                quic.release_socket();
+            }
+            inner.groups.close_stores().await;
+            if let Some(data) = &inner.data {
+                data.unlock();
+            }
+        })
+        .run()
+        .await;
+    report!(inner.core.events, Info, "node_stopped", "shut down");
+    inner.admin.close();
+    inner.closed.cancel();
+}

@@ -1,0 +1,530 @@
+//! Starts a node, by default on a dedicated thread with a current-thread runtime.
+
+use std::io;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::{Arc, OnceLock};
+use std::thread;
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use macula_dht::KademliaConfig;
+use macula_dht::kademlia::SubnetLimits;
+use macula_diagnostics::probe::runtime::RuntimeProbes;
+use macula_discovery::SavedFiles;
+use macula_discovery::multicast::NearbyNodes;
+use macula_membership::SwimConfig;
+use macula_proto::{AllowAll, Capabilities, Clock, Gate, Signer, report};
+use macula_pubsub::PubSubConfig;
+use macula_rpc::RpcConfig;
+use macula_transport::{
+    AddressBook, AnyTransport, BindError, Identity, QuicConfig, QuicTransport, TokioClock, Transport as _,
+    Trust,
+};
+use macula_trust::CertificateManager;
+use macula_trust::gossip::{NoticesFile, TrustStore};
+use parking_lot::Mutex;
+use prometheus_client::registry::Registry;
+use tokio::runtime::Handle;
+use tokio::sync::oneshot;
+use tokio_util::sync::CancellationToken;
+
+use crate::authorization::{Authorization, Policy};
+use crate::bootstrap::join::Discovery;
+use crate::bootstrap::multicast::MulticastNode;
+use crate::bootstrap::{PeersFile, Resolver, SeedList, SeedOrigin, TableFile};
+use crate::config::{Config, Origin};
+use crate::coordination::Groups;
+use crate::data_dir::{BaseDirs, DataDir};
+use crate::diagnostics::events::{EventLog, Layer};
+use crate::layers::{self, CustomLayers, LayerError, TransportContext};
+use crate::membership::tags;
+use crate::mesh::credentials::CredentialFiles;
+use crate::mesh::{self, Certificates};
+use crate::node::Inner;
+use crate::node::clock::DatedClock;
+use crate::node::core::{Core, CoreConfig, Environment, task};
+use crate::node::lifetime::AdminSocket;
+use crate::node::start_time::StartTime;
+use crate::supervisor::{RestartPolicy, SpawnError, Supervisor, SupervisorMetrics};
+use crate::{Node, StartError};
+
+/// Capacity of the address book.
+const BOOK_NODES_MAX: usize = 65_536;
+
+/// Number of consecutive ports that are tried if none is configured.
+const PORTS_TRIED: u16 = 100;
+
+/// Time allowed for tasks to stop when a node on a shared runtime is dropped without a shutdown.
+const STOP_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Time allowed for the tasks that remain on the runtime after the node has stopped.
+const RUNTIME_SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// Startup options that are not part of the configuration.
+pub(crate) struct StartOptions {
+    /// Whether the node uses its data directory.
+    pub(crate) is_persistent: bool,
+    pub(crate) gate: Arc<dyn Gate>,
+    /// Overrides the configured policy.
+    pub(crate) policy: Option<Policy>,
+    /// Whether the node runs on the caller's runtime instead of its own thread.
+    pub(crate) on_caller_runtime: bool,
+    /// Whether to behave like version 0.1.0, which has no shared state and stores retained values in the
+    /// directory.
+    #[cfg_attr(not(feature = "coordination"), allow(dead_code, reason = "only coordination uses it"))]
+    pub(crate) emulates_first_release: bool,
+    pub(crate) layers: CustomLayers,
+    #[cfg(feature = "testing")]
+    pub(crate) injected: crate::testing::Injected,
+}
+
+impl StartOptions {
+    pub(crate) fn persistent() -> Self {
+        Self {
+            is_persistent: true,
+            gate: Arc::new(AllowAll),
+            policy: None,
+            on_caller_runtime: false,
+            emulates_first_release: false,
+            layers: CustomLayers::default(),
+            #[cfg(feature = "testing")]
+            injected: Default::default(),
+        }
+    }
+}
+
+/// Starts a node and waits until it is running.
+pub(crate) async fn start(config: Config, start_options: StartOptions) -> Result<Node, StartError> {
+    if start_options.on_caller_runtime {
+        return start_here(config, start_options).await;
+    }
+    let (ready, is_ready) = oneshot::channel();
+    let handlers_on = Handle::try_current().ok();
+    let name = format!("macula-{}", config.node.name);
+    let body = move || run_thread(config, start_options, handlers_on, ready);
+    thread::Builder::new().name(name).spawn(body).map_err(StartError::Thread)?;
+    let died = || StartError::Thread(io::Error::other("the node's thread died while starting"));
+    is_ready.await.unwrap_or_else(|_| Err(died()))
+}
+
+/// Starts the node on the current runtime. When the last `Node` is dropped without a shutdown, its tasks are
+/// stopped.
+async fn start_here(config: Config, start_options: StartOptions) -> Result<Node, StartError> {
+    let dropped = CancellationToken::new();
+    let inner = enter_and_open(config, start_options, None, dropped.clone()).await?;
+    let closed = inner.closed.clone();
+    let supervisor = inner.supervisor.clone();
+    tokio::spawn(async move {
+        tokio::select! {
+            biased;
+            () = dropped.cancelled() => {
+                supervisor.stop(STOP_TIMEOUT).await;
+            }
+            () = closed.cancelled() => {}
+        }
+    });
+    Ok(Node::from_inner(inner))
+}
+
+fn run_thread(
+    config: Config,
+    start_options: StartOptions,
+    handlers_on: Option<Handle>,
+    ready: oneshot::Sender<Result<Node, StartError>>,
+) {
+    let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
+        Ok(runtime) => runtime,
+        Err(error) => {
+            // Sending fails only if the caller has stopped waiting.
+            let _ = ready.send(Err(StartError::Thread(error)));
+            return;
+        }
+    };
+    runtime.block_on(async {
+        // Cancelled when the last `Node` is dropped.
+        let dropped = CancellationToken::new();
+        match enter_and_open(config, start_options, handlers_on, dropped.clone()).await {
+            Ok(inner) => {
+                let closed = inner.closed.clone();
+                if ready.send(Ok(Node::from_inner(inner))).is_ok() {
+                    tokio::select! {
+                        () = closed.cancelled() => {}
+                        () = dropped.cancelled() => {}
+                    }
+                }
+            }
+            Err(error) => {
+                let _ = ready.send(Err(error));
+            }
+        }
+    });
+    runtime.shutdown_timeout(RUNTIME_SHUTDOWN_TIMEOUT);
+}
+
+/// Opens the data directory, enrols the node if it has a ticket, and starts its layers.
+async fn enter_and_open(
+    config: Config,
+    start_options: StartOptions,
+    handlers_on: Option<Handle>,
+    dropped: CancellationToken,
+) -> Result<Inner, StartError> {
+    config.warnings().iter().for_each(|warning| tracing::warn!("{warning}"));
+    let base_dirs = BaseDirs::from_environment();
+    let data = start_options
+        .is_persistent
+        .then(|| base_dirs.data_dir(&config).and_then(DataDir::open))
+        .transpose()?;
+    if let Some(layer) = start_options.layers.lowest() {
+        mesh::check_open(&config, data.as_ref(), layer)?;
+    }
+    mesh::enter(&config, data.as_ref()).await?;
+    open(config, start_options, &base_dirs, data, handlers_on, dropped)
+}
+
+/// Creates and starts all components in dependency order.
+fn open(
+    mut config: Config,
+    mut start_options: StartOptions,
+    base_dirs: &BaseDirs,
+    data: Option<DataDir>,
+    handlers_on: Option<Handle>,
+    dropped: CancellationToken,
+) -> Result<Inner, StartError> {
+    let clock = Arc::new(TokioClock::default());
+    let feed = EventLog::default();
+    let credentials = CredentialFiles::of_node(&config, data.as_ref());
+    let identity = credentials.identity(data.as_ref())?;
+    let id = identity.id();
+    config.check_id(id)?;
+    mesh::enter_realms(&mut config, &identity)?;
+    let signer: Arc<dyn Signer> = Arc::new(identity.secret().clone());
+    let book = Arc::new(AddressBook::new(BOOK_NODES_MAX));
+    let trust_store =
+        trust_store(&credentials, &identity, Arc::new(DatedClock(clock.clone())), data.as_ref())?;
+    let events = feed.events(Layer::Node);
+    let statuses = Arc::new(trust_store.clone());
+    let authorization =
+        Authorization::open(&config, &mut start_options, statuses, clock.clone(), events.clone())?;
+    let trust = credentials.trust(&identity)?;
+    let custom_layer = start_options.layers.lowest();
+    let mut custom = std::mem::take(&mut start_options.layers);
+    if let Some(layer) = custom_layer
+        && !trust_store.authorities().is_empty()
+    {
+        return Err(LayerError::Certificates {
+            layer,
+            setting: "the authority in the data directory".into(),
+        }
+        .into());
+    }
+    let transport: AnyTransport = match custom.transport.take() {
+        Some(create) => create(TransportContext { identity: &identity, book: &book, config: &config })
+            .map_err(|cause| LayerError::Create { layer: "transport", cause })?,
+        None => bind(&config, &start_options, identity, trust, &book, data.as_ref(), &feed)?.into(),
+    };
+    layers::check_id("transport", id, transport.local().id)?;
+    if !transport.is_in_process() {
+        mesh::warn_if_open(&trust_store, transport.local_addr());
+    }
+
+    let seed = rand::random();
+    let env = Environment {
+        signer,
+        clock: clock.clone(),
+        gate: start_options.gate.clone(),
+        trust_store: trust_store.clone(),
+        feed,
+        seed,
+        epoch: rand::random(),
+        custom_layer,
+    };
+    let runtime_probes = RuntimeProbes::of(Handle::current(), handlers_on.clone());
+    let core = Core::new(transport, book, core_config(&config, seed, handlers_on)?, env, custom)?;
+    tags::check_supported(&core, &config)?;
+    core.feed.follow(Layer::Node, credentials.events());
+    let groups = Groups::new(&core, &config, &mut start_options, data.as_ref(), seed.wrapping_add(5))?;
+    tags::apply(&core, &config, groups.replica_tag(&config));
+    tags::follow_policy(&core, &authorization);
+    let discovery = discovery(&config, &core, &groups, clock.clone(), data.as_ref(), seed.wrapping_add(2));
+    let certificates =
+        Certificates::open(&config, data.as_ref(), &core, &credentials, &discovery, &authorization.gate)?;
+
+    let supervision = SupervisorMetrics::default();
+    let registry =
+        registry(&core, &groups, &supervision, &authorization, certificates.running().ok().map(Arc::as_ref));
+    let supervisor = Supervisor::new(restarts(&config), clock.clone(), seed.wrapping_add(3), supervision);
+    let inner = Inner {
+        admin: AdminSocket::at(base_dirs.admin_socket(&config)?),
+        gateway: OnceLock::new(),
+        config_lock: Mutex::new(()),
+        realm: config.node.realms.first().cloned().unwrap_or_default(),
+        config: ArcSwap::from_pointee(config),
+        core,
+        groups,
+        discovery,
+        authorization,
+        supervisor,
+        runtime_probes,
+        registry,
+        app_metrics: Mutex::default(),
+        trust_store,
+        credentials,
+        certificates,
+        clock: clock.clone(),
+        data,
+        started: StartTime::now(),
+        runtime: Handle::current(),
+        closed: CancellationToken::new(),
+        dropped,
+        shutdown: tokio::sync::Mutex::new(()),
+    };
+    spawn_tasks(&inner).expect("the supervisor is new and task names are unique");
+    let config = inner.config.load_full();
+    MulticastNode::spawn(&config, &inner.discovery, &clock, seed.wrapping_add(6), &inner.supervisor);
+    let listen = inner.core.transport.local_addr();
+    report!(events, Info, "node_started", "node is up", id = id, name = config.node.name, listen = listen);
+    Ok(inner)
+}
+
+/// Creates the trust store from the credential files and the saved notices.
+fn trust_store(
+    credentials: &CredentialFiles,
+    identity: &Identity,
+    clock: Arc<dyn Clock>,
+    data: Option<&DataDir>,
+) -> Result<TrustStore, StartError> {
+    let base = credentials.base(identity)?;
+    let file = data.map(|data| NoticesFile::new(data.notices_file()));
+    Ok(TrustStore::new(base, clock, file).map_err(BindError::Trust)?)
+}
+
+fn restarts(config: &Config) -> RestartPolicy {
+    RestartPolicy {
+        restarts_max: config.supervision.restarts_max,
+        window: config.supervision.restart_window,
+        ..RestartPolicy::default()
+    }
+}
+
+fn registry(
+    core: &Core,
+    groups: &Groups,
+    supervision: &SupervisorMetrics,
+    authorization: &Authorization,
+    certificates: Option<&CertificateManager>,
+) -> Registry {
+    let mut registry = Registry::with_prefix("macula");
+    if let Some(quic) = core.transport.as_quic() {
+        quic.metrics().register(&mut registry);
+    }
+    core.register_metrics(&mut registry);
+    groups.register_metrics(&mut registry);
+    supervision.register(&mut registry);
+    authorization.gate.register(&mut registry);
+    certificates.into_iter().for_each(|certificates| certificates.register_metrics(&mut registry));
+    registry
+}
+
+fn discovery(
+    config: &Config,
+    core: &Core,
+    groups: &Groups,
+    clock: Arc<dyn Clock>,
+    data: Option<&DataDir>,
+    seed: u64,
+) -> Arc<Discovery> {
+    let files = data.map(saved_files);
+    let mut discovery = Discovery::new(core.clone(), groups.clone(), clock, seeds(config), files, seed);
+    discovery.resolver = Resolver::new(&config.bootstrap.dns_servers);
+    discovery.nearby = NearbyNodes::new(config.bootstrap.multicast);
+    Arc::new(discovery)
+}
+
+fn saved_files(data: &DataDir) -> SavedFiles {
+    SavedFiles { peers: PeersFile::new(data.peers_file()), table: TableFile::new(data.table_file()) }
+}
+
+fn spawn_tasks(inner: &Inner) -> Result<(), SpawnError> {
+    let supervisor = &inner.supervisor;
+    inner.core.spawn(supervisor, inner.groups.platform())?;
+    inner.groups.spawn(supervisor, &inner.discovery)?;
+    let discovery = inner.discovery.clone();
+    supervisor.spawn(task::BOOTSTRAP, move |stop| discovery.clone().run(stop))?;
+    let authorization = inner.authorization.clone();
+    supervisor.spawn(task::POLICY, move |stop| authorization.clone().follow(stop))?;
+    let manager = inner.certificates.running().ok().cloned();
+    // A node with a certificate manager may obtain a certificate later.
+    let may_have_certificate = inner.credentials.are_certified() || manager.is_some();
+    if let Some(manager) = manager {
+        supervisor.spawn(task::RENEWAL, move |stop| manager.clone().run(stop))?;
+    }
+    if let Some(quic) = inner.core.transport.as_quic().filter(|_| may_have_certificate).cloned() {
+        let credentials = inner.credentials.clone();
+        let trust_store = inner.trust_store.clone();
+        supervisor.spawn(task::CERTIFICATES, move |stop| {
+            credentials.clone().follow(quic.clone(), trust_store.clone(), stop)
+        })?;
+    }
+    Ok(())
+}
+
+fn bind(
+    config: &Config,
+    _start_options: &StartOptions,
+    identity: Identity,
+    trust: Trust,
+    book: &Arc<AddressBook>,
+    data: Option<&DataDir>,
+    feed: &EventLog,
+) -> Result<QuicTransport, StartError> {
+    let mut quic = QuicConfig::new(identity, config.node.address);
+    quic.events = feed.events(Layer::Transport);
+    quic.advertise.clone_from(&config.node.advertise);
+    quic.realms.clone_from(&config.node.realms);
+    quic.capabilities = Capabilities::CURRENT;
+    quic.trust = trust;
+    quic.alpn.clone_from(&config.quic.alpn);
+    quic.connections_max = config.quic.connections_max;
+    quic.idle = config.quic.idle_timeout;
+    quic.keep_alive = config.quic.keep_alive;
+    quic.dead_after = config.quic.keep_alive * 5 / 2;
+    quic.handshake_timeout = config.quic.handshake_timeout;
+    quic.first_frame_timeout = config.quic.stream_timeout;
+    quic.mtu_max = config.quic.mtu_max;
+    #[cfg(feature = "testing")]
+    {
+        quic.line_faults.clone_from(&_start_options.injected.line_faults);
+        quic.memory_udp.clone_from(&_start_options.injected.network);
+    }
+    let is_configured = config.entry("node.address").is_ok_and(|entry| entry.origin != Origin::Default);
+    if is_configured {
+        return Ok(QuicTransport::bind(quic, book.clone())?);
+    }
+    let Some(data) = data else {
+        quic.listen.set_port(0);
+        return Ok(QuicTransport::bind(quic, book.clone())?);
+    };
+    first_free_port(&quic, book, &data.port_file())
+}
+
+/// Binds the first free port and saves it, so that several nodes on one machine keep their ports regardless
+/// of the order in which they restart.
+fn first_free_port(
+    quic: &QuicConfig,
+    book: &Arc<AddressBook>,
+    port_file: &Path,
+) -> Result<QuicTransport, StartError> {
+    let first = quic.listen;
+    let last_run = saved_port(port_file);
+    for port in ports(first.port(), last_run) {
+        let mut quic = quic.clone();
+        quic.listen = SocketAddr::new(first.ip(), port);
+        match QuicTransport::bind(quic, book.clone()) {
+            Err(BindError::InUse(_)) => continue,
+            bound => {
+                let bound = bound?;
+                if last_run != Some(port)
+                    && let Err(error) =
+                        macula_transport::file::replace_own(port_file, format!("{port}\n").as_bytes())
+                {
+                    tracing::warn!(%error, path = %port_file.display(), "could not save the port; the next start may take another one");
+                }
+                return Ok(bound);
+            }
+        }
+    }
+    Err(StartError::NoPort { first, last: SocketAddr::new(first.ip(), first.port() + PORTS_TRIED - 1) })
+}
+
+/// Reads the port that the previous run saved, if any.
+fn saved_port(port_file: &Path) -> Option<u16> {
+    let content = std::fs::read(port_file).ok()?;
+    let port = String::from_utf8_lossy(&content).trim().parse().ok();
+    if port.is_none() {
+        let path = port_file.display();
+        tracing::warn!(%path, "cannot read the port of the last run; taking the first free one");
+    }
+    port
+}
+
+/// Returns the ports to try, starting with that of the previous run if it is in range.
+fn ports(first: u16, last_run: Option<u16>) -> impl Iterator<Item = u16> {
+    let all = first..first.saturating_add(PORTS_TRIED);
+    let previous = last_run.filter(|port| all.contains(port));
+    previous.into_iter().chain(all.filter(move |port| Some(*port) != previous))
+}
+
+fn core_config(config: &Config, seed: u64, handlers_on: Option<Handle>) -> Result<CoreConfig, StartError> {
+    let swim = SwimConfig {
+        protocol_period: config.membership.protocol_period,
+        probe_timeout: config.membership.protocol_period / 2,
+        indirect_count: config.membership.indirect_count,
+        suspect_timeout: config.membership.suspect_timeout,
+        ..SwimConfig::default()
+    };
+    swim.validate()?;
+    let directory = KademliaConfig {
+        k: config.routing.k,
+        alpha: config.routing.alpha,
+        alpha_max: KademliaConfig::default().alpha_max.min(config.routing.k).max(config.routing.alpha),
+        paths: config.routing.paths,
+        subnets: SubnetLimits::of_table(config.routing.subnet_max),
+        refresh_interval: config.routing.refresh_interval,
+        republish_interval: config.pubsub.announce_interval,
+        record_ttl: config.pubsub.announce_interval * 3,
+        ..KademliaConfig::default()
+    };
+    let pubsub = PubSubConfig {
+        realms: config.node.realms.iter().cloned().collect(),
+        cache_ttl: config.pubsub.cache_ttl,
+        max_cache_size: config.pubsub.max_cache_size.try_into().unwrap_or(std::num::NonZeroUsize::MIN),
+        direct_max: config.pubsub.direct_max,
+        trees_max: config.pubsub.trees_max,
+        ..PubSubConfig::default()
+    };
+    let rpc = RpcConfig {
+        timeout: config.rpc.default_timeout,
+        strategy: config.rpc.routing_strategy.into(),
+        answers_age_max: config.rpc.cache_age_max,
+        answers_bytes_max: config.rpc.cache_bytes_max,
+        seed: seed.wrapping_add(4),
+        handlers_on,
+        ..RpcConfig::default()
+    };
+    Ok(CoreConfig { swim, directory, pubsub, rpc })
+}
+
+fn seeds(config: &Config) -> SeedList {
+    let origin = match config.entry("bootstrap.seeds").map(|entry| entry.origin) {
+        Ok(Origin::Env(_)) => SeedOrigin::Environment,
+        _ => SeedOrigin::Config,
+    };
+    let mut list = SeedList::new();
+    let issuer = config.bootstrap.ticket.iter().flat_map(|ticket| &ticket.issuer().addrs);
+    for addr in issuer {
+        // A socket address always parses, and addresses beyond the list's capacity can be skipped.
+        let _ = addr.to_string().parse().map(|seed| list.add(seed, origin));
+    }
+    for seed in &config.bootstrap.seeds {
+        // The configuration allows no more seeds than the list holds.
+        if let Err(error) = list.add(seed.clone(), origin) {
+            tracing::warn!(%error, %seed, "ignored a seed");
+        }
+    }
+    list
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn previous_port_is_tried_first_and_only_once() {
+        let tried = |last_run| ports(4000, last_run).take(3).collect::<Vec<_>>();
+        assert_eq!(tried(None), [4000, 4001, 4002]);
+        assert_eq!(tried(Some(4001)), [4001, 4000, 4002]);
+        assert_eq!(tried(Some(5000)), [4000, 4001, 4002], "a port outside the range should be ignored");
+        assert_eq!(ports(4000, Some(4001)).count(), usize::from(PORTS_TRIED));
+    }
+}

@@ -1,0 +1,206 @@
+//! Outgoing messages, and the handle for publishing repeatedly.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use macula_proto::{Name, Realm};
+use macula_pubsub::{Payload, PublishError, PublishOptions, Published, Sending};
+use macula_transport::AnyTransport;
+
+use crate::Error;
+use crate::layers::AnyDirectory;
+use crate::node::answer::BoxFuture;
+use crate::node::spans;
+use crate::payload::IntoPayload;
+
+/// A message with options, for [`Node::publish_with`](crate::Node::publish_with).
+#[derive(Clone, Debug)]
+pub struct Publish {
+    pub(crate) topic: Name,
+    pub(crate) realm: Option<Realm>,
+    pub(crate) payload: Payload,
+    pub(crate) options: PublishOptions,
+    pub(crate) lifetime: Option<Duration>,
+    pub(crate) all_or_none: bool,
+}
+
+impl Publish {
+    /// Creates a message for a topic in the node's first realm.
+    ///
+    /// # Errors
+    /// [`Error::Name`] if the topic is invalid, [`Error::Codec`] if the payload cannot be encoded.
+    pub fn new(topic: &str, payload: impl IntoPayload) -> Result<Self, Error> {
+        let topic = topic.parse()?;
+        let (bytes, content_type) = payload.into_payload()?;
+        Ok(Self::to(topic, typed(bytes, content_type)))
+    }
+
+    /// Creates a message from an encoded [`Payload`], in the node's first realm.
+    ///
+    /// ```
+    /// use macula::pubsub::Payload;
+    /// use macula::Publish;
+    ///
+    /// let reading = Payload::new("21.5").content_type("text/plain").header("unit", "celsius");
+    /// let message = Publish::to("home.kitchen".parse()?, reading);
+    /// # Ok::<(), macula::error::NameError>(())
+    /// ```
+    pub fn to(topic: Name, payload: Payload) -> Self {
+        let options = PublishOptions::default();
+        Self { topic, realm: None, payload, options, lifetime: None, all_or_none: false }
+    }
+
+    /// Publishes in this realm instead of the node's first one.
+    #[must_use]
+    pub fn realm(mut self, realm: Realm) -> Self {
+        self.realm = Some(realm);
+        self
+    }
+
+    /// Adds a header. A message can have up to 32 headers with a total of 16 KiB.
+    #[must_use]
+    pub fn header(mut self, name: &str, value: impl Into<Bytes>) -> Self {
+        self.payload = self.payload.header(name, value);
+        self
+    }
+
+    /// Sets an id for deduplication.
+    ///
+    /// A node delivers only one message per topic and id, regardless of the publisher, so a message whose
+    /// fate is unknown can safely be published again, even from another node. Each node remembers the last
+    /// 100,000 ids until it stops. An empty id is ignored.
+    ///
+    /// ```no_run
+    /// # async fn example(node: macula::Node) -> Result<(), macula::Error> {
+    /// use macula::Publish;
+    ///
+    /// let order = Publish::new("shop.web", "three apples")?.id("order-4711");
+    /// node.publish_with(order).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    #[must_use]
+    pub fn id(mut self, id: &str) -> Self {
+        self.payload = self.payload.id(id);
+        self
+    }
+
+    /// Sets how long the message may wait for space in the queue of a busy peer, or of a subscriber with
+    /// [back-pressure](crate::pubsub::LagPolicy::Wait). The default is zero, which drops and counts copies
+    /// that do not fit.
+    #[must_use]
+    pub const fn wait(mut self, wait: Duration) -> Self {
+        self.options.wait = wait;
+        self
+    }
+
+    /// Makes a [retained](crate::Node::publish_retained) message expire after `lifetime`. By default it stays
+    /// until it is replaced or cleared.
+    #[must_use]
+    pub const fn retain_for(mut self, lifetime: Duration) -> Self {
+        self.lifetime = Some(lifetime);
+        self
+    }
+
+    /// Holds back an [acknowledged](crate::Node::publish_acknowledged) message until all subscribers have
+    /// been looked up, which may take the whole timeout. If
+    /// [`unresolved`](crate::pubsub::Acknowledged::unresolved) is not zero, the message was not sent and can
+    /// be published again.
+    ///
+    /// By default the message is sent to the subscribers known at that point, except for nodes with 4 MiB of
+    /// unacknowledged messages.
+    #[must_use]
+    pub const fn all_or_none(mut self) -> Self {
+        self.all_or_none = true;
+        self
+    }
+}
+
+/// A handle for publishing to one topic repeatedly, returned by [`Node::publisher`](crate::Node::publisher).
+#[derive(Debug)]
+pub struct Publisher {
+    inner: macula_pubsub::Publisher<AnyTransport, AnyDirectory>,
+    options: PublishOptions,
+}
+
+impl Publisher {
+    pub(crate) fn new(inner: macula_pubsub::Publisher<AnyTransport, AnyDirectory>) -> Self {
+        Self { inner, options: PublishOptions::default() }
+    }
+
+    /// Applies [`Publish::wait`] to every message.
+    #[must_use]
+    pub const fn wait(mut self, wait: Duration) -> Self {
+        self.options.wait = wait;
+        self
+    }
+
+    /// Publishes one message, as [`Node::publish`](crate::Node::publish) does.
+    ///
+    /// # Errors
+    /// [`Error::Codec`] or [`Error::Publish`], as for [`Node::publish`](crate::Node::publish).
+    pub async fn publish(&self, payload: impl IntoPayload) -> Result<Published, Error> {
+        let (bytes, content_type) = payload.into_payload()?;
+        Ok(self.begin(typed(bytes, content_type))?.end().await?)
+    }
+
+    /// Publishes several messages in order. They share frames, so each costs a fraction of a single
+    /// [`publish`](Self::publish).
+    ///
+    /// The result covers all of them: the smallest reach of any message, and the total of dropped copies.
+    ///
+    /// ```no_run
+    /// # async fn example(node: macula::Node, samples: Vec<f64>) -> Result<(), macula::Error> {
+    /// use macula::Json;
+    ///
+    /// let kitchen = node.publisher("home.kitchen")?;
+    /// let published = kitchen.publish_many(samples.into_iter().map(Json)).await?;
+    /// println!("sent to {} nodes, {} copies were dropped", published.peers, published.dropped);
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// As for [`publish`](Self::publish), at the first message that fails. Those before it are published.
+    pub async fn publish_many<I>(&self, payloads: I) -> Result<Published, Error>
+    where
+        I: IntoIterator<Item: IntoPayload, IntoIter: Send>,
+    {
+        let mut failed = None;
+        let mut good = payloads.into_iter().map_while(|payload| match payload.into_payload() {
+            Ok((bytes, content_type)) => Some(typed(bytes, content_type)),
+            Err(error) => {
+                failed = Some(error);
+                None
+            }
+        });
+        let published = self.publish_all(&mut good).await?;
+        match failed {
+            None => Ok(published),
+            Some(error) => Err(error.into()),
+        }
+    }
+
+    // These two are not generic, so that the pub/sub layer is compiled in this crate. See `Answer`.
+
+    fn begin(&self, payload: Payload) -> Result<Sending<'_>, PublishError> {
+        spans::publish(self.topic(), payload, |payload| self.inner.begin(payload, self.options))
+    }
+
+    fn publish_all<'a>(
+        &'a self,
+        payloads: &'a mut (dyn Iterator<Item = Payload> + Send),
+    ) -> BoxFuture<'a, Result<Published, PublishError>> {
+        Box::pin(self.inner.publish_many(payloads, self.options))
+    }
+
+    /// Returns the topic.
+    pub fn topic(&self) -> &str {
+        self.inner.topic().as_str()
+    }
+}
+
+pub(crate) fn typed(bytes: Bytes, content_type: &str) -> Payload {
+    let payload = Payload::new(bytes);
+    if content_type.is_empty() { payload } else { payload.content_type(content_type) }
+}

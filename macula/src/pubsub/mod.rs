@@ -1,0 +1,445 @@
+//! Publish/subscribe messaging.
+//!
+//! Start with [`Node::publish`] and [`Node::subscribe`].
+
+pub(crate) mod message;
+
+use std::time::Duration;
+
+pub use macula_proto::limits::PAYLOAD_BYTES_MAX;
+use macula_proto::{Access, Action, Gate as _, Key, Name, Realm};
+use macula_pubsub::Sending;
+pub use macula_pubsub::tree::LinkInfo;
+pub use macula_pubsub::{
+    Acknowledged, Envelope, Feed, FeedHandle, FeedInterest, Filter, FilterError, Group, GroupError, Headers,
+    LagPolicy, MESSAGE_ID, Message, MissReason, Missed, Pattern, PatternError, Payload, PublishError,
+    PublishOptions, Published, RetainError, Retained, RetainedFound, RetainedMessage, RetainedReport,
+    RouteInfo, SilentNode, SubscribeError, SubscribeOptions, Subscription, SubscriptionInfo, TreeInfo, Trie,
+};
+
+pub use self::message::{Publish, Publisher};
+use crate::Operator;
+use crate::node::spans;
+use crate::payload::IntoPayload;
+use crate::pubsub::message::typed;
+use crate::{Answer, Error, Node};
+
+/// Maximum time that operations on retained values wait for the node to join.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Publish and subscribe.
+impl Node {
+    /// Subscribes to a topic or a pattern: `*` matches one segment, `#` zero or more. Dropping the
+    /// [`Subscription`] unsubscribes.
+    ///
+    /// Its queue holds 1,024 messages and 16 MiB; when it is full, the oldest messages are dropped.
+    /// [`subscribe_in`](Self::subscribe_in) takes other limits.
+    ///
+    /// ```
+    /// # #[tokio::main]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let node = macula::Node::builder().listen("127.0.0.1:0").start().await?;
+    /// use macula::{Decode, Json};
+    ///
+    /// let mut rooms = node.subscribe("home.*.celsius").await?;
+    /// node.publish("home.kitchen.celsius", Json(21.5)).await?;
+    ///
+    /// let message = rooms.recv().await.expect("the node is running");
+    /// let Json(celsius) = message.decode::<Json<f64>>()?;
+    /// assert_eq!((message.topic.as_str(), celsius), ("home.kitchen.celsius", 21.5));
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// [`Error::Pattern`] if the pattern is invalid. [`Error::Subscribe`] if the policy forbids the
+    /// subscription, it cannot be announced, or the node has too many.
+    pub fn subscribe(&self, pattern: &str) -> Answer<Subscription> {
+        self.subscribe_in(self.realm(), pattern, SubscribeOptions::default())
+    }
+
+    /// Like [`subscribe`](Self::subscribe), in a given realm and with options.
+    ///
+    /// ```no_run
+    /// # async fn example(node: macula::Node) -> Result<(), macula::Error> {
+    /// use macula::pubsub::SubscribeOptions;
+    ///
+    /// let large = SubscribeOptions::default().filter(r#"header.kind == "order" && json.amount > 10"#)?;
+    /// let mut orders = node.subscribe_in(node.realm(), "shop.*", large.group("workers")?).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// As for [`subscribe`](Self::subscribe); [`Error::Subscribe`] also if the node is not in the realm.
+    pub fn subscribe_in(
+        &self,
+        realm: Realm,
+        pattern: &str,
+        options: SubscribeOptions,
+    ) -> Answer<Subscription> {
+        let pubsub = self.inner.core.pubsub.clone();
+        self.on_node_with(pattern.parse::<Pattern>(), |pattern| async move {
+            Ok(pubsub.subscribe(&realm, pattern, options).await?)
+        })
+    }
+
+    /// Like [`subscribe_in`](Self::subscribe_in), but the first messages are the
+    /// [retained](Self::publish_retained) values of the matching topics, marked with
+    /// [`Message::is_retained`]. They take no room in the queue. Messages that are published meanwhile follow
+    /// them.
+    ///
+    /// A node with seeds first waits up to 10 s until it has joined. If it has not joined by then, it
+    /// subscribes anyway, and [`Subscription::retained`] counts a failed lookup.
+    ///
+    /// # Errors
+    /// As for [`subscribe_in`](Self::subscribe_in); [`Error::Subscribe`] also if the options name a queue
+    /// group.
+    pub fn subscribe_with_retained(
+        &self,
+        realm: Realm,
+        pattern: &str,
+        options: SubscribeOptions,
+    ) -> Answer<Subscription> {
+        let inner = self.inner.clone();
+        self.on_node_with(pattern.parse::<Pattern>(), |pattern| async move {
+            inner.discovery.arrived_or_timeout(JOIN_TIMEOUT).await;
+            Ok(inner.core.pubsub.subscribe_with_retained(&realm, pattern, options).await?)
+        })
+    }
+
+    /// Creates one queue for the messages of many patterns. Add patterns with
+    /// [`subscribe_into`](Self::subscribe_into).
+    ///
+    /// ```no_run
+    /// # async fn example(node: macula::Node) -> Result<(), macula::Error> {
+    /// use macula::pubsub::SubscribeOptions;
+    ///
+    /// let mut feed = node.feed(&SubscribeOptions::default());
+    /// let kitchen = node.subscribe_into(feed.handle(), node.realm(), "home.kitchen.*").await?;
+    /// let lights = node.subscribe_into(feed.handle(), node.realm(), "home.*.light").await?;
+    /// let mut messages = Vec::new();
+    /// while feed.recv_many(&mut messages, 100).await > 0 {
+    ///     // The kitchen's light comes once.
+    ///     messages.clear();
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn feed(&self, options: &SubscribeOptions) -> Feed {
+        self.inner.core.pubsub.feed(options)
+    }
+
+    /// Adds a pattern to a feed, until the returned [`FeedInterest`] is dropped. The feed gets each message
+    /// once, however many of its patterns match.
+    ///
+    /// # Errors
+    /// As for [`subscribe`](Self::subscribe); the feed is unaffected.
+    pub fn subscribe_into(&self, feed: &FeedHandle, realm: Realm, pattern: &str) -> Answer<FeedInterest> {
+        let pubsub = self.inner.core.pubsub.clone();
+        let feed = feed.clone();
+        self.on_node_with(pattern.parse::<Pattern>(), |pattern| async move {
+            Ok(pubsub.subscribe_into(&feed, &realm, pattern).await?)
+        })
+    }
+
+    /// Ends a subscription and waits for the directory to be updated. Dropping the subscription does the same
+    /// in the background.
+    ///
+    /// # Errors
+    /// [`Error::Directory`] if the directory could not be updated. The announcement then expires.
+    pub fn unsubscribe(&self, subscription: Subscription) -> Answer<()> {
+        self.on_node(async move { Ok(subscription.unsubscribe().await?) })
+    }
+
+    /// Publishes a payload of at most 1 MiB, and returns the number of nodes and local subscriptions that it
+    /// was sent to.
+    ///
+    /// This does not confirm delivery. A broken connection can take up to 75 s to detect, and messages sent
+    /// over it are lost unless it recovers. Use [`publish_acknowledged`](Self::publish_acknowledged) for
+    /// confirmation.
+    ///
+    /// ```no_run
+    /// # async fn example(node: macula::Node) -> Result<(), macula::Error> {
+    /// node.arrived().await; // until then, the node knows no remote subscribers
+    /// let published = node.publish("home.kitchen.light", "on").await?;
+    /// println!("sent to {} nodes and {} local subscriptions", published.peers, published.local);
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// [`Error::Name`] if the topic is invalid, [`Error::Codec`] if the payload cannot be encoded.
+    /// [`Error::Publish`] if the payload is too large, the policy forbids it, or not all subscribers could be
+    /// looked up in time. A topic without subscribers is not an error.
+    pub async fn publish(&self, topic: &str, payload: impl IntoPayload) -> Result<Published, Error> {
+        let (bytes, content_type) = payload.into_payload()?;
+        Ok(self.begin_to(topic, typed(bytes, content_type))?.end().await?)
+    }
+
+    /// Like [`publish`](Self::publish), with the realm, headers, id and queueing options of a [`Publish`].
+    ///
+    /// # Errors
+    /// [`Error::Publish`] as for [`publish`](Self::publish), or if the node is not in the realm.
+    pub async fn publish_with(&self, message: Publish) -> Result<Published, Error> {
+        Ok(self.begin(message)?.end().await?)
+    }
+
+    // These two are neither `async` nor generic, so that the pub/sub layer is compiled in this crate. See
+    // `Answer`.
+
+    fn begin_to(&self, topic: &str, payload: Payload) -> Result<Sending<'_>, Error> {
+        let pubsub = &self.inner.core.pubsub;
+        let realm = &self.inner.realm;
+        spans::publish(topic, payload, |payload| {
+            pubsub.begin_to(realm, topic, payload, PublishOptions::default())
+        })
+    }
+
+    fn begin(&self, message: Publish) -> Result<Sending<'_>, PublishError> {
+        let realm = message.realm.unwrap_or_else(|| self.realm());
+        let Publish { topic, payload, options, .. } = message;
+        spans::publish(topic.as_str(), payload, |payload| {
+            self.inner.core.pubsub.begin(&realm, &topic, payload, options)
+        })
+    }
+
+    /// Returns a handle for publishing to one topic repeatedly. It caches the subscriber lookup, which makes
+    /// each message cheaper.
+    ///
+    /// ```no_run
+    /// # async fn example(node: macula::Node) -> Result<(), macula::Error> {
+    /// let kitchen = node.publisher("home.kitchen")?;
+    /// for celsius in ["20.5", "21.0", "21.5"] {
+    ///     kitchen.publish(celsius).await?;
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// [`Error::Name`] if the topic is invalid.
+    pub fn publisher(&self, topic: &str) -> Result<Publisher, Error> {
+        Ok(Publisher::new(self.inner.core.pubsub.publisher(&self.realm(), &topic.parse()?)))
+    }
+
+    /// Publishes a message and waits up to `within` for all current subscribers to acknowledge it.
+    ///
+    /// The result lists the subscribers that did not. A subscriber acknowledges a message by dropping it, or
+    /// with [`Message::acknowledge`]. Copies that a broken connection may have lost are resent. A node with
+    /// seeds first waits until it has joined, which counts towards `within`.
+    ///
+    /// ```no_run
+    /// # async fn example(node: macula::Node) -> Result<(), macula::Error> {
+    /// use std::time::Duration;
+    /// use macula::Publish;
+    ///
+    /// let order = Publish::new("shop.web", "three apples")?;
+    /// let acknowledged = node.publish_acknowledged(order, Duration::from_secs(5)).await?;
+    /// for missed in &acknowledged.missed {
+    ///     eprintln!("{}: {}", missed.node, missed.reason);
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// [`Error::Publish`] as for [`publish_with`](Self::publish_with). [`Error::NotJoined`] if joining took
+    /// all the time; nothing was sent then. A missing acknowledgement is not an error: check
+    /// [`Acknowledged::is_complete`].
+    pub fn publish_acknowledged(&self, message: Publish, within: Duration) -> Answer<Acknowledged> {
+        let node = self.clone();
+        Answer::new(async move { node.acknowledged(message, within).await })
+    }
+
+    async fn acknowledged(&self, message: Publish, within: Duration) -> Result<Acknowledged, Error> {
+        let left = self.inner.discovery.arrived_within(within).await?;
+        let realm = message.realm.unwrap_or_else(|| self.realm());
+        let pubsub = &self.inner.core.pubsub;
+        let Publish { topic, payload, options, all_or_none, .. } = message;
+        let realm = &realm;
+        let topic = &topic;
+        let sending = spans::publish(topic.as_str(), payload, |payload| async move {
+            match all_or_none {
+                true => pubsub.publish_to_all(realm, topic, payload, options, left).await,
+                false => pubsub.publish_acknowledged(realm, topic, payload, options, left).await,
+            }
+        });
+        Ok(sending.await?)
+    }
+
+    /// Publishes a message of at most 64 KiB and retains it as the topic's last value, replacing that of any
+    /// publisher. Later subscribers get it with [`subscribe_with_retained`](Self::subscribe_with_retained).
+    ///
+    /// Up to five nodes store the value on disk, and can read it. It stays until it is replaced, is
+    /// [cleared](Self::clear_retained) or [expires](Publish::retain_for), even if this node is gone and all
+    /// others restart. Without the feature `coordination`, a value has at most 1 KiB, and the nodes closest
+    /// to the topic's key keep it in memory.
+    ///
+    /// A node with seeds first waits until it has joined, so that the new value counts as later than an
+    /// existing one.
+    ///
+    /// ```no_run
+    /// # async fn example(node: macula::Node) -> Result<(), macula::Error> {
+    /// use macula::pubsub::SubscribeOptions;
+    /// use macula::Publish;
+    ///
+    /// node.publish_retained(Publish::new("home.kitchen.light", "on")?).await?;
+    /// // Any time later, anywhere:
+    /// let mut home = node.subscribe_with_retained(node.realm(), "home.#", SubscribeOptions::default()).await?;
+    /// assert!(home.recv().await.is_some_and(|message| message.is_retained));
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// [`Error::Retain`] if the value breaks a limit or is not stored yet; the error says whether it was
+    /// published. [`Error::NotJoined`] if joining took more than 10 s; nothing was sent then.
+    pub fn publish_retained(&self, message: Publish) -> Answer<Retained> {
+        let realm = message.realm.unwrap_or_else(|| self.realm());
+        let inner = self.inner.clone();
+        let Publish { topic, payload, options, lifetime, .. } = message;
+        self.on_node(async move {
+            inner.discovery.arrived_within(JOIN_TIMEOUT).await?;
+            let pubsub = &inner.core.pubsub;
+            Ok(match lifetime {
+                Some(lifetime) => {
+                    pubsub.publish_retained_for(&realm, &topic, payload, options, lifetime).await?
+                }
+                None => pubsub.publish_retained(&realm, &topic, payload, options).await?,
+            })
+        })
+    }
+
+    /// Retains a message as [`publish_retained`](Self::publish_retained) does, then waits, for at most
+    /// `within`, until all current subscribers have acknowledged it.
+    ///
+    /// # Errors
+    /// As for [`publish_retained`](Self::publish_retained). A missing acknowledgement is not an error.
+    pub fn publish_retained_acknowledged(&self, message: Publish, within: Duration) -> Answer<Acknowledged> {
+        let realm = message.realm.unwrap_or_else(|| self.realm());
+        let inner = self.inner.clone();
+        let Publish { topic, payload, options, lifetime, all_or_none, .. } = message;
+        self.on_node(async move {
+            inner.discovery.arrived_within(JOIN_TIMEOUT).await?;
+            let pubsub = &inner.core.pubsub;
+            let realm = &realm;
+            let topic = &topic;
+            Ok(if all_or_none {
+                pubsub.publish_retained_to_all(realm, topic, payload, options, lifetime, within).await?
+            } else {
+                pubsub.publish_retained_acknowledged(realm, topic, payload, options, lifetime, within).await?
+            })
+        })
+    }
+
+    /// Removes the retained value of a topic, whichever node published it. Returns whether there was one.
+    ///
+    /// # Errors
+    /// [`Error::Name`] if the topic is invalid, [`Error::Publish`] if the policy forbids publishing to it,
+    /// [`Error::Directory`] if the directory could not be read or updated, [`Error::NotJoined`] if joining
+    /// took more than 10 s.
+    pub fn clear_retained(&self, realm: Realm, topic: &str) -> Answer<bool> {
+        let inner = self.inner.clone();
+        let peer = self.node_id();
+        self.on_node_with(topic.parse::<Name>(), move |topic| async move {
+            inner.discovery.arrived_within(JOIN_TIMEOUT).await?;
+            let was_cleared = inner.core.pubsub.clear_retained(&realm, &topic).await?;
+            // Checked afterwards, because a node may always withdraw a value that only it holds.
+            if !was_cleared {
+                let access = Access { peer, realm: &realm, action: Action::Publish(&topic) };
+                inner.authorization.gate.check(access).map_err(PublishError::from)?;
+            }
+            Ok(was_cleared)
+        })
+    }
+
+    /// Reads the retained values of a topic, or of all topics that a pattern matches, without subscribing. A
+    /// node with seeds first waits up to 10 s until it has joined.
+    ///
+    /// ```no_run
+    /// # async fn example(node: macula::Node) -> Result<(), macula::Error> {
+    /// let found = node.retained(node.realm(), "home.#").await?;
+    /// for value in &found.values {
+    ///     println!("{}: {:?}", value.topic, value.payload.bytes);
+    /// }
+    /// if found.failed > 0 {
+    ///     eprintln!("some values may be missing or out of date");
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// [`Error::Pattern`] if the pattern is invalid. [`Error::Subscribe`] if the node is not in the realm, or
+    /// the policy forbids subscribing to the pattern.
+    pub fn retained(&self, realm: Realm, pattern: &str) -> Answer<RetainedFound> {
+        let inner = self.inner.clone();
+        self.on_node_with(pattern.parse::<Pattern>(), |pattern| async move {
+            inner.discovery.arrived_or_timeout(JOIN_TIMEOUT).await;
+            Ok(inner.core.pubsub.retained(&realm, &pattern).await?)
+        })
+    }
+
+    /// Like [`retained`](Self::retained), for a feed that already subscribes to the pattern.
+    ///
+    /// Returns the values as messages sorted by topic, and the number of failed lookups. Handle them before
+    /// the feed's messages, and skip any feed message that one of them [already
+    /// covers](Message::is_covered_by).
+    ///
+    /// # Errors
+    /// As for [`retained`](Self::retained).
+    pub fn retained_for(
+        &self,
+        feed: &FeedHandle,
+        realm: Realm,
+        pattern: &str,
+    ) -> Answer<(Vec<Message>, usize)> {
+        let inner = self.inner.clone();
+        let feed = feed.clone();
+        self.on_node_with(pattern.parse::<Pattern>(), |pattern| async move {
+            inner.discovery.arrived_or_timeout(JOIN_TIMEOUT).await;
+            Ok(inner.core.pubsub.retained_for(&feed, &realm, &pattern).await?)
+        })
+    }
+}
+
+impl Operator<'_> {
+    /// Returns the nodes that subscribe to a topic and have not answered for a second or more, though they
+    /// are still connected. They may miss messages. Covers only topics that this node published to recently.
+    ///
+    /// # Errors
+    /// [`Error::Name`] if the topic is invalid.
+    pub fn silent_subscribers(self, realm: &Realm, topic: &str) -> Result<Vec<SilentNode>, Error> {
+        Ok(self.node.inner.core.pubsub.silent_subscribers(realm, &topic.parse()?))
+    }
+
+    /// Returns this node's subscriptions.
+    pub fn subscriptions(self) -> Vec<SubscriptionInfo> {
+        self.node.inner.core.pubsub.subscriptions()
+    }
+
+    /// Returns the topics that this node published to recently, with the nodes that subscribe to them.
+    pub fn topics(self) -> Vec<RouteInfo> {
+        self.node.inner.core.pubsub.routes()
+    }
+
+    /// Returns the fan-out trees that this node belongs to. A pattern's subscribers form a tree when there
+    /// are too many for a publisher to send to each one.
+    pub fn trees(self) -> Vec<TreeInfo> {
+        self.node.inner.core.pubsub.trees()
+    }
+
+    /// Returns the directory key at which subscriptions to a topic, or with a pattern such as `home.#`, are
+    /// announced.
+    ///
+    /// # Errors
+    /// [`Error::Name`] for an invalid topic, [`Error::Pattern`] for an invalid pattern.
+    pub fn topic_key(self, topic: &str) -> Result<Key, Error> {
+        let topic = match topic.contains(['*', '#']) {
+            true => topic.parse::<Pattern>()?,
+            false => Pattern::from(&topic.parse::<Name>()?),
+        };
+        Ok(macula_pubsub::announced_at(&self.node.realm(), &topic))
+    }
+}

@@ -1,4 +1,0 @@
-//! Moved to `macula-trust`.
-
-#[cfg(feature = "testing")]
-pub(crate) use macula_trust::KeyRing;
