@@ -103,7 +103,8 @@ impl Operator<'_> {
     /// use macula::CallRequest;
     /// use macula::trace::TraceOptions;
     ///
-    /// let trace = node.operator().trace_call(CallRequest::new("math.add".parse()?), TraceOptions::default()).await?;
+    /// let request = CallRequest::new("math.add".parse()?);
+    /// let trace = node.operator().trace_call(request, TraceOptions::default()).await?;
     /// println!("{}", trace.summary);
     /// for reason in &trace.reasons {
     ///     println!("{}\n  try: {}", reason.text, reason.mend);

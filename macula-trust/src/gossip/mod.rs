@@ -120,18 +120,6 @@ impl TrustStore {
         self.change(|table| table.set_anchors(now, anchors))
     }
 
-    #[deprecated(since = "0.2.0", note = "renamed to `set_anchors`")]
-    #[doc(hidden)]
-    pub fn believe(&self, anchors: TrustAnchors) -> Result<(), TrustError> {
-        self.set_anchors(anchors)
-    }
-
-    #[deprecated(since = "0.2.0", note = "renamed to `is_closed_by_authority`")]
-    #[doc(hidden)]
-    pub fn is_closed_by_word(&self) -> bool {
-        self.is_closed_by_authority()
-    }
-
     /// Stores a local notice and queues it for all peers.
     pub fn announce(&self, notice: &Notice) -> Result<(), NoticeError> {
         self.accept(None, notice).map(drop)

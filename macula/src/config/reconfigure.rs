@@ -112,7 +112,8 @@ impl Operator<'_> {
     /// # #[tokio::main]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// let node = macula::Node::builder().listen("127.0.0.1:0").start().await?;
-    /// let change = node.operator().set_configs([("rpc.default_timeout", "2s"), ("rpc.cache_enabled", "false")])?;
+    /// let values = [("rpc.default_timeout", "2s"), ("rpc.cache_enabled", "false")];
+    /// let change = node.operator().set_configs(values)?;
     /// assert!(!node.operator().config().rpc.cache_enabled);
     /// node.operator().revert_config(change)?;
     /// assert!(node.operator().config().rpc.cache_enabled);

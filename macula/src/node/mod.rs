@@ -342,7 +342,7 @@ impl Node {
     /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
     /// let node = macula::Node::builder().seed("10.0.0.1:4000").start().await?;
     /// node.arrived().await;
-    /// println!("{} members, {} providers", node.members().len(), node.operator().providers("math.add").await?.len());
+    /// println!("{} members", node.members().len());
     /// # Ok(())
     /// # }
     /// ```
