@@ -21,8 +21,8 @@ use tokio_util::sync::CancellationToken;
 use crate::failure::Failure;
 use crate::openapi::Operation;
 
-/// Maximum number of lines buffered for a client. A subscription has its own, larger queue, whose losses are
-/// counted and reported.
+/// Maximum number of lines buffered for a client. Subscriptions have a separate, larger queue that counts and
+/// reports dropped messages.
 pub const LINES_MAX: usize = 64;
 
 /// The successful result of a handler.
@@ -77,7 +77,7 @@ impl<T: JsonSchema + 'static> Answer for Lines<T> {
 
 /// A stream of server-sent events whose data has type `T`.
 ///
-/// The writer does the framing: `data: ` before each document and an empty line after it.
+/// The sender is responsible for the framing: `data: ` before each document and an empty line after it.
 pub struct Events<T>(pub Lines<T>);
 
 const EVENTS: &str = "text/event-stream";

@@ -20,7 +20,8 @@ impl ClientUser {
         rustix::process::geteuid().as_raw()
     }
 
-    /// Returns whether the client runs as `owner` or as root. A local client of unknown user is accepted.
+    /// Returns whether the client runs as `owner` or as root. Also returns true for a local client whose user
+    /// cannot be determined.
     pub fn may_act_for(self, owner: u32) -> bool {
         match self {
             Self::Elsewhere => false,

@@ -1,10 +1,12 @@
 //! Serves HTTP/1 on one connection and detects client disconnects.
 //!
-//! A complete request is carried out even if the client has closed the connection, and a client that closed
-//! only its sending side (`nc -N`, socat) gets the response. Calls and streams must still end when their
-//! client has gone. TCP shows both as end of file, and only a write tells them apart. So after end of file
-//! the connection is probed with bytes that do not change the response: padding within a stream, or the first
-//! bytes of a status line that is to come.
+//! A fully received request is processed even if the client has closed the connection, and a client that
+//! closed only its sending side (`nc -N`, socat) still gets the response. RPC calls and streaming responses,
+//! however, must end when the client disconnects.
+//!
+//! TCP reports both a half-close and a full close as end of file (EOF), and only a write can tell them apart.
+//! After EOF, the connection is therefore probed with bytes that do not change the response: padding in a
+//! streaming response, or the first bytes of the upcoming status line.
 
 use std::convert::Infallible;
 use std::future::{pending, poll_fn};
@@ -32,19 +34,20 @@ use tower::ServiceExt as _;
 use crate::failure::Failure;
 use crate::port::{SHUTDOWN_GRACE, Stream};
 
-/// An EOF that arrives within this time after the start of a call was most likely sent with the request.
+/// Window after the start of a call in which an EOF is taken to mean that the client half-closed the
+/// connection right after sending its request.
 const EARLY_EOF_WINDOW: Duration = Duration::from_millis(250);
 
-/// Delay before probing a client that half-closed along with its request. It exceeds the default call
-/// timeout, because simple clients expect the status line in one piece.
+/// Delay before probing a client that half-closed the connection right after its request. Probes split the
+/// status line, which simple clients cannot handle, so this delay is longer than the default call timeout.
 const CALL_GRACE: Duration = Duration::from_secs(6);
 
 /// Bounds of the interval between probes, which doubles each time.
 const PROBE_INTERVAL_MIN: Duration = Duration::from_millis(10);
 const PROBE_INTERVAL_MAX: Duration = Duration::from_secs(2);
 
-/// Number of probes sent after EOF before a stream resumes, so that no message is written to a closed
-/// connection.
+/// Number of probes sent after EOF before a streaming response continues with real data. This avoids losing a
+/// message by writing it to a closed connection.
 const PROBES_BEFORE_DATA: usize = 3;
 
 /// Common prefix of all HTTP/1 responses.
@@ -173,7 +176,7 @@ impl Connection {
             self.enter(Phase::Requests);
             return response;
         }
-        // A comment between server-sent events, or white space before the next JSON document.
+        // Pad server-sent events with an empty comment, and JSON streams with whitespace.
         let content_type = response.headers().get("content-type");
         let padding = if content_type.is_some_and(|kind| kind == "text/event-stream") { ":\n" } else { " " };
         self.enter(Phase::Streaming);
@@ -217,8 +220,8 @@ impl Connection {
         }
     }
 
-    /// Fails if the connection is known to be closed. `may_send` allows the next byte of the status line to
-    /// be sent.
+    /// Probes the connection during a call, and fails if it is closed. The probe is the next byte of the
+    /// status line if `may_send` is set, and an empty write otherwise.
     fn poll_probe_call(&self, context: &mut Context<'_>, may_send: bool) -> Poll<io::Result<()>> {
         let may_send = may_send && *self.0.phase.borrow() == Phase::Call;
         let mut io = self.0.io.lock();
@@ -230,7 +233,8 @@ impl Connection {
         Pin::new(&mut *io.stream).poll_flush(context)
     }
 
-    /// Never resolves: hyper ends the connection when it cannot write a probe.
+    /// Probes the connection after EOF during a streaming response. Never resolves, because hyper itself
+    /// closes the connection when writing a probe fails.
     async fn watch_stream(&self) -> io::Result<Infallible> {
         self.end_of_file().await;
         let mut interval = PROBE_INTERVAL_MIN;
@@ -242,7 +246,7 @@ impl Connection {
                 io.is_probe_due = true;
                 io.is_data_held = probes <= PROBES_BEFORE_DATA;
             }
-            // hyper runs in this task, and polls the body when the task wakes.
+            // hyper runs in the same task, so yielding makes it poll the body and send the probe.
             tokio::task::yield_now().await;
             sleep(interval).await;
             interval = PROBE_INTERVAL_MAX.min(interval * 2);

@@ -43,8 +43,8 @@ struct ConnectionCounts {
 pub(crate) struct ConnectionPermit {
     places: ConnectionLimits,
     source: IpAddr,
-    /// Whether this counts a proxy's client. It counts only for that address, because the total already
-    /// includes the proxy's connection.
+    /// Whether the permit is for a client behind a proxy. Such a permit counts only towards the per-address
+    /// limit, because the total already includes the proxy's connection.
     is_forwarded: bool,
 }
 
@@ -54,8 +54,8 @@ impl ConnectionPermit {
         self.places.config()
     }
 
-    /// Counts this connection of a proxy for the client that now uses it. Returns `None` if that client has
-    /// too many.
+    /// Returns a permit for a client whose request a proxy has forwarded on this connection, or `None` if the
+    /// client has reached its connection limit.
     pub(crate) fn take_forwarded(&self, client: IpAddr) -> Option<Self> {
         let is_exempt = self.places.is_exempt(client);
         let mut counts = self.places.counts.lock();
@@ -95,8 +95,8 @@ impl ConnectionLimits {
         places
     }
 
-    /// Applies the node's `security.trusted_proxies` to these connections. The limit for one machine then
-    /// applies to each client of such a proxy, and not to the proxy.
+    /// Applies the node's `security.trusted_proxies` to these connections. The per-address limit then applies
+    /// to each client behind a trusted proxy instead of to the proxy itself.
     #[must_use]
     pub fn with_trusted_proxies(self, node: &Node) -> Self {
         Self { node: Some(node.downgrade()), ..self }
@@ -106,7 +106,7 @@ impl ConnectionLimits {
         Some(self.node.as_ref()?.upgrade()?.config())
     }
 
-    /// Returns whether the limit for one machine does not apply to an address.
+    /// Returns whether an address is exempt from the per-address limit.
     fn is_exempt(&self, from: IpAddr) -> bool {
         from.to_canonical().is_loopback()
             || self.config().is_some_and(|config| proxy::is_trusted(&config.security, from))

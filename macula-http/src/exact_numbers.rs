@@ -9,8 +9,8 @@ use serde_json::value::{RawValue, to_raw_value};
 /// Maximum nesting depth of payloads in requests.
 const DEPTH_MAX: usize = 4;
 
-/// Moves each payload with such numbers into its `text` field. Returns `None` if the document has no such
-/// numbers or is not JSON.
+/// Moves each JSON payload whose numbers would be altered by parsing into its `text` field. Returns `None` if
+/// no number in the document would be altered, or if the document is not JSON.
 pub(crate) fn with_written_numbers(document: &[u8]) -> Option<String> {
     let document = std::str::from_utf8(document).ok().filter(|json| loses_as_value(json))?;
     Some(rewrite(serde_json::from_str(document).ok()?, DEPTH_MAX)?.get().to_owned())

@@ -96,7 +96,7 @@ impl Failure {
         Self::new(ErrorCode::NotFound, message)
     }
 
-    /// Creates the failure for a request to join the node's own address.
+    /// Creates the failure returned when a node is asked to join its own address.
     pub fn join_to_itself(addr: &str) -> Self {
         Self::invalid(format!("{addr} is this node itself")).hint(Some(OTHER_NODE_HINT))
     }
@@ -222,7 +222,7 @@ impl From<ConfigError> for Failure {
             ConfigError::Unknown { .. } => ErrorCode::NotFound,
             _ => ErrorCode::Invalid,
         };
-        // The origin prefix adds nothing here: the client knows that it changed a running node.
+        // Strip the prefix that says where the value came from, since the client has just set it.
         let message = error.to_string();
         let message = message.strip_prefix(&format!("{}: ", Origin::Runtime)).unwrap_or(&message);
         let hint = match &error {
@@ -247,7 +247,7 @@ const ADDRESS_HINT: &str = "an address looks like 192.168.1.10:4000";
 const OTHER_NODE_HINT: &str =
     "give the address of another node; `macula_ctl nodes` lists those of this machine";
 
-/// Returns the message suffix for a call whose provider was lost.
+/// Returns a suffix for a failed call's error message that says whether the handler may have run.
 fn execution_note(maybe: bool) -> &'static str {
     if maybe { "; the handler may have run" } else { "; the handler did not run" }
 }

@@ -7,8 +7,8 @@ use axum::http::{HeaderMap, HeaderValue};
 
 use crate::failure::{ErrorCode, Failure};
 
-/// Defaults for responses that do not set these headers. API responses are not web pages and load no
-/// resources.
+/// Security headers that are added to a response unless it already sets them. They are strict because API
+/// responses are not web pages and load no resources.
 const SECURITY_HEADERS: [(&str, &str); 4] = [
     (
         "content-security-policy",
@@ -86,15 +86,15 @@ pub fn check_origin(headers: &HeaderMap, names: &[String]) -> Result<(), Failure
     Ok(())
 }
 
-/// Refuses requests from pages of other sites, whatever credentials they carry. That includes a page that has
-/// made its own host name resolve to this machine (DNS rebinding), if `is_local` says that the browser runs
-/// here.
+/// Rejects requests from web pages on other sites, regardless of their credentials. For clients on this
+/// machine (`is_local`), it also checks the `Host` header to prevent DNS rebinding.
 ///
-/// Remote programs may use any name, and some WebSocket libraries repeat it as `Origin`. The caller must
-/// therefore also require credentials from each request that fails [`check_host`].
+/// The `Host` header of remote clients is not checked, because they may use any host name and some WebSocket
+/// libraries copy that name into `Origin`. The caller must therefore require credentials for every request
+/// that fails [`check_host`].
 ///
 /// # Errors
-/// The request is from such a page.
+/// The request comes from a web page on another site.
 pub fn check_page(headers: &HeaderMap, names: &[String], is_local: bool) -> Result<(), Failure> {
     if is_local && headers.contains_key("origin") {
         check_host(headers, names)?;
@@ -115,7 +115,7 @@ fn host(authority: &str) -> &str {
     host.strip_suffix('.').unwrap_or(host)
 }
 
-/// Returns a header's value if it is present and visible ASCII.
+/// Returns a header's value, or `None` if it is missing or contains anything but visible ASCII characters.
 pub fn text<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h str> {
     headers.get(name)?.to_str().ok()
 }

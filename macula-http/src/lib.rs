@@ -8,9 +8,8 @@
 //! 4. The [`router`] passes the request to the handler of a [`Route`], which takes [`input`] types and
 //!    returns an [`answer`] type or a [`Failure`]. The [`openapi`] document is generated from these types.
 //!
-//! [`state`] and [`messaging`] hold the handler logic that both APIs use. This crate defines no routes and no
-//! access rules.
-//! This crate must not know what is served: neither the routes of an API nor who may use them.
+//! [`state`] and [`messaging`] hold the handler logic that both APIs use. This crate must not define routes
+//! or access rules, which belong to the APIs.
 
 pub mod answer;
 mod client_user;

@@ -10,7 +10,8 @@ use crate::failure::Failure;
 /// Checks that a publish request sets the lifetime `for_ms` only for a retained message.
 ///
 /// # Errors
-/// A lifetime is set and `is_retained` is false. The caller should add a hint that fits its routes.
+/// A lifetime is set and `is_retained` is false. The error has no hint, so the caller should add one that is
+/// specific to its API.
 pub fn check_lifetime(for_ms: Option<u64>, is_retained: bool) -> Result<(), Failure> {
     if for_ms.is_some() && !is_retained {
         return Err(Failure::invalid("`for_ms` applies only to retained messages"));
@@ -23,7 +24,7 @@ pub fn check_lifetime(for_ms: Option<u64>, is_retained: bool) -> Result<(), Fail
 pub struct CallOptions {
     /// Timeout in milliseconds, or `None` for the node's default.
     pub timeout_ms: Option<u64>,
-    /// Whether the call may be retried at another provider although the handler may have run.
+    /// Whether the call may be retried on another provider even if the handler may already have run.
     pub idempotent: bool,
 }
 

@@ -85,12 +85,12 @@ impl Schemas {
         }
     }
 
-    /// Returns all schemas. If a type's request schema differs from its response schema, its name gets the
-    /// suffix `Input`.
+    /// Combines the request and response schemas. If a type's request schema differs from its response
+    /// schema, the request schema's name gets the suffix `Input`.
     fn merge(mut self, description: &mut Value) -> Value {
         let mut all = self.responses.take_definitions(true);
         let requests = self.requests.take_definitions(true);
-        // Schemas that contain references always differ, because the reference prefixes do.
+        // A schema that contains references always differs, since requests use another reference prefix.
         let differ =
             |(name, schema): &(&String, &Value)| all.get(*name).is_some_and(|other| other != *schema);
         let differing: Vec<String> = requests.iter().filter(differ).map(|(name, _)| name.clone()).collect();
@@ -269,7 +269,7 @@ fn content(about: &str, media_type: &str, schema: Schema) -> Value {
     json!({ "description": about, "content": { media_type: { "schema": schema } } })
 }
 
-/// Removes `null` from a schema, because a query omits absent values.
+/// Removes `null` from a query parameter's schema. An absent parameter is omitted, never sent as `null`.
 fn never_null(mut schema: Value) -> Value {
     if let Some(Value::Array(choices)) = schema.get("anyOf") {
         let mut choices = choices.iter().filter(|choice| choice["type"] != "null");

@@ -23,7 +23,7 @@ pub struct Payload {
     pub text: Option<String>,
 }
 
-/// Writes numbers in `payload` with their original digits, at any length.
+/// Serializes the payload, preserving the original digits of its numbers however long they are.
 impl Serialize for Payload {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let written = self.text.as_deref().filter(|_| !self.payload.is_null());
@@ -66,11 +66,11 @@ pub const JSON: &str = "application/json";
 const DEPTH_MAX: usize = 100;
 
 impl Payload {
-    /// Represents `bytes` as JSON if they are declared and valid as JSON, otherwise as text if they are
-    /// UTF-8, otherwise as base64.
+    /// Converts `bytes` to a payload. The encoding is JSON if the content type is JSON and the bytes parse,
+    /// text if they are valid UTF-8, and base64 otherwise.
     ///
-    /// JSON falls back to text if it nests too deeply for common parsers, or has values that they cannot
-    /// represent, such as `1e400` and `"\ud800"`.
+    /// JSON is represented as text if it is nested too deeply for common parsers, or contains values that
+    /// they cannot represent, such as `1e400` and `"\ud800"`.
     pub fn show(bytes: &[u8], content_type: &str) -> Self {
         let Ok(text) = std::str::from_utf8(bytes) else { return Self::exact(bytes) };
         let json = if content_type == JSON { Self::json(text) } else { None };

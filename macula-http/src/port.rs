@@ -24,7 +24,7 @@ use crate::failure::{ErrorCode, Failure};
 use crate::tls::Tls;
 use crate::{connection, proxy};
 
-/// Time that clients get to read their last response after the node has closed.
+/// How long clients have to read their last response after the node shuts down.
 pub const SHUTDOWN_GRACE: Duration = Duration::from_secs(1);
 
 /// Timeout for a client's first byte, the TLS handshake and each request head. It is also the idle timeout of
@@ -35,12 +35,11 @@ const CLIENT_TIMEOUT: Duration = Duration::from_secs(15);
 /// limit is checked after each read, so heads of up to twice this size can pass.
 const BUFFER_BYTES_MAX: usize = 64 * 1024;
 
-/// Time after which a connection is dropped if the client acknowledges nothing, or does not read pending
-/// data.
+/// Timeout after which a connection is dropped if the client stops acknowledging or reading data.
 const DEAD_PEER_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Limit for data that the kernel holds and has not sent yet. Megabytes of it would delay pings for minutes
-/// on a slow connection, and would still reach a client that has lost the right to them.
+/// Maximum number of unsent bytes in the kernel's socket buffer. A backlog of megabytes would delay pings for
+/// minutes on a slow connection, and would still be delivered after the client's access is revoked.
 #[cfg(target_os = "linux")]
 const UNSENT_BYTES_MAX: u32 = 128 * 1024;
 
@@ -57,9 +56,9 @@ const TLS: u8 = 0x16;
 /// Information about a client's connection.
 #[derive(Clone, Debug)]
 pub struct ConnectionInfo {
-    /// The client's address. Behind a proxy that is not trusted, the proxy's address.
+    /// The client's address, or the proxy's address if the request came through an untrusted proxy.
     pub from: IpAddr,
-    /// Whether the client is on this machine. A proxy and its clients never are.
+    /// Whether the client is on this machine. Always false for a proxy and for the requests that it forwards.
     pub is_local: bool,
     /// Whether the connection uses TLS.
     pub is_encrypted: bool,
@@ -72,7 +71,7 @@ pub struct ConnectionInfo {
     user: Arc<OnceLock<ClientUser>>,
     /// Counts the connection against the limits until the last clone is dropped.
     permit: Arc<ConnectionPermit>,
-    /// Counts the request against the limit of a trusted proxy's client.
+    /// For a request from a trusted proxy, the permit that counts it towards the original client's limit.
     forwarded_permit: Option<Arc<ConnectionPermit>>,
     has_unknown_host: bool,
     cross_origin: Option<Arc<str>>,
@@ -97,8 +96,8 @@ impl ConnectionInfo {
         }
     }
 
-    /// Returns the connection information for one request. A proxy may send each request for a different
-    /// client.
+    /// Returns the connection information for one request. It can differ between requests, because a proxy
+    /// may use one connection for several clients.
     fn for_request(&self, headers: &HeaderMap) -> Result<Self, Failure> {
         let mut info = self.clone();
         let config = self.permit.config().filter(|config| proxy::is_trusted(&config.security, self.from));
@@ -132,13 +131,13 @@ impl ConnectionInfo {
         self.has_unknown_host = true;
     }
 
-    /// Returns whether the request named an unknown host. Such a client may be a web page, and needs
-    /// credentials.
+    /// Returns whether the request's `Host` header was not recognized. Such a request may come from a web
+    /// page, so it must carry credentials.
     pub fn has_unknown_host(&self) -> bool {
         self.has_unknown_host
     }
 
-    /// Records that the request comes from a page of another site, which the configuration allows.
+    /// Records that the request is a cross-origin request from an origin that the configuration allows.
     pub fn note_cross_origin(&mut self, origin: &str) {
         self.cross_origin = Some(origin.into());
     }
@@ -193,7 +192,8 @@ pub struct Port {
     pub tls: Arc<Tls>,
     /// Connection limits.
     pub places: ConnectionLimits,
-    /// Stops accepting when cancelled. Open connections are closed by the tasks that serve them.
+    /// Token that stops the listener from accepting connections. Open connections are closed by the tasks
+    /// that serve them.
     pub stop: CancellationToken,
 }
 
@@ -292,7 +292,7 @@ pub async fn serve_http(
     router: Router,
     stop: CancellationToken,
 ) {
-    // Keeps the latest request counted for its client while the response is sent.
+    // Holds the permit of the latest forwarded request, so that it stays counted while the response is sent.
     let latest = Mutex::new(None);
     let prepare = move |request: &mut Request<Incoming>| {
         let mut latest = latest.lock();

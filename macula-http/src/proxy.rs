@@ -1,5 +1,5 @@
-//! Reverse proxies: recognises forwarded requests, and finds the client's address where a trusted proxy
-//! reports it.
+//! Support for reverse proxies: detects forwarded requests, and reads the client's address from the headers
+//! that a trusted proxy adds.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -37,12 +37,12 @@ pub(crate) fn is_trusted(security: &SecuritySection, address: IpAddr) -> bool {
 
 /// Returns the address of the client whose request arrived from `peer`.
 ///
-/// Each proxy appends the address of its own peer, and a client can write anything to the left of that. So
-/// the list is read from the right, and only as long as the hop that wrote an entry is trusted.
+/// Each proxy appends the address of its own peer to the header, and a client can forge any earlier entry.
+/// The list is therefore read from right to left, stopping at the first address that is not a trusted proxy.
 pub(crate) fn client_address(security: &SecuritySection, peer: IpAddr, headers: &HeaderMap) -> IpAddr {
     let header = security.forwarded_header;
     let values = headers.get_all(header.as_str()).iter().rev();
-    // Quotes are not honoured: a client could open one to swallow the entry that the proxy appends.
+    // Ignore quoting, or a client could use an unclosed quote to hide the entry that the proxy appends.
     let entries = values.flat_map(|value| value.as_bytes().rsplit(|byte| *byte == b','));
     let mut client = peer;
     for entry in entries {

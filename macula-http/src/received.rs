@@ -22,11 +22,11 @@ use crate::failure::Failure;
 use crate::strict::check_encodings;
 use crate::whole_numbers::with_whole_numbers;
 
-/// Longest pause in the body of a request.
+/// Maximum time to wait for more data while reading a request body.
 const BODY_PAUSE_MAX: Duration = Duration::from_secs(60);
 
-/// Time that each byte of a body adds to its deadline. A client that sends less than 500 bytes a second
-/// cannot hold a connection for long.
+/// Amount by which each received byte extends the deadline for reading a body. This disconnects clients that
+/// send fewer than 500 bytes per second.
 const TIME_PER_BYTE: Duration = Duration::from_millis(2);
 
 const SLOW: &str = "the request body stalled for a minute, or arrived at less than 500 bytes per second";
@@ -44,7 +44,7 @@ fn refused(status: StatusCode, why: &str) -> Failure {
     Failure::invalid(why).status(status)
 }
 
-/// Returns the deadline of a body after further bytes of it have arrived.
+/// Returns the new deadline for reading a body after `bytes` more bytes have arrived.
 fn extended(deadline: Instant, bytes: usize, now: Instant) -> Instant {
     let earned = TIME_PER_BYTE * u32::try_from(bytes).unwrap_or(u32::MAX);
     (deadline + earned).min(now + BODY_PAUSE_MAX)
@@ -80,7 +80,8 @@ impl Received {
         Ok(Self { head, body })
     }
 
-    /// Returns a header's value if it is present and visible ASCII.
+    /// Returns a header's value, or `None` if it is missing or contains anything but visible ASCII
+    /// characters.
     pub fn header(&self, name: impl AsHeaderName) -> Option<&str> {
         self.head.headers.get(name)?.to_str().ok()
     }
@@ -92,8 +93,8 @@ impl Received {
         }
     }
 
-    /// Returns the body without a byte order mark, which some editors add and which is not JSON (RFC 8259
-    /// §8.1).
+    /// Returns the body without a leading byte order mark. Some editors add one, but it is not valid JSON
+    /// (RFC 8259 §8.1).
     pub(crate) fn document(&self) -> &[u8] {
         self.body.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&self.body)
     }

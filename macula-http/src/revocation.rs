@@ -4,8 +4,8 @@
 //!
 //! - The client's credentials ([`OpenStreams`]). The client must not receive anything after a revocation, so
 //!   the response is cut off and buffered data is discarded.
-//! - The node's own right under its policy ([`RequiredRight`]). The client is still trusted, so it receives
-//!   the buffered data, followed by an error.
+//! - The node's own permission under the mesh policy ([`RequiredRight`]). The client is still trusted, so it
+//!   receives the buffered data, followed by an error.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -26,8 +26,8 @@ use crate::failure::ErrorBody;
 /// Interval between checks of a client's credentials.
 const CREDENTIALS_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Interval between checks for a new policy. The node enforces a policy immediately, so this only delays the
-/// client's error.
+/// Interval between checks for a new policy. The node enforces a new policy immediately, so this interval
+/// only affects how soon the client is notified.
 const POLICY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The streaming responses of a listener, tracked so that a revocation can end them immediately.
@@ -42,8 +42,8 @@ struct OpenStream {
 }
 
 impl OpenStreams {
-    /// Ends a response of unknown length once `is_allowed` returns false. It is called periodically, and by
-    /// [`recheck`](Self::recheck).
+    /// Wraps a body of unknown length so that it ends once `is_allowed` returns false. The predicate is
+    /// called periodically and on each [`recheck`](Self::recheck).
     pub fn track(&self, body: Body, is_allowed: impl Fn() -> bool + Send + Sync + 'static) -> Body {
         if body.size_hint().exact().is_some() {
             return body;
@@ -58,7 +58,7 @@ impl OpenStreams {
             streams.retain(|stream| stream.strong_count() > 0);
             streams.push(Arc::downgrade(&stream));
         }
-        // The right may have been removed while the handler ran.
+        // The client's access may have been revoked while the handler was running.
         stream.recheck();
         revocable(Body::new(TrackedBody(stream.clone())), move || (stream.is_allowed)())
     }
@@ -134,19 +134,19 @@ impl<F: Fn() -> bool + Unpin> HttpBody for RevocableBody<F> {
     }
 }
 
-/// A right that the node needs for as long as a stream is open.
+/// A permission that the node must keep for as long as a stream is open.
 pub struct RequiredRight {
     node: WeakNode,
     realm: Realm,
     right: Right,
     name: String,
-    /// The generation of the policy before the node began to use the right.
+    /// The policy generation at the last permission check.
     generation: u64,
 }
 
 impl RequiredRight {
-    /// Records the current policy generation. Call this before the operation that needs the right, so that a
-    /// policy change in between is detected.
+    /// Records the current policy generation. Call this before the operation that needs the permission, so
+    /// that no policy change is missed.
     pub fn new(node: &Node, realm: &Realm, right: Right, name: &str) -> Self {
         Self {
             node: node.downgrade(),
@@ -157,8 +157,8 @@ impl RequiredRight {
         }
     }
 
-    /// Runs `work` until it finishes or the right is revoked. After a revocation, sends an [`ErrorBody`] as
-    /// the last line.
+    /// Runs `work` until it finishes or the permission is revoked. After a revocation, sends an [`ErrorBody`]
+    /// as the last line.
     pub async fn guard<T>(
         mut self,
         lines: &LineSender<T>,
@@ -169,12 +169,12 @@ impl RequiredRight {
             outcome = work => return outcome,
             forbidden = poll_fn(|context| timer.poll_revoked(context, || self.check())) => forbidden,
         };
-        // Any of the errors that wrap a `Forbidden` has the same code, message and hint.
+        // The choice of wrapper is arbitrary: every `Forbidden` error has the same code, message and hint.
         let error = Error::Publish(PublishError::Forbidden(forbidden)).into();
         lines.send(line(&ErrorBody { error }).into()).await.ok()
     }
 
-    /// Fails if the policy has changed and no longer grants the right.
+    /// Fails if the policy has changed and no longer grants the permission.
     fn check(&mut self) -> Result<(), Forbidden> {
         let Some(node) = self.node.upgrade() else { return Ok(()) };
         let generation = node.policy_generation();
@@ -202,7 +202,7 @@ impl RecheckTimer {
         Self(ticks)
     }
 
-    /// Runs `check` if it is due, and is ready with the first error.
+    /// Runs `check` whenever the timer fires, and returns `Poll::Ready` with the error once it fails.
     fn poll_revoked<E>(
         &mut self,
         context: &mut Context<'_>,

@@ -50,8 +50,8 @@ pub type Answering = Pin<Box<dyn Future<Output = Result<Response, Failure>> + Se
 
 /// An `async fn` that takes a request and up to three [`Input`]s, and returns an [`Answer`] or a [`Failure`].
 ///
-/// A request with a query parameter, JSON key or body that the inputs do not describe is refused before the
-/// function runs.
+/// Before the function runs, the request is rejected if it has a query parameter, JSON key or body that none
+/// of the inputs declares.
 pub trait Handler<R, Inputs, A>: Copy + Send + Sync + 'static {
     /// Extracts the inputs and calls the function.
     fn answer(self, request: R) -> Answering;

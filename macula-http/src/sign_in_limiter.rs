@@ -10,7 +10,8 @@ use prometheus_client::registry::Registry;
 
 const MINUTE: Duration = Duration::from_secs(60);
 
-/// Failures per source and minute that get a detailed error. Further ones get a generic refusal.
+/// Number of failed attempts per source address and minute that get a detailed error. Later attempts get a
+/// generic error.
 const DETAILED_FAILURES_MAX: u32 = 10;
 
 /// Maximum number of sources tracked separately. Further sources share one counter.
@@ -26,7 +27,8 @@ pub struct SignInLimiter {
     refused: Counter,
 }
 
-/// The source exceeded its limit of failed attempts, so the cause of the failure must not be revealed.
+/// The error returned when a source address has too many failed attempts. The caller must not reveal why the
+/// attempt failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TooManyFailures;
 
@@ -80,8 +82,8 @@ impl SignInLimiter {
     }
 }
 
-/// Returns the key under which limits apply to an address: the IPv4 address, or the /64 prefix of an IPv6
-/// address.
+/// Returns the key that identifies a client for per-address limits: its IPv4 address, or the /64 prefix of
+/// its IPv6 address.
 pub fn source(from: IpAddr) -> IpAddr {
     match from.to_canonical() {
         IpAddr::V6(address) => Ipv6Addr::from(u128::from(address) >> 64 << 64).into(),

@@ -84,7 +84,7 @@ pub enum StateUpdate {
     Increment(i64),
 }
 
-/// Applies `update` to a target of the matching kind, and waits for `replicas` other nodes.
+/// Applies `update` to an object or map field, and waits for `replicas` other nodes to persist it.
 ///
 /// # Errors
 /// See [`change`].
@@ -109,7 +109,8 @@ pub async fn apply(
     self::edit(node, asked, kinds, edit, replicas).await
 }
 
-/// Applies `edit` to a target of one of `kinds`, and waits for `replicas` other nodes.
+/// Applies `edit` to an object or map field whose kind is one of `kinds`, and waits for `replicas` other
+/// nodes to persist it.
 ///
 /// # Errors
 /// See [`change`].
@@ -151,7 +152,7 @@ pub async fn delete(node: &Node, asked: &StateLocation, replicas: usize) -> Resu
             target.shared.clone().on_keepers(replicas).delete().await?;
             target
         }
-        // Removing a field removes its values of every kind.
+        // A field name can hold values of several kinds, and removing the field removes them all.
         Some((field, path)) => {
             let map = StateLocation { path: path.to_vec(), kind: None, ..asked.clone() };
             let map = Target::find(node, &map, &[Kind::Map]).await?;
@@ -211,8 +212,8 @@ struct Target {
 }
 
 impl Target {
-    /// Resolves a location to a target of one of `kinds`. A target that does not exist yet gets the first
-    /// kind.
+    /// Resolves a location to an object or map field whose kind is one of `kinds`. If it does not exist and
+    /// the request specifies no kind, the first of `kinds` is used.
     async fn find(node: &Node, asked: &StateLocation, kinds: &[Kind]) -> Result<Self, Failure> {
         let chosen = requested_kind(asked)?;
         let mut objects = objects(node, asked).await?;
@@ -268,7 +269,7 @@ pub fn requested_kind(asked: &StateLocation) -> Result<Option<Kind>, Failure> {
     asked.kind.as_deref().map(str::parse).transpose().map_err(Failure::invalid)
 }
 
-/// Opens the object of each kind with the requested name.
+/// Opens the objects with the requested name, one for each kind.
 ///
 /// # Errors
 /// The name or realm is invalid, or an object cannot be opened.
@@ -287,7 +288,8 @@ fn kinds_in(shared: &Shared, fields: &[(String, Kind)], field: &str) -> Vec<Kind
     Kind::ALL.into_iter().filter(exists).collect()
 }
 
-/// Selects a kind given the existing, allowed and requested kinds. Also returns whether that kind exists.
+/// Selects the kind to operate on, given the existing, allowed and requested kinds. Also returns whether a
+/// value of the selected kind already exists.
 fn choose(
     name: &str,
     existing: &[Kind],

@@ -19,17 +19,17 @@ use crate::failure::Failure;
 use crate::openapi::Operation;
 use crate::received::Received;
 
-/// Headers that restrict or redirect a write, and that no route evaluates.
+/// Headers that make a write conditional or partial, or override its method. No route supports them.
 const UNSUPPORTED_ON_WRITES: [&str; 5] =
     ["if-match", "if-none-match", "if-unmodified-since", "content-range", "x-http-method-override"];
 
-/// Maximum number of characters of a client's parameter name or key in an error message.
+/// Maximum number of characters of client input that are quoted in an error message.
 const SHOWN_CHARS_MAX: usize = 32;
 
 /// The inputs that one route accepts.
 #[derive(Debug, Default)]
 pub(crate) struct Accepted {
-    /// The query parameters, each with whether it may be repeated.
+    /// The names of the accepted query parameters. The value is true if the parameter may be repeated.
     pub(crate) parameters: BTreeMap<String, bool>,
     /// Whether any query is accepted without checks.
     pub(crate) ignores_query: bool,
@@ -49,8 +49,8 @@ pub(crate) enum AcceptedBody {
 }
 
 impl Accepted {
-    /// Returns the inputs of handler `H`. They are cached, because the gateway builds a router for each
-    /// connection.
+    /// Returns the inputs that handler `H` accepts. The result is cached, because the gateway builds a router
+    /// for each connection.
     pub(crate) fn of<H: 'static>(describe: fn(&mut Operation<'_>)) -> Arc<Self> {
         Self::cached(TypeId::of::<H>(), describe)
     }
@@ -87,7 +87,7 @@ impl Accepted {
         }
     }
 
-    /// Returns whether the request has any parameter.
+    /// Validates the query parameters. Returns whether the request has any.
     fn check_query(&self, request: &Received) -> Result<bool, Failure> {
         let Some(query) = request.head.uri.query() else { return Ok(false) };
         let mut seen = BTreeSet::new();
@@ -112,8 +112,8 @@ impl Accepted {
         Ok(!seen.is_empty())
     }
 
-    /// Checks keys wherever the schema describes them. It recurses only as deep as the schema, so never into
-    /// payloads.
+    /// Rejects unknown and duplicate keys in a JSON document. Recursion follows the schema, so the content of
+    /// payloads is not checked.
     fn check_json(&self, schema: &Value, document: &RawValue) -> Result<(), Failure> {
         let refused = |message: String| Failure::invalid(message).status(StatusCode::UNPROCESSABLE_ENTITY);
         let json = document.get();
@@ -124,8 +124,8 @@ impl Accepted {
                 return Ok(());
             }
             let items: Vec<&RawValue> = serde_json::from_str(json).unwrap_or_default();
-            // serde would assign the items to a struct's fields by position. PHP writes an empty object as
-            // `[]`.
+            // serde would deserialize an array into a struct's fields by position. An empty array is allowed,
+            // because PHP encodes an empty object as `[]`.
             if shape.is_object && !items.is_empty() {
                 return Err(refused("expected a JSON object, found a list".into()));
             }
@@ -155,8 +155,8 @@ impl Accepted {
         Ok(())
     }
 
-    /// Adds what `schema` allows to `shape`. Of a tagged enum, only the variant that `members` selects
-    /// counts.
+    /// Adds the keys and items that `schema` allows to `shape`. For a tagged enum, uses only the variant
+    /// whose tag appears in `members`.
     fn collect<'s>(&'s self, schema: &'s Value, members: &[(String, &RawValue)], shape: &mut Shape<'s>) {
         let name = schema["$ref"].as_str().and_then(|link| link.rsplit('/').next());
         if let Some(definition) = name.and_then(|name| self.definitions.get(name)) {
@@ -184,7 +184,7 @@ impl Accepted {
 #[derive(Default)]
 struct Shape<'s> {
     is_object: bool,
-    /// The tag of an enum is missing or wrong, which the handler's parser reports.
+    /// Whether an enum's tag is missing or unknown. The handler's parser reports that error.
     has_unknown_variant: bool,
     properties: BTreeMap<&'s str, &'s Value>,
     /// The schema of a map's values.
@@ -196,7 +196,7 @@ fn properties(schema: &Value) -> impl Iterator<Item = (&str, &Value)> {
     schema["properties"].as_object().into_iter().flatten().map(|(name, schema)| (name.as_str(), schema))
 }
 
-/// Returns whether an object has the tag of an enum's variant.
+/// Returns whether `members` contains the tag of the enum variant `variant`.
 fn is_selected(variant: &Value, members: &[(String, &RawValue)]) -> bool {
     let mut tags = properties(variant).filter_map(|(name, schema)| Some((name, schema.get("const")?)));
     tags.all(|(name, tag)| {
@@ -206,7 +206,7 @@ fn is_selected(variant: &Value, members: &[(String, &RawValue)]) -> bool {
     })
 }
 
-/// Fails if the body has an encoding that is not decoded.
+/// Fails if the body uses an unsupported content or transfer encoding.
 pub(crate) fn check_encodings(request: &Received) -> Result<(), Failure> {
     let headers = &request.head.headers;
     for (name, decoded) in [("content-encoding", "identity"), ("transfer-encoding", "chunked")] {
@@ -238,7 +238,7 @@ fn check_conditions(request: &Received) -> Result<(), Failure> {
     }
 }
 
-/// Shortens a client's text for an error message, so that a misplaced ticket or token is not repeated.
+/// Truncates client input for an error message, so that a misplaced ticket or token is not echoed in full.
 fn shown(text: &str) -> String {
     match text.char_indices().nth(SHOWN_CHARS_MAX) {
         Some((end, _)) => format!("{}…", text[..end].escape_debug()),

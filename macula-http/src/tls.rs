@@ -53,8 +53,8 @@ pub struct Certificates {
     pub certificate: Option<PathBuf>,
     /// Path of the private key. If `None`, the key is read from the certificate file.
     pub key: Option<PathBuf>,
-    /// DER certificates of the authorities named in the request for a client certificate. Client certificates
-    /// are optional.
+    /// DER certificates of the CAs that the server lists when it requests a client certificate. Clients are
+    /// not required to present one.
     pub authorities: Vec<Vec<u8>>,
     /// Supported ALPN protocols. If empty, ALPN is ignored.
     pub protocols: &'static [&'static [u8]],
@@ -123,8 +123,8 @@ impl Tls {
         Ok(config)
     }
 
-    /// Loads the configured certificate now instead of at the first handshake, so that it stays in use while
-    /// its files are being replaced. Does nothing if none is configured.
+    /// Loads the configured certificate now instead of at the first handshake, so that handshakes keep
+    /// working while its files are being replaced. Does nothing if no certificate is configured.
     ///
     /// # Errors
     /// The certificate or key cannot be loaded.
@@ -206,12 +206,12 @@ fn self_signed_certificate(node: &Node, provider: &CryptoProvider) -> Result<Cer
         made.is_ok_and(|made| made.elapsed().unwrap_or_default() < AGE_MAX)
     };
     let names = names(node);
-    // Regenerate the certificate if it is corrupt or lacks a name.
+    // Regenerate the certificate if it is too old, is corrupt or does not cover every name.
     let known = stored_path.as_ref().filter(is_fresh).and_then(|path| certified_key(path, path).ok());
     if let Some(known) = known.filter(|known| covers(known, &names)) {
         return Ok(known);
     }
-    // Links from other meshes pin the key, so reuse it.
+    // Reuse the previous key, because gateways in other meshes may have pinned it.
     let previous_key = stored_path.as_deref().and_then(stored_key);
     let (certificate, key) =
         generate_certificate(node, names, previous_key).map_err(|error| error.to_string())?;
@@ -304,7 +304,7 @@ fn pem(label: &str, der: &[u8]) -> String {
 #[derive(Debug)]
 struct DeferredClientVerifier {
     provider: Arc<CryptoProvider>,
-    /// Browsers offer only certificates issued by these authorities.
+    /// The CA names sent to clients. Browsers offer only certificates issued by one of these CAs.
     authorities: Vec<DistinguishedName>,
 }
 
@@ -345,8 +345,8 @@ impl ClientCertVerifier for DeferredClientVerifier {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        // Accept X.509 v1 certificates here. The later validation can explain why they are rejected, which a
-        // failed handshake cannot.
+        // Accept X.509 v1 certificates here and reject them during request validation. Unlike a failed
+        // handshake, that gives the client a useful error message.
         if let Some(key) = version_one_key(certificate) {
             let key = key.into();
             let known = &self.provider.signature_verification_algorithms;

@@ -1,7 +1,7 @@
 //! Structured events that a layer reports to its node.
 //!
-//! The log is shared by all nodes in a process, whereas events belong to a single node. Each layer owns an
-//! [`Events`] alongside its metrics. [`report!`](crate::report) logs an event and passes it to the listener.
+//! The log is shared by all nodes in a process, whereas events belong to a single node. Each layer has its
+//! own [`Events`] sink. [`report!`](crate::report) logs an event and passes it to the sink's listener.
 
 use std::fmt;
 use std::sync::{Arc, OnceLock};

@@ -1,4 +1,4 @@
-//! Frames, the unit of data on lanes, streams and datagrams.
+//! Frames, the unit of data on streams, datagrams and lanes (long-lived, ordered channels to a peer).
 //!
 //! ```text
 //!   length (varint) │ kind (varint) │ header length (varint) │ header │ payload
@@ -130,9 +130,9 @@ kinds! {
     PUBLISHED = 25;
     /// A published message forwarded through a broadcast tree.
     TREE_MESSAGE = 26;
-    /// Announces messages that a tree neighbour can request.
+    /// Announces the messages that a neighbour in a broadcast tree can request.
     TREE_HAVE = 27;
-    /// Requests messages from a tree neighbour.
+    /// Requests messages from a neighbour in a broadcast tree.
     TREE_WANT = 28;
     /// Creates or removes a link in a broadcast tree.
     TREE_LINK = 29;
@@ -174,13 +174,13 @@ kinds! {
     GROUP_WATCH = 49;
     /// Notification that a watched object has changed.
     GROUP_CHANGE = 50;
-    /// Asks or reports how much of an application log a Raft follower already has.
+    /// A query or response about how much of an application log a Raft follower already has.
     RAFT_HELD = 51;
-    /// A shared-state message, sent on a dedicated lane.
+    /// A shared-state replication message.
     STATE = 52;
-    /// A digest of the certificates and authority statements that a node knows.
+    /// A digest of the certificates and signed CA statements that a node holds.
     NOTICE_DIGEST = 56;
-    /// A certificate or an authority statement.
+    /// A certificate or a signed CA statement.
     NOTICE = 57;
     /// A certificate request.
     CERTIFY = 58;
@@ -447,11 +447,12 @@ pub struct FrameDecoder {
 /// Maximum size of a varint.
 const VARINT_BYTES_MAX: usize = 8;
 
-/// An incomplete frame of at least this size stays in its chunk until more data arrives.
+/// Minimum size of an incomplete frame for which copying is deferred until the next chunk arrives.
 const DEFER_COPY_BYTES_MIN: usize = 4 * 1024;
 
 impl FrameDecoder {
-    /// Adds the next chunk. Take all frames first, or the remainder of the previous chunk has to be copied.
+    /// Adds the next chunk of the stream. Take all complete frames first, to avoid copying the rest of the
+    /// previous chunk.
     pub fn feed(&mut self, chunk: Bytes) {
         if !self.chunk.is_empty() {
             self.buffer_chunk(chunk.len());
@@ -490,8 +491,8 @@ impl FrameDecoder {
             let frame = self.chunk.split_to(total);
             return Frame::parse(frame, length_bytes).map(Some);
         }
-        // Copy a short remainder so that it does not keep the whole packet alive. A long one waits for the
-        // next chunk, so that it is copied only once.
+        // Copy a short remainder now, so that it does not keep the whole packet in memory. Defer copying a
+        // long one until the next chunk arrives, so that it is copied only once.
         if self.chunk.len() < DEFER_COPY_BYTES_MIN {
             self.buffer_chunk(0);
         }
@@ -511,7 +512,7 @@ impl FrameDecoder {
         self.chunk.clear();
     }
 
-    /// Moves bytes from the chunk until `partial` holds `total`.
+    /// Moves bytes from the current chunk to `partial` until it holds `total` bytes or the chunk is empty.
     fn fill_partial(&mut self, total: usize) {
         let missing = total.saturating_sub(self.partial.len()).min(self.chunk.len());
         self.partial.extend_from_slice(&self.chunk.split_to(missing));
@@ -525,7 +526,7 @@ impl FrameDecoder {
         if self.chunk.is_empty() {
             self.chunk = self.partial.split().freeze();
         } else {
-            // This is rare. At most `VARINT_BYTES_MAX` bytes were read ahead, and they must stay in front.
+            // Rare case: prepend the extra bytes (at most `VARINT_BYTES_MAX`) to the rest of the chunk.
             let rest = self.partial.split();
             let mut joined = BytesMut::with_capacity(rest.len() + self.chunk.len());
             joined.extend_from_slice(&rest);

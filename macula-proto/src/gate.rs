@@ -21,9 +21,9 @@ pub enum Action<'a> {
     Register(&'a Name),
     /// Store a record at a directory key.
     ///
-    /// A key does not reveal its realm, and the nodes that store the record may be outside that realm.
-    /// [`Access::realm`] is therefore the default realm and carries no meaning here. Pub/sub and RPC check
-    /// again, with the realm, before they use a record.
+    /// The realm cannot be derived from a key, and the nodes that store the record may not belong to that
+    /// realm. [`Access::realm`] is therefore set to the default realm and should be ignored. Pub/sub and RPC
+    /// check the permission again with the actual realm before they use a record.
     Announce(Key),
     /// Use the realm's elections, locks, logs and sessions.
     Coordinate,
@@ -77,7 +77,7 @@ impl fmt::Display for Object<'_> {
     }
 }
 
-/// An access request for a [`Gate`] to decide.
+/// An access request that a [`Gate`] allows or denies.
 #[derive(Clone, Copy, Debug)]
 pub struct Access<'a> {
     /// The requester: an authenticated peer or the local node.
@@ -100,7 +100,8 @@ pub struct Forbidden {
     pub action: String,
 }
 
-/// The lowest [`Gate::generation`] that disables caching of decisions.
+/// Threshold for [`Gate::generation`]: decisions are not cached while the generation is at or above this
+/// value.
 pub const UNCOUNTED: u64 = 1 << 63;
 
 /// Decides whether a peer may perform an action. It is called on the receive path and must not block.
@@ -111,8 +112,8 @@ pub trait Gate: Send + Sync + 'static {
     /// Returns [`Forbidden`] if the policy denies it.
     fn check(&self, access: Access<'_>) -> Result<(), Forbidden>;
 
-    /// Allows or denies access to a single group object. Called after [`check`](Self::check) has allowed
-    /// [`Action::Coordinate`].
+    /// Allows or denies access to a specific election, lock or log. Called after [`check`](Self::check) has
+    /// allowed [`Action::Coordinate`].
     ///
     /// # Errors
     /// Returns [`Forbidden`] if the policy denies it.
@@ -120,11 +121,11 @@ pub trait Gate: Send + Sync + 'static {
         Ok(())
     }
 
-    /// Performs the checks that were added after the first release.
+    /// Performs additional access checks. The default implementation allows everything.
     ///
-    /// It is called before the local node makes a call, and before it relies on a peer's offer, announcement
-    /// or right to read from a replica. These checks are separate from [`check`](Self::check) so that gates
-    /// written for the first release keep their meaning.
+    /// This is called before the local node makes a call, before it trusts a peer's procedure registration or
+    /// announcement, and before it lets a peer read from a replica. It is separate from
+    /// [`check`](Self::check) so that gates written for the first release behave as before.
     ///
     /// # Errors
     /// Returns [`Forbidden`] if the policy denies the access.
@@ -135,13 +136,13 @@ pub trait Gate: Send + Sync + 'static {
     /// Encrypts a directory value at `key` for the members of a realm, since the nodes that store it may
     /// belong to other realms.
     ///
-    /// Equal values must give equal results, at most [`SEAL_BYTES_MAX`](crate::limits::SEAL_BYTES_MAX) bytes
-    /// longer than the input. The default returns the value unchanged.
+    /// Encryption must be deterministic and add at most [`SEAL_BYTES_MAX`](crate::limits::SEAL_BYTES_MAX)
+    /// bytes. The default implementation returns the value unchanged.
     fn seal(&self, _realm: &Realm, _key: &Key, value: Bytes) -> Bytes {
         value
     }
 
-    /// Returns the plain text of a directory value, which may or may not be sealed. Returns `None` if this
+    /// Decrypts a directory value, or returns it unchanged if it is not encrypted. Returns `None` if this
     /// node lacks the realm's key.
     fn unseal(&self, _realm: &Realm, _key: &Key, value: &Bytes) -> Option<Bytes> {
         Some(value.clone())
@@ -159,7 +160,7 @@ pub trait Gate: Send + Sync + 'static {
     fn refused(&self, _forbidden: &Forbidden) {}
 }
 
-/// Checks for incoming requests, which report each denial to [`Gate::refused`].
+/// Convenience methods for authorizing incoming requests.
 impl dyn Gate + '_ {
     /// Returns whether decisions may be cached. See [`Gate::generation`].
     pub fn is_counting(&self) -> bool {

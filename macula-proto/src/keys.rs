@@ -51,7 +51,7 @@ pub enum SignedError {
 pub struct Domain(&'static str);
 
 impl Domain {
-    /// A hello, bound to its connection.
+    /// The handshake's hello message. The signature is bound to the connection.
     pub const HELLO: Self = Self("macula/1 hello");
     /// A member's statement that it is alive, including its tags.
     pub const ALIVE: Self = Self("macula/1 alive");
@@ -59,13 +59,13 @@ impl Domain {
     pub const LEAVE: Self = Self("macula/1 leave");
     /// A member's report that another member is not responding.
     pub const SUSPECT: Self = Self("macula/1 suspect");
-    /// A directory record, signed by its announcer.
+    /// A directory record, signed by the node that announces it.
     pub const RECORD: Self = Self("macula/1 record");
     /// A message forwarded through a broadcast tree, signed by its publisher.
     pub const TREE: Self = Self("macula/1 tree");
     /// A retained value in shared state, signed by its publisher.
     pub const RETAINED: Self = Self("macula/1 retained");
-    /// An authority's statement to the nodes of its mesh.
+    /// A statement from a certificate authority to the nodes of its mesh.
     pub const STATEMENT: Self = Self("macula/1 statement");
     /// A certificate request, signed with the key to be certified.
     pub const CERTIFY: Self = Self("macula/1 certify");

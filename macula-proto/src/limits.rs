@@ -42,9 +42,10 @@ pub const MESSAGE_BYTES_PER_ELEMENT: usize = 32;
 /// Decoding a message of `n` bytes uses at most `n` times this value plus [`DECODED_BYTES_FREE`] bytes of
 /// heap, for any input. A frame's payload is not copied and does not count.
 ///
-/// The bound follows from the two element limits. The largest element of a repeated field takes about 300
-/// bytes in memory, and a growing vector briefly holds both its old and its new allocation, up to three times
-/// the size it needs. `tests/allocation.rs` measures the bound for every message.
+/// The bound follows from `MESSAGE_ELEMENTS_FREE` and `MESSAGE_BYTES_PER_ELEMENT`. The largest element of a
+/// repeated field takes about 300 bytes in memory, and a growing vector briefly holds both its old and its
+/// new allocation, up to three times the size it needs. `tests/allocation.rs` checks the bound for every
+/// message type.
 pub const DECODED_BYTES_PER_BYTE: usize = 32;
 
 /// The constant term of the bound described at [`DECODED_BYTES_PER_BYTE`], in bytes.

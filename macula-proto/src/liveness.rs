@@ -14,10 +14,10 @@ pub trait Liveness: Send + Sync + 'static {
         false
     }
 
-    /// Returns whether `id` is known to be present, or presence cannot be determined at all.
+    /// Returns whether `id` is a known member of the mesh. Also returns `true` if membership is not tracked.
     ///
-    /// This can differ from `!is_gone(id)`, because a node that was forgotten long ago is neither present nor
-    /// known to be gone.
+    /// This can differ from `!is_gone(id)`: once the failure detector has forgotten a node, both methods
+    /// return `false` for it.
     fn is_present(&self, id: &NodeId) -> bool {
         !self.is_gone(id)
     }

@@ -51,8 +51,8 @@ pub fn decode<M: Message + Default>(message: Bytes) -> Result<M, MessageError> {
 /// Counts the top-level length-delimited fields of a protobuf message without allocating. The top level is
 /// sufficient because nested messages have no repeated fields, which `tests/proto_rules.rs` enforces.
 ///
-/// Fields inside a group count as top-level fields, because the decoder skips the group and continues after
-/// it. Counting stops at malformed input, which the decoder then reports.
+/// Fields inside a protobuf group count as top-level fields, because the decoder skips the group and
+/// continues after it. Counting stops at malformed input, which the decoder then reports.
 fn count_elements(mut message: &[u8]) -> usize {
     const VARINT: u64 = 0;
     const FIXED64: u64 = 1;

@@ -16,8 +16,8 @@ pub struct RateLimit {
 impl RateLimit {
     /// Creates a limit of `per_second` units per second.
     ///
-    /// After an idle period, the allowance for a period of `burst` can be used at once. The bucket therefore
-    /// holds `per_second` × `burst` units. With a rate of zero, it is never refilled.
+    /// `burst` sets the size of the bucket: after an idle period, up to `per_second` × `burst` units can be
+    /// used at once. With a rate of zero, the bucket is never refilled.
     pub const fn new(per_second: u64, burst: Duration) -> Self {
         Self { per_second, burst }
     }
@@ -58,7 +58,7 @@ pub struct RateLimiter {
 impl RateLimiter {
     /// Takes one unit unless the bucket is empty or in debt, and returns whether it did.
     ///
-    /// A partly refilled unit is enough. A rejected attempt costs nothing.
+    /// Succeeds even if only a fraction of a unit is available. A rejected attempt consumes nothing.
     #[must_use]
     pub fn try_acquire(&mut self, limit: RateLimit, now: Timestamp) -> bool {
         let allowed = self.full_at.since(now) < limit.burst;

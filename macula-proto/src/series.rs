@@ -18,7 +18,7 @@ use crate::{Frame, FrameKind, ProtoError, varint};
 /// Maximum size of the sequence number field: its tag and the longest protobuf varint.
 const NUMBER_BYTES_MAX: usize = 11;
 
-/// Size of the length field of a growing frame, which is enough for any length.
+/// Size of the length field in a frame that is still being appended to. Four bytes fit any frame length.
 const LENGTH_BYTES: usize = 4;
 
 /// The header shared by the messages of a series. Cheap to clone.
@@ -81,8 +81,8 @@ pub struct OpenSeries {
 }
 
 impl Series {
-    /// Creates a series whose header consists of the encoded fields `before`, the sequence number as varint
-    /// field number `field`, and the encoded fields `after`.
+    /// Creates a series. Its header consists of the encoded fields in `before`, then the sequence number as a
+    /// varint with protobuf field number `field`, then the encoded fields in `after`.
     ///
     /// # Errors
     /// Returns [`ProtoError::HeaderTooLong`] if the header could exceed the limit.
@@ -156,11 +156,11 @@ impl Part<'_> {
         self.series.0.kinds.many
     }
 
-    /// Returns an upper bound on the bytes that this message adds to a batch frame, even as its first
-    /// message.
+    /// Returns an upper bound on the bytes that this message adds to a batch frame, including the frame's
+    /// header in case this is the first message.
     pub fn bytes_max(&self) -> usize {
         let SharedHeader { before, after, .. } = &*self.series.0;
-        // Length, kind and header length of the frame, and the length of the payload.
+        // Four varints: the frame's length, kind and header length, and the payload's length.
         4 * LENGTH_BYTES + before.len() + NUMBER_BYTES_MAX + after.len() + self.payload.len()
     }
 
@@ -212,8 +212,8 @@ impl OpenSeries {
     }
 }
 
-/// Removes the next payload from the payload of a [batch frame](SeriesKinds::many). Returns `None` if it is
-/// truncated.
+/// Removes and returns the next message's payload from the body of a [batch frame](SeriesKinds::many).
+/// Returns `None` if the data is truncated.
 pub fn next_payload(payloads: &mut Bytes) -> Option<Bytes> {
     let at = first_payload(payloads)?;
     let mut payload = payloads.split_to(at.end);
@@ -221,8 +221,8 @@ pub fn next_payload(payloads: &mut Bytes) -> Option<Bytes> {
     Some(payload)
 }
 
-/// Returns the range of the first payload, or `None` if it is truncated. The next entry starts at the end of
-/// the range.
+/// Returns the byte range of the first message's payload in the body of a batch frame, or `None` if the data
+/// is truncated. The next entry starts at the end of the range.
 pub fn first_payload(payloads: &[u8]) -> Option<Range<usize>> {
     let (length, start) = varint::get(payloads)?;
     let end = usize::try_from(length).ok()?.checked_add(start)?;

@@ -1,4 +1,4 @@
-//! Protocol versions and capabilities, as exchanged in the hello.
+//! Protocol versions and capabilities, which peers exchange in the handshake.
 
 use std::fmt;
 
@@ -8,9 +8,9 @@ pub const ALPN: &str = "macula/1";
 /// A protocol version. Major versions are incompatible, and minor versions only add features.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Version {
-    /// Incompatible revisions.
+    /// The major version, incremented on breaking changes.
     pub major: u32,
-    /// Compatible additions.
+    /// The minor version, incremented on backward-compatible additions.
     pub minor: u32,
 }
 
@@ -67,7 +67,7 @@ impl Capabilities {
     /// The node supports topic aliases, which replace a message header with a number.
     pub const NUMBERED_TOPICS: Self = Self(4);
 
-    /// The node gossips certificates and authority statements.
+    /// The node gossips certificates and signed CA statements.
     pub const NOTICES: Self = Self(8);
 
     /// All capabilities that this version supports.

@@ -24,7 +24,7 @@ impl<T: Transport> SharedState<T> {
         let gate = &self.inner.gate;
         let further = |action| gate.check_further(Access { peer, realm, action });
         match id.kind {
-            // Replicas are checked too, since any node can claim to be one.
+            // Check replicas as well, since any node can claim to be a replica.
             Kind::Sealed => further(Action::Share(&id.name))
                 .or_else(|_| further(Action::Publish(&id.name)))
                 .or_else(|_| further(Action::Subscribe(id.name.as_str()))),
@@ -45,8 +45,8 @@ impl<T: Transport> SharedState<T> {
         self.inner.realms.get(realm).is_some_and(is_replica)
     }
 
-    /// Clears the `is_complete` flags of a message whose sender is not allowed to see all the objects that
-    /// they cover.
+    /// Clears the `is_complete` flags in a message if the sender may not see every object that they cover,
+    /// since it then cannot know that its copy is complete.
     fn clear_unverifiable_flags(&self, from: NodeId, realm: &Realm, message: &mut Message) {
         match message {
             Message::Followed(objects) => {
@@ -66,15 +66,15 @@ impl<T: Transport> SharedState<T> {
         self.inner.gate.check_further(Access { peer, realm, action: Action::Keep })
     }
 
-    /// Returns the nodes that offer to be replicas in a realm and are allowed to, with their incarnation
-    /// numbers.
+    /// Returns the nodes that offer to store a realm's shared state and are authorized to do so, with their
+    /// incarnation numbers.
     pub(super) fn replica_nodes(&self, realm: &Realm) -> Vec<(ReplicaNode, u64)> {
         let mut replica_nodes = self.inner.peers.keepers(realm);
         replica_nodes.retain(|(replica_node, _)| self.may_keep(replica_node.node, realm).is_ok());
         replica_nodes
     }
 
-    /// Returns the number of failed replicas that the policy would allow to return.
+    /// Returns the number of failed replica nodes that are still authorized to store shared state.
     pub(super) fn failed_replicas(&self, realm: &Realm) -> usize {
         let failed = self.inner.peers.failed_keepers(realm);
         failed.into_iter().filter(|node| self.may_keep(*node, realm).is_ok()).count()
@@ -90,7 +90,7 @@ impl<T: Transport> SharedState<T> {
         match self.may_share(peer, realm, id) {
             Ok(()) => Some(message),
             Err(forbidden) => {
-                // Replicas receive updates unsolicited, so this is not a denied request.
+                // Updates are pushed to replicas unsolicited, so do not report those as denied requests.
                 if !self.is_replica_of(peer, realm, id) {
                     self.inner.gate.refused(&forbidden);
                 }

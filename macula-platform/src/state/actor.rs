@@ -1,11 +1,11 @@
-//! Actors and dots, which identify the authors of updates and the updates themselves.
+//! Actors and dots. An actor identifies the author of an update, and a dot identifies the update itself.
 
 use macula_proto::NodeId;
 
 use super::codec::{Decode, DecodeError, Encode, Reader};
 use super::generation::Generation;
 
-/// The identity of one run of a node within one [`Generation`].
+/// The author of an update: one run of a node (from start to shutdown) within one [`Generation`].
 ///
 /// A node picks a new random actor at each start, so it never reuses a [`Dot`], even if its disk was restored
 /// from a backup.
@@ -33,7 +33,7 @@ impl Actor {
         self.node == 0 && self.run >> 16 == 0
     }
 
-    /// Returns this run's actor for `generation`.
+    /// Returns the actor of the same node and run for `generation`.
     #[must_use]
     pub(crate) const fn within(self, generation: Generation) -> Self {
         Self { node: self.node, run: (self.run >> 16) << 16 | generation.0 as u64 }
@@ -58,7 +58,7 @@ pub(crate) struct Dot {
 }
 
 impl Dot {
-    /// Returns a hash that is identical on all nodes. A set of dots is digested by summing these hashes.
+    /// Returns a hash that is identical on all nodes. The digest of a set of dots is the sum of these hashes.
     pub(crate) const fn digest(&self) -> u64 {
         mix(mix(mix(self.actor.node) ^ self.actor.run) ^ self.number)
     }

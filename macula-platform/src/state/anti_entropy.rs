@@ -5,9 +5,9 @@
 //!        ──▶ Parts ──▶ List ──▶ objects, Want, CompareDone   small objects are sent, large ones pulled
 //! ```
 //!
-//! A replica first compares each of its shards with all other live replicas, after which it considers the
-//! shard complete. From then on it compares only with its neighbour in a ring, which is enough for a
-//! difference to reach every replica. The interval grows while a shard does not change.
+//! A replica first compares each of its shards with all other live replicas, after which it considers its
+//! copy complete. From then on, the replicas form a ring and each compares only with its neighbour, which is
+//! enough for a difference to reach all of them. The interval grows while a shard does not change.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -30,11 +30,13 @@ const DOUBLINGS_MAX: u32 = 5;
 /// Delay before retrying an incomplete comparison.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 
-/// Idle timeout of a comparison. `COMPARISON_TIMEOUT` limits its total duration.
+/// Time without a message from the peer after which a comparison is abandoned.
 pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(3);
+/// Maximum total duration of a comparison.
 const COMPARISON_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// Number of peers that must confirm a shard before it counts as complete. A single peer could be wrong.
+/// Number of peers that must confirm this node's copy of a shard before it counts as complete. One is not
+/// enough, because that peer could be wrong.
 const CONFIRMATIONS_MIN: usize = 2;
 
 /// Anti-entropy state of one shard that this node replicates.
@@ -49,9 +51,9 @@ pub(crate) struct ShardSync {
     /// The last comparison with each peer.
     compared: BTreeMap<NodeId, LastComparison>,
     comparison: Option<Comparison>,
-    /// The shard's digest at the last comparison. `quiet` counts the consecutive comparisons without a
-    /// change.
+    /// The shard's digest at the last comparison.
     sum: u64,
+    /// Number of consecutive comparisons at which the digest was unchanged.
     quiet: u32,
 }
 
@@ -149,7 +151,7 @@ impl ShardSync {
         Some(with)
     }
 
-    /// Records the result of a comparison. `sum` is the shard's digest afterwards.
+    /// Records the result of a comparison. `sum` is the shard's digest after the comparison.
     fn end(
         &mut self,
         now: Timestamp,
@@ -183,7 +185,7 @@ impl ShardSync {
 impl Replica {
     /// Starts the comparisons that are due.
     pub(super) fn compare(&mut self, now: Now) {
-        // A handover runs its own comparisons and must be able to attribute the replies.
+        // A handover runs its own comparisons, whose replies could not be told apart from these.
         if self.handover.is_some() {
             return;
         }
@@ -259,7 +261,8 @@ impl Replica {
         self.send(from, Message::List { shard, parts, tags, objects });
     }
 
-    /// Sends a peer the objects that it lacks in the listed partitions, and requests those missing here.
+    /// Handles a peer's object list: sends the objects that the peer lacks or that differ, and requests those
+    /// that this node lacks.
     pub(super) fn on_list(
         &mut self,
         from: NodeId,

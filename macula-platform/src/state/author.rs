@@ -22,7 +22,7 @@ pub(crate) struct Author {
     me: NodeId,
     actor: Actor,
     random: StdRng,
-    /// The actor's last sequence number in each evicted object, keyed by the object's tag.
+    /// The current actor's last sequence number in each evicted object, keyed by the hash of the object's id.
     evicted: BTreeMap<u64, u64>,
 }
 
@@ -46,8 +46,8 @@ impl Author {
         self.actor
     }
 
-    /// Switches to a fresh actor if a peer's delta contained updates that this node did not make under the
-    /// current one. `before` is the actor's last sequence number before the join.
+    /// Switches to a fresh actor if a peer's delta contained updates in the current actor's name that this
+    /// node never made. `before` is the actor's last sequence number before the delta was joined.
     pub(crate) fn check(&mut self, id: &ObjectId, before: u64, object: Option<&Object>) {
         if self.last_in(object) > before.max(self.evicted(id)) {
             self.renew();

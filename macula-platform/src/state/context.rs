@@ -14,13 +14,13 @@ use super::actor::{Actor, Dot, mix};
 use super::codec::{Decode, DecodeError, Encode, Reader, sorted};
 use super::generation::Generation;
 
-/// Up to this many spans are inserted one by one. Larger contexts are merged by sorting.
+/// Maximum number of spans that a join inserts one by one. Larger contexts are merged by sorting.
 const FEW: usize = 16;
 
 /// A set of dots.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct CausalContext {
-    /// Sorted. Spans of the same actor neither overlap nor touch.
+    /// The dots as sorted ranges. Ranges of the same actor are never overlapping or adjacent.
     spans: Vec<Span>,
     actors: usize,
     digest: u64,
@@ -76,7 +76,7 @@ impl CausalContext {
         self.spans[..end].last().filter(|span| span.actor == *actor).map_or(0, |span| span.last)
     }
 
-    /// Returns the number of dots seen from a run, across all generations.
+    /// Returns the number of dots seen from one run of a node, across all generations.
     pub(crate) fn count(&self, run: &Actor) -> u64 {
         let first = self.spans.partition_point(|span| span.actor < run.within(Generation::default()));
         let spans = self.spans[first..].iter().take_while(|span| span.actor.is_run(run));
@@ -94,8 +94,8 @@ impl CausalContext {
         has_changed
     }
 
-    /// Like [`join`](Self::join), but skips unknown actors that have been inactive since `settled`, because
-    /// they were already pruned here.
+    /// Like [`join`](Self::join), but skips unknown actors with no activity after generation `settled`,
+    /// because this replica has already pruned them.
     pub(crate) fn join_after(&mut self, settled: Generation, other: &Self) -> bool {
         let is_forgotten = |span: &Span| span.touched <= settled && self.last(&span.actor) == 0;
         if settled == Generation::default() || !other.spans.iter().any(is_forgotten) {

@@ -18,8 +18,8 @@ pub(crate) struct Counter {
     down: Totals,
 }
 
-/// The per-actor totals for one direction.
-// `crdts::PNCounter` also consists of two clocks, but it keeps them private and reads them as big integers.
+/// The per-actor totals of either the increments or the decrements.
+// `crdts::PNCounter` is not used because it keeps its two vector clocks private and returns big integers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Totals {
     of: VClock<Actor>,
@@ -82,7 +82,7 @@ impl Counter {
         self.up.settled().max(self.down.settled())
     }
 
-    /// Compacts the totals of all actors up to generation `until` into one.
+    /// Replaces the totals of all actors up to generation `until` with their sum.
     fn settle(&mut self, until: Generation) {
         if until > Generation::default() {
             self.up.settle(until);
@@ -95,7 +95,7 @@ impl Counter {
         self.up.of.dots.len() + self.down.of.dots.len()
     }
 
-    /// Returns the sum of a run's increments and decrements, by magnitude.
+    /// Returns the sum of the absolute values of all increments and decrements made by one run of a node.
     pub(crate) fn count_of(&self, run: &Actor) -> u64 {
         self.up.count_of(run).saturating_add(self.down.count_of(run))
     }
@@ -131,7 +131,8 @@ impl Totals {
             .fold(false, |has_changed, (actor, total)| self.raise(*actor, *total) || has_changed)
     }
 
-    /// Returns the generation of the aggregate actor, which sorts first.
+    /// Returns the generation up to which totals are compacted. The pseudo-actor that holds their sum sorts
+    /// first.
     fn settled(&self) -> Generation {
         let first = self.of.dots.keys().next().filter(|actor| actor.is_all());
         first.map_or(Generation::default(), Actor::generation)
@@ -202,7 +203,7 @@ pub(crate) fn clamp(exact: i128) -> i64 {
     i64::try_from(exact.clamp(i64::MIN.into(), i64::MAX.into())).expect("value was clamped to i64")
 }
 
-/// An actor's total in one direction.
+/// An actor and its total of either increments or decrements.
 struct Counted(Actor, u64);
 
 impl Decode for Counted {

@@ -9,7 +9,7 @@
 //! ```
 //!
 //! Removing a field removes only the updates that the node has observed. Concurrent updates survive and keep
-//! the field alive: added elements, written values, and the whole total of a node that increments a counter.
+//! the field alive. For a counter, a concurrent increment preserves the incrementing node's entire total.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -45,7 +45,8 @@ pub const DEPTH_MAX: usize = 8;
 /// up to two bytes.
 pub(super) const KEY_BYTES_MAX: usize = DEPTH_MAX * (FIELD_BYTES_MAX + 3) + ELEMENT_BYTES_MAX + 2;
 
-/// Maximum number of concurrent values in a register. The oldest are dropped beyond this or the size limit.
+/// Maximum number of concurrent values in a register. The oldest values are dropped when this limit or
+/// `VALUES_BYTES_MAX` is exceeded.
 const VALUES_MAX: usize = 16;
 const VALUES_BYTES_MAX: usize = 4 * VALUE_BYTES_MAX;
 
@@ -205,7 +206,8 @@ pub(super) fn apply(
     }
 }
 
-/// Returns the run's actor for the current generation, which is always later than `settled`.
+/// Returns the actor for a new update. Its generation is the current one, or the one after `settled` if that
+/// is later.
 fn current_actor(now: UnixMillis, run: Actor, settled: Generation) -> Actor {
     run.within(Generation::at(now).max(settled.next()))
 }
@@ -273,8 +275,8 @@ impl Editor<'_> {
 
     fn write(&mut self, key: Key, value: &Bytes) {
         let stamps = self.rows.get(&key).into_iter().flat_map(|row| values(row).map(|(stamp, _)| *stamp));
-        // The write replaces these values anyway. Inheriting a future timestamp would only make it win over
-        // later concurrent writes.
+        // Ignore stamps from the future. This write replaces those values anyway, and inheriting such a stamp
+        // would make it win over concurrent writes that happen later.
         let stamps = stamps.filter(|stamp| !stamp.is_ahead(horizon(Kind::Map, self.now)));
         let stamp = Stamp::next(self.now, self.actor, stamps.max().unwrap_or_default());
         let value = Leaf::value(stamp, Bytes::copy_from_slice(value));

@@ -5,7 +5,7 @@ use crate::state::listing::Listing;
 use crate::state::message::FollowStatus;
 use crate::state::search::SearchScope;
 
-/// Seconds that all replicas need to converge.
+/// Simulated time allowed for all replicas to converge, in seconds.
 const CONVERGENCE_SECONDS: usize = 100;
 
 /// The expected effect of all acknowledged updates.
@@ -241,7 +241,7 @@ fn dishonest_replica_causes_no_data_loss() {
     history.check(&net);
 }
 
-/// Covers both a mesh with complete replicas and one in which every node has just restarted.
+/// Runs once with replicas that have complete copies, and once right after every node has restarted.
 #[test]
 fn listing_omits_objects_deleted_while_a_node_was_offline() {
     for are_all_new in [false, true] {

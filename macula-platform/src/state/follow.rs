@@ -1,4 +1,5 @@
-//! Following: a node that opens an object without being its replica subscribes to it at one replica.
+//! Subscriptions to objects. A node that opens an object without being one of its replicas *follows* the
+//! object: it subscribes to updates from one of the replicas.
 //!
 //! ```text
 //!   requested ──▶ answered ──(a minute or more)──▶ requested again, at the next replica
@@ -6,8 +7,8 @@
 //! ```
 //!
 //! Each request synchronizes the object in both directions, including local updates that were made while
-//! disconnected. Rotating through the replicas exposes one that has lost data or is dishonest. An unused
-//! object is evicted once two replicas have persisted the same state.
+//! disconnected. Rotating through the replicas prevents a follower from depending on one that has lost data
+//! or is dishonest. An unused object is evicted once two replicas have persisted the same state.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -22,25 +23,25 @@ use super::outbox::Outbox;
 use super::placement::{SHARDS, Shard};
 use super::replica::{Now, Replica};
 
-/// Timeouts after which the next replica is tried. The shorter one applies to a replica that has sent nothing
-/// at all, since it may have just crashed. Both double after each pass over the replicas, up to 32 times
-/// their initial value.
+/// Timeout of a follow request, after which the next replica is tried. It doubles after each pass over the
+/// replicas, up to 32 times its initial value.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
+/// Replaces `ANSWER_TIMEOUT` if the replica has sent nothing at all, since it may have just crashed.
 const SILENCE_TIMEOUT: Duration = Duration::from_millis(500);
 const ROUNDS_MAX: u32 = 5;
 
-/// Initial interval between refreshes. It doubles with each answer, up to 16 minutes.
+/// Initial interval at which a follow request is repeated. It doubles with each response, up to 16 minutes.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
 const DOUBLINGS_MAX: u32 = 4;
 
 /// How long an unused object stays cached.
 const IDLE_MAX: Duration = Duration::from_secs(60);
 
-/// Number of replicas that must have persisted an object before it is evicted. A single one could be
-/// dishonest or crash.
+/// Number of replicas that must have persisted an object before a follower evicts it. One is not enough,
+/// because that replica could crash or be dishonest.
 pub(super) const COPIES_MIN: usize = 2;
 
-/// Maximum number of objects that one peer may follow here. Further requests are ignored.
+/// Maximum number of objects that one peer may follow through this node. Further requests are ignored.
 const FOLLOWS_MAX: usize = 100_000;
 
 /// Idle time after which a peer without subscriptions is forgotten.
@@ -50,8 +51,8 @@ const PEER_IDLE_MAX: Duration = Duration::from_secs(3_600);
 /// was offline for longer resurrects the old content.
 pub(crate) const TOMBSTONE_RETENTION: Duration = Duration::from_secs(30 * 86_400);
 
-/// Time after which an expired value has expired on every reasonably accurate clock. Large values are then
-/// trimmed, unless they are sealed.
+/// Grace period after a value expires, to allow for clock skew between nodes. The bytes of large values are
+/// then freed, except in sealed registers.
 const EXPIRY_GRACE: Duration = Duration::from_secs(300);
 
 #[derive(Debug)]
@@ -61,17 +62,19 @@ pub(crate) struct Following {
     /// The local digest at the time of the request.
     digest: u64,
     is_answered: bool,
-    /// Whether this node skipped part of the answer.
+    /// Whether this node skipped part of the replica's response.
     is_partial: bool,
-    /// Whether a complete replica has answered, or all replicas were tried.
+    /// Whether a replica with a complete copy of the shard has responded, or all replicas have been tried.
     is_caught_up: bool,
-    /// Number of replicas tried so far. `answers` counts the answers since the last local update.
+    /// Number of replicas tried so far.
     tried: usize,
+    /// Number of responses since the last local update.
     answers: u32,
     used: Timestamp,
     /// Replicas that have persisted the state identified by `digest`.
     saved_at: BTreeSet<NodeId>,
-    /// The `Saved` number that adds the current replica to `saved_at`.
+    /// Sequence number of the pending `Save` request. Once it is acknowledged, the current replica is added
+    /// to `saved_at`.
     save: Option<u64>,
     /// Whether this node may have updates that no replica has.
     has_own_changes: bool,
@@ -123,8 +126,8 @@ impl Replica {
             .or_else(|| self.preferred_replica(id.shard(), 0))
     }
 
-    /// Returns whether `node` is upstream for an object, so that its deltas need no forwarding to the
-    /// replicas.
+    /// Returns whether `node` is a replica of the object or the node through which it is followed. Deltas
+    /// from such a node need not be forwarded to the replicas.
     pub(super) fn is_upstream(&self, node: &NodeId, id: &ObjectId) -> bool {
         self.placement.of(id.shard()).contains(node)
             || self.following(id).is_some_and(|following| following.at == Some(*node))
@@ -138,7 +141,7 @@ impl Replica {
         }
     }
 
-    /// Follows an object that this node holds without being its replica, until it can be evicted.
+    /// Starts following an object unless this node is one of its replicas or already follows it.
     pub(super) fn keep_track(&mut self, now: Now, id: &ObjectId) {
         if !self.placement.is_mine(id.shard()) && self.following(id).is_none() {
             self.request_follow(now, id, 0);
@@ -196,7 +199,7 @@ impl Replica {
         self.table.get(id).map_or(0, ObjectEntry::digest)
     }
 
-    /// Stops following an object at `node`.
+    /// Cancels the subscription to an object that this node has with `node`.
     fn unfollow_at(&mut self, node: NodeId, id: &ObjectId) {
         self.peer(node).followed.remove(id);
         self.send(node, Message::Unfollow(vec![id.clone()]));
@@ -251,7 +254,7 @@ impl Replica {
             } else if own != digest {
                 self.send_object(from, &id, digest != 0);
             }
-            // A node that is mistaken for a replica follows the object itself and relays its updates.
+            // If the peer wrongly takes this node for a replica, follow the object and relay its updates.
             self.keep_track(now, &id);
             let status = FollowStatus { is_complete: self.is_complete(id.shard()), is_same: own == digest };
             self.send(from, Message::Followed(vec![(id, status)]));
@@ -336,7 +339,7 @@ impl Replica {
         }
     }
 
-    /// Moves the subscriptions at a lost peer to other replicas.
+    /// Resubscribes at other replicas to the objects that were followed through a lost peer.
     pub(super) fn follow_elsewhere(&mut self, now: Now, node: &NodeId, followed: &BTreeSet<ObjectId>) {
         for id in followed {
             let Some(following) = self.following[id.shard().index()].get_mut(id) else { continue };

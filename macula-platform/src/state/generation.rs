@@ -1,7 +1,8 @@
 //! Garbage collection of the metadata that old actors leave in an object.
 //!
-//! Every run of a node that modifies an object adds an entry to its causal context or its counter totals. To
-//! bound that growth, a run uses a different actor in each generation, a period of 30 days:
+//! Every run of a node (from start to shutdown) that modifies an object adds an entry to the object's causal
+//! context or counter totals. To bound that growth, time is divided into 30-day generations, and a run uses a
+//! different actor in each one:
 //!
 //! ```text
 //!   generation     5         6                 7        8
@@ -9,20 +10,19 @@
 //!                  └────── all: 8 ─────┘       c: 1     d: 2   e: 1   f: 7
 //! ```
 //!
-//! Once three nodes, or any 64 actors, have modified an object in or after some generation, the generation
-//! two before it is considered causally stable. All replicas have its updates, unless a node was partitioned
-//! for 30 days. Each replica then compacts the old counter totals and arrives at the same sum. Sets prune the
-//! old actors that have no live elements and no recent removals. Counters in map fields work differently; see
-//! `rows.rs`.
+//! Generation `g` is considered causally stable once three nodes, or any 64 actors, have modified the object
+//! in generation `g + 2` or later. By then all replicas have the updates from `g`, unless a node was
+//! partitioned for 30 days. Each replica then compacts the old counter totals and arrives at the same sum.
+//! Sets prune the old actors that have no live elements and no recent removals. Counters in map fields work
+//! differently; see `rows.rs`.
 //!
 //! Stability is derived from the object's content, so it needs no consensus and does not depend on any single
-//! clock. Before a join, the replica that is behind compacts first. The larger of two sums wins, so nothing
-//! is counted twice.
+//! clock. When two replicas are joined, both are first compacted up to the same generation. The larger of the
+//! two compacted sums wins, so nothing is counted twice.
 //!
 //! After a partition of more than 30 days, removed elements may reappear, and only the larger sum survives
 //! for generations that both sides have compacted. Increments are also lost if they come from a node whose
 //! clock is months behind and that has not seen the counter before.
-//! lost, if it has not heard of the counter before.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -34,9 +34,10 @@ use super::actor::Actor;
 /// Length of a generation.
 const PERIOD: Duration = Duration::from_secs(30 * 86_400);
 
-/// Number of distinct nodes, or else of actors, that must be two generations ahead for a generation to be
-/// stable. A single node could have a wrong clock.
+/// Number of distinct nodes that must have modified an object at least two generations later for a generation
+/// to be stable. One is not enough, because its clock could be wrong.
 const NODES: usize = 3;
+/// Number of distinct actors that make a generation stable, even if they belong to fewer nodes.
 const NAMES: usize = 64;
 
 /// A 30-day period, numbered from the Unix epoch.

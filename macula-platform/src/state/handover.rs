@@ -7,12 +7,13 @@
 //!             Summary, Save, Save   ──▶ Pull …            a large object, confirmed by the next round
 //! ```
 //!
-//! A peer does not acknowledge a `Save` if it has rejected a delta since the previous one. The first
-//! acknowledgement of a round therefore confirms its objects, and the second ends the round either way. All
-//! releases understand these messages.
+//! Each round ends with two `Save` requests. A peer does not acknowledge a `Save` if it has rejected a delta
+//! since the previous `Save`. An acknowledgement of the first request therefore confirms the round's objects,
+//! while the second is acknowledged in any case and ends the round. All releases understand these messages.
 //!
-//! A successor that is also departing replies with `Leaving`. Like an unresponsive one, it is replaced by the
-//! next nearest node. Objects that it confirmed earlier are covered by its own handover.
+//! A successor that is also departing replies with `Leaving`. It is then replaced by the next nearest node,
+//! as is a successor that does not respond. A departing successor hands over the objects that it has already
+//! confirmed as part of its own handover.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -32,17 +33,19 @@ use super::rows_delta::RowsDelta;
 /// Timeout of a round with a successor that has responded before.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Timeout for a successor's first response. The shorter one applies once other nodes have confirmed every
-/// shard.
+/// Timeout for a successor's first response.
 const CONTACT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Replaces `CONTACT_TIMEOUT` once every shard has been transferred to at least one successor.
 const SPARE_CONTACT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Size limits of a round. The size doubles after a round faster than [`FAST_ROUND`], and halves otherwise.
+/// Bounds on the number of bytes sent per round. The amount doubles after a round that took less than
+/// [`FAST_ROUND`], and halves otherwise.
 const ROUND_BYTES_MIN: usize = 32 << 10;
 const ROUND_BYTES_MAX: usize = 2 << 20;
 const FAST_ROUND: Duration = Duration::from_secs(1);
 
-/// Shared objects and retained values that no other node confirmed when this node stopped or left its mesh.
+/// The error returned when a node stops or leaves its mesh while it has shared objects or retained values
+/// that no other node has confirmed storing.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("could not hand over {objects} of this node's shared objects and retained values: {cause}")]
 #[non_exhaustive]
@@ -57,7 +60,7 @@ pub struct HandoverError {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
 #[non_exhaustive]
 pub enum HandoverCause {
-    /// No node that stores shared state stays in the mesh.
+    /// None of the nodes that remain in the mesh stores shared state.
     #[error("no node that stores shared state (`state.keep`) stays in the mesh")]
     NoSuccessor,
     /// The remaining nodes did not answer.
@@ -71,12 +74,13 @@ pub enum HandoverCause {
     Timeout,
 }
 
-/// A handover in progress, or a finished one of a node that has not left yet.
+/// The state of a handover. It is kept after the transfers finish, until the node has left.
 #[derive(Debug)]
 pub(crate) struct Handover {
     /// The objects to hand over, by shard.
     owed: Vec<Vec<ObjectId>>,
-    /// The shards that this node replicates. In other shards, it hands over only its own updates.
+    /// The shards that this node replicates. For all other shards, only objects with local updates are handed
+    /// over.
     stored: BTreeSet<Shard>,
     /// The successors of each shard.
     successors: Vec<Vec<NodeId>>,
@@ -92,7 +96,8 @@ pub(crate) struct Handover {
 struct Transfer {
     /// The shards that the peer is to receive.
     assigned: BTreeSet<Shard>,
-    /// The assigned shards in which the peer has every object except those in `unconfirmed`.
+    /// The assigned shards that have been compared. The peer has all their objects except those in
+    /// `unconfirmed`.
     listed: BTreeSet<Shard>,
     unconfirmed: BTreeSet<ObjectId>,
     /// The unconfirmed objects that were not sent yet.
@@ -113,10 +118,10 @@ enum PullProgress {
     Served,
 }
 
-/// Messages that the peer acknowledges together.
+/// A batch of messages that the successor acknowledges as a whole.
 #[derive(Debug)]
 struct Round {
-    /// The number of its first `Save`. The second one has the next number.
+    /// The number of the round's first `Save` request. The second request uses `number + 1`.
     number: u64,
     objects: Vec<ObjectId>,
     /// The shards whose digests were sent, with the peer's answers.
@@ -152,13 +157,13 @@ impl Handover {
         Shard::all().filter(|shard| !self.owed[shard.index()].is_empty())
     }
 
-    /// Returns the transfers to the current successors, once for each shard.
+    /// Returns the transfers to the current successors. A transfer is repeated for each shard that it covers.
     fn awaited(&self) -> impl Iterator<Item = &Transfer> {
         let nodes = self.shards().flat_map(|shard| &self.successors[shard.index()]);
         nodes.filter_map(|node| self.transfers.get(node))
     }
 
-    /// Returns whether every successor has answered for all its shards.
+    /// Returns whether the transfers to all current successors have finished.
     pub(crate) fn is_done(&self) -> bool {
         self.awaited().all(Transfer::is_done)
     }
@@ -190,8 +195,8 @@ impl Handover {
         }
     }
 
-    /// Records that the policy hid these objects from a peer, so that its acknowledgement does not confirm
-    /// them.
+    /// Records that these objects were not sent to a peer because the access policy forbids it, so that the
+    /// peer's acknowledgement does not count for them.
     pub(super) fn withhold(&mut self, node: &NodeId, objects: &BTreeSet<ObjectId>) {
         if let Some(round) = self.transfers.get_mut(node).and_then(|transfer| transfer.round.as_mut()) {
             round.objects.retain(|id| !objects.contains(id));
@@ -322,7 +327,7 @@ impl Replica {
         }
         let round = handover.transfers.get_mut(&from).and_then(|transfer| transfer.round.as_mut());
         match (message, round) {
-            // The sender must not count on this node as a successor.
+            // Tell the sender that this node is departing too and cannot be its successor.
             (Message::Save(_), _) if self.placement.is_live(&self.me) => self.send(from, Message::Leaving),
             (Message::Parts { shard, sums }, Some(round)) => {
                 if let Some(difference) = round.compared.get_mut(shard) {
@@ -372,7 +377,8 @@ impl Replica {
             transfer.queue.extend(missing);
             transfer.listed.insert(shard);
         }
-        // A peer that needs a large object requests its first chunk before acknowledging the round.
+        // A peer that needs a large object requests the first chunk before it acknowledges the round. If no
+        // request has arrived, the peer is not pulling the object.
         transfer.large.take_if(|(_, progress)| *progress == PullProgress::Offered);
 
         let is_fast = transfer.waiting_since.is_some_and(|since| now.clock.since(since) < FAST_ROUND);
@@ -395,10 +401,11 @@ impl Replica {
         }
     }
 
-    /// Forwards a delta that arrives during the handover to the successors that are not replicas yet.
+    /// Forwards a delta that arrives during the handover to those successors that are not yet replicas of the
+    /// object.
     pub(super) fn forward_to_successors(&mut self, id: &ObjectId, change: &Delta, from: Option<NodeId>) {
         let Some(handover) = &self.handover else { return };
-        // A bare causal context would make a node treat the rows that it lacks as removed.
+        // A causal context without its rows would make the successor treat the missing rows as removed.
         if matches!(change.part, DeltaPayload::Rows(RowsDelta::Seen(_))) {
             return;
         }

@@ -78,7 +78,7 @@ fn successor_hands_over_objects_received_before_it_became_a_replica() {
     let mut net = Net::new(12, 4);
     let objects = fill(&mut net);
     let nodes = net.ids();
-    // No tick passes, so all nodes keep their first view of the mesh.
+    // Time does not advance, so no node's membership view is updated.
     for node in &nodes[1..] {
         begin(&mut net, *node);
         assert_eq!(finish(&mut net, *node), (Ok(()), 0));

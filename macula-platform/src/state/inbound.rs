@@ -15,8 +15,9 @@ use super::codec::{Decode as _, DecodeError};
 use super::message::Message;
 use super::service::{RealmState, SharedState};
 
-/// Maximum number of messages in a batch, followed by their maximum total size.
+/// Maximum number of messages in a verification batch.
 const HELD_MAX: usize = 128;
+/// Maximum total size of the messages in a verification batch, in bytes.
 const HELD_BYTES_MAX: usize = 4 << 20;
 
 /// Message size above which the caller should yield to other tasks.
@@ -37,7 +38,7 @@ pub(super) struct VerificationBatch {
 }
 
 impl<T: Transport> SharedState<T> {
-    /// Handles a frame from a peer's shared state lane. Returns `true` if that may have been slow, in which
+    /// Handles a shared state frame from a peer. Returns `true` if handling it may have been slow, in which
     /// case the caller should yield before the next frame.
     pub fn on_frame(&self, from: NodeId, frame: &Frame) -> bool {
         let was_held = self.on_pause();
@@ -96,7 +97,7 @@ impl<T: Transport> SharedState<T> {
         self.inner.metrics.add(replica.take_tally());
     }
 
-    /// Authorizes and dispatches a message. Returns whether that may have been slow.
+    /// Authorizes and dispatches a message. Returns whether handling it may have been slow.
     fn dispatch(&self, Incoming { from, realm, message, bytes }: Incoming) -> bool {
         let Some(realm_state) = self.inner.realms.get(&realm) else { return false };
         let admitted = self.admit(from, &realm, message);

@@ -1,5 +1,5 @@
-//! Lists the objects of a realm. Each shard is read from one complete replica, or merged from all its
-//! replicas if none is complete.
+//! Lists the objects of a realm. Each shard is read from one replica that has a complete copy. If there is no
+//! such replica, the results from all replicas are merged.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,7 +23,7 @@ use super::service::{RealmState, Result, SharedState};
 /// Timeout of one search request.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Time without any response from a node after which the next replica is queried in parallel.
+/// How long to wait for an unresponsive node before also querying the next replica.
 const HEDGE_DELAY: Duration = Duration::from_millis(500);
 
 /// Maximum number of shards queried concurrently. More could overflow the outbox of a node that replicates
@@ -109,7 +109,7 @@ impl Drop for RequestGuard<'_> {
 /// The merged search results of one shard.
 pub(super) struct Listing {
     pub(super) seen: BTreeMap<ObjectId, MergedEntry>,
-    /// Whether a complete replica responded, or else all replicas did.
+    /// Whether a replica with a complete copy responded, or every replica responded.
     pub(super) is_complete: bool,
     /// Whether the results come only from this node's own complete copy.
     pub(super) is_own: bool,
@@ -125,8 +125,8 @@ pub(super) struct MergedEntry {
 }
 
 impl Listing {
-    /// Merges one node's results. Those of a complete replica replace all earlier ones, which may include
-    /// deleted objects.
+    /// Merges one node's results. Results from a complete copy replace all earlier results, which may include
+    /// objects that have since been deleted.
     pub(super) fn add(&mut self, listed: Vec<SearchEntry>, is_everything: bool) {
         if is_everything {
             self.seen.clear();
@@ -244,7 +244,7 @@ impl<T: Transport> SharedState<T> {
         listing
     }
 
-    /// Queries `nodes` in turn and passes their results to `add`, until it returns `true`.
+    /// Queries `nodes` in turn and passes each result to `add`, stopping when `add` returns `true`.
     async fn list_at_any(
         &self,
         realm_state: &RealmState,
@@ -280,8 +280,8 @@ impl<T: Transport> SharedState<T> {
         }
     }
 
-    /// Fetches all pages from one node. The flag says whether its copy is complete, and is `None` if some
-    /// pages are missing.
+    /// Fetches all result pages from one node. Also returns whether the node's copy of the shard is complete,
+    /// or `None` if some pages could not be fetched.
     async fn list_at(
         &self,
         realm_state: &RealmState,
@@ -305,8 +305,8 @@ impl<T: Transport> SharedState<T> {
         (listed, None)
     }
 
-    /// Answers a peer's search with the objects that it may see. Pages that are entirely hidden are skipped,
-    /// since the peer would treat an empty page as the last one.
+    /// Answers a peer's search with the objects that the peer may see. Pages without any such object are
+    /// skipped, since the peer would treat an empty page as the last one.
     pub(super) fn answer(
         &self,
         realm_state: &RealmState,

@@ -18,7 +18,7 @@ use super::replica::{Now, Replica};
 use super::rows::{Key, Row};
 use super::store::{Saved, restore};
 
-/// Memory limit for the objects of one machine.
+/// Memory limit for the objects of one state machine, in bytes.
 const BYTES_MAX: usize = 64 << 20;
 
 /// The simulated disk of a [`StateMachine`]. It survives restarts, and cloning it makes a backup.

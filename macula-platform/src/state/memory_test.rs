@@ -134,7 +134,7 @@ fn expired_sealed_values_are_retained_like_tombstones() {
     assert!(!is_there(&mut net, "long") && !is_there(&mut net, "short"));
 }
 
-/// Proofs that parse each value as the time by which all earlier values have expired.
+/// A mock verifier that reads each value as a timestamp: the time by which all earlier values have expired.
 struct NothingOlder;
 
 impl Proofs for NothingOlder {

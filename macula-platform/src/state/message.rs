@@ -1,4 +1,5 @@
-//! Messages of the shared state protocol. They are all sent in order on a single lane.
+//! Messages of the shared state protocol. All messages to a peer are sent in order on a single transport
+//! lane.
 
 use bytes::Bytes;
 use macula_proto::limits::PAYLOAD_BYTES_MAX;
@@ -29,8 +30,8 @@ pub(crate) const PARTS: usize = 64;
 pub(crate) enum Message {
     /// A delta. The receiver forwards it to the other replicas unless `is_forwarded` is set.
     Changed { id: ObjectId, change: Delta, is_forwarded: bool },
-    /// The sender's full state of an object. If `wants_reply` is set, a receiver with more replies with its
-    /// own.
+    /// The sender's full state of an object. If `wants_reply` is set and the receiver has updates that the
+    /// sender lacks, the receiver replies with its own state.
     Whole { id: ObjectId, change: Delta, wants_reply: bool },
     /// Requests an acknowledgement once all earlier messages have been persisted.
     Save(u64),
@@ -49,12 +50,13 @@ pub(crate) enum Message {
     Leaving,
     /// Starts a comparison with the digests of shards that both nodes replicate.
     Sums(Vec<(Shard, u64)>),
-    /// The partition digests of a shard that differs. An object's partition is the top six bits of its tag.
+    /// The partition digests of a shard whose digests did not match. An object's partition is given by the
+    /// top six bits of its tag, which is the hash of its id.
     Parts { shard: Shard, sums: Box<[u64; PARTS]> },
-    /// The tags and digests of the sender's objects in the partitions of the bit mask `parts`, limited to the
-    /// inclusive range `tags`.
+    /// The tags (id hashes) and digests of the sender's objects. Covers only the partitions in the bit mask
+    /// `parts` and the tags in the inclusive range `tags`.
     List { shard: Shard, parts: u64, tags: (u64, u64), objects: Vec<(u64, u64)> },
-    /// Requests the objects with these tags.
+    /// Requests objects by their tags (id hashes).
     Want { shard: Shard, tags: Vec<u64> },
     /// Ends a comparison. `is_all` means that all differing objects were sent, and `is_complete` that the
     /// sender's copy of the shards is complete.
@@ -67,7 +69,7 @@ pub(crate) enum Message {
         digests: Box<[u64; BUCKETS]>,
         wants_reply: bool,
     },
-    /// Requests the rows of these buckets that sort after a key.
+    /// Requests the next chunk of a large object: the rows in `buckets` whose keys sort after `after`.
     Pull { id: ObjectId, number: u64, buckets: Buckets, after: Option<Key> },
     /// The reply to the [`Pull`](Self::Pull) with the same number.
     Rows { id: ObjectId, number: u64, change: Delta },

@@ -15,7 +15,7 @@ pub struct StateMetrics {
     pub bytes: Gauge,
     /// Number of shards that this node replicates. Each realm has 64.
     pub shards: Gauge,
-    /// Number of those shards whose local copy is complete.
+    /// Number of replicated shards for which this node has a complete copy.
     pub shards_complete: Gauge,
     /// Number of local updates.
     pub made: Counter,

@@ -259,8 +259,8 @@ impl Object {
         }
     }
 
-    /// Returns the time by which every value ever written to a register has expired, if that is known. After
-    /// that, no older value can be resurrected.
+    /// Returns the time by which every value ever written to a register will have expired, if known. From
+    /// then on, no tombstone is needed to keep an older value from being resurrected.
     pub(crate) fn gone_by(&self) -> Option<UnixMillis> {
         match &self.content {
             Content::Register(register) if self.epoch.is_none() => register.gone_by(),
@@ -268,8 +268,8 @@ impl Object {
         }
     }
 
-    /// Clears a register with a future timestamp if `change` has a plausible one. The local value then came
-    /// from a wrong clock, and no other replica has accepted it.
+    /// Clears a register whose timestamp is in the future if the timestamp of `change` is not. The local
+    /// value was then written with a wrong clock, and no other replica has accepted it.
     pub(crate) fn discard_future_value(&mut self, now: UnixMillis, change: &Delta) {
         if let (Content::Register(own), DeltaPayload::Register(other)) = (&mut self.content, &change.part)
             && self.epoch == change.epoch
@@ -286,8 +286,8 @@ impl Object {
         if let Content::Register(register) = &mut self.content { register.trim(now) } else { false }
     }
 
-    /// Returns a measure of a run's contributions, which grows with each of its insertions or counter
-    /// updates.
+    /// Returns a number that grows with each insertion or counter update that the given run of a node makes
+    /// to this object.
     pub(crate) fn last_of(&self, run: &Actor) -> u64 {
         match &self.content {
             Content::Register(_) => 0,

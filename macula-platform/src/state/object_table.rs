@@ -19,15 +19,16 @@ use super::store::{Head, Saved};
 /// Size at which a write batch is cut off. The table is locked while a batch is being encoded.
 const SAVED_BYTES_MAX: usize = 4 << 20;
 
-/// Limits for removals on a full disk: the number of objects per batch, and the remaining size of each.
+/// Maximum number of objects in a batch of removals, which is written when the disk is full.
 const REMOVALS_MAX: usize = 32;
+/// Maximum size of a deleted or expired object that still qualifies for a batch of removals.
 const REMOVED_BYTES_MAX: usize = 4 << 10;
 
 /// An object and its bookkeeping.
 #[derive(Debug)]
 pub(crate) struct ObjectEntry {
     pub(crate) object: Object,
-    /// Zero if the object has never been modified.
+    /// Hash of the object's id and state, or zero if the object has never been modified.
     digest: u64,
     bytes: usize,
     /// Whether the object has been modified since it was created or last deleted.
@@ -39,7 +40,7 @@ pub(crate) struct ObjectEntry {
 /// The unsaved changes of one object.
 #[derive(Debug, Default)]
 struct Unsaved {
-    /// Number of the oldest unsaved change.
+    /// Sequence number of the oldest unsaved change.
     since: SaveNumber,
     /// Keys of the modified rows.
     rows: BTreeSet<Key>,
@@ -304,8 +305,8 @@ impl ObjectTable {
         self.last_change
     }
 
-    /// Takes a bounded batch of unsaved objects, oldest first. Once the batch is written, all changes up to
-    /// the returned number are durable.
+    /// Takes a bounded batch of unsaved objects, oldest first. Also returns the sequence number up to which
+    /// all changes will be durable once the batch is written.
     pub(crate) fn take_unsaved(&mut self) -> Option<(SaveNumber, Vec<Saved>)> {
         let mut taken = Vec::new();
         let mut bytes = 0;
@@ -343,7 +344,7 @@ impl ObjectTable {
         Some(saved(next.1, unsaved, object))
     }
 
-    /// Returns the number up to which all changes have been taken for writing.
+    /// Returns the sequence number up to which all changes have been taken for writing.
     fn written_until(&self) -> SaveNumber {
         self.queue.first().map_or(self.last_change, |(since, _)| since.saturating_sub(1))
     }
@@ -367,15 +368,16 @@ impl ObjectTable {
         copied
     }
 
-    /// Queues the replacement of a damaged stored object by its in-memory state, if there is any.
+    /// Queues a write that replaces a damaged object on disk with its in-memory state, or deletes it if it is
+    /// not in memory.
     pub(crate) fn replace_saved(&mut self, id: &ObjectId) {
         let rows = self.get(id).map(|entry| all_rows(&entry.object)).unwrap_or_default();
         self.last_change += 1;
         self.put_unsaved(id, self.last_change, true, rows);
     }
 
-    /// Clears the write queue, when there is no disk or the file is being rewritten. Returns the number of
-    /// the latest change.
+    /// Clears the write queue and returns the sequence number of the latest change. Used when there is no
+    /// disk or the file is being rewritten.
     pub(crate) fn skip_unsaved(&mut self) -> SaveNumber {
         self.unsaved.clear();
         self.queue.clear();
@@ -393,7 +395,7 @@ impl ObjectTable {
     }
 }
 
-/// Returns the hash that identifies an object in digests and anti-entropy messages.
+/// Returns an object's tag: the hash of its id, which identifies it in digests and anti-entropy messages.
 pub(crate) fn tag(id: &ObjectId) -> u64 {
     let name = id.name.as_str().as_bytes();
     name.iter().fold(mix(id.kind as u64), |tag, byte| mix(tag ^ u64::from(*byte)))

@@ -1,8 +1,8 @@
 //! The main task of [`SharedState`], which runs timers and sends queued messages.
 //!
-//! All messages to a peer are sent in order on one lane of one connection. A connection that was closed for
-//! being idle has delivered everything, and is simply replaced. After any other close, the last messages may
-//! have been lost, and the replica is notified.
+//! All messages to a peer are sent in order on one transport lane of one connection. If the connection was
+//! closed for being idle, all messages were delivered and a new connection is opened when needed. After any
+//! other close, the last messages may have been lost, so the replica is told to resynchronize.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -27,7 +27,7 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(2_500);
 /// The sending state for one peer.
 #[derive(Default)]
 pub(super) struct PeerLink {
-    /// The lane that has carried all messages since the last possible loss.
+    /// The transport lane to the peer. It is reset whenever messages may have been lost.
     lane: Option<LaneSender>,
     is_busy: bool,
     paused_until: Option<Instant>,
@@ -145,7 +145,8 @@ impl<T: Transport> SharedState<T> {
             is_free
         };
         let begun: Vec<NodeId> = waiting.into_iter().filter(begin).collect();
-        // A runtime that is shutting down drops a spawned task immediately, and its guard takes this lock.
+        // Unlock first: a runtime that is shutting down drops a spawned task immediately, and the task's
+        // `SendGuard` then takes this lock.
         drop(links);
         for node in begun {
             let mut sending = SendGuard { state: self.clone(), node, is_done: false };

@@ -8,8 +8,8 @@ use super::object::{Delta, DeltaPayload, ObjectId};
 /// Maximum size of a coalesced delta.
 const COALESCED_BYTES_MAX: usize = 256 << 10;
 
-/// Queue size at which further deltas are dropped and the peer is told to resynchronize. Replies are accepted
-/// up to twice this size.
+/// Queue size in bytes at which further deltas are dropped and the peer is told to resynchronize. Other
+/// messages are still queued until the outbox reaches twice this size.
 const BYTES_MAX: usize = 4 << 20;
 
 /// A queued delta, possibly coalesced from several.
@@ -36,15 +36,16 @@ pub(crate) struct Outbox {
     messages: Vec<Message>,
     /// Whether deltas were dropped.
     has_missed: bool,
-    /// Number of the latest `Save` request. `wants_save` is set until it has been sent.
+    /// Sequence number of the latest `Save` request.
     save: u64,
+    /// Whether the latest `Save` request has yet to be sent.
     wants_save: bool,
     bytes: usize,
 }
 
 impl Outbox {
-    /// Creates an empty outbox. `run` distinguishes its acknowledgements from those for an earlier outbox of
-    /// the same peer.
+    /// Creates an empty outbox. `run` is included in the numbers of its `Save` requests, so that
+    /// acknowledgements meant for an earlier outbox are ignored.
     pub(crate) fn new(run: u32) -> Self {
         Self {
             changes: BTreeMap::new(),
@@ -101,7 +102,7 @@ impl Outbox {
         self.has_missed = true;
     }
 
-    /// Returns whether even replies are being dropped.
+    /// Returns whether the outbox is so full that it drops all messages, not only deltas.
     pub(crate) const fn is_overfull(&self) -> bool {
         self.bytes >= 2 * BYTES_MAX
     }

@@ -6,8 +6,8 @@
 //!        └──── requeued ◀───────────────────┘ waiters get the error, and the write is retried
 //! ```
 //!
-//! The write in progress is stored in the shared state and not in the task, so a restarted task resumes
-//! waiting for it.
+//! The handle of the write in progress is stored in the service rather than in the task, so that a restarted
+//! task can resume waiting for it.
 //!
 //! If the file may have lost data, all objects are written to a new file, which then replaces it. Changes
 //! made in the meantime are written afterwards as usual.
@@ -63,10 +63,10 @@ enum BatchKind {
 
 type Changes = Vec<(Realm, Vec<Saved>)>;
 
-/// A replica's batch, with the change number that it makes durable.
+/// One realm's write batch, with the sequence number up to which it makes changes durable.
 type RealmBatch = Option<(SaveNumber, Vec<Saved>)>;
 
-/// For each realm, the change number that a batch makes durable.
+/// For each realm, the sequence number up to which a batch makes changes durable.
 type SavedUpTo = Vec<(Realm, SaveNumber)>;
 
 /// The state of the persistence task.
@@ -269,7 +269,8 @@ impl<T: Transport> SharedState<T> {
         false
     }
 
-    /// Fails all waiting callers with `cause`, and reports the first failure in a series.
+    /// Fails all waiting callers with `cause`. The error is logged only for the first of consecutive
+    /// failures.
     fn on_disk_error(&self, cause: &str) {
         let is_first_failure = |realm_state: &RealmState| realm_state.saved.borrow().trouble.is_none();
         if self.inner.realms.values().any(is_first_failure) {
@@ -315,7 +316,7 @@ impl<T: Transport> SharedState<T> {
         let _ = spawn_blocking(move || store.close()).await;
     }
 
-    /// Fails all current and future waits for the disk.
+    /// Fails all callers that are waiting for a disk write, now or in the future.
     pub(super) fn end_saving(&self) {
         for realm_state in self.inner.realms.values() {
             realm_state.refuse(SaveNumber::MAX, "this node is shut down");

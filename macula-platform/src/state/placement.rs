@@ -44,8 +44,8 @@ impl Shard {
 pub struct ReplicaNode {
     /// The node's id.
     pub node: NodeId,
-    /// Whether the node stores its replicas on disk. Other nodes are only chosen if there are too few durable
-    /// ones.
+    /// Whether the node stores shared state on disk. In-memory nodes are only chosen as replicas if there are
+    /// too few durable ones.
     pub is_durable: bool,
 }
 
@@ -148,8 +148,8 @@ impl Placement {
         self.members.len()
     }
 
-    /// Returns how many replicas each object should have while `failed` nodes are down. A node that replaced
-    /// a failed one counts once.
+    /// Returns the target number of replicas per object while `failed` nodes are down. The result is capped
+    /// at the peak number of nodes, so a failed node and its replacement count as one.
     pub(crate) fn replicas_wanted(&self, failed: usize) -> usize {
         (self.count() + failed).min(self.peak).min(REPLICATION_FACTOR)
     }

@@ -43,7 +43,7 @@ pub(crate) struct Pull {
     epoch: Stamp,
     /// The peer's causal context at the start of the pull.
     context: CausalContext,
-    /// The peer's digest, if it asked to be sent any state that it lacks.
+    /// The peer's digest of the object. Only set if the peer asked for any updates that it lacks.
     peer_digest: Option<u64>,
 }
 

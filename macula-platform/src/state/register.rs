@@ -1,9 +1,9 @@
 //! Last-writer-wins registers.
 //!
-//! An expired or cleared value normally leaves a tombstone, or a node that was offline could resurrect an
-//! older value. However, most expiring values are written to a new register or replace a value that expires
-//! sooner. Their stamps are marked with [`SUPERSEDES_ALL`], and they are garbage-collected soon after they
-//! expire.
+//! An expired or cleared value normally leaves a tombstone, because a node that was offline could otherwise
+//! resurrect an older value. However, most expiring values are written to a new register or replace a value
+//! that expires sooner, so there is no older value to resurrect. The stamps of such values are marked with
+//! [`SUPERSEDES_ALL`], and the values are garbage-collected soon after they expire.
 
 use std::time::Duration;
 
@@ -17,16 +17,16 @@ use super::edit::VALUE_BYTES_MAX;
 use super::generation::Generation;
 use super::stamp::Stamp;
 
-/// A flag stored in the generation of an actor, which registers do not otherwise use.
+/// A flag that is stored in an actor's generation field, which registers do not otherwise use.
 ///
-/// On a writer, it means that the node has caught up with the replicas. In a value's stamp, it means that all
-/// earlier values expire no later than this one.
+/// In the actor passed to a write, the flag means that this node has caught up with the replicas. In a
+/// value's stamp, it means that all earlier values expire no later than that value.
 pub(crate) const SUPERSEDES_ALL: Generation = Generation(1);
 
 /// Maximum size of a value received from a peer, in bytes. It leaves space for the proof of a sealed value.
 const RECEIVED_BYTES_MAX: usize = 2 * VALUE_BYTES_MAX;
 
-/// Expired values up to this length are not worth trimming.
+/// Size in bytes up to which an expired value is too small to be worth freeing.
 const SHORT: usize = 512;
 
 /// The latest value and its stamp.

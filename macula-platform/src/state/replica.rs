@@ -55,8 +55,9 @@ pub(crate) struct LocalWrite {
     pub(crate) copies: Option<WriteId>,
 }
 
-/// Maximum number of deferred deltas with future timestamps, followed by their maximum total size.
+/// Maximum number of deltas that are deferred because their timestamps are in the future.
 const HELD_MAX: usize = 1_000;
+/// Maximum total size of the deferred deltas, in bytes.
 const HELD_BYTES_MAX: usize = 4 << 20;
 
 /// Returns the size up to which a delta is accepted despite the memory limit. Counters and sealed values
@@ -72,7 +73,7 @@ const fn small_delta_bytes(kind: Kind) -> usize {
 /// resynchronize.
 const QUEUED_BYTES_MAX: usize = 64 << 20;
 
-/// Maximum number of nodes that are logged for having a fast clock.
+/// Maximum number of nodes for which a clock skew warning is logged.
 const AHEAD_MAX: usize = 100;
 
 /// Maximum number of acknowledgements waiting for a disk write.
@@ -88,19 +89,20 @@ pub(crate) struct Replica {
     /// The anti-entropy state of each shard.
     pub(super) shard_sync: Vec<ShardSync>,
     pub(super) peers: BTreeMap<NodeId, Peer>,
-    /// Peers with queued messages. `queued` is the total size of queued and in-flight messages.
+    /// Peers with queued messages.
     ready: BTreeSet<NodeId>,
+    /// Total size of all queued and in-flight messages, in bytes.
     queued: usize,
     /// The peers that follow each object through this node.
     pub(super) followers: BTreeMap<ObjectId, BTreeSet<NodeId>>,
-    /// The objects that this node follows at their replicas, by shard.
+    /// The objects that this node subscribes to because it is not one of their replicas, by shard.
     pub(super) following: Vec<BTreeMap<ObjectId, Following>>,
     /// Followed objects with an outstanding request.
     pub(super) unanswered: BTreeSet<ObjectId>,
     pub(super) pulls: BTreeMap<(ObjectId, NodeId), Pull>,
     pub(super) copies: WriteAcks,
     pub(super) sealed: Sealed,
-    /// `Save` requests to acknowledge once the given local change is on disk.
+    /// Peers' `Save` requests, each waiting for a local change to reach the disk before it is acknowledged.
     saves: Vec<(SaveNumber, NodeId, u64)>,
     saved: SaveNumber,
     /// Deferred register deltas with future timestamps, ordered by time, each with its sender.
@@ -108,12 +110,13 @@ pub(crate) struct Replica {
     pub(super) wall_clock: WallClock,
     /// Set while this node is departing.
     pub(super) handover: Option<Handover>,
-    /// Shards that a peer offered to this node while it was not one of their replicas.
+    /// Shards for which a peer sent digests, for example in a handover, although this node was not one of
+    /// their replicas.
     pub(super) offered_shards: BTreeSet<Shard>,
     expiries: Expiries,
     /// Objects whose watchers have not been notified yet.
     changed: BTreeSet<ObjectId>,
-    /// Nodes that have already been logged for having a fast clock.
+    /// Nodes for which a clock skew warning has already been logged.
     ahead: BTreeSet<u64>,
     pub(super) tally: MetricDeltas,
     /// Memory limit for objects, in bytes.
@@ -134,8 +137,9 @@ pub(crate) struct Peer {
     pub(super) last_heard: Timestamp,
     /// Size of the last batch taken from the outbox, which may still be in flight.
     taken: usize,
-    /// Objects that the peer follows at this node. `followed` is the reverse direction.
+    /// Objects that the peer follows through this node.
     pub(super) follows: BTreeSet<ObjectId>,
+    /// Objects that this node follows through the peer.
     pub(super) followed: BTreeSet<ObjectId>,
 }
 
@@ -225,8 +229,8 @@ impl Replica {
         self.made(now, id, &change, wants_copies)
     }
 
-    /// Joins a local delta that is already stamped, and requests acknowledgements for it. A newer value is
-    /// left in place.
+    /// Applies a local delta that already has a stamp, and requests acknowledgements from the replicas. If
+    /// the register has a newer value, that value is kept.
     pub(crate) fn put(&mut self, now: Now, id: &ObjectId, change: &Delta) -> Result<LocalWrite, EditError> {
         if !self.has_room(now, id, change) {
             return Err(EditError::Full { bytes_max: self.bytes_max });
@@ -281,8 +285,8 @@ impl Replica {
 
     /// Forwards a delta to the object's followers and, unless `is_forwarded` is set, to its replicas.
     ///
-    /// A replica sends it to all other replicas, and any other node to the replica that it follows. `from` is
-    /// the peer that sent the delta, or `None` for a local update.
+    /// If this node is a replica, it sends the delta to all other replicas. Otherwise it sends the delta to
+    /// the replica that it follows. `from` is the peer that sent the delta, or `None` for a local update.
     fn spread(&mut self, id: &ObjectId, change: &Delta, from: Option<NodeId>, is_forwarded: bool) {
         let shard = id.shard();
         if !is_forwarded && self.placement.is_mine(shard) {
@@ -488,7 +492,8 @@ impl Replica {
         false
     }
 
-    /// Counts a deferred delta and warns once per author. Either the author's clock or this node's is wrong.
+    /// Counts a delta whose timestamp is in the future, and logs a clock skew warning once per author. Either
+    /// the author's clock or this node's is wrong.
     fn note_ahead(&mut self, now: Now, from: NodeId, id: &ObjectId, stamp: &Stamp) {
         self.tally.held += 1;
         let author = stamp.actor();
@@ -535,8 +540,8 @@ impl Replica {
         (Shard::all().filter(is_mine).count(), complete)
     }
 
-    /// Returns how many objects in this node's shards have fewer than `wanted` confirmed replicas, and the
-    /// lowest such count.
+    /// Returns the number of objects in this node's shards that have fewer than `wanted` confirmed replicas,
+    /// and the lowest replica count among them.
     pub(crate) fn under_replicated(&self, wanted: usize) -> (usize, usize) {
         let mut objects = 0;
         let mut fewest = wanted;
@@ -585,7 +590,7 @@ impl Replica {
                 let change = own.unwrap_or_else(|| Object::new(id.kind).whole());
                 self.send(from, Message::Whole { id, change, wants_reply: true });
             } else {
-                // The other replicas have deferred it too, so it need not be forwarded to them.
+                // The other replicas deferred the same delta, so there is no need to forward it.
                 self.apply_remote(now, self.me, &id, &change, true);
             }
         }
@@ -621,7 +626,7 @@ impl Replica {
         }
     }
 
-    /// Returns and resets the counters.
+    /// Returns and resets the pending metric increments.
     pub(crate) fn take_tally(&mut self) -> MetricDeltas {
         std::mem::take(&mut self.tally)
     }

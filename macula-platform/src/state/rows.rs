@@ -8,14 +8,14 @@
 //!   context        a: 1–7, b: 1  a.5 was seen but is in no row, so it was removed
 //! ```
 //!
-//! Replicas are joined row by row. A dot survives if both have it, or if the replica that lacks it has not
-//! seen it. A removal therefore affects only observed dots, and concurrent additions win. The join is
-//! commutative, associative and idempotent, also for deltas, so they can be delayed, duplicated, reordered,
-//! or lost and repaired later.
+//! Replicas are joined row by row. A dot survives if both replicas have it, or if it is not in the causal
+//! context of the replica that lacks it. A removal therefore affects only observed dots, and concurrent
+//! additions win. The join is commutative, associative and idempotent, so deltas can be delayed, duplicated,
+//! reordered, or lost and repaired later.
 //!
-//! A counter in a map field is a row with one dot and one total per run. If the field is removed while a node
-//! increments it, that node's entire total survives. The total of a departed node, about 80 bytes, remains
-//! until the field is removed.
+//! A counter in a map field is a row with one dot and one total for each run of a node. If the field is
+//! removed while a node increments it, that node's entire total survives. The total of a departed node, about
+//! 80 bytes, remains until the field is removed.
 //!
 //! A set element takes its length plus about 200 bytes in memory, and its length plus about 25 on the wire.
 //! Updates do not scan the set, except once per [`Generation`] to prune actors without live dots.
@@ -43,7 +43,7 @@ pub(crate) enum Leaf {
     Present,
     /// A register value.
     Value(Box<Value>),
-    /// One run's counter totals.
+    /// The counter totals of one run of a node.
     Count(Box<Count>),
 }
 
@@ -157,7 +157,7 @@ impl Rows {
         self.bytes + self.context.bytes()
     }
 
-    /// Returns the rows from a lower bound on, in key order.
+    /// Returns the rows starting at a lower bound, in key order.
     pub(crate) fn after(&self, key: Bound<&[u8]>) -> impl Iterator<Item = (&Key, &Row)> {
         self.rows.range::<[u8], _>((key, Bound::Unbounded))
     }
@@ -180,8 +180,9 @@ impl Rows {
         Some(RowChange { row: Row::default(), gone })
     }
 
-    /// Builds an update that adds `by` to this run's total in a counter row. The total absorbs those of the
-    /// node's earlier runs once they are stable, and therefore identical on all replicas.
+    /// Builds an update that adds `by` to the actor's total in a counter row. Totals from the same node's
+    /// earlier runs are folded into it once they are causally stable, and therefore identical on all
+    /// replicas.
     pub(crate) fn counting(&self, actor: Actor, key: &Key, by: i64) -> Result<RowChange, OutOfRange> {
         let none = Row::default();
         let row = self.rows.get(key).unwrap_or(&none);
@@ -340,8 +341,8 @@ impl Rows {
         RowsDelta::Range { range, rows: self.rows.clone(), context }
     }
 
-    /// Returns the next chunk of rows in `buckets` after a key: as many as fit in `bytes_max`, but at least
-    /// one.
+    /// Returns the next chunk of the rows in `buckets` whose keys sort after `after`. The chunk has as many
+    /// rows as fit in `bytes_max`, but at least one.
     pub(crate) fn part(&self, buckets: Buckets, after: Option<Key>, bytes_max: usize) -> RowsDelta {
         let from = after.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
         let mut rows = BTreeMap::new();

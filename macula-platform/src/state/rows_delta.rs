@@ -25,7 +25,7 @@ pub(crate) enum RowsDelta {
     Changed(BTreeMap<Key, RowChange>),
     /// All of the sender's rows in a range, with its entire causal context.
     Range { range: Range, rows: BTreeMap<Key, Row>, context: CausalContext },
-    /// The sender's causal context alone. It must follow all the rows that it covers.
+    /// The sender's causal context without any rows. It must be sent after all the rows that it covers.
     Seen(CausalContext),
 }
 

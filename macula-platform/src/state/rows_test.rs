@@ -63,7 +63,7 @@ fn joined(one: &Rows, other: &Rows) -> Rows {
     joined
 }
 
-/// Compares everything, derived values included.
+/// Asserts that two replicas are identical, including their encodings, digests and sizes.
 fn assert_same(one: &Rows, other: &Rows, law: &str, seed: u64) {
     assert_eq!(one.whole(), other.whole(), "{law}, seed {seed}");
     assert_eq!(one.whole().to_bytes(), other.whole().to_bytes(), "{law}, seed {seed}");
@@ -123,7 +123,8 @@ fn set_matches_crdts_orswot() {
     }
 }
 
-/// Pulls chunk by chunk. If `is_busy`, the source keeps changing and some of its deltas are lost.
+/// Copies `from` to `to` in chunks. If `is_busy` is set, the source keeps changing during the transfer and
+/// some of its deltas are lost.
 fn pull(random: &mut StdRng, to: &mut Rows, from: &mut Rows, is_busy: bool) {
     let seen = from.context().clone();
     let buckets = Buckets::that_differ(to.digests(), from.digests());

@@ -28,7 +28,8 @@ use super::write_acks::WriteId;
 /// How long a writer waits for all replicas to acknowledge a value.
 const SEAL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The signed metadata of a sealed value. Of two values, the one with the greater metadata wins.
+/// The signed metadata of a sealed value. When two values conflict, the one whose metadata compares greater
+/// wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Written {
     /// The time of the write.
@@ -50,8 +51,8 @@ pub trait Proofs: Send + Sync + 'static {
     /// verified as a batch.
     fn prepare(&self, _values: &[&Bytes]) {}
 
-    /// Returns the time by which this value and all earlier ones in its register have expired, if the value
-    /// states it. The register is garbage-collected a few minutes after that.
+    /// Returns the time by which this value and all earlier values of its register will have expired, if the
+    /// value records that time. The register is garbage-collected a few minutes later.
     fn gone_by(&self, _value: &Bytes) -> Option<UnixMillis> {
         None
     }
@@ -111,12 +112,12 @@ impl<T: Transport> SharedState<T> {
         for realm_state in self.inner.realms.values() {
             realm_state.replica.lock().sealed = Sealed::by(proofs.clone());
         }
-        // The first verifier stays installed.
+        // If a verifier is already installed, keep it.
         let _ = self.inner.proofs.set(proofs);
     }
 
     /// Returns whether a sealed value with this timestamp is too far ahead of this node's clock to be
-    /// accepted. A value with a correct timestamp replaces such a value.
+    /// accepted. If one is already stored, any value with a plausible timestamp replaces it.
     pub fn is_sealed_ahead(&self, at: UnixMillis) -> bool {
         Stamp::at(at, Actor::default()).is_ahead(horizon(Kind::Sealed, self.inner.now().unix))
     }
@@ -141,7 +142,7 @@ impl<T: Transport> SharedState<T> {
         }
         let DeltaPayload::Register(register) = &change.part else { return false };
         let Some(value) = register.raw() else {
-            // A node without a value sends the empty state to request one.
+            // An empty register needs no proof. A node sends one to request the current value.
             return *change == Object::new(id.kind).whole();
         };
         let written = self.inner.proofs.get().and_then(|proofs| proofs.written(realm, &id.name, value));

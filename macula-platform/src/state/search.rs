@@ -92,8 +92,8 @@ impl Replica {
         preferred_replica.into_iter().chain(others).chain([self.me]).collect()
     }
 
-    /// Searches the local objects. An incomplete replica also returns tombstones, because the other nodes
-    /// that are queried may have missed the deletions.
+    /// Searches the local objects. If this node's copy of the shard is incomplete, tombstones are returned
+    /// too, because the other nodes that the requester queries may have missed those deletions.
     pub(crate) fn search(&self, search: &Search) -> SearchPage {
         let is_complete = self.is_complete(search.shard);
         let is_expired = |entry: &ObjectEntry| entry.object.expired_for(self.now.unix).is_some();

@@ -141,8 +141,9 @@ pub(super) struct Inner<T> {
     pub(super) metrics: StateMetrics,
     pub(super) under_replicated: Gauge,
     pub(super) events: Events,
-    /// Wake the sending task and the persistence task, respectively.
+    /// Wakes the sending task.
     pub(super) to_send: Notify,
+    /// Wakes the persistence task.
     pub(super) to_save: Notify,
     pub(super) links: Mutex<BTreeMap<NodeId, PeerLink>>,
     /// Locked only by the persistence task.
@@ -166,7 +167,7 @@ pub(super) struct RealmState {
     runs: Mutex<BTreeMap<NodeId, u64>>,
     /// Seconds for which this node has had objects while no replica node was reachable.
     pub(super) unreplicated_seconds: AtomicU32,
-    /// Number of failed replica nodes. Only counted while too few others remain to replace them.
+    /// Number of failed replica nodes. Zero while there are enough live nodes to replace them.
     pub(super) failed_replicas: AtomicUsize,
     /// Seconds for which some objects have been under-replicated.
     pub(super) under_replicated: AtomicU32,
@@ -535,7 +536,8 @@ struct AckGuard<'a> {
 }
 
 impl AckGuard<'_> {
-    /// Waits until `wanted` other replicas have acknowledged the update, or all that still can have done so.
+    /// Waits until `wanted` other replicas have acknowledged the update, or until no more acknowledgements
+    /// can arrive.
     async fn until(&self, wanted: usize) -> Result<()> {
         let mut activity = self.realm_state.activity.subscribe();
         let copies = || self.realm_state.replica.lock().copies(self.id);

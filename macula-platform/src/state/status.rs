@@ -24,7 +24,8 @@ pub struct StateStatus {
     pub bytes: usize,
     /// The limit for `bytes`. Once it is reached, the node rejects changes that would add data.
     pub bytes_max: usize,
-    /// Number of the realm's 64 shards that this node replicates, and how many of those are complete.
+    /// Number of the realm's 64 shards that this node replicates, and for how many of them it has a complete
+    /// copy.
     pub shards: (usize, usize),
     /// Number of reachable nodes that replicate shared state, including this one if it does. If there are
     /// none, changes stay on this node.

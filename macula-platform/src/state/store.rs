@@ -43,7 +43,8 @@ use crate::storage::{
 const HEADS: TableDefinition<'static, &[u8], &[u8]> = TableDefinition::new("heads");
 const ROWS: TableDefinition<'static, &[u8], &[u8]> = TableDefinition::new("rows");
 
-/// Size of the disk reserve. It is only taken if `SPARE_FREE_FACTOR` times that much space is free.
+/// Disk space reserved so that deletions succeed on a full disk. It is only reserved if at least
+/// `SPARE_FREE_FACTOR` times this amount is free.
 const SPARE_BYTES: u64 = 1 << 20;
 const SPARE_FREE_FACTOR: u64 = 4;
 
@@ -65,7 +66,7 @@ pub(crate) struct Loaded {
 #[derive(Debug)]
 pub(crate) struct Saved {
     pub(crate) id: ObjectId,
-    /// Number of the oldest unsaved change.
+    /// Sequence number of the oldest unsaved change.
     pub(crate) since: SaveNumber,
     /// Whether all stored rows of the object are deleted first.
     pub(crate) is_new: bool,
@@ -199,8 +200,8 @@ impl StateStore {
         Ok(())
     }
 
-    /// Like [`save`](Self::save), for changes that only remove data. On a full disk, these may use the
-    /// reserve.
+    /// Like [`save`](Self::save), for changes that only remove data. If the disk is full, the reserved space
+    /// is released and the write is retried.
     pub(crate) fn save_removals(&self, changes: &[(Realm, Vec<Saved>)]) -> Result<(), StateStoreError> {
         let Some(state_file) = self.0.as_ref().filter(|state_file| !state_file.is_displaced()) else {
             return self.save(changes);
@@ -340,7 +341,7 @@ impl StateFile {
         }
     }
 
-    /// Refills the reserve, if that leaves enough free space for other files.
+    /// Reserves disk space for deletions again, provided that enough remains free for other files.
     fn refill_spare(&self) {
         let wanted = self.spare.wanted();
         if self.spare.held() < wanted
@@ -351,7 +352,7 @@ impl StateFile {
         }
     }
 
-    /// Releases the reserve. Returns `false` if there was none.
+    /// Releases the reserved disk space. Returns `false` if none was reserved.
     fn release_spare(&self) -> bool {
         self.spare.held() > 0 && self.spare.hold(0).is_ok()
     }
@@ -399,7 +400,7 @@ fn open(path: &Path) -> Result<Database, Error> {
     Ok(verifying_builder().open(path)?)
 }
 
-/// Creates an empty database under the staging name.
+/// Creates an empty database in a temporary file, which is later renamed to `path`.
 fn create_staged(path: &Path) -> Result<Database, Error> {
     let new = staging_path(path);
     // Remove leftovers of an earlier attempt.

@@ -177,7 +177,7 @@ fn unreadable_object_does_not_affect_others() {
     assert_eq!(loaded.unknown, 1);
     let mut table = ObjectTable::new();
     loaded.objects.into_iter().for_each(|(id, object)| table.restore(id, object));
-    // One of the damaged objects arrives from another node before its remains are deleted.
+    // One of the damaged objects arrives from another node before its damaged rows are deleted.
     loaded.damaged.keys().for_each(|id| table.replace_saved(id));
     insert(&mut table, "kitchen".into());
     save(&store, &mut table).unwrap();
@@ -318,7 +318,7 @@ proptest! {
         let store = StateStore::on_disk(&disk);
         let mut table = ObjectTable::new();
         prop_assert_eq!(views(&store), []);
-        // A real file only gets its final name once it is initialized, so earlier cuts are irrelevant.
+        // Skip power cuts during initialization: a real file is only renamed into place after it.
         let made = disk.events();
         let mut after_each = vec![held(&table)];
         for number in 0..12 {

@@ -4,9 +4,9 @@
 //! |---|---|
 //! | A peer's clock is ahead | Its register values are deferred, and fetched again once they are due |
 //! | A stamp is ahead of this clock | The next local write replaces the value, whichever clock is right |
-//! | This clock was ahead | Its values are restamped, or yield to those of other nodes |
+//! | This clock was ahead | Values written here are restamped, or replaced by those of other nodes |
 //! | This clock may be ahead | Garbage collection pauses for an hour after a start or a jump |
-//! | This clock is not set | No value counts as ahead, and removals use the newest stamp seen |
+//! | This clock is not set | No value is deferred, and deletions use the newest timestamp seen |
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -19,8 +19,8 @@ use super::placement::Shard;
 use super::replica::{Now, Replica};
 use super::stamp::{AHEAD_MAX, Stamp};
 
-/// 2020-01-01. A clock that shows an earlier time was never set, as on a board without a battery-backed
-/// clock.
+/// 2020-01-01. A clock that shows an earlier time is assumed to be unset, as on a board without a
+/// battery-backed clock.
 const SET_AFTER: UnixMillis = UnixMillis(1_577_836_800_000);
 
 /// Tolerated clock skew for sealed values. It can be large because the next writer picks a later timestamp
@@ -30,7 +30,7 @@ const SEALED_AHEAD_MAX: Duration = Duration::from_secs(86_400);
 /// How long garbage collection pauses after a start or a jump of the clock.
 const COLLECTION_PAUSE: Duration = Duration::from_secs(3_600);
 
-/// Returns the time against which stamps of this kind are checked with [`Stamp::is_ahead`].
+/// Returns the reference time to pass to [`Stamp::is_ahead`] for objects of this kind.
 pub(super) const fn horizon(kind: Kind, now: UnixMillis) -> UnixMillis {
     match kind {
         _ if now.0 < SET_AFTER.0 => UnixMillis(u64::MAX),
@@ -45,8 +45,8 @@ pub(super) struct WallClock {
     last: Option<Now>,
     /// The size of the last jump backwards, in milliseconds.
     set_back_ms: u64,
-    /// Registers whose stamps were corrected. If this clock is the wrong one, peers still have the original
-    /// stamps.
+    /// Registers whose stamps this node has moved back. If the correction was itself caused by a wrong local
+    /// clock, peers still hold the original stamps.
     backdated: BTreeSet<ObjectId>,
     /// The start of the current pause in garbage collection.
     paused_at: Option<Timestamp>,
@@ -73,15 +73,16 @@ impl WallClock {
         self.newest = self.newest.max(stamp.unix());
     }
 
-    /// Returns the time to use for updates that peers never defer. A removal dated 1970 would be
-    /// garbage-collected immediately.
+    /// Returns `now`, or the newest timestamp seen if the clock is unset. Peers apply deletions regardless of
+    /// their timestamps, and one dated 1970 would be garbage-collected immediately.
     pub(super) fn plausible(&self, now: UnixMillis) -> UnixMillis {
         if now < SET_AFTER { now.max(self.newest) } else { now }
     }
 }
 
 impl Replica {
-    /// Checks the wall clock for a jump, after which this node may disagree with its peers about any object.
+    /// Checks whether the wall clock has jumped. If so, corrects future stamps and resynchronizes with all
+    /// peers, since any object may now differ.
     pub(super) fn watch_clock(&mut self, now: Now) {
         if self.wall_clock.last.is_none() && self.wall_clock.has_old_data {
             self.wall_clock.paused_at = Some(now.clock);
@@ -96,8 +97,8 @@ impl Replica {
         }
     }
 
-    /// Returns whether expired values and tombstones may be dropped. Collection pauses to let the clock be
-    /// corrected, unless memory is short.
+    /// Returns whether expired values and tombstones may be garbage-collected. Unless memory is low,
+    /// collection pauses after a start or a clock jump, so that a wrong clock can be corrected first.
     pub(super) fn may_collect(&self, now: Now) -> bool {
         self.wall_clock.paused_at.is_none_or(|since| now.clock.since(since) >= COLLECTION_PAUSE)
             || self.table.bytes() > self.bytes_max / 2
@@ -117,10 +118,12 @@ impl Replica {
             || self.deferred_epoch(id).is_some_and(|held| held >= epoch)
     }
 
-    /// Deletes a register with a disputed stamp, just before it is written.
+    /// Deletes a register just before it is written, if some replica may hold a stamp for it that is ahead of
+    /// this node's clock.
     ///
-    /// Either that stamp or this clock is wrong. Peers would defer a later stamp in the first case, and
-    /// ignore the current time in the second. A write that follows a deletion wins in both cases, on all
+    /// No stamp for the new value is safe in that situation. If the existing stamp is wrong, peers would
+    /// defer an even later stamp. If this node's clock is behind, a stamp with the local time would lose to
+    /// the existing one. A deletion starts a new epoch, so the write that follows it wins either way, on all
     /// releases.
     pub(super) fn discard_disputed_value(&mut self, now: Now, id: &ObjectId, actor: Actor) {
         self.wall_clock.backdated.remove(id);
@@ -134,7 +137,7 @@ impl Replica {
     /// Restamps the values in a shard that this node wrote while its clock was ahead, so that peers accept
     /// them.
     pub(super) fn correct_stamps(&mut self, now: Now, shard: Shard) {
-        // Wait until there are peers, since one of them may have a later value.
+        // Wait until other replicas are known, since one of them may have a later value.
         if self.placement.others(shard).is_empty() {
             return;
         }

@@ -65,8 +65,8 @@ impl Replica {
         self.post(node, |outbox| outbox.change(id, change, true).then(|| outbox.want_saved()))
     }
 
-    /// Records that the policy hid these objects from `node`, so that its acknowledgements do not count for
-    /// them.
+    /// Records that these objects were not sent to `node` because the access policy forbids it, so that its
+    /// acknowledgements do not count for them.
     pub(crate) fn withhold_from(&mut self, node: &NodeId, objects: &BTreeSet<ObjectId>) {
         if let Some(handover) = &mut self.handover {
             handover.withhold(node, objects);
@@ -76,7 +76,8 @@ impl Replica {
         }
     }
 
-    /// Returns how many other replicas have acknowledged an update, and how many can in total.
+    /// Returns how many other replicas have acknowledged an update, and the highest count that can still be
+    /// reached.
     pub(crate) fn copies(&self, id: WriteId) -> (usize, usize) {
         let Some(copied) = self.copies.waited.get(&id) else { return (0, 0) };
         let may_come = |node: &&NodeId| copied.at.contains(*node) || self.placement.is_live(node);
