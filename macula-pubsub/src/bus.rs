@@ -14,8 +14,8 @@ use crate::{
 ///
 /// # Guarantees
 /// - Messages from one publisher on one topic reach each subscription in order and without duplicates.
-/// - Once [`subscribe`](Self::subscribe) has returned, every later message from a publisher that already
-///   watches the topic is either sent to the subscription or counted as dropped.
+/// - Once [`subscribe`](Self::subscribe) has returned, every later message from a publisher that is already
+///   watching the topic for new subscribers is either sent to the subscription or counted as dropped.
 /// - Delivery is at most once unless the publisher waits for acknowledgements: messages lost with a
 ///   connection are not resent. A lagging subscription drops messages according to its policy and counts
 ///   them.

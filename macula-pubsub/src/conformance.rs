@@ -78,7 +78,7 @@ pub async fn delivers_by_pattern_and_to_nobody_else<B: Bus>(mesh: &[(NodeId, B)]
     for subscription in &mut matching {
         assert_eq!(number(&next(subscription).await), 1);
     }
-    // A message that does match must be the first one that each of them receives.
+    // The next message matches these subscriptions, and must be the first one that they receive.
     for (subscription, topic) in others.iter_mut().zip(["a.b.c.d", "a.b.c.d.x.y", "b", "a.z"]) {
         publish(publisher, topic, 2).await;
         assert_eq!(number(&next(subscription).await), 2);
@@ -229,8 +229,8 @@ async fn subscribe_in<B: Bus>(bus: &B, pattern: &str, group: &str) -> Subscripti
     bus.subscribe(&Realm::default(), pattern.parse().unwrap(), options).await.unwrap()
 }
 
-/// Checks that acknowledged publishing reports the nodes that took a message, and falls back to another group
-/// member when one does not respond.
+/// Checks that acknowledged publishing reports the nodes that processed a message, and falls back to another
+/// group member when one does not respond.
 ///
 /// # Panics
 /// Panics if the check fails.

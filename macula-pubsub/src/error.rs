@@ -26,7 +26,7 @@ pub enum PayloadError {
     /// A header's name is empty or too long.
     #[error("a header's name has 1 to {HEADER_NAME_BYTES_MAX} bytes, not {0}")]
     HeaderName(usize),
-    /// The headers are too large together.
+    /// The total size of the headers is too large.
     #[error("headers have at most {HEADERS_BYTES_MAX} bytes together, not {0}")]
     HeadersBytes(usize),
     /// The message does not fit in a frame.
@@ -50,15 +50,15 @@ pub enum PublishError {
     Payload(#[from] PayloadError),
 
     // Environment errors.
-    /// The subscribers could not all be looked up in time. The message was sent to the known ones, which
-    /// would receive it twice if it were published again.
+    /// The subscribers could not all be looked up in time. The message was sent to the known subscribers, so
+    /// publishing it again would deliver it to them twice.
     #[error(
         "not all subscribers could be looked up: {unresolved} look-ups failed or took longer than {waited:?}"
     )]
     Unresolved {
         /// Number of failed lookups.
         unresolved: usize,
-        /// Maximum time spent waiting for them.
+        /// Maximum time spent waiting for the lookups.
         waited: Duration,
         /// Delivery counts for the known subscribers.
         published: Published,
@@ -87,8 +87,8 @@ pub enum RetainError {
     Publish(#[from] PublishError),
 
     // Environment errors.
-    /// The values that this node retained before restarting could not be looked up, and would have been lost.
-    /// Nothing was published.
+    /// The values that this node retained before its last restart could not be looked up. Nothing was
+    /// published, because retaining a new value would have lost them.
     #[error(
         "nothing was published because this node's retained values from before its restart could \
          not be looked up: {0}"
@@ -125,7 +125,7 @@ pub enum SubscribeError {
     Forbidden(#[from] Forbidden),
 
     // Environment errors.
-    /// The interest could not be announced. The subscription was undone.
+    /// The subscription could not be announced in the directory, and was rolled back.
     #[error("the subscription could not be announced: {0}")]
     Directory(#[from] DirectoryError),
     /// This node is shutting down.

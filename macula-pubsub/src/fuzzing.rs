@@ -11,7 +11,8 @@ use crate::retain::keys::read_shard;
 
 const PEER: NodeId = NodeId::from_bytes([1; 32]);
 
-/// Checks that a publish header re-encodes stably, and that the payloads match their counted sizes.
+/// Checks that a publish header survives a round trip, and that the payload sizes add up to the reported
+/// total.
 pub fn publish(frame: &Frame) -> bool {
     let again = |header: wire::Publish| {
         let Incoming { content, wait, scope, number, positions } =
@@ -28,7 +29,7 @@ pub fn publish(frame: &Frame) -> bool {
     is_whole
 }
 
-/// Checks that a tree control message re-encodes stably.
+/// Checks that a tree control message survives a round trip.
 pub fn tree_word(frame: &Frame) -> bool {
     let link = frame.header::<wire::TreeLink>().unwrap_or_default();
     let from = Contact::from_wire(link.sender.as_ref()).map_or(PEER, |sender| sender.id);

@@ -28,21 +28,21 @@
 //! # At-least-once delivery
 //! [`PubSub::publish_acknowledged`] waits until each known subscribing node reports the outcome, and
 //! retransmits on every new connection in the meantime. A message counts as *taken* once the application has
-//! received and dropped it. Each node remembers a publisher's last 4,096 such messages, and does not deliver
-//! them twice unless it restarts. [`unacked_bytes`](PubSubConfig::unacked_bytes) limits the unacknowledged
-//! data per peer. Delivery is not retried after the call returns.
+//! received and dropped it. Each node remembers a publisher's last 4,096 acknowledged messages, and does not
+//! deliver them twice unless the node restarts. [`unacked_bytes`](PubSubConfig::unacked_bytes) limits the
+//! unacknowledged data per peer. Delivery is not retried after the call returns.
 //!
 //! # Message ids
 //! Sequence numbers only detect duplicates from a single process. If a message may be republished by another
 //! node or after a restart, set [`Payload::id`]. Each node delivers only one message with that id.
 //!
 //! # Guarantees
-//! Messages from one publisher on one topic arrive in order, and without duplicates within one subscriber
-//! process, subject to [`window_topics`](PubSubConfig::window_topics). Delivery is at most once unless the
-//! publisher waits for acknowledgements. All queues are bounded, and dropped messages are counted and
-//! reported to the caller. Messages in flight when a connection breaks are lost without notice;
-//! [`PubSub::silent_subscribers`] lists unresponsive nodes. The publisher sends one copy directly to each
-//! subscribing node.
+//! Messages from one publisher on one topic arrive in order. A subscriber process sees no duplicates, as long
+//! as its active topics fit in [`window_topics`](PubSubConfig::window_topics). Delivery is at most once
+//! unless the publisher waits for acknowledgements. All queues are bounded, and dropped messages are counted
+//! and reported to the caller. Messages in flight when a connection breaks are lost without notice;
+//! [`PubSub::silent_subscribers`] lists unresponsive nodes. Unless a tree is used, the publisher sends one
+//! copy directly to each subscribing node.
 //!
 //! # Retained values
 //! [`PubSub::publish_retained`] stores a message as the topic's last value.
@@ -51,8 +51,8 @@
 //! A value published concurrently with a new subscription is delivered exactly once.
 //!
 //! Values are stored in a [`LastValues`] implementation if [one is set](PubSub::set_retained_store), and
-//! otherwise in memory on the directory's nodes. There, a value is limited to [`RETAINED_BYTES_MAX`] bytes
-//! and outlives its publisher, but is lost if all its replicas stop at once.
+//! otherwise in memory on the directory's nodes. A value in the directory is limited to
+//! [`RETAINED_BYTES_MAX`] bytes and outlives its publisher, but is lost if all its replicas stop at once.
 //!
 //! # Trees
 //! When more than [`direct_max`](PubSubConfig::direct_max) nodes subscribe to the same pattern, they forward

@@ -137,14 +137,14 @@ impl Bus for MemoryBus {
     }
 }
 
-/// Each node with its subscribers for a topic.
+/// Every node, paired with its subscribers for one topic.
 type Matching = Vec<(Arc<Node>, Audience)>;
 
 /// A copy for one node's subscriptions, and the channel that reports its outcome.
 type TrackedCopy = (NodeId, Delivery, oneshot::Receiver<Outcome>);
 
 impl MemoryBus {
-    /// Queues a tracked message for all subscriptions outside queue groups.
+    /// Queues a message for all subscriptions outside queue groups, and tracks the outcome on each node.
     fn dispatch_tracked(
         &self,
         realm: &Realm,

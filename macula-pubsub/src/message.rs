@@ -76,8 +76,8 @@ pub struct Message {
     pub(crate) receipt: Option<Receipt>,
 }
 
-/// A message's topic, publisher and other metadata. Messages of one publisher, topic and subscription share
-/// it, unless their headers differ.
+/// A message's topic, publisher and other metadata. Messages with the same publisher, topic and subscription
+/// share one envelope, unless their headers differ.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Envelope {
@@ -109,7 +109,7 @@ impl Deref for Message {
 
 impl Message {
     /// Returns whether the publisher retained this message. Unlike [`is_retained`](Self::is_retained), this
-    /// is also true for the live copy.
+    /// is also true when the message is received live.
     pub const fn is_last_value(&self) -> bool {
         self.is_retained || self.retained_as > 0
     }
@@ -375,13 +375,13 @@ impl TreePosition {
 #[derive(Debug)]
 pub(crate) struct Incoming {
     pub(crate) content: Content,
-    /// How long the publisher allows the message to wait for a full subscriber.
+    /// How long the message may wait for room in a full subscriber queue, as set by the publisher.
     pub(crate) wait: Duration,
     /// The subscriptions that this copy is addressed to.
     pub(crate) scope: Scope,
-    /// Set if the publisher requests an acknowledgement.
+    /// The acknowledgement number, if the publisher requests an acknowledgement.
     pub(crate) number: Option<AckNumber>,
-    /// Positions in the trees that match the topic.
+    /// The message's position in each tree that matches its topic.
     pub(crate) positions: Vec<TreePosition>,
 }
 

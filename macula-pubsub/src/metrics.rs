@@ -25,7 +25,7 @@ macro_rules! metrics {
         }
 
         impl PubSubMetrics {
-            /// Adds all metrics to `registry`, under `pubsub_`.
+            /// Registers all metrics in `registry`, with the prefix `pubsub_`.
             pub fn register(&self, registry: &mut Registry) {
                 let registry = registry.sub_registry_with_prefix("pubsub");
                 $(registry.register(stringify!($name), $counts, self.$name.clone());)*

@@ -15,8 +15,8 @@ pub enum LagPolicy {
     /// Drop and count the oldest queued messages. Never blocks.
     #[default]
     DropOldest,
-    /// Wait for room for up to [`PublishOptions::wait`], then drop and count the new message. While it waits,
-    /// later messages from the same peer are delayed for all subscribers on this node.
+    /// Wait for room for up to [`PublishOptions::wait`], then drop and count the new message. During the
+    /// wait, later messages from the same peer are delayed for all subscribers on this node.
     Wait,
 }
 
@@ -73,8 +73,9 @@ impl SubscribeOptions {
 /// Timeouts for publishing a message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PublishOptions {
-    /// Maximum time to wait for room, both in the send queue to a busy peer and at a full subscriber that
-    /// uses [`LagPolicy::Wait`]. Receivers cap this value. Defaults to zero, which drops and counts the copy.
+    /// Maximum time to wait for room, both in the send queue to a busy peer and in the full queue of a
+    /// subscriber that uses [`LagPolicy::Wait`]. Receivers cap this value. Defaults to zero, so a copy that
+    /// finds a full queue is dropped and counted.
     pub wait: Duration,
     /// Maximum time to wait for a connection to a peer. Does not delay peers that are already connected.
     /// Defaults to 5 s.
@@ -112,11 +113,11 @@ pub struct PubSubConfig {
     pub window_topics: usize,
     /// Maximum number of subscriptions on this node. Defaults to 1,000,000.
     pub subscriptions_max: usize,
-    /// Maximum number of nodes with the same pattern that a publisher sends to directly. Above this, they
-    /// form a [tree](crate::fanout::tree), which lasts until their number falls to half. Defaults to 64,
-    /// since a node keeps about a hundred connections.
+    /// Maximum number of nodes with the same pattern to which a publisher sends direct copies. If there are
+    /// more, they form a [tree](crate::fanout::tree), which dissolves when their number falls below half this
+    /// limit. Defaults to 64, since a node keeps about a hundred connections.
     pub direct_max: usize,
-    /// Maximum number of trees that this node joins. For further patterns, publishers send to it directly.
+    /// Maximum number of trees that this node joins. For further patterns, publishers send it direct copies.
     /// Each tree uses up to eight connections. Defaults to 8.
     pub trees_max: usize,
     /// Parameters for each tree.

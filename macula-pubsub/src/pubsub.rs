@@ -62,7 +62,7 @@ pub(crate) struct Inner<T: Transport, D: Directory> {
     pub(crate) me: NodeId,
     pub(crate) epoch: u64,
     pub(crate) gate: Arc<dyn Gate>,
-    /// Gate generation against which local subscriptions were last checked.
+    /// Version of the access policy against which local subscriptions were last checked.
     gate_generation: AtomicU64,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) config: PubSubConfig,
@@ -180,10 +180,10 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
 
     /// Subscribes to a topic or pattern.
     ///
-    /// Returns once the directory has stored the interest and every watching publisher has either been
-    /// notified or timed out (see [`Subscription::announced`]). No later message from a notified publisher is
-    /// missed, and new publishers look up the interest before sending. If this node has already announced the
-    /// same interest, returns immediately with the earlier result.
+    /// Returns once the directory has stored the subscription, and every publisher that watches a matching
+    /// topic has been notified or has timed out (see [`Subscription::announced`]). No later message from a
+    /// notified publisher is missed, and new publishers look up the subscription before sending. If this node
+    /// has already announced an identical subscription, returns immediately with the earlier result.
     ///
     /// # Errors
     /// Returns a [`SubscribeError`] if the subscription could not be created. An error, or dropping the
@@ -197,8 +197,8 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         self.subscribe_from(realm, pattern, options, None, false).await
     }
 
-    /// Subscribes, delivering into `shared` if given. `is_catching_up` raises the queue's limits until
-    /// retained values have been received.
+    /// Subscribes, delivering into the feed queue `shared` if given. `is_catching_up` raises the queue's
+    /// limits until the retained values have been received.
     pub(crate) async fn subscribe_from(
         &self,
         realm: &Realm,
@@ -230,7 +230,7 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
             inner.forget(&subscriber);
             return Err(SubscribeError::GroupsAnnounced(subscriber.want.pattern.clone()));
         };
-        // From here on, dropping the handle rolls everything back.
+        // From here on, dropping `subscription` rolls everything back.
         let mut subscription = Subscription::new(subscriber, inner.clone());
         subscription.announced = inner.announce_subscription(&subscription, &key).await?;
         Ok(subscription)
@@ -252,7 +252,7 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
     /// Runs background maintenance, such as withdrawing dropped subscriptions and evicting idle routes, until
     /// `stop` is cancelled.
     ///
-    /// It then ends all subscriptions and withdraws this node's interest records, within
+    /// Once stopped, it ends all subscriptions and withdraws this node's interest records, within
     /// [`shutdown_timeout`](PubSubConfig::shutdown_timeout). Retained values remain until they expire. Run
     /// this in a single task, which may be restarted if it dies.
     pub async fn run(&self, stop: CancellationToken) {
@@ -358,7 +358,8 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         self.inner.routes.cache.is_thrashing(self.inner.clock.now())
     }
 
-    /// Adds [`metrics`](Self::metrics) and those of the route cache to `registry`, under `pubsub_`.
+    /// Registers the [`metrics`](Self::metrics) and the route cache's metrics in `registry`, with the prefix
+    /// `pubsub_`.
     pub fn register_metrics(&self, registry: &mut Registry) {
         self.inner.metrics.register(registry);
         let help = "Cached routes evicted because the cache was full";

@@ -1,4 +1,5 @@
-//! Sealing of directory records, since the nodes that store a realm's records may not belong to it.
+//! Sealing (encryption) of directory records, since the nodes that store a realm's records may not belong to
+//! that realm.
 
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;

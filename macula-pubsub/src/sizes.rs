@@ -1,4 +1,4 @@
-//! A lock-free histogram of message sizes, since every message updates it.
+//! A histogram of message sizes. It is lock-free because every message updates it.
 
 use std::fmt;
 use std::sync::Arc;

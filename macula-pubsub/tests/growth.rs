@@ -1,4 +1,5 @@
-//! The cost of another topic, subscription or retained value does not depend on how many exist, counted in allocations.
+//! Checks that adding a topic, subscription or retained value takes the same number of allocations however
+//! many already exist.
 
 #![allow(clippy::unwrap_used, reason = "tests")]
 
@@ -55,7 +56,8 @@ fn topics_beyond_the_cache_take_no_memory() {
     let [anna] = runtime.block_on(async { mesh.nodes() });
     let publish_to = async |topics: Range<u32>| {
         for n in topics {
-            // Scattered names fill the table of recent topics during the warm-up. Consecutive ones fill it gradually.
+            // Use scattered names, which fill the cache of recent topics during the warm-up. Consecutive
+            // names would keep filling it during the measurement.
             publish(&anna, &format!("orders.{:08x}.paid", n.wrapping_mul(0x9e37_79b9)), n).await;
         }
     };
@@ -70,7 +72,7 @@ fn topics_beyond_the_cache_take_no_memory() {
 
 #[test]
 fn subscriptions() {
-    // Exact topics, patterns with a common prefix, and one pattern with different filters.
+    // Three cases: exact topics, patterns with a common prefix, and one pattern with different filters.
     let patterns: [fn(u32) -> (String, String); 3] = [
         |n| (format!("sensor.{n}.temp"), String::new()),
         |n| (format!("sensor.*.temp-{n}"), String::new()),

@@ -45,9 +45,9 @@ pub(crate) struct Acks {
 #[derive(Debug, Default)]
 struct PublisherAcks {
     epoch: Option<u64>,
-    /// The previous epoch, from which delayed messages may still arrive.
+    /// The publisher's previous epoch, from which delayed messages may still arrive.
     superseded: Option<u64>,
-    /// Outcome by number; `None` while subscriptions are still processing the message.
+    /// Outcome of each message, or `None` while subscriptions are still processing it.
     numbers: BTreeMap<AckNumber, Option<Outcome>>,
     unsent: VecDeque<(AckNumber, Outcome)>,
     /// Whether a task is sending acknowledgements to this publisher, or is about to.
@@ -98,7 +98,8 @@ impl Acks {
         self.to_notify.lock().pop_front()
     }
 
-    /// Records `number` as open. Returns `false` if it is a duplicate or belongs to the previous epoch.
+    /// Records that message `number` is being processed. Returns `false` if it is a duplicate or belongs to
+    /// the publisher's previous epoch.
     pub(crate) fn open(&self, publisher: NodeId, epoch: u64, number: AckNumber) -> bool {
         let mut publishers = self.publishers.lock();
         if publishers.len() >= PUBLISHERS_MAX && !publishers.contains_key(&publisher) {
@@ -143,7 +144,8 @@ impl Acks {
         }
     }
 
-    /// Records the outcome of an open number, to be acknowledged only if the message arrives again.
+    /// Records the outcome of `number` without queuing an acknowledgement. One is sent only if the message
+    /// arrives again.
     pub(crate) fn settle_quietly(&self, publisher: NodeId, number: AckNumber, outcome: Outcome) {
         let mut publishers = self.publishers.lock();
         if let Some(entry) = publishers.get_mut(&publisher)
@@ -153,7 +155,8 @@ impl Acks {
         }
     }
 
-    /// Takes the next batch of acknowledgements for `publisher`. After `None`, the sending task must stop.
+    /// Takes the next batch of acknowledgements for `publisher`. The sending task must stop once this returns
+    /// `None`.
     pub(crate) fn next_batch(&self, publisher: NodeId) -> Option<wire::PublishAcks> {
         let mut publishers = self.publishers.lock();
         let entry = publishers.get_mut(&publisher)?;

@@ -10,16 +10,16 @@ use crate::deliver::audience::Audience;
 use crate::deliver::window::Slot;
 use crate::message::{BadFrame, Incoming};
 
-/// Number of aliases per lane, counted from 1. Reassigning an alias replaces its header.
+/// Number of aliases per lane. Aliases are numbered from 1, and reassigning one replaces its header.
 pub(crate) const ALIASES_MAX: u32 = 1_024;
 
 /// Maximum size in bytes of a header that can be given an alias.
 pub(crate) const ALIASED_HEADER_BYTES_MAX: usize = 512;
 
-/// A decoded message header, with the lookups cached for messages that share it.
+/// A decoded message header, along with lookup results that later messages with this header can reuse.
 #[derive(Debug)]
 pub(crate) struct CachedHeader {
-    /// The most recent message. Its payload is cleared after delivery.
+    /// The most recent message with this header. Its payload is cleared after delivery.
     pub(crate) incoming: Incoming,
     pub(crate) audience: Audience,
     /// Position of the topic in the deduplication window.
@@ -47,9 +47,9 @@ impl CachedHeader {
 }
 
 impl TopicAliases {
-    /// Resolves a header that is `bytes` long, registering its alias if it defines one.
+    /// Resolves a header, registering its alias if it defines one. `bytes` is the header's encoded size.
     ///
-    /// A header without an alias is stored in `other`.
+    /// A header without an alias is not cached, and is stored in `other` instead.
     pub(crate) fn resolve<'h>(
         &'h mut self,
         from: NodeId,

@@ -14,15 +14,15 @@ use crate::message::{Content, Envelope, Headers};
 use crate::send::group::Scope;
 use crate::{Group, Message, Payload};
 
-/// Mailboxes to wake when the lane next goes idle. Contains no duplicates.
+/// Mailboxes to wake once no more incoming frames are ready. Contains no duplicates.
 pub(crate) type ToWake = Mutex<Vec<Arc<Mailbox>>>;
 
 /// The local subscribers of a topic, cached across consecutive messages along with their envelopes.
 #[derive(Debug, Default)]
 pub(crate) struct Audience {
-    /// One target per queue, sorted by receiver so that queues are always locked in the same order.
+    /// One target per queue, sorted by the queue's owner so that queues are always locked in the same order.
     targets: Vec<Target>,
-    /// Generation of the local table when `targets` was computed.
+    /// Generation of the subscription table when `targets` was computed.
     generation: Option<u64>,
     /// Whether any target has a filter or belongs to a queue group.
     is_selective: bool,
@@ -33,7 +33,7 @@ pub(crate) struct Audience {
 #[derive(Debug)]
 struct Target {
     subscriber: Arc<Subscriber>,
-    /// Created on first delivery to this target.
+    /// Envelope shared by this target's messages, created on first delivery.
     envelope: OnceLock<Arc<Envelope>>,
 }
 
@@ -43,7 +43,7 @@ pub(crate) struct Offering<'a> {
     /// The subscriptions that this copy is addressed to.
     pub(crate) scope: &'a Scope,
     pub(crate) may_wait: bool,
-    /// Issues a receipt for each copy.
+    /// Tracker that issues a receipt for each queued copy, if the outcome is needed.
     pub(crate) tracker: Option<Tracker>,
     /// Collects mailboxes to wake later. If `None`, subscribers are woken immediately.
     pub(crate) to_wake: Option<&'a ToWake>,
@@ -56,7 +56,7 @@ pub(crate) struct Delivery {
     pub(crate) taken: usize,
     /// Number of copies lost to full queues, including older messages that this one evicted.
     pub(crate) lost: u64,
-    /// The part of `lost` that consists of copies of this message.
+    /// Number of copies of this message that were dropped. Also included in `lost`.
     pub(crate) refused: usize,
     /// Number of queue groups in which a member was offered the message.
     pub(crate) groups: usize,
@@ -75,7 +75,8 @@ impl Audience {
         audience
     }
 
-    /// Updates the targets if subscriptions have changed, and the envelopes if the headers have.
+    /// Recomputes the targets if subscriptions have changed, and resets the envelopes if the message's
+    /// headers or content type have changed.
     pub(crate) fn renew(&mut self, local: &LocalTable, content: &Content) {
         let Payload { content_type, headers, .. } = &content.payload;
         // Read the generation first, so that a concurrent change invalidates the result.
@@ -138,7 +139,7 @@ impl Audience {
         delivery
     }
 
-    /// Queues a whole run at once, provided that every queue has room for it and `may_go` returns `true`.
+    /// Queues all messages of `run` at once, provided that every queue has room and `may_go` returns `true`.
     ///
     /// Returns `None` if the messages must be offered individually instead.
     pub(crate) fn offer_run(
@@ -212,19 +213,20 @@ impl Delivery {
         }
     }
 
-    /// Returns whether no subscriber wanted the message. Duplicates and dropped copies count as wanted.
+    /// Returns whether no subscriber wanted the message. A subscriber counts as wanting it even if its copy
+    /// was dropped or skipped as a duplicate.
     pub(crate) fn has_no_recipients(&self) -> bool {
         self.taken + self.refused + self.repeated + self.parked.len() == 0
     }
 
-    /// Finishes the delivery. If no copies were made, reports the reason to `tracker`.
+    /// Finishes the delivery. If no subscriber wanted the message, reports the reason to `tracker`.
     pub(crate) fn conclude(&self, tracker: Option<Tracker>) {
         if let Some(tracker) = tracker.filter(|_| self.has_no_recipients()) {
             tracker.none(if self.filtered == 0 { Outcome::NoSubscriber } else { Outcome::Unwanted });
         }
     }
 
-    /// Merges in the delivery of the same message to other local subscribers.
+    /// Adds the result of delivering the same message to other local subscribers.
     pub(crate) fn extend(&mut self, others: Self) {
         self.taken += others.taken;
         self.lost += others.lost;
@@ -235,12 +237,12 @@ impl Delivery {
         self.parked.extend(others.parked);
     }
 
-    /// Returns the current counts, without the parked messages.
+    /// Returns the current counts, without the copies that are waiting for queue space.
     pub(crate) fn tally(&self) -> Self {
         Self { parked: Vec::new(), ..*self }
     }
 
-    /// Waits until `deadline` for parked copies to be queued.
+    /// Waits until `deadline` for the copies that found a full queue, and counts each as queued or dropped.
     pub(crate) async fn settle(mut self, deadline: Instant) -> Self {
         for parked in std::mem::take(&mut self.parked) {
             if parked.settle(deadline).await {

@@ -22,11 +22,12 @@ use crate::deliver::receipt::{Outcome, Receipt, Tracker};
 use crate::message::Content;
 use crate::send::group::Scope;
 
-/// Minimum number of recent message ids that a node remembers. It holds at most twice as many, in up to 10
-/// MB.
+/// Minimum number of recent message ids that a node remembers. It remembers at most twice as many, which
+/// takes up to 10 MB.
 pub const IDS_REMEMBERED: usize = 100_000;
 
-/// Maximum number of duplicates waiting for the first copy's outcome. Further ones are reported as lost.
+/// Maximum number of duplicates that can wait for the first copy's outcome. Any further duplicates are
+/// reported as lost.
 const WAITING_DUPLICATES_MAX: usize = 64;
 
 /// The message ids that this node has seen.
@@ -47,7 +48,7 @@ struct Ids {
 /// Delivery state of the first copy with a given id.
 #[derive(Debug)]
 enum FirstCopy {
-    /// Subscriptions are still processing it.
+    /// Subscriptions are still processing the first copy.
     Open(Arc<Waiting>),
     Settled {
         is_taken: bool,
@@ -58,7 +59,8 @@ enum FirstCopy {
 type Waiting = Mutex<Vec<Receipt>>;
 
 impl Deduplicator {
-    /// Offers a message to local subscribers, skipping those that have already been given its id.
+    /// Offers a message to local subscribers, skipping those that already received a message with the same
+    /// id.
     pub(crate) fn offer(self: &Arc<Self>, audience: &Audience, offering: Offering<'_>) -> Delivery {
         let Some(id) = offering.content.payload.headers.id() else { return audience.offer(offering) };
         let Offering { content, scope, may_wait, tracker, to_wake } = offering;
@@ -79,8 +81,8 @@ impl Deduplicator {
         delivery
     }
 
-    /// Starts delivering `key`, or returns `None` if it is a duplicate. Either way, `receipt` gets the
-    /// outcome of the first copy.
+    /// Starts delivering the message identified by `key`, or returns `None` if it is a duplicate. Either way,
+    /// `receipt` is completed with the outcome of the first copy.
     fn begin(self: &Arc<Self>, key: IdKey, receipt: Option<Receipt>) -> Option<Tracker> {
         let mut ids = self.0.lock();
         match ids.get(key) {

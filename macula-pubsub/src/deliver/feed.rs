@@ -1,4 +1,4 @@
-//! Feeds: single queues shared by several subscriptions.
+//! Feeds, which let several subscriptions share one queue.
 
 use std::fmt;
 use std::sync::Arc;

@@ -20,7 +20,7 @@ use crate::{
 /// Maximum number of subscriptions reported for one topic.
 const DESCRIBED_MAX: usize = 64;
 
-/// Maximum number of subscriptions searched for similar patterns.
+/// Maximum number of subscriptions to scan when looking for patterns similar to a topic.
 const SEARCHED_MAX: usize = 10_000;
 
 #[derive(Debug)]
@@ -32,7 +32,7 @@ pub(crate) struct Subscriber {
     pub(crate) mailbox: Arc<Mailbox>,
     /// Owner of the mailbox: either this subscription or a feed.
     pub(crate) receiver: SubscriptionId,
-    /// Whether the gate has since forbidden this subscription. It receives nothing while this is set.
+    /// Whether a policy change has forbidden this subscription. It receives nothing while this is set.
     is_forbidden: AtomicBool,
 }
 
@@ -41,7 +41,7 @@ pub(crate) struct LocalTable {
     state: RwLock<State>,
     /// Incremented whenever the set of subscribers changes.
     generation: AtomicU64,
-    /// Only written while `state` is locked.
+    /// Whether the node has shut down. Only written while `state` is locked.
     closed: AtomicBool,
     subscriptions_max: usize,
 }
@@ -123,7 +123,8 @@ impl LocalTable {
         SubscriptionId(u64::MAX - state.feeds_made)
     }
 
-    /// Removes a subscriber and discards its queue, unless that is shared. Returns whether it was present.
+    /// Removes a subscriber and discards its queue, unless the queue belongs to a feed. Returns whether the
+    /// subscriber was present.
     pub(crate) fn remove(&self, subscriber: &Subscriber) -> bool {
         let mut state = self.state.write();
         if state.by_id.remove(&subscriber.id).is_none() {
@@ -246,7 +247,8 @@ fn count_down<K: Ord>(counts: &mut BTreeMap<K, usize>, key: &K) {
 }
 
 impl Subscriber {
-    /// Queues the retained values that pass the filter. Returns the numbers queued and dropped.
+    /// Queues the retained values that pass the filter. Returns how many were queued and how many were
+    /// dropped.
     pub(crate) fn put_retained(&self, values: &[Content]) -> (usize, u64) {
         let values = values.iter().filter(|content| self.accepts(&content.payload));
         let messages = values

@@ -5,9 +5,9 @@
 //!               Wait only    bounded in messages and bytes
 //! ```
 //!
-//! When the queue is full, a new message either evicts the oldest (`DropOldest`) or is parked until there is
-//! room or its deadline passes (`Wait`). Parked messages are never overtaken. A publisher that occupies more
-//! than half of a full queue has its own messages evicted first.
+//! When the queue is full, a new message either evicts the oldest one (`DropOldest`) or is *parked*: it waits
+//! outside the queue until there is room or its deadline passes (`Wait`). Parked messages are never
+//! overtaken. If one publisher occupies more than half of a full queue, its messages are evicted first.
 //!
 //! Retained values are delivered first. Until they have been looked up and received, the queue's limits are
 //! raised so that live messages are not lost.
@@ -33,8 +33,8 @@ use crate::{LagPolicy, Message, SubscribeOptions};
 const CATCH_UP_MESSAGES_MAX: usize = 65_536;
 const CATCH_UP_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// How long live messages are checked against delivered retained values. A publisher stores the value first
-/// and sends the live message afterwards, within this time.
+/// How long to check whether live messages duplicate a delivered retained value. A publisher stores the value
+/// before sending the live message, which is expected to arrive within this time.
 const RETAINED_MARK_TTL: Duration = Duration::from_secs(60);
 
 /// Result of offering a message to a mailbox.
@@ -85,7 +85,7 @@ struct State {
     /// Retained values given to the subscriber. An entry is removed when a newer message arrives from the
     /// same publisher on that topic, or after [`RETAINED_MARK_TTL`].
     retained: BTreeMap<(NodeId, Name), RetainedMark>,
-    /// When `retained` was last filled.
+    /// When entries were last added to `retained`.
     marked: Option<Instant>,
 }
 
@@ -102,7 +102,7 @@ struct Waiting {
     admitted: oneshot::Sender<()>,
 }
 
-/// Reserved space for a run. Holds the mailbox's lock.
+/// Queue space reserved for a run of messages. Holds the mailbox's lock.
 #[derive(Debug)]
 pub(crate) struct Room<'a> {
     mailbox: &'a Mailbox,
@@ -134,7 +134,8 @@ impl Mailbox {
         }
     }
 
-    /// Offers a message without blocking. It can be parked only if `may_wait` is set.
+    /// Offers a message without blocking. If the queue is full, the message waits for room only if `may_wait`
+    /// is set and the lag policy allows it.
     pub(crate) fn offer(self: &Arc<Self>, message: Message, may_wait: bool) -> Offer {
         let offer = self.offer_quietly(message, may_wait);
         self.wake();
@@ -176,12 +177,12 @@ impl Mailbox {
         offer
     }
 
-    /// Reserves room for a run, or returns `None` if its messages must be offered individually.
+    /// Reserves room for all messages of `run`, or returns `None` if they must be offered individually.
     pub(crate) fn room_for(&self, run: &Run) -> Option<Room<'_>> {
         let mut state = self.state.lock();
         let is_plain = !state.closed && !state.has_marks() && state.parked.is_empty();
         let has_room = match self.lag {
-            // Older messages can be evicted.
+            // Older messages can be evicted, so the run only has to fit in an empty queue.
             LagPolicy::DropOldest => run.messages <= self.messages_max && run.bytes <= self.bytes_max,
             LagPolicy::Wait => self.has_room_for(&state, run.messages, run.bytes),
         };
@@ -210,12 +211,13 @@ impl Mailbox {
         self.filled.notify_one();
     }
 
-    /// Raises the queue's limits until the subscriber has received the retained values being looked up.
+    /// Raises the queue's limits until the subscriber has received its retained values.
     pub(crate) fn begin_catch_up(&self) {
         self.state.lock().is_catching_up = true;
     }
 
-    /// Queues retained values ahead of all other messages. Returns the numbers queued and dropped.
+    /// Queues retained values ahead of all other messages. Returns how many were queued and how many were
+    /// dropped.
     ///
     /// After [`begin_catch_up`](Self::begin_catch_up), all values are accepted; otherwise only those that
     /// fit. Values [covered by a live message](crate::deliver::queue::QueueSummary::covers) are skipped.
@@ -249,8 +251,8 @@ impl Mailbox {
         (taken, lost)
     }
 
-    /// Returns whether the queue is too full for a message of this size, and its length. Less loaded
-    /// mailboxes compare lower.
+    /// Returns whether the queue lacks room for a message of `message_bytes`, and the number of queued
+    /// messages. Sorting by this tuple puts the least loaded mailbox first.
     pub(crate) fn load(&self, message_bytes: usize) -> (bool, usize) {
         let state = self.state.lock();
         (!state.parked.is_empty() || !self.has_room(&state, message_bytes), state.queue.len())
@@ -324,7 +326,7 @@ impl Mailbox {
     }
 
     fn has_room(&self, state: &State, message_bytes: usize) -> bool {
-        // An empty queue accepts any message, or an oversized one could never be delivered.
+        // An empty queue accepts any message. Otherwise, an oversized message could never be delivered.
         state.queue.is_empty() || self.has_room_for(state, 1, message_bytes)
     }
 
@@ -387,7 +389,8 @@ impl Mailbox {
         }
     }
 
-    /// Restores the normal limits once the retained values are consumed and the queue fits within them.
+    /// Restores the normal limits once all retained values have been received and the backlog is within those
+    /// limits.
     fn catch_up(&self, state: &mut State) {
         let State { first, queue, is_catching_up, .. } = state;
         if *is_catching_up && first.is_empty() {
@@ -460,7 +463,7 @@ impl Parked {
         };
         state.parked.remove(at);
         state.counts.lagged += 1;
-        // A large message may have held up smaller ones.
+        // The discarded message may have been blocking smaller ones that fit.
         self.mailbox.admit(&mut state);
         drop(state);
         self.mailbox.filled.notify_one();

@@ -185,7 +185,7 @@ fn retained(sequence: u64, publisher: u8) -> Message {
     in_envelope(message, |envelope| envelope.publisher = NodeId::from_bytes([publisher; 32]))
 }
 
-/// Returns a live message that was also stored as retained value number `retained_as`.
+/// Returns a live message that was also stored as a retained value with sequence number `retained_as`.
 fn also_retained(sequence: u64, retained_as: u64) -> Message {
     Message { retained_as, ..message(sequence, 1) }
 }
@@ -195,7 +195,7 @@ fn retained_values_come_first_without_duplicates() {
     let mailbox = mailbox(10, 1000, LagPolicy::DropOldest);
     mailbox.offer(in_envelope(message(9, 1), |envelope| envelope.topic = "b".parse().unwrap()), false);
     assert_eq!(mailbox.put_first(vec![retained(4, 1), retained(3, 2)]), (2, 0));
-    // The first three are covered by the retained value; the last two are newer.
+    // The first three messages are redundant given the retained value; the last two are newer than it.
     for late in [message(2, 1), message(4, 1), also_retained(5, 4), also_retained(7, 6), message(8, 1)] {
         assert!(matches!(mailbox.offer(late, false), Offer::Taken { evicted: 0 }));
     }
@@ -215,7 +215,8 @@ fn covered_message_is_acknowledged() {
 
 #[test]
 fn redundant_retained_value_is_skipped() {
-    // The queued message is older than the value, is the value itself, or is another publisher's value.
+    // Three cases: the queued message precedes the retained value, is its live copy, or was retained by
+    // another publisher.
     for (queued, value) in
         [(message(5, 1), (7, 1)), (also_retained(8, 7), (7, 1)), (also_retained(8, 7), (9, 2))]
     {

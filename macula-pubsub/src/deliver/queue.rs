@@ -6,7 +6,8 @@
 //!   └─────────┴─────────┴────────────────────────┘
 //! ```
 //!
-//! Plain messages from one frame are queued as a single entry, and only split up on the receiving thread.
+//! Messages that arrived in one frame are queued as a single entry (a *run*), and only split up on the thread
+//! that receives them from the queue.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -25,9 +26,9 @@ pub(crate) struct Queue {
     bytes: usize,
     /// Publisher of the first message since the queue was last empty.
     first: Option<NodeId>,
-    /// Whether other publishers' messages have been queued since then.
+    /// Whether a second publisher's message has been queued since the queue was last empty.
     is_mixed: bool,
-    /// Number of evictions before the next search for a dominant publisher.
+    /// Number of evictions left before checking again whether one publisher dominates the queue.
     evictions_until_check: usize,
 }
 
@@ -41,7 +42,7 @@ pub(crate) enum QueueLimit {
 /// Summary of the queued messages, used to skip redundant retained values.
 #[derive(Debug, Default)]
 pub(crate) struct QueueSummary {
-    /// Topics with a queued message that was itself retained.
+    /// Topics with a queued live message that its publisher also retained.
     retained: BTreeSet<Name>,
     /// Lowest queued sequence number by publisher, epoch and topic.
     lowest: BTreeMap<(NodeId, u64, Name), u64>,
@@ -115,8 +116,8 @@ impl Queue {
         usize::from(self.pop_front().is_some())
     }
 
-    /// Returns the publisher that would use more than half of the scarce resource, counting one more message
-    /// from `publisher`.
+    /// Returns the publisher, if any, that would account for more than half of the queue after one more
+    /// message from `publisher`. `scarce` selects whether messages or bytes are counted.
     fn dominant_publisher(&self, publisher: &NodeId, scarce: QueueLimit) -> Option<NodeId> {
         let mut amounts: BTreeMap<&NodeId, usize> = BTreeMap::new();
         for entry in &self.entries {
@@ -191,7 +192,7 @@ impl Queue {
         queued
     }
 
-    /// Tracks whether the queue mixes publishers. Must be called before each push.
+    /// Tracks whether the queue holds messages from several publishers. Must be called before each push.
     fn note(&mut self, publisher: &NodeId) {
         if self.messages == 0 {
             self.first = Some(*publisher);
@@ -209,11 +210,12 @@ impl Queue {
 }
 
 impl QueueSummary {
-    /// Returns whether a retained value is redundant, because it or its replacement is or will be queued as a
-    /// live message.
+    /// Returns whether a retained value is redundant because the subscriber gets the same value, or a newer
+    /// one, as a live message.
     pub(crate) fn covers(&self, value: &Message) -> bool {
         let source = (value.publisher, value.epoch, value.topic.clone());
-        // A value no older than a queued message was published after the subscription began.
+        // If the value is at least as new as a queued message, it was published after the subscription began,
+        // so it is also delivered live.
         let is_new = self.lowest.get(&source).is_some_and(|lowest| *lowest <= value.sequence);
         is_new || self.retained.contains(&value.topic)
     }

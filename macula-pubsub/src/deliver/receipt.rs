@@ -27,11 +27,11 @@ pub(crate) enum Outcome {
     Unwanted,
     /// The node's policy forbids the message.
     Refused,
-    /// The message arrived earlier, and its outcome is no longer known.
+    /// The message is a duplicate, and the outcome of the original is no longer known.
     Forgotten,
 }
 
-/// Callback that receives the outcome, and whether any application received a copy.
+/// Callback that is passed the outcome and whether any application received a copy.
 type Callback = Box<dyn FnOnce(Outcome, bool) + Send>;
 
 /// Issues the receipts for one message.
@@ -97,7 +97,7 @@ impl Tracker {
         Receipt(Arc::new(Copy { received: AtomicBool::new(false), message: self.message.clone() }))
     }
 
-    /// Reports `outcome` as the reason why no copies were made.
+    /// Sets the outcome to report when no subscription was given a copy.
     pub(crate) fn none(self, outcome: Outcome) {
         if let Some((stored, _)) = self.message.callback.lock().as_mut() {
             *stored = outcome;

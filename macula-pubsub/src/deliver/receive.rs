@@ -111,7 +111,8 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         self.gate.admit(access).map_err(|_| RefuseReason::Forbidden)
     }
 
-    /// Queues the rest of a plain run in one step if every subscriber has room. Returns whether it did.
+    /// Queues the remaining messages of `run` in one step, if they need no special handling and every
+    /// subscriber has room. Returns whether they were queued.
     fn deliver_run(&self, cached: &mut CachedHeader, run: &Run) -> bool {
         let CachedHeader { incoming, audience, slot, .. } = cached;
         if !incoming.is_plain() {
@@ -149,7 +150,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
     }
 
     /// Queues a message for the matching local subscribers unless it is a duplicate. If `to_wake` is given,
-    /// wake-ups are deferred to it.
+    /// their mailboxes are added to it instead of being woken immediately.
     pub(crate) fn deliver(self: &Arc<Self>, cached: &mut CachedHeader, to_wake: Option<&ToWake>) -> Delivery {
         let CachedHeader { incoming, audience, slot, is_relayed, .. } = cached;
         let Incoming { content, scope, number, wait, .. } = &*incoming;
@@ -159,13 +160,14 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             self.answer(incoming, Outcome::NoSubscriber);
             return Delivery::default();
         }
-        // Hold the lock until the message is in every queue, so that two connections from one publisher
-        // cannot interleave.
+        // Hold the lock until the message is in every queue, so that messages arriving on two connections
+        // from one publisher cannot interleave.
         let mut window = self.window(content);
-        // Handed-over messages and those ordered separately may arrive late without being duplicates.
+        // Failover copies for queue groups, and acknowledged messages that bypass a tree, may arrive out of
+        // order without being duplicates.
         let is_in_order = !scope.handed_over && !scope.apart;
         let is_stale = is_in_order && window.check(content, slot, *is_relayed) == Verdict::Stale;
-        // The same message may be in progress on another connection from the publisher.
+        // The same message may be being delivered concurrently from another connection to the publisher.
         if is_stale && !self.is_retransmission(incoming) {
             self.answer(incoming, Outcome::Forgotten);
         }
@@ -190,7 +192,8 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         delivery
     }
 
-    /// Passes a delivered message's headers to the observer. Batched messages never have headers.
+    /// Passes a delivered message's headers, if any, to the observer. Publishers never batch messages that
+    /// have headers.
     fn notify_observer(&self, content: &Content) {
         let Content { topic, publisher, payload, .. } = content;
         if !payload.headers.is_empty()
@@ -200,7 +203,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         }
     }
 
-    /// Locks the window shard for the message's publisher.
+    /// Locks the shard of the deduplication window that tracks the message's publisher.
     fn window(&self, content: &Content) -> MutexGuard<'_, Window> {
         self.windows[usize::from(content.publisher.as_bytes()[0]) % WINDOW_SHARDS].lock()
     }

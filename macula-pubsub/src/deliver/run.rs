@@ -1,4 +1,4 @@
-//! Runs: messages from one frame that differ only in sequence number and payload.
+//! Runs of messages that arrived in one frame and differ only in sequence number and payload.
 
 use bytes::Bytes;
 use macula_proto::{first_payload, next_payload};
@@ -20,8 +20,8 @@ pub(crate) struct Run {
 }
 
 impl Run {
-    /// Parses a frame's messages, stopping at a truncated one. Also returns their sizes, and whether the
-    /// whole frame was consumed.
+    /// Parses the messages in a frame, stopping at the first truncated one. Returns the run, the payload
+    /// sizes, and whether the whole frame was consumed.
     pub(crate) fn read(sequence: u64, payloads: Bytes, is_series: bool) -> (Self, Sizes, bool) {
         let mut messages = 0;
         let mut bytes = 0;

@@ -49,7 +49,7 @@ pub struct SubscriptionInfo {
     pub id: SubscriptionId,
     /// The subscription's realm.
     pub realm: Realm,
-    /// The topic or pattern that it subscribes to.
+    /// The subscribed topic or pattern.
     pub pattern: Pattern,
     /// The filter that messages must pass, if any.
     pub filter: Option<Filter>,
@@ -141,8 +141,8 @@ impl Subscription {
         &self.subscriber.realm
     }
 
-    /// Returns the result of the announcement: how many nodes store it, and how many watching publishers may
-    /// not have seen it yet.
+    /// Returns the result of announcing the subscription: how many nodes store the announcement, and how many
+    /// publishers may not have seen it yet.
     pub fn announced(&self) -> Announced {
         self.announced
     }

@@ -1,8 +1,8 @@
 //! The deduplication window, which enforces per-publisher ordering.
 //!
 //! For each publisher, realm and topic, the window stores the highest sequence number seen in the publisher's
-//! current epoch, and accepts only higher ones. A late message, for example from an older connection, is
-//! dropped rather than delivered out of order.
+//! current epoch (which changes on restart), and accepts only higher ones. A late message, for example from
+//! an older connection, is dropped rather than delivered out of order.
 //!
 //! Any member of a tree can replay signed messages from a publisher's earlier epoch. Relayed messages
 //! therefore never replace the current epoch, and are tracked separately.
@@ -30,7 +30,7 @@ pub(crate) struct Window {
     marks: Vec<Mark>,
     entries_max: usize,
     last_active: u64,
-    /// Number of evictions, each of which invalidates all slots.
+    /// Number of times that entries were evicted. Each eviction invalidates every cached `Slot`.
     forgotten: u64,
 }
 
@@ -44,12 +44,12 @@ pub(crate) struct Slot {
 #[derive(Debug, Clone, Copy)]
 struct Mark {
     epoch: u64,
-    /// The previous epoch, whose delayed messages are rejected. Epochs are not ordered, so that a publisher
-    /// is still heard after its clock is set back.
+    /// The publisher's previous epoch, whose delayed messages are rejected. Epochs are only compared for
+    /// equality, so a publisher's messages are still accepted after its clock is set back.
     superseded: Option<u64>,
     sequence: u64,
     last_active: u64,
-    /// Epoch and highest sequence number of the latest relayed messages from a different epoch.
+    /// Epoch and highest sequence number of the latest relayed messages that did not belong to `epoch`.
     relayed: Option<(u64, u64)>,
 }
 
@@ -95,7 +95,8 @@ impl Window {
         Verdict::Fresh
     }
 
-    /// Advances a topic to `sequence`, after its message was found to be fresh.
+    /// Sets the highest sequence number seen for the topic at `slot`. Call only after `check` returned
+    /// `Fresh`.
     pub(crate) fn advance(&mut self, slot: Option<Slot>, sequence: u64) {
         if let Some(slot) = slot {
             self.marks[slot.at].sequence = sequence;

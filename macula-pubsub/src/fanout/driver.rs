@@ -96,8 +96,8 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         self.queue_frame(link, frame, move |inner| inner.link_failed(&tree, &peer))
     }
 
-    /// Queues a frame on a link, returning `false` if it is full. Calls `failed` if connecting fails or times
-    /// out.
+    /// Queues a frame on a link, returning `false` if the link's queue is full. Calls `failed` if connecting
+    /// fails or times out.
     pub(super) fn queue_frame(
         self: &Arc<Self>,
         link: &Arc<Link>,
@@ -128,19 +128,21 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         }
     }
 
-    /// Delivers a tree message to local subscribers, never waiting for one because that would stall the tree.
+    /// Delivers a tree message to local subscribers. Never waits for a full subscriber, because that would
+    /// stall the tree.
     ///
     /// `is_unlisted` indicates that this node may have no record in the directory.
     pub(super) fn deliver_from_tree(self: &Arc<Self>, tree_content: &TreeContent, is_unlisted: bool) {
         let content = tree_content.content().clone();
         let mut scope = tree_content.scope().clone();
         if let Some(number) = tree_content.number() {
-            // Listed nodes receive this message directly. Both copies arrive if the publisher has only just
-            // seen this node's record.
+            // Nodes listed in the directory get acknowledged messages directly, so they ignore the tree copy.
+            // A node that has only just been listed may get both copies, and delivers only the first.
             if !is_unlisted || !self.acks.open(content.publisher, content.epoch, number) {
                 return;
             }
-            // This copy has no receipt, so the publisher must not be left waiting if the direct copy follows.
+            // Tree copies are not acknowledged. Record an outcome anyway, so that the publisher gets an
+            // answer if a direct copy follows.
             self.acks.settle_quietly(content.publisher, number, Outcome::Forgotten);
             scope.handed_over = false;
         }

@@ -98,14 +98,15 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             return Err(RefuseReason::Realm);
         }
         match control_frame {
-            // The sender need not be checked: an invitation only takes effect if this node subscribes.
+            // The sender needs no permission check, since an invitation only takes effect if this node
+            // subscribes to the pattern.
             ControlFrame::Invite(others) => self.on_invitation(&key, others),
             ControlFrame::Message(sender, word) => self.on_control(&sender, &key, word),
         }
     }
 
-    /// Passes a directly received message through the reorder buffers of the trees that it belongs to.
-    /// Returns `false` if this node is in none of them.
+    /// Passes a message received directly from its publisher through the reorder buffers of its trees.
+    /// Returns `false` if this node is not a member of any of those trees.
     pub(crate) fn stage(self: &Arc<Self>, incoming: &Incoming) -> bool {
         let Some(fanout) = self.fanout.get().filter(|_| !incoming.positions.is_empty()) else { return false };
         let now = self.clock.now();
@@ -202,7 +203,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             self.plan(&mut state);
             return Ok(());
         }
-        // The sender wrongly considers this node a member.
+        // The sender wrongly believes that this node is a member of the tree.
         let leave = Contact { id: from, addrs: Vec::new() };
         self.send_unlinked(&key, &leave, &ControlMessage::Leave);
         drop(state);
@@ -218,7 +219,8 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         Ok(())
     }
 
-    /// Joins a tree at the invitation of a publisher that has too many subscribers to send to directly.
+    /// Joins a tree at the invitation of a publisher that has too many subscribers to send each a direct
+    /// copy.
     pub(super) fn invited(&self, state: &mut State, key: &TreeKey, others: Vec<Contact>) {
         let is_member = state.members.contains_key(key);
         state.left.remove(key);
@@ -246,7 +248,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             && !is_linked
             && spans.iter().any(|span| span.stream.origin == self.me)
         {
-            // A node that receives copies directly requests missing ones from the publisher.
+            // The sender gets direct copies from this node, and is requesting the ones that it missed.
             self.answer_own(&state, key, from, spans);
             return Ok(());
         }
@@ -272,15 +274,16 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         Ok(())
     }
 
-    /// Checks that `peer` may send frames for this tree. Neighbours have already been checked by
-    /// [`drop_forbidden`](Self::drop_forbidden).
+    /// Checks that `peer` may send frames for this tree. If the gate's decisions can be cached, neighbours
+    /// are accepted without a check, since [`drop_forbidden`](Self::drop_forbidden) removes the forbidden
+    /// ones.
     fn check_sender(&self, state: &mut State, peer: NodeId, key: &TreeKey) -> Result<(), RefuseReason> {
         self.drop_forbidden(state);
         let is_linked = || state.members.get(key).is_some_and(|member| member.tree.is_linked(&peer));
         if self.gate.is_counting() && is_linked() { Ok(()) } else { self.check_member(peer, key) }
     }
 
-    /// Checks that `peer` may subscribe to the tree's pattern, which membership requires.
+    /// Checks that `peer` may subscribe to the tree's pattern, as every member must.
     fn check_member(&self, peer: NodeId, key: &TreeKey) -> Result<(), RefuseReason> {
         let action = Action::Subscribe(key.pattern.as_str());
         let access = Access { peer, realm: &key.realm, action };
@@ -396,7 +399,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             member.senders.retain(|peer, _| links.iter().any(|link| link.peer == *peer));
         }
         if member.tree.is_unlisted() && links.len() < member.links {
-            // The departed neighbour may have freed a slot in the directory.
+            // A neighbour has left, which may have made room for this node's record in the directory.
             member.reviewed_at = now;
         }
         member.links = links.len();

@@ -14,8 +14,8 @@
 //! which delivers whichever arrives first, in the publisher's order.
 //!
 //! A directory key lists at most 1,000 nodes. Further nodes are *unlisted*: they join the tree through listed
-//! ones and are reachable only through it, so a tree can grow to any size. Until publishers start using the
-//! tree, the neighbours of unlisted nodes request forwardable copies on their behalf.
+//! nodes and are reachable only through the tree, which can therefore grow to any size. Until a publisher
+//! starts using the tree, the neighbours of unlisted nodes ask it for signed copies that they can forward.
 //!
 //! [`publisher`] implements the publisher side, [`member`] and [`roster`] the subscriber side, and [`driver`]
 //! executes the effects of the state machines.
@@ -55,7 +55,7 @@ pub(crate) struct Fanout {
     pub(crate) signer: Arc<dyn Signer>,
     verifier: Arc<dyn Verifier>,
     state: Mutex<State>,
-    /// Notified when a deadline moves earlier.
+    /// Wakes the maintenance task when a deadline moves earlier.
     woken: Notify,
 }
 
@@ -64,11 +64,11 @@ struct State {
     members: BTreeMap<TreeKey, Member>,
     /// Trees that this node publishes to.
     publications: BTreeMap<TreeKey, Publication>,
-    /// Trees that this node left for being too small, with the time it left. Only a publisher's invitation
-    /// makes it rejoin, not a request from a remaining neighbour.
+    /// Trees that this node left because they became too small, and when. It rejoins them on a publisher's
+    /// invitation, but not on a link request from a remaining member.
     left: BTreeMap<TreeKey, Timestamp>,
     rng: StdRng,
-    /// Gate generation against which neighbours were last checked.
+    /// Version of the access policy against which neighbours were last checked.
     gate_generation: u64,
     /// Time at which the maintenance task is next scheduled to run.
     planned: Timestamp,

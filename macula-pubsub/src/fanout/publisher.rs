@@ -1,4 +1,7 @@
-//! The publisher side of trees: numbers messages and injects them through a few entry nodes.
+//! The publisher side of trees.
+//!
+//! A publisher numbers its messages per tree. Unless it is a member itself, it sends each message to a few
+//! members, called *entry nodes*, which forward it to the rest.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,10 +23,10 @@ use crate::metrics::DropReason;
 use crate::pubsub::Inner;
 use crate::send::link::Link;
 
-/// Number of entry nodes used by a publisher that is not a member. All but one are for redundancy.
+/// Number of members through which a non-member publisher injects messages. Using several adds redundancy.
 const ENTRIES: usize = 3;
 
-/// How far back a node starts when it first hears from a publisher.
+/// Maximum age of the earlier messages that a member fetches when it first hears from a publisher.
 const BACKFILL_WINDOW: Duration = Duration::from_secs(5);
 
 /// Maximum age of the messages replayed to the replacement of a failed entry node.
@@ -50,15 +53,16 @@ pub(super) struct Publication {
     run: u64,
     last: u64,
     cache: Cache<TreeContent>,
-    /// The entry nodes, which stay the same until one fails or leaves.
+    /// The members through which messages enter the tree. Each is kept until it fails or leaves.
     entries: BTreeMap<NodeId, Arc<Link>>,
-    /// The latest message that no entry node accepted, and when to retry it. There may be no later message to
-    /// reveal the gap.
+    /// The latest message that no entry node accepted, and when to retry it. Without a retry, members would
+    /// not notice the loss until another message is published.
     pending_retry: Option<(Gossip<TreeContent>, Timestamp)>,
     roster: Arc<TreeSubscribers>,
     invited: BTreeMap<NodeId, Timestamp>,
     made: Timestamp,
-    /// Whether messages were sent directly, without tree numbers, before this tree was used.
+    /// Whether messages on the topic were sent directly, without a position in the tree, before the tree was
+    /// first used.
     continued: bool,
     pub(super) used: Timestamp,
 }
@@ -91,7 +95,7 @@ impl Publication {
         }
     }
 
-    /// Adopts a new roster, and drops entry nodes that are no longer members.
+    /// Replaces the list of subscribers, and drops entry nodes that are no longer members.
     fn renew(&mut self, roster: &Arc<TreeSubscribers>) {
         if !Arc::ptr_eq(&self.roster, roster) {
             self.roster = roster.clone();
@@ -164,8 +168,8 @@ impl Publication {
 }
 
 impl<T: Transport, D: Directory> Inner<T, D> {
-    /// Assigns a message its position in each matching tree. The caller must hold the topic's order lock, so
-    /// that tree order matches topic order.
+    /// Assigns a message its position in each matching tree. The caller must hold the topic's `Order` lock,
+    /// so that positions increase together with sequence numbers.
     pub(crate) fn positions(&self, subscribers: &Subscribers, last_sequence: u64) -> Spread {
         let Some(fanout) = self.fanout.get().filter(|_| !subscribers.trees.is_empty()) else {
             return Spread::default();
@@ -183,7 +187,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
 
     /// Sends a message into its trees and invites non-members. Returns the number of nodes it was handed to.
     ///
-    /// `number` is set if listed nodes also receive the message directly, for acknowledgement.
+    /// `number` is set for acknowledged messages, which nodes listed in the directory also receive directly.
     pub(crate) fn spread(
         self: &Arc<Self>,
         content: &Content,
@@ -256,7 +260,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         }
     }
 
-    /// Returns the current roster of `tree` from the cached route of the message's topic.
+    /// Returns the current subscribers of `tree`, taken from the cached route of the message's topic.
     fn roster(&self, tree: &TreeKey, content: &Content) -> Option<Arc<TreeSubscribers>> {
         let route = self.routes.known(&content.realm, &content.topic, self.clock.now())?;
         let mut order = route.order()?;
@@ -285,7 +289,8 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         has_room
     }
 
-    /// Replaces an entry node that is unreachable or has left, and replays recent messages to its successor.
+    /// Replaces an entry node that is unreachable or has left, and replays recent messages to the
+    /// replacement.
     pub(super) fn replace_entry(self: &Arc<Self>, state: &mut State, tree: &TreeKey, failed: &NodeId) {
         let State { publications, rng, .. } = &mut *state;
         let Some(publication) = publications.get_mut(tree) else { return };

@@ -1,4 +1,4 @@
-//! Finding a tree's members in the directory, and joining when there is no room for this node's record.
+//! Discovery of a tree's members, and joining a tree when the directory has no room for this node's record.
 //!
 //! ```text
 //!                ┌─ listed: publishers see the record and send directly, or invite the node to a tree
@@ -22,8 +22,8 @@ use crate::fanout::tree::Tree;
 use crate::interest::keys;
 use crate::pubsub::Inner;
 
-/// Time by which a node's neighbours will have announced their membership. Publishers with few subscribers
-/// learn of the tree only from those announcements.
+/// Time after linking by which a node's neighbours will have announced their membership. Publishers with few
+/// subscribers only learn of the tree from those announcements.
 const REACHED_AFTER: Duration = ANNOUNCE_DELAY.saturating_mul(3);
 
 /// Polling interval while waiting to join a tree.
@@ -39,13 +39,13 @@ const LEAVE_GRACE_PERIOD: Duration = Duration::from_secs(10);
 pub(super) struct SubscriberCount {
     /// Subscribers listed in the directory.
     listed: usize,
-    /// Estimated total, extrapolated to the records that the directory did not return.
+    /// Estimated total, including subscribers whose records the directory did not return.
     all: usize,
 }
 
 impl<T: Transport, D: Directory> Inner<T, D> {
-    /// Makes a subscription reachable by publishers: through a directory record or, if the key is full, by
-    /// joining the pattern's tree.
+    /// Makes a subscription reachable by publishers, either by announcing it in the directory or, if the
+    /// directory key is full, by joining the pattern's tree.
     pub(crate) async fn announce_subscription(
         self: &Arc<Self>,
         subscription: &Subscription,
@@ -95,8 +95,8 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         if all < self.config.direct_max / 2 {
             return false;
         }
-        // Above `direct_max`, publishers use the tree from their first message. One listed node may be the
-        // publisher itself.
+        // With more than `direct_max` subscribers, publishers use the tree from their first message. Add one
+        // because the publisher may itself be a listed subscriber.
         let is_crowded = listed > self.config.direct_max + 1;
         let is_reached = |tree: &Tree<TreeContent>, now: Timestamp| match is_crowded {
             true => tree.is_settled(now),
@@ -143,7 +143,8 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         Some(SubscriberCount { listed, all })
     }
 
-    /// Checks whether a tree is still needed or, if this node is unlisted, whether its record now fits.
+    /// Checks whether a tree is still needed. If this node is not listed in the directory, tries to announce
+    /// its record again instead.
     pub(super) async fn review(self: Arc<Self>, key: TreeKey) {
         if !self.announcer.with(|interests| interests.is_listed(&key.realm, &key.pattern)) {
             return self.announce_again(&key).await;
@@ -165,7 +166,8 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         }
     }
 
-    /// Retries announcing this node's record. Without listed members, new nodes could not find the tree.
+    /// Retries announcing this node's record, since new nodes can only find the tree through members that the
+    /// directory lists.
     async fn announce_again(self: &Arc<Self>, key: &TreeKey) {
         let set_unlisted = |is_unlisted| {
             self.announcer.with(|interests| interests.set_unlisted(&key.realm, &key.pattern, is_unlisted))
@@ -174,7 +176,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         if self.announcer.sync(&at).await.is_err() {
             return self.announcer.sync_later(set_unlisted(true));
         }
-        // Messages sent before their publisher saw the record may still be in flight.
+        // Messages published before this node was listed may still be on their way through the tree.
         tokio::time::sleep(LEAVE_GRACE_PERIOD).await;
         self.rely_on_tree(key, false);
     }

@@ -37,7 +37,8 @@ pub(crate) struct TreeContent(Arc<TreeContentInner>);
 struct TreeContentInner {
     content: Content,
     scope: Scope,
-    /// Acknowledgement number, if listed nodes also receive the message directly.
+    /// Acknowledgement number, if the nodes listed in the directory also receive the message directly and
+    /// acknowledge it.
     number: Option<AckNumber>,
     /// The publisher's signature, or `None` for a direct copy, which cannot be forwarded.
     signed: Option<wire::Signed>,
@@ -57,8 +58,8 @@ impl TreeContent {
         payload_hash: Bytes,
         signer: &dyn Signer,
     ) -> Self {
-        // Older versions receive acknowledged messages directly. Marking this copy as handed over, with no
-        // groups, makes them ignore it.
+        // Older versions receive acknowledged messages directly, so they must ignore this copy. They do so if
+        // it is marked as a queue group failover (`handed_over`) but names no groups.
         let scope = Scope { grouped: true, handed_over: number.is_some(), ..Scope::default() };
         let publish = wire::Publish {
             publisher: Bytes::copy_from_slice(content.publisher.as_bytes()),
@@ -103,7 +104,7 @@ pub(crate) fn hash(payload: &Bytes) -> Bytes {
     Bytes::copy_from_slice(&Sha256::digest(payload))
 }
 
-/// Encodes a message, or returns `None` if it cannot be forwarded.
+/// Encodes a message, or returns `None` if it is an unsigned direct copy, which cannot be forwarded.
 pub(crate) fn message(gossip: &Gossip<TreeContent>) -> Option<Result<Frame, ProtoError>> {
     let TreeContentInner { content, signed, .. } = &*gossip.body.0;
     let header =

@@ -17,9 +17,10 @@ use crate::pubsub::{Inner, PubSub};
 pub struct KnownSubscriber {
     /// The subscriber's node id.
     pub node: NodeId,
-    /// Its interests that match the topic. Empty if the node is gone and its record is no longer available.
+    /// The node's interests that match the topic. Empty if the node is gone and its record is no longer
+    /// available.
     pub wants: Vec<Want>,
-    /// The refusal, if this node's policy forbids the subscription.
+    /// The policy error, if this node's policy forbids the subscription.
     pub forbidden: Option<Forbidden>,
     /// Whether the node has died or left.
     pub is_gone: bool,
@@ -45,7 +46,7 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
                 .iter()
                 .for_each(|record| self.inner.note_subscriber(record, realm, topic, &mut known));
         }
-        // Refreshing the plan records the nodes lost since the last message.
+        // Refreshing the send plan records which subscribers have died or left since the last message.
         if let Some(mut order) = route.order() {
             self.inner.plan_for(&route, &mut order.plan);
         }

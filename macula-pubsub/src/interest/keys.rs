@@ -27,14 +27,16 @@ pub const PREFIX_DEPTH: usize = 4;
 /// Maximum size of an interest record's value in bytes, as imposed by the directory.
 pub const INTEREST_BYTES_MAX: usize = 1024;
 
-/// Size limit for this node's own records, which leaves room for a seal.
+/// Size limit for this node's own records, which leaves room for the overhead of sealing them.
 const ANNOUNCED_BYTES_MAX: usize = INTEREST_BYTES_MAX - SEAL_BYTES_MAX;
 
-/// Maximum number of patterns in an interest record, and also of conditions.
+/// Maximum number of patterns in an interest record. The same limit applies to its filter and group
+/// conditions.
 pub const INTEREST_PATTERNS_MAX: usize = 128;
 
-/// Number of distinct interests at a key above which filters are omitted without trying to encode them.
-/// Exceeds the pattern limit because several filters can collapse into one entry.
+/// Number of distinct interests at one key above which filters are left out of the record without first
+/// checking whether they fit. This exceeds the pattern limit because several filters can collapse into one
+/// entry.
 const WANTS_TRIED_MAX: usize = 4 * INTEREST_PATTERNS_MAX;
 
 /// An interest in the messages that match a pattern and an optional filter.
@@ -57,15 +59,15 @@ pub fn announced_at(realm: &Realm, pattern: &Pattern) -> Key {
     }
 }
 
-/// Returns the keys at which subscriptions matching `topic` can be announced: the topic's own key, and those
-/// of its prefixes from the root to [`PREFIX_DEPTH`].
+/// Returns the keys at which subscriptions matching `topic` can be announced: the topic's own key, and one
+/// for each of its prefixes of up to [`PREFIX_DEPTH`] segments, including the empty prefix.
 pub fn resolved_at(realm: &Realm, topic: &Name) -> Vec<Key> {
     let prefixes = prefixes(topic).map(|prefix| prefix_key(realm, prefix));
     std::iter::once(topic_key(realm, topic.as_str())).chain(prefixes).collect()
 }
 
-/// Iterates over the prefixes of `topic` from the empty one to [`PREFIX_DEPTH`] segments, which may include
-/// the whole topic.
+/// Iterates over the prefixes of `topic` with zero to [`PREFIX_DEPTH`] segments. A short topic counts as its
+/// own prefix.
 pub(crate) fn prefixes(topic: &Name) -> impl Iterator<Item = &str> {
     let ends = topic.segments().take(PREFIX_DEPTH).scan(0, |end, segment| {
         *end += segment.len() + usize::from(*end > 0);
@@ -105,7 +107,7 @@ pub fn decode(value: &Bytes) -> Decoded {
 pub struct Decoded {
     /// The announcer's interests at the record's key.
     pub wants: Vec<Want>,
-    /// Patterns whose trees the announcer is a member of.
+    /// Patterns for which the announcer has joined the fan-out tree.
     pub trees: Vec<Pattern>,
     /// Number of entries that were invalid or over the limit.
     pub invalid: usize,
@@ -151,17 +153,18 @@ struct AtKey {
     plain: BTreeMap<Pattern, usize>,
     /// The interests that belong to a queue group.
     grouped: BTreeSet<Want>,
-    /// Patterns whose trees this node is a member of.
+    /// Patterns for which this node has joined the fan-out tree.
     trees: BTreeSet<Pattern>,
-    /// Patterns omitted because the directory key is full. Publishers reach this node through their trees.
+    /// Patterns left out of the record because the directory key is full. Publishers reach this node through
+    /// the patterns' trees instead.
     unlisted: BTreeSet<Pattern>,
 }
 
 impl Interests {
     /// Adds a subscription and returns the key to announce it at.
     ///
-    /// Returns `None` if the queue groups at that key would no longer fit in a record, since they cannot be
-    /// omitted.
+    /// Returns `None` if the queue group interests at that key would no longer fit in one record. Unlike
+    /// other interests, they cannot be simplified.
     pub(crate) fn add(&mut self, realm: &Realm, want: &Want) -> Option<Key> {
         let key = announced_at(realm, &want.pattern);
         let at_key = self.keys.entry(key).or_insert_with(|| AtKey::new(realm, &want.pattern));
@@ -239,7 +242,8 @@ impl AtKey {
         let covering = if first.is_exact() {
             first.clone()
         } else {
-            // This is never too long, since every pattern at this key has a segment after the prefix.
+            // The result never exceeds the length limit, since every pattern at this key has at least one
+            // segment after the prefix.
             let text = match first.literal_prefix(PREFIX_DEPTH) {
                 "" => "#".to_owned(),
                 prefix => format!("{prefix}.#"),
@@ -283,8 +287,8 @@ impl AtKey {
 
     /// Encodes the record, or returns `None` if there is nothing to announce.
     ///
-    /// If it is too large, drops the filters of ungrouped subscriptions, then the tree flags, and finally
-    /// falls back to the covering pattern.
+    /// If the record is too large, first drops the filters of ungrouped subscriptions, then the tree
+    /// membership flags, and finally replaces all ungrouped patterns by one that covers them.
     fn encode(&self) -> Option<Bytes> {
         let is_listed = |pattern: &Pattern| !self.unlisted.contains(pattern);
         if self.grouped.is_empty() && !self.plain.keys().any(is_listed) {
@@ -307,7 +311,7 @@ impl AtKey {
         encode(self.with_groups([&self.covering]), &BTreeSet::new())
     }
 
-    /// Returns unfiltered interests in `plain`, followed by all queue group interests.
+    /// Returns an unfiltered interest for each pattern in `plain`, followed by all queue group interests.
     fn with_groups<'a>(&'a self, plain: impl IntoIterator<Item = &'a Pattern>) -> impl Iterator<Item = Want> {
         let plain =
             plain.into_iter().map(|pattern| Want { pattern: pattern.clone(), filter: None, group: None });

@@ -173,7 +173,7 @@ fn groups_are_listed_whole_or_refused() {
     interests.add(&realm, &want("a.*"));
     assert_eq!(listed(&interests), [vec![want("a.*")], groups.clone()].concat());
 
-    // Plain patterns collapse; groups do not.
+    // Ungrouped patterns collapse into a covering pattern, while queue group interests are kept.
     for n in 0..100 {
         interests.add(&realm, &want(&format!("a.*.some-long-segment-{n}")));
     }

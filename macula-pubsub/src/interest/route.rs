@@ -6,7 +6,8 @@
 //!                       └────▶ peers, as of the sum of the watches' generations
 //! ```
 //!
-//! The list of peers is valid while that sum is unchanged, and is otherwise rebuilt for the next message.
+//! A route's list of peers stays valid until one of its watches changes, and is then rebuilt for the next
+//! message.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -28,7 +29,7 @@ use crate::sealed;
 use crate::send::link::{Link, LinkLimits};
 use crate::send::plan::Plan;
 
-/// Maximum number of lost subscribers remembered per topic.
+/// Maximum number of dead or departed subscribers remembered per topic.
 const LOST_MAX: usize = 16;
 
 pub(crate) struct Routes<D> {
@@ -40,8 +41,8 @@ pub(crate) struct Routes<D> {
     me: NodeId,
     link_limits: LinkLimits,
     resent: Counter,
-    /// Highest sequence number used by any retired route. New routes start here, so that a topic's numbers
-    /// never decrease.
+    /// Highest sequence number used by any evicted route. New routes continue from this number, so that a
+    /// topic's sequence numbers never decrease.
     sequence_floor: AtomicU64,
     /// Incremented on policy and liveness changes, which invalidate all subscriber lists.
     outside_generation: AtomicU64,
@@ -54,7 +55,7 @@ pub(crate) struct Routes<D> {
 #[derive(Default)]
 struct SharedWatches {
     by_key: BTreeMap<Key, Weak<Watch>>,
-    /// Number of watches in use at the last pruning.
+    /// Number of watches that were in use after the last call to `prune`.
     live: usize,
 }
 
@@ -79,7 +80,8 @@ pub(crate) struct TopicRoute {
     complete: AtomicBool,
     /// Whether the route was evicted. Only written while `order` is locked.
     retired: AtomicBool,
-    /// Held from waiting for lookups until dispatch, so that messages leave in FIFO order.
+    /// Held by a message while it waits for lookups and is dispatched, so that messages are sent in FIFO
+    /// order.
     pub(crate) turn: tokio::sync::Mutex<()>,
     /// Cached permission for this node to publish on the topic.
     pub(crate) permit: Permit,
@@ -91,7 +93,7 @@ pub(crate) struct TopicRoute {
 #[derive(Debug)]
 pub(crate) struct Order {
     pub(crate) last_sequence: u64,
-    /// The plan used for the previous message.
+    /// The send plan used for the previous message.
     pub(crate) plan: Option<Box<Plan>>,
 }
 
@@ -184,7 +186,7 @@ impl<D: Directory> Routes<D> {
     }
 
     fn make(&self, realm: &Realm, topic: &Name) -> TopicRoute {
-        // Any previous route for this topic raised the floor before leaving the cache.
+        // Any previous route for this topic raised `sequence_floor` before it was evicted.
         let last_sequence = self.sequence_floor.load(Ordering::Acquire);
         TopicRoute {
             realm: realm.clone(),
@@ -206,8 +208,8 @@ impl<D: Directory> Routes<D> {
         }
         let watch = Arc::new(self.directory.watch(key));
         watches.by_key.insert(key, Arc::downgrade(&watch));
-        // Evicted routes leave their keys behind. Pruning when the table has doubled takes constant time per
-        // key.
+        // Evicted routes leave stale keys behind. Pruning only when the table has doubled keeps the amortized
+        // cost per key constant.
         if watches.by_key.len() > 2 * watches.live {
             watches.prune();
         }
@@ -280,7 +282,7 @@ impl<D: Directory> Routes<D> {
         link
     }
 
-    /// Marks a route as evicted, so that its remaining users fetch a new one.
+    /// Marks a route as evicted, so that callers still holding it fetch a new one.
     fn retire(&self, route: &Route, metrics: &PubSubMetrics) -> bool {
         let order = route.order.lock();
         route.retired.store(true, Ordering::Release);

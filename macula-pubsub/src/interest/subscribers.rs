@@ -21,13 +21,13 @@ pub(crate) struct Subscribers {
     pub(crate) links: Vec<Arc<Link>>,
     /// Peers that only have filtered subscriptions, sorted by id.
     selective: Vec<SelectivePeer>,
-    /// Peers with members of each queue group, sorted by id.
+    /// For each queue group, the peers that have members in it, sorted by id.
     groups: BTreeMap<Group, Vec<SelectivePeer>>,
     /// The trees that carry the topic's messages.
     pub(crate) trees: Vec<Arc<TreeSubscribers>>,
-    /// The subset of `links` that no tree covers. Empty if there are no trees.
+    /// The peers in `links` that are not reached through a tree. Empty if there are no trees.
     uncovered: Vec<Arc<Link>>,
-    /// Number of peers covered by trees.
+    /// Number of peers reached through trees.
     pub(crate) covered: usize,
     /// Estimated number of records that the directory did not return.
     pub(crate) unnamed: usize,
@@ -70,7 +70,8 @@ pub(crate) struct PeerInterest {
     pub(crate) contact: Contact,
     plain: Option<Selection>,
     groups: BTreeMap<Group, Selection>,
-    /// The peer's ungrouped patterns, and whether it is a member of each one's tree.
+    /// The patterns that the peer subscribes to outside queue groups, and whether it has joined each
+    /// pattern's tree.
     patterns: BTreeMap<Pattern, bool>,
 }
 
@@ -94,13 +95,13 @@ impl Subscribers {
         self.selective.is_empty() && self.groups.is_empty() && self.trees.is_empty()
     }
 
-    /// Returns the unfiltered subscribers that no tree covers.
+    /// Returns the unfiltered subscribers that are not reached through a tree.
     pub(crate) fn direct(&self) -> &[Arc<Link>] {
         if self.trees.is_empty() { &self.links } else { &self.uncovered }
     }
 
-    /// Evaluates filters to select the recipients of `payload`. Includes peers covered by trees if `all` is
-    /// set.
+    /// Evaluates filters to select the recipients of `payload`. Peers that are reached through a tree are
+    /// included only if `all` is set.
     pub(crate) fn choose(&self, payload: &Payload, all: bool, metrics: &PubSubMetrics) -> Chosen {
         // Many peers may share a filter, so evaluate each only once.
         let mut verdicts: BTreeMap<&Filter, bool> = BTreeMap::new();
@@ -244,8 +245,8 @@ fn allowed(
     decoded
 }
 
-/// Returns the patterns delivered through trees: those with more than `direct_max` subscribers or with
-/// existing members.
+/// Returns the patterns that are delivered through trees, because they have more than `direct_max`
+/// subscribers or their tree already has members.
 pub(crate) fn trees(peers: &BTreeMap<NodeId, PeerInterest>, direct_max: usize) -> BTreeSet<Pattern> {
     let patterns = || peers.values().flat_map(|wanted| &wanted.patterns);
     let mut trees: BTreeSet<Pattern> =

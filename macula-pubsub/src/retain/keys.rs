@@ -73,7 +73,7 @@ impl RetainedValue {
 /// A decoded index shard.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Listed {
-    /// Total number of shards. Only set in the first one.
+    /// Total number of shards in the index. Only set in the first shard.
     pub(crate) shards: usize,
     pub(crate) topics: Vec<Name>,
 }
@@ -93,7 +93,7 @@ pub(crate) struct RetainedTable {
     values: BTreeMap<(Realm, Name), RetainedValue>,
     indexes: BTreeMap<Prefix, Index>,
     at_key: BTreeMap<Key, RecordOf>,
-    /// Whether the records are withheld from the directory because no member needs them.
+    /// Whether the records are withheld from the directory because no member reads retained values from it.
     is_hidden: bool,
 }
 
@@ -118,7 +118,7 @@ struct Shard {
 }
 
 impl RetainedTable {
-    /// Stores a value unless a newer one exists. Returns the keys of the changed records.
+    /// Stores a value unless a newer one exists. Returns the keys of the records to announce again.
     pub(crate) fn set(
         &mut self,
         realm: &Realm,
@@ -266,7 +266,7 @@ impl Index {
     }
 }
 
-/// Space for topics in a shard, excluding the shard count and the seal.
+/// Bytes available for topics in a shard, after reserving space for the shard count and the sealing overhead.
 const SHARD_BYTES_MAX: usize = RETAINED_BYTES_MAX - 8 - SEAL_BYTES_MAX;
 
 /// Returns an upper bound on a topic's encoded size: a tag, up to two length bytes, and the name.

@@ -70,7 +70,7 @@ proptest! {
         let mut announced_records = BTreeMap::new();
         let mut topics = BTreeSet::new();
         for (sequence, (sets, topic, padding)) in steps.into_iter().enumerate() {
-            // Long names make many shards.
+            // Pad the names so that the index needs many shards.
             let long = format!("{topic}.{}", "x".repeat(padding + 1));
             let topic = if long.len() <= 255 { long } else { topic };
             let Ok(topic) = topic.parse::<Name>() else { continue };

@@ -1,7 +1,7 @@
 //! Conflict resolution between the retained values of a topic.
 //!
-//! Each publisher has its own record at the topic's key, which no other node can change. Readers compare all
-//! of them:
+//! Each publisher has its own record at the topic's key, which no other node can change. Such a record is
+//! called a *claim*, and readers compare all claims to find the latest:
 //!
 //! ```text
 //!   a: 21.5      at 1000 ┐
@@ -10,8 +10,9 @@
 //! ```
 //!
 //! A node reads the existing records before publishing or clearing, and picks a later timestamp even if its
-//! clock is behind. Records from the first release, and those without room for one, have no timestamp. They
-//! are ordered by their last announcement, until a newer record explicitly replaces them.
+//! clock is behind. Records have no timestamp if they come from the first release or were too large to
+//! include one. Those records are ordered by when they were last announced, until a newer record explicitly
+//! replaces them.
 
 use std::collections::BTreeSet;
 
@@ -25,10 +26,10 @@ use crate::message::{Content, Headers, header_to_wire};
 use crate::retain::keys::RETAINED_BYTES_MAX;
 use crate::retain::store::ValueVersion;
 
-/// Upper bound on valid timestamps (the year 3084), which leaves room for later ones.
+/// Upper bound on valid timestamps (the year 3084), so that a successor can always pick a later one.
 const TIME_MAX: u64 = 1 << 45;
 
-/// Maximum number of records that a new one explicitly replaces.
+/// Maximum number of existing records that a new record can list as replaced.
 const REPLACES_MAX: usize = 16;
 
 /// One publisher's value or tombstone for a topic.
@@ -45,13 +46,14 @@ pub(crate) struct Claim {
     pub(crate) value: Option<Content>,
     /// Expiry time of the value.
     until: Option<UnixMillis>,
-    /// Time by which this claim and all its predecessors have expired, if the publisher knew it.
+    /// Time by which this claim and all its predecessors will have expired, if the publisher could determine
+    /// it.
     gone: Option<UnixMillis>,
     /// Whether the claim originated as a directory record.
     pub(crate) is_record: bool,
 }
 
-/// The timestamp and replacement list that make a new claim supersede existing ones.
+/// The timestamp and list of replaced claims with which a new claim supersedes the existing ones.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Rank {
     time: u64,
@@ -70,8 +72,8 @@ impl Claim {
         Self::of(realm, topic, record.announcer.id, body, record.sequence)
     }
 
-    /// Validates a decoded value like [`read`](Self::read). `announced` is the sequence number of its
-    /// directory record, or 0 if it has none.
+    /// Builds a claim from a decoded value, with the same checks as [`read`](Self::read). `announced` is the
+    /// sequence number of the value's directory record, or 0 if it has no such record.
     pub(crate) fn of(
         realm: &Realm,
         topic: &Name,
@@ -130,12 +132,12 @@ impl Claim {
     }
 }
 
-/// Longest absence, in milliseconds, after which a directory-only member is expected to return with its old
-/// values.
+/// Longest time, in milliseconds, that a member which keeps its values in the directory is expected to stay
+/// away before returning with old values.
 const ABSENCE_MILLIS_MAX: u64 = 30 * 86_400_000;
 
-/// Returns the time by which `claims` and a new claim expiring at `until` have all expired, if known. After
-/// that, the new claim can be deleted without an old value reappearing.
+/// Returns the time by which `claims` and a new claim that expires at `until` will all have expired, if
+/// known. After that time, the new claim can be deleted without an old value reappearing.
 pub(crate) fn gone_by(claims: &[Claim], until: UnixMillis) -> Option<UnixMillis> {
     let gone = |claim: &Claim| match claim.is_record {
         true => Some(UnixMillis(until.0.saturating_add(ABSENCE_MILLIS_MAX))),
@@ -161,7 +163,7 @@ impl Rank {
     pub(crate) fn after(claims: &[Claim], me: &NodeId, now: UnixMillis) -> Self {
         let (timed, untimed): (Vec<_>, Vec<_>) = claims.iter().partition(|claim| claim.is_timed);
         let latest = timed.iter().map(|claim| claim.time).max().unwrap_or(0);
-        // This node's own record is overwritten anyway.
+        // This node's own record need not be listed as replaced, since it is overwritten.
         let others = untimed.iter().filter(|claim| claim.publisher != *me);
         Self {
             time: now.0.min(TIME_MAX).max(latest + 1),
@@ -169,7 +171,7 @@ impl Rank {
         }
     }
 
-    /// Returns the same rank with another time.
+    /// Returns this rank with its timestamp replaced by `time`.
     pub(crate) fn at(self, time: UnixMillis) -> Self {
         Self { time: time.0, ..self }
     }
@@ -208,7 +210,7 @@ impl Rank {
     /// Encodes a message as a directory record.
     pub(crate) fn to_record(&self, content: &Content) -> Result<Bytes, TooLarge> {
         let mut value = self.of_message(content);
-        // Drop ordering metadata rather than reject the message.
+        // If the record is too large, drop the ordering metadata rather than reject the message.
         if value.encoded_len() > RETAINED_BYTES_MAX {
             value.replaces.clear();
         }

@@ -64,7 +64,7 @@ fn any_step() -> impl Strategy<Value = Step> {
 #[derive(Default)]
 struct Topic {
     records: BTreeMap<u8, Record>,
-    /// The true time.
+    /// The real time, as opposed to the nodes' skewed clocks.
     now: u64,
     last: Option<u64>,
 }
@@ -104,7 +104,7 @@ impl Topic {
 }
 
 proptest! {
-    /// Holds for arbitrary clock skew.
+    /// The latest write wins, however skewed the nodes' clocks are.
     #[test]
     fn latest_writer_wins(
         clocks: [u64; 4],

@@ -9,11 +9,11 @@
 //!                    this node withdraws its own, and drops unrenewed ones after two days
 //! ```
 //!
-//! A partitioned legacy member may return with a value that has since been cleared. The replacement of such a
-//! value is therefore remembered for 30 days, in shared state as well.
+//! A partitioned legacy member may return with a value that has since been cleared. Shared state therefore
+//! remembers for 30 days that such a value was replaced.
 //!
-//! Values that exceed a record or have a lifetime are hidden from legacy members. This module can be removed
-//! once no program stores retained values in the directory.
+//! Values that have a lifetime or are too large for a directory record are hidden from legacy members. This
+//! module can be removed once no program stores retained values in the directory.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
@@ -48,7 +48,7 @@ pub(super) fn open_record(
     gate: &dyn Gate,
 ) -> Option<Claim> {
     let record: wire::DhtRecord = decode(signed.body.clone()).ok()?;
-    // The key identifies the topic.
+    // Check the key, since tombstones do not contain their topic.
     let key = retained_at(realm, topic);
     let is_of_topic = record.key == key.as_bytes()[..] && !record.withdrawn;
     let value = Some(record.value).filter(|value| is_of_topic && value.len() <= RETAINED_BYTES_MAX)?;
@@ -57,8 +57,8 @@ pub(super) fn open_record(
 }
 
 impl<T: Transport, D: Directory> Inner<T, D> {
-    /// Mirrors a topic's new value, which supersedes `before`, to the directory. If legacy members cannot
-    /// represent it, they see no value.
+    /// Mirrors a topic's new value, which supersedes the claims in `before`, to the directory. If legacy
+    /// members cannot represent the new value, the topic appears to them to have no value.
     pub(super) async fn mirror_to_legacy(
         &self,
         shared: &Shared,
@@ -163,7 +163,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         self.show_records(true);
     }
 
-    /// Copies the directory records stored on this node to shared state, where they are newer.
+    /// Copies the directory records stored on this node to shared state, unless it already has a newer value.
     async fn migrate_from_legacy(&self, shared: &Shared) {
         let mut at_key: BTreeMap<Bytes, Vec<wire::Signed>> = BTreeMap::new();
         for signed in shared.values.directory_records().await {
@@ -172,7 +172,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             }
         }
         for records in at_key.into_values() {
-            // Tombstones do not contain the topic.
+            // Tombstones do not contain the topic, so take it from any other record at the same key.
             if let Some((realm, topic)) = records.iter().find_map(|signed| self.topic_of(signed)) {
                 self.migrate_topic(shared, realm, &topic, records).await;
             }

@@ -18,9 +18,10 @@ use crate::retain::values::run_bounded;
 use crate::sealed;
 
 impl<T: Transport, D: Directory> Inner<T, D> {
-    /// Recovers this node's earlier values in `realm`, once. Concurrent callers wait for the result.
+    /// Recovers the values that this node retained in `realm` before restarting. Recovery runs only once, and
+    /// concurrent callers wait for it.
     pub(crate) async fn resume_retained(&self, realm: &Realm) -> Result<(), DirectoryError> {
-        // This node retains nothing in other realms.
+        // This node has no values to recover in realms that it does not belong to.
         let Some(resumed) = self.resumed.get(realm) else { return Ok(()) };
         match resumed.get_or_try_init(|| self.recover(realm)).await {
             // Without peers there is nothing to recover from.

@@ -1,5 +1,5 @@
-//! Retained values in a [`LastValues`] store, which offers the directory's guarantees for more and larger
-//! values.
+//! Retained values in a [`LastValues`] store, which offers the same guarantees as the directory but holds
+//! more and larger values.
 //!
 //! ```text
 //!   publish_retained ─▶ sign with a later timestamp ─▶ store on all replicas ─▶ publish as usual
@@ -100,7 +100,8 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         // If the existing values cannot be read, the local clock determines the order.
         let before = self.current_claims(shared, realm, topic).await;
         let mut content = self.content(realm, topic, payload);
-        // Measure the lifetime from now, since a skewed predecessor can push the timestamp hours ahead.
+        // Measure the lifetime from now rather than from the value's timestamp, which can be hours ahead if
+        // the previous publisher's clock was fast.
         let now = self.clock.unix();
         let until = |rank: &Rank| {
             let millis = u64::try_from(lifetime?.as_millis()).unwrap_or(u64::MAX);
@@ -143,8 +144,8 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         Ok(true)
     }
 
-    /// Numbers and signs `content`, and stores it as the successor of the claims in `before`. Returns its
-    /// rank and the number of nodes that have it, or `None` if it cannot be encoded.
+    /// Assigns `content` a sequence number, signs it, and stores it as the successor of the claims in
+    /// `before`. Returns its rank and the number of nodes that store it, or `None` if it cannot be encoded.
     async fn store_after(
         &self,
         shared: &Shared,
@@ -152,7 +153,8 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         before: &(Vec<Claim>, usize),
         until: impl Fn(&Rank) -> Option<UnixMillis>,
     ) -> Option<(Rank, Result<usize, DirectoryError>)> {
-        // Do not await here: this node's timestamps and sequence numbers must increase together.
+        // Do not await before the sequence number is reserved, so that this node's timestamps and sequence
+        // numbers increase together.
         let now = self.clock.unix();
         let rank = self.rank(&before.0);
         content.sequence = self.reserve(&content.realm, &content.topic);
@@ -161,13 +163,14 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         if matches!(stored, Ok(2..)) || !shared.values.is_ahead(rank.time()) {
             return Some((rank, stored));
         }
-        // This clock may be the wrong one, and no peer can tell. With an earlier time, the value would lose
-        // once the peers are back.
+        // The timestamp appears to be in the future, but no other replica is reachable to confirm that. Keep
+        // it, since the local clock may be slow, and an earlier timestamp would lose to the previous value
+        // once the replicas are back.
         if !shared.values.has_other_replicas(&content.realm, &content.topic) {
             return Some((rank, stored));
         }
-        // The previous value is from the future, and no peer accepted a time after it. So its clock was
-        // wrong, not this one.
+        // No other replica accepted a timestamp after the previous value's, so that value came from a fast
+        // clock. Store the new value again with the local time.
         let rank = rank.at(now);
         let value = shared.seal(&rank, content, until(&rank), before)?;
         let stored = shared.values.keep(&content.realm, &content.topic, value).await;
@@ -196,7 +199,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         Values { contents, failed }
     }
 
-    /// Returns all claims on a topic, with the shared one last, and the number of failed lookups.
+    /// Returns all claims on a topic, with the one from the store last, and the number of failed lookups.
     async fn current_claims(&self, shared: &Shared, realm: &Realm, topic: &Name) -> (Vec<Claim>, usize) {
         let mut claims = Vec::new();
         let mut failed = 0;
@@ -212,8 +215,8 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         (claims, failed + found.failed)
     }
 
-    /// Verifies and decodes values, applying their expiry. Invalid and unauthorized ones are counted and
-    /// skipped.
+    /// Verifies and decodes values, treating expired ones as cleared. Invalid and unauthorized values are
+    /// counted and skipped.
     pub(super) async fn open_values(
         &self,
         shared: &Shared,

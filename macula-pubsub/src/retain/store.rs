@@ -35,12 +35,13 @@ pub const STORED_VALUE_BYTES_MAX: usize = STORED_PAYLOAD_BYTES_MAX + HEADERS_BYT
 /// The future returned by the methods of [`LastValues`].
 pub type StoreFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
-/// A store for the last value of each topic. Unlike in the directory, values survive a restart of all nodes.
+/// A store for the last value of each topic. Unlike values in the directory, these survive a restart of all
+/// nodes.
 ///
 /// Of two values for a topic, the one with the greater [`ValueVersion`] wins.
 pub trait LastValues: Send + Sync + 'static {
-    /// Stores a value unless a newer one exists, and returns the number of nodes that have it. That includes
-    /// every node that reads query, unless one times out.
+    /// Stores a value unless a newer one exists, and returns the number of nodes that now have it. Barring
+    /// timeouts, the value reaches every node that a later read will query.
     ///
     /// # Errors
     /// [`DirectoryError::Refused`] means that the value was not stored. After any other error, it is stored
@@ -70,8 +71,9 @@ pub trait LastValues: Send + Sync + 'static {
     /// Returns the persistent directory records stored on this node, as signed by their announcers.
     fn directory_records(&self) -> StoreFuture<'_, Vec<wire::Signed>>;
 
-    /// Returns whether a value with this time lies too far in the future to be accepted, by this node's
-    /// clock. If so, a value with a correct time replaces it here, although its mark is lower.
+    /// Returns whether a timestamp is too far ahead of this node's clock to be accepted. On this node, a
+    /// value with such a timestamp is replaced by one with a plausible timestamp, even though that has a
+    /// lower version.
     fn is_ahead(&self, _at: UnixMillis) -> bool {
         false
     }
@@ -81,8 +83,8 @@ pub trait LastValues: Send + Sync + 'static {
         true
     }
 
-    /// Sets whether any member still depends on the directory records of departed publishers. If not, the
-    /// directory may drop them after a few days.
+    /// Sets whether any member still depends on the directory records of departed publishers. If none does,
+    /// the directory may drop those records after a few days.
     fn rely_on_directory(&self, _is_so: bool) {}
 }
 
@@ -98,7 +100,8 @@ pub struct StoredValue {
 /// Version of a retained value, which determines the newest one for a topic. See [`StoredValueReader::mark`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ValueVersion {
-    /// Publication time by the publisher's clock, advanced past all values that the publisher knew of.
+    /// Publication time by the publisher's clock, advanced if necessary to be later than every value that the
+    /// publisher had seen.
     pub at: UnixMillis,
     /// The node that published the value.
     pub publisher: NodeId,
@@ -150,7 +153,7 @@ struct VerificationCache {
 /// Number of signatures verified per batch.
 const VERIFY_BATCH_SIZE: usize = 512;
 
-/// Size at which the cache is cleared.
+/// Number of entries at which the cache is cleared.
 const CACHED_VALUES_MAX: usize = 250_000;
 const CACHED_SIGNERS_MAX: usize = 10_000;
 
@@ -182,8 +185,8 @@ impl StoredValueReader {
         Some(self.claim(realm, topic, value, false).ok()?.mark())
     }
 
-    /// Returns the time by which this value and all its predecessors have expired, if the value specifies
-    /// one. It can be deleted after that.
+    /// Returns the time by which this value and all its predecessors will have expired, if the value
+    /// specifies such a time. The value can be deleted after that.
     pub fn gone_by(&self, value: &Bytes) -> Option<UnixMillis> {
         let signed = decode::<wire::KeptValue>(value.clone()).ok()?.value?;
         let body: wire::Retained = decode(signed.body).ok()?;

@@ -6,7 +6,8 @@
 //! ```
 //!
 //! A value is stored before it is published, and looked up only after the subscription is active. A
-//! concurrent subscriber therefore receives it by at least one path, and the mailbox removes duplicates.
+//! concurrent subscriber therefore receives it live, from the lookup, or both, and the mailbox removes
+//! duplicates.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -54,7 +55,7 @@ pub struct RetainedMessage {
     pub topic: Name,
     /// The content, with its type and headers.
     pub payload: Payload,
-    /// The node that published and signed it.
+    /// The node that published and signed the value.
     pub publisher: NodeId,
 }
 
@@ -134,7 +135,7 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
     }
 
     /// Retains a message, then publishes it like [`publish_acknowledged`](Self::publish_acknowledged).
-    /// `within` starts once the value has been stored.
+    /// The `within` timeout starts once the value has been stored.
     ///
     /// # Errors
     /// See [`publish_retained_for`](Self::publish_retained_for).
@@ -241,8 +242,8 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
     /// Returns the retained values for a pattern already added to `feed`, sorted by topic, and the number of
     /// failed lookups.
     ///
-    /// The caller should forward them before live messages, and skip the live messages that they
-    /// [cover](Message::is_covered_by).
+    /// The caller should forward these values before any live messages, and skip the live messages that a
+    /// value [covers](Message::is_covered_by).
     ///
     /// # Errors
     /// See [`retained`](Self::retained).
@@ -262,7 +263,7 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
     /// first, followed by everything published in the meantime.
     ///
     /// [`Subscription::retained`] reports the number of values and failed lookups. Values from the directory
-    /// are delivered only as far as they fit in the queue; values from a store are always delivered.
+    /// are dropped if they do not fit in the queue, while values from a store are always delivered.
     ///
     /// # Errors
     /// Returns a [`SubscribeError`], in particular if `options` names a queue group. Failed lookups are not

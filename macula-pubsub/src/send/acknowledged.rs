@@ -41,14 +41,14 @@ const DEAD_PEER_GRACE_PERIOD: Duration = Duration::from_secs(1);
 pub struct Acknowledged {
     /// Nodes on which every matching subscription processed the message, sorted by id. May include this node.
     pub taken: Vec<NodeId>,
-    /// The other known subscribing nodes, sorted by id.
+    /// Known subscribing nodes that did not confirm processing the message, sorted by id.
     pub missed: Vec<Missed>,
     /// Queue groups that processed the message, each with the node that did so, sorted by name.
     pub groups: Vec<(Group, NodeId)>,
     /// Queue groups in which no member processed the message.
     pub unserved: Vec<Group>,
-    /// An upper bound on the remote nodes that the directory did not list, as there are too many. They get
-    /// the message through a fan-out tree, and do not acknowledge it.
+    /// Upper bound on the number of remote subscribers beyond the directory's listing limit. They get the
+    /// message through a fan-out tree, and do not acknowledge it.
     pub unnamed: usize,
     /// Number of lookups that did not succeed in time. If nonzero, subscribers may have been missed.
     pub unresolved: usize,
@@ -85,7 +85,7 @@ pub struct Missed {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum MissReason {
-    /// A subscription lost the message because its queue was full, it ended, or its handler panicked.
+    /// A subscription lost the message because its queue was full, it was ended, or its handler panicked.
     #[error("a subscription there dropped it")]
     Lagged,
     /// The node no longer has a matching subscription.
@@ -101,7 +101,7 @@ pub enum MissReason {
     /// it.
     #[error("no answer")]
     Silent,
-    /// That node has too much unacknowledged data, so the message was not sent to it.
+    /// The message was not sent, because too much data already sent to the node is unacknowledged.
     #[error("too many messages to it are unacknowledged")]
     Full,
     /// The node received the message, but no longer knows the outcome.
@@ -131,7 +131,7 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
     /// has since received 4,096 newer acknowledged messages from this node.
     ///
     /// A queue group needs one acknowledgement. Its members are tried in turn, each for an equal share of the
-    /// remaining time, so a slow member and its successor may both receive the message.
+    /// remaining time, so a slow member and the next one tried may both receive the message.
     /// [`PublishOptions::wait`] applies to full subscribers as usual. Messages on one topic arrive in order
     /// even when resent, except within queue groups.
     ///
@@ -196,7 +196,8 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         Ok(Acknowledged { unresolved, ..acknowledged })
     }
 
-    /// Sends a copy with retransmission. Fails with the peer's id if it has too much unacknowledged data.
+    /// Sends a copy that is retransmitted until acknowledged. Fails with the peer's id if too much data sent
+    /// to that peer is unacknowledged.
     pub(crate) fn send_reliably(
         &self,
         link: &Arc<Link>,
@@ -273,7 +274,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         (link.peer(), outcome)
     }
 
-    /// Tries a group's members in turn until one acknowledges the message, and returns its node.
+    /// Tries a group's members in turn until one acknowledges the message, and returns that member's node.
     pub(super) async fn serve_group(
         &self,
         content: &Content,

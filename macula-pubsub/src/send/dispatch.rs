@@ -83,7 +83,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         progress
     }
 
-    /// Dispatches as many consecutive plain messages as fit in one frame. Returns `None` if the next message
+    /// Dispatches as many consecutive messages as can share one frame. Returns `None` if the next message
     /// must be sent on its own.
     pub(crate) fn dispatch_many(
         &self,
@@ -196,7 +196,6 @@ impl<T: Transport, D: Directory> Inner<T, D> {
     }
 }
 
-/// Metrics.
 impl<T: Transport, D: Directory> Inner<T, D> {
     /// Counts the copies that were just handed to peers.
     pub(crate) fn count_sent(&self, there: &Subscribers, progress: &mut Progress) {
@@ -204,14 +203,15 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         self.count_copies(&Published::default(), &progress.published, progress.messages);
     }
 
-    /// Counts the remote copies settled since `before`, for a batch of `messages`.
+    /// Updates the metrics for the remote copies that were sent or dropped between `before` and `now`.
+    /// `messages` is the size of the batch.
     pub(crate) fn count_copies(&self, before: &Published, now: &Published, messages: usize) {
         self.metrics.sent.inc_by((messages * (now.peers - before.peers)) as u64);
         self.metrics.drop_copies(DropReason::PeerFull, (now.dropped - before.dropped) as u64);
         self.metrics.drop_copies(DropReason::PeerFailed, (now.failed - before.failed) as u64);
     }
 
-    /// Counts the local copies settled since `before`.
+    /// Updates the metrics for the local copies that were queued or dropped between `before` and `now`.
     pub(crate) fn count_delivery(&self, before: &Delivery, now: &Delivery) {
         let taken = now.taken - before.taken;
         self.metrics.delivered.inc_by(taken as u64);

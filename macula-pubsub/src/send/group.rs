@@ -92,12 +92,14 @@ impl fmt::Debug for Group {
 /// publisher knows of no remote group members.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Scope {
-    /// Whether the publisher chose a node for each group, so that only those in `groups` are served.
+    /// Whether the publisher chose a node for each queue group. If so, the copy is only for the groups in
+    /// `groups`, rather than for every group.
     pub(crate) grouped: bool,
     pub(crate) groups: Vec<Group>,
-    /// Whether the copy failed over from another node. It is then only for `groups`, and may be out of order.
+    /// Whether the copy is only for `groups` and not for ungrouped subscriptions, as after a failover from
+    /// another node. Such a copy may arrive out of order.
     pub(crate) handed_over: bool,
-    /// Whether the copy is ordered independently of tree messages.
+    /// Whether the copy is an acknowledged message that bypasses a tree, and so may overtake tree messages.
     pub(crate) apart: bool,
 }
 
@@ -124,7 +126,7 @@ impl Scope {
     }
 }
 
-/// A node with members of a group.
+/// A node that has subscriptions in a queue group.
 #[derive(Debug, Clone)]
 pub(crate) enum Member {
     /// The publishing node itself.
@@ -158,8 +160,8 @@ pub(crate) struct Pick {
 }
 
 impl Pick {
-    /// Orders the nonempty `members` round-robin by `sequence`, with recently unreachable ones last. Of the
-    /// first two, the one with the shorter send queue is preferred.
+    /// Orders `members`, which must not be empty, round-robin by `sequence`, with recently unreachable nodes
+    /// last. Of the first two nodes, the one with the shorter send queue is preferred.
     pub(crate) fn new(group: Group, mut members: Vec<Member>, publisher: &NodeId, sequence: u64) -> Self {
         // Offset by publisher, so that publishers start at different members.
         let turn = sequence.wrapping_add(u64::from(publisher.as_bytes()[0]));
@@ -177,8 +179,8 @@ impl Pick {
         Self { group, members }
     }
 
-    /// Orders `members` by message id, so that a duplicate from any publisher reaches the node that saw the
-    /// original. Recently unreachable ones come last.
+    /// Orders `members` by their distance to the message id, so that a duplicate from any publisher reaches
+    /// the node that saw the original. Recently unreachable nodes come last.
     pub(crate) fn of_id(id: IdKey, group: Group, mut members: Vec<Member>, publisher: &NodeId) -> Self {
         members.sort_by_cached_key(|member| {
             let node = match member {

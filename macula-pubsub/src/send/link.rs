@@ -1,4 +1,4 @@
-//! The outgoing link to one peer: its lane and the frames queued for it.
+//! The outgoing link to one peer, consisting of a lane (an ordered stream of frames) and a send queue.
 //!
 //! ```text
 //!             offer: sent on the lane
@@ -28,7 +28,7 @@ use crate::deliver::alias::ALIASES_MAX;
 use crate::deliver::receipt::Outcome;
 use crate::send::plan::{Batch, alias_header};
 
-/// Number of queue group selections for which an unreachable peer is tried last.
+/// Number of times that queue groups try a peer last after it was found unreachable.
 const BACKOFF_PICKS: u32 = 32;
 
 #[derive(Debug)]
@@ -65,7 +65,7 @@ struct State {
     draining: bool,
     /// Whether the drain task is waiting for room in the lane.
     blocked: bool,
-    /// Remaining queue group selections for which this peer is tried last.
+    /// Remaining number of times that queue groups try this peer last.
     passes: u32,
 }
 
@@ -83,7 +83,7 @@ struct Unacked {
     notify: oneshot::Sender<Outcome>,
     /// Whether the frame was written to a lane at least once.
     was_sent: bool,
-    /// Result of the latest attempt, if it was queued.
+    /// Receives the result of the first send attempt, if the frame had to be queued.
     sent: Option<oneshot::Receiver<Sent>>,
 }
 
@@ -113,12 +113,13 @@ pub(crate) enum Offered {
     Waits(WaitsFor, oneshot::Receiver<Sent>),
 }
 
-/// The topic alias that a peer holds for the header of a topic's plain messages.
+/// The topic alias assigned to a topic's message header on the link to one peer.
 #[derive(Debug, Default)]
 pub(crate) struct PeerAlias {
-    /// The lane on which the alias was assigned.
+    /// The value of the link's lane counter when the alias was assigned.
     lane: u64,
-    /// Number of aliases assigned on that lane at the time, used to detect reuse.
+    /// Number of aliases assigned on the lane up to and including this one. Used to detect that the alias has
+    /// been reassigned.
     nth: u32,
     /// The encoded short header that refers to the alias.
     short_header: Option<Series>,
@@ -152,7 +153,7 @@ impl Link {
         Some(state.waiting_bytes + state.lane.as_ref()?.queued_bytes())
     }
 
-    /// Waits until the lane's writer has taken everything queued on it.
+    /// Waits until the lane's writer has picked up all frames currently queued on the lane.
     pub(crate) async fn taken(&self) {
         let lane = self.state.lock().lane.clone();
         if let Some(lane) = lane {
@@ -196,7 +197,8 @@ impl Link {
             state.sends(batch.under(short_header).ok()?)
         } else {
             let number = numbers % ALIASES_MAX + 1;
-            // Count the alias even if sending fails, since its previous header may no longer be valid.
+            // Treat the alias as reassigned even if sending fails, because the peer may no longer map it to
+            // the topic that used it before.
             state.numbers = Some(numbers + 1);
             let is_sent = state.sends(batch.frame(number).ok()?.into());
             let short_header = alias_header(number).ok().filter(|_| is_sent);
@@ -225,7 +227,8 @@ impl Link {
             Attempt::Lost => return Offered::Full,
             Attempt::Back(frame) => frame,
         };
-        // Queuing behind frames that are not blocked does not count as waiting for room.
+        // A frame that only queues behind other frames, while the lane is not full, is not waiting for room
+        // and must not be dropped.
         let waits_for = if state.lane.is_some() && (state.blocked || !state.draining) {
             WaitsFor::Room
         } else {
@@ -409,7 +412,7 @@ impl Link {
         }
     }
 
-    /// Resends on a new lane the frames that earlier lanes may have lost.
+    /// Resends unacknowledged frames on a new lane, since they may have been lost with an earlier one.
     async fn resend_unacked(&self, lane: &LaneSender) -> Result<(), LaneError> {
         let unacked: Vec<(AckNumber, Frame)> = {
             let mut state = self.state.lock();
@@ -494,7 +497,7 @@ async fn dial<T: Transport>(
     use TransportError::{NoAddress, Unreachable, WrongPeer};
     let peer = contact.id;
     let lane = match transport.lane(peer, LaneId::DATA).await {
-        // The address book has no working address, so try those in the interest record.
+        // The transport knows no working address for the peer, so try the addresses from its interest record.
         Err(NoAddress(_) | Unreachable { .. } | WrongPeer { .. }) if !contact.addrs.is_empty() => {
             transport.connect(Target::Contact(contact)).await?;
             transport.lane(peer, LaneId::DATA).await?

@@ -1,7 +1,8 @@
 //! Pacing for publishers that publish in a tight loop.
 //!
 //! The tasks that write to lanes may share the publisher's thread, so the publisher must yield to them. If
-//! they run on another thread, a faster publisher would overflow the lanes and have its messages dropped.
+//! they run on another thread, the publisher may still outpace them, so it also waits briefly for backlogs to
+//! clear instead of overflowing the lanes.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -16,13 +17,14 @@ use crate::{PublishError, Published};
 /// Number of bytes a thread publishes between pauses. Larger batches reduce the cost per message.
 const YIELD_BYTES: usize = 128 * 1024;
 
-/// Minimum size charged per message.
+/// Minimum number of bytes that each message counts towards the next pause.
 const MESSAGE_BYTES_MIN: usize = 256;
 
 /// Backlog above which a pause waits for a lane to drain. This is half of a lane's capacity.
 const BACKLOG_BYTES: usize = 256 * 1024;
 
-/// Maximum length of a pause. Slower peers lose the messages that may not wait.
+/// Maximum length of a pause. If a peer stays behind for longer, messages to it that may not wait are dropped
+/// once its lane is full.
 const PAUSE_MAX: Duration = Duration::from_millis(10);
 
 thread_local! {
@@ -30,7 +32,7 @@ thread_local! {
     static PUBLISHED_BYTES: Cell<usize> = const { Cell::new(0) };
 }
 
-/// Accounts for a message, and returns whether to pause after it.
+/// Adds a message to this thread's byte count, and returns whether the publisher should pause after it.
 pub(super) fn is_due(message_bytes: usize) -> bool {
     let published = PUBLISHED_BYTES.get() + message_bytes.max(MESSAGE_BYTES_MIN);
     let is_due = published >= YIELD_BYTES;

@@ -28,7 +28,7 @@ use crate::send::link::PeerAlias;
 /// The cached recipients and header of a topic.
 #[derive(Debug)]
 pub(crate) struct Plan {
-    /// The message being sent. Between sends, the previous message without its payload.
+    /// The message being sent. Between sends, this holds the previous message without its payload.
     pub(crate) content: Content,
     /// How long the message may wait for room.
     wait: Duration,
@@ -36,11 +36,12 @@ pub(crate) struct Plan {
     pub(crate) there: Subscribers,
     /// Local subscribers.
     pub(crate) here: Audience,
-    /// Topic alias for each unfiltered remote subscriber, in the same order. Empty until a header repeats.
+    /// Topic alias for each peer in `there.links`, in the same order. Empty until two consecutive messages
+    /// have the same header.
     pub(crate) aliases: Vec<PeerAlias>,
 }
 
-/// Plain messages that share a header and go to every subscriber.
+/// Messages that share a header and are sent unchanged to every subscriber.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Batch<'a> {
     /// The first message. Its payload is ignored in favour of `payload`.
@@ -91,7 +92,7 @@ impl Batch<'_> {
         Frame::new(kind, &header, self.payload.clone())
     }
 
-    /// Encodes the batch with an aliased header.
+    /// Encodes the batch with the short `header` that refers to its topic alias.
     pub(crate) fn under<'a>(&'a self, header: &'a Series) -> Result<Outgoing<'a>, ProtoError> {
         Ok(if self.are_several {
             Outgoing::Frame(header.frame(self.content.sequence, self.payload.clone())?)

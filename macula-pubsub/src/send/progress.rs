@@ -1,4 +1,5 @@
-//! Tracking of copies that wait for a connection, for room, or for another node of a queue group.
+//! Tracking of copies that are waiting for a connection or for queue space, or that must fail over to another
+//! node of a queue group.
 
 use macula_dht::Directory;
 use macula_proto::NodeId;
@@ -29,9 +30,9 @@ pub(crate) struct Progress {
 pub(crate) struct Pending {
     /// Copies that wait for a connection or for room.
     waiting: Vec<WaitingCopy>,
-    /// The local delivery, if it has parked copies.
+    /// The local delivery, if some of its copies are waiting for queue space.
     pub(crate) delivery: Delivery,
-    /// Queue groups that have not been served yet. `content` holds the message for them.
+    /// Queue groups that have not been given the message yet. The message itself is kept in `content`.
     pub(crate) unserved: Vec<Pick>,
     pub(crate) content: Option<Content>,
     /// Copies awaiting acknowledgement.
@@ -46,7 +47,7 @@ pub(crate) struct Pending {
 struct WaitingCopy {
     what_for: WaitsFor,
     sent: oneshot::Receiver<Sent>,
-    /// The queue groups that this copy serves.
+    /// The queue groups that this copy is addressed to.
     picks: Vec<Pick>,
 }
 
@@ -60,7 +61,8 @@ impl Progress {
         self.pending.get_or_insert_default()
     }
 
-    /// Records the result of offering a copy that also serves the groups in `picks`.
+    /// Records the result of offering a copy to a peer. `picks` lists the queue groups that the copy is
+    /// addressed to.
     pub(crate) fn add(&mut self, offered: Offered, picks: Vec<Pick>) {
         match offered {
             Offered::Sent => {
@@ -79,7 +81,8 @@ impl Progress {
         }
     }
 
-    /// Records a copy awaiting acknowledgement, or the peer that had no room for it.
+    /// Records a copy that awaits acknowledgement, or a peer that was skipped because it has too much
+    /// unacknowledged data.
     pub(crate) fn send_reliably(&mut self, result: Result<UnackedCopy, NodeId>) {
         match result {
             Ok(unacked_copy) => self.pending().unacked_copies.push(unacked_copy),
@@ -99,7 +102,8 @@ impl Progress {
         }
     }
 
-    /// Defers serving `picks`, and keeps the message if any group may still need it.
+    /// Defers delivery to the queue groups in `picks`, and keeps the message in case any group still needs
+    /// it.
     pub(crate) fn serve_later(&mut self, picks: Vec<Pick>, content: &Content) {
         if !picks.is_empty() {
             self.pending().unserved.extend(picks);
@@ -198,7 +202,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         None
     }
 
-    /// Waits for parked local copies and updates the metrics.
+    /// Waits for the local copies that found a full queue, and updates the metrics.
     pub(crate) async fn settle_delivery(&self, delivery: Delivery, deadline: Instant) -> Delivery {
         let before = delivery.tally();
         let delivery = delivery.settle(deadline).await;

@@ -27,15 +27,16 @@ pub struct Published {
     pub peers: usize,
     /// Local subscriptions that queued the message.
     pub local: usize,
-    /// Copies dropped because a peer's queue, or the queue of a subscription of this node, was full.
+    /// Copies dropped because the send queue to a peer, or a local subscription's queue, was full.
     pub dropped: usize,
-    /// Remote nodes that could not be connected to in time.
+    /// Remote nodes to which no connection could be established in time.
     pub failed: usize,
-    /// Remote nodes that got nothing because the directory did not list them: beyond a certain size, its
-    /// answers are samples. This is an estimate and an upper bound, as some of them may not want this topic.
+    /// Remote nodes that were not sent the message because the directory returned only a sample of the
+    /// subscribers. This is an estimated upper bound, since some of those nodes may not want this topic.
     pub unnamed: usize,
-    /// Remote nodes that get it through a fan-out tree: see [`direct_max`](crate::PubSubConfig::direct_max).
-    /// Those that this node sends it to also count in `peers`. Above 1,000, this is an estimate.
+    /// Remote nodes that get the message through a fan-out tree; see
+    /// [`direct_max`](crate::PubSubConfig::direct_max). Tree members that get a copy from this node are also
+    /// counted in `peers`. Values above 1,000 are estimates.
     pub by_trees: usize,
     /// Queue groups for which the message was handed to a remote node's connection or a local subscription.
     pub groups: usize,
@@ -90,7 +91,7 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         self.begin(realm, topic, payload, options)?.end().await
     }
 
-    /// Starts publishing a message. Most messages have already been sent when this returns.
+    /// Starts publishing a message. In most cases, the message has already been sent when this returns.
     ///
     /// # Errors
     /// See [`publish_with`](Self::publish_with).
@@ -150,9 +151,9 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
     /// Returns the subscribers of a recently used topic that have been unresponsive for at least a second,
     /// sorted by id.
     ///
-    /// Messages sent to them arrive once they recover. If the connection times out first, the messages are
-    /// lost, unless they were [acknowledged](Self::publish_acknowledged) publishes. The nodes of a queue
-    /// group are reported only if all of them are unresponsive.
+    /// Messages sent to these nodes arrive once the nodes recover. If the connection times out first, the
+    /// messages are lost, unless they were published with [acknowledgements](Self::publish_acknowledged). The
+    /// nodes of a queue group are reported only if all of them are unresponsive.
     pub fn silent_subscribers(&self, realm: &Realm, topic: &Name) -> Vec<SilentNode> {
         let inner = &self.inner;
         let Some(route) = inner.routes.known(realm, topic, inner.clock.now()) else { return Vec::new() };

@@ -13,8 +13,8 @@ use crate::interest::route::Route;
 use crate::pubsub::PubSub;
 use crate::{Payload, PublishError, PublishOptions, Published};
 
-/// A handle that caches a topic's route for repeated publishing. Cheap to create. All publishers of a topic
-/// on one node share its message order.
+/// A handle that caches a topic's route for repeated publishing. Cheap to create. Messages from all handles
+/// for the same topic on one node form a single ordered sequence.
 ///
 /// ```no_run
 /// # async fn example<T: macula_transport::Transport, D: macula_dht::Directory>(
@@ -33,7 +33,7 @@ pub struct Publisher<T: Transport, D: Directory> {
     pubsub: PubSub<T, D>,
     realm: Realm,
     topic: Name,
-    /// May have been evicted since the handle was created.
+    /// The topic's route, which may have been evicted since the handle was created.
     route: Arc<Route>,
 }
 
@@ -80,8 +80,8 @@ impl<T: Transport, D: Directory> Publisher<T, D> {
         self.begin(payload, options)?.end().await
     }
 
-    /// Starts to [`publish`](Self::publish) a message. Most messages have already been sent when this
-    /// returns.
+    /// Starts to [`publish`](Self::publish) a message. In most cases, the message has already been sent when
+    /// this returns.
     ///
     /// # Errors
     /// See [`PubSub::publish_with`].
@@ -92,8 +92,9 @@ impl<T: Transport, D: Directory> Publisher<T, D> {
 
     /// Publishes a sequence of messages, for rates of hundreds of thousands per second.
     ///
-    /// Equivalent to calling [`publish`](Self::publish) for each, but packs plain messages into shared frames
-    /// that are encoded once for all recipients. The results are combined with [`Published::and`].
+    /// Equivalent to calling [`publish`](Self::publish) for each message, but packs small messages without
+    /// headers into shared frames that are encoded once for all recipients. The results are combined with
+    /// [`Published::and`].
     ///
     /// # Errors
     /// Stops at the first message that fails. Earlier messages have been published.

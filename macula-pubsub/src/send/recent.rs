@@ -20,7 +20,8 @@ impl RecentRoutes {
         Self(std::array::from_fn(|_| Mutex::default()))
     }
 
-    /// Returns the topic's route unless it was evicted. The guard blocks other topics in the same slot.
+    /// Returns the topic's route if it is cached and has not been evicted. Holding the guard blocks lookups
+    /// of other topics in the same slot.
     pub(crate) fn find(&self, realm: &Realm, topic: &str) -> Option<MappedMutexGuard<'_, Arc<Route>>> {
         let found = MutexGuard::try_map(self.slot(topic).lock(), |route| {
             route.as_mut().filter(|route| {

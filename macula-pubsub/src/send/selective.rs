@@ -30,15 +30,15 @@ use crate::{PayloadError, PublishOptions};
 /// The recipients of each variant of one message.
 #[derive(Default)]
 struct Copies {
-    /// Scope of the ordinary copy.
+    /// Scope of the common frame, which is addressed to ungrouped remote subscriptions.
     scope: Scope,
     /// Nodes with filtered subscriptions that accept the message.
     links: Vec<Arc<Link>>,
-    /// Nodes chosen for queue groups, with the groups that each serves.
+    /// Remote nodes chosen to receive the message for queue groups, each with its groups.
     picked: BTreeMap<NodeId, (Arc<Link>, Vec<Pick>)>,
     /// Scope of the local copy.
     here: Scope,
-    /// Queue groups whose members are tried in turn after dispatch.
+    /// Queue groups whose members are tried one by one after dispatch, until one acknowledges the message.
     later: Vec<Pick>,
     /// The trees that carry the message.
     spread: Spread,
@@ -58,9 +58,12 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         let has_trees = !copies.spread.is_empty();
         let everybody: &[Arc<Link>] = if is_acknowledged { &there.links } else { there.direct() };
         let links = everybody.iter().chain(&copies.links);
-        // Trees do not serve queue groups, so with trees a chosen node needs both copies.
+        // A node chosen for a queue group gets a separate frame, which normally also serves its ungrouped
+        // subscriptions. With trees, that frame is only for the groups, so the node needs the common frame as
+        // well.
         let links = links.filter(|link| has_trees || !copies.picked.contains_key(&link.peer()));
-        // Acknowledged messages go directly to all listed nodes, and through trees only to unlisted ones.
+        // Acknowledged messages go directly to every node that the directory lists. Only the remaining nodes
+        // get them through a tree.
         let positions: &[TreePosition] =
             if is_acknowledged { &[] } else { copies.spread.positions.as_slice() };
         let frame = content.to_frame_at(options.wait, &copies.scope, number, positions)?;

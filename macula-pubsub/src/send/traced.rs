@@ -24,8 +24,8 @@ pub struct PublishTrace {
     pub looked_up: Duration,
     /// One entry per node and queue group, in order of completion.
     pub copies: Vec<TracedCopy>,
-    /// Upper bound on the remote nodes that the directory did not list. They receive the message through a
-    /// tree.
+    /// Upper bound on the number of remote subscribers that the directory did not list. They receive the
+    /// message through a tree.
     pub unnamed: usize,
     /// Number of lookups that did not succeed in time. If nonzero, subscribers may have been missed.
     pub unresolved: usize,

@@ -153,7 +153,8 @@ fn length_depth_and_number_of_tests_are_bounded() {
     assert_eq!(long.parse::<Filter>(), Err(FilterError::Length(FILTER_BYTES_MAX + 5)));
 }
 
-/// Generates valid filters over few fields and values, so that both results are common.
+/// Generates valid filters from a small set of fields and values, so that they often accept and often reject
+/// a message.
 pub(crate) fn any_filter() -> impl Strategy<Value = String> {
     let field = prop_oneof![
         Just("header.a"),

@@ -83,8 +83,8 @@ impl Pattern {
     /// Returns whether the pattern matches `topic`.
     pub fn matches(&self, topic: &Name) -> bool {
         let pattern: Vec<Segment<'_>> = self.segments().collect();
-        // Simulate an NFA in which bit i means that i pattern segments have matched. With at most 17 states,
-        // the cost is bounded by 16 × 17 steps.
+        // Simulate an NFA whose states are the bits of `states`: bit i is set if the first i pattern segments
+        // have matched. With at most 17 states, the cost is bounded by 16 × 17 steps.
         let mut states = close_over_many(&pattern, 1);
         for segment in topic.segments() {
             let next = pattern.iter().enumerate().filter(|(at, _)| states & (1 << at) != 0);
@@ -131,7 +131,7 @@ impl Pattern {
     }
 }
 
-/// Adds the state after each active `#`, which may match zero segments.
+/// Activates the state that follows each active `#`, since `#` may match zero segments.
 fn close_over_many(pattern: &[Segment<'_>], states: u32) -> u32 {
     pattern.iter().enumerate().fold(states, |states, (at, segment)| match segment {
         Segment::Many if states & (1 << at) != 0 => states | (1 << (at + 1)),

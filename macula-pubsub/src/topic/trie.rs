@@ -115,7 +115,7 @@ impl<K: Ord, V> Trie<K, V> {
             for &at in &active {
                 self.step(at, segment, &mut next);
             }
-            // A `#` node can both stay active and be entered again.
+            // Remove duplicates, since a `#` node can stay active and be entered again in the same step.
             next.sort_unstable();
             next.dedup();
             visited += next.len();
@@ -209,8 +209,8 @@ impl<K: Ord, V> Node<K, V> {
     }
 }
 
-/// Returns the pattern's segments, rewriting each run of wildcards that contains a `#` as its `*`s followed
-/// by a single `#`.
+/// Returns the pattern's segments in canonical form. Within each run of wildcards, the `*`s come first, and
+/// any `#`s are merged into a single one at the end.
 fn canonical(pattern: &Pattern) -> Vec<Segment<'_>> {
     let mut segments = Vec::with_capacity(8);
     let mut owes_many = false;

@@ -105,7 +105,7 @@ async fn acknowledgement_waits_for_application() {
     next(&mut subscription).await.decline();
     assert_eq!(publishing.await.unwrap().missed, missed(mesh.id(2), MissReason::Lagged));
 
-    // One message is never received, and another's subscription ends first.
+    // The subscriber never receives message 3, and unsubscribes before receiving message 4.
     let silent = publish_acknowledged(&anna, "t", 3, Duration::from_secs(2)).await;
     assert_eq!(silent.missed, missed(mesh.id(2), MissReason::Silent));
     let publishing = in_background(&anna, 4, WITHIN);
@@ -143,7 +143,7 @@ async fn lost_messages_are_resent_in_order_without_duplicates() {
         publishing.push(in_background(&anna, n, waiting_options));
         let_pass(Duration::from_millis(1)).await;
     }
-    // Long enough for the connection to be given up, and for dials to fail.
+    // Wait long enough for the connection to time out and for dials to fail.
     let_pass(Duration::from_secs(60)).await;
     assert_eq!(*taken.lock().unwrap(), [0]);
     mesh.network.heal_all();
@@ -306,7 +306,7 @@ async fn one_member_acknowledges_for_group() {
     assert_eq!(*own.lock().unwrap(), [11]);
 }
 
-/// Runs under broken connections, packet loss and partitions.
+/// Checks delivery under broken connections, packet loss and partitions.
 #[tokio::test(start_paused = true)]
 async fn acknowledged_messages_are_delivered_once_in_order() {
     for seed in 0..8_u64 {

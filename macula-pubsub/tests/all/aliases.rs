@@ -10,8 +10,8 @@ use macula_transport::memory::MemoryConfig;
 
 use crate::mesh::{Mesh, Node, name, next, realm, subscribe};
 
-/// Publishes three times on each topic: with a full header, with one that defines an alias, and with the
-/// alias.
+/// Publishes three times on each topic: first with a full header, then with a header that defines an alias,
+/// and finally with only the alias.
 async fn publish_on(node: &Node, topics: Range<u32>, subscription: &mut Subscription) {
     for topic in (0..3).flat_map(|_| topics.clone()).map(|n| format!("t.{n}")) {
         let payload = Payload::new(topic.clone()).content_type("text/plain");
@@ -28,7 +28,7 @@ async fn reused_aliases_preserve_headers() {
     let mut mesh = Mesh::new();
     let [anna, bert] = mesh.nodes();
     let mut subscription = subscribe(&bert, "t.*").await;
-    // A lane has 1,024 aliases, so the second set of topics reuses some of the first set's.
+    // A lane has 1,024 aliases, so the second set of topics reuses some aliases of the first set.
     for topics in [0..700, 700..1_400, 0..700] {
         publish_on(&anna, topics, &mut subscription).await;
     }

@@ -227,7 +227,8 @@ impl Row {
     }
 }
 
-/// Feeds batches to a subscriber that drains its queue after each one, unless it has lost messages.
+/// Delivers `rows` to a subscriber and returns what it saw. The subscriber drains its queue after each row,
+/// unless it has already lost messages.
 async fn hand_over(rows: &[Row], joined: bool, options: SubscribeOptions) -> Got {
     let mut mesh = Mesh::new();
     let [bert] = mesh.nodes();
@@ -294,7 +295,7 @@ async fn full_queue_evicts_oldest_batched_messages() {
     assert_eq!(got.counts, [100, 0, 100, 90]);
 }
 
-/// The subscriber receives in another task while the publisher's lane waits for it.
+/// Delivery of a frame waits for room, while the subscriber drains its queue concurrently.
 #[tokio::test(start_paused = true)]
 async fn messages_that_share_a_frame_wait_for_a_full_subscriber_one_by_one() {
     let mut mesh = Mesh::new();
@@ -421,7 +422,7 @@ async fn the_gate_is_asked_on_both_sides() {
     mesh.gate = Arc::new(Deny { peer: mesh.id(1), topic: "secret" });
     let bert = mesh.node(2);
     let mut all = subscribe(&bert, "#").await;
-    // Anna's own gate lets it through, Bert's does not.
+    // Anna's gate allows the message, but Bert's gate rejects it.
     assert_eq!(publish(&anna, "secret", 1).await.peers, 1);
     publish(&anna, "open", 2).await;
     assert_eq!(number(&mut all).await, 2);

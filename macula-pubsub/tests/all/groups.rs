@@ -196,7 +196,8 @@ async fn legacy_publisher_reaches_one_member_per_node() {
     }
     assert_eq!((numbers(&mut first).len(), numbers(&mut second).len()), (2, 2));
 
-    // One publisher chose another node, and one chose a group that has no members here.
+    // Neither message is delivered: the first is for no group on this node, and the second names a group that
+    // has no members here.
     send(wire::Publish { sequence: 5, grouped: true, ..Default::default() }).await;
     send(wire::Publish { sequence: 6, grouped: true, groups: vec!["gone".into()], ..Default::default() })
         .await;

@@ -105,7 +105,7 @@ async fn messages_published_together_wait_for_room() {
     };
     let mut slow = bert.subscribe(&realm(), name("t").as_str().parse().unwrap(), options).await.unwrap();
     let publisher = anna.publisher(&realm(), &name("t"));
-    // Far more than all queues on the path can hold.
+    // Publish far more than the queues between the two nodes can hold.
     let sending = async {
         for _ in 0..400 {
             let payloads = std::iter::repeat_n(Payload::new(Bytes::from(vec![7; 1_000])), 50);

@@ -119,8 +119,8 @@ async fn value_of_dead_publisher_can_be_replaced_and_cleared() {
     assert_eq!(found(&bert, "#").await, ["other=5", "t=6"]);
 }
 
-/// A directory that stores immediately but responds late, so that a value is visible for a second before it
-/// is published.
+/// A directory that stores a record immediately but responds a second later, so that a retained value is
+/// visible before its live message is published.
 #[derive(Clone)]
 struct SlowDirectory(MemoryDirectory);
 
@@ -208,7 +208,8 @@ async fn a_value_outlives_its_publisher() {
     assert_eq!(numbers(&mut late), [retained_entry("t", 1)]);
 }
 
-/// The directory of a restarted node. Like a real one, it only withdraws records announced since the restart.
+/// The directory of a restarted node. Like the real directory, it can only withdraw records announced since
+/// the restart.
 #[derive(Clone)]
 struct RestartedDirectory {
     directory: MemoryDirectory,
@@ -245,7 +246,7 @@ impl Directory for RestartedDirectory {
     }
 }
 
-/// Node 1 retains some values and is restarted.
+/// Starts node 1, retains values on `topics`, and restarts the node.
 async fn restarted(
     mesh: &mut Mesh,
     topics: &[&str],
@@ -341,7 +342,7 @@ async fn oversized_values_and_group_subscriptions_are_refused() {
     assert_eq!(refused.err(), Some(SubscribeError::RetainedInGroup));
 }
 
-/// A gate that lets only node 1 publish.
+/// A gate that lets only the given node publish.
 struct OnlyFirst(macula_proto::NodeId);
 
 impl Gate for OnlyFirst {

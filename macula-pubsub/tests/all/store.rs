@@ -28,11 +28,11 @@ struct Store {
     values: Mutex<BTreeMap<Name, StoredValue>>,
     uses_directory: AtomicBool,
     left: Mutex<Vec<wire::Signed>>,
-    /// Times after this one are ahead of the publisher's clock.
+    /// Latest timestamp that the publisher accepts. Later ones count as being in the future.
     horizon: Mutex<Option<UnixMillis>>,
-    /// Whether the other replicas refuse such times too.
+    /// Whether the other replicas also refuse timestamps later than `horizon`.
     refuses_ahead: AtomicBool,
-    /// Whether the publisher reaches no other replica.
+    /// Whether the publisher is cut off from all other replicas.
     is_cut_off: AtomicBool,
 }
 
@@ -288,7 +288,7 @@ async fn only_values_signed_by_authorized_publishers_are_returned() {
     let first = store.values.lock().unwrap()[&name("t")].clone();
     retain(&anna, "t", "2").await;
     assert_eq!(found(&bert, "t").await, ["t=2"]);
-    // Insert a value from another topic, and one that was tampered with.
+    // Insert a value under the wrong topic, and another value that was tampered with.
     store.put(&name("other"), first.clone());
     let mut changed = first.bytes.to_vec();
     let at = changed.len() / 2;
@@ -324,7 +324,7 @@ async fn values_are_shared_with_legacy_members() {
     assert_eq!(found(&anna, "#").await, ["before=1", "t=4"]);
     assert!(anna.clear_retained(&realm(), &name("t")).await.unwrap());
     assert_eq!((found(&anna, "t").await, found(&old, "t").await), (vec![], vec![]));
-    // A value too large for legacy members hides the previous one from them.
+    // A value that is too large for legacy members also hides the previous value from them.
     retain(&old, "large", "5").await;
     retain(&anna, "large", &"6".repeat(2_000)).await;
     assert_eq!(found(&old, "large").await, [""; 0]);
@@ -354,7 +354,7 @@ async fn superseded_value_does_not_return_with_legacy_members() {
     }
     assert!(bert.clear_retained(&realm(), &name("cleared")).await.unwrap());
     retain(&bert, "replaced", "2").await;
-    // By now, the tombstone has been forgotten.
+    // Simulate the store having deleted the tombstone.
     store.values.lock().unwrap().remove(&name("cleared"));
     store.uses_directory.store(true, Relaxed);
     let_pass(Duration::from_secs(3)).await;

@@ -74,7 +74,7 @@ impl Node {
         self
     }
 
-    /// Returns the requests since the last call, as recipient, message numbers and graft flag.
+    /// Returns the requests sent since the last call, each as its recipient, message numbers and graft flag.
     fn wants(&mut self) -> Vec<(u8, Vec<u64>, bool)> {
         let wants = self.out.drain(..).filter_map(|effect| match effect {
             Effect::Tell { to, word: ControlMessage::Want { spans, graft } } => {
@@ -86,7 +86,7 @@ impl Node {
         wants.collect()
     }
 
-    /// Returns the pushes since the last call with their recipients, sorted by message number.
+    /// Returns the number and recipients of each message pushed since the last call, in the order sent.
     fn pushes(&mut self) -> Vec<(u64, Vec<u8>)> {
         let pushes = self.out.drain(..).filter_map(|effect| match effect {
             Effect::Push { to, parcel: gossip } if !gossip.answer => {
@@ -201,7 +201,7 @@ fn only_grafted_neighbours_lacking_the_message_are_pushed() {
     assert_eq!(node.pushes(), [], "no neighbour has grafted yet");
     let want = |publisher| ControlMessage::Want { spans: vec![span(publisher, 1)], graft: true };
     node.hears(SECOND, want(PUBLISHER));
-    // Older versions graft all publishers at once.
+    // Older versions request eager push for all publishers at once.
     node.hears(THIRD, ControlMessage::Want { spans: Vec::new(), graft: true });
     node.gets(FIRST, gossip(PUBLISHER, 2, false)).gets(FIRST, gossip(OTHER, 2, false));
     assert_eq!(node.pushes(), [(2, vec![SECOND, THIRD]), (2, vec![THIRD])]);

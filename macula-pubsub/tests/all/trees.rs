@@ -30,7 +30,7 @@ async fn subscribers(mesh: &mut Mesh, pattern: &str) -> Vec<(Node, Subscription)
     subscribers
 }
 
-/// Publishes until the trees are announced; returns the next number.
+/// Publishes until every subscriber has announced its tree membership. Returns the next message number.
 async fn until_announced(publisher: &Node, subscribers: &[(Node, Subscription)], topic: &str) -> u32 {
     for n in 0..100 {
         publish(publisher, topic, n).await;
@@ -246,7 +246,7 @@ async fn unlisted_subscribers_receive_everything() {
     let published = publish(&publisher, "news", 40).await;
     assert_eq!((published.by_trees, published.unnamed), (usize::from(SUBSCRIBERS), 0));
     assert!(published.peers <= 3, "{published:?}");
-    // Include both listed and unlisted nodes.
+    // Crash both nodes that the directory lists and nodes that it does not.
     let dead = [2, 7, 15, 20];
     dead.iter().for_each(|victim| mesh.network.crash(mesh.id(*victim)));
     for n in 41..120 {
@@ -262,7 +262,7 @@ async fn unlisted_subscribers_receive_everything() {
     }
 }
 
-/// No node has announced tree membership or published anything yet.
+/// The late subscriber joins before any node has announced tree membership or published a message.
 #[tokio::test(start_paused = true)]
 async fn unlisted_subscriber_is_reached_within_two_seconds() {
     let mut mesh = crowded();

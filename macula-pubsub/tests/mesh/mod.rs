@@ -26,11 +26,11 @@ pub(crate) struct Mesh {
     pub(crate) config: PubSubConfig,
     pub(crate) gate: Arc<dyn Gate>,
     pub(crate) liveness: Arc<dyn Liveness>,
-    /// Configuration for nodes started later.
+    /// The clock given to nodes that are started from now on.
     pub(crate) clock: Arc<dyn Clock>,
-    /// Whether nodes started later use trees.
+    /// Whether nodes that are started from now on use trees.
     pub(crate) has_trees: bool,
-    /// Store for the retained values of nodes started later. Requires trees.
+    /// Store for the retained values of nodes that are started from now on. Requires `has_trees`.
     pub(crate) values: Option<Arc<dyn LastValues>>,
     epoch: u64,
     ids: BTreeMap<u8, NodeId>,

@@ -48,7 +48,8 @@ impl<M: Body> Cache<M> {
         self.messages.get(&(stream, number))
     }
 
-    /// Iterates over the messages inserted in the last `within`, newest first, up to the size of one request.
+    /// Iterates over the messages inserted no more than `within` ago, newest first. Yields no more than fit
+    /// in one request.
     pub(crate) fn recent_messages(
         &self,
         now: Timestamp,

@@ -6,13 +6,14 @@ use std::time::Duration;
 /// (`cargo xtask sim --scenario fanout`).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TreeConfig {
-    /// Target size of the active view. Defaults to 7; with 5, paths among 1,000 nodes exceed 12 hops under
-    /// loss.
+    /// Target number of neighbours (the active view). Defaults to 7. With only 5, paths in a lossy network of
+    /// 1,000 nodes exceed 12 hops.
     pub links_wanted: usize,
-    /// Maximum size of the active view, which leaves room for newcomers. Also limits how many copies of a
-    /// message a node forwards. Defaults to 8.
+    /// Maximum number of neighbours. Exceeds the target to leave room for joining nodes, and also limits how
+    /// many copies of a message a node forwards. Defaults to 8.
     pub links_max: usize,
-    /// Maximum size of the passive view, from which lost links are replaced. Defaults to 32.
+    /// Maximum number of known peers (the passive view) from which lost neighbours are replaced. Defaults to
+    /// 32.
     pub known_max: usize,
     /// Time to wait for the answer to a link request before trying another node. Defaults to 2 s.
     pub ask_timeout: Duration,
@@ -20,21 +21,21 @@ pub struct TreeConfig {
     pub keep_alive: Duration,
     /// Idle timeout after which a link is dropped. Defaults to 16 s, or five lost keep-alives.
     pub silence_max: Duration,
-    /// Interval between passive view shuffles with a neighbour. Defaults to 20 s.
+    /// Interval at which known peers are exchanged with a neighbour. Defaults to 20 s.
     pub shuffle_interval: Duration,
     /// Time for which announcements (`IHAVE`) are batched into one frame. Defaults to 30 ms.
     pub batch: Duration,
-    /// Time to wait for an announced message before requesting it. Should exceed the delay of the eager path
-    /// relative to the announcement, including a few retransmissions. Defaults to 600 ms.
+    /// Time to wait for an announced message before requesting it. Should exceed the time by which a pushed
+    /// copy can trail its announcement, including a few retransmissions. Defaults to 600 ms.
     pub patience: Duration,
     /// Time spent requesting a missing message from successive neighbours before it is counted as lost and
     /// skipped. Defaults to 5 s.
     pub give_up: Duration,
-    /// Interval at which recent messages are announced again, in case announcements were lost. Defaults to 1
-    /// s.
+    /// Interval at which recent messages are announced again, in case earlier announcements were lost.
+    /// Defaults to 1 s.
     pub repeat_interval: Duration,
-    /// Delivery delay for a stream whose publisher has just switched to the tree, since earlier direct
-    /// messages may still be in flight. Defaults to 500 ms.
+    /// How long to hold back the first tree messages of a publisher that has just switched to the tree, since
+    /// its earlier direct messages may still be in flight. Defaults to 500 ms.
     pub opening: Duration,
     /// Maximum number of publishers tracked. The least recently active is evicted first. Defaults to 1,024.
     pub streams_max: usize,

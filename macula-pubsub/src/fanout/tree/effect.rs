@@ -35,8 +35,8 @@ pub struct Span {
     /// Hop count of the last message at the announcing node. Used only by older versions, which ignore
     /// [`HOPS_UNKNOWN`].
     pub hops: u32,
-    /// Whether these messages are announced to an eager peer instead of pushed, because the sender had to
-    /// request them.
+    /// Whether the sender would normally have pushed these messages, but only announces them because it
+    /// received them late, on request.
     pub late: bool,
 }
 
@@ -53,10 +53,10 @@ pub struct Gossip<M> {
     pub stream: StreamId,
     /// Position in the stream, counted from 1 without gaps.
     pub number: u64,
-    /// Oldest number published in the few seconds before this message. A node that is new to the stream
-    /// starts there.
+    /// Lowest message number that was published in the few seconds before this message. A node that is new to
+    /// the stream starts from that number.
     pub since: u64,
-    /// Whether the publisher sent unnumbered messages directly shortly before number 1.
+    /// Whether the publisher was sending direct copies outside the tree shortly before this stream began.
     pub continued: bool,
     /// Number of hops travelled so far.
     pub hops: u32,
@@ -83,7 +83,7 @@ pub enum ControlMessage {
     },
     /// Closes the link, or reports that none exists.
     Leave,
-    /// Asks the receiver to switch to lazy push, after it pushed a duplicate (`PRUNE`).
+    /// Asks the receiver, which has pushed a duplicate, to only announce messages from now on (`PRUNE`).
     Prune,
     /// Announces available messages (`IHAVE`). An empty list serves as a keep-alive.
     Have(Vec<Span>),
@@ -91,7 +91,8 @@ pub enum ControlMessage {
     Want {
         /// The requested messages. An empty span (`last < first`) only identifies a publisher.
         spans: Vec<Span>,
-        /// Whether to push future messages from these publishers, or from all if `spans` is empty.
+        /// Whether to also push future messages from the publishers in `spans`, or from all publishers if
+        /// `spans` is empty.
         graft: bool,
     },
     /// Shares a sample of the sender's peers (`SHUFFLE` in HyParView).

@@ -7,8 +7,9 @@
 //! ```
 //!
 //! Each node links to a few random peers from its passive view and accepts a few more. The resulting random
-//! graph stays connected even when many nodes fail at once. A node without links is never refused; an
-//! existing neighbour is evicted instead and looks for a replacement.
+//! graph stays connected even when many nodes fail at once. A request from a node without links is never
+//! refused. If necessary, an existing neighbour is evicted to make room, and then looks for a new link
+//! itself.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -32,16 +33,17 @@ const SEEK_INTERVAL: Duration = Duration::from_secs(2);
 #[derive(Debug)]
 pub(super) struct Link {
     pub(super) contact: Contact,
-    /// Publishers whose messages are pushed eagerly to this neighbour. All others are only announced.
+    /// Publishers whose messages are pushed eagerly to this neighbour. Other publishers' messages are only
+    /// announced.
     wants: BTreeSet<NodeId>,
-    /// Whether all messages are pushed eagerly, because the neighbour is unlisted or is an older version that
-    /// cannot graft per publisher.
+    /// Whether all messages are pushed eagerly, because the neighbour is not listed in the directory, or runs
+    /// an older version that cannot request eager push per publisher.
     wants_all: bool,
     pub(super) last_received: Timestamp,
     pub(super) last_sent: Timestamp,
     /// When a prune was last sent to this neighbour.
     pub(super) pruned: Option<Timestamp>,
-    /// Whether the link overflowed again after being switched to lazy push.
+    /// Whether the link's send queue overflowed again after the link was switched to lazy push.
     pub(super) was_slow: bool,
     waiting: Vec<Span>,
 }
@@ -99,13 +101,13 @@ impl Link {
         self.wants_all = false;
     }
 
-    /// Removes `origin` from the eager set.
+    /// Stops pushing the messages of `origin` eagerly.
     pub(super) fn forget(&mut self, origin: &NodeId) {
         self.wants.remove(origin);
     }
 
-    /// Queues an announcement for the next batch. On overflow, drops the oldest, which the periodic repeat
-    /// covers.
+    /// Queues an announcement for the next batch. If too many are queued, drops the oldest, since recent
+    /// messages are re-announced periodically anyway.
     pub(super) fn announce(&mut self, span: Span) {
         match self.waiting.last_mut() {
             Some(last)
@@ -167,7 +169,8 @@ impl<M: Body> Tree<M> {
         }
     }
 
-    /// Drops one link if there are enough, so that a new one is sought. This heals partitions of the tree.
+    /// Drops one link if this node has its target number, so that it links to another peer. This reconnects a
+    /// partitioned tree over time.
     pub fn change_link(&mut self, now: Timestamp, out: &mut Vec<Effect<M>>) {
         if self.links.len() >= self.config.links_wanted {
             self.make_room(now, out);
@@ -340,7 +343,8 @@ impl<M: Body> Tree<M> {
         self.linked_since.get_or_insert(now);
     }
 
-    /// Asks a neighbour to push all messages, if this node is unlisted.
+    /// Asks a neighbour to push all messages if this node is not listed in the directory, since publishers
+    /// then cannot reach it directly.
     pub(super) fn rely_on(&mut self, now: Timestamp, neighbour: Contact, out: &mut Vec<Effect<M>>) {
         if self.is_unlisted() {
             self.send_control(now, neighbour, ControlMessage::Want { spans: Vec::new(), graft: true }, out);
@@ -362,7 +366,7 @@ impl<M: Body> Tree<M> {
         true
     }
 
-    /// Evicts a random neighbour, preferring one that is lazy in both directions.
+    /// Evicts a random neighbour, preferring one with no eager push in either direction.
     fn make_room(&mut self, now: Timestamp, out: &mut Vec<Effect<M>>) {
         let feeds = |peer: &NodeId| self.streams.values().any(|stream| stream.parent.as_ref() == Some(peer));
         let lazy = self.links.iter().filter(|(peer, link)| !link.is_eager() && !feeds(peer));
@@ -390,7 +394,7 @@ impl<M: Body> Tree<M> {
         }
     }
 
-    /// Samples the active and passive views, excluding `to`.
+    /// Returns up to `count` random neighbours and known peers, excluding `to`.
     fn sample_peers(&mut self, to: &NodeId, count: usize) -> Vec<Contact> {
         let linked = self.links.values().map(|link| &link.contact);
         let all = linked.chain(self.passive.values().map(|known| &known.contact));

@@ -17,8 +17,8 @@ use super::stream::Stream;
 /// Time after which a linked node is assumed to know of all active streams.
 const SETTLED: Duration = Duration::from_secs(5);
 
-/// [`SETTLED`] for unlisted nodes. It is shorter because they receive no direct copies, and only need their
-/// neighbours' announcements.
+/// Equivalent of [`SETTLED`] for nodes that the directory does not list. It is shorter because they receive
+/// no direct copies, and so only have to wait for their neighbours' announcements.
 const SETTLED_UNLISTED: Duration = Duration::from_millis(1_500);
 
 /// Maximum number of streams known only from announcements.
@@ -121,8 +121,8 @@ impl<M: Body> Tree<M> {
         self.links.iter().map(info).collect()
     }
 
-    /// Sets whether this node is unknown to publishers and so depends entirely on its links. If so, its
-    /// neighbours also forward the messages that they receive directly.
+    /// Sets whether this node is missing from the directory, so that publishers can only reach it through the
+    /// tree. Its neighbours then also forward the messages that they receive directly.
     pub fn set_unlisted(&mut self, now: Timestamp, is_unlisted: bool, out: &mut Vec<Effect<M>>) {
         self.is_unlisted = is_unlisted;
         let linked: Vec<Contact> = self.links.values().map(|link| link.contact.clone()).collect();
@@ -134,7 +134,7 @@ impl<M: Body> Tree<M> {
         self.is_unlisted
     }
 
-    /// Returns whether this node has been linked long enough not to miss any future message.
+    /// Returns whether this node has been linked for long enough that it will not miss any future message.
     pub fn is_settled(&self, now: Timestamp) -> bool {
         let after = if self.is_unlisted { SETTLED_UNLISTED } else { SETTLED };
         self.linked_since.is_some_and(|since| now.since(since) >= after)
@@ -179,7 +179,8 @@ impl<M: Body> Tree<M> {
         }
     }
 
-    /// Handles a message from a neighbour, or from its publisher, which needs no link.
+    /// Handles a message forwarded by a neighbour, or sent by its publisher, which does not have to be a
+    /// neighbour.
     pub fn on_gossip(&mut self, now: Timestamp, from: NodeId, gossip: Gossip<M>, out: &mut Vec<Effect<M>>) {
         let is_linked = self.hear(now, &from);
         let origin = gossip.stream.origin;
@@ -201,7 +202,7 @@ impl<M: Body> Tree<M> {
             return self.on_duplicate(now, from, &gossip, out);
         }
         let begins = if stream.reorder.is_open() {
-            // Earlier messages were sent directly.
+            // Direct copies have already started the stream, so continue from them.
             stream.reorder.floor()
         } else if is_settled {
             gossip.since
@@ -211,7 +212,8 @@ impl<M: Body> Tree<M> {
         let have = self.note_arrival(now, from, &gossip, begins);
         self.cache.put(now, gossip.clone());
         self.spread(now, &have, &gossip, out);
-        // A new member also gets direct copies, and an earlier one may still be delayed by a handshake.
+        // A new member also gets direct copies. Hold back delivery, since an earlier direct copy may still be
+        // waiting for a connection handshake.
         let opening = match (is_settled, gossip.continued) {
             _ if self.is_unlisted => Duration::ZERO,
             (false, _) => SETTLED,
@@ -267,8 +269,8 @@ impl<M: Body> Tree<M> {
         self.links.get_mut(peer).map(|link| link.last_received = now).is_some()
     }
 
-    /// Returns the state for `id`, resetting it if the publisher has restarted its numbering. Returns `None`
-    /// for a superseded stream.
+    /// Returns the state of stream `id`, resetting it if the publisher has restarted its numbering. Returns
+    /// `None` if `id` is the publisher's previous stream.
     pub(super) fn stream(&mut self, now: Timestamp, id: StreamId) -> Option<&mut Stream<M>> {
         let known = self.streams.get(&id.origin);
         if known.is_some_and(|known| known.superseded == Some(id.run)) {
@@ -299,7 +301,8 @@ impl<M: Body> Tree<M> {
         self.timers.cancel(Timer::Open(*origin));
     }
 
-    /// Returns whether another stream may be created from an announcement alone.
+    /// Returns whether there is room to track another stream that has been announced but has delivered no
+    /// message yet.
     pub(super) fn has_room_for_announced_stream(&self) -> bool {
         self.streams.values().filter(|stream| stream.seen.is_none()).count() < ANNOUNCED_ONLY_MAX
     }

@@ -1,4 +1,4 @@
-//! Broadcast trees, which deliver a message to thousands of nodes while each forwards only a few copies.
+//! Broadcast trees, which deliver a message to thousands of nodes while each node forwards only a few copies.
 //!
 //! ```text
 //!   publisher ──▶ ○ ──▶ ○ ──▶ ○        ──▶  eager push: this publisher's tree
@@ -12,9 +12,9 @@
 //! messages, and delivers each publisher's messages in order. Message content is opaque to it.
 //!
 //! # Bounds
-//! [`TreeConfig`] bounds the links, known peers, publishers, and buffered, cached and missing messages. Input
-//! from peers can replace entries but never exceed these limits. A message that is still missing after
-//! [`give_up`](TreeConfig::give_up) is counted as lost and skipped.
+//! [`TreeConfig`] limits the number of links, known peers and publishers, and of buffered, cached and missing
+//! messages. Input from peers can displace entries, but never causes these limits to be exceeded. A message
+//! that is still missing after [`give_up`](TreeConfig::give_up) is counted as lost and skipped.
 //!
 //! # Example
 //! ```

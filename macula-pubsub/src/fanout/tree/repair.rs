@@ -8,9 +8,9 @@
 //!   X fails:        Z ── Have ────────▶ Y   After a timeout, Y grafts Z as its new parent.
 //! ```
 //!
-//! This is Plumtree (Leitão et al. 2007) with one tree per publisher. Each tree forms along the fastest paths
-//! at the time, so it needs no optimization and publishers do not interfere with each other. Announcements
-//! are repeated so that losing one does not lose the message.
+//! This is Plumtree (Leitão et al. 2007) with one tree per publisher. Each tree forms along the paths that
+//! are fastest at the time, so it needs no later optimization, and publishers do not interfere with each
+//! other. Announcements are repeated, so a lost announcement does not cause a lost message.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -34,7 +34,7 @@ const ANSWERS_MAX: usize = 256;
 const REPEATED_FOR: u32 = 3;
 
 impl<M: Body> Tree<M> {
-    /// Pushes or announces a message to every neighbour not in `have`.
+    /// Pushes or announces a message to every neighbour except those in `have`, which already have it.
     pub(super) fn spread(
         &mut self,
         now: Timestamp,
@@ -49,8 +49,8 @@ impl<M: Body> Tree<M> {
                 continue;
             }
             let is_fed = link.pushes(&stream.origin);
-            // If this node had to request the message, its children have probably requested it elsewhere by
-            // now.
+            // Only announce a message that this node had to request, since its children have probably
+            // requested it from another neighbour by now.
             if is_fed && !answer {
                 link.last_sent = now;
                 to.push(*peer);
@@ -66,7 +66,8 @@ impl<M: Body> Tree<M> {
         }
     }
 
-    /// Records a new message and the gaps that it reveals. Returns the peers known to have it.
+    /// Records a new message, and any earlier ones that turn out to be missing. Returns the peers known to
+    /// have the new message.
     pub(super) fn note_arrival(
         &mut self,
         now: Timestamp,
@@ -78,7 +79,8 @@ impl<M: Body> Tree<M> {
         stream.last_received = now;
         let mut have = stream.missing.get(&gossip.number).map(Missing::holders).unwrap_or_default();
         have.push(from);
-        // Messages before the first one received are not being pushed here, so request them at once.
+        // Messages that precede the first one received will not be pushed to this node, so request them
+        // immediately.
         let due = if stream.seen.is_some() { now + self.config.patience } else { now };
         for gap in stream.arrived(gossip, begins) {
             stream.missing_from(now, gap, due, from);
@@ -89,7 +91,7 @@ impl<M: Body> Tree<M> {
         have
     }
 
-    /// Handles a duplicate, pruning the link unless the copy was expected.
+    /// Handles a duplicate message, pruning the link unless the copy was requested or came from the parent.
     pub(super) fn on_duplicate(
         &mut self,
         now: Timestamp,
@@ -108,7 +110,8 @@ impl<M: Body> Tree<M> {
         let contact = link.contact.clone();
         self.metrics.prunes.inc();
         self.send_control(now, contact.clone(), ControlMessage::Prune, out);
-        // A prune applies to all publishers, so graft the others again with empty spans.
+        // A prune applies to all publishers, so use empty spans to restore eager push for the streams whose
+        // parent is this neighbour.
         let fed = self.streams.iter().filter(|(_, stream)| stream.parent == Some(from));
         let nothing_of = |(origin, stream): (&NodeId, &Stream<M>)| {
             let stream = StreamId { origin: *origin, run: stream.run };
@@ -132,7 +135,7 @@ impl<M: Body> Tree<M> {
             let graft_timeout = self.config.patience + Duration::from_millis(jitter);
             let unasked_max = self.config.held_max / 2;
             let Some(stream) = self.stream(now, span.stream) else { continue };
-            // If nothing has arrived on this stream yet, it starts at the newest announced message.
+            // If nothing has arrived on this stream yet, start from the newest announced message.
             let span_max = if stream.seen.is_some() { SPAN_NUMBERS_MAX } else { 1 };
             let first = span.first.max(span.last.saturating_sub(span_max - 1));
             let lacking: Vec<u64> = (first..=span.last).filter(|number| stream.lacks(*number)).collect();
@@ -156,13 +159,13 @@ impl<M: Body> Tree<M> {
         }
     }
 
-    /// Returns whether an announcement may create this stream. Only a message can replace the stream of a
-    /// known publisher.
+    /// Returns whether an announcement is enough to start tracking `stream`. The stream of a known publisher
+    /// is only replaced when an actual message arrives.
     fn may_begin(&self, stream: StreamId) -> bool {
         !self.streams.contains_key(&stream.origin) && self.has_room_for_announced_stream()
     }
 
-    /// Handles a request for messages, and grafts the link if asked to.
+    /// Handles a request for messages, and switches the link to eager push if `graft` is set.
     pub(super) fn on_want(&mut self, from: NodeId, spans: &[Span], graft: bool, out: &mut Vec<Effect<M>>) {
         let spans = &spans[..spans.len().min(SPANS_MAX)];
         if graft && let Some(link) = self.links.get_mut(&from) {
@@ -216,7 +219,8 @@ impl<M: Body> Tree<M> {
             if missing.due > now && was_asked_for {
                 continue;
             }
-            // Wait longer for the first answer, which may just be slow. Later attempts suggest packet loss.
+            // Wait longer after the first request, whose answer may just be slow. If a retry is needed,
+            // packet loss is more likely.
             missing.due = now + if was_asked_for { graft_timeout } else { 2 * graft_timeout };
             if let Some(holder) = missing.next_holder() {
                 requests.entry(holder).or_default().push(*number);
@@ -231,7 +235,7 @@ impl<M: Body> Tree<M> {
         for (holder, numbers) in requests {
             self.metrics.wanted.inc_by(numbers.len() as u64);
             let mut spans = as_spans(id, numbers);
-            // The remainder is requested on the next attempt.
+            // Spans beyond the limit are requested on the next attempt.
             spans.truncate(SPANS_MAX);
             let contact = self.links.get(&holder).map(|link| link.contact.clone());
             let contact = contact.unwrap_or(Contact { id: holder, addrs: Vec::new() });

@@ -16,7 +16,7 @@ const HOLDERS_MAX: usize = 6;
 /// The set of message numbers received through the tree.
 #[derive(Debug)]
 pub(super) struct Seen {
-    /// All lower numbers count as seen.
+    /// Number below which all messages count as seen.
     floor: u64,
     above: BTreeSet<u64>,
 }
@@ -34,17 +34,17 @@ pub(super) struct Missing {
 #[derive(Debug)]
 pub(super) struct Stream<M> {
     pub(super) run: u64,
-    /// The previous run, from which delayed messages may still arrive.
+    /// The `run` of the publisher's previous stream, from which delayed messages may still arrive.
     pub(super) superseded: Option<u64>,
-    /// `None` until the first message arrives.
+    /// The messages received so far, or `None` until the first one arrives.
     pub(super) seen: Option<Seen>,
     pub(super) missing: BTreeMap<u64, Missing>,
     pub(super) reorder: Reorder<M>,
-    /// Number at which this node joined the stream.
+    /// Message number at which this node joined the stream.
     pub(super) began: u64,
     /// Arrival time of the latest message.
     pub(super) last_received: Timestamp,
-    /// The neighbour that pushes this stream eagerly, or has been asked to.
+    /// The neighbour that pushes this stream eagerly, or has been asked to do so.
     pub(super) parent: Option<NodeId>,
 }
 
@@ -126,7 +126,7 @@ impl<M> Stream<M> {
 
     /// Returns whether an announced number is plausible for this stream and has not arrived through the tree.
     ///
-    /// Direct copies do not count, because neighbours may depend on this node for a forwardable one.
+    /// Direct copies do not count, because they cannot be forwarded to neighbours that depend on this node.
     pub(super) fn lacks(&self, number: u64) -> bool {
         let is_plausible = match &self.seen {
             Some(seen) => number <= seen.highest() + SPAN_NUMBERS_MAX,
@@ -135,7 +135,7 @@ impl<M> Stream<M> {
         is_plausible && !self.has(number)
     }
 
-    /// Records that `holder` has a missing message, to be requested no later than `due`.
+    /// Records that `holder` has missing message `number`, and schedules a request for no later than `due`.
     pub(super) fn missing_from(&mut self, now: Timestamp, number: u64, due: Timestamp, holder: NodeId) {
         let missing = self.missing.entry(number).or_insert_with(|| Missing::new(now, due));
         missing.held_by(holder);

@@ -1,4 +1,4 @@
-//! Extracts selected fields from a JSON document in one pass, without building the rest.
+//! Extracts selected fields from a JSON document in one pass, without allocating the other values.
 
 use std::fmt;
 
@@ -34,7 +34,7 @@ pub(super) fn read(content: &[u8], paths: &[Path]) -> Vec<Option<Value>> {
     found
 }
 
-/// The paths sought below one value, each as its index and its remaining segments.
+/// The paths to look for inside a value, each given as its index and its remaining segments.
 type Wanted<'p> = Vec<(usize, &'p [Box<str>])>;
 
 /// A visitor that searches one value for several paths.
@@ -44,7 +44,7 @@ struct Seek<'p, 'f> {
 }
 
 impl Seek<'_, '_> {
-    /// Records `value` for the paths that end here. Longer paths are reset, which discards the results from
+    /// Records `value` for the paths that end at this value. Longer paths are reset, to discard results from
     /// an earlier field with the same name.
     fn arrive(&mut self, value: &Value) {
         for (number, rest) in &self.wanted {
@@ -69,7 +69,7 @@ fn below<'p>(wanted: &Wanted<'p>, is_next: impl Fn(&str) -> bool) -> Wanted<'p> 
     split.filter(|(_, (first, _))| is_next(first)).map(|(number, (_, rest))| (number, rest)).collect()
 }
 
-/// A visitor that maps a field name to the paths sought below it.
+/// A visitor that maps a field name to the paths that continue into that field.
 struct Name<'s, 'p>(&'s Wanted<'p>);
 
 impl<'de, 'p> DeserializeSeed<'de> for Name<'_, 'p> {
@@ -138,7 +138,7 @@ impl<'de> Visitor<'de> for Seek<'_, '_> {
         Ok(())
     }
 
-    /// Only reached when a path continues below a number, so the value is irrelevant.
+    /// Only called when a path tries to descend into a number, so the number's value is irrelevant.
     fn visit_f64<E>(mut self, _: f64) -> Result<(), E> {
         self.arrive(&Value::Null);
         Ok(())
