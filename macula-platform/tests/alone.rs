@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-/// Cargo builds examples into a sibling of this test's directory.
+/// Relies on Cargo building examples into a sibling of this test's directory.
 #[test]
 fn election_and_log_survive_their_leader() {
     let test = std::env::current_exe().unwrap();

@@ -13,13 +13,14 @@ use macula_proto::{NodeId, UnixMillis};
 use macula_transport::Transport as _;
 use macula_transport::memory::MemoryNetwork;
 
-/// Passes the store's path to the child process, which runs the same test but only starts the member.
+/// Environment variable that passes the store's path to the child process, which runs the same test but only
+/// starts the member.
 const STORE: &str = "MEMORY_RESTART_STORE";
 
 /// Number of 64-byte entries per append.
 const ENTRIES: usize = 1_000;
 
-/// Additional memory allowed for 6.4 MB of entries compared with 64 kB.
+/// Maximum additional memory for restarting with 6.4 MB of entries instead of 64 kB, in bytes.
 const MORE_BYTES_MAX: u64 = 12 << 20;
 
 async fn member(path: &Path) -> Group<RedbStore> {

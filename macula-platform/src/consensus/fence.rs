@@ -98,8 +98,8 @@ impl<F: Fences> FencedStore<F> {
         self.let_in(name, token, true)
     }
 
-    /// Admits a shared holder. Shared holders may arrive in any order, but not after a later exclusive
-    /// holder.
+    /// Admits a shared holder. Shared holders may arrive in any order, but are rejected once an exclusive
+    /// holder with a larger token has been admitted.
     ///
     /// # Errors
     /// [`FenceError::Old`] if a larger exclusive token has been seen.

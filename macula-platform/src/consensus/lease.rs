@@ -13,7 +13,8 @@
 //! **A holder's lease ends before anything its session holds can be granted to another node.** The holder
 //! starts counting before the leader does, and for a shorter time. The margin covers clock drift. A reply
 //! requires a quorum round that started after the keep-alive arrived, so a deposed leader cannot renew a
-//! lease. A new leader gives every session a full time to live (TTL) at its first commit, which comes later.
+//! lease. A new leader gives every session a full time to live (TTL) at its first commit, which is later than
+//! any renewal by the old leader.
 //!
 //! Both sides are pure state machines that take the time as a parameter. The holder's clock must advance
 //! during suspend (`CLOCK_BOOTTIME`), and the leader's must not jump forward (see [`SteadyClock`]). The two

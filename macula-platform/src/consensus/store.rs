@@ -259,7 +259,8 @@ pub trait LogStore: Send + Sync + 'static {
         None
     }
 
-    /// Returns the reason to suspect that a group's data is stale, such as a restored backup.
+    /// Returns the reason to suspect that a group's data is stale, for example because it was restored from a
+    /// backup.
     ///
     /// A member that votes with stale data could lose entries that it has acknowledged.
     fn doubt(&self, _group: GroupId) -> Option<Arc<str>> {

@@ -48,7 +48,7 @@ pub(crate) fn is_out_of_space(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
 }
 
-/// Runs a database operation and catches the panic with which redb reacts to some corrupt pages.
+/// Runs a database operation, and catches the panics that redb raises on some corrupt pages.
 ///
 /// # Errors
 /// [`CorruptTables`] if `operation` panicked.

@@ -101,7 +101,7 @@ impl Change {
         }
     }
 
-    /// Returns what survives of an unsynced change: nothing, a prefix or all of it.
+    /// Returns the part of an unsynced change that survives a power loss: nothing, a prefix or all of it.
     fn torn(self, rng: &mut StdRng) -> Option<Self> {
         match (rng.random_range(0..3), self) {
             (0, _) => None,
@@ -154,8 +154,8 @@ impl Disk {
         self.0.lock().history.iter().filter(|event| matches!(event, Event::Sync(of) if *of == file)).count()
     }
 
-    /// Returns the disk that a power loss after `after` events leaves, and the number of batches acknowledged
-    /// by then.
+    /// Simulates a power loss after the first `after` events. Returns the resulting disk and the number of
+    /// batches acknowledged by then.
     pub(crate) fn power_cut(&self, after: usize, seed: u64) -> (Self, usize) {
         let mut rng = StdRng::seed_from_u64(seed);
         let state = self.0.lock();

@@ -20,7 +20,7 @@ const CLIENTS: usize = 5;
 /// Length of a run, in clock ticks.
 const RUN: u64 = 40_000;
 const DELAY_MAX: u64 = 60;
-/// Retry interval and number of attempts per request.
+/// Retry interval in clock ticks, followed by the number of attempts per request.
 const AGAIN: u64 = 70;
 const ATTEMPTS: u32 = 5;
 
@@ -364,7 +364,7 @@ impl World {
                 self.records.lock(process, now, lock(LockReturn::Busy));
                 self.transition(client, Activity::Nothing);
             }
-            // Queued, so keep polling.
+            // The request is queued, so keep polling.
             (Activity::Acquire { .. }, Answer::Standing(GrantStatus::Waiting { .. })) => {
                 self.clients[client].attempts = 1;
             }
@@ -373,7 +373,7 @@ impl World {
             (Activity::Release { recorded }, Answer::Ended(was)) => {
                 if recorded {
                     let result = match was {
-                        // Either an earlier attempt released it, or the session has changed.
+                        // Either an earlier attempt released the lock, or the session has changed.
                         Ended::Nothing => Outcome::Unknown,
                         Ended::Waited | Ended::Held => lock(LockReturn::Released),
                     };

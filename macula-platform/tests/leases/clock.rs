@@ -9,7 +9,7 @@ use macula_proto::Timestamp;
 pub(crate) struct DriftingClock {
     /// The reading at true time 0.
     offset: i64,
-    /// Parts per million faster than true time.
+    /// Drift relative to true time, in parts per million. Positive values make the clock run fast.
     ppm: i64,
 }
 

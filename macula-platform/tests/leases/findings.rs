@@ -8,7 +8,7 @@ pub(crate) struct Faults {
     pub(crate) delay_max: u64,
     /// Average interval between leader changes.
     pub(crate) leader_every: u64,
-    /// Maximum time until a deposed leader notices.
+    /// Maximum time until a deposed leader notices that it has been replaced.
     pub(crate) deposed_for: u64,
     /// Maximum duration of a process pause.
     pub(crate) pause_max: u64,
@@ -35,7 +35,7 @@ pub(crate) enum InjectedBug {
 pub(crate) struct Findings {
     /// Instants at which two nodes led the same election.
     pub(crate) two_leaders: u64,
-    /// The same violation, detected from the recorded lease intervals.
+    /// Overlapping leases, as detected from the recorded lease intervals.
     pub(crate) overlaps: u64,
     /// Sessions that ended while their lease was valid.
     pub(crate) ended_while_valid: u64,

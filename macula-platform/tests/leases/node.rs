@@ -18,9 +18,9 @@ pub(crate) struct Voter {
     /// The timer clock, which never jumps.
     timers: DriftingClock,
     steady: SteadyClock,
-    /// The term in which it last served.
+    /// The term in which this voter last served as leader.
     pub(crate) term: u64,
-    /// True time at which its timer fires.
+    /// True time at which this voter's timer fires.
     pub(crate) timer: Option<u64>,
 }
 
@@ -48,11 +48,11 @@ pub(crate) struct Client {
     pub(crate) clock: DriftingClock,
     pub(crate) phase: Phase,
     pub(crate) nonce: Nonce,
-    /// The voter that it sends requests to.
+    /// The voter to which this client sends requests.
     pub(crate) target: usize,
     pub(crate) paused_until: u64,
     pub(crate) timer: Option<u64>,
-    /// The grant of the current session, if it won the election.
+    /// The fencing token of the current session, if it won the election.
     pub(crate) granted: Option<FencingToken>,
     /// The lease's end under the `CountedFromReply` bug.
     from_reply: Timestamp,
@@ -61,7 +61,8 @@ pub(crate) struct Client {
 pub(crate) enum Phase {
     /// Opening a session. The request was first sent at `sent` and is retried at `again`.
     Opening { sent: Timestamp, again: Timestamp },
-    /// Has a session. `campaign` is the time of the next attempt, until one is answered.
+    /// The session is open. `campaign` is the time of the next campaign attempt, or `None` once one was
+    /// answered.
     Open { holder: Box<Holder>, campaign: Option<Timestamp> },
 }
 

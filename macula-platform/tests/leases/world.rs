@@ -98,7 +98,7 @@ pub(crate) struct World {
     heard: BTreeMap<(usize, SessionId), u64>,
     /// Proposed expiries, by voter and term.
     proposed: BTreeSet<(usize, u64, SessionId)>,
-    /// Completed lease intervals. `relied` holds each client's open one.
+    /// Completed lease intervals. Each client's ongoing interval is in `relied`.
     intervals: Vec<Interval>,
     relied: [Option<Interval>; CLIENTS],
     findings: Findings,

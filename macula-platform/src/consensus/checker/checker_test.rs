@@ -115,7 +115,7 @@ fn lock_has_one_holder_and_increasing_tokens() {
     // A holder that crashes at time 2 loses the lock some time later.
     let died = [acquire(0, 1, 1, 5), release(2, NEVER, 1, LockReturn::Released), acquire(4, 9, 2, 6)];
     assert!(linearizable::<Lock>(&died));
-    // It cannot release the lock after losing it.
+    // The crashed holder cannot release the lock after losing it.
     let late = [&died[..], &[release(20, 21, 1, LockReturn::Released)]].concat();
     assert!(!linearizable::<Lock>(&late));
     let late = [&died[..], &[release(20, 21, 1, LockReturn::NotHeld)]].concat();
@@ -236,13 +236,15 @@ fn overlapping_leases_and_decreasing_tokens_are_found() {
     assert_eq!(overlaps(vec![back.clone(), first.clone()]), [Overlap::Token(first, back)]);
 }
 
-/// One operation on a simulated register, with its extent around the linearization point.
+/// One operation on a simulated register. It starts `before` ticks before its linearization point and ends
+/// `after` ticks after it.
 #[derive(Clone, Debug)]
 struct Step {
     call: RegisterCall,
     before: u64,
     after: u64,
-    /// 0: takes effect without a reply. 1: has no effect and no reply. Otherwise it succeeds.
+    /// With 0, the operation takes effect but gets no reply. With 1, it has no effect and gets no reply. With
+    /// any other value, it succeeds.
     fate: u8,
 }
 

@@ -5,16 +5,16 @@ use std::fmt;
 use super::history::Operation;
 use super::model::Model;
 
-/// The point at which the search got stuck. Operations are indices into the key's list.
+/// The point at which the search got stuck. Operations are given as indices into `Failure::operations`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Stuck<M: Model> {
-    /// The operation that returned before it could take effect.
+    /// The operation whose response was reached before the operation could be linearized.
     pub at: usize,
-    /// Length of the longest valid order.
+    /// Length of the best valid order that the search found.
     pub done: usize,
-    /// The last operations of that order.
+    /// The last few operations of the best order.
     pub last_done: Vec<usize>,
-    /// The model's state after that order.
+    /// The model's state after the best order.
     pub state: M::State,
     /// The pending operations that could have come next, including `at`.
     pub window: Vec<usize>,

@@ -7,8 +7,8 @@ use std::marker::PhantomData;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-/// One line of a record. Times are nanoseconds on a monotonic clock shared by all processes, such as one
-/// machine's `CLOCK_MONOTONIC`.
+/// One line of a recorded history. Times are nanoseconds on a monotonic clock shared by all processes, such
+/// as one machine's `CLOCK_MONOTONIC`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Event<K, C, R> {
     /// The calling process. It runs one operation at a time, and may continue after an unknown outcome.
@@ -86,7 +86,7 @@ pub enum HistoryError {
         /// The parse error.
         cause: serde_json::Error,
     },
-    /// The record could not be read.
+    /// The recorded history could not be read.
     #[error(transparent)]
     Io(#[from] io::Error),
 }
@@ -168,7 +168,8 @@ where
     }
 }
 
-/// Writes events as JSON lines. Each is flushed immediately, so the record survives a crash of the process.
+/// Writes events as JSON lines. Each line is flushed immediately, so that the history survives a crash of the
+/// process.
 #[derive(Debug)]
 pub struct Recorder<W, K, C, R> {
     out: W,

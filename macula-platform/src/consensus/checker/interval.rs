@@ -10,7 +10,7 @@ use super::model::Token;
 pub struct Interval {
     /// The election or lock.
     pub key: String,
-    /// The node that held it.
+    /// The node that held the lease.
     pub node: String,
     /// The fencing token of the grant.
     pub token: Token,
@@ -49,7 +49,7 @@ pub fn overlaps(mut intervals: Vec<Interval>) -> Vec<Overlap> {
         if !same && interval.token <= before.token {
             found.push(Overlap::Token(before.clone(), interval.clone()));
         }
-        // Compare the next interval with whichever ends later.
+        // Keep the interval that ends later, to compare it with the next one.
         last = Some(if before.until > interval.until { before } else { interval });
     }
     found

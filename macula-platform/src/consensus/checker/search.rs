@@ -7,18 +7,19 @@ use super::failure::Stuck;
 use super::history::Operation;
 use super::model::Model;
 
-/// Number of trailing operations of the best order to report.
+/// Number of operations from the end of the best order that a failure report shows.
 const REPORTED_TAIL: usize = 8;
 
 /// Searches for an order of `operations` that the model allows, and returns the number of steps taken.
 ///
-/// Visited configurations are memoized by linearized operations and state. Completed operations are
-/// represented by a 128-bit sum of pseudo-random weights. A collision skips an untried order, which may cause
-/// a false failure once in 2^90 histories but never hides a real one.
+/// Each visited configuration, meaning the set of linearized operations and the model's state, is memoized.
+/// The set of completed operations is represented by a 128-bit sum of pseudo-random weights. A collision
+/// skips an untried order, which may cause a false failure once in 2^90 histories but never hides a real one.
 ///
-/// Incomplete operations are expensive, since each is optional. They are tried only when nothing else fits
-/// and only if they change the state, earliest first among equal calls. A configuration is pruned if it was
-/// already reached with a subset of them.
+/// Incomplete operations (those with an unknown outcome) are expensive, since each may or may not have taken
+/// effect. They are tried only when no completed operation fits and only if they change the state, earliest
+/// first among equal calls. A configuration is pruned if it was already reached with a subset of the same
+/// incomplete operations.
 pub(super) fn search<M: Model>(
     operations: &[Operation<M::Call, M::Return>],
     model: M,
@@ -54,7 +55,8 @@ struct Search<'a, M: Model> {
     tried: Map<(u128, M::State), Vec<Opened>>,
     /// The incomplete operations that have been linearized.
     opened: Opened,
-    /// For each incomplete operation's position, its bit and that of the previous equal call.
+    /// Maps the position of each incomplete operation to its bit in `opened`, and to the bit of the previous
+    /// incomplete operation with an equal call.
     bits: Map<usize, (usize, Option<usize>)>,
     best: Option<Stuck<M>>,
     best_position: usize,
@@ -180,7 +182,7 @@ impl<'a, M: Model> Search<'a, M> {
         true
     }
 
-    /// Backtracks one operation and continues after it.
+    /// Undoes the most recently linearized operation, and returns the next alternative to try.
     fn put_back(&mut self) -> Option<Next> {
         let (position, state) = self.order.pop()?;
         let mark = self.marks[position];
@@ -221,7 +223,8 @@ impl<'a, M: Model> Search<'a, M> {
         position
     }
 
-    /// Remembers the order that got stuck at the latest response.
+    /// Records the current order as the best one if it got stuck at a later response than any order before
+    /// it.
     fn note(&mut self, position: usize) {
         if position > self.best_position {
             self.best_position = position;

@@ -13,7 +13,7 @@ use crate::consensus::objects::ParsePositionError;
 /// Maximum number of names in one file. Every new token rewrites the whole file.
 pub const FENCES_MAX: usize = 10_000;
 
-/// Header line. The last line holds the number of records.
+/// First line of the file. The records follow, and the last line holds their count.
 const TITLE: &str = "macula fences 1";
 
 /// An error from [`FileFences`].
@@ -35,7 +35,7 @@ pub enum FileFencesError {
         path: PathBuf,
         /// Line number, starting at 1.
         line: usize,
-        /// The problem with that line.
+        /// The syntax error in the line.
         cause: Damage,
     },
     /// An earlier write failed. The file's contents are unknown, so new tokens are rejected until it is

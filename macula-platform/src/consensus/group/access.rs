@@ -8,8 +8,8 @@
 //! | this node | any of these | the same, checked locally before sending |
 //!
 //! Election leaders and lock holders are visible to every node that may coordinate. A log and its entries are
-//! visible only to nodes that may use it. Releasing needs no permission on the object. A node that loses
-//! access to something it holds loses its session.
+//! visible only to nodes that may use that log. Releasing a lock or resigning from an election needs no
+//! permission on the object. If a node loses access to a lock or election that it holds, its session ends.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,7 +27,8 @@ use crate::consensus::group::wire::message::Question;
 use crate::consensus::objects::{Request, SessionId};
 use crate::consensus::raft::{Group, GroupError};
 
-/// The policy generation at which the leader last checked each node's elections and locks.
+/// For each node, the generation of the access policy under which the leader last checked the node's
+/// elections and locks.
 pub(crate) type CheckedGenerations = Mutex<BTreeMap<NodeId, u64>>;
 
 /// Maximum size of [`CheckedGenerations`]. A full cache is cleared.
@@ -80,7 +81,8 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     ) -> Result<(), Forbidden> {
         let gate = &self.env.gate;
         let generation = self.env.gate.generation();
-        // Later grants were checked when they were requested.
+        // The policy is unchanged since the last check, and anything granted since then was checked when it
+        // was requested.
         if self.checked_generations.lock().get(&node) == Some(&generation) {
             return Ok(());
         }
@@ -107,7 +109,8 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         asked.map_err(|forbidden| CoordinationError::Forbidden(forbidden.to_string()))
     }
 
-    /// Checks locally that this node may become a voter. Peers would log every forbidden offer.
+    /// Checks locally that this node may become a voter, so that peers do not have to reject and log each of
+    /// its offers.
     pub(crate) fn may_offer(&self) -> Result<()> {
         let asked = self.env.gate.check(self.access(self.me(), Action::Govern));
         asked.map_err(|forbidden| CoordinationError::Forbidden(forbidden.to_string()))
@@ -134,7 +137,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         if !matches!(look, Query::Logs(_)) {
             return Ok(seen);
         }
-        // Skip pages that end up empty, since an empty page marks the end of the list.
+        // Skip pages on which every log was filtered out, since an empty page marks the end of the list.
         while let Some(last) = seen.logs.last().map(|log| log.log.clone()) {
             let is_shown =
                 |log: &str| self.env.gate.check_object(from, &self.realm, Object::Log(log)).is_ok();

@@ -12,7 +12,8 @@ use crate::consensus::raft::Timing;
 /// How a realm's group is created if none exists yet.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Founding {
-    /// This node founds the group alone and others join later. Only for a node that joins no other nodes.
+    /// This node founds the group alone, and other nodes join later. Use this only on a node that does not
+    /// itself join an existing mesh.
     Alone,
     /// These nodes found the group together. Each must have the same list, and the list must include this
     /// node.
@@ -27,9 +28,9 @@ pub enum Founding {
 pub struct CoordinationConfig {
     /// How a missing group is created. Defaults to [`Founding::Others`].
     pub founding: Founding,
-    /// Initial number of nodes when all use [`Founding::Others`]. The node with the lowest id founds the
-    /// group once it sees this many nodes, including itself, that have never been in a group. Defaults to 0,
-    /// which disables this.
+    /// Number of nodes expected at the first start, if all of them use [`Founding::Others`]. The node with
+    /// the lowest id founds the group once it sees this many nodes, including itself, that have never been in
+    /// a group. Defaults to 0, which disables this way of founding.
     pub founders_expected: usize,
     /// Heartbeat and election timeouts. Must be the same on all members.
     pub timing: Timing,
@@ -37,8 +38,9 @@ pub struct CoordinationConfig {
     pub voters: usize,
     /// Whether this node may become a voter. Defaults to `true`.
     pub eligible: bool,
-    /// Time after which an absent member is removed, unless it is a voter without a replacement. A dead voter
-    /// is replaced within seconds if another node has caught up. Defaults to 5 minutes.
+    /// Time after which an absent member is removed from the group. A voter is never removed without a
+    /// replacement, but a dead voter is replaced within seconds if another node has caught up. Defaults to 5
+    /// minutes.
     pub replace_after: Duration,
     /// Time to live of this node's session. If the node dies, its elections and locks fail over after about
     /// this long. Defaults to 1 second.

@@ -44,14 +44,14 @@ async fn removed_voter_stays_a_client_until_added_again() {
         );
         // The removal must survive a leader change.
         mesh.manage(0, Manage::Transfer(None)).await;
-        // tidy: allow(sleep): paused time; it would have offered itself several times
+        // tidy: allow(sleep): paused time; long enough for the removed node to offer itself several times
         tokio::time::sleep(Duration::from_secs(30)).await;
         assert_eq!(voters(&mesh), 2);
-        // It must also survive a restart of the removed node.
+        // The removal must also survive a restart of the removed node.
         mesh.stop(removed).await;
         mesh.manage((removed + 1) % 3, Manage::Transfer(None)).await;
         mesh.start(removed);
-        // tidy: allow(sleep): paused time; as above
+        // tidy: allow(sleep): paused time; long enough for the restarted node to offer itself several times
         tokio::time::sleep(Duration::from_secs(30)).await;
         assert_eq!(voters(&mesh), 2);
         mesh.log(removed).append("by a client").await.unwrap();
@@ -87,7 +87,7 @@ async fn invitation_survives_a_leader_change() {
     // The old invitation must not undo a later removal.
     mesh.manage(client, Manage::Remove(mesh.id(client))).await;
     mesh.manage(client, Manage::Transfer(None)).await;
-    // tidy: allow(sleep): paused time; it would have offered itself several times
+    // tidy: allow(sleep): paused time; long enough for the removed node to offer itself several times
     tokio::time::sleep(Duration::from_secs(30)).await;
     assert!(!votes(&mesh.hosts[client]));
 }
@@ -132,14 +132,14 @@ async fn sole_voter_cannot_abandon_the_only_group() {
     mesh.log(0).append("goes on").await.unwrap();
 }
 
-/// The followers pass the quorum check, then die before the change reaches their disks.
+/// The followers pass the leader's quorum check, then die before the membership change reaches their disks.
 #[tokio::test(start_paused = true)]
 async fn unconfirmed_change_is_reported_as_pending() {
     let mut mesh = Mesh::founded(43, 2).await;
     mesh.until(|mesh| mesh.hosts.iter().all(votes)).await;
     let leader = mesh.group_leader().unwrap();
     let others = [(leader + 1) % 3, (leader + 2) % 3];
-    // tidy: allow(sleep): paused time; the change by which the last one got its vote is over
+    // tidy: allow(sleep): paused time; lets the promotion of the last voter finish
     tokio::time::sleep(Duration::from_secs(1)).await;
     for other in others {
         mesh.hosts[other].disk.set_sync_time(Duration::from_secs(60));
@@ -175,7 +175,7 @@ async fn removal_is_refused_without_a_remaining_quorum() {
     assert!(status.voters.len() == 3 && !status.is_changing, "{status:?}");
 }
 
-/// Another voter wins the election instead.
+/// The target of the transfer is dead, so another voter wins the election.
 #[tokio::test(start_paused = true)]
 async fn transfer_to_a_dead_voter_fails() {
     let mut mesh = Mesh::founded(46, 2).await;

@@ -1,4 +1,4 @@
-//! Deliberate bugs that verify the tests, and emulation of an older release.
+//! Deliberate bugs, used to check that the tests detect them, and emulation of an older release.
 
 /// A bug that a test injects into a node's coordination.
 #[cfg_attr(not(feature = "testing"), allow(unreachable_pub))]

@@ -225,13 +225,13 @@ impl<T: Transport, S: LogStore> Coordination<T, S> {
 
     /// Deletes this node's replica of a realm's group, to resolve a conflict between two groups in one realm.
     ///
-    /// The node then joins the other group if it needs voters, and does not return to this one until it
-    /// restarts.
+    /// The node then joins the other group if that group needs voters. It does not return to the abandoned
+    /// group until it restarts.
     ///
     /// # Errors
     /// [`CoordinationError::NoMember`] if there is no replica. [`CoordinationError::Unwilling`] if this is
-    /// the only voter and no other group is known, since all data would be lost, or if the other group cannot
-    /// first raise its fencing tokens above this group's.
+    /// the only voter and no other group is known, since all data would be lost, or if the other group fails
+    /// to raise its fencing tokens above those of this group first.
     pub async fn abandon(&self, realm: &Realm) -> Result<GroupId> {
         let agent = &self.client(realm)?.agent;
         let status = agent.member().map(|member| member.group.status());
@@ -251,9 +251,9 @@ impl<T: Transport, S: LogStore> Coordination<T, S> {
     /// Logs accept entries immediately. Elections and locks are granted again after
     /// [`TTL_MAX`](crate::consensus::objects::limits::TTL_MAX). Other nodes become voters as usual.
     ///
-    /// Acknowledged entries survive only if they reached this member, so choose the one that has applied the
-    /// most (see `raft status`). Make sure that the others are down, because a surviving majority would keep
-    /// granting.
+    /// Acknowledged entries survive only if they reached this member, so choose the member that has applied
+    /// the most entries (see `raft status`). Make sure that the other voters are down, because a surviving
+    /// majority would keep granting locks and elections.
     ///
     /// # Errors
     /// [`CoordinationError::NoMember`] if there is no replica. [`CoordinationError::Unwilling`] if the group
@@ -302,8 +302,8 @@ impl<T: Transport, S: LogStore> Coordination<T, S> {
         self.inner.realms.get(realm).is_some_and(|client| client.agent.misses_group())
     }
 
-    /// Returns whether the store's disk is full. Logs reject appends once that applies to a majority of the
-    /// voters.
+    /// Returns whether the store's disk is full. Logs reject appends once the disks of a majority of the
+    /// voters are full.
     pub fn is_disk_full(&self) -> bool {
         self.inner.realms.values().any(|client| client.agent.env.store.is_disk_full())
     }

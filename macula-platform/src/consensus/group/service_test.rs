@@ -152,7 +152,7 @@ impl Mesh {
         let membership = self.membership.clone();
         let id = node.me();
         tokio::spawn(async move {
-            tokio::time::sleep(Duration::from_secs(5)).await; // How long membership takes to notice.
+            tokio::time::sleep(Duration::from_secs(5)).await; // The failure detector's delay.
             membership.roster.lock().gone.insert(id);
         });
     }
@@ -446,8 +446,8 @@ async fn voter_without_its_disk_rejoins_with_a_new_id() {
     mesh.log(lost).append("after").await.unwrap();
 }
 
-/// Otherwise it would assume that it was never admitted, and delete its replica if the group was recovered
-/// without it.
+/// A restarted member that did not know its voters would assume that it was never admitted, and would delete
+/// its replica if the group was recovered without it.
 #[tokio::test(start_paused = true)]
 async fn restarted_member_knows_its_voters_immediately() {
     let mut mesh = Mesh::founded(49, 0).await;

@@ -25,8 +25,8 @@ pub struct RealmStatus {
     pub realm: Realm,
     /// The group, if one is known.
     pub group: Option<GroupId>,
-    /// The last known leader. `None` if a majority is [silent](Self::silent), or if the leader is silent and
-    /// cannot be reached through another voter.
+    /// The last known leader. `None` if a majority of the voters is [silent](Self::silent), or if the leader
+    /// is silent and cannot be reached through another voter.
     pub leader: Option<VoterId>,
     /// The last known voters.
     pub voters: Vec<VoterId>,
@@ -93,7 +93,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         let unanswered: BTreeSet<_> = silence::silent(&heard).collect();
         let others = self.env.peers.others(&self.realm);
         let within_reach: BTreeSet<_> = others.into_iter().chain([self.me()]).collect();
-        // The leader also knows about voters whose node is up but not participating.
+        // Include the leader's report, which also covers voters whose node is up but not participating.
         let is_heard = |leader: VoterId| leader.node != self.me() && !self.misses_leader(&leader.node);
         let reported = self.known().filter(|known| known.leader == leads && leads.is_some_and(is_heard));
         let reported = reported.map_or(silent, |known| known.silent);

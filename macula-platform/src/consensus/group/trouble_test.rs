@@ -22,7 +22,7 @@ async fn full_disk_is_reported_and_service_resumes() {
     assert!(matches!(refused, Err(CoordinationError::Store(_))), "{refused:?}");
     disk.set_faults(full(false));
     assert_eq!(mesh.log(0).append("first").await.unwrap(), LogOffset(0));
-    // Repeat with a running group.
+    // Fill the disk again, this time while the group is running.
     disk.set_faults(full(true));
     let refused = mesh.log(0).append("second").await.unwrap_err().to_string();
     assert!(refused.contains("a fault that was asked for"), "{refused}");
@@ -38,7 +38,7 @@ async fn founder_survives_a_crash_at_any_point() {
         mesh.hosts.push(TestHost { number: 1, config, disk: MemoryStore::default(), running: None });
         mesh.hosts[0].disk.set_sync_time(Duration::from_millis(50));
         mesh.start(0);
-        // tidy: allow(sleep): paused time, of which its first writes take some
+        // tidy: allow(sleep): paused time; the crash point varies across the founder's first writes
         tokio::time::sleep(Duration::from_millis(25 * moment)).await;
         mesh.kill(0).await;
         mesh.start(0);
@@ -87,7 +87,7 @@ async fn appends_succeed_while_a_quorum_has_space() {
     let leader = mesh.group_leader().unwrap();
     for (full_one, is_refused) in [((leader + 1) % 3, false), ((leader + 2) % 3, true)] {
         mesh.hosts[full_one].disk.set_full(true);
-        // tidy: allow(sleep): paused time; until it has said so
+        // tidy: allow(sleep): paused time; lets the follower report its full disk
         tokio::time::sleep(Duration::from_secs(1)).await;
         for at in 0..3 {
             let appended = mesh.log(at).append("more").await;
@@ -97,7 +97,7 @@ async fn appends_succeed_while_a_quorum_has_space() {
     }
     mesh.log((leader + 1) % 3).delete().await.unwrap();
     mesh.hosts[(leader + 1) % 3].disk.set_full(false);
-    // tidy: allow(sleep): paused time; until it has said so
+    // tidy: allow(sleep): paused time; lets the follower report that its disk has space
     tokio::time::sleep(Duration::from_secs(1)).await;
     mesh.log(leader).append("more").await.unwrap();
 }
@@ -184,7 +184,7 @@ async fn leader_tracks_the_age_of_responses() {
     let dead = (leader + 1) % 3;
     let node = mesh.node(dead).me();
     mesh.kill(dead).await;
-    // tidy: allow(sleep): paused time; the dead one is silent for so long
+    // tidy: allow(sleep): paused time; lets the dead member's last response age
     tokio::time::sleep(Duration::from_secs(4)).await;
     let leader = mesh.group_leader().unwrap();
     let heard = mesh.node(leader).members()[0].heard();
@@ -237,7 +237,7 @@ async fn leader_steps_down_when_its_task_ends() {
 async fn rival_group_is_noticed_and_forgotten_when_gone() {
     let mut mesh = Mesh::founded(12, 2).await;
     // After startup, members scan for rivals only occasionally.
-    // tidy: allow(sleep): paused time; they are not new any more
+    // tidy: allow(sleep): paused time; outlasts the frequent scans after startup
     tokio::time::sleep(Duration::from_secs(30)).await;
     let members = [0, 1, 2].map(|at| mesh.node(at).me());
     let late = mesh.network.node(4).local().id;
@@ -261,7 +261,7 @@ async fn idle_node_learns_the_group_after_a_rolling_restart() {
         mesh.stop(at).await;
         mesh.start(at);
     }
-    // tidy: allow(sleep): paused time; they are not new any more
+    // tidy: allow(sleep): paused time; outlasts the frequent scans after startup
     tokio::time::sleep(Duration::from_secs(30)).await;
     let config = CoordinationConfig::default();
     let disk = MemoryStore::default();
@@ -370,18 +370,18 @@ async fn quick_restart_keeps_the_vote() {
             membership.gone.insert(id);
             membership.left.insert(id);
         }
-        // tidy: allow(sleep): paused time; as long as a process takes to start again
+        // tidy: allow(sleep): paused time; simulates the time that a process takes to restart
         tokio::time::sleep(Duration::from_secs(2)).await;
         mesh.start(at);
         mesh.until(|mesh| mesh.living_voters().len() == 3).await;
-        // tidy: allow(sleep): paused time; until the next one
+        // tidy: allow(sleep): paused time; pause before the next restart
         tokio::time::sleep(Duration::from_secs(5)).await;
     }
     let after = mesh.hosts[mesh.group_leader().unwrap()].member().unwrap();
     assert_eq!((after.voters, after.learners), (before.voters, before.learners));
 }
 
-/// Leases that were last renewed by the old leader are about to expire.
+/// A new leader must answer quickly, because the leases that the old leader last renewed are about to expire.
 #[tokio::test(start_paused = true)]
 async fn new_leader_answers_keep_alives_immediately() {
     let mut mesh = Mesh::founded(36, 2).await;
@@ -400,7 +400,8 @@ async fn new_leader_answers_keep_alives_immediately() {
     assert!(led.elapsed() <= Duration::from_millis(60), "{:?}", led.elapsed());
 }
 
-/// Otherwise a node that lost its disk could found a second group with it.
+/// If a restarting member claimed to have an empty store, a node that lost its disk could found a second
+/// group together with it.
 #[tokio::test(start_paused = true)]
 async fn node_offers_no_empty_store_before_reading_its_disk() {
     let mut mesh = Mesh::founded(37, 0).await;

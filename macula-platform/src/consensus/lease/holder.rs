@@ -11,7 +11,7 @@ use crate::consensus::objects::SessionId;
 /// Maximum number of outstanding keep-alives. Replies to older ones would be too late to help.
 const SENT_MAX: usize = 16;
 
-/// Keep-alives per TTL. With three, two may be lost.
+/// Number of keep-alives sent per TTL. With three, the session survives the loss of two.
 const SENDS_OF_TTL: u32 = 3;
 
 /// Retries per TTL while keep-alives go unanswered.
@@ -23,8 +23,9 @@ pub struct HolderConfig {
     /// How much faster the leader's clock may run than the holder's, in thousandths of the TTL. Defaults to
     /// 100.
     ///
-    /// Crystals differ by 0.01% and the kernel slews by 0.05%, but chrony slews by up to 8.3% to correct a
-    /// large offset without stepping. 10% covers that on one side, or half of it on both.
+    /// Crystal oscillators differ by 0.01% and the kernel slews the clock by up to 0.05%, but chrony slews by
+    /// up to 8.3% to correct a large offset without stepping. The default of 10% covers such slewing on one
+    /// node, or half that rate on both.
     pub drift_permille: u32,
     /// Additional margin for the delay between reading the clock and acting on it. Defaults to 10 ms, a
     /// typical scheduling delay.
@@ -103,9 +104,10 @@ pub enum HolderEffect {
 ///
 /// Call [`on_timeout`](Self::on_timeout) at [`deadline`](Self::deadline).
 ///
-/// A forward clock jump simply ends the lease. A backward jump voids it as soon as any call, including
-/// [`valid`](Holder::valid), observes the jump, until a later keep-alive is acknowledged. A clock that goes
-/// back and catches up between two calls cannot be detected, so use a monotonic one such as `CLOCK_BOOTTIME`.
+/// A forward clock jump simply ends the lease. A backward jump invalidates the lease as soon as any call,
+/// including [`valid`](Holder::valid), observes the jump. The lease then stays invalid until a later
+/// keep-alive is acknowledged. A clock that goes back and catches up between two calls cannot be detected, so
+/// use a monotonic one such as `CLOCK_BOOTTIME`.
 #[derive(Debug)]
 pub struct Holder {
     config: HolderConfig,

@@ -15,13 +15,13 @@ pub const KEEP_ALIVES_MAX: usize = 65_536;
 /// Delay before an uncommitted expiry is proposed again.
 const EXPIRE_RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Frequent clock checks begin when `1 / CLOSE_OF_TTL` of a silent session's TTL remains.
+/// The table starts checking the clock frequently when `1 / CLOSE_OF_TTL` of a silent session's TTL remains.
 const CLOSE_OF_TTL: u32 = 4;
 
-/// Rate of those checks, per TTL.
+/// Number of clock checks per TTL while a session is close to expiry.
 const CHECKS_PER_TTL: u32 = 25;
 
-/// A late check counts at most `1 / LATE_OF_TTL` of the TTL from its delay.
+/// If a clock check runs late, at most `1 / LATE_OF_TTL` of the TTL is counted for the delay.
 const LATE_OF_TTL: u32 = 20;
 
 /// Identifies a quorum round, in which the leader confirms its leadership.
@@ -35,8 +35,8 @@ pub struct Ticket(pub u64);
 /// An action requested by a [`LeaseTable`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum LeaseTableEffect {
-    /// Start a quorum round *now* and report the result with [`LeaseTable::on_round`]. A read index is
-    /// sufficient if it contacts the voters after this point. A leader lease is not.
+    /// Start a quorum round *now* and report the result with [`LeaseTable::on_round`]. A Raft read-index
+    /// check is sufficient if it contacts the voters after this point. A leader lease is not sufficient.
     Round(RoundId),
     /// Reply to a keep-alive.
     Answer {
@@ -83,7 +83,8 @@ struct PauseTolerantClock {
 }
 
 impl PauseTolerantClock {
-    /// Advances the clock. `due` is the timer that this poll was scheduled for.
+    /// Advances the clock and returns its time. `due` is the deadline of the next timer, and `shortest` is
+    /// the shortest session TTL.
     fn look(&mut self, now: Timestamp, due: Option<Timestamp>, shortest: Duration) -> Timestamp {
         let meant = due.map(|due| self.pause(due, shortest)).unwrap_or_default();
         self.shows = self.shows + now.since(self.looked).min(meant + shortest / LATE_OF_TTL);
@@ -123,8 +124,8 @@ struct SessionLease {
 impl LeaseTable {
     /// Starts serving and gives every session a full TTL.
     ///
-    /// Call this only after the first command of the leader's term has been applied. Only then are all
-    /// sessions known, and is it certain that no later leader exists.
+    /// Call this only after the first command of the leader's term has been applied. Only then does the
+    /// leader know all sessions, and that no later leader exists.
     pub fn serve(&mut self, now: Timestamp, sessions: impl IntoIterator<Item = (SessionId, Duration)>) {
         let mut serving = Serving::default();
         let now = self.look(now);

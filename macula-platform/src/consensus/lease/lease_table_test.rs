@@ -142,7 +142,8 @@ fn stop_forgets_all_sessions() {
 fn leader_pause_does_not_count_as_silence() {
     let mut lease_table = serving(1);
     assert_eq!(timeout(&mut lease_table, 500), []);
-    // Pause the process for a minute. The scheduled 250 ms count, plus 50 ms of the delay.
+    // Pause the process for a minute. Only the scheduled 250 ms and 50 ms of the delay count against the
+    // session.
     let mut out = Vec::new();
     lease_table.on_timeout(at(60_500), &mut out);
     assert_eq!(out, []);

@@ -1,14 +1,14 @@
-//! Measures the age of log entries from leader timestamps, which may jump: a board boots in 1970, a machine
-//! is suspended, or the year is set wrong.
+//! Measures the age of log entries from the leaders' timestamps. These may jump, for example if a device
+//! boots with its clock at 1970, a machine is suspended, or the year is set wrong.
 //!
 //! ```text
 //! leader timestamps   10:00 ─▶ 10:05 ─▶ year 2036 ───▶ 10:15
 //! age clock           10:00 ─▶ 10:05 ─▶ 10:05 + cap ─▶ unchanged
 //! ```
 //!
-//! The time counted between two commands is capped at a small fraction of the shortest retention age. The
-//! leader proposes a command at least that often while entries can expire. Version 1 groups use the
-//! timestamps directly and never go back.
+//! The time counted between two commands is capped at a small fraction of the shortest retention age. While
+//! entries can expire, the leader proposes commands often enough that the cap is not normally exceeded.
+//! Version 1 groups use the timestamps directly, and ignore backward jumps.
 
 use macula_proto::UnixMillis;
 
@@ -16,14 +16,15 @@ use super::codec::millis;
 use super::log::{Log, Logs};
 use super::version::GroupVersion;
 
-/// The cap is `1 / PART_OF_AGE` of the shortest retention age.
+/// The time counted between two commands is capped at `1 / PART_OF_AGE` of the shortest retention age.
 const PART_OF_AGE: u64 = 16;
 
-/// Bounds of the cap, in milliseconds.
+/// Lower and upper bound on the cap for the time between two commands, in milliseconds.
 const LEAP_MIN: u64 = 1_000;
 const LEAP_MAX: u64 = 3_600_000;
 
-/// The cap while no log has a retention age, so that no regular commands are proposed.
+/// Cap on the time between two commands while no log has a retention age, in milliseconds. It is large
+/// because the leader proposes no periodic commands then.
 const LEAP_WITHOUT_AGES: u64 = 30 * 86_400_000;
 
 /// A backward jump of up to this many milliseconds is treated as a stopped clock.

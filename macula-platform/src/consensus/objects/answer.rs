@@ -80,11 +80,11 @@ pub enum GrantStatus {
 /// The state of an object before a command ended it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Ended {
-    /// It did not exist or had already ended.
+    /// The object did not exist or had already ended.
     Nothing,
-    /// It was queued.
+    /// The candidacy or lock request was still queued.
     Waited,
-    /// It existed or was held.
+    /// The session or log existed, or the election or lock was held.
     Held,
 }
 
@@ -111,7 +111,7 @@ pub enum Refusal {
     /// A limit has been reached.
     #[error("the limit of {bound} {of} is reached")]
     Full {
-        /// The limit, which also determines the unit.
+        /// The limit that was reached. It also determines the unit of `bound`.
         of: Bounded,
         /// The limit's value.
         bound: u64,
@@ -119,7 +119,7 @@ pub enum Refusal {
     /// The request exceeds a size limit.
     #[error("{given} {of}: at most {bound} are allowed")]
     TooLarge {
-        /// The limit, which also determines the unit.
+        /// The limit that was exceeded. It also determines the unit of `given` and `bound`.
         of: Bounded,
         /// The amount that was requested.
         given: u64,
@@ -149,7 +149,7 @@ pub enum Refusal {
         /// The next valid sequence number.
         expected: WriterSequence,
     },
-    /// A duplicate of an append before the writer's latest, whose offsets are no longer known.
+    /// The append is a duplicate of one older than the writer's latest, so its offsets are no longer known.
     #[error("the append is a duplicate: the writer's latest append is number {}", .last.0)]
     SequenceOver {
         /// The writer's latest sequence number.
@@ -170,7 +170,7 @@ pub enum Refusal {
         "the group uses version {present}, and this needs version {needed}: update all members of the group, and it switches by itself"
     )]
     Version {
-        /// The first version that supports it.
+        /// The first group version that supports the request.
         needed: GroupVersion,
         /// The group's current version.
         present: GroupVersion,
@@ -186,7 +186,7 @@ pub enum Refusal {
         /// The previous command's index.
         last: super::LogIndex,
     },
-    /// A majority of the voters' disks is full. Logs can still be read and trimmed.
+    /// The disks of a majority of the voters are full. Logs can still be read and trimmed.
     #[error(
         "the disks of the group have no room for more entries: free some space there, or delete entries with `log retain` or `log delete`"
     )]

@@ -1,4 +1,4 @@
-//! Encoding of commands, requests and answers, shared by wire and disk.
+//! Encoding of commands, requests and answers, used both on the wire and on disk.
 //!
 //! [`Request::decode`] handles input from peers and enforces all limits. [`Command::decode`] reads the
 //! replicated log, on which all voters must agree, so it checks only the syntax. The state machine then

@@ -52,11 +52,12 @@ pub enum Command {
     /// answered a keep-alive, so that all unknown leases have expired. Answered with
     /// [`Done`](super::Answer::Done).
     Resume {
-        /// The epoch that the recovery started. The command has no effect in any other.
+        /// The epoch that the recovery started. The command has no effect in any other epoch.
         epoch: Epoch,
     },
-    /// Raises the epoch above that of a rival group that is being abandoned, so that future tokens exceed its
-    /// tokens. Sessions and their grants are kept. Answered with [`Done`](super::Answer::Done).
+    /// Raises the epoch above that of a rival group that is being abandoned, so that future tokens exceed all
+    /// tokens of that group. Sessions and their grants are unaffected. Answered with
+    /// [`Done`](super::Answer::Done).
     Outgrow {
         /// The rival group's last epoch.
         epoch: Epoch,
@@ -74,8 +75,8 @@ pub enum Command {
     },
     /// Applies all later commands by the rules of a newer version.
     ///
-    /// Propose it only after every member has confirmed support, since a member without it would diverge. A
-    /// version that is not newer is ignored. Answered with [`Done`](super::Answer::Done).
+    /// Propose it only after every member has confirmed that it supports the version, since any other member
+    /// would diverge. A version that is not newer is ignored. Answered with [`Done`](super::Answer::Done).
     RaiseVersion {
         /// The new version.
         version: GroupVersion,
@@ -248,8 +249,8 @@ pub struct Retention {
     pub bytes: u64,
     /// Maximum age of entries in whole milliseconds, or `None` for no limit.
     ///
-    /// Age is measured by the leaders' clocks. Only a small part of a clock jump or an outage counts, so
-    /// entries are never removed early.
+    /// Age is measured by the leaders' clocks. A clock jump or an outage adds only a small amount to the age,
+    /// so entries are never removed early.
     pub age: Option<Duration>,
 }
 

@@ -15,7 +15,7 @@ use super::usage::{SPARE, within};
 use super::window::Noted;
 
 /// All elections with at least one candidate. An empty election needs no state, because tokens are log
-/// positions and increase by themselves.
+/// positions, which increase without a per-election counter.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct Elections {
     pub(super) by_name: BTreeMap<ElectionName, Box<Election>>,

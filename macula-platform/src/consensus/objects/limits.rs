@@ -113,11 +113,11 @@ pub struct Limits {
     pub logs_of_node: usize,
     /// Maximum number of writers tracked per log.
     pub writers: usize,
-    /// Maximum number of one node's writers tracked per log.
+    /// Maximum number of writers that a log tracks for one node.
     pub writers_of_node: usize,
     /// Maximum sum of the byte limits of all logs.
     pub retained_bytes: u64,
-    /// Maximum entry limit of one log.
+    /// Largest entry limit that a log's retention policy may set.
     pub retained_entries: u64,
 }
 

@@ -20,8 +20,8 @@ use super::times::Times;
 use super::usage::within;
 use super::version::{GroupVersion, UNLIMITED};
 
-/// A chunk is full at `1 / CHUNKS_OF_BOUND` of a limit, or of the log's size if it is unlimited, so that a
-/// long log can be limited later.
+/// A chunk is full when it reaches `1 / CHUNKS_OF_BOUND` of a retention limit. An unlimited log uses the same
+/// fraction of its current size, so that it can still be trimmed if a limit is set later.
 const CHUNKS_OF_BOUND: u64 = 16;
 
 /// Maximum number of chunks per log, beyond which the oldest are merged. Only reached by logs that are
@@ -44,8 +44,8 @@ pub(super) struct Log {
     pub(super) first: LogOffset,
     pub(super) next: LogOffset,
     pub(super) bytes: u64,
-    /// Oldest first. Size and age limits remove whole chunks, so sizes and timestamps are tracked only per
-    /// chunk.
+    /// The log's chunks, oldest first. Size and age limits remove whole chunks, so sizes and timestamps are
+    /// tracked only per chunk.
     pub(super) chunks: VecDeque<Chunk>,
     pub(super) writers: BTreeMap<WriterId, Writer>,
     /// Recoveries that affected this log, oldest first.
@@ -68,7 +68,7 @@ pub(super) struct Chunk {
 pub(super) struct Writer {
     pub(super) owner: NodeId,
     pub(super) nonce: Nonce,
-    /// 0 before the first append.
+    /// Sequence number of the last append, or 0 before the first.
     pub(super) sequence: WriterSequence,
     pub(super) first: LogOffset,
     pub(super) next: LogOffset,
@@ -85,7 +85,7 @@ pub(super) struct Append {
 }
 
 impl Objects {
-    /// Returns the answer to an append if it is the writer's latest.
+    /// Returns the answer to the append with this `sequence`, if it is the writer's latest append.
     pub(crate) fn appended(
         &self,
         by: NodeId,
@@ -320,8 +320,8 @@ impl Log {
         Some(UnixMillis(self.chunks.front()?.newest.0.saturating_add(age)))
     }
 
-    /// Evicts the least recently used writer if the table is full. A node at its own limit evicts one of its
-    /// own.
+    /// Evicts the least recently used writer if the table is full. If `owner` has reached the per-node limit,
+    /// one of its own writers is evicted.
     fn make_room(&mut self, owner: NodeId, limits: &Limits) {
         let own = self.writers.values().filter(|writer| writer.owner == owner).count();
         let own_only = own >= limits.writers_of_node;

@@ -295,7 +295,7 @@ fn older_and_unknown_versions_are_ignored() {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 100, failure_persistence: None, ..ProptestConfig::default() })]
 
-    /// An append is accepted exactly if its token is at least as new as all earlier ones.
+    /// An append is accepted if and only if its token is at least as new as all earlier ones.
     #[test]
     fn accepted_tokens_never_decrease(tokens in vec((0..3u64, 0..6u64, any::<bool>()), 1..40)) {
         let mut fixture = Fixture::newest();

@@ -245,7 +245,8 @@ impl Objects {
         Ok(Answer::Done)
     }
 
-    /// Ends sessions with their locks and candidacies. The next waiters are granted in the same command.
+    /// Ends sessions and releases their locks and candidacies. These are granted to the next waiters within
+    /// the same command.
     fn end_sessions(&mut self, gone: &BTreeSet<SessionId>, change: SessionChange, out: &mut Effects) {
         let (elections, locks, _, mut step) = self.parts(NO_NODE, out);
         elections.end(&mut step, gone);

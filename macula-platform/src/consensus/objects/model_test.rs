@@ -10,7 +10,8 @@ use proptest::prelude::*;
 
 use super::*;
 
-/// A generated operation. Request id 0 means a fresh id, or an existing request when ending one.
+/// A generated operation. Request id 0 stands for a fresh id, or for an existing request in operations that
+/// end one.
 #[derive(Clone, Debug)]
 enum Op {
     Open { by: u8, nonce: u64 },
@@ -295,7 +296,7 @@ impl Pair {
         self.sessions.get(at).copied().unwrap_or_default()
     }
 
-    /// Resolves request id 0.
+    /// Replaces the placeholder request id 0 with a fresh or an existing id.
     fn numbered(&self, op: Op) -> Op {
         let new = |session| self.model.highest(self.session(session).0) + 1;
         // Returns the session and request id of the claim at index `at`.

@@ -13,7 +13,7 @@ pub struct LogIndex(pub u64);
 ///
 /// Indices may restart lower after a recovery, but positions in a later epoch always compare greater. The
 /// epoch is the Unix time of the recovery in seconds, so the later of two independent recoveries gets the
-/// larger one.
+/// larger epoch.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct Epoch(pub u64);
 

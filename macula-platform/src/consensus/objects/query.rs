@@ -23,11 +23,11 @@ use super::version::GroupVersion;
 pub struct SessionInfo {
     /// The session's id.
     pub session: SessionId,
-    /// The node that opened it.
+    /// The node that opened the session.
     pub owner: NodeId,
     /// The session's time to live.
     pub ttl: Duration,
-    /// Number of elections in which it is a candidate.
+    /// Number of elections in which the session is a candidate.
     pub elections: usize,
     /// Number of lock requests, held or queued.
     pub locks: usize,
@@ -51,7 +51,7 @@ pub struct CandidateInfo {
     pub session: SessionId,
     /// The session's node.
     pub owner: NodeId,
-    /// The value that it campaigns with.
+    /// The value that the candidate campaigns with.
     pub value: Bytes,
 }
 
@@ -164,7 +164,7 @@ impl Objects {
         self.logs.trim_due(self.version)
     }
 
-    /// Returns whether a trim is due at `now`, which includes the case that the clock was set back.
+    /// Returns whether a trim is due at `now`. A trim is also due if the clock was set back.
     pub fn is_trim_due(&self, now: UnixMillis) -> bool {
         self.logs.is_trim_due(now, self.version)
     }

@@ -5,7 +5,8 @@
 //! ```
 //!
 //! All members must compute the same results, even while some run an older release. The rules therefore
-//! change at a command in the log, after which nodes without support for them are no longer admitted.
+//! change at a specific command in the log. After that command, nodes that do not support the new rules are
+//! no longer admitted.
 
 use std::fmt;
 
@@ -40,14 +41,14 @@ impl fmt::Display for GroupVersion {
     }
 }
 
-/// The limits that represent "unlimited" in version 1, which has no unlimited logs.
+/// Stand-in limits that represent "unlimited" in version 1, which has no unlimited logs.
 pub(super) const UNLIMITED: Retention = Retention { entries: 1_000_000, bytes: 64 << 20, age: None };
 
-/// Larger stand-in limits, for a long log in a group that cannot be upgraded. They are the largest that
-/// several logs can have.
+/// Larger stand-in limits, for a long log in a group that cannot be upgraded. They are as large as version 1
+/// allows if several logs are to use them.
 const UNLIMITED_LONG: Retention = Retention { entries: 100_000_000, bytes: (4 << 30) - 1, age: None };
 
-/// An unlimited log counts as long at `1 / PART_OF_LONG` of its stand-in limits.
+/// An unlimited log counts as long once it reaches `1 / PART_OF_LONG` of its stand-in limits.
 const PART_OF_LONG: u64 = 4;
 
 impl Retention {
@@ -66,7 +67,8 @@ impl Retention {
         self.to_first(UNLIMITED)
     }
 
-    /// Replaces "unlimited" with stand-in limits. An explicit limit that equals a stand-in is reduced by one.
+    /// Replaces "unlimited" with stand-in limits. An explicit limit that equals a stand-in is reduced by one,
+    /// so that it is not read back as unlimited.
     fn to_first(self, unlimited: Self) -> Self {
         let written = |bound: u64, unlimited: u64, reserved: [u64; 2]| match bound {
             u64::MAX => unlimited,
@@ -125,7 +127,8 @@ impl Objects {
             || (meant.bytes == u64::MAX && log.bytes >= bytes / PART_OF_LONG)
     }
 
-    /// Returns whether `request` needs an upgrade or an adaptation first.
+    /// Returns whether the group must be upgraded, or `request` adapted to the group's version, before it is
+    /// proposed.
     pub(crate) fn has_to_prepare(&self, request: &Request) -> bool {
         self.version < GroupVersion::NEWEST
             && match request {

@@ -7,17 +7,17 @@ use super::position::RequestId;
 /// Number of ids per bitmap word.
 const WORD: u64 = 64;
 
-/// Maximum number of words. Ids 4,096 or more below the highest are forgotten, unless all lower ids have
-/// arrived.
+/// Maximum number of bitmap words. Ids that are 4,096 or more below the highest id are forgotten, unless all
+/// lower ids have been seen.
 const WORDS_MAX: usize = 64;
 
-/// A sliding bitmap of the request ids seen in a session, whatever their outcome. Tolerates reordering by
-/// thousands, and takes a single word for in-order requests.
+/// A sliding bitmap of the request ids seen in a session, regardless of their outcome. It tolerates requests
+/// that arrive thousands of ids out of order, and needs a single word if they arrive in order.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct RequestWindow {
     /// First id covered by `seen`, a multiple of 64.
     from: u64,
-    /// Ids below this are unknown. All ids in `late..from` have been seen.
+    /// For ids below this, it is unknown whether they were seen. All ids in `late..from` have been seen.
     late: u64,
     /// Bitmap starting at `from`. The first word is never full, and the last is never empty.
     seen: VecDeque<u64>,
@@ -30,7 +30,7 @@ pub(super) enum Noted {
     New,
     /// A duplicate.
     Again,
-    /// Too old to tell.
+    /// Below the window, so it is unknown whether the id is a duplicate.
     Late,
 }
 

@@ -1,7 +1,7 @@
 //! The pipelined `AppendEntries` stream to one follower.
 //!
 //! A commit notification waits briefly for new entries to piggyback on, so that those entries do not queue
-//! behind its round trip. This raises a single client from 490 to 960 writes per second
+//! behind its round trip. This raises the throughput of a single client from 490 to 960 writes per second
 //! (`cargo xtask bench coordination --clients 1`, two cores).
 
 use std::collections::VecDeque;
@@ -146,9 +146,10 @@ async fn received<Tx, Rx: StreamRx>(stream: &mut Option<(Tx, Rx)>) -> Rpc<Frame>
 
 /// Pops the oldest unanswered append and returns whether its response is unambiguous.
 ///
-/// openraft attributes a response to every append whose entries it covers, including a later empty one. It
-/// would then assume that the follower acknowledged this leader at that later time, when there may already be
-/// a new leader. The response to the later append carries the same information, so this one can be dropped.
+/// openraft attributes a response to every append whose entries it covers, including a later empty append. It
+/// would then assume that the follower still accepted this leader when the later append was sent, although
+/// there may have been a new leader by then. The response to the later append carries the same information,
+/// so the earlier response can be dropped.
 fn is_exact(unanswered: &mut VecDeque<u64>) -> bool {
     let answered = unanswered.pop_front();
     unanswered.front().is_none_or(|next| Some(*next) > answered)

@@ -1,9 +1,9 @@
 //! Election timing and vote granting.
 //!
 //! openraft uses one setting both for the election timeout and for how long a vote may take. On a LAN the
-//! former is 85 ms, but a vote must be synced first, which can take a second on a memory card. The engine is
-//! therefore configured with the long [`VOTE_TIMEOUT`](super::network::VOTE_TIMEOUT), and this module makes
-//! the timing decisions:
+//! election timeout is 85 ms, but a vote must be synced to disk, which can take a second on a memory card.
+//! The engine is therefore configured with the long [`VOTE_TIMEOUT`](super::network::VOTE_TIMEOUT), and this
+//! module makes the timing decisions:
 //!
 //! ```text
 //! leader's lease ends ──▶ random delay ──▶ pre-vote ──▶ vote, synced on a quorum ──▶ leader
@@ -11,8 +11,8 @@
 //! ```
 //!
 //! A candidate must also have every entry that any voter reports as committed. Raft guarantees this as long
-//! as no voter forgets what it acknowledged. A voter with a rolled-back disk does forget, and as a voter or
-//! candidate it could otherwise erase entries that others still have.
+//! as no voter forgets what it acknowledged. A voter with a rolled-back disk does forget, and without this
+//! check its vote or candidacy could erase entries that other voters still have.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -35,9 +35,9 @@ use crate::consensus::LogStore;
 /// candidate needs that long for its own vote, the other votes and its first write as leader.
 const WRITES_OF_ELECTION: u32 = 4;
 
-/// Lifetime of a commit claim. A live voter repeats its claim in every election. A permanently lost voter
-/// must not block elections forever if the others lost its entries, which takes a rolled-back disk plus a
-/// lagging voter.
+/// Time for which a voter's report of its commit position is honored. A live voter repeats the report in
+/// every election. The report of a permanently lost voter must not block elections forever if no other voter
+/// has the entries, which can happen with one rolled-back disk and one lagging voter.
 const CLAIM_TTL: Duration = Duration::from_secs(300);
 
 /// Another voter's report that an entry is committed.
@@ -96,8 +96,8 @@ impl ElectionState {
         Self { since: Instant::now(), lease, state: Arc::default() }
     }
 
-    /// Records contact from a leader, unless its ballot is stale. `continues` is `false` if it is handing
-    /// over.
+    /// Records contact from a leader, unless its ballot is stale. `continues` is `false` if the leader is
+    /// transferring leadership, which ends its lease.
     pub(super) fn note<S: LogStore>(&self, raft: &Raft<S>, ballot: &Ballot, continues: bool) {
         if *ballot >= raft.server_metrics().borrow_watched().vote {
             let now = Instant::now();
@@ -156,8 +156,8 @@ impl ElectionState {
         self.state.lock().claims = claims;
     }
 
-    /// Returns whether a log that ends at `last` covers all reported commits. Votes for other candidates do
-    /// not count.
+    /// Returns whether a log that ends at `last` covers all reported commits. A candidate whose log does not
+    /// may not be elected.
     pub(super) fn may_lead(&self, last: Option<Position>) -> bool {
         self.state.lock().claims.iter().filter(|claim| claim.counts()).all(|claim| last >= Some(claim.at))
     }

@@ -89,7 +89,7 @@ pub(crate) fn position_in(position: wire::RaftPosition) -> Position {
     Position::new(leader, position.index)
 }
 
-/// Placeholder voter. A log position does not record which leader wrote the entry.
+/// Placeholder voter id, for example for log positions, which do not record which leader wrote the entry.
 pub(super) const NO_NODE: VoterId = VoterId { node: NodeId::from_bytes([0; 32]), storage: 0 };
 
 pub(crate) fn membership_out(membership: &Membership) -> wire::RaftMembership {

@@ -146,7 +146,7 @@ async fn full_disk_purges_the_log_behind_the_snapshot() {
     full.set_full(true);
     let given_up = async {
         while stored(&full) > 0 {
-            // tidy: allow(sleep): paused time; looks again
+            // tidy: allow(sleep): paused time; polling interval
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
@@ -169,7 +169,7 @@ async fn leader_survives_a_temporarily_unreadable_disk() {
     let disk = mesh.members[leader].disk.clone();
     disk.set_compacted(true);
     mesh.start(away).await;
-    // tidy: allow(sleep): paused time; so long a file is compacted
+    // tidy: allow(sleep): paused time; duration of the simulated compaction
     tokio::time::sleep(Duration::from_secs(3)).await;
     let [led, lacks] = [leader, away].map(|at| mesh.members[at].group().status());
     assert!(

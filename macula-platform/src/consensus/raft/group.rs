@@ -29,8 +29,8 @@ use crate::consensus::{GroupId, LogStore};
 pub struct Timing {
     /// Interval between the leader's heartbeats.
     pub heartbeat: Duration,
-    /// Base election timeout. A follower campaigns after three to four times this long without a heartbeat:
-    /// twice for the leader's lease, plus a random delay.
+    /// Base election timeout. A follower campaigns after three to four times this duration without a
+    /// heartbeat: two for the leader's lease, plus a random delay of one to two.
     pub election_timeout: Duration,
 }
 
@@ -64,8 +64,8 @@ const ENTRIES_RETAINED: u64 = 2_000;
 /// Maximum number of entries in one append.
 const ENTRIES_PER_MESSAGE: u64 = 1_024;
 
-/// Backoff for an unreachable follower. It delays the follower's catch-up after it returns, and until then
-/// one more failure stalls the group.
+/// Backoff for an unreachable follower. It is short because it delays the catch-up of a returning follower,
+/// and until then one more failure stalls the group.
 const RETRY_BACKOFF: &str = "25ms 50ms ...200ms";
 
 /// Capacity of the engine's request queue. Further callers wait.
@@ -156,8 +156,8 @@ impl<S: LogStore> Clone for Group<S> {
 
 /// Returns the known leader.
 ///
-/// openraft only looks at the last vote, which still names this member after its engine has failed or it has
-/// removed itself. It never sees a later vote then, even after a restart.
+/// openraft derives the leader from the last vote, which still names this member after its engine has failed
+/// or it has removed itself. Such a member never sees a later vote, even after a restart.
 fn leader(metrics: &RaftMetrics<Types>) -> Option<VoterId> {
     let leads = metrics.running_state.is_ok() && metrics.state.is_leader();
     metrics.current_leader.filter(|leader| leads || *leader != metrics.id)
@@ -172,9 +172,9 @@ fn why_stopped(cause: &Fatal<Types>) -> String {
 fn config(id: GroupId, timing: Timing) -> Result<openraft::Config, GroupError> {
     let config = openraft::Config {
         cluster_name: id.to_string(),
-        // Only the heartbeat response timeout. Heartbeats are sent by `ticker`.
+        // Used only as the timeout for heartbeat responses. Heartbeats are sent by `ticker`.
         heartbeat_interval: millis(timing.election_timeout) - 1,
-        // Only the vote timeout. Elections are started by `candidacy`.
+        // Used only as the timeout for votes. Elections are started by `candidacy`.
         election_timeout_min: millis(VOTE_TIMEOUT),
         election_timeout_max: millis(VOTE_TIMEOUT) + 1,
         enable_tick: false,
@@ -182,8 +182,8 @@ fn config(id: GroupId, timing: Timing) -> Result<openraft::Config, GroupError> {
         // A follower that lags beyond the retained log gets a snapshot.
         replication_lag_threshold: ENTRIES_PER_SNAPSHOT + ENTRIES_RETAINED,
         snapshot_policy: SnapshotPolicy::LogsSinceLast(ENTRIES_PER_SNAPSHOT),
-        // A rolled-back follower must not crash the leader. Its own node detects the rollback and rejoins as
-        // a new voter.
+        // A follower whose disk was rolled back must not crash the leader. The follower detects the rollback
+        // itself and rejoins as a new voter.
         allow_log_reversion: Some(true),
         max_in_snapshot_log_to_keep: ENTRIES_RETAINED,
         purge_batch_size: 256,
@@ -271,8 +271,8 @@ impl<S: LogStore> Group<S> {
 
     /// Initializes the group with `voters`.
     ///
-    /// None of them may have been in this group before. Calling it on one member is enough, and all callers
-    /// must pass the same voters.
+    /// None of the voters may have been in this group before. Calling this on one member is enough, and all
+    /// callers must pass the same voters.
     ///
     /// # Errors
     /// [`GroupError::Founded`] if the group exists, or [`GroupError::Members`] if `voters` does not include
@@ -407,8 +407,8 @@ impl<S: LogStore> Group<S> {
         Ok(self.raft.trigger().snapshot().await?)
     }
 
-    /// Purges Raft log entries up to `through`, as far as the snapshot covers them. Normally some are
-    /// retained for lagging followers.
+    /// Purges Raft log entries up to `through`, as far as the snapshot covers them. Without this call, some
+    /// entries are retained for lagging followers.
     ///
     /// # Errors
     /// [`GroupError::Stopped`].
@@ -484,8 +484,8 @@ impl<S: LogStore> Group<S> {
         self.heard.age()
     }
 
-    /// Sets the commit positions reported by other voters. This member neither leads without them nor votes
-    /// for a candidate that lacks them.
+    /// Sets the commit positions reported by other voters. This member neither leads nor votes for a
+    /// candidate whose log does not reach these positions.
     pub(crate) fn note_claims(&self, claims: Vec<Claim>) {
         self.heard.note_claims(claims);
     }

@@ -7,8 +7,8 @@
 //! ```
 //!
 //! Committed entries never change, so neither an interrupted transfer nor a long absence requires resending
-//! them. A follower vouches for the entries that its objects cover and those that a leader has sent since
-//! startup. Any other entries, and unreadable ones, count as missing.
+//! them. A follower reports the entries that its state machine has applied, and those that a leader has sent
+//! in a snapshot since startup. Any other entries, and unreadable ones, count as missing.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -24,7 +24,7 @@ use super::types::VoterId;
 use crate::consensus::objects::{LogId, LogInfo};
 use crate::consensus::{GroupId, LogStore};
 
-/// Logs below this size are sent whole, since asking would take about as long.
+/// Logs smaller than this many bytes are sent in full, since querying the follower would take about as long.
 pub(super) const ASKED_BYTES_MIN: u64 = 256 * 1024;
 
 /// Number of bytes read between progress reports to the leader.
@@ -36,8 +36,8 @@ const PAGE_BYTES: usize = 256 * 1024;
 /// Timeout for the follower's next progress report.
 const PAGE_MAX: Duration = Duration::from_secs(30);
 
-/// Asks a follower for the offset up to which it has `log` without gaps. Returns `None` if it does not
-/// answer.
+/// Asks a follower for the offset up to which it has `log` without gaps. Returns `None` if the follower does
+/// not answer.
 pub(super) async fn ask<T: Transport>(
     transport: &T,
     group: GroupId,
@@ -97,7 +97,7 @@ pub(super) async fn serve<S: LogStore>(
             if !is_reading {
                 break;
             }
-            // The read above blocked the runtime thread.
+            // Reading from the store blocks the runtime thread, so let other tasks run.
             tokio::task::yield_now().await;
         }
         next = rx.recv().await?;

@@ -28,7 +28,7 @@ use crate::consensus::{GroupId, LogStore, Slot, StoreError, Write};
 /// Maximum size of the entries in one message, in bytes. A single entry may be larger.
 const MESSAGE_BYTES_MAX: usize = 256 * 1024;
 
-/// Size of the cache of recent entries, in bytes. Unsynced entries are kept beyond it.
+/// Size of the cache of recent entries, in bytes. Unsynced entries stay cached even if they exceed this size.
 const RECENT_BYTES_MAX: usize = 2 * 1024 * 1024;
 
 /// A group's Raft log. Clones refer to the same log.
@@ -135,8 +135,8 @@ impl<S: LogStore> RaftLog<S> {
             None => (None, 0),
         };
         let entry = entry.map(|(_, bytes)| entry_in(bytes)).transpose()?;
-        // Read these last. A running engine writes both before it shortens the log, so another order could
-        // make acknowledged entries look lost.
+        // Read the purge position and the vote last. A running engine writes both before it shortens the log,
+        // so another order could make acknowledged entries look lost.
         let purged = position(Slot::Purged)?;
         let ballot = stored(&*store, group, Slot::Vote)?.map(|ballot| ballot_in(Some(ballot))).transpose()?;
         let last = entry.map(|entry| entry.log_id()).max(purged);
@@ -173,8 +173,8 @@ impl<S: LogStore> RaftLog<S> {
     /// Checks whether the positions `sent` by a leader conflict with a locally committed entry, and records a
     /// conflict.
     ///
-    /// Raft rules this out unless a voter forgets what it acknowledged. The engine relies on that, and would
-    /// panic or confuse the two entries.
+    /// Raft rules out such a conflict unless a voter forgets what it acknowledged. The engine relies on this
+    /// guarantee, and would panic or confuse the two entries.
     pub(super) fn contradicts(
         &self,
         ballot: &Ballot,
@@ -191,7 +191,8 @@ impl<S: LogStore> RaftLog<S> {
         let is_same = if at.index == committed.index {
             at == committed
         } else if let Some(purged) = purged.filter(|purged| at.index <= purged.index) {
-            // The entry is purged, so only its order can be checked.
+            // The local entry was purged, so only check that `at` does not come after the last purged
+            // position.
             at <= purged
         } else {
             self.read(at.index, at.index + 1, 0)?.first().is_none_or(|entry| entry.log_id() == at)

@@ -39,8 +39,8 @@ use crate::consensus::{GroupId, LogStore};
 /// Timeout for a follower's response to an append.
 pub(super) const APPEND_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Timeout for a vote or leadership transfer. A slow disk may need a second for the write, after finishing
-/// its current one.
+/// Timeout for a vote or leadership transfer. A slow disk may need a second to finish its current write, and
+/// another to write the vote.
 pub(super) const VOTE_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Time without progress after which a snapshot transfer is restarted. Allows for a slow disk.
@@ -227,8 +227,8 @@ impl<T: Transport, S: LogStore> Link<T, S> {
         }
     }
 
-    /// Sends the entries of an application log. Skips those trimmed since the snapshot, since the receiver
-    /// will apply the same trim.
+    /// Sends the entries of an application log. Skips entries that were trimmed since the snapshot, because
+    /// the receiver will apply the same trim.
     async fn send_log(&self, tx: &mut T::Tx, log: LogId, mut next: u64, end: u64) -> Rpc<()> {
         loop {
             let entries = self.local.log_entries.read(log, next, end, PART_BYTES).map_err(broken)?;

@@ -5,8 +5,9 @@
 //! and become preferred.
 //!
 //! This is "thrifty" operation from Moraru, Andersen and Kaminsky, "There Is More Consensus in Egalitarian
-//! Parliaments" (SOSP 2013). On two cores it raises 64 clients from 16,800 to 19,000 writes per second, and
-//! cuts the slowest writes from 20 ms to 14 ms (`cargo xtask bench coordination --clients 64`).
+//! Parliaments" (SOSP 2013). With 64 clients on two cores, it raises the throughput from 16,800 to 19,000
+//! writes per second, and cuts the slowest writes from 20 ms to 14 ms
+//! (`cargo xtask bench coordination --clients 64`).
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -26,7 +26,8 @@ impl PanicCell {
 
     /// Records a panic if that is how the engine ended.
     pub(super) async fn look<S: LogStore>(&self, group: GroupId, raft: &Raft<S>) {
-        // A heartbeat is harmless for a running engine. Other calls would log an error on a stopped one.
+        // Probe with a heartbeat, which is harmless for a running engine. Other calls would log an error if
+        // the engine has stopped.
         if let Err(Fatal::Panicked) = raft.trigger().heartbeat().await
             && self.0.set(Panicked { at: Instant::now() }).is_ok()
         {

@@ -21,8 +21,8 @@ impl<S: LogStore> Group<S> {
     /// After [`GroupError::NotLeader`] the command had no effect. After [`GroupError::Unknown`] it may have
     /// been applied.
     pub async fn propose(&self, command: &Command) -> Result<Answer, GroupError> {
-        // Wait before the disk-full check. Callers time out here and retry, and if the retry is refused, this
-        // attempt must not succeed later.
+        // Wait for the write queue before checking for a full disk. A caller may time out during this wait
+        // and retry. If the retry is refused, this attempt must not succeed afterwards.
         self.log_entries.store.room().await;
         if let Command::Asked { by, request, .. } = command {
             // Refuse invalid requests early. An oversized one could not be replicated and would block all
@@ -60,8 +60,8 @@ impl<S: LogStore> Group<S> {
         Ok(Refusal::DiskFull.into())
     }
 
-    /// Returns whether this member leads and no quorum has free space. Further entries would use up the space
-    /// needed to read and trim logs.
+    /// Returns whether this member is the leader and too few voters have free disk space to form a quorum.
+    /// Further entries would use up the space needed to read and trim logs.
     fn lacks_room(&self) -> bool {
         let is_full = self.log_entries.store.is_disk_full();
         let full = self.heard.full();

@@ -6,8 +6,8 @@
 //! ```
 //!
 //! The whole log is applied, not only the part known to be committed, because the lost leader may have
-//! acknowledged any entry on this disk. Unacknowledged entries take effect too, which clients must expect of
-//! any unanswered request.
+//! acknowledged any entry on this disk. Unacknowledged entries take effect too. That is allowed, since
+//! clients must assume that any unanswered request may have succeeded.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

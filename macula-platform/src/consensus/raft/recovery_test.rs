@@ -71,7 +71,7 @@ impl LogStore for Filling {
 }
 
 impl Mesh {
-    /// Makes a member log entries that are never replicated, then crashes it.
+    /// Makes a member append Raft log entries that are never replicated, then crashes it.
     async fn die_with_entries(&mut self, at: usize, appender: &Appender) {
         let group = self.members[at].group().clone();
         let others: Vec<_> =
@@ -90,7 +90,8 @@ impl Mesh {
     }
 }
 
-/// An interrupted recovery has written application entries that the rest of the group never committed.
+/// An interrupted recovery may have written application log entries that the rest of the group never
+/// committed.
 #[tokio::test(start_paused = true)]
 async fn interrupted_recovery_leaves_no_uncommitted_entries_behind() {
     for writes_max in 0.. {

@@ -26,7 +26,7 @@ use crate::consensus::objects::Effects;
 use crate::consensus::store::Batch;
 use crate::consensus::{GroupId, LogStore, StoreError, Write};
 
-/// Number of bytes of entries applied at a time. A single entry may be larger.
+/// Maximum total size of the entries applied at a time, in bytes. A single entry may be larger.
 const PAGE_BYTES: usize = 256 * 1024;
 
 /// Interval between checks for a full disk.

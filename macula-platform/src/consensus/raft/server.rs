@@ -173,8 +173,8 @@ impl<S: LogStore> Group<S> {
         Ok(tx.finish()?)
     }
 
-    /// Rejects messages for a store that this node has lost. The current store never acknowledged its
-    /// entries.
+    /// Rejects messages addressed to an earlier store of this node, because the current store lacks the
+    /// entries that the earlier one acknowledged.
     fn must_be_mine(&self, storage: u64) -> Result<(), ServeError> {
         if storage == self.me().storage { Ok(()) } else { Err(ServeError::OtherStore(storage)) }
     }
@@ -263,7 +263,7 @@ impl<S: LogStore> Group<S> {
     }
 
     /// Receives a snapshot. Application log entries go straight to disk, and the objects are installed once
-    /// complete.
+    /// they have been received in full.
     async fn take_image(
         &self,
         from: NodeId,

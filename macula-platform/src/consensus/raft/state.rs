@@ -1,8 +1,8 @@
 //! openraft's state machine: the group's objects and the entries of its application logs.
 //!
 //! The objects live in memory. The disk holds a snapshot of them and the Raft log that follows it.
-//! Application log entries are written without a sync as they are applied. A snapshot is written after the
-//! entries it covers, so those are durable first, and later ones are replayed at startup.
+//! Application log entries are written without a sync as they are applied. They are durable before the
+//! snapshot that covers them, and newer entries are replayed from the Raft log at startup.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -38,7 +38,7 @@ const SESSION_CHANGES_MAX: usize = 1_024;
 /// its disk can write.
 const UNPACED_BYTES_MAX: usize = 256 * 1024;
 
-/// Number of command bytes after which a snapshot is due at the latest. Bounds the replay at startup.
+/// Maximum number of command bytes between two snapshots. Bounds the replay at startup.
 const BYTES_PER_SNAPSHOT: usize = 64 * 1024 * 1024;
 
 /// One entry of an application log.
@@ -175,8 +175,8 @@ impl<S: LogStore> LogEntries<S> {
         Ok(())
     }
 
-    /// Extends the trusted prefix `end` by adjacent entries that a leader has sent. Entries beyond that may
-    /// be uncommitted remains of an interrupted recovery.
+    /// Extends `end`, the end of a log's trusted entries, by the adjacent entries that a leader has sent.
+    /// Stored entries beyond the result may be uncommitted remains of an interrupted recovery.
     pub(super) fn known_until(&self, log: LogId, end: u64) -> u64 {
         let sent = self.sent.lock();
         sent.get(&log).filter(|sent| sent.start <= end).map_or(end, |sent| sent.end.max(end))
@@ -250,8 +250,8 @@ pub(crate) struct State<S> {
     image_at: ImageAt,
 }
 
-/// Position of the snapshot on disk. Locked during a write, because the leader may send a newer snapshot
-/// while an older one is being built, and the log is then purged up to the newer one.
+/// Position of the snapshot on disk. It is locked while a snapshot is written, so that an older snapshot that
+/// is still being built cannot overwrite a newer one from the leader, up to which the log has been purged.
 type ImageAt = Arc<tokio::sync::Mutex<Option<Position>>>;
 
 /// A proposer's responder and the answer to send.
@@ -406,7 +406,7 @@ impl<S: LogStore> RaftStateMachine<Types> for State<S> {
             *image_at = meta.last_log_id;
         }
         *self.view.objects.write() = objects;
-        // The installed objects now cover these entries.
+        // The installed snapshot now covers the entries received during the transfer.
         self.log_entries.sent.lock().clear();
         self.applied = meta.last_log_id;
         self.membership = meta.last_membership.clone();

@@ -73,10 +73,10 @@ pub(crate) struct Lead {
     pub(crate) leader: Option<VoterId>,
     /// The current term.
     pub(crate) term: u64,
-    /// Empty until this member has been admitted.
+    /// The voters. Empty until this member has been admitted.
     pub(crate) voters: Vec<VoterId>,
     /// Index of the entry that configured these voters.
     pub(crate) since: u64,
-    /// Whether that entry is committed.
+    /// Whether the entry at `since` is committed.
     pub(crate) is_settled: bool,
 }

@@ -29,8 +29,8 @@ pub(super) fn copy(from: &Path, to: PathBuf) -> PathBuf {
     to
 }
 
-/// Returns the files of a store that was killed in its first run, killed in its second run, and closed
-/// cleanly.
+/// Returns three directories, with the files of a store that was killed in its first run, killed in its
+/// second run, and closed cleanly.
 async fn states(folder: &Path) -> [PathBuf; 3] {
     let live = folder.join("live");
     std::fs::create_dir(&live).unwrap();

@@ -212,8 +212,8 @@ pub(super) fn make<O>(
     Ok(started)
 }
 
-/// Opens the journal, which the lock on the database file also protects. Creates it unless `is_needed` says
-/// that it must already hold data.
+/// Opens the journal, which is protected by the lock on the database file. A missing journal is created,
+/// unless `is_needed` is set because it should hold data.
 pub(super) fn journal(location: &StoreLocation, is_needed: bool) -> Result<JournalFile, StoreError> {
     let journal = location.journal();
     let open_error = |cause: &dyn std::fmt::Display| open_error(&journal, cause);

@@ -52,7 +52,8 @@ impl FileWatch {
     }
 }
 
-/// Only a missing or different file counts. Other errors may be transient.
+/// Returns whether the file at `path` is missing or is no longer the file `opened`. Other errors are ignored,
+/// since they may be transient.
 fn is_displaced(path: &Path, opened: FileId) -> bool {
     match id(path) {
         Ok(found) => found != opened,

@@ -215,7 +215,8 @@ pub(super) fn read(
     }
     let records = records(&content, start);
     let exists = match start.file_bytes {
-        // Some sector must carry the journal id: a torn record either has it or leaves the previous content.
+        // The record may have been torn, but some sector must still carry the journal id: a torn write either
+        // stores the id or leaves the previous record, which has it too.
         0 => start.number == 0 || sectors(&content).any(|at| names(&content, at, start.journal)),
         _ => !records.is_empty(),
     };

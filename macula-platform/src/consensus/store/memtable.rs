@@ -15,8 +15,8 @@ use super::{GroupId, Slot, StoreError, Write};
 
 const SLOTS: usize = Slot::Part as usize + 1;
 
-/// Log id of the Raft log. The id of an application log starts with the time of a recovery, so it never has
-/// this value.
+/// Log id of the Raft log. The high bits of an application log's id hold an epoch, which is a Unix time, so
+/// the two never collide.
 pub(super) const RAFT_LOG: u128 = u128::MAX;
 
 /// Result of reading one entry, paired with its index.

@@ -138,7 +138,8 @@ impl Drop for OpenStore {
     }
 }
 
-/// Replays the journal into the tables and restarts it. Also returns the position at which it ended.
+/// Replays the journal into the tables and starts a new journal section. Also returns the position at which
+/// the replayed journal ended.
 fn recover(
     tables: &Tables,
     journal_location: JournalLocation,

@@ -57,7 +57,8 @@ proptest! {
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         let disk = Disk::default();
         let store = reopened(&disk).unwrap();
-        // A real file only gets its final name once it is initialized, so earlier cuts are irrelevant.
+        // A real file gets its final name only once it is initialized, so an earlier power loss is
+        // irrelevant.
         let made = disk.events();
         let after_each = runtime.block_on(write_all(store, &disk, batches));
         for (cut, second_cut, seed) in cuts {
@@ -98,7 +99,7 @@ async fn torn_last_record_is_ignored_but_earlier_damage_is_reported() {
     // The journal's first record is empty, so the third vote is in the fourth.
     torn.file(JOURNAL).flip(3 * RECORD_BYTES + 40);
     assert_eq!(stored_vote(&torn).unwrap(), Some(Bytes::from_static(b"second")));
-    // Later records are found whether the length or the body is corrupt.
+    // The valid records after a damaged one are found, whether its length or its body is corrupt.
     for at in [4, RECORD_BYTES + 4, RECORD_BYTES + 40, 2 * RECORD_BYTES + 4, 2 * RECORD_BYTES + 40] {
         let damaged = three_votes().await;
         damaged.file(JOURNAL).flip(at);

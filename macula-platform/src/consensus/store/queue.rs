@@ -19,7 +19,7 @@ const LINGER: Duration = Duration::from_millis(50);
 pub(super) struct Queue {
     state: Mutex<State>,
     wakes: Condvar,
-    /// Number of unwritten bytes. It exceeds `bytes_max` only through callers that cannot wait.
+    /// Number of unwritten bytes. It exceeds `bytes_max` only if callers write without waiting for room.
     bytes: watch::Sender<usize>,
     bytes_max: usize,
 }

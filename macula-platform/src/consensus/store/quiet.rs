@@ -1,4 +1,4 @@
-//! Suppression of panic messages for redb's panics on corrupt pages, which are converted to errors.
+//! Suppresses the messages of redb's panics on corrupt pages, since these panics are converted to errors.
 
 use std::cell::Cell;
 use std::panic::{set_hook, take_hook};

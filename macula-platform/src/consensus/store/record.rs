@@ -83,7 +83,8 @@ fn put_bytes(record: &mut Vec<u8>, bytes: &[u8]) {
     record.put_slice(bytes);
 }
 
-/// Saturates on overflow. The journal is far smaller than 4 GiB, so such a record is never written.
+/// Converts a length to `u32`, saturating on overflow. The journal is far smaller than 4 GiB, so a record
+/// with a saturated length is never written.
 fn count(length: usize) -> u32 {
     u32::try_from(length).unwrap_or(u32::MAX)
 }

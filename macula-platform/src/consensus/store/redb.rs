@@ -34,10 +34,10 @@ const REOPEN_TIMEOUT: Duration = Duration::from_millis(if cfg!(test) { 60_000 } 
 /// Polling interval while waiting for the store to become readable.
 const READABLE_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Duration from which a failed attempt to reopen delays the next one.
+/// A failed attempt to reopen the store delays the next attempt if it took at least this long.
 const SLOW_REOPEN: Duration = Duration::from_millis(100);
 
-/// Delay before the next attempt, as a multiple of the failed attempt's duration.
+/// Delay before the next attempt to reopen the store, as a multiple of the failed attempt's duration.
 const RETRY_DELAY_FACTOR: u32 = 20;
 
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(60);
@@ -50,7 +50,8 @@ const SLOW_START: Duration = Duration::from_secs(1);
 pub struct StoreOptions {
     /// Size of the page cache, in bytes. Default 4 MiB.
     pub cache_bytes: usize,
-    /// How many bytes may wait to be written; beyond that, writers to a group block. Default 16 MiB.
+    /// Maximum number of bytes waiting to be written. Beyond this limit, writers to a group block. Default 16
+    /// MiB.
     pub waiting_bytes_max: usize,
     /// Maximum size of the journal on disk, in bytes. A larger one is flushed to the tables less often, and
     /// takes longer to read after a crash. Default 8 MiB.
@@ -99,11 +100,11 @@ struct State {
     content: Content,
     /// Number of times the store was reopened or replaced.
     generation: u64,
-    /// Generation in which each group last started, unless it is zero.
+    /// Generation in which each group last started. Groups that started in generation zero have no entry.
     begun: BTreeMap<GroupId, u64>,
-    /// Earliest time for the next attempt to reopen.
+    /// Earliest time for the next attempt to reopen the store.
     retry_at: Option<Instant>,
-    /// Receives the result of the attempt in progress.
+    /// Receives the result of the running attempt to reopen the store.
     reopening: Option<Receiver<Reopened>>,
 }
 
@@ -373,7 +374,7 @@ impl State {
     /// As after a power loss, it then contains all acknowledged batches and possibly some later ones. A store
     /// that was open is never recreated, because a member that lost its vote could vote twice.
     fn renew(&mut self, store: &RedbStore) -> Result<(), StoreError> {
-        // A store that was never opened may be a stale copy, and must not be rewritten before that is
+        // A store that was never opened may be a stale copy, and must not be rewritten before it has been
         // checked.
         let was_open = !matches!(self.content, Content::Unopened(_));
         let lost = |error| if was_open { Content::Lost(error) } else { Content::Unopened(error) };

@@ -26,8 +26,8 @@ pub(super) const NO_STORE: &str = "; the file is damaged or is not a store";
 /// Appended to an open error if the journal is missing.
 pub(super) const NO_JOURNAL: &str = "; the journal holds the latest acknowledged writes";
 
-/// Message fragments that indicate permanent damage: our own two, redb's, a truncated file and a bad sector
-/// (`EIO`).
+/// Message fragments that indicate permanent damage. They match the two hints defined in this module, redb's
+/// corruption error, a truncated file and a bad sector (`EIO`).
 const DAMAGE_PATTERNS: [&str; 5] =
     [NO_STORE, NO_JOURNAL, "DB corrupted", "failed to fill whole buffer", "(os error 5)"];
 
@@ -60,8 +60,8 @@ pub(super) fn check_quarantine_is_free(path: &Path) -> Result<(), StoreError> {
     Err(StoreError::Lost(text.into()))
 }
 
-/// Creates a complete store with these membership records under the staging name. It needs no journal yet. If
-/// the disk is full, nothing changes.
+/// Creates a complete store with the given membership records under the staging name. The new store needs no
+/// journal yet. If the disk is full, nothing changes.
 pub(super) fn make(
     path: &Path,
     options: StoreOptions,

@@ -15,10 +15,11 @@ use parking_lot::Mutex;
 use super::region::Region;
 use crate::storage::{ReservedSpace, disk_stats, reserve_file_for};
 
-/// Space released for each failed write. It is small because other programs may take it.
+/// Number of reserved bytes released after each failed write. It is small because other programs may take the
+/// freed space.
 const RELEASE_BYTES: u64 = 256 * 1024;
 
-/// Size of the reserve as a multiple of the journal's, which is enough to checkpoint a full journal.
+/// Size of the reserve as a multiple of the journal's size. This is enough to checkpoint a full journal.
 const JOURNAL_FACTOR: u64 = 2;
 
 /// The journal may use at most the disk's size divided by this number.
@@ -66,7 +67,7 @@ impl Reserve {
         if held < wanted {
             let has_room = self.space.free().is_ok_and(|free| free >= wanted - held + wanted / 4);
             if !has_room || self.space.hold(wanted).is_err() {
-                // A partial reserve means that an earlier run drew on it.
+                // A partly filled reserve means that an earlier run released some of it.
                 if held > 0 {
                     self.mark_depleted();
                 }

@@ -135,7 +135,8 @@ impl LogKey {
             if run.is_empty() {
                 first = number;
             }
-            // An entry that overflows `u32` would not have fit in the journal or in a frame.
+            // The cast cannot truncate, since an entry that large would not have fit in the journal or in a
+            // frame.
             run.extend((entry.len() as u32).to_le_bytes());
             run.extend(&entry);
             next = number + 1;

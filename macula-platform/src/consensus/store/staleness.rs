@@ -78,7 +78,7 @@ impl SuspectGroups {
         self.0.lock().get(&group).cloned()
     }
 
-    /// Clears the in-memory mark of a group.
+    /// Removes a group from the in-memory set of suspect groups.
     pub(super) fn forget(&self, group: GroupId) {
         self.0.lock().remove(&group);
     }
@@ -91,7 +91,7 @@ impl SuspectGroups {
     }
 }
 
-/// Clears the stored mark of a group.
+/// Removes a group from the stored set of suspect groups.
 pub(super) fn remove(transaction: &WriteTransaction, group: GroupId) -> Result<(), StoreError> {
     transaction.open_table(DOUBTS).map_err(failure)?.remove(group.0).map(drop).map_err(failure)
 }

@@ -1,12 +1,11 @@
 //! A small file that records how far the store was written, to detect a backup copied over newer files.
 //!
 //! Overwriting the store's file with a backup does not change its creation time. The stamp, however, is a new
-//! file each time: it is written as `groups.redb.stamp.new` and then renamed. It contains the id of the
-//! current opening, the journal position and its own creation time.
+//! file each time: it is written as `groups.redb.stamp.new` and then renamed. It contains an id that is
+//! chosen each time the store is opened, the journal position and its own creation time.
 //!
 //! - If an older stamp is restored, the creation time in it differs from that of the file.
-//! - If the stamp is not restored with the other files, it refers to an opening or a record that the backup
-//!   lacks.
+//! - If the stamp is not restored with the other files, it refers to an id or a record that the backup lacks.
 //!
 //! Stamps are not synced. A power loss may leave an older stamp, which is also valid, or an empty one, which
 //! is ignored.
@@ -23,11 +22,12 @@ use crate::storage::{discard_staged, staging_path, with_suffix};
 /// Suffix of the stamp file.
 const STAMP: &str = ".stamp";
 
-/// Minimum interval between stamps. It is short because a backup that only lacks writes since the last stamp
-/// is not detected.
+/// Minimum interval between stamps. It is short because a restored backup is not detected if it lacks only
+/// the writes made since the last stamp.
 const INTERVAL_MIN: Duration = Duration::from_millis(if cfg!(test) { 10 } else { 50 });
 
-/// Minimum interval as a multiple of the time that the last stamp took, which limits the load on a busy disk.
+/// Minimum interval between stamps, as a multiple of the time that writing the last stamp took. Limits the
+/// load on a busy disk.
 const INTERVAL_FACTOR: u32 = 50;
 
 /// Explanation in the file, for operators.
@@ -55,9 +55,10 @@ pub(super) struct StampFile {
 /// The stamps that a store accepts as its own.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct AcceptedStamps {
-    /// The stamp found at the last opening. It remains in place if no new stamp can be written.
+    /// The stamp that was found when the store was last opened. It remains on disk if no new stamp can be
+    /// written.
     pub before: Stamp,
-    /// Opening id of all later stamps.
+    /// The id in all stamps written since the store was last opened.
     pub opening: u64,
     /// Id of the journal that later stamps refer to.
     pub journal: u64,

@@ -29,7 +29,8 @@ async fn write(folder: &Path, store: &RedbStore, text: &'static str) {
     stamped.await.unwrap();
 }
 
-/// Returns the directories of a store and of its backup. If `is_used_after`, the store is newer.
+/// Returns the directories of a store and of its backup. If `is_used_after` is set, the store is written to
+/// again after the backup.
 async fn backed_up(folder: &Path, is_used_after: bool) -> (PathBuf, PathBuf) {
     let live = folder.join("live");
     std::fs::create_dir(&live).unwrap();
@@ -88,7 +89,7 @@ async fn backup_renamed_over_newer_files_is_detected() {
     assert!(doubt(&live).unwrap().contains("is a copy"));
 }
 
-/// Earlier versions have neither a stamp file nor the tables for it.
+/// Stores from earlier releases have neither a stamp file nor the tables that record stamps.
 #[tokio::test]
 async fn backup_from_an_earlier_version_is_detected() {
     let folder = tempfile::tempdir().unwrap();

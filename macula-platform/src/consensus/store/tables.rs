@@ -135,7 +135,7 @@ impl Tables {
             ));
         }
         let Some((journal, number)) = single(&transaction, START)? else { return Ok(None) };
-        // An older version may have advanced `START` without updating this table.
+        // An older release may have advanced `START` without updating `DURABLE_START`.
         let of_start =
             single(&transaction, DURABLE_START)?.filter(|kept| (kept.0, kept.1) == (journal, number));
         Ok(Some(JournalPosition { journal, number, file_bytes: of_start.map_or(0, |kept| kept.2) }))
@@ -198,7 +198,7 @@ impl Tables {
         tracing::debug!(?took, "compacted the store's file because the disk is full");
         *self.fragmentation.lock() =
             Fragmentation { exist: false, next_compaction: now() + took * COMPACTION_INTERVAL_FACTOR };
-        // Quick repair after a crash requires another commit.
+        // redb's quick repair after a crash only works if another commit follows the compaction.
         let recorded = compacted.and_then(|_| self.put(&Memtable::default(), Some(start)));
         recorded.inspect_err(|error| self.fail(error)).is_ok()
     }

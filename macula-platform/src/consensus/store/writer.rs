@@ -24,8 +24,8 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Interval between checks of the store's files and reserve.
 const CHECK_INTERVAL: Duration = Duration::from_millis(if cfg!(test) { 50 } else { 2_000 });
 
-/// Write duration from which a warning is logged, because the group may lose its leader. Many memory cards
-/// take a second, which only slows groups down.
+/// A warning is logged if a write takes at least this long, because the group may lose its leader. Many
+/// memory cards take a second, which only slows groups down.
 const SLOW: Duration = Duration::from_secs(2);
 
 /// redb syncs a commit's pages, and then the header that activates them.
@@ -78,7 +78,7 @@ impl Writer {
     /// Does the maintenance that is due while the store is idle.
     fn on_idle(&mut self) -> Result<(), StoreError> {
         if let Some(stamper) = self.stamper.as_mut().filter(|stamper| stamper.due_in().is_some()) {
-            // The timeout was the stamp's, so nothing else is due yet.
+            // The wait ended because the stamp is due, so no other maintenance is due yet.
             stamper.catch_up(self.journal.end());
             return Ok(());
         }
@@ -149,8 +149,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Encodes the batches as a record, switching halves if necessary. Returns `false` if it exceeds half the
-    /// journal.
+    /// Encodes the batches as a journal record, switching to the other half of the journal if necessary.
+    /// Returns `false` if the record is larger than one half.
     fn prepare(&mut self, waiting: &[Batch]) -> Result<bool, StoreError> {
         if self.journal.prepare(waiting) {
             return Ok(true);

@@ -63,8 +63,8 @@ impl Model for Lock {
                 free.then_some(LockState { holder: Some(client), token: *new })
             }
             (LockCall::Acquire { .. }, Some(LockReturn::Busy)) => holder.is_some().then_some(*state),
-            // An unobserved grant. Its token lies between the previous and the next, so it need not be
-            // tracked.
+            // The outcome is unknown, so the lock may have been granted. The token of such a grant would lie
+            // between the tokens of the previous and the next grant, so it need not be tracked.
             (LockCall::Acquire { client }, None) => {
                 Some(LockState { holder: Some(holder.unwrap_or(client)), token })
             }

@@ -74,7 +74,7 @@ impl std::hash::Hash for LogState {
 impl Log {
     fn append(&mut self, before: LogState, value: u64) -> LogState {
         self.entries.push(Entry { value, before });
-        // FNV-1a over whole numbers, with a final mix.
+        // An FNV-1a step over the whole value instead of each byte, followed by extra mixing.
         let mut hash = (before.hash ^ value).wrapping_mul(0x0000_0100_0000_01b3).wrapping_add(0x9e37_79b9);
         hash ^= hash >> 29;
         LogState { length: before.length + 1, hash, last: self.entries.len() - 1 }

@@ -16,7 +16,7 @@ pub enum RegisterCall {
     Read,
     /// Writes a value.
     Write(u64),
-    /// Writes the second value if the register holds the first.
+    /// Writes the second value if the register currently holds the first value.
     CompareAndSet(Option<u64>, u64),
 }
 

@@ -127,8 +127,8 @@ impl<T: Transport, S: LogStore> Election<T, S> {
         self.observed.is_candidate()
     }
 
-    /// Completes when the current candidacy ends, through any handle. A later candidacy does not affect the
-    /// returned future.
+    /// Completes when the current candidacy is ended through this or any other handle. A later candidacy does
+    /// not affect the returned future.
     pub fn resigned(&self) -> impl Future<Output = ()> + Send + 'static {
         self.observed.clone().stood_down()
     }

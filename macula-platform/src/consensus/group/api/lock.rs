@@ -21,7 +21,8 @@ use crate::consensus::objects::{
 /// Interval at which a waiter polls its request, in case it missed the grant notification.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Time that `try_lock` waits for a session, and again for the reply. Allows for a leader election.
+/// Timeout that `try_lock` applies first to opening a session and then to the reply. It is long enough for a
+/// leader election.
 const TRY_LOCK_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A distributed lock. Clones refer to the same lock.

@@ -88,8 +88,8 @@ impl<T: Transport, S: LogStore> Log<T, S> {
     /// Appends one entry under the fencing token of an election or a lock.
     ///
     /// The log rejects the entry if it has accepted one with a newer token, so a previous leader or holder
-    /// cannot append once its successor has. A successor should therefore read the log after its first
-    /// append, not before.
+    /// cannot append once its successor has appended. A successor should therefore read the log after its
+    /// first append, not before.
     ///
     /// # Errors
     /// [`Refusal::Fenced`] if the token is stale, or [`Refusal::Version`] while a member of the group runs a
@@ -110,8 +110,8 @@ impl<T: Transport, S: LogStore> Log<T, S> {
     async fn append_with(&self, token: Option<FencingToken>, entries: Vec<Bytes>) -> Result<LogOffset> {
         let mut slot = self.writer.lock().await;
         match self.append_as(&mut slot, token, entries.clone()).await {
-            // A quorum-loss recovery dropped some of this writer's appends, so this one cannot be in the log.
-            // Retry with a new writer.
+            // A quorum-loss recovery dropped some of this writer's earlier appends. The refused append is not
+            // in the log, so it is safe to retry with a new writer.
             Err(CoordinationError::Refused(Refusal::SequenceGap { .. })) => {
                 self.append_as(&mut slot, token, entries).await
             }
@@ -144,8 +144,8 @@ impl<T: Transport, S: LogStore> Log<T, S> {
             }
             Ok(other) => Err(CoordinationError::Protocol(format!("{other:?}"))),
             Err(CoordinationError::Refused(refusal)) => {
-                // Older leaders report a full disk without checking for a duplicate, so the sequence number
-                // may be used.
+                // Leaders that run an older release report a full disk without checking for a duplicate, so
+                // after `DiskFull` the sequence number may already be taken.
                 if !is_of_another_history(&refusal) && refusal != Refusal::DiskFull {
                     // Nothing was appended, so the sequence number can be reused.
                     writer.sequence.0 -= 1;

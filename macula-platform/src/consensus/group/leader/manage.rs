@@ -27,7 +27,7 @@ const CALLED_MAX: usize = 3;
 /// The reason for removing a member.
 #[derive(Clone, Copy, Debug)]
 enum Removal {
-    /// An operator removed it. Later leaders will not readmit it either.
+    /// An operator removed the member. The removal is replicated, so that later leaders do not readmit it.
     Ordered(NodeId),
     /// The node is leaving the mesh.
     Leaves(NodeId),
@@ -83,7 +83,8 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
                 }
                 Manage::Remove(node) => {
                     match self.planner.remove(node, &status, |node| peers.is_gone(node)) {
-                        // Hand over first. The next leader performs the removal and records it.
+                        // The leader is removing itself, so transfer leadership first. The next leader
+                        // performs and records the removal.
                         Ok(_) if node == status.me.node => {
                             let asked_again = Err(GroupError::NotLeader { leader: None });
                             return self.transfer(None, &status, answer, asked_again);
@@ -124,14 +125,14 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
         };
         match planned.and_then(|step| step.map_err(ManageError::from)) {
             Ok(step) => self.remove(step, Removal::Leaves(node), answer),
-            // A retry of a removal that already succeeded.
+            // The node is not a member, so this is a retry of a removal that already succeeded.
             Err(ManageError::Unwilling(Unwilling::NoMember(_))) => _ = answer.send(Ok(())),
             Err(cause) => _ = answer.send(Err(cause)),
         }
     }
 
-    /// Removes a member after checking that the remaining voters have a quorum. An undetected failure among
-    /// them would leave the change half done and stall the group.
+    /// Removes a member after checking that a majority of the remaining voters responds. Otherwise an
+    /// undetected failure could leave the change half done and stall the group.
     fn remove(&mut self, step: Step, removal: Removal, answer: Answered) {
         self.stepping = true;
         let group = self.group.clone();
@@ -160,12 +161,12 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
         });
     }
 
-    /// Prompts non-members to replace a departing voter that the quorum still needs. The voter retries its
-    /// withdrawal.
+    /// Prompts non-members to offer themselves as a replacement for a departing voter that the quorum still
+    /// needs. Replies with `Busy`, so that the voter retries its withdrawal.
     pub(super) fn replace(&mut self, node: NodeId, answer: Answered) {
         self.stepping = false;
         self.planner.part(self.agent.env.clock.now(), node);
-        // Plan first, so that their offers are accepted.
+        // Update the planner first, so that it accepts the offers of the prompted nodes.
         self.manage_members();
         let status = self.group.status();
         let is_member =

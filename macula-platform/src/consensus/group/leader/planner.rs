@@ -8,12 +8,12 @@
 //!          removed
 //! ```
 //!
-//! Two rules keep the group safe. A node becomes a voter only after it has caught up, so that every counted
-//! vote is usable. A voter is never removed without a replacement, except by an operator, because fewer
-//! voters tolerate fewer failures.
+//! Two rules keep the group safe. A node becomes a voter only after it has caught up, so that every voter can
+//! actually contribute to a quorum. A voter is never removed without a replacement, except by an operator,
+//! because fewer voters tolerate fewer failures.
 //!
 //! A dead voter is replaced within seconds, since a second failure could cost the quorum. It is demoted to a
-//! learner, so if it returns it is the next replacement.
+//! learner, so that it can replace another voter if it returns.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -29,7 +29,8 @@ const OFFERS_MAX: usize = 256;
 /// Time after which an offer expires unless it is repeated.
 const OFFER_TTL: Duration = Duration::from_secs(30);
 
-/// Maximum lag of a learner that counts as caught up. The rest arrives within a heartbeat.
+/// Maximum number of entries by which a learner may lag and still count as caught up. The remaining entries
+/// arrive within a heartbeat.
 const CAUGHT_UP_ENTRIES: u64 = 64;
 
 /// Maximum number of voters. More would make the group slower, not safer.
@@ -42,19 +43,22 @@ const LEARNERS_MAX: usize = 7;
 /// longer than a restart takes.
 const DEAD_MAX: Duration = Duration::from_secs(3);
 
-/// Grace period before replacing a voter that left gracefully. Most are only restarting.
+/// Grace period before replacing a voter that left gracefully, since such a node is usually just restarting.
 const AWAY_MAX: Duration = Duration::from_secs(15);
 
-/// Time after a graceful leave at which a replacement may start catching up, which copies all logs.
+/// Delay after a voter leaves gracefully before a replacement starts catching up. Catching up is expensive,
+/// because it copies all logs.
 const AWAY_LEARN: Duration = Duration::from_secs(5);
 
 /// Time spent looking for a replacement for a departing voter before checking again whether it is needed.
 const PARTING_MAX: Duration = Duration::from_secs(3);
 
-/// Time after which an unresponsive learner on a live node stops blocking other candidates.
+/// Time after which an unresponsive learner on a live node counts as absent, so that another node can be
+/// added instead.
 const MUTE_MAX: Duration = Duration::from_secs(15);
 
-/// Age of the last response beyond which a member is silent. Spans many heartbeats, even with WAN timing.
+/// A member counts as silent if its last response is older than this. Spans many heartbeats, even with WAN
+/// timing.
 const ANSWER_AGE_MAX: Duration = Duration::from_secs(1);
 
 /// A member's liveness as seen by the leader.
@@ -77,7 +81,7 @@ impl Presence {
             Some(age) if age <= ANSWER_AGE_MAX => Self::Here,
             _ if peers.has_left(&member.node) => Self::Left,
             _ if peers.is_gone(&member.node) => Self::Dead,
-            // It disappeared before this node started, so no death was ever observed here.
+            // The member disappeared before this node started, so this node never saw it being declared dead.
             _ if !peers.is_present(&member.node) => Self::Left,
             _ => Self::Silent,
         }
@@ -154,7 +158,7 @@ impl Planner {
         Self { wanted, replace_after, offers, gone, parting, leaving: 0, here, mute, invited, dismissed }
     }
 
-    /// Updates the set of removed nodes. A new removal cancels an earlier invitation.
+    /// Updates the set of nodes that operators removed. Removing a node cancels a pending request to add it.
     pub(crate) fn see_dismissed(&mut self, dismissed: BTreeSet<NodeId>) {
         self.invited.retain(|node| self.dismissed.contains(node) || !dismissed.contains(node));
         self.dismissed = dismissed;
@@ -264,7 +268,8 @@ impl Planner {
         self.remove(node, status, is_gone)
     }
 
-    /// Marks a departing voter that must be replaced first, because the others have no quorum without it.
+    /// Marks a departing voter that must be replaced before it is removed, because the other voters have no
+    /// quorum without it.
     pub(crate) fn part(&mut self, now: Timestamp, node: NodeId) {
         self.parting.insert(node, now);
     }
@@ -284,13 +289,14 @@ impl Planner {
         if status.is_changing {
             let next = status.next_voters.clone();
             let mut leaving = status.voters.difference(&status.next_voters);
-            // openraft lets a demoted leader keep leading, but not a removed one.
+            // If the leader itself is losing its vote, remove it instead of demoting it, because openraft
+            // lets a demoted leader keep leading.
             let is_ordered = leaving.any(|voter| self.dismissed.contains(&voter.node) || *voter == status.me);
             return Some(if is_ordered { Step::SetVoters(next) } else { Step::ReplaceVoters(next) });
         }
         let is_gone = |member: &VoterId| matches!(presence(member), Presence::Left | Presence::Dead);
         self.offers.retain(|_, (offer, at)| now.since(*at) < OFFER_TTL && !is_gone(offer));
-        // An invitation is complete once the node votes, whichever leader promoted it.
+        // An invitation is fulfilled once the node is a voter, even if an earlier leader promoted it.
         let votes = |node: &NodeId| status.voters.iter().any(|voter| voter.node == *node);
         self.invited.retain(|node| !votes(node));
         self.note(now, status, &presence);

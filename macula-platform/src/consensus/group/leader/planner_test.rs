@@ -21,7 +21,7 @@ fn at(seconds: u64) -> Timestamp {
     Timestamp::from_start(Duration::from_secs(seconds))
 }
 
-/// Builds the status of a group whose members all have its 100 entries.
+/// Builds the status of a group with 100 log entries, all of which every member has.
 fn status(voters: &[u8], learners: &[u8]) -> GroupStatus {
     let voters = set(voters);
     let learners = set(learners);
@@ -239,7 +239,7 @@ fn removed_node_rejoins_only_when_invited() {
     assert_eq!(planner.plan(at(1), &status(&[1, 2, 4], &[]), all_here), None);
     assert_eq!(planner.invite(node(3), &left, true), Ok(()));
     assert!(planner.on_offer(at(2), voter(3), &left));
-    // Another leader readmitted it and removed it again.
+    // Simulate another leader readmitting node 3 and removing it again.
     planner.see_dismissed(BTreeSet::new());
     planner.see_dismissed([node(3)].into());
     assert!(!planner.on_offer(at(3), voter(3), &left));
@@ -333,7 +333,7 @@ fn dead_learner_is_evicted_for_a_voter_replacement() {
     assert_eq!(planner.plan(at(11), &members, also_three), Some(Step::AddLearner(voter(20))));
 }
 
-/// A membership layer that knows these nodes and has observed no deaths.
+/// A membership layer that knows the given nodes and has not declared any node dead.
 struct There(Vec<NodeId>);
 
 impl Liveness for There {

@@ -7,7 +7,8 @@ use macula_proto::Timestamp;
 
 use crate::consensus::VoterId;
 
-/// Age of the last response beyond which a member is silent. Spans many heartbeats, even with WAN timing.
+/// A member counts as silent if its last response is older than this. Spans many heartbeats, even with WAN
+/// timing.
 const ANSWER_AGE_MAX: Duration = Duration::from_secs(1);
 
 /// Delay before silence is reported, so that a restart does not produce a warning.
@@ -18,7 +19,7 @@ pub(crate) fn silent(heard: &BTreeMap<VoterId, Option<Duration>>) -> impl Iterat
     heard.iter().filter(|(_, age)| age.is_some_and(|age| age > ANSWER_AGE_MAX)).map(|(member, _)| member)
 }
 
-/// A change to report in the log.
+/// A change in a member's reachability that should be logged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ReachabilityChange {
     Silent(VoterId),

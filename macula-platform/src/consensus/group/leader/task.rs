@@ -1,7 +1,7 @@
 //! The task that runs beside the Raft engine on every member.
 //!
-//! On the leader it renews and expires sessions, manages the membership, trims old log entries, and ends the
-//! grant pause after a recovery.
+//! On the leader, it renews and expires sessions, manages the membership, trims old log entries, and resumes
+//! granting locks and elections after a recovery.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,7 +30,7 @@ use crate::consensus::{LogStore, VoterId};
 /// Interval between membership planning passes.
 const PLAN_PERIOD: Duration = Duration::from_millis(250);
 
-/// Delay between a new leader's attempts to confirm its quorum.
+/// Delay between a new leader's attempts to confirm its leadership with a quorum.
 const BARRIER_PAUSE: Duration = Duration::from_millis(10);
 
 /// Delay after a failed membership change, which usually means that there is no quorum.
@@ -42,7 +42,8 @@ const UPGRADE_RETRY_DELAY: Duration = Duration::from_secs(2);
 /// Interval between attempts to reach silent members.
 const REACH_OUT_EACH: Duration = Duration::from_secs(1);
 
-/// If a session's TTL is shorter than this many heartbeats, keep-alives trigger an immediate quorum round.
+/// If the shortest session TTL is less than this many heartbeat intervals, keep-alives trigger an immediate
+/// quorum round instead of waiting for the next heartbeat.
 const BEATS_OF_TTL: u32 = 4;
 
 /// For this many heartbeats after a failover, keep-alives trigger an immediate quorum round, since leases are
@@ -65,11 +66,11 @@ pub(crate) enum LeaderRequest {
 pub(super) enum Done {
     /// A quorum round finished, confirming leadership or not.
     Round(RoundId, bool),
-    /// Whether the read barrier of the given term succeeded, so that all earlier commits are applied.
+    /// The read barrier of the given term finished. If it succeeded, all earlier commits have been applied.
     Ready(u64, bool),
     /// A membership change finished.
     Step(Option<Answered>, Result<(), GroupError>),
-    /// A departing voter is still needed for the quorum.
+    /// A departing voter was not removed, because the quorum still needs it.
     Missed(NodeId, Answered),
     /// A proposal finished.
     Proposed(Result<(), GroupError>),
@@ -91,7 +92,8 @@ pub(crate) struct LeaderTask<T: Transport, S: LogStore> {
     waiting: std::collections::BTreeMap<Ticket, oneshot::Sender<KeptAlive>>,
     tickets: u64,
     pub(super) work: JoinSet<Done>,
-    /// The term in which this member is the leader, set when its barrier starts.
+    /// The term in which this member is the leader, if any. It is set when the read barrier for the term
+    /// starts.
     leading: Option<u64>,
     /// Time of the last attempt to reach silent members.
     reached_out: Instant,
@@ -103,7 +105,8 @@ pub(crate) struct LeaderTask<T: Transport, S: LogStore> {
     deciding: bool,
     /// Callers waiting for a version upgrade.
     upgrading: Vec<oneshot::Sender<bool>>,
-    /// Time at which a member last turned out not to support the newest version.
+    /// Time of the last failed upgrade attempt, usually due to a member that does not support the newest
+    /// version.
     outdated_at: Option<Instant>,
 }
 
@@ -171,8 +174,8 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
         }
     }
 
-    /// Returns the lease table's time. The lease clock advances during suspend and might jump, while the
-    /// timer clock does neither.
+    /// Returns the current time for the lease table. It combines the lease clock, which advances during
+    /// suspend and might jump, with Tokio's clock, which does neither.
     fn now(&mut self) -> Timestamp {
         self.steady.look([self.agent.env.clock.now(), Timestamp::from_start(self.begun.elapsed())])
     }
@@ -276,7 +279,7 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
                 let now = self.now();
                 self.lease_table.serve(now, sessions);
             }
-            // Still the leader but without a quorum. Retry until either changes.
+            // This member is still the leader but has no quorum. Retry until it gets one or steps down.
             Done::Ready(term, false) if self.leading == Some(term) => self.barrier(term, BARRIER_PAUSE),
             Done::Ready(..) => {}
             Done::Step(asked, result) => {
@@ -294,8 +297,8 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
                 self.stepping = false;
                 self.outdated_at = (!is_newest).then(Instant::now);
                 if is_newest {
-                    // Pending offers may come from nodes without support for the new version. The others will
-                    // offer again.
+                    // Pending offers may come from nodes that do not support the new version. Nodes that do
+                    // support it will offer again.
                     self.planner.forget_offers();
                 }
                 self.notify_upgraded(is_newest);
@@ -385,7 +388,7 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
         }
     }
 
-    /// Probes members that are silent here although the membership layer considers them alive.
+    /// Probes members that do not respond to this node although the membership layer considers them alive.
     fn reach_out(&mut self) {
         if self.reached_out.elapsed() < REACH_OUT_EACH {
             return;
@@ -418,7 +421,7 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
             let answered = |member: &VoterId| heard.get(member).copied().flatten();
             let presence = |member: &VoterId| match self.agent.may_be_member(member.node) {
                 true => Presence::of(member, answered(member), &*peers),
-                // Peers reject a barred member too, so treat it as dead.
+                // The other members also reject a node that the access policy excludes, so treat it as dead.
                 false => Presence::Dead,
             };
             if let Some(step) = self.planner.plan(env.clock.now(), &status, presence) {
@@ -432,8 +435,8 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
         }
     }
 
-    /// Upgrades the group if a feature needs the newest version. Membership changes are blocked meanwhile,
-    /// because a new member might not support it.
+    /// Upgrades the group if a feature needs the newest version. Membership changes are blocked during the
+    /// upgrade, because a new member might not support that version.
     fn upgrade(&mut self) {
         let is_outdated = self.outdated_at.is_some_and(|at| at.elapsed() < UPGRADE_RETRY_DELAY);
         if self.leading.is_none() || is_outdated {
@@ -493,8 +496,8 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
             .group
             .look(|objects| (objects.is_trim_due(stamp), objects.is_recovering().then(|| objects.epoch())));
         if let Some(epoch) = recovering {
-            // The old group has been down since the recovery, so its leases have all expired after the
-            // maximum TTL. A new leader restarts the wait.
+            // The old group has been down since the recovery, so all of its leases have expired once the
+            // maximum TTL has passed. A new leader restarts the wait.
             let is_over = self.agent.grants_in() == Some(Duration::ZERO);
             return is_over.then_some(Command::Resume { epoch });
         }

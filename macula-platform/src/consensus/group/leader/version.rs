@@ -76,7 +76,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     }
 
     async fn prepare(&self, member: &Member<S>, request: Request) -> Result<Request, GroupError> {
-        // It takes longer only during a membership change, which is not worth waiting for.
+        // An upgrade exceeds this timeout only during a membership change, which is not worth waiting for.
         let upgraded =
             tokio::time::timeout(VERSION_QUERY_TIMEOUT * 2, ask_leader_task(member, LeaderRequest::Upgrade))
                 .await;
@@ -106,8 +106,8 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         if self.versions.of(&node) >= needed {
             return Ok(None);
         }
-        // Probe on a separate stream. The first release would treat this request as garbage on the shared
-        // one.
+        // Ask for the node's version on a separate stream. A node that runs the first release would treat
+        // `request` as malformed and reset the shared stream.
         let broken = |cause: &dyn std::fmt::Display| CoordinationError::Unreachable(cause.to_string());
         let question = self.question(Question::Where).to_frame().map_err(|cause| broken(&cause))?;
         let asking =

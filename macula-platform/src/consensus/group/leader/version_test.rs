@@ -33,12 +33,12 @@ async fn fenced_appends_need_support_from_all_members() {
     mesh.start(2);
     let updated = async {
         while append_fenced(&mesh, 1, old).await.is_err() {
-            // tidy: allow(sleep): paused time; asks again
+            // tidy: allow(sleep): paused time; retry interval
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     };
     tokio::time::timeout(TIMEOUT, updated).await.expect("the group should upgrade");
-    // A new leader has appended, and the old one still uses its stale token.
+    // Let a new election leader append, then try again with the old leader's stale token.
     mesh.election(1).resign().await.unwrap();
     let grant_status = mesh.election(0).campaign("till 1".into()).await.unwrap();
     let GrantStatus::Granted(new) = grant_status else { panic!("{grant_status:?}") };

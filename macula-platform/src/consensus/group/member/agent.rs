@@ -38,11 +38,11 @@ pub(crate) struct Agent<T: Transport, S: LogStore> {
     pub(crate) realm: Realm,
     pub(crate) env: CoordinationEnvironment<T, S>,
     pub(crate) config: CoordinationConfig,
-    /// Whether this is the node's only realm, so that the store holds no other groups.
+    /// Whether this is the node's only realm, in which case the store holds no other groups.
     pub(crate) is_only_realm: bool,
     rng: Mutex<StdRng>,
     pub(crate) state: Mutex<State<S>>,
-    /// Incremented whenever knowledge of the group changes.
+    /// Incremented whenever this node's knowledge of the group changes.
     changed: watch::Sender<u64>,
     /// Time at which the group was first needed.
     pub(crate) needed: watch::Sender<Option<Instant>>,
@@ -71,15 +71,15 @@ pub(crate) struct State<S: LogStore> {
     storage: u64,
     /// A node that mentioned a different group and should be asked about it.
     pub(crate) stranger: Option<NodeId>,
-    /// Nodes that reported in the last discovery round that they may found the group.
+    /// Nodes that identified themselves as potential founders in the last discovery round.
     pub(crate) founders: Vec<NodeId>,
     /// The store error that currently prevents this node from being a member.
     pub(crate) trouble: Option<StoreError>,
-    /// The leader that holds an operator's invitation for this node, until the node is a voter.
+    /// The leader that received an operator's request to add this node. Cleared once this node is a voter.
     pub(crate) invited_by: Option<NodeId>,
     /// Members that do not respond. Only set on the leader.
     pub(crate) silent: Vec<VoterId>,
-    /// Monotonic time at which this node, as leader, had applied all earlier commits.
+    /// Monotonic time at which this node, as leader, finished applying all earlier commits.
     pub(crate) serving_since: Option<Instant>,
     pub(crate) disks: Disks,
     pub(crate) faults: Faults,
@@ -274,12 +274,13 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         while needed.borrow_and_update().is_none() && needed.changed().await.is_ok() {}
     }
 
-    /// Handles a discovery request. From the leader, it may mean that this node's membership has changed.
-    /// From a node in a different group, it triggers a query back.
+    /// Handles a discovery request from `from`. A request from the leader may mean that this node's
+    /// membership has changed. A request from a node in a different group makes this node query that node in
+    /// return.
     pub(crate) fn note_asked_by(&self, from: NodeId, theirs: Option<GroupId>) {
         let leads = self.info().is_some_and(|info| {
-            // A client may not know the latest leader. A plain discovery request names the sender's group, so
-            // one without a group may come from the leader.
+            // A client may not know the latest leader. Ordinary discovery requests name the sender's group,
+            // so a request without a group may be a prompt from the leader.
             let may_lead = theirs.is_none() && self.member().is_none();
             info.leader.is_some_and(|leader| leader.node == from)
                 || may_lead && info.voters.iter().any(|voter| voter.node == from)
@@ -346,7 +347,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         }
     }
 
-    /// Drops the engine but remembers the other members.
+    /// Stops acting as a member: drops the handle to the Raft engine, but remembers the other members.
     pub(crate) fn step_aside(&self) {
         let info = self.info();
         let now = self.env.clock.now();
@@ -378,8 +379,8 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         self.changed.send_modify(|count| *count += 1);
     }
 
-    /// Completes when this node switches to a different group. If no group is known yet, the first one found
-    /// is the baseline.
+    /// Completes when this node switches to a different group. If no group is known yet, finding the first
+    /// one does not count as a switch.
     pub(crate) async fn until_elsewhere(&self) {
         let mut changed = self.changes();
         let mut first = self.group_id();
@@ -443,7 +444,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         store.begin(key)?;
         replica.owner = Some(self.me());
         replica.starts.begin(self.env.clock.unix());
-        // Any unconfirmed data under this key belongs to a replica that was already abandoned.
+        // Any suspect data under this key belongs to a replica that was already abandoned.
         if store.doubt(key).is_some() {
             store.trust(key)?;
         }

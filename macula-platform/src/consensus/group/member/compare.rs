@@ -20,9 +20,10 @@ pub(crate) struct VoterState {
     pub(crate) durable: DurableState,
     /// The voter's recent start markers. See [`Starts`](crate::consensus::group::member::starts::Starts).
     pub(crate) starts: Vec<u64>,
-    /// The voter's record of the requester.
+    /// The responding voter's record of the requester's store.
     pub(crate) of_requester: Remembered,
-    /// Set if the voter resumed from an old copy. It must not lead with a log shorter than this.
+    /// Set if the voter resumed from an old copy of its disk. The voter must not lead until its log reaches
+    /// this position.
     pub(crate) floor: Option<Position>,
     /// Whether the voter's disk may be an old copy.
     pub(crate) is_unconfirmed: bool,
@@ -33,7 +34,7 @@ pub(crate) struct VoterState {
 pub(crate) struct Remembered {
     /// The last start marker seen before this exchange, or 0.
     pub(crate) start: u64,
-    /// The last index that the other member acknowledged to this one as leader, or 0.
+    /// The last index that the other member acknowledged while this member was its leader, or 0.
     pub(crate) acknowledged: u64,
 }
 
@@ -44,7 +45,7 @@ pub(crate) enum Gap {
     Silent(Vec<NodeId>),
     /// An entry known to be committed is no longer on a majority of the disks.
     Committed,
-    /// The only known voter is still searching for others.
+    /// This node is the only known voter, and is still searching for other voters.
     Others,
 }
 
@@ -93,8 +94,8 @@ pub(crate) fn is_outdated<'a>(
     others.into_iter().any(knows_more)
 }
 
-/// Returns whether a member lacks an entry that it acknowledged to `leader`. Does not apply if it has seen a
-/// later term, whose leader may have truncated uncommitted entries.
+/// Returns whether a member lacks an entry that it acknowledged to `leader`. Returns `false` if the member
+/// has seen a later term, whose leader may have truncated uncommitted entries.
 pub(crate) fn lacks_acknowledged(durable: &DurableState, leader: &VoterState) -> bool {
     let last = durable.last.map_or(0, |last| last.index);
     leader.of_requester.acknowledged > last && durable.term <= leader.durable.term
@@ -127,7 +128,7 @@ impl Disks {
         self.known.get(node)?.floor
     }
 
-    /// Records the time of a comparison. `None` forces a new one.
+    /// Records the time of the last comparison with `node`. `None` forces a new comparison.
     pub(crate) fn meet(&mut self, node: NodeId, at: Option<Timestamp>) {
         self.known.entry(node).or_default().met = at;
     }
@@ -137,7 +138,7 @@ impl Disks {
         let disk = self.known.entry(state.voter.node).or_default();
         disk.floor = state.floor;
         let Some(at) = state.durable.committed else { return };
-        // Replies can be reordered.
+        // Reports can arrive out of order, so keep the higher commit position.
         let is_newer = disk.claim.is_some_and(|(of, claim)| of == group && claim.counts() && claim.at > at);
         if !is_newer {
             disk.claim = Some((group, Claim::new(at)));

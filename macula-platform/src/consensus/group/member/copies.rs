@@ -1,8 +1,8 @@
 //! Detects rolled-back disks among running members.
 //!
-//! Members know each other's latest start markers (`starts.rs`), and the leader knows what each has
-//! acknowledged. A member that learns of activity missing from its own disk stops and resumes as described in
-//! `resume.rs`.
+//! Members know each other's latest start markers (see `starts.rs`), and the leader knows which entries each
+//! member has acknowledged. A member that finds one of its markers or acknowledged entries missing from its
+//! own disk stops, and resumes as described in `resume.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -26,10 +26,10 @@ use crate::consensus::{GroupId, LogStore, VoterId};
 /// Time that a starting member waits for the other voters' reports. Slower voters are compared later.
 pub(crate) const COMPARE_TIMEOUT: Duration = Duration::from_millis(300);
 
-/// Time for which a comparison stays valid. A peer could have been rolled back since an older one.
+/// Time for which the result of a comparison is trusted. After that, the peer could have been rolled back.
 const COMPARE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The state exchange.
+/// Exchange of durable state between voters.
 impl<T: Transport, S: LogStore> Agent<T, S> {
     /// Exchanges durable state with the other voters.
     pub(crate) async fn ask_states(
@@ -99,7 +99,8 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
             return Ok(None);
         };
         let mut of_requester = Remembered::default();
-        // Record only voters, so that other nodes cannot evict their entries.
+        // Record only voters, so that other nodes cannot push the voters' start markers out of the bounded
+        // list.
         if requester.voter.node == from && self.is_voter(&replica, &requester.voter)? {
             if self.member().is_some() {
                 self.check_own_state(std::iter::once(requester)).await?;
@@ -138,14 +139,15 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         }
     }
 
-    /// Passes the reported commit positions to the engine, so that no candidate that lacks them is elected.
+    /// Passes the commit positions that voters have reported to the engine, so that a candidate without those
+    /// entries cannot be elected.
     pub(crate) fn apply_commit_claims(&self, group: &Group<S>) {
         let claims = self.state.lock().disks.claims(group.id());
         group.note_claims(claims);
     }
 }
 
-/// Checks based on the exchange.
+/// Rollback checks that use the exchanged state.
 impl<T: Transport, S: LogStore> Agent<T, S> {
     /// Returns whether to serve a Raft stream that `node` opened with `first`.
     pub(crate) async fn may_answer(&self, node: NodeId, first: &Frame) -> Result<bool> {
@@ -172,7 +174,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         };
         let states = self.ask_states(&replica, &[other].into(), COMPARE_TIMEOUT).await?;
         let Some(state) = states.into_values().next() else {
-            // The first release does not support the comparison.
+            // The peer did not answer. It may run the first release, which does not support the comparison.
             self.state.lock().disks.meet(node, Some(now));
             return Ok(true);
         };
@@ -184,8 +186,8 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         Ok(self.check_own_state(std::iter::once(&state)).await? && !is_copy)
     }
 
-    /// Returns whether `first` is a vote request from a candidate that may lack entries lost when it or this
-    /// node resumed from an old copy.
+    /// Returns whether `first` is a vote request that must be refused. That is the case if the candidate or
+    /// this node resumed from an old copy, and the candidate's log may lack entries that the copy lost.
     fn lacks(&self, node: NodeId, first: &Frame) -> Result<bool> {
         if first.kind() != FrameKind::RAFT_VOTE {
             return Ok(false);
@@ -218,8 +220,8 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         Ok(!is_old)
     }
 
-    /// Persists a start marker if one is due, before peers can see it. Returns the replica and whether a
-    /// marker was due.
+    /// Persists a new start marker if one is due. A marker must be durable before peers see it. Returns the
+    /// replica and whether a marker was due.
     pub(crate) async fn note_start(&self) -> Result<(Arc<Replica>, bool)> {
         let now = self.env.clock.now();
         let start = self.env.clock.unix();
@@ -238,7 +240,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         Ok((replica, is_due))
     }
 
-    /// Compares state with voters not yet seen since startup, and periodically with all voters.
+    /// Compares durable state with each voter once after startup, and then periodically with all voters.
     pub(crate) async fn compare_notes(&self, status: &GroupStatus) -> Result<()> {
         if self.member().is_none() {
             return Ok(());
@@ -257,7 +259,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     }
 }
 
-/// Fencing tokens after a resume from old copies.
+/// Keeping fencing tokens increasing after voters resume from old copies of their disks.
 impl<T: Transport, S: LogStore> Agent<T, S> {
     /// Proposes a command, raising the epoch first if a voter resumed from an old copy.
     pub(crate) async fn propose(&self, member: &Member<S>, command: &Command) -> Result<Answer, GroupError> {
@@ -271,7 +273,8 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         self.state.lock().participation.replica().is_some_and(|replica| replica.starts.had_copies)
     }
 
-    /// Raises the epoch above any token that may have been granted since the copies were made.
+    /// If a voter resumed from an old copy, raises the epoch above that of any token granted since the copy
+    /// was made.
     pub(crate) async fn raise_epoch_after_copies(&self, group: &Group<S>) -> Result<(), GroupError> {
         if !self.had_copies() {
             return Ok(());

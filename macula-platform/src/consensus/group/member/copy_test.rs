@@ -27,7 +27,7 @@ impl Mesh {
         for at in nodes {
             self.kill(*at).await;
         }
-        // tidy: allow(sleep): paused time; membership notices
+        // tidy: allow(sleep): paused time; lets the failure detector notice
         tokio::time::sleep(Duration::from_secs(6)).await;
     }
 
@@ -49,7 +49,7 @@ async fn restored_voter_waits_until_committed_entries_are_available() {
     mesh.hosts[0].disk = backup;
     mesh.start(0);
     mesh.start(2);
-    // Together they would form a quorum that lacks the last entries.
+    // The restored node and node 2 would form a quorum that lacks the last entries.
     let refused = mesh.log(2).append("too early").await;
     assert!(matches!(refused, Err(CoordinationError::Unavailable { .. })), "{refused:?}");
     assert!(!mesh.is_member(0));
@@ -77,8 +77,8 @@ async fn fully_restored_group_resumes_with_larger_tokens() {
     }
     mesh.start(0);
     mesh.start(1);
-    // They must wait, because the third voter may have newer entries.
-    // tidy: allow(sleep): paused time; they could have gone on long ago
+    // The two restored voters must wait, because the third voter may have newer entries.
+    // tidy: allow(sleep): paused time; long enough for the two voters to resume if they were going to
     tokio::time::sleep(Duration::from_secs(10)).await;
     assert!(!mesh.is_member(0) && !mesh.is_member(1));
     mesh.start(2);
@@ -100,7 +100,7 @@ async fn copies_missing_committed_entries_wait_for_an_operator() {
     let backups = [0, 1].map(|at| mesh.hosts[at].disk.copy());
     mesh.append_all(0, &["on all"]).await;
     mesh.until_caught_up().await;
-    // tidy: allow(sleep): paused time; the last voter hears that it is committed
+    // tidy: allow(sleep): paused time; lets the last voter learn that the entry is committed
     tokio::time::sleep(Duration::from_secs(1)).await;
     mesh.append_all(0, &["on all, too"]).await;
     mesh.until_caught_up().await;
@@ -120,7 +120,8 @@ async fn copies_missing_committed_entries_wait_for_an_operator() {
     let old = mesh.node(0).part_at_rest(&Realm::default()).and_then(|part| part.last);
     let newest = mesh.hosts[2].member().and_then(|member| member.last);
     assert!(old.is_some() && old < newest, "the status must show the longest log: {old:?}, {newest:?}");
-    // Recover from the longest log. The others may hold unique data, so they wait for an explicit `abandon`.
+    // Recover from the longest log. The other nodes may hold unique data, so they wait for an explicit
+    // `abandon`.
     mesh.node(2).recover(&Realm::default(), true).await.unwrap();
     for at in 0..2 {
         mesh.until(|mesh| {
@@ -210,13 +211,13 @@ async fn swapped_disks_are_reported_and_work_once_swapped_back() {
     assert_eq!(mesh.read_all(0).await, [Bytes::from("kept")]);
 }
 
-/// The store cannot detect a snapshot of the whole disk by itself.
+/// The store itself cannot detect that the whole disk was restored from a snapshot.
 #[tokio::test(start_paused = true)]
 async fn peers_detect_a_rolled_back_machine_snapshot() {
     for (seed, is_started_again) in [(67, true), (68, false)] {
         let mut mesh = Mesh::three_voters(seed, 0).await;
         mesh.append_all(0, &["before"]).await;
-        // tidy: allow(sleep): paused time; they tell each other when they were started
+        // tidy: allow(sleep): paused time; lets the voters exchange their start markers
         tokio::time::sleep(Duration::from_secs(5)).await;
         mesh.until_caught_up().await;
         let leader = mesh.group_leader().unwrap();
@@ -259,7 +260,7 @@ async fn former_leader_without_its_disk_is_served_immediately() {
     assert!(begun.elapsed() <= Duration::from_secs(2), "{:?}", begun.elapsed());
 }
 
-/// The last entry then exists only on the leader, which has not recorded it as committed.
+/// After the restore, the last entry exists only on the old leader, which has not recorded it as committed.
 #[tokio::test(start_paused = true)]
 async fn resumed_copy_does_not_elect_a_shorter_log() {
     for seed in 70..74 {
@@ -281,7 +282,8 @@ async fn resumed_copy_does_not_elect_a_shorter_log() {
     }
 }
 
-/// Only the dead leader knows what the copy acknowledged, but another voter also has the entry.
+/// Only the dead leader knows which entries the rolled-back voter acknowledged, but one other voter also has
+/// the last entry.
 #[tokio::test(start_paused = true)]
 async fn undetected_copy_does_not_elect_a_leader_missing_commits() {
     let mut mesh = Mesh::new(75);
@@ -291,7 +293,7 @@ async fn undetected_copy_does_not_elect_a_leader_missing_commits() {
     }
     mesh.until(|mesh| mesh.hosts.iter().all(|host| votes(host) && host.voters() == 5)).await;
     mesh.append_all(0, &["before"]).await;
-    // tidy: allow(sleep): paused time; they tell each other when they were started
+    // tidy: allow(sleep): paused time; lets the voters exchange their start markers
     tokio::time::sleep(Duration::from_secs(5)).await;
     mesh.until_caught_up().await;
     let leader = mesh.group_leader().unwrap();
@@ -301,17 +303,18 @@ async fn undetected_copy_does_not_elect_a_leader_missing_commits() {
         mesh.kill(at).await;
     }
     mesh.append_all(leader, &["acknowledged"]).await;
-    // tidy: allow(sleep): paused time; the others hear that it is committed
+    // tidy: allow(sleep): paused time; lets the followers learn that the entry is committed
     tokio::time::sleep(Duration::from_secs(1)).await;
     mesh.down(&[old, leader]).await;
     mesh.hosts[old].disk = snapshot;
-    // The voter with the entry reaches only the copy, which forms a quorum with the two lagging voters.
+    // The voter that has the entry can reach only the rolled-back voter, which could form a quorum with the
+    // two lagging voters.
     for at in [behind, also_behind] {
         mesh.start(at);
         mesh.network.partition(mesh.node(other).me(), mesh.node(at).me());
     }
     mesh.start(old);
-    // tidy: allow(sleep): paused time; they could have elected a leader many times
+    // tidy: allow(sleep): paused time; long enough for many elections
     tokio::time::sleep(Duration::from_secs(5)).await;
     assert_eq!(mesh.group_leader(), None);
     mesh.network.heal_all();
@@ -319,12 +322,13 @@ async fn undetected_copy_does_not_elect_a_leader_missing_commits() {
     assert_eq!(mesh.read_all(behind).await, ["before", "acknowledged"].map(Bytes::from));
 }
 
-/// One voter dies, the second is rolled back, and the third was offline.
+/// The leader dies, one follower is rolled back, and the other was offline, so committed entries are lost.
+/// The old leader then returns with a log that conflicts with the new leader's.
 #[tokio::test(start_paused = true)]
 async fn contradicted_voter_rejoins_as_a_new_voter() {
     let mut mesh = Mesh::three_voters(76, 0).await;
     mesh.append_all(0, &["before"]).await;
-    // tidy: allow(sleep): paused time; they tell each other when they were started
+    // tidy: allow(sleep): paused time; lets the voters exchange their start markers
     tokio::time::sleep(Duration::from_secs(5)).await;
     mesh.until_caught_up().await;
     let first = mesh.group_leader().unwrap();
@@ -333,7 +337,7 @@ async fn contradicted_voter_rejoins_as_a_new_voter() {
     let snapshot = mesh.hosts[old].disk.snapshot();
     mesh.kill(behind).await;
     mesh.append_all(first, &["lost", "lost as well"]).await;
-    // tidy: allow(sleep): paused time; it is known to be committed
+    // tidy: allow(sleep): paused time; lets the commit position reach the disks
     tokio::time::sleep(Duration::from_secs(1)).await;
     let before = mesh.hosts[first].member().unwrap().me;
     mesh.down(&[old, first]).await;
@@ -342,7 +346,7 @@ async fn contradicted_voter_rejoins_as_a_new_voter() {
     mesh.start(behind);
     mesh.append_all(behind, &["goes on"]).await;
     mesh.start(first);
-    // It keeps its old voter id until it hears from the leader.
+    // The old leader keeps its voter id until it hears from the new leader.
     mesh.until(|mesh| mesh.hosts[first].member().is_some_and(|member| member.me != before)).await;
     mesh.until(|mesh| mesh.hosts.iter().all(|host| votes(host) && host.voters() == 3)).await;
     // Reads are served by the leader, so rotate leadership to check every replica.

@@ -9,11 +9,11 @@
 //!
 //! Raft requires a voter to vote once per term and to keep what it has acknowledged. A voter that cannot read
 //! its vote or log can guarantee neither, so its [`VoterId`] is retired for good. The node rejoins under a
-//! new id, and the leader swaps the two in one change once it has caught up.
+//! new id, and once it has caught up, the leader replaces the old id with the new one in a single change.
 //!
 //! If other voters are lost too, the damaged files may be the only remaining data. They are therefore
-//! replaced only while a quorum without this node follows a leader. That quorum overlaps with every
-//! acknowledged write, so its leader has them all.
+//! replaced only while the other voters form a quorum and have a leader. That quorum overlaps with the quorum
+//! of every acknowledged write, so its leader has all acknowledged entries.
 
 use std::time::Duration;
 
@@ -27,10 +27,11 @@ use crate::consensus::group::member::run::DISCOVERY_FANOUT;
 use crate::consensus::raft::{Group, Panicked};
 use crate::consensus::{GroupId, LogStore, StoreError, VoterId};
 
-/// Time after startup during which a node may not have found its group, nor the group noticed the lost store.
+/// Grace period after the store becomes unusable. During this time, the node may not have found its group
+/// yet, and the group may not have noticed the loss.
 const SEARCH_MAX: Duration = Duration::from_secs(5);
 
-/// An engine that panics twice within this time stays off for the same time.
+/// An engine that panics twice within this period is not restarted until the period has passed again.
 const PROBATION: Duration = Duration::from_secs(60);
 
 /// Failure history of the local replica.
@@ -52,7 +53,7 @@ impl Faults {
         }
     }
 
-    /// Returns the panic that keeps the engine off, if any.
+    /// Returns the repeated panic that currently prevents the engine from restarting, if any.
     fn off(&self) -> Option<Panicked> {
         let (panicked, is_repeated) = self.panicked?;
         (is_repeated && panicked.at.elapsed() < PROBATION).then_some(panicked)
@@ -80,7 +81,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     /// Returns the store error behind `error`, if the store is the cause.
     pub(crate) fn blame(&self, error: &CoordinationError) -> Option<StoreError> {
         match error {
-            // An unconfirmed copy is resolved by asking the other voters again.
+            // The data is only suspected to be stale, which is resolved by asking the other voters again.
             CoordinationError::Store(StoreError::Doubted(_)) => None,
             CoordinationError::Store(cause) => Some(cause.clone()),
             // The engine wraps store errors in its own, so ask the store directly.
@@ -128,7 +129,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     /// Falls back to using the group as a client. Returns `Ok` if this node may now rejoin as a new voter.
     ///
     /// # Errors
-    /// [`CoordinationError::Store`] with the reason why it may not, and what to do.
+    /// [`CoordinationError::Store`] with the reason why the node cannot rejoin, and advice for the operator.
     pub(crate) async fn do_without_store(&self, cause: StoreError) -> Result<()> {
         if cause.is_damage() {
             return Ok(self.reset_store(&cause).await?);
@@ -141,8 +142,8 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         Err(cause.into())
     }
 
-    /// Tries once to replace a damaged replica, and returns whether that worked. Otherwise the member
-    /// continues with the readable data.
+    /// Tries once to replace a damaged replica, and returns whether that succeeded. If it did not, the member
+    /// continues with the data that is still readable.
     pub(crate) async fn makes_room(&self, damage: StoreError) -> bool {
         if std::mem::replace(&mut self.state.lock().faults.has_given_way, true) {
             return false;
@@ -154,11 +155,11 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         begun.is_ok()
     }
 
-    /// Abandons the replica if repeated panics keep its engine off and the group continues without it.
-    /// Returns whether it was abandoned.
+    /// Abandons the replica if its engine has panicked repeatedly and the group continues without this node.
+    /// Returns whether the replica was abandoned.
     ///
     /// # Errors
-    /// [`CoordinationError::Store`] if the engine is off and the replica must be kept.
+    /// [`CoordinationError::Store`] if the engine may not restart yet and the replica cannot be abandoned.
     pub(crate) async fn gave_way_to_others(&self) -> Result<bool> {
         let off = self.state.lock().faults.off();
         let Some(panicked) = off else { return Ok(false) };
@@ -175,7 +176,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     /// Replaces the store with an empty one, provided that the group continues without this node.
     ///
     /// # Errors
-    /// The reason why the files were kept, and what to do.
+    /// An error that explains why the files were kept, with advice for the operator.
     async fn reset_store(&self, cause: &StoreError) -> Result<(), StoreError> {
         self.step_aside();
         let realm = &self.realm;

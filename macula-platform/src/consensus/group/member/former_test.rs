@@ -25,14 +25,14 @@ impl Mesh {
         (0..self.hosts.len()).filter(|at| votes(&self.hosts[*at])).collect()
     }
 
-    /// Replaces voter `old` with `new`, through operator commands on `new`.
+    /// Replaces voter `old` with node `new` by running operator commands on `new`.
     async fn replace(&self, old: NodeId, new: usize) {
         let realm = Realm::default();
         let node = self.node(new);
         node.manage(&realm, Manage::Add(node.me())).await.unwrap();
         self.until(|mesh| votes(&mesh.hosts[new])).await;
         let removing = async {
-            // Refused while another change is under way.
+            // The removal is refused while another membership change is in progress.
             while node.manage(&realm, Manage::Remove(old)).await.is_err() {
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }
@@ -63,7 +63,7 @@ impl Mesh {
     }
 }
 
-/// Stops one follower and replaces both followers. Returns the stopped one.
+/// Stops one follower and replaces both followers. Returns the index of the stopped follower.
 async fn without_followers(mesh: &mut Mesh, cast: &Roles) -> usize {
     let stopped = mesh.node(cast.followers[0]).me();
     mesh.stop(cast.followers[0]).await;
@@ -129,9 +129,9 @@ async fn former_voter_finds_a_leader_that_was_a_client() {
 #[tokio::test(start_paused = true)]
 async fn a_leader_that_removed_itself_does_not_lead_after_a_restart() {
     let (mut mesh, Roles { leader, clients, .. }) = Mesh::with_spares(95).await;
-    // Simulates a leadership transfer to a node that is leaving.
+    // Make the leader remove itself, as happens if leadership is transferred to a node that is leaving.
     mesh.node(leader).agent().withdraw().await;
-    // Keep it from learning of the next leader.
+    // Keep the old leader from learning of the next one.
     mesh.isolate(leader);
     mesh.stop(leader).await;
     mesh.node(clients[0]).manage(&Realm::default(), Manage::Add(mesh.node(clients[0]).me())).await.unwrap();

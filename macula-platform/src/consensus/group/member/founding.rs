@@ -38,8 +38,8 @@ pub(crate) enum Waiting {
 impl<T: Transport, S: LogStore> Agent<T, S> {
     /// Returns the nodes to query while this node may still found the group.
     ///
-    /// The expected founders must all reply in the same round and may be few among many nodes, so known ones
-    /// are always included.
+    /// The expected founders must all reply in the same round, and a random sample could miss some of them.
+    /// Founders that have replied before are therefore always included.
     pub(crate) fn founder_candidates(&self) -> BTreeSet<NodeId> {
         let expects_others = self.config.founding == Founding::Others && self.config.founders_expected > 0;
         if !expects_others || self.group_id().is_some() {
@@ -53,7 +53,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     /// Returns the initial voters if this node should found the group now, or `None` if it is not a founder.
     pub(crate) fn founders(&self, replies: &[(NodeId, Reply)]) -> Option<Result<BTreeSet<VoterId>, Waiting>> {
         let me = self.my_voter();
-        // The query has also told these nodes that the group is needed.
+        // The discovery request has also told the responding nodes that the group is needed.
         let others = replies.iter().filter(|(_, reply)| reply.storage != NO_STORAGE);
         let others = others.map(|(node, reply)| VoterId { node: *node, storage: reply.storage });
         let voters: BTreeSet<VoterId> = others.chain([me]).collect();
@@ -65,7 +65,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         Some(match &self.config.founding {
             // If several nodes may found a group alone, the lowest id wins.
             Founding::Alone => alone(),
-            // Likewise for listed founders, once all of them have reported an empty store.
+            // Among listed founders, the lowest id wins once all of them have reported an empty store.
             Founding::With(named) => match lower(named) {
                 None if nodes == *named => Ok(voters),
                 Some(node) if nodes == *named => Err(Waiting::Lowest(node)),

@@ -1,4 +1,4 @@
-//! Founding a group, and the warnings while founders wait.
+//! Tests of founding a group, and of the warnings that founders log while they wait.
 
 use super::*;
 

@@ -34,7 +34,7 @@ pub(crate) enum Role {
     /// The node has a trusted replica and runs an engine on it.
     Member,
     /// The group was recovered without this node. The replica may hold the only copy of entries lost in the
-    /// recovery, so it is kept, serves nothing, and waits for an operator.
+    /// recovery, so it is kept but not used until an operator intervenes.
     Superseded,
 }
 
@@ -218,7 +218,7 @@ impl Participation {
 fn newest(known: Option<&GroupInfo>, from: NodeId, reported: &GroupInfo) -> Option<GroupInfo> {
     let known = known.filter(|known| known.group == reported.group);
     let (leader, term) = known.map_or((None, 0), |known| (known.leader, known.term));
-    // A removed or partitioned node keeps reporting an old leader, and a lagging node reports none.
+    // A removed or partitioned node keeps reporting an old leader, and a lagging node reports no leader.
     let is_old = match reported.leader {
         Some(_) => reported.term < term,
         None => reported.term <= term && leader.is_some_and(|leader| leader.node != from),

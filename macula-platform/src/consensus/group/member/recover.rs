@@ -7,8 +7,9 @@
 //!                                                     normal operation
 //! ```
 //!
-//! A returning member of the old group stops serving once another of its members reports the recovery. Until
-//! then its tokens are lower than those of the new group, so fenced resources reject them.
+//! A returning member of the old group stops serving once another member of that group reports the recovery.
+//! Until then, the tokens that it grants are lower than those of the new group, so fenced resources reject
+//! them.
 
 use std::fmt;
 use std::sync::Arc;
@@ -27,8 +28,8 @@ use crate::consensus::objects::{Command, Epoch, Objects};
 use crate::consensus::raft::{GroupStatus, recovery};
 use crate::consensus::{GroupId, LogStore, VoterId};
 
-/// Maximum accepted distance of an epoch from the present, in seconds. Epochs follow the wall clock, which
-/// may be years ahead, but not a century.
+/// Maximum number of seconds by which an accepted epoch may lie in the future. Epochs come from wall clocks,
+/// which may be years ahead, but not a century.
 const EPOCH_AHEAD_MAX: u64 = 100 * 365 * 86_400;
 
 /// Number of election timeouts after which a group counts as leaderless.
@@ -107,8 +108,8 @@ pub struct Recovered {
     pub epoch: Epoch,
     /// Index of this member's last Raft log entry. Later entries are lost.
     pub last: u64,
-    /// Number of entries that were not known to be committed. They are kept, since they may have been
-    /// acknowledged.
+    /// Number of entries that were not known to be committed. The new group includes them, since they may
+    /// have been acknowledged.
     pub uncertain: u64,
     /// The other voters of the old group.
     pub lost: Vec<VoterId>,
@@ -135,7 +136,8 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
             let _writing = self.writing.lock().await;
             let (before, _) = self.replica_at_rest()?;
             let replica = Replica { owner: Some(self.me()), ..before.recovered_as(self.draw_group()) };
-            // Wall-clock seconds give members that are recovered one after another distinct epochs.
+            // Derive the epoch from the wall clock, so that recoveries on different members get distinct
+            // epochs.
             let epoch = Epoch(self.env.clock.unix().0 / 1_000);
             let store = &self.env.store;
             let written = replica.write(&self.realm);
@@ -157,7 +159,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         Ok(recovered)
     }
 
-    /// Raises the epoch above that of a group being abandoned for this one.
+    /// Raises this group's epoch above `epoch`, which belongs to a rival group that is being abandoned.
     pub(crate) async fn raise_epoch(&self, member: &Member<S>, epoch: Epoch) -> Reply {
         if epoch.0 > self.env.clock.unix().0 / 1_000 + EPOCH_AHEAD_MAX {
             return self.refuse(Outcome::BadQuestion, "the epoch is too far in the future");
@@ -166,7 +168,8 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         self.outcome(raised.map(|_| Vec::new()))
     }
 
-    /// Asks the rival group to raise its epoch above this group's, before this node abandons its own.
+    /// Asks the rival group to raise its epoch above that of this node's group, which is about to be
+    /// abandoned.
     pub(crate) async fn have_epoch_raised_by(&self, foreign: RivalGroup) -> Result<()> {
         // A group recovered from this one already has a higher epoch.
         if foreign.kinship == GroupLineage::Newer {
@@ -224,7 +227,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         match self.ask(Question::Query(Query::Sessions(None)), timeout).await {
             Ok(_) => return unwilling("the group has a leader that a majority follows".into()),
             Err(CoordinationError::Unavailable { .. } | CoordinationError::NoGroup { .. }) => {}
-            // An unconfirmed local store must not block the recovery.
+            // A suspect local store must not block the recovery.
             Err(CoordinationError::Store(_)) => {}
             Err(other) => return Err(other),
         }

@@ -32,7 +32,7 @@ pub(crate) struct Replica {
     pub(crate) replaces: Vec<GroupId>,
     /// The node that wrote the replica. The first release did not record it.
     pub(crate) owner: Option<NodeId>,
-    /// Markers for detecting an old copy of the replica.
+    /// Start markers, which reveal whether the replica was restored from an old copy.
     pub(crate) starts: Starts,
 }
 

@@ -35,7 +35,7 @@ use crate::consensus::raft::{GroupStatus, Position, recovery};
 use crate::consensus::store::write_durably;
 use crate::consensus::{LogStore, StoreError, VoterId};
 
-/// Time that a sole voter searches for others, which may have joined after the copy was made.
+/// Time that a sole voter spends searching for other voters, which may have joined after its data was copied.
 const ALONE_AFTER: Duration = Duration::from_secs(3);
 
 /// The combined state of all voters.
@@ -44,7 +44,7 @@ struct Agreed {
     term: u64,
     /// This node's start markers as remembered by the others.
     starts: Vec<u64>,
-    /// End of the most up-to-date log.
+    /// Last position of the most up-to-date log among the voters.
     newest: Option<Position>,
 }
 
@@ -194,10 +194,10 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         Ok(Agreed { term, starts, newest })
     }
 
-    /// Trusts the replica once all voters know the minimum log that it needs to lead. Returns the silent
-    /// voters otherwise.
+    /// Announces the log position that this member must reach before it may lead, and trusts the replica once
+    /// all other voters have confirmed it. Otherwise returns the voters that did not answer.
     ///
-    /// The member gives up its vote in every term in which any voter has voted.
+    /// The member also gives up its vote in all terms up to the highest in which any voter has voted.
     async fn rely_on(&self, agreed: Agreed, voters: &BTreeSet<VoterId>) -> Result<Option<Gap>> {
         let me = self.my_voter();
         let store = &self.env.store;

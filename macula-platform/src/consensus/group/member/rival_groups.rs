@@ -6,8 +6,8 @@
 //!             ◀─ which group? (I am in B) ───
 //! ```
 //!
-//! A node does not look for a group until it needs one. Members therefore query every node once, which starts
-//! its discovery and makes it available as a replacement voter.
+//! A node does not look for a group until it needs one. Members therefore query every node once, which makes
+//! that node start discovery and become available as a replacement voter.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -51,7 +51,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         let newcomers: Vec<NodeId> = others.difference(&last.asked).copied().collect();
         let newcomers = self.sample(&newcomers, DISCOVERY_FANOUT);
         last.asked.extend(&newcomers);
-        // Without a leader, the group may have continued without this node.
+        // If this member has lost contact, the group may have continued without it.
         let is_alone = !running.is_in_touch(status);
         let stranger = self.state.lock().stranger.take();
         let foreign = self.foreign();
@@ -60,8 +60,8 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
             return;
         }
         last.at = now;
-        // Query a random node, the leader, and another member, which may have been recovered without this
-        // one.
+        // Query a random node, the leader and one other member. That member may have been recovered into a
+        // new group without this node.
         let mut asked = self.some_others(1);
         let members = status.voters.iter().chain(&status.learners).map(|member| member.node);
         asked.extend(self.sample(&members.filter(|node| *node != me).collect::<Vec<_>>(), 1));

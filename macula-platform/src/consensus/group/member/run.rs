@@ -42,10 +42,11 @@ const OFFER_PAUSE: Duration = Duration::from_secs(2);
 /// Time without contact after which a voter checks whether it has been removed.
 const UNHEARD: Duration = Duration::from_secs(2);
 
-/// Time after startup during which a member checks more often, in case the group was recovered without it.
+/// Time after startup during which a member checks its membership more often, in case the group was recovered
+/// without it.
 const NEW: Duration = Duration::from_secs(5);
 
-/// Check interval during [`NEW`].
+/// Interval between membership checks during the [`NEW`] period.
 const NEW_PAUSE: Duration = Duration::from_millis(250);
 
 /// Capacity of the leader task's request queue.
@@ -194,8 +195,8 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
 
 /// Behavior as a member.
 impl<T: Transport, S: LogStore> Agent<T, S> {
-    /// Runs one maintenance pass: leaves if removed, offers this node until it votes, and scans for rival
-    /// groups.
+    /// Runs one maintenance pass: leaves the group if this node was removed, repeats the offer to become a
+    /// voter if it is not one yet, and scans for rival groups.
     async fn maintain_membership(
         &self,
         running: &Running<S>,
@@ -220,7 +221,8 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         }
         if !has_vote && self.config.eligible {
             let offered = self.offer().await.ok();
-            // The group was recovered or filled up before admitting this node, so the replica is still empty.
+            // If the group was recovered or reached its size before admitting this node, discard the replica,
+            // which is still empty.
             let is_over = self.foreign().is_some_and(|foreign| foreign.kinship == GroupLineage::Newer);
             let is_late = offered.as_ref().is_some_and(|info| !info.is_wanted);
             if status.voters.is_empty() && (is_over || is_late) {
@@ -241,7 +243,8 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     ) -> Option<GroupInfo> {
         let lead = running.group.lead();
         let votes = lead.voters.contains(&status.me);
-        // A non-voter may only have seen configurations from before it was added.
+        // Only a voter acts on a prompt. A non-voter may have seen only configurations from before it was
+        // added.
         let is_called = was_called && votes;
         let is_heard = (!is_called || status.is_leader()) && running.is_in_touch(status);
         let comes_in = status.voters.is_empty() || status.learners.contains(&status.me);
@@ -320,7 +323,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
                 Some(Err(_)) | None => Ok(None),
             };
         };
-        // This is how a co-founder learns that the group has been founded.
+        // A listed co-founder learns that the group was founded by finding itself among the voters.
         if known.voters.contains(&self.my_voter()) {
             return self.join(known).await;
         }
@@ -337,7 +340,8 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
 
     async fn found(self: &Arc<Self>, voters: BTreeSet<VoterId>) -> Result<Option<Running<S>>> {
         let replica = Replica::new(self.draw_group(), self.my_voter().storage, Vec::new());
-        // Write both atomically. A replica without voters would wait forever to be admitted.
+        // Write the metadata and the first log entry atomically. A replica without voters would wait forever
+        // to be admitted.
         let running = self.open(self.create(replica, Some(Replica::founded_by(&voters))).await?).await?;
         if let Some(running) = &running {
             let events = &self.events;
@@ -434,7 +438,8 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         let info =
             info.ok_or_else(|| CoordinationError::Protocol("the reply to an offer names no group".into()))?;
         if !info.is_wanted {
-            // If the inviting leader declines, an operator has removed this node since.
+            // If the leader that invited this node declines the offer, an operator has removed the node in
+            // the meantime.
             let leader = info.leader.map(|leader| leader.node);
             self.state.lock().invited_by.take_if(|inviter| Some(*inviter) == leader);
         }

@@ -6,14 +6,16 @@
 //! copy:      └───▶ 30, 70    50 is missing, so this copy is outdated
 //! ```
 //!
-//! A member persists each marker before peers see it. It adds markers periodically, so that copies of a
-//! running member are detected too. A marker older than the whole retained list proves nothing.
+//! A member adds a marker, which is a timestamp, when it starts, and persists the marker before peers see it.
+//! It also adds markers periodically, so that copies of a running member are detected too. If a peer
+//! remembers a marker that is older than all retained ones, no conclusion is drawn.
 //!
-//! Markers cannot detect a copy made after the last marker that peers know. The leader detects it instead,
-//! from the entries that were acknowledged to it. Without that leader the copy participates, but it cannot
-//! help elect a candidate that lacks an entry another voter knows to be committed (`raft/candidacy.rs`). If
-//! no remaining voter has the last entries, the copy is indistinguishable from a disk after a power failure.
-//! Waiting for the leader in that case would stall the group whenever one node is down.
+//! Markers cannot reveal a copy that was made after the last marker known to peers. The leader detects such a
+//! copy instead, because it lacks entries that the member acknowledged. If that leader is gone, the copy
+//! participates, but it cannot help elect a candidate that lacks an entry which another voter knows to be
+//! committed (see `raft/candidacy.rs`). If no remaining voter has the last entries, the copy is
+//! indistinguishable from a disk after a power failure. Waiting for the leader in that case would stall the
+//! group whenever one node is down.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -41,10 +43,11 @@ pub(crate) struct Starts {
     pub(crate) seen: BTreeMap<VoterId, u64>,
     /// Whether peers know a marker that is missing from `own`.
     pub(crate) is_outdated: bool,
-    /// End of the longest log when this member resumed from an old copy. Until its own log reaches that
-    /// position, it refuses to vote for candidates below it.
+    /// End of the longest log among the voters at the time this member resumed from an old copy. Until its
+    /// own log reaches that position, the member refuses to vote for candidates with a shorter log.
     pub(crate) floor: Option<Position>,
-    /// Whether a voter had an old copy, so that the epoch must be raised before the next grant.
+    /// Whether a voter resumed from an old copy, in which case the epoch must be raised before the next
+    /// grant.
     pub(crate) had_copies: bool,
 }
 
@@ -69,7 +72,7 @@ impl Starts {
     }
 
     /// Records another member's latest marker and returns the previous one. Ignores a list that lacks the
-    /// previous marker, since it comes from a copy.
+    /// previous marker, since such a list comes from an old copy.
     pub(crate) fn see(&mut self, voter: VoterId, theirs: &[u64]) -> u64 {
         let known = self.seen.get(&voter).copied().unwrap_or(0);
         let Some(last) = theirs.first().copied().filter(|_| !misses(theirs, known)) else { return known };

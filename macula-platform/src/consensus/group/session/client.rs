@@ -91,8 +91,8 @@ impl<T: Transport, S: LogStore> Client<T, S> {
         RequestId(self.requests.fetch_add(1, Ordering::Relaxed) + 1)
     }
 
-    /// Waits for a session with a valid lease. If the group replies late, the lease becomes valid only with
-    /// the first keep-alive.
+    /// Waits for a session with a valid lease. If the reply that opens the session arrives too late, the
+    /// lease becomes valid only once the first keep-alive is acknowledged.
     ///
     /// # Errors
     /// Fails if this node has left the mesh or its group was superseded.
@@ -184,8 +184,9 @@ impl<T: Transport, S: LogStore> Client<T, S> {
     async fn new_session(&self) -> Holder {
         let config = &self.agent.config;
         loop {
-            // Use a new nonce for each attempt, because a lease counts from the first request and retries can
-            // last for minutes. A session opened late by an earlier attempt simply expires.
+            // Use a new nonce for each attempt. With the same nonce, the lease would count from the first
+            // attempt, and retries can last for minutes. If an earlier attempt opens a session late, that
+            // session simply expires.
             let nonce = Nonce(self.agent.draw());
             let sent = self.now();
             let request = Request::OpenSession { nonce, ttl: config.session_ttl };
@@ -237,7 +238,8 @@ impl<T: Transport, S: LogStore> Client<T, S> {
                         let lease = self.counted(lease);
                         self.show(SessionView { session: Some(holder.session()), lease });
                     }
-                    // Readers compare the lease with the clock, and callbacks have their own timers.
+                    // No notification is needed: readers compare the lease with the clock, and callbacks have
+                    // their own timers.
                     HolderEffect::Lapsed => {}
                     HolderEffect::Lost(_) => return,
                 }
@@ -245,7 +247,7 @@ impl<T: Transport, S: LogStore> Client<T, S> {
         }
     }
 
-    /// Returns the lease to publish, which differs only under an injected bug.
+    /// Returns the lease to publish. It differs from `lease` only if a test has injected a bug.
     fn counted(&self, lease: Lease) -> Lease {
         let config = &self.agent.config;
         match config.has(CoordinationBug::LeaseFromReply) && lease.valid(self.now()) {

@@ -3,7 +3,7 @@
 use super::*;
 
 impl Mesh {
-    /// Leaves as the facade does: hands everything over, then announces the departure.
+    /// Leaves the mesh as a real node does: hands everything over, then announces the departure.
     async fn leave(&self, at: usize) {
         self.node(at).leave_mesh().await;
         let mut membership = self.membership.roster.lock();

@@ -73,7 +73,7 @@ pub(crate) struct Watched {
 #[derive(Default)]
 struct Elections {
     names: Names<ElectionName, Arc<Observed>>,
-    /// Latest resignation among the elections that were swept.
+    /// Position of the latest resignation among all elections that were dropped as unused.
     resigned: FencingToken,
 }
 
@@ -137,8 +137,8 @@ impl Watched {
         self.fresh.send_modify(|fresh| fresh.session = session);
     }
 
-    /// Starts receiving changes from `group`. Resets positions from another group, so that its changes are
-    /// not mistaken for stale ones.
+    /// Starts receiving changes from `group`. If it differs from the previous group, resets the recorded log
+    /// positions, so that the new group's changes are not mistaken for stale ones.
     pub(crate) fn begin(&self, group: GroupId) {
         let before = self.group.lock().replace(group);
         if before.is_none_or(|before| before == group) {
@@ -194,7 +194,8 @@ impl Watched {
             names.insert(election.clone(), observed.clone(), is_used, |forgotten| {
                 *resigned = (*resigned).max(*forgotten.resigned.lock());
             });
-            // This election may have been swept earlier, with stale grants still in flight.
+            // An earlier entry for this election may have been dropped while stale grants were still in
+            // flight.
             *observed.resigned.lock() = *resigned;
             observed
         };

@@ -21,16 +21,17 @@ use crate::consensus::{GroupId, LogStore};
 /// Delay between attempts to open a watch.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// Time without contact to the leader or quorum after which a member stops serving watches.
+/// Time without contact with the leader or a quorum after which a member stops serving watches.
 const OUT_OF_TOUCH: Duration = Duration::from_secs(1);
 
-/// Interval at which an out-of-touch member checks whether it is in touch again.
+/// Interval at which a member that has lost contact checks whether contact is restored.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Maximum number of watch streams per node. A node needs one, or briefly two while it reconnects.
 const STREAMS_OF_NODE_MAX: usize = 4;
 
-/// Watch streams per node, counted by the `Arc`'s references.
+/// Open watch streams per node. Each stream holds a clone of its node's `Arc`, so the reference count tracks
+/// them.
 pub(crate) type Watchers = Mutex<BTreeMap<NodeId, Arc<()>>>;
 
 impl<T: Transport, S: LogStore> Agent<T, S> {
@@ -110,7 +111,7 @@ async fn until_out_of_touch<S: LogStore>(group: &Group<S>) {
     }
 }
 
-/// Completes when the member is in touch again or has stopped.
+/// Completes when the member regains contact with the leader or a quorum, or has stopped.
 async fn until_in_touch<S: LogStore>(group: &Group<S>) {
     let looking = async {
         while group.out_of_touch() >= OUT_OF_TOUCH {
@@ -163,7 +164,7 @@ impl<T: Transport, S: LogStore> Client<T, S> {
         }
     }
 
-    /// Watches through one member until that stream ends.
+    /// Receives changes from the local replica or a remote member, until that source ends.
     async fn watch_once(&self) {
         let Some(member) = self.agent.member() else { return self.watch_elsewhere().await };
         if member.group.out_of_touch() < OUT_OF_TOUCH {

@@ -24,7 +24,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
                 self.env.gate.refused(&forbidden);
             }
             let refused = self.refuse(Outcome::Forbidden, forbidden);
-            // Nodes that may enter the realm still get the membership.
+            // A node that may enter the realm still gets the group information with the refusal.
             return if self.may_enter(from) { refused } else { Reply { info: None, ..refused } };
         }
         if ask.question == Question::Where {
@@ -50,7 +50,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
                 let proposed = self.propose_request(from, &member, request).await;
                 self.outcome(proposed.map(|answer| answer.encode()))
             }
-            // Boxed to keep the future small for the common case above.
+            // Boxed to keep the future small for `Question::Request`, the common case.
             other => Box::pin(self.answer_member(from, &member, other)).await,
         }
     }
@@ -141,7 +141,8 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
             Err(GroupError::Unknown) => self.reply(Outcome::Unknown),
             Err(GroupError::NoQuorum) => self.reply(Outcome::NoQuorum),
             Err(GroupError::Stopped(_)) => self.reply(Outcome::NotLeader),
-            // The other voters can read the data, and one of them will soon lead.
+            // The local store is damaged, but the other voters can read the data, and one of them will soon
+            // lead.
             Err(GroupError::Store(cause)) if cause.is_damage() && self.should_give_up_replica() => {
                 self.called.notify_one();
                 self.not_leader(None)

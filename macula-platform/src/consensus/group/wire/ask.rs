@@ -14,8 +14,8 @@ use crate::consensus::group::wire::message::{Outcome, Question, Reply};
 use crate::consensus::objects::{Answer, Request};
 use crate::consensus::{LogStore, StoreError, VoterId};
 
-/// Timeout for one attempt. Unreachable nodes and leader changes are detected much sooner, and a commit on
-/// disks with one-second syncs takes up to three seconds.
+/// Timeout for one attempt. It allows for a commit on disks with one-second syncs, which takes up to three
+/// seconds. Unreachable nodes and leader changes are detected much sooner.
 pub(crate) const REPLY_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Timeout for one attempt at a membership change or leadership transfer.
@@ -37,7 +37,7 @@ const PAUSE: Duration = Duration::from_millis(5);
 const PAUSE_MAX: Duration = Duration::from_millis(200);
 
 impl<T: Transport, S: LogStore> Agent<T, S> {
-    /// Sends `question` to the leader, retrying until `timeout`. It must be safe to repeat.
+    /// Sends `question` to the leader, retrying until `timeout`. The request must be safe to repeat.
     pub(crate) async fn ask(&self, question: Question, timeout: Duration) -> Result<Reply> {
         self.need();
         let request = match &question {
@@ -57,7 +57,8 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     async fn ask_with_retries(&self, question: Question, last: &mut Option<String>) -> Result<Reply> {
         let mut pause = PAUSE;
         let mut asked = Vec::new();
-        // Set once a membership change has an unknown outcome, which later replies cannot rule out.
+        // Set once an attempt at a membership change has an unknown outcome. Later replies cannot prove that
+        // the attempt had no effect.
         let mut open: Option<String> = None;
         loop {
             self.may_ask()?;
@@ -115,7 +116,8 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         }
     }
 
-    /// Qualifies a refusal that may have been caused by an earlier attempt with an unknown outcome.
+    /// Returns the error for a refusal. If an earlier attempt had an unknown outcome, it may have succeeded
+    /// and caused the refusal, so the error is reported as a timeout instead.
     fn refused(&self, error: CoordinationError, open: Option<String>) -> CoordinationError {
         match open {
             None => error,
@@ -146,7 +148,8 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
 
     /// Makes one attempt. Returns `None` if another leader emerges first.
     async fn ask_once(&self, target: Option<NodeId>, question: Question) -> Result<Option<Reply>> {
-        // A membership change can itself replace the leader, which still replies, so keep waiting for it.
+        // A membership change can itself replace the leader. The old leader still replies, so keep waiting
+        // for it.
         let (waited, why) = match question {
             Question::Manage(_) => {
                 (CHANGE_TIMEOUT, "the node that was asked did not answer, and may still make the change")
@@ -191,7 +194,8 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         };
         let mut roles = member.group.roles();
         let other = || member.group.leader().map(|leader| leader.node).filter(|node| Some(*node) != asked);
-        // Ignore a leader that this member has already lost contact with. `asked` came from newer reports.
+        // Ignore a leader with which this member has already lost contact, since `asked` is based on newer
+        // reports from peers.
         let missed_in = other().filter(|node| self.misses_leader(node)).map(|_| member.group.lead().term);
         loop {
             if other().is_some() && missed_in != Some(member.group.lead().term) {
@@ -223,8 +227,9 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         }
     }
 
-    /// Picks the next node to try: the leader if known, otherwise a voter not tried yet, or at least not
-    /// last. A voter that was already tried may be a leader that is shutting down.
+    /// Picks the next node to try. This is the leader if it is known, otherwise a voter that has not been
+    /// tried yet, and otherwise any voter but the most recent one. A voter that was already tried may be a
+    /// leader that is shutting down.
     fn target(&self, asked: &[NodeId]) -> Option<NodeId> {
         let any = |nodes: &[NodeId]| {
             let without = |asked: &[NodeId]| {

@@ -47,7 +47,7 @@ const PROBE_RESULTS_MAX: usize = 32;
 /// Number of missed heartbeats after which a member has lost contact with its leader.
 const BEATS_MISSED: u32 = 3;
 
-/// Delay before trying one more forwarder.
+/// Delay before trying an additional forwarder.
 const NEXT_ROUTE_DELAY: Duration = Duration::from_millis(25);
 
 /// Interval between probes of an unreachable node.
@@ -56,7 +56,7 @@ const RECHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Interval at which a watcher checks whether its source is known to be unreachable.
 const WATCH_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Number of such checks between active probes.
+/// Number of reachability checks that a watcher makes between two active probes.
 const CHECKS_PER_PROBE: u32 = 20;
 
 /// The latest result of probing a node.
@@ -170,7 +170,8 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         }
     }
 
-    /// Probes `node` with a discovery request, which does not wait for its disk.
+    /// Returns whether `node` answers a discovery request. Such a request does not have to wait for the
+    /// node's disk.
     pub(crate) async fn probe(&self, node: NodeId) -> bool {
         let reach = &self.pipeline.reach;
         let is_stale = self.pipeline.reach.is_stale(&node);
@@ -224,11 +225,11 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
 
     /// Tries forwarders until one returns the leader's reply or names another leader.
     ///
-    /// The direct route is tried too once it works. A former voter gets no heartbeats even from a reachable
-    /// leader.
+    /// The direct route is also used as soon as a probe succeeds. This matters for a former voter, which gets
+    /// no heartbeats even from a reachable leader.
     async fn ask_via_forwarders(&self, leader: NodeId, question: Question) -> Result<Reply> {
-        // With one route at a time, give the direct one a head start, since an outdated forwarder may never
-        // reply.
+        // If the request may use only one route at a time, give the direct route a head start, since a
+        // forwarder with outdated information may never reply.
         let (ways_max, delay) =
             if may_repeat(&question) { (usize::MAX, Duration::ZERO) } else { (1, PROBE_DELAY) };
         let straight = self.question(question.clone());
@@ -258,8 +259,8 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
                     }
                 }
                 _ = next_way.tick(), if busy.len() < ways_max => {
-                    // Alternate between the leader and forwarders. It may have stepped down without knowing
-                    // its successor.
+                    // Alternate between the leader and the forwarders, since the leader may have stepped down
+                    // without knowing its successor.
                     let first = (is_reached && last != Some(leader)).then_some(leader);
                     let mut ways = first.into_iter().chain(self.forwarders(&leader));
                     last = ways.find(|node| !busy.contains(node));

@@ -1,4 +1,4 @@
-//! A single broken link between live nodes.
+//! Tests with a single broken link between two live nodes.
 
 use macula_transport::Target;
 use tokio_util::sync::CancellationToken;
@@ -70,11 +70,11 @@ async fn node_cut_off_from_the_leader_receives_changes() {
         mesh.until(|_| elections[0].is_leader()).await;
         let mut tail = mesh.log(cut_off).tail(LogOffset(0));
         mesh.cut(leader, cut_off);
-        // tidy: allow(sleep): paused time; until everybody has noticed
+        // tidy: allow(sleep): paused time; lets all nodes notice the broken link
         tokio::time::sleep(Duration::from_secs(3)).await;
         let waiting = tokio::spawn(async move { lock.acquire(TIMEOUT).await.map(|guard| guard.token()) });
         while mesh.lock(leader).requests().await.unwrap().len() < 2 {
-            // tidy: allow(sleep): paused time; it gets in line
+            // tidy: allow(sleep): paused time; polls until the second request is queued
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
         let changed = Instant::now();
@@ -114,7 +114,7 @@ async fn voter_catches_up_after_the_link_heals() {
     assert_eq!(mesh.group_leader(), Some(leader));
 }
 
-/// Otherwise a node could open a session in another node's name.
+/// If any node could name the requester, it could open a session in another node's name.
 #[tokio::test(start_paused = true)]
 async fn only_voters_may_forward() {
     let (mesh, leader, voter, client) = Mesh::with_client(66).await;
@@ -160,7 +160,7 @@ impl Inbound<MemoryTransport> for Silent {
     }
 }
 
-/// With two routes it could be applied twice, possibly with other commands in between.
+/// A request sent over two routes could be applied twice, possibly with other commands in between.
 #[tokio::test(start_paused = true)]
 async fn non_idempotent_requests_use_one_route_at_a_time() {
     let (mut mesh, leader, _, client) = Mesh::with_client(67).await;

@@ -44,15 +44,16 @@ pub(crate) enum Question {
     KeepAlive(KeepAlive),
     /// Reads the replicated objects.
     Query(Query),
-    /// The requester offers to join, and supports group versions up to this one.
+    /// The requester offers to join, and states the newest group version that it supports.
     Offer(VoterId, GroupVersion),
     /// The requester is leaving the mesh and asks to be removed until it offers to join again.
     Withdraw(NodeId),
     /// An operator's membership change.
     Manage(Manage),
-    /// The requester is abandoning a rival group with this epoch, which this group must exceed.
+    /// The requester is abandoning a rival group with the given epoch, and asks this group to raise its own
+    /// epoch above it.
     Outgrow(Epoch),
-    /// Exchanges durable state. Carries the requester's.
+    /// Exchanges durable state between voters. Carries the requester's state.
     Compare(VoterState),
     /// A request for the leader, which the requester cannot reach directly.
     Forwarded(Box<Forwarded>),
@@ -125,7 +126,7 @@ pub(crate) struct Reply {
     pub(crate) answer: Bytes,
 }
 
-/// Decodes a version. The first release sends none.
+/// Decodes a group version. The first release does not send one, which decodes as the first version.
 fn version_in(version: u32) -> GroupVersion {
     GroupVersion(version).max(GroupVersion::FIRST)
 }
