@@ -1,6 +1,7 @@
 //! Conversion of an encoded distinguished name (RFC 5280 §4.1.2.4) to the form that rcgen writes.
 
 use der::Tag;
+use der::asn1::ObjectIdentifier;
 use rcgen::string::{Ia5String, PrintableString};
 use rcgen::{DistinguishedName, DnType, DnValue};
 
@@ -8,10 +9,6 @@ use super::asn1::{Element, elements};
 
 /// Parses a name without its outer SEQUENCE. Returns `None` for multi-valued RDNs and unsupported string
 /// types.
-#[allow(
-    clippy::redundant_closure_for_method_calls,
-    reason = "the method path is not generic enough over lifetimes"
-)]
 pub(crate) fn read(name: &[u8]) -> Option<DistinguishedName> {
     let mut read = DistinguishedName::new();
     for set in elements(name) {
@@ -20,10 +17,21 @@ pub(crate) fn read(name: &[u8]) -> Option<DistinguishedName> {
         let mut parts = elements(attribute.content);
         let kind = parts.next()?;
         let text = parts.next()?;
-        let oid = yasna::parse_der(kind.whole, |reader| reader.read_oid()).ok()?;
-        read.push(DnType::CustomDnType(oid.into_components()), value(text)?);
+        read.push(DnType::CustomDnType(arcs(kind)?), value(text)?);
     }
     Some(read)
+}
+
+/// Decodes an OID. yasna rejects valid arcs that contain the byte 0x80, and `der` those above 32 bits.
+#[allow(
+    clippy::redundant_closure_for_method_calls,
+    reason = "the method path is not generic enough over lifetimes"
+)]
+fn arcs(oid: Element<'_>) -> Option<Vec<u64>> {
+    match yasna::parse_der(oid.whole, |reader| reader.read_oid()) {
+        Ok(oid) => Some(oid.into_components()),
+        Err(_) => Some(ObjectIdentifier::from_bytes(oid.content).ok()?.arcs().map(u64::from).collect()),
+    }
 }
 
 fn value(text: Element<'_>) -> Option<DnValue> {
@@ -33,5 +41,19 @@ fn value(text: Element<'_>) -> Option<DnValue> {
         Tag::PrintableString => PrintableString::try_from(chars).ok().map(DnValue::PrintableString),
         Tag::Ia5String => Ia5String::try_from(chars).ok().map(DnValue::Ia5String),
         _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn large_arcs_are_decoded() {
+        for expected in [vec![1, 3, 6, 1, 4, 1, 16_384, 2], vec![2, 25, u64::MAX >> 1]] {
+            let oid = yasna::models::ObjectIdentifier::from_slice(&expected);
+            let der = yasna::construct_der(|writer| writer.write_oid(&oid));
+            assert_eq!(arcs(elements(&der).next().unwrap()), Some(expected));
+        }
     }
 }
