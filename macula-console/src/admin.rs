@@ -109,7 +109,7 @@ impl Admin {
         shared.http_server.start(&shared, node)?;
         let closing = file.0.clone();
         let served = Arc::downgrade(&shared);
-        node.serves_admin_at(path.to_owned(), move || {
+        node.operator().attach_admin_socket(path.to_owned(), move || {
             closing.remove();
             if let Some(shared) = served.upgrade() {
                 shared.http_server.close();

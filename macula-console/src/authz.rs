@@ -11,7 +11,7 @@ use crate::input::Query;
 use crate::request::Request;
 
 pub(crate) async fn status(request: Request) -> Document<api::PolicyStatus> {
-    let status = request.node.policy();
+    let status = request.node.operator().policy();
     let policy = status.policy.as_deref();
     json(api::PolicyStatus {
         file: policy.map(|policy| policy.path().display().to_string()),
@@ -42,5 +42,5 @@ pub(crate) async fn explain(
     let who: Principal = asked.who.parse().map_err(Failure::invalid)?;
     let wanted = Permission::new(&asked.right, &asked.object).map_err(Failure::invalid)?;
     let realm = request.realm(asked.realm.as_deref())?;
-    json(api::Explanation::from(request.node.explain(&who, &realm, &wanted)))
+    json(api::Explanation::from(request.node.operator().explain(&who, &realm, &wanted)))
 }

@@ -71,7 +71,7 @@ pub(crate) fn level(
     roles: &[String],
     own: Option<AdminLevel>,
 ) -> Option<AdminLevel> {
-    let Some(policy) = node.policy().policy else { return own };
+    let Some(policy) = node.operator().policy().policy else { return own };
     let may = |level: &AdminLevel| {
         let wanted = Permission::Admin(*level);
         Some(*level) <= own && policy.explain(who, roles, &node.realm(), &wanted).is_allowed

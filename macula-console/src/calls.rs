@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use data_encoding::BASE64;
-use macula::{Caching, CallRequest, Name, NodeId, PartError, PartSender, ProviderInfo, Reply, ResultStream};
+use macula::rpc::{Caching, PartError, PartSender, ProviderInfo, ResultStream};
+use macula::{CallRequest, Name, NodeId, Reply};
 use macula_http::messaging::CallOptions;
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -111,7 +112,7 @@ pub(crate) async fn providers(
     request: Request,
     Query(Procedure { procedure, realm }): Query<Procedure>,
 ) -> Document<Vec<api::Provider>> {
-    let found = request.node.providers_in(request.realm(realm.as_deref())?, &procedure).await?;
+    let found = request.node.operator().providers_in(request.realm(realm.as_deref())?, &procedure).await?;
     json(found.into_iter().map(api::Provider::from).collect())
 }
 
@@ -142,7 +143,7 @@ pub(crate) fn call_request(request: &Request, asked: &api::Call) -> Result<CallR
     let options = CallOptions { timeout_ms: asked.timeout_ms, idempotent: asked.idempotent };
     let mut call = options.request(realm, procedure, bytes, content_type);
     call.headers = crate::trace::headers(request, &asked.headers);
-    call.strategy = asked.strategy.map(macula::Strategy::from);
+    call.strategy = asked.strategy.map(macula::rpc::Strategy::from);
     if let Some(to) = &asked.to {
         let to: NodeId =
             to.parse().map_err(|error| Failure::invalid(format!("`{to}` is not a node id: {error}")))?;

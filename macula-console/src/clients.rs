@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use macula::{ClientInfo, Doors, MeshLink, Node, UserError};
+use macula::Node;
+use macula::gateway::{ClientInfo, GatewayHooks, MeshLink, UserError};
 
 use crate::answer::{Document, json};
 use crate::api::{self, ErrorCode};
@@ -11,8 +12,8 @@ use crate::input::Body;
 use crate::request::Request;
 
 /// Returns the node's gateway, or a failure if it has none.
-fn gateway(node: &Node) -> Result<&Arc<dyn Doors>, Failure> {
-    node.doors().ok_or_else(|| {
+fn gateway(node: &Node) -> Result<&Arc<dyn GatewayHooks>, Failure> {
+    node.operator().gateway().ok_or_else(|| {
         let why = "this node has no gateway";
         Failure::not_found(why).hint(Some("start it with `macula_ctl start`, or call `NodeBuilder::gateway`"))
     })
@@ -57,7 +58,7 @@ impl From<MeshLink> for api::MeshLink {
 
 /// Returns the gateway's clients, sorted by user and client id.
 pub(crate) fn of(node: &Node) -> Vec<api::GatewayClient> {
-    let found = node.doors().map(|gateway| gateway.clients()).unwrap_or_default();
+    let found = node.operator().gateway().map(|gateway| gateway.clients()).unwrap_or_default();
     let mut clients: Vec<api::GatewayClient> = found.into_iter().map(Into::into).collect();
     clients.sort_by(|a, b| (&a.user, &a.client, a.since_ms).cmp(&(&b.user, &b.client, b.since_ms)));
     clients
@@ -65,13 +66,13 @@ pub(crate) fn of(node: &Node) -> Vec<api::GatewayClient> {
 
 /// Returns the number of connected clients.
 pub(crate) fn connected(node: &Node) -> usize {
-    let clients = node.doors().map(|gateway| gateway.clients()).unwrap_or_default();
+    let clients = node.operator().gateway().map(|gateway| gateway.clients()).unwrap_or_default();
     clients.iter().filter(|client| client.from.is_some()).count()
 }
 
 /// Returns the gateway's open listeners.
 pub(crate) fn open(node: &Node) -> Vec<api::GatewayListener> {
-    let open = node.doors().map(|gateway| gateway.open()).unwrap_or_default();
+    let open = node.operator().gateway().map(|gateway| gateway.open()).unwrap_or_default();
     open.into_iter()
         .map(|listener| api::GatewayListener { key: listener.key.into(), addr: listener.addr.to_string() })
         .collect()
@@ -89,7 +90,7 @@ pub(crate) async fn links(request: Request) -> Document<Vec<api::MeshLink>> {
 
 /// Returns the node's links to other meshes.
 pub(crate) fn links_of(node: &Node) -> Vec<api::MeshLink> {
-    let links = node.doors().map(|gateway| gateway.links()).unwrap_or_default();
+    let links = node.operator().gateway().map(|gateway| gateway.links()).unwrap_or_default();
     links.into_iter().map(Into::into).collect()
 }
 

@@ -1,6 +1,7 @@
 //! Handlers for the node's event log and the process log.
 
-use macula::{EventError, Layer};
+use macula::diagnostics::Layer;
+use macula::membership::EventError;
 use schemars::JsonSchema;
 use serde::Deserialize;
 
@@ -33,10 +34,10 @@ pub(crate) async fn events(
     let names = layer.split(',').map(str::trim).filter(|name| !name.is_empty());
     let layers: Vec<Layer> =
         names.map(str::parse::<Layer>).collect::<Result<_, _>>().map_err(Failure::invalid)?;
-    let is_wanted = move |event: &macula::NodeEvent| {
+    let is_wanted = move |event: &macula::diagnostics::NodeEvent| {
         (layers.is_empty() || layers.contains(&event.layer)) && EventLevel::from(event.severity) >= level
     };
-    let mut events = request.node.events();
+    let mut events = request.node.operator().events();
     let mut past = Vec::new();
     while let Ok(Some(event)) = events.try_recv() {
         past.push(event);

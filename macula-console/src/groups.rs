@@ -4,10 +4,12 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use macula::authorization::Right;
-use macula::{
-    CoordinationError, ElectionView, Error, FencingToken, Foreign, Kinship, Leader, LockGuard, LockMode,
-    LogOffset, NameError, Node, NodeId, Realm, RealmStatus, Refusal, Retention, VoterId,
+use macula::coordination::{
+    CoordinationError, ElectionView, FencingToken, GroupLineage, Leader, LockGuard, LockMode, LogOffset,
+    RealmStatus, Refusal, Retention, RivalGroup, VoterId,
 };
+use macula::error::NameError;
+use macula::{Error, Node, NodeId, Realm};
 use macula_http::RequiredRight;
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -36,7 +38,7 @@ pub(crate) async fn groups(
     Query(GroupsQuery { ask }): Query<GroupsQuery>,
 ) -> Document<Vec<api::Group>> {
     let node = &request.node;
-    let groups = if ask { node.groups_asked().await? } else { node.groups() };
+    let groups = if ask { node.operator().refresh_groups().await? } else { node.operator().groups() };
     json(groups.iter().map(|status| group(node, status)).collect())
 }
 
@@ -48,7 +50,7 @@ pub(crate) fn group(node: &Node, status: &RealmStatus) -> api::Group {
         Some(_) => "learner",
         None => "client",
     };
-    let at_rest = node.group_part_at_rest(&status.realm);
+    let at_rest = node.operator().inactive_group_status(&status.realm);
     let log_status = member.or(at_rest.as_ref());
     api::Group {
         realm: status.realm.to_string(),
@@ -62,20 +64,20 @@ pub(crate) fn group(node: &Node, status: &RealmStatus) -> api::Group {
         term: member.map(|member| member.term),
         last: log_status.and_then(|log_status| log_status.last),
         applied: log_status.and_then(|log_status| log_status.applied),
-        foreign: status.foreign.map(|Foreign { group, node, kinship }| api::Foreign {
+        foreign: status.foreign.map(|RivalGroup { group, node, kinship }| api::Foreign {
             group: group.to_string(),
             node: node.to_string(),
             kinship: match kinship {
-                Kinship::Stranger => "stranger".into(),
-                Kinship::Older => "older".into(),
-                Kinship::Newer => "newer".into(),
+                GroupLineage::Stranger => "stranger".into(),
+                GroupLineage::Older => "older".into(),
+                GroupLineage::Newer => "newer".into(),
             },
         }),
         recovering: status.recovering,
         grants_in_ms: status.grants_in.map(millis),
         stopped: member.and_then(|member| member.stopped.clone()),
-        unkept: node.unkept_group(status),
-        has_part: Some(node.has_group_part(&status.realm)),
+        unkept: node.operator().group_warning(status),
+        has_part: Some(node.operator().has_group_copy(&status.realm)),
     }
 }
 
@@ -87,13 +89,13 @@ pub(crate) async fn manage(request: Request, Body(asked): Body<api::Manage>) -> 
     let realm = request.realm(asked.realm.as_deref())?;
     let id = |text: &str| text.parse::<NodeId>().map_err(Failure::invalid);
     let change = match (&asked.add, &asked.remove, asked.transfer.as_deref()) {
-        (Some(node), None, None) => macula::Manage::Add(id(node)?),
-        (None, Some(node), None) => macula::Manage::Remove(id(node)?),
-        (None, None, Some("any")) => macula::Manage::Transfer(None),
-        (None, None, Some(node)) => macula::Manage::Transfer(Some(id(node)?)),
+        (Some(node), None, None) => macula::coordination::Manage::Add(id(node)?),
+        (None, Some(node), None) => macula::coordination::Manage::Remove(id(node)?),
+        (None, None, Some("any")) => macula::coordination::Manage::Transfer(None),
+        (None, None, Some(node)) => macula::coordination::Manage::Transfer(Some(id(node)?)),
         _ => return Err(Failure::invalid("exactly one of `add`, `remove` and `transfer` is needed")),
     };
-    request.node.manage_group(realm, change).await?;
+    request.node.operator().manage_group(realm, change).await?;
     done()
 }
 
@@ -101,7 +103,7 @@ pub(crate) async fn abandon(
     request: Request,
     Body(api::InRealm { realm }): Body<api::InRealm>,
 ) -> Document<api::Abandoned> {
-    let group = request.node.abandon_group(request.realm(realm.as_deref())?).await?;
+    let group = request.node.operator().abandon_group(request.realm(realm.as_deref())?).await?;
     json(api::Abandoned { group: group.to_string() })
 }
 
@@ -109,7 +111,7 @@ pub(crate) async fn recover(
     request: Request,
     Body(api::Recover { realm, force }): Body<api::Recover>,
 ) -> Document<api::Recovered> {
-    let recovered = request.node.recover_group(request.realm(realm.as_deref())?, force).await?;
+    let recovered = request.node.operator().recover_group(request.realm(realm.as_deref())?, force).await?;
     json(api::Recovered {
         replaced: recovered.replaced.to_string(),
         group: recovered.group.to_string(),
@@ -180,12 +182,12 @@ impl Page {
 
 pub(crate) async fn elections(request: Request, Query(page): Query<Page>) -> Document<Vec<api::Election>> {
     let (realm, after) = page.read(&request)?;
-    let found = request.node.elections(realm, after).await?;
+    let found = request.node.operator().elections(realm, after).await?;
     json(found.into_iter().map(api::Election::from).collect())
 }
 
-impl From<macula::ElectionInfo> for api::Election {
-    fn from(info: macula::ElectionInfo) -> Self {
+impl From<macula::coordination::ElectionInfo> for api::Election {
+    fn from(info: macula::coordination::ElectionInfo) -> Self {
         Self {
             election: info.election.to_string(),
             leader: info.leader.owner.to_string(),
@@ -292,12 +294,12 @@ pub(crate) async fn resign(
 
 pub(crate) async fn locks(request: Request, Query(page): Query<Page>) -> Document<Vec<api::Lock>> {
     let (realm, after) = page.read(&request)?;
-    let found = request.node.locks(realm, after).await?;
+    let found = request.node.operator().locks(realm, after).await?;
     json(found.into_iter().map(api::Lock::from).collect())
 }
 
-impl From<macula::LockInfo> for api::Lock {
-    fn from(info: macula::LockInfo) -> Self {
+impl From<macula::coordination::LockInfo> for api::Lock {
+    fn from(info: macula::coordination::LockInfo) -> Self {
         Self {
             lock: info.lock.to_string(),
             mode: match info.mode {
@@ -365,7 +367,7 @@ async fn hold_lock(node: &Node, guard: LockGuard, lines: LineSender<LockEvent>) 
         }
     }
     // During shutdown the stream just ends, which also tells the client that the lock is lost.
-    if !guard.is_held() && !node.is_shutting_down() {
+    if !guard.is_held() && !node.operator().is_shutting_down() {
         let _ = send(&lines, &LockEvent::Lost).await;
     }
     drop(lines);
@@ -448,12 +450,12 @@ pub(crate) async fn delete_log(request: Request, Body(Named { name, realm }): Bo
 
 pub(crate) async fn logs(request: Request, Query(page): Query<Page>) -> Document<Vec<api::Log>> {
     let (realm, after) = page.read(&request)?;
-    let found = request.node.logs(realm, after).await?;
+    let found = request.node.operator().logs(realm, after).await?;
     json(found.into_iter().map(api::Log::from).collect())
 }
 
-impl From<macula::LogInfo> for api::Log {
-    fn from(info: macula::LogInfo) -> Self {
+impl From<macula::coordination::LogInfo> for api::Log {
+    fn from(info: macula::coordination::LogInfo) -> Self {
         Self {
             log: info.log.to_string(),
             first: info.first.0,
@@ -464,7 +466,7 @@ impl From<macula::LogInfo> for api::Log {
     }
 }
 
-fn entry(entry: &macula::LogEntry) -> api::LogEntry {
+fn entry(entry: &macula::coordination::LogEntry) -> api::LogEntry {
     api::LogEntry {
         offset: entry.offset.0,
         at_ms: entry.stamp.0,

@@ -4,7 +4,7 @@ use axum::Json;
 use axum::http::StatusCode;
 use axum::http::header::{ACCEPT, CONTENT_TYPE};
 use axum::response::{IntoResponse as _, Response};
-use macula::MetricsFormat;
+use macula::diagnostics::MetricsFormat;
 use macula_http::Operation;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -17,7 +17,7 @@ use crate::request::Request;
 
 /// Returns the health report with status 200, even if the node is unhealthy.
 pub(crate) async fn report(request: Request) -> Document<Health> {
-    json(request.node.health_report().await.into())
+    json(request.node.operator().health_report().await.into())
 }
 
 /// A probe response, with status 200 if the probe passed and 503 otherwise.
@@ -39,17 +39,17 @@ impl<T: Serialize + JsonSchema + Send + 'static> Answer for Probed<T> {
 }
 
 pub(crate) async fn health(request: Request) -> Result<Probed<Health>, Failure> {
-    let document = Health::from(request.node.health_report().await);
+    let document = Health::from(request.node.operator().health_report().await);
     Ok(Probed { is_fine: document.status != HealthStatus::Unhealthy, document })
 }
 
 pub(crate) async fn live(request: Request) -> Result<Probed<Liveness>, Failure> {
-    let live = request.node.health_report().await.is_live();
+    let live = request.node.operator().health_report().await.is_live();
     Ok(Probed { is_fine: live, document: Liveness { live } })
 }
 
 pub(crate) async fn ready(request: Request) -> Result<Probed<Readiness>, Failure> {
-    let ready = request.node.health_report().await.is_ready();
+    let ready = request.node.operator().health_report().await.is_ready();
     Ok(Probed { is_fine: ready, document: Readiness { ready } })
 }
 
@@ -79,7 +79,7 @@ pub(crate) async fn metrics(
         MetricsFormat::Prometheus => "text/plain; version=0.0.4; charset=utf-8",
         _ => "application/openmetrics-text; version=1.0.0; charset=utf-8",
     };
-    Ok(([(CONTENT_TYPE, content_type)], request.node.metrics_as(format)).into_response())
+    Ok(([(CONTENT_TYPE, content_type)], request.node.operator().metrics_as(format)).into_response())
 }
 
 /// Negotiates the format from an `Accept` header. OpenMetrics wins ties and is the default.

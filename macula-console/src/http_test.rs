@@ -125,7 +125,7 @@ async fn token_access_is_limited_by_role_and_policy() {
     assert_eq!((trace(true).await, trace(false).await), (200, 403), "a viewer may only do dry runs");
 
     let policy = "[user.anna]\nadmin = \"operator\"\n";
-    served.node.set_policy(Some(Policy::parse("policy.toml", policy).unwrap()));
+    served.node.operator().set_policy(Some(Policy::parse("policy.toml", policy).unwrap()));
     assert_eq!(served.status(PUBLISH, &[&anna]).await, 403, "a policy cannot raise a token's role");
     assert_eq!(served.status(STATUS, &[&anna]).await, 200);
     assert_eq!(served.status(STATUS, &[&ben]).await, 403, "the policy has no rule for this user");
@@ -143,7 +143,7 @@ async fn stream_ends_when_token_is_revoked() {
     let headers = [&*token];
     let reading = served.ask("GET /v1/subscribe?pattern=home.door", &headers, &Value::Null);
     let revoking = async {
-        wait_until("the subscription", || !served.node.subscriptions().is_empty()).await;
+        wait_until("the subscription", || !served.node.operator().subscriptions().is_empty()).await;
         tokens.revoke("anna").unwrap();
     };
     let both = async { tokio::join!(reading, revoking).0 };
@@ -184,7 +184,7 @@ async fn code_sign_in_works_and_cross_site_requests_fail() {
         200,
         "the client runs as the node's user"
     );
-    let metrics = served.node.metrics();
+    let metrics = served.node.operator().metrics();
     for counted in ["sign_ins_total 2", "sign_ins_refused_total 1"] {
         assert!(metrics.contains(&format!("\nmacula_http_{counted}\n")), "{counted}: {metrics}");
     }
@@ -215,7 +215,7 @@ async fn host_and_origin_are_checked_on_every_route() {
 #[tokio::test(flavor = "multi_thread")]
 async fn clients_of_a_proxy_are_remote_and_have_their_own_limits() {
     let served = Served::start().await;
-    served.node.set_config("security.trusted_proxies", "127.0.0.1").unwrap();
+    served.node.operator().set_config("security.trusted_proxies", "127.0.0.1").unwrap();
     let link = served.shared.http_server.link(&served.shared, &served.node, true).unwrap().url;
     let code = json!({ "code": link.split_once("code=").unwrap().1 });
     assert_eq!(served.ask("POST /v1/session", &["via: 1.1 proxy"], &code).await.status, 401);
@@ -293,14 +293,14 @@ async fn the_port_follows_the_configuration() {
     let first = served.host();
     // Occupy the port, so that the first change fails.
     let taken = std::net::TcpListener::bind(reserve_addr()).unwrap();
-    served.node.set_config("admin.http", taken.local_addr().unwrap().port()).unwrap();
+    served.node.operator().set_config("admin.http", taken.local_addr().unwrap().port()).unwrap();
     assert!(http_server.change(&served.shared, &served.node).await.is_err());
     assert_eq!(served.host(), first, "the old listener stays open");
 
     drop(taken);
     http_server.change(&served.shared, &served.node).await.unwrap();
     assert_ne!(served.host(), first);
-    served.node.set_config("admin.http", "").unwrap();
+    served.node.operator().set_config("admin.http", "").unwrap();
     http_server.change(&served.shared, &served.node).await.unwrap();
     let link = http_server.link(&served.shared, &served.node, false).unwrap();
     assert!(link.temporary, "`macula_ctl console` opens a listener on demand");
@@ -352,19 +352,19 @@ async fn the_certificate_follows_the_configuration() {
     let read = |name: &str| std::fs::read(served.place.path().join(name)).unwrap();
     tls.config().unwrap();
     let first = read("https.pem");
-    node.set_config("admin.http_names", "macula.example.org").unwrap();
+    node.operator().set_config("admin.http_names", "macula.example.org").unwrap();
     tls.reload().unwrap();
     let second = read("https.pem");
     assert_ne!(first, second, "a new name regenerates the certificate");
 
     let chosen = served.place.path().join("chosen.pem");
     std::fs::write(&chosen, &first).unwrap();
-    node.set_config("admin.https_cert_file", chosen.display()).unwrap();
+    node.operator().set_config("admin.https_cert_file", chosen.display()).unwrap();
     tls.reload().unwrap();
     std::fs::write(&chosen, "half of").unwrap();
     assert!(tls.reload().is_err() && tls.reload().is_err(), "reloading fails until the file is fixed");
     assert!(tls.config().is_ok(), "the previous certificate stays in use");
-    node.set_config("admin.https_cert_file", "").unwrap();
+    node.operator().set_config("admin.https_cert_file", "").unwrap();
     tls.reload().unwrap();
     assert_eq!(read("https.pem"), second);
     served.node.shutdown().await;
@@ -373,7 +373,7 @@ async fn the_certificate_follows_the_configuration() {
 #[tokio::test(flavor = "multi_thread")]
 async fn node_certificate_is_authorized_by_policy() {
     let served = Served::start().await;
-    served.node.mesh().create("home", Vec::new()).await.unwrap();
+    served.node.operator().mesh().create("home", Vec::new()).await.unwrap();
     // Generate the certificate, as the first HTTPS connection would.
     served.shared.http_server.tls.config().unwrap();
     let file = |name: &str| served.place.path().join(name);
@@ -394,7 +394,7 @@ async fn node_certificate_is_authorized_by_policy() {
     };
     assert_eq!(status(&[]).await, 403, "the node is authenticated but has no role");
     let policy = format!("[node.{}]\nadmin = \"viewer\"\n", served.node.node_id());
-    served.node.set_policy(Some(Policy::parse("policy.toml", &policy).unwrap()));
+    served.node.operator().set_policy(Some(Policy::parse("policy.toml", &policy).unwrap()));
     assert_eq!(status(&[]).await, 200);
     assert_eq!(
         status(&["sec-fetch-site: cross-site"]).await,

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use macula::{Event, EventError, Node};
+use macula::Node;
+use macula::membership::{Event, EventError};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
@@ -26,7 +27,7 @@ pub(crate) async fn members(
     let node = &request.node;
     let mut rows = present(node);
     if all {
-        rows.extend(node.gone_members().iter().map(|member| to_api(node, member)));
+        rows.extend(node.operator().gone_members().iter().map(|member| to_api(node, member)));
     }
     let mut names = names_of(node);
     let named = rows.into_iter().map(|row| api::Named { name: names.remove(&row.id), row });
@@ -39,7 +40,7 @@ pub(crate) async fn names(request: Request) -> Document<BTreeMap<String, String>
 }
 
 fn names_of(node: &Node) -> BTreeMap<String, String> {
-    node.names().into_iter().map(|(id, name)| (id.to_string(), name.to_string())).collect()
+    node.operator().names().into_iter().map(|(id, name)| (id.to_string(), name.to_string())).collect()
 }
 
 fn present(node: &Node) -> Vec<api::Member> {
@@ -60,8 +61,10 @@ pub(crate) async fn events(request: Request) -> Stream<api::Named<MemberLine>> {
                     let member = event.member();
                     // Prefer the name recorded with the event, since a departed member no longer advertises
                     // one.
-                    let name =
-                        events.name().or_else(|| node.name_of(&member.id())).map(|name| name.to_string());
+                    let name = events
+                        .name()
+                        .or_else(|| node.operator().name_of(&member.id()))
+                        .map(|name| name.to_string());
                     if let Some(event) = named(&event, to_api(&node, member)) {
                         send(&lines, event, name).await?;
                     }
@@ -101,7 +104,7 @@ fn named(event: &Event, member: api::Member) -> Option<MemberEvent> {
 fn to_api(node: &Node, member: &macula::Member) -> api::Member {
     api::Member {
         is_self: member.contact.id == node.node_id(),
-        since_s: node.since(member.since).as_secs(),
+        since_s: node.operator().since(member.since).as_secs(),
         certificate: certificate(node, member),
         ..member.into()
     }
@@ -109,7 +112,7 @@ fn to_api(node: &Node, member: &macula::Member) -> api::Member {
 
 /// Returns `revoked` or `missing` if the member has no valid certificate.
 pub(crate) fn certificate(node: &Node, member: &macula::Member) -> Option<String> {
-    let mesh = node.mesh();
+    let mesh = node.operator().mesh();
     let id = member.id();
     match () {
         () if mesh.is_revoked(&id) => Some("revoked".to_owned()),
@@ -126,7 +129,7 @@ impl From<&macula::Member> for api::Member {
             addrs: texts(&member.contact.addrs),
             state: member.state.to_string(),
             incarnation: member.incarnation.0,
-            tags: macula::Tags::clone(&member.tags),
+            tags: macula::membership::Tags::clone(&member.tags),
             is_self: false,
             since_s: 0,
             certificate: None,
@@ -137,14 +140,14 @@ impl From<&macula::Member> for api::Member {
 /// Returns the node's membership status.
 pub(crate) fn mesh(node: &Node) -> api::Mesh {
     match node.members().len() {
-        _ if node.has_left() => api::Mesh::Left,
+        _ if node.operator().has_left() => api::Mesh::Left,
         0 | 1 => api::Mesh::Alone,
         _ => api::Mesh::Joined,
     }
 }
 
 pub(crate) async fn tags(request: Request) -> Document<BTreeMap<String, String>> {
-    json(macula::Tags::clone(&request.node.tags()))
+    json(macula::membership::Tags::clone(&request.node.operator().tags()))
 }
 
 /// Changes tags and returns the resulting set.
@@ -155,10 +158,10 @@ pub(crate) async fn change_tags(
     if set.is_empty() && remove.is_empty() {
         return Err(Failure::invalid("no change: specify `set` or `remove`"));
     }
-    let before = request.node.tags();
+    let before = request.node.operator().tags();
     if let Some(missing) = remove.iter().find(|name| !before.contains_key(*name)) {
         return Err(Failure::not_found(format!("this node has no tag `{missing}`")));
     }
-    request.node.change_tags(&set, &remove)?;
+    request.node.operator().change_tags(&set, &remove)?;
     tags(request).await
 }

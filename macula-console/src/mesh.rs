@@ -16,7 +16,7 @@ use crate::request::{Request, now_ms, texts};
 /// Returns the admission settings and the node's certificate. Leaves `outdated` empty, because computing it
 /// verifies every member's certificate.
 pub(crate) fn access(node: &Node) -> api::Access {
-    let mesh = node.mesh();
+    let mesh = node.operator().mesh();
     let certificate = mesh.certificate().map(|certificate| api::Certificate {
         issuer: certificate.issuer,
         realms: certificate.realms.as_deref().map(texts),
@@ -41,14 +41,14 @@ pub(crate) fn access(node: &Node) -> api::Access {
 }
 
 pub(crate) async fn show(request: Request) -> Document<api::Access> {
-    json(api::Access { outdated: texts(&request.node.mesh().outdated()), ..access(&request.node) })
+    json(api::Access { outdated: texts(&request.node.operator().mesh().outdated()), ..access(&request.node) })
 }
 
 pub(crate) async fn create(
     request: Request,
     Body(api::CreateMesh { name, realms }): Body<api::CreateMesh>,
 ) -> Document<api::Access> {
-    request.node.mesh().create(&name, read_realms(&realms)?).await?;
+    request.node.operator().mesh().create(&name, read_realms(&realms)?).await?;
     show(request).await
 }
 
@@ -56,7 +56,7 @@ pub(crate) async fn join(
     request: Request,
     Body(api::TicketText { ticket }): Body<api::TicketText>,
 ) -> Document<api::Access> {
-    request.node.mesh().join(&ticket).await?;
+    request.node.operator().mesh().join(&ticket).await?;
     show(request).await
 }
 
@@ -64,17 +64,17 @@ pub(crate) async fn close(
     request: Request,
     Body(api::CloseMesh { force }): Body<api::CloseMesh>,
 ) -> Document<api::Access> {
-    request.node.mesh().close(force).await?;
+    request.node.operator().mesh().close(force).await?;
     show(request).await
 }
 
 pub(crate) async fn open(request: Request) -> Document<api::Access> {
-    request.node.mesh().open().await?;
+    request.node.operator().mesh().open().await?;
     show(request).await
 }
 
 pub(crate) async fn renew(request: Request) -> Document<api::Access> {
-    request.node.mesh().renew().await?;
+    request.node.operator().mesh().renew().await?;
     show(request).await
 }
 
@@ -89,19 +89,19 @@ pub(crate) async fn rotate(
     request: Request,
     Query(Rotation { at_once }): Query<Rotation>,
 ) -> Document<api::Access> {
-    let mesh = request.node.mesh();
+    let mesh = request.node.operator().mesh();
     let rotated = if at_once { mesh.rotate_at_once() } else { mesh.rotate() };
     rotated.await?;
     show(request).await
 }
 
 pub(crate) async fn rekey(request: Request) -> Document<api::Access> {
-    request.node.mesh().replace_realm_keys().await?;
+    request.node.operator().mesh().replace_realm_keys().await?;
     show(request).await
 }
 
 pub(crate) async fn retire(request: Request) -> Document<api::Access> {
-    request.node.mesh().retire_former().await?;
+    request.node.operator().mesh().retire_former().await?;
     show(request).await
 }
 
@@ -110,7 +110,7 @@ pub(crate) async fn revoke(
     Body(api::Revoke { node, undo }): Body<api::Revoke>,
 ) -> Document<api::Revoked> {
     let id = node.parse().map_err(Failure::invalid)?;
-    let mesh = request.node.mesh();
+    let mesh = request.node.operator().mesh();
     let holds_key = if undo { mesh.readmit(id).await.map(|()| false)? } else { mesh.revoke(id).await? };
     request.shared.http_server.streams.recheck();
     json(api::Revoked { node, revoked: !undo, holds_key })
@@ -127,14 +127,14 @@ pub(crate) async fn export(
     request: Request,
     Query(Export { key }): Query<Export>,
 ) -> Document<api::AuthorityText> {
-    json(api::AuthorityText { pem: request.node.mesh().export(key).await? })
+    json(api::AuthorityText { pem: request.node.operator().mesh().export(key).await? })
 }
 
 pub(crate) async fn import(
     request: Request,
     Body(api::AuthorityText { pem }): Body<api::AuthorityText>,
 ) -> Document<api::Access> {
-    request.node.mesh().import(&pem).await?;
+    request.node.operator().mesh().import(&pem).await?;
     show(request).await
 }
 
@@ -142,7 +142,7 @@ pub(crate) async fn protect(
     request: Request,
     Body(api::Passphrase { passphrase }): Body<api::Passphrase>,
 ) -> Document<api::Access> {
-    request.node.mesh().protect(passphrase.as_deref()).await?;
+    request.node.operator().mesh().protect(passphrase.as_deref()).await?;
     show(request).await
 }
 
@@ -150,7 +150,7 @@ pub(crate) async fn unlock(
     request: Request,
     Body(api::Passphrase { passphrase }): Body<api::Passphrase>,
 ) -> Document<api::Access> {
-    request.node.mesh().unlock(&passphrase.unwrap_or_default()).await?;
+    request.node.operator().mesh().unlock(&passphrase.unwrap_or_default()).await?;
     show(request).await
 }
 
@@ -164,14 +164,14 @@ pub(crate) async fn invite(request: Request, Body(asked): Body<api::Invite>) -> 
     if asked.authority {
         invite = invite.authority();
     }
-    let ticket = request.node.mesh().invite(invite).await?;
+    let ticket = request.node.operator().mesh().invite(invite).await?;
     let id = ticket.id().to_string();
     let addrs = texts(&ticket.issuer().addrs);
     json(api::NewTicket { ticket: ticket.to_string(), id, addrs })
 }
 
 pub(crate) async fn tickets(request: Request) -> Document<Vec<api::Ticket>> {
-    let tickets = request.node.mesh().invitations();
+    let tickets = request.node.operator().mesh().invitations();
     json(tickets.iter().map(to_api).collect())
 }
 
@@ -179,7 +179,7 @@ pub(crate) async fn withdraw(
     request: Request,
     Which(api::TicketText { ticket }): Which<api::TicketText>,
 ) -> Document<api::Ticket> {
-    json(to_api(&request.node.mesh().withdraw(&ticket).await?))
+    json(to_api(&request.node.operator().mesh().withdraw(&ticket).await?))
 }
 
 fn to_api(invitation: &Invitation) -> api::Ticket {

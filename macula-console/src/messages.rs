@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use macula::authorization::Right;
-use macula::{Error, Message, Publish, SubscribeOptions, Subscription};
+use macula::pubsub::SubscribeOptions;
+use macula::{Error, Message, Publish, Subscription};
 use macula_http::RequiredRight;
 use macula_http::messaging::check_lifetime;
 use schemars::JsonSchema;
@@ -39,7 +40,7 @@ pub(crate) async fn publish_retained(
     Body(asked): Body<api::Publish>,
 ) -> Document<api::Sent<api::Retained>> {
     let retained = request.node.publish_retained(retained_message(&request, &asked)?).await?;
-    let macula::Retained { published, holders } = retained;
+    let macula::pubsub::Retained { published, holders } = retained;
     let silent = silent(&request, &asked, &published)?;
     json(api::Sent { published: api::Retained { holders, published: delivery_counts(published) }, silent })
 }
@@ -48,20 +49,20 @@ pub(crate) async fn publish_retained(
 fn silent(
     request: &Request,
     asked: &api::Publish,
-    published: &macula::Published,
+    published: &macula::pubsub::Published,
 ) -> Result<Vec<api::SilentNode>, Failure> {
     if published.peers == 0 {
         return Ok(Vec::new());
     }
-    let to_api = |silent: macula::SilentNode| api::SilentNode {
+    let to_api = |silent: macula::pubsub::SilentNode| api::SilentNode {
         node: silent.node.to_string(),
         silent_ms: millis(silent.silent_for),
     };
     let realm = request.realm(asked.realm.as_deref())?;
-    Ok(request.node.silent_subscribers(&realm, &asked.topic)?.into_iter().map(to_api).collect())
+    Ok(request.node.operator().silent_subscribers(&realm, &asked.topic)?.into_iter().map(to_api).collect())
 }
 
-fn delivery_counts(published: macula::Published) -> api::Published {
+fn delivery_counts(published: macula::pubsub::Published) -> api::Published {
     api::Published {
         peers: published.peers,
         local: published.local,
@@ -87,7 +88,7 @@ pub(crate) async fn retained(
     Query(Topics { pattern, realm }): Query<Topics>,
 ) -> Document<api::RetainedFound> {
     let found = request.node.retained(request.realm(realm.as_deref())?, &pattern).await?;
-    let value = |value: macula::RetainedMessage| api::RetainedValue {
+    let value = |value: macula::pubsub::RetainedMessage| api::RetainedValue {
         topic: value.topic.to_string(),
         publisher: value.publisher.to_string(),
         payload: api::Payload::show(&value.payload.bytes, &value.payload.content_type),
@@ -119,7 +120,7 @@ pub(crate) async fn publish_acknowledged(
 ) -> Document<api::Acknowledged> {
     let within = Duration::from_millis(within_ms);
     let acknowledged = request.node.publish_acknowledged(message(&request, &asked)?, within).await?;
-    let missed = |missed: &macula::Missed| api::Missed {
+    let missed = |missed: &macula::pubsub::Missed| api::Missed {
         node: missed.node.to_string(),
         reason: missed.reason.to_string(),
     };
@@ -217,9 +218,9 @@ pub(crate) async fn subscribe(request: Request, Query(asked): Query<Subscribe>) 
         false => node.subscribe_in(realm, &asked.pattern, options).await?,
     };
     if asked.look {
-        node.overlook(&subscription);
+        node.operator().hide_from_traces(&subscription);
     }
-    let macula::RetainedReport { queued, lost, failed } = subscription.retained();
+    let macula::pubsub::RetainedReport { queued, lost, failed } = subscription.retained();
     let first = SubscribeEvent::Subscribed {
         pattern: asked.pattern,
         holders: subscription.announced().holders,
@@ -273,7 +274,7 @@ impl Drop for PendingMessage {
     }
 }
 
-fn headers_to_api(headers: &macula::Headers) -> BTreeMap<String, String> {
+fn headers_to_api(headers: &macula::pubsub::Headers) -> BTreeMap<String, String> {
     let text = |value: &Bytes| String::from_utf8_lossy(value).into_owned();
     headers.iter().map(|(name, value)| (name.to_owned(), text(value))).collect()
 }

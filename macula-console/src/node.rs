@@ -2,9 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use macula::Node;
 use macula::bootstrap::TargetStatus;
 use macula::config::{self, Change, Entry};
-use macula::{Health, Key, Node, StepOutcome};
+use macula::diagnostics::Health;
+use macula::directory::{Key, StepOutcome};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::Value;
@@ -33,7 +35,7 @@ pub(crate) async fn status(request: Request) -> Document<api::Status> {
 
 /// Returns the node's status, with `http` unset.
 pub(crate) async fn node_status(node: &Node) -> Result<api::Status, Failure> {
-    let tasks = node.tasks().into_iter().map(|task| api::Task {
+    let tasks = node.operator().tasks().into_iter().map(|task| api::Task {
         name: task.name.to_string(),
         state: task.state.to_string(),
         restarts: task.restarts,
@@ -45,15 +47,15 @@ pub(crate) async fn node_status(node: &Node) -> Result<api::Status, Failure> {
         id: node.node_id().to_string(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         pid: std::process::id(),
-        uptime_s: node.uptime().as_secs(),
-        started_ms: now_ms().saturating_sub(millis(node.uptime())),
+        uptime_s: node.operator().uptime().as_secs(),
+        started_ms: now_ms().saturating_sub(millis(node.operator().uptime())),
         listen: texts(&node.listen_addrs()),
-        advertise: texts(&node.contact().addrs),
+        advertise: texts(&node.operator().contact().addrs),
         http: None,
         doors: clients::open(node),
         clients: clients::connected(node),
-        realms: texts(&node.realms()),
-        health: match node.health() {
+        realms: texts(&node.operator().realms()),
+        health: match node.operator().health() {
             Health::Healthy => "healthy".to_owned(),
             Health::Degraded(why) => format!("degraded: {why}"),
             Health::Unhealthy(why) => format!("unhealthy: {why}"),
@@ -61,24 +63,24 @@ pub(crate) async fn node_status(node: &Node) -> Result<api::Status, Failure> {
         },
         mesh: mesh(node),
         access: Some(access(node)),
-        join_failure: node.join_failure().map(|failure| failure.to_string()),
+        join_failure: node.operator().join_failure().map(|failure| failure.to_string()),
         seeds: bootstrap_seeds(node),
         members: node.members().len(),
-        connections: node.peers().len(),
-        routing_contacts: node.routing_table().await?.len(),
-        subscriptions: node.subscriptions().len(),
-        registrations: node.registrations().len(),
+        connections: node.operator().peers().len(),
+        routing_contacts: node.operator().routing_table().await?.len(),
+        subscriptions: node.operator().subscriptions().len(),
+        registrations: node.operator().registrations().len(),
         state: state::held(node),
         tasks,
     })
 }
 
 pub(crate) async fn peers(request: Request) -> Document<Vec<api::Peer>> {
-    json(request.node.peers().into_iter().map(api::Peer::from).collect())
+    json(request.node.operator().peers().into_iter().map(api::Peer::from).collect())
 }
 
-impl From<macula::PeerInfo> for api::Peer {
-    fn from(peer: macula::PeerInfo) -> Self {
+impl From<macula::membership::PeerInfo> for api::Peer {
+    fn from(peer: macula::membership::PeerInfo) -> Self {
         Self {
             id: peer.id.to_string(),
             remote: peer.remote.to_string(),
@@ -92,14 +94,14 @@ impl From<macula::PeerInfo> for api::Peer {
 }
 
 pub(crate) async fn routing_table(request: Request) -> Document<Vec<api::Bucket>> {
-    let table = request.node.routing_table().await?;
-    let contact = |known: &macula::Known| api::BucketContact {
+    let table = request.node.operator().routing_table().await?;
+    let contact = |known: &macula::directory::TableEntry| api::BucketContact {
         id: known.contact.id.to_string(),
         addrs: texts(&known.contact.addrs),
         seen_s: table.at.since(known.seen).as_secs(),
         rtt_us: known.rtt.map(micros),
     };
-    let bucket = |bucket: &macula::BucketSnapshot| api::Bucket {
+    let bucket = |bucket: &macula::directory::BucketSnapshot| api::Bucket {
         shared_bits: bucket.shared_bits,
         contacts: bucket.contacts.iter().map(contact).collect(),
         waiting: bucket.waiting,
@@ -124,13 +126,15 @@ pub(crate) async fn lookup(request: Request, Query(sought): Query<LookupQuery>) 
         LookupQuery { key: Some(key), topic: None, procedure: None } => {
             key.parse().map_err(Failure::invalid)?
         }
-        LookupQuery { key: None, topic: Some(topic), procedure: None } => node.topic_key(&topic)?,
+        LookupQuery { key: None, topic: Some(topic), procedure: None } => {
+            node.operator().topic_key(&topic)?
+        }
         LookupQuery { key: None, topic: None, procedure: Some(procedure) } => {
-            node.procedure_key(&procedure)?
+            node.operator().procedure_key(&procedure)?
         }
         _ => return Err(Failure::invalid("exactly one of `key`, `topic` and `procedure` is needed")),
     };
-    let (trace, found) = node.lookup(key).await?;
+    let (trace, found) = node.operator().lookup(key).await?;
     let questions = trace.steps.iter().map(|step| api::LookupQuestion {
         round: step.round,
         asked_us: micros(step.asked),
@@ -159,11 +163,11 @@ pub(crate) async fn lookup(request: Request, Query(sought): Query<LookupQuery>) 
 }
 
 pub(crate) async fn subscriptions(request: Request) -> Document<Vec<api::Subscription>> {
-    json(request.node.subscriptions().into_iter().map(api::Subscription::from).collect())
+    json(request.node.operator().subscriptions().into_iter().map(api::Subscription::from).collect())
 }
 
-impl From<macula::SubscriptionInfo> for api::Subscription {
-    fn from(info: macula::SubscriptionInfo) -> Self {
+impl From<macula::pubsub::SubscriptionInfo> for api::Subscription {
+    fn from(info: macula::pubsub::SubscriptionInfo) -> Self {
         Self {
             id: info.id.0,
             realm: info.realm.to_string(),
@@ -179,9 +183,10 @@ impl From<macula::SubscriptionInfo> for api::Subscription {
 }
 
 pub(crate) async fn trees(request: Request) -> Document<Vec<api::Tree>> {
-    let row = |info: macula::TreeInfo| {
+    let row = |info: macula::pubsub::TreeInfo| {
         let (eager, lazy): (Vec<_>, Vec<_>) = info.links.iter().partition(|link| link.is_eager);
-        let ids = |links: Vec<&macula::LinkInfo>| links.iter().map(|link| link.peer.to_string()).collect();
+        let ids =
+            |links: Vec<&macula::pubsub::LinkInfo>| links.iter().map(|link| link.peer.to_string()).collect();
         api::Tree {
             realm: info.realm.to_string(),
             pattern: info.pattern.to_string(),
@@ -191,15 +196,15 @@ pub(crate) async fn trees(request: Request) -> Document<Vec<api::Tree>> {
             hops: info.last_hops,
         }
     };
-    json(request.node.trees().into_iter().map(row).collect())
+    json(request.node.operator().trees().into_iter().map(row).collect())
 }
 
 pub(crate) async fn registrations(request: Request) -> Document<Vec<api::Registration>> {
-    json(request.node.registrations().into_iter().map(api::Registration::from).collect())
+    json(request.node.operator().registrations().into_iter().map(api::Registration::from).collect())
 }
 
-impl From<macula::RegistrationInfo> for api::Registration {
-    fn from(info: macula::RegistrationInfo) -> Self {
+impl From<macula::rpc::RegistrationInfo> for api::Registration {
+    fn from(info: macula::rpc::RegistrationInfo) -> Self {
         Self {
             procedure: info.procedure.to_string(),
             realm: info.realm.to_string(),
@@ -238,12 +243,12 @@ fn effective_entry(request: &Request, entry: Entry) -> api::ConfigEntry {
         return api::ConfigEntry { value: Value::Null, ..shown };
     }
     if shown.key == TICKET
-        && let Some(ticket) = &node.config().bootstrap.ticket
+        && let Some(ticket) = &node.operator().config().bootstrap.ticket
     {
         return api::ConfigEntry { value: format!("[ticket {}]", ticket.id().short()).into(), ..shown };
     }
-    let seeds: BTreeSet<_> = node.seeds().into_iter().map(|entry| entry.seed).collect();
-    let configured: BTreeSet<_> = node.config().bootstrap.seeds.iter().cloned().collect();
+    let seeds: BTreeSet<_> = node.operator().seeds().into_iter().map(|entry| entry.seed).collect();
+    let configured: BTreeSet<_> = node.operator().config().bootstrap.seeds.iter().cloned().collect();
     if shown.key != SEEDS || seeds == configured {
         return shown;
     }
@@ -252,12 +257,12 @@ fn effective_entry(request: &Request, entry: Entry) -> api::ConfigEntry {
 }
 
 pub(crate) async fn config(request: Request) -> Document<Vec<api::ConfigEntry>> {
-    let entries = request.node.config_entries().into_iter();
+    let entries = request.node.operator().config_entries().into_iter();
     json(entries.map(|entry| effective_entry(&request, entry)).collect())
 }
 
 pub(crate) async fn config_get(request: Request, Path(key): Path<String>) -> Document<api::ConfigEntry> {
-    json(effective_entry(&request, request.node.get_config(&key)?))
+    json(effective_entry(&request, request.node.operator().get_config(&key)?))
 }
 
 pub(crate) async fn config_set(
@@ -290,11 +295,11 @@ fn bootstrap_seeds(node: &Node) -> Vec<api::Seed> {
     let row = |target: TargetStatus| api::Seed {
         addr: target.addr,
         source: target.origin.to_string(),
-        tried_s: target.last.as_ref().map(|last| node.since(last.at).as_secs()),
+        tried_s: target.last.as_ref().map(|last| node.operator().since(last.at).as_secs()),
         failure: target.last.and_then(|last| last.failure),
         joined: target.has_joined,
     };
-    node.bootstrap_targets().into_iter().map(row).collect()
+    node.operator().bootstrap_targets().into_iter().map(row).collect()
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -308,7 +313,8 @@ pub(crate) async fn seeds(
     request: Request,
     Query(SeedsQuery { all }): Query<SeedsQuery>,
 ) -> Document<Vec<api::Seed>> {
-    let seeds: BTreeSet<_> = request.node.seeds().into_iter().map(|entry| entry.seed.to_string()).collect();
+    let seeds: BTreeSet<_> =
+        request.node.operator().seeds().into_iter().map(|entry| entry.seed.to_string()).collect();
     let is_wanted = |row: &api::Seed| all || seeds.contains(&row.addr);
     json(bootstrap_seeds(&request.node).into_iter().filter(is_wanted).collect())
 }
@@ -327,12 +333,12 @@ pub(crate) async fn check(
     if addr.is_some() {
         request.caller.check_operator()?;
     }
-    let checks = request.node.check(addr.as_deref()).await?;
+    let checks = request.node.operator().check(addr.as_deref()).await?;
     json(checks.into_iter().map(api::Check::from).collect())
 }
 
 pub(crate) async fn check_production(request: Request) -> Document<Vec<api::Check>> {
-    let checks = request.node.check_production().await?;
+    let checks = request.node.operator().check_production().await?;
     json(checks.into_iter().map(api::Check::from).collect())
 }
 
@@ -340,7 +346,7 @@ pub(crate) async fn seed_add(
     request: Request,
     Body(api::Address { addr }): Body<api::Address>,
 ) -> Document<()> {
-    request.node.add_seed(&addr)?;
+    request.node.operator().add_seed(&addr)?;
     done()
 }
 
@@ -348,7 +354,7 @@ pub(crate) async fn seed_remove(
     request: Request,
     Which(api::Address { addr }): Which<api::Address>,
 ) -> Document<()> {
-    match request.node.remove_seed(&addr) {
+    match request.node.operator().remove_seed(&addr) {
         true => done(),
         false => Err(Failure::not_found(format!("`{addr}` is not a seed"))),
     }
@@ -374,7 +380,7 @@ pub(crate) async fn leave(request: Request) -> Document<Option<api::HandoverFail
 }
 
 fn handover_failure(node: &Node) -> Option<api::HandoverFailure> {
-    let error = node.handover_failure()?;
+    let error = node.operator().handover_failure()?;
     let message = format!("{error}. The mesh may lack them until this node returns with its data directory");
     Some(api::HandoverFailure { objects: error.objects, message })
 }

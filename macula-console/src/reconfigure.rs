@@ -1,8 +1,8 @@
 //! Configuration changes through the admin API. A change is in effect when the response is sent, or it is
 //! undone entirely.
 
-use macula::config::Entry;
-use macula::{ConfigError, Node};
+use macula::Node;
+use macula::config::{ConfigError, Entry};
 
 use crate::AdminError;
 use crate::api::ErrorCode;
@@ -24,7 +24,7 @@ const GATEWAY_PAIR: [&str; 2] = ["gateway.cert_file", "gateway.key_file"];
 pub(crate) async fn set(request: &Request, mut values: Vec<(String, String)>) -> Result<Vec<Entry>, Failure> {
     let node = &request.node;
     // Deleted sessions cannot be restored, so the gateway enforces nothing until the outcome is known.
-    let _deferral = node.doors().map(|gateway| gateway.defer_revocations());
+    let _deferral = node.operator().gateway().map(|gateway| gateway.defer_revocations());
     // A policy ends subscriptions as soon as it is set, so it comes after all steps that can fail.
     let policy_index = values.iter().position(|(key, _)| key == POLICY_FILE);
     let policy = policy_index.map(|index| (index, values.remove(index)));
@@ -34,7 +34,7 @@ pub(crate) async fn set(request: &Request, mut values: Vec<(String, String)>) ->
         None => failure,
     };
     let known = gateway_errors(node);
-    let change = node.set_configs(values.clone()).map_err(|error| match error {
+    let change = node.operator().set_configs(values.clone()).map_err(|error| match error {
         ConfigError::Invalid { key, .. } if is_of_pair(key) => advise(error.into()),
         error => error.into(),
     })?;
@@ -43,13 +43,13 @@ pub(crate) async fn set(request: &Request, mut values: Vec<(String, String)>) ->
     if result.is_ok()
         && let Some((index, value)) = policy
     {
-        match node.set_configs([value]) {
+        match node.operator().set_configs([value]) {
             Ok(policy_change) => entries.insert(index, policy_change.entries()[0].clone()),
             Err(error) => result = Err(error.into()),
         }
     }
     if let Err(failure) = result {
-        node.revert_config(change)?;
+        node.operator().revert_config(change)?;
         // If the old values fail too, the listeners keep retrying them.
         let _ = apply(request, &keys, &known).await;
         return Err(failure);
@@ -80,7 +80,7 @@ async fn apply(request: &Request, keys: &[&str], known: &[(String, String)]) -> 
     let mut result = Ok(());
     if keys.contains(&LOG_LEVEL) {
         // Pass the parsed value, which is unquoted and in lower case.
-        result = (shared.control.set_log)(&node.config().log.level).map_err(Failure::invalid);
+        result = (shared.control.set_log)(&node.operator().config().log.level).map_err(Failure::invalid);
     }
     if keys.contains(&ADMIN_HTTP) {
         result = result.and(shared.http_server.change(shared, node).await.map_err(admin_failure));
@@ -103,13 +103,13 @@ fn admin_failure(error: AdminError) -> Failure {
 }
 
 fn gateway_errors(node: &Node) -> Vec<(String, String)> {
-    node.doors().map(|gateway| gateway.troubles()).unwrap_or_default()
+    node.operator().gateway().map(|gateway| gateway.troubles()).unwrap_or_default()
 }
 
 /// Reloads the gateway, and fails if the change caused an error. `known` lists its errors from before the
 /// change.
 async fn apply_to_gateway(node: &Node, keys: &[&str], known: &[(String, String)]) -> Result<(), Failure> {
-    let Some(gateway) = node.doors() else { return Ok(()) };
+    let Some(gateway) = node.operator().gateway() else { return Ok(()) };
     let failed = gateway.follow().await.err();
     // The reload reports each error only once, and the gateway's periodic check may have seen it first.
     let is_caused = |trouble: &(String, String)| {

@@ -12,7 +12,8 @@ use std::time::Duration;
 
 use data_encoding::BASE64;
 use macula::authorization::Right;
-use macula::{Call, HandlerError, RegisterOptions, Reply, RequestParts};
+use macula::rpc::{RegisterOptions, RequestParts};
+use macula::{Call, HandlerError, Reply};
 use macula_http::RequiredRight;
 use parking_lot::Mutex;
 use schemars::JsonSchema;

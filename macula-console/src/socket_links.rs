@@ -7,7 +7,7 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
 use macula::Node;
-use macula::data_dir::{Places, create_private};
+use macula::data_dir::{BaseDirs, create_private};
 
 /// Maximum number of nodes with the same name on one machine.
 const SAME_NAME_NODES_MAX: usize = 100;
@@ -15,10 +15,10 @@ const SAME_NAME_NODES_MAX: usize = 100;
 /// Creates the symlinks and returns their paths. A link to another running node is left alone.
 pub(crate) fn make(socket: &Path, node: &Node) -> Vec<PathBuf> {
     let Ok(socket) = std::path::absolute(socket) else { return Vec::new() };
-    let config = node.config();
+    let config = node.operator().config();
     // If several nodes share a name, the socket's file name has a numeric suffix, which the links need too.
     let found_by = socket.file_name().filter(|_| config.admin.socket.is_none());
-    let wanted = Places::from_environment().admin_links(&config).into_iter();
+    let wanted = BaseDirs::from_environment().admin_links(&config).into_iter();
     let free = wanted.filter(|link| *link != socket).filter_map(|link| match found_by {
         Some(name) => Some(link.with_file_name(name)).filter(|link| is_free(link)),
         None => numbered_paths(link).find(|link| is_free(link)),

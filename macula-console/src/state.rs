@@ -1,6 +1,7 @@
 //! Handlers for shared state. The logic shared with the gateway is in [`macula_http::state`].
 
-use macula::{Node, ObjectInfo};
+use macula::Node;
+use macula::state::ObjectInfo;
 use macula_http::state::{self, content, size};
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -64,7 +65,8 @@ pub(crate) async fn change(
 /// Returns the amount of shared state on the node, or `None` if there is none.
 pub(crate) fn held(node: &Node) -> Option<api::StateHeld> {
     let mut held = api::StateHeld::default();
-    for status in node.realms().into_iter().filter_map(|realm| node.state_in(realm).status().ok()) {
+    for status in node.operator().realms().into_iter().filter_map(|realm| node.state_in(realm).status().ok())
+    {
         held.objects += status.objects;
         held.bytes += status.bytes;
     }

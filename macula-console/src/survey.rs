@@ -17,7 +17,7 @@ pub(crate) async fn survey(
 
 /// Runs a survey and returns one entry per queried node.
 pub(crate) async fn nodes(node: &Node, realm: Realm) -> Result<Vec<SurveyedNode>, Error> {
-    Ok(node.survey(realm).await?.iter().map(SurveyedNode::from).collect())
+    Ok(node.operator().survey(realm).await?.iter().map(SurveyedNode::from).collect())
 }
 
 impl From<&TracedNode> for SurveyedNode {

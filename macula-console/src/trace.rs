@@ -52,7 +52,7 @@ pub(crate) async fn publish(request: Request, Body(asked): Body<api::TracePublis
         options = options.within(Duration::from_millis(within).min(WITHIN_MAX));
     }
     let begun = Instant::now();
-    let trace = request.node.trace_publish(message(&request, &asked.message)?, options).await?;
+    let trace = request.node.operator().trace_publish(message(&request, &asked.message)?, options).await?;
     json(to_api(&request.node, trace, false, begun))
 }
 
@@ -63,7 +63,8 @@ pub(crate) async fn call(request: Request, Body(asked): Body<api::TraceCall>) ->
     }
     let call = call_request(&request, &asked.call)?;
     let begun = Instant::now();
-    let trace = request.node.trace_call(call, TraceOptions::default().dry_run(asked.dry_run)).await?;
+    let trace =
+        request.node.operator().trace_call(call, TraceOptions::default().dry_run(asked.dry_run)).await?;
     json(to_api(&request.node, trace, asked.call.exact, begun))
 }
 
@@ -143,7 +144,7 @@ fn step(step: TraceStep) -> api::TraceStep {
 fn row(node: &Node, traced: TracedNode) -> api::TraceNode {
     api::TraceNode {
         id: traced.id.to_string(),
-        name: node.name_of(&traced.id).map(|name| name.to_string()),
+        name: node.operator().name_of(&traced.id).map(|name| name.to_string()),
         is_self: traced.id == node.node_id(),
         rtt_us: traced.rtt.map(micros),
         note: match traced.answer {

@@ -75,7 +75,7 @@ fn explained(error: AdminError) -> Box<dyn Error + Send + Sync> {
 /// Serves the socket on a dedicated thread, and returns once it is bound.
 fn serve(node: &Node, control: Option<Control>) -> Result<(), AdminError> {
     let (opened, is_open) = mpsc::sync_channel(1);
-    let path = node.admin_socket().to_owned();
+    let path = node.operator().admin_socket().to_owned();
     let weak = node.downgrade();
     let failed = |cause| AdminError::Io { path: path.clone(), cause };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(failed)?;
@@ -117,8 +117,8 @@ fn shutting_down(node: &Node) -> Control {
 
 /// Binds the default path, or a numbered one if another process has a node with this name.
 fn open(node: &Node, control: &Control) -> Result<Admin, AdminError> {
-    let wanted = node.admin_socket().to_owned();
-    let is_chosen = node.config().admin.socket.is_some();
+    let wanted = node.operator().admin_socket().to_owned();
+    let is_chosen = node.operator().config().admin.socket.is_some();
     let mut outcome = Err(AdminError::InUse(wanted.clone()));
     for place in numbered_paths(wanted.clone()) {
         outcome = Admin::open(&place, node, control.clone());

@@ -26,7 +26,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         }
     };
     let _offer = node.register("thermostat.set", set).await?;
-    println!("admin socket: {}", node.admin_socket().display());
+    println!("admin socket: {}", node.operator().admin_socket().display());
     tokio::select! {
         () = node.closed().cancelled_owned() => {}
         _ = tokio::signal::ctrl_c() => node.shutdown().await,

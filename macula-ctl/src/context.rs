@@ -7,8 +7,7 @@ use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use macula::config::{RawConfig, decoded, expanded};
-use macula::{ConfigError, ConfigErrors};
+use macula::config::{ConfigError, ConfigErrors, RawConfig, decoded, expanded};
 use macula_console::api::Status;
 use tokio::task::JoinSet;
 
@@ -164,7 +163,7 @@ pub(crate) fn save(node: &str) -> Result<(), CliError> {
     let file = file()?;
     let failed = |error| CliError::io(file.display().to_string())(error);
     fs::create_dir_all(file.parent().unwrap_or(Path::new("."))).map_err(failed)?;
-    macula::file::replace(&file, format!("{saved}\n").as_bytes()).map_err(failed)
+    macula::data_dir::file::replace(&file, format!("{saved}\n").as_bytes()).map_err(failed)
 }
 
 /// Checks that `path` is a socket and returns its canonical form.

@@ -25,7 +25,7 @@ pub(crate) async fn run(
     for node in &nodes {
         let log = log.clone();
         let control = Control::new(stop.clone(), move |level| log.set(level)).with_log(log_buffer::last);
-        let socket = node.admin_socket().to_owned();
+        let socket = node.operator().admin_socket().to_owned();
         admins.push(Admin::bind(&socket, node.clone(), control).map_err(|error| failed(&error))?);
         macula_gateway::open(node).map_err(|error| {
             CliError::start(error.to_string(), Some(error.hint().into()), error.is_in_use())

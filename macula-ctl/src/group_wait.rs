@@ -3,7 +3,7 @@
 use std::pin::pin;
 use std::time::Duration;
 
-use macula::FOUNDING_ADVICE;
+use macula::coordination::FOUNDING_ADVICE;
 use macula_console::api::Group;
 use tokio::time::timeout;
 

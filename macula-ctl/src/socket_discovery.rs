@@ -10,7 +10,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use macula::data_dir::Places;
+use macula::data_dir::BaseDirs;
 use rustix::process::getuid;
 use tokio::net::UnixStream;
 
@@ -110,11 +110,11 @@ pub(crate) fn of_others() -> Vec<NodeSocket> {
 
 /// Returns the directories that may contain this user's sockets, starting with the current session's.
 fn directories() -> Vec<PathBuf> {
-    let session = Places::from_environment();
+    let session = BaseDirs::from_environment();
     let first = session.socket_dir();
     let of_user = || PathBuf::from(format!("/run/user/{}", getuid().as_raw()));
     // cron and service managers omit these variables, so fall back to the system's values.
-    let whole = Places {
+    let whole = BaseDirs {
         runtime_dir: session.runtime_dir.clone().or_else(|| Some(of_user()).filter(|path| path.is_dir())),
         home: session.home.clone().or_else(std::env::home_dir),
         ..session

@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use macula::ClientInfo;
 use macula::authorization::Right;
+use macula::gateway::ClientInfo;
 use macula_proto::{Clock as _, SystemClock, UnixMillis};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::pin::Pin;
 use std::sync::{Arc, Weak};
 
-use macula::{ClientInfo, Doors, MeshLink, OpenDoor, UserError};
+use macula::gateway::{ClientInfo, GatewayHooks, GatewayListener, MeshLink, UserError};
 use macula_proto::{Clock as _, SystemClock, UnixMillis};
 use prometheus_client::registry::Registry;
 use tokio::runtime::Handle;
@@ -15,7 +15,7 @@ use crate::listen::Ports;
 use crate::quota::REFUSAL_REPORTED_FOR;
 use crate::users::{UsersError, UsersFile};
 
-/// The gateway's implementation of [`Doors`].
+/// The gateway's implementation of [`GatewayHooks`].
 ///
 /// The node owns this value and the gateway owns the node, so it holds weak references to avoid a cycle.
 pub(crate) struct GatewayControl {
@@ -43,8 +43,8 @@ impl GatewayControl {
     }
 }
 
-impl Doors for GatewayControl {
-    fn open(&self) -> Vec<OpenDoor> {
+impl GatewayHooks for GatewayControl {
+    fn open(&self) -> Vec<GatewayListener> {
         self.ports.upgrade().map(|ports| ports.open()).unwrap_or_default()
     }
 
@@ -141,7 +141,7 @@ impl Doors for GatewayControl {
     }
 }
 
-/// Guard returned by [`Doors::defer_revocations`].
+/// Guard returned by [`GatewayHooks::defer_revocations`].
 struct Deferral {
     hub: Weak<Hub>,
     runtime: Handle,

@@ -77,9 +77,11 @@ impl GatewayError {
 pub(crate) fn is_forbidden(error: &macula::Error) -> bool {
     matches!(
         error,
-        macula::Error::Publish(macula::PublishError::Forbidden(_))
-            | macula::Error::Retain(macula::RetainError::Publish(macula::PublishError::Forbidden(_)))
-            | macula::Error::Subscribe(macula::SubscribeError::Forbidden(_))
+        macula::Error::Publish(macula::pubsub::PublishError::Forbidden(_))
+            | macula::Error::Retain(macula::pubsub::RetainError::Publish(
+                macula::pubsub::PublishError::Forbidden(_)
+            ))
+            | macula::Error::Subscribe(macula::pubsub::SubscribeError::Forbidden(_))
     )
 }
 

@@ -79,7 +79,7 @@ async fn serve(node: &WeakNode, opened: &mpsc::SyncSender<Result<(), GatewayErro
         Err(error) => Err(error),
     };
     let is_open = match started {
-        Ok(()) if hub.node.opens_doors(GatewayControl::new(&hub, &ports, &over)) => Ok(()),
+        Ok(()) if hub.node.operator().attach_gateway(GatewayControl::new(&hub, &ports, &over)) => Ok(()),
         Ok(()) => Err(GatewayError::Twice),
         Err(error) => Err(error),
     };

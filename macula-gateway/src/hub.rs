@@ -67,11 +67,11 @@ pub(crate) struct Login<'a> {
 impl Hub {
     pub(crate) fn new(node: Node) -> Arc<Self> {
         let metrics = Arc::<Metrics>::default();
-        let events = node.door_events();
-        let clients = Clients::new(Rate::of(&node.config().gateway));
+        let events = node.operator().gateway_events();
+        let clients = Clients::new(Rate::of(&node.operator().config().gateway));
         let users = Users::new(&node, metrics.clone(), events.clone());
         let stop = node.closed().child_token();
-        let quotas = Quotas::new(&node.config().gateway);
+        let quotas = Quotas::new(&node.operator().config().gateway);
         let hub = Arc::new(Self {
             sessions: Sessions::open(&node, quotas.clone()),
             node,
@@ -183,7 +183,7 @@ impl Hub {
     /// Returns whether an earlier authentication is still valid.
     fn is_still_valid(&self, user: &str, proof: &Authentication) -> bool {
         match proof {
-            Authentication::Anonymous { is_local } => match self.node.config().gateway.anonymous {
+            Authentication::Anonymous { is_local } => match self.node.operator().config().gateway.anonymous {
                 Anonymous::Always => true,
                 Anonymous::Local => *is_local,
                 _ => false,
@@ -222,7 +222,7 @@ impl Hub {
     }
 
     fn enforce(&self, enforced: &mut Enforced) {
-        let config = self.node.config();
+        let config = self.node.operator().config();
         self.clients.allow(Rate::of(&config.gateway));
         self.users.refresh();
         let access = self.users.access();
@@ -256,7 +256,7 @@ impl Hub {
             }
             enforced.access = Some(access);
         }
-        let generation = self.node.policy_generation();
+        let generation = self.node.operator().policy_generation();
         if enforced.policy_generation != generation {
             self.sessions.recheck();
             enforced.policy_generation = generation;

@@ -5,7 +5,8 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
 
 use macula::authorization::Right;
-use macula::{Call, Error, HandlerError, Name, Node, Realm, RegisterOptions, Registration, Reply};
+use macula::rpc::RegisterOptions;
+use macula::{Call, Error, HandlerError, Name, Node, Realm, Registration, Reply};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;

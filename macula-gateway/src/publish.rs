@@ -4,9 +4,9 @@ use std::sync::Weak;
 use std::time::{Duration, SystemTime};
 
 use macula::authorization::Right;
-use macula::{
-    Acknowledged, DirectoryError, Error, Name, Node, Payload, Publish, PublishError, Published, RetainError,
-};
+use macula::directory::DirectoryError;
+use macula::pubsub::{Acknowledged, Payload, PublishError, Published, RetainError};
+use macula::{Error, Name, Node, Publish};
 
 use crate::client::Client;
 use crate::error::Forbidden;

@@ -103,7 +103,7 @@ impl ConnectionLimits {
     }
 
     fn config(&self) -> Option<Arc<Config>> {
-        Some(self.node.as_ref()?.upgrade()?.config())
+        Some(self.node.as_ref()?.upgrade()?.operator().config())
     }
 
     /// Returns whether an address is exempt from the per-address limit.

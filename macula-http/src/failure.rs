@@ -6,14 +6,16 @@ use axum::Json;
 use axum::http::StatusCode;
 use axum::http::header::RETRY_AFTER;
 use axum::response::{IntoResponse, Response};
-use macula::bootstrap::{Seed, SeedError};
-use macula::config::Origin;
+use macula::Error;
+use macula::bootstrap::{REJOIN_ADVICE, Seed, SeedError};
+use macula::config::{ConfigError, Origin};
+use macula::coordination::{CoordinationError, FOUNDING_ADVICE, Refusal};
+use macula::directory::DirectoryError;
+use macula::error::{JoinError, TransportError};
 use macula::mesh::{MeshError, Refused, Ticket};
-use macula::{
-    CallError, ConfigError, CoordinationError, DirectoryError, EditError, Error, FOUNDING_ADVICE, JoinError,
-    PublishError, REJOIN_ADVICE, Refusal, RegisterError, RetainError, StateError, SubscribeError,
-    TransportError,
-};
+use macula::pubsub::{PublishError, RetainError, SubscribeError};
+use macula::rpc::{CallError, RegisterError};
+use macula::state::{EditError, StateError};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

@@ -54,7 +54,7 @@ pub use whole_numbers::{Whole, whole, whole_if_any};
 ///
 /// # Errors
 /// The file cannot be written or renamed.
-#[deprecated(since = "0.2.0", note = "use `macula::file::replace_own`")]
+#[deprecated(since = "0.2.0", note = "use `macula::data_dir::file::replace_own`")]
 pub fn replace(path: &std::path::Path, content: &[u8]) -> std::io::Result<()> {
-    macula::file::replace_own(path, content)
+    macula::data_dir::file::replace_own(path, content)
 }

@@ -15,8 +15,9 @@ use std::time::Duration;
 
 use axum::body::{Body, Bytes};
 use hyper::body::{Body as HttpBody, Frame};
-use macula::authorization::{Principal, Right};
-use macula::{Error, Forbidden, Node, PublishError, Realm, WeakNode};
+use macula::authorization::{Forbidden, Principal, Right};
+use macula::pubsub::PublishError;
+use macula::{Error, Node, Realm, WeakNode};
 use parking_lot::Mutex;
 use tokio::time::{Interval, MissedTickBehavior, interval};
 
@@ -153,7 +154,7 @@ impl RequiredRight {
             realm: realm.clone(),
             right,
             name: name.to_owned(),
-            generation: node.policy_generation(),
+            generation: node.operator().policy_generation(),
         }
     }
 
@@ -177,13 +178,13 @@ impl RequiredRight {
     /// Fails if the policy has changed and no longer grants the permission.
     fn check(&mut self) -> Result<(), Forbidden> {
         let Some(node) = self.node.upgrade() else { return Ok(()) };
-        let generation = node.policy_generation();
+        let generation = node.operator().policy_generation();
         if generation == self.generation {
             return Ok(());
         }
         self.generation = generation;
         let peer = node.node_id();
-        if node.allows(&Principal::Node(peer), &self.realm, self.right, &self.name) {
+        if node.operator().allows(&Principal::Node(peer), &self.realm, self.right, &self.name) {
             return Ok(());
         }
         let action =

@@ -6,7 +6,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use macula::{Edit, Error, Kind, Name, Node, ObjectId, Realm, Shared, State, View};
+use macula::state::{Edit, Kind, ObjectId, Shared, View};
+use macula::{Error, Name, Node, Realm, State};
 use tokio::task::JoinSet;
 
 use crate::failure::{ErrorCode, Failure};
@@ -149,7 +150,7 @@ pub async fn delete(node: &Node, asked: &StateLocation, replicas: usize) -> Resu
             if !target.exists {
                 return Err(missing(asked));
             }
-            target.shared.clone().on_keepers(replicas).delete().await?;
+            target.shared.clone().on_replicas(replicas).delete().await?;
             target
         }
         // A field name can hold values of several kinds, and removing the field removes them all.
@@ -257,7 +258,7 @@ impl Target {
     async fn edit(&self, edit: Edit, replicas: usize) -> Result<(), Error> {
         let into = |edit, (field, kind): &(String, Kind)| Edit::Field(field.clone(), *kind, Box::new(edit));
         let edit = self.fields.iter().rev().fold(edit, into);
-        self.shared.clone().on_keepers(replicas).edit(edit).await
+        self.shared.clone().on_replicas(replicas).edit(edit).await
     }
 }
 

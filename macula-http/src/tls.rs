@@ -12,9 +12,9 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use aws_lc_rs::rand::SystemRandom;
 use aws_lc_rs::signature::{ECDSA_P256_SHA256_ASN1_SIGNING, EcdsaKeyPair, KeyPair as _};
-use macula::file::{digest, is_pipe, replace_own};
+use macula::config::tls_files::certified_key;
+use macula::data_dir::file::{digest, is_pipe, replace_own};
 use macula::mesh::version_one_key;
-use macula::tls_files::certified_key;
 use macula::{Node, WeakNode};
 use parking_lot::Mutex;
 use rcgen::{
@@ -89,8 +89,11 @@ impl TlsInputs {
     fn of(node: &Node, mut wanted: Certificates) -> Self {
         wanted.key = wanted.key.or_else(|| wanted.certificate.clone());
         let digests = [&wanted.certificate, &wanted.key].map(|path| path.as_deref().and_then(digest));
-        let names =
-            if wanted.certificate.is_none() { node.config().admin.http_names.clone() } else { Vec::new() };
+        let names = if wanted.certificate.is_none() {
+            node.operator().config().admin.http_names.clone()
+        } else {
+            Vec::new()
+        };
         Self { wanted, digests, names }
     }
 }
@@ -200,7 +203,7 @@ fn server_certificate(
 /// Loads the node's self-signed certificate, or generates one.
 fn self_signed_certificate(node: &Node, provider: &CryptoProvider) -> Result<CertifiedKey, String> {
     let _one_at_a_time = GENERATION_LOCK.lock();
-    let stored_path = node.data_dir().map(|directory| directory.join("https.pem"));
+    let stored_path = node.operator().data_dir().map(|directory| directory.join("https.pem"));
     let is_fresh = |path: &&PathBuf| {
         let made = fs::metadata(path).and_then(|file| file.modified());
         made.is_ok_and(|made| made.elapsed().unwrap_or_default() < AGE_MAX)
@@ -233,8 +236,8 @@ fn stored_key(path: &Path) -> Option<EcdsaKeyPair> {
 /// Returns the host names and addresses that the generated certificate must cover.
 fn names(node: &Node) -> Vec<String> {
     let mut names = vec!["localhost".to_owned(), "127.0.0.1".into(), "::1".into()];
-    names.extend(node.config().admin.http_names.iter().cloned());
-    names.extend(node.contact().addrs.iter().map(|addr| addr.ip().to_string()));
+    names.extend(node.operator().config().admin.http_names.iter().cloned());
+    names.extend(node.operator().contact().addrs.iter().map(|addr| addr.ip().to_string()));
     names.sort_unstable();
     names.dedup();
     names

@@ -65,7 +65,7 @@ pub enum Strategy {
     LeastLoaded,
 }
 
-impl From<Strategy> for macula::Strategy {
+impl From<Strategy> for macula::rpc::Strategy {
     fn from(strategy: Strategy) -> Self {
         match strategy {
             Strategy::LocalFirst => Self::LocalFirst,

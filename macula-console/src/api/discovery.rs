@@ -53,12 +53,12 @@ pub enum CheckResult {
     Failure,
 }
 
-impl From<macula::Check> for Check {
-    fn from(check: macula::Check) -> Self {
+impl From<macula::diagnostics::Check> for Check {
+    fn from(check: macula::diagnostics::Check) -> Self {
         let result = match check.verdict {
-            macula::Verdict::Ok => CheckResult::Ok,
-            macula::Verdict::Warning => CheckResult::Warning,
-            macula::Verdict::Failure => CheckResult::Failure,
+            macula::diagnostics::Verdict::Ok => CheckResult::Ok,
+            macula::diagnostics::Verdict::Warning => CheckResult::Warning,
+            macula::diagnostics::Verdict::Failure => CheckResult::Failure,
         };
         Self { check: check.subject.name().into(), result, found: check.found, mend: check.mend }
     }

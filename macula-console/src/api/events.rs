@@ -20,13 +20,13 @@ pub enum EventLevel {
     Error,
 }
 
-impl From<macula::Severity> for EventLevel {
-    fn from(severity: macula::Severity) -> Self {
+impl From<macula::diagnostics::Severity> for EventLevel {
+    fn from(severity: macula::diagnostics::Severity) -> Self {
         match severity {
-            macula::Severity::Debug => Self::Debug,
-            macula::Severity::Info => Self::Info,
-            macula::Severity::Warn => Self::Warn,
-            macula::Severity::Error => Self::Error,
+            macula::diagnostics::Severity::Debug => Self::Debug,
+            macula::diagnostics::Severity::Info => Self::Info,
+            macula::diagnostics::Severity::Warn => Self::Warn,
+            macula::diagnostics::Severity::Error => Self::Error,
         }
     }
 }
@@ -53,8 +53,8 @@ pub struct NodeEvent {
     pub fields: BTreeMap<String, String>,
 }
 
-impl From<&macula::NodeEvent> for NodeEvent {
-    fn from(event: &macula::NodeEvent) -> Self {
+impl From<&macula::diagnostics::NodeEvent> for NodeEvent {
+    fn from(event: &macula::diagnostics::NodeEvent) -> Self {
         let fields = event.fields.iter().map(|(name, value)| ((*name).to_owned(), value.clone()));
         Self {
             number: event.number,

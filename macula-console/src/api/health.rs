@@ -76,11 +76,11 @@ pub enum HealthCheckStatus {
     Failed,
 }
 
-impl From<macula::HealthReport> for Health {
-    fn from(report: macula::HealthReport) -> Self {
+impl From<macula::diagnostics::HealthReport> for Health {
+    fn from(report: macula::diagnostics::HealthReport) -> Self {
         let status = match report.health() {
-            macula::Health::Healthy => HealthStatus::Healthy,
-            macula::Health::Unhealthy(_) => HealthStatus::Unhealthy,
+            macula::diagnostics::Health::Healthy => HealthStatus::Healthy,
+            macula::diagnostics::Health::Unhealthy(_) => HealthStatus::Unhealthy,
             _ => HealthStatus::Degraded,
         };
         let live = report.is_live();
@@ -90,12 +90,12 @@ impl From<macula::HealthReport> for Health {
     }
 }
 
-impl From<macula::HealthCheck> for HealthCheck {
-    fn from(check: macula::HealthCheck) -> Self {
+impl From<macula::diagnostics::HealthCheck> for HealthCheck {
+    fn from(check: macula::diagnostics::HealthCheck) -> Self {
         let status = match check.verdict {
-            macula::Verdict::Ok => HealthCheckStatus::Ok,
-            macula::Verdict::Warning => HealthCheckStatus::Warning,
-            macula::Verdict::Failure => HealthCheckStatus::Failed,
+            macula::diagnostics::Verdict::Ok => HealthCheckStatus::Ok,
+            macula::diagnostics::Verdict::Warning => HealthCheckStatus::Warning,
+            macula::diagnostics::Verdict::Failure => HealthCheckStatus::Failed,
         };
         Self { name: check.name.into(), status, message: check.message, mend: check.mend }
     }

@@ -41,7 +41,7 @@ pub enum Lag {
     Wait,
 }
 
-impl From<Lag> for macula::LagPolicy {
+impl From<Lag> for macula::pubsub::LagPolicy {
     fn from(lag: Lag) -> Self {
         match lag {
             Lag::DropOldest => Self::DropOldest,
@@ -50,11 +50,11 @@ impl From<Lag> for macula::LagPolicy {
     }
 }
 
-impl From<macula::LagPolicy> for Lag {
-    fn from(lag: macula::LagPolicy) -> Self {
+impl From<macula::pubsub::LagPolicy> for Lag {
+    fn from(lag: macula::pubsub::LagPolicy) -> Self {
         match lag {
-            macula::LagPolicy::DropOldest => Self::DropOldest,
-            macula::LagPolicy::Wait => Self::Wait,
+            macula::pubsub::LagPolicy::DropOldest => Self::DropOldest,
+            macula::pubsub::LagPolicy::Wait => Self::Wait,
         }
     }
 }

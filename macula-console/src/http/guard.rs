@@ -70,7 +70,7 @@ fn admit(shared: &Shared, head: &Parts, attempt: Attempt) -> Result<Caller, Fail
     let node = shared.node.upgrade().ok_or(Error::Closed)?;
     let headers = &head.headers;
     let line = head.extensions.get::<ConnectionInfo>().ok_or(Error::Closed)?;
-    let config = node.config();
+    let config = node.operator().config();
     check_page(headers, &config.admin.http_names, line.is_local)?;
     // Ignore Basic credentials, which are meant for a proxy that may have passed them on.
     let sent = text(headers, "authorization").filter(|sent| credentials(sent, "basic").is_none());
@@ -111,9 +111,9 @@ fn admit(shared: &Shared, head: &Parts, attempt: Attempt) -> Result<Caller, Fail
 /// `operator` or `viewer`.
 fn certificate_caller(node: &Node, line: &ConnectionInfo) -> Option<Caller> {
     let chain: Vec<&[u8]> = line.chain.iter().map(|certificate| &**certificate).collect();
-    let certified = (!chain.is_empty()).then(|| node.mesh().certified(&chain)).flatten()?;
+    let certified = (!chain.is_empty()).then(|| node.operator().mesh().certified(&chain)).flatten()?;
     let has = |level: &AdminLevel| certified.roles.iter().any(|role| role == level.word());
-    let own = match node.policy().policy {
+    let own = match node.operator().policy().policy {
         Some(_) => Some(AdminLevel::Operator),
         None => [AdminLevel::Operator, AdminLevel::Viewer].into_iter().find(has),
     };

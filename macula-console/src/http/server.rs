@@ -9,8 +9,8 @@ use std::time::Duration;
 use axum::http::StatusCode;
 use axum::middleware::from_fn_with_state;
 use macula::Node;
-use macula::file::is_pipe;
-use macula::tls_files::certified_key;
+use macula::config::tls_files::certified_key;
+use macula::data_dir::file::is_pipe;
 use macula_http::{
     Certificates, ConnectionLimits, OpenStreams, PlaintextPolicy, Port, SignInLimiter, Tls, TooManyFailures,
     serve_http,
@@ -91,8 +91,8 @@ impl HttpServer {
     /// Loads the stored tokens and sessions. Does not start listening.
     pub(crate) fn new(node: &Node) -> Self {
         Self {
-            tokens: Tokens::open(node.data_dir()),
-            sessions: Sessions::open(node.data_dir()),
+            tokens: Tokens::open(node.operator().data_dir()),
+            sessions: Sessions::open(node.operator().data_dir()),
             streams: OpenStreams::default(),
             sign_in_limiter: SignInLimiter::new(NAME),
             tls: Tls::new(node, certificates),
@@ -106,12 +106,12 @@ impl HttpServer {
 
     /// Starts listening on `admin.http`, or on the previous console port if browsers are still signed in.
     pub(crate) fn start(&self, shared: &Arc<Shared>, node: &Node) -> Result<(), AdminError> {
-        node.add_metrics("http", |registry| {
+        node.operator().add_metrics("http", |registry| {
             self.places.register(registry);
             self.sign_in_limiter.register(registry);
             registry.register("sign_ins", "Successful browser sign-ins", self.signed_in.clone());
         });
-        let config = node.config();
+        let config = node.operator().config();
         if let (None, Some(chain)) = (config.admin.http, &config.admin.https_cert_file) {
             // No listener needs the files yet, but report errors in them at startup.
             let key = config.admin.https_key_file.as_ref().unwrap_or(chain);
@@ -119,7 +119,7 @@ impl HttpServer {
                 certified_key(chain, key).map_err(|error| AdminError::Https(error.to_string()))?;
             }
         }
-        let opened = match (node.config().admin.http, self.sessions.port()) {
+        let opened = match (node.operator().config().admin.http, self.sessions.port()) {
             (Some(wanted), _) => Some(self.listen(shared, node, wanted, Some(wanted))?),
             // Another process may have taken the port. `macula_ctl console` then opens a new one.
             (None, Some(port)) => self.listen(shared, node, loopback(port), None).ok(),
@@ -173,7 +173,7 @@ impl HttpServer {
     /// Opens, moves or closes the listener to match `admin.http`.
     pub(crate) async fn change(&self, shared: &Arc<Shared>, node: &Node) -> Result<(), AdminError> {
         let _one_at_a_time = self.changing.lock().await;
-        let wanted = node.config().admin.http;
+        let wanted = node.operator().config().admin.http;
         if self.open.lock().as_ref().and_then(|open| open.wanted) == wanted {
             return Ok(());
         }
@@ -256,7 +256,7 @@ impl HttpServer {
     pub(crate) fn url(&self, node: &Node) -> Option<String> {
         let mut at = self.open.lock().as_ref()?.at;
         // A wildcard address such as `0.0.0.0` is not usable in a URL.
-        if let Some(own) = node.contact().addrs.first().filter(|_| at.ip().is_unspecified()) {
+        if let Some(own) = node.operator().contact().addrs.first().filter(|_| at.ip().is_unspecified()) {
             at.set_ip(own.ip());
         }
         Some(format!("http{}://{at}", if at.ip().is_loopback() { "" } else { "s" }))
@@ -299,7 +299,7 @@ impl HttpServer {
         };
         let elsewhere = match at.ip() {
             ip if ip.is_loopback() => None,
-            ip if ip.is_unspecified() => node.contact().addrs.first().map(SocketAddr::ip),
+            ip if ip.is_unspecified() => node.operator().contact().addrs.first().map(SocketAddr::ip),
             ip => Some(ip),
         };
         Ok(api::ConsoleLink {
@@ -312,11 +312,11 @@ impl HttpServer {
 
 /// Returns the listener's TLS settings. Mesh nodes may authenticate with their certificates.
 fn certificates(node: &Node) -> Certificates {
-    let config = node.config();
+    let config = node.operator().config();
     Certificates {
         certificate: config.admin.https_cert_file.clone(),
         key: config.admin.https_key_file.clone(),
-        authorities: node.mesh().authorities(),
+        authorities: node.operator().mesh().authorities(),
         protocols: &[b"http/1.1"],
     }
 }

@@ -75,7 +75,11 @@ impl History {
                     _ = steps.tick() => {}
                 }
                 let Some(node) = node.upgrade() else { return };
-                history.recording.lock().take(Instant::now(), now_ms(), Metrics::read(&node.metrics()));
+                history.recording.lock().take(
+                    Instant::now(),
+                    now_ms(),
+                    Metrics::read(&node.operator().metrics()),
+                );
             }
         });
     }

@@ -48,17 +48,17 @@ pub(super) fn named(name: &str, arguments: &str) -> Result<Option<View>, Failure
         .every(SURVEY_PERIOD),
         "elections" => view(move |node| {
             let realm = in_realm(&node);
-            let page = move |after| node.elections(realm.clone(), after);
+            let page = move |after| node.operator().elections(realm.clone(), after);
             listed::<_, _, api::Election>(page, |info| info.election.clone())
         }),
         "locks" => view(move |node| {
             let realm = in_realm(&node);
-            let page = move |after| node.locks(realm.clone(), after);
+            let page = move |after| node.operator().locks(realm.clone(), after);
             listed::<_, _, api::Lock>(page, |info| info.lock.clone())
         }),
         "logs" => view(move |node| {
             let realm = in_realm(&node);
-            let page = move |after| node.logs(realm.clone(), after);
+            let page = move |after| node.operator().logs(realm.clone(), after);
             listed::<_, _, api::Log>(page, |info| info.log.clone())
         }),
         _ => return Ok(None),

@@ -8,7 +8,8 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use macula::{Error, Message, Name, Node, NodeId, Realm, SubscribeOptions, Subscription};
+use macula::pubsub::SubscribeOptions;
+use macula::{Error, Message, Name, Node, NodeId, Realm, Subscription};
 use parking_lot::Mutex;
 use serde::Serialize;
 use serde_json::value::{RawValue, to_raw_value};
@@ -57,7 +58,7 @@ impl TopicsInUse {
         let realm = self.realm.clone().unwrap_or_else(|| node.realm());
         let options = SubscribeOptions::default();
         let subscription = node.subscribe_with_retained(realm, &self.pattern, options).await?;
-        node.overlook(&subscription);
+        node.operator().hide_from_traces(&subscription);
         let seen = Arc::new(Mutex::new(TopicStats::default()));
         let task = AbortOnDropHandle::new(tokio::spawn(watch(subscription, seen.clone())));
         Ok(Watching { seen, _task: task })

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use macula::{Known, Member, Node};
+use macula::directory::TableEntry;
+use macula::{Member, Node};
 use serde::Serialize;
 use serde_json::value::to_raw_value;
 use serde_json::{Value, json};
@@ -90,21 +91,29 @@ pub(super) fn named(asked: &str, history: &Arc<History>) -> Result<View, Failure
             let key = |link: &api::MeshLink| format!("{} {}", link.name, link.with);
             rows(clients::links_of(&node).into_iter().map(|link| (key(&link), without("since_s", link))))
         }),
-        "peers" => {
-            view(
-                |node| async move { rows(node.peers().into_iter().map(|peer| (peer.id, api::Peer::from(peer)))) },
-            )
-        }
+        "peers" => view(|node| async move {
+            rows(node.operator().peers().into_iter().map(|peer| (peer.id, api::Peer::from(peer))))
+        }),
         "directory" => view(move |node| {
             let start_ms = times.start_ms(&node);
             directory(node, start_ms)
         }),
         "subscriptions" => view(|node| async move {
-            rows(node.subscriptions().into_iter().map(|info| (info.id.0, api::Subscription::from(info))))
+            rows(
+                node.operator()
+                    .subscriptions()
+                    .into_iter()
+                    .map(|info| (info.id.0, api::Subscription::from(info))),
+            )
         }),
         "registrations" => view(|node| async move {
-            let key = |info: &macula::RegistrationInfo| format!("{} {}", info.realm, info.procedure);
-            rows(node.registrations().into_iter().map(|info| (key(&info), api::Registration::from(info))))
+            let key = |info: &macula::rpc::RegistrationInfo| format!("{} {}", info.realm, info.procedure);
+            rows(
+                node.operator()
+                    .registrations()
+                    .into_iter()
+                    .map(|info| (key(&info), api::Registration::from(info))),
+            )
         }),
         "events" => {
             let last = if arguments.is_empty() { Ok(usize::MAX) } else { arguments.parse() };
@@ -113,7 +122,7 @@ pub(super) fn named(asked: &str, history: &Arc<History>) -> Result<View, Failure
             return Ok(view(move |node| async move { rows(latest_events(&node, last)) }));
         }
         "health" => view(|node| async move {
-            let report = node.health_report().await;
+            let report = node.operator().health_report().await;
             rows(report.checks.into_iter().map(|check| (check.name, api::HealthCheck::from(check))))
         }),
         "metrics" => view(move |_| {
@@ -122,7 +131,7 @@ pub(super) fn named(asked: &str, history: &Arc<History>) -> Result<View, Failure
         }),
         "history" => return Ok(over_time(history, arguments)),
         "groups" => view(|node| async move {
-            let groups = node.groups();
+            let groups = node.operator().groups();
             rows(groups.iter().map(|status| (&status.realm, group(&node, status))))
         }),
         _ => {
@@ -153,7 +162,7 @@ fn key_of(client: &api::GatewayClient, at: usize) -> String {
 
 /// Returns the last events, keyed by zero-padded numbers so that they sort as text.
 fn latest_events(node: &Node, last: usize) -> Vec<(String, api::NodeEvent)> {
-    let mut events = node.events();
+    let mut events = node.operator().events();
     let mut kept = Vec::new();
     while let Ok(Some(event)) = events.try_recv() {
         kept.push(event);
@@ -176,13 +185,13 @@ fn over_time(history: Arc<History>, arguments: &str) -> View {
 
 /// Returns both departed and current members.
 fn all_members(node: &Node) -> impl Iterator<Item = Member> + use<> {
-    let mut gone = node.gone_members();
+    let mut gone = node.operator().gone_members();
     gone.extend(node.members().iter().cloned());
     gone.into_iter()
 }
 
 fn name_of(node: &Node, member: &Member) -> (String, LiveName) {
-    let name = node.name_of(&member.id()).map(|name| name.to_string());
+    let name = node.operator().name_of(&member.id()).map(|name| name.to_string());
     (member.id().to_string(), LiveName { name, state: member.state.to_string() })
 }
 
@@ -195,7 +204,7 @@ fn member_of(node: &Node, start_ms: u64, member: &Member) -> (String, LiveMember
         state,
         since_ms: start_ms + millis(member.since.since_start()),
         incarnation: member.incarnation.0,
-        tags: macula::Tags::clone(&member.tags),
+        tags: macula::membership::Tags::clone(&member.tags),
         is_self: member.id() == node.node_id(),
         certificate: certificate(node, member),
     };
@@ -203,8 +212,8 @@ fn member_of(node: &Node, start_ms: u64, member: &Member) -> (String, LiveMember
 }
 
 async fn directory(node: Node, start_ms: u64) -> Result<Rows, Failure> {
-    let table = node.routing_table().await?;
-    let contact = |known: &Known| LiveContact {
+    let table = node.operator().routing_table().await?;
+    let contact = |known: &TableEntry| LiveContact {
         id: known.contact.id.to_string(),
         seen_ms: start_ms + millis(known.seen.since_start()),
         rtt_us: known.rtt.map(micros),
@@ -228,7 +237,7 @@ impl WallClock {
     /// Returns the start of the node's clock in Unix milliseconds. It changes only when the system clock is
     /// adjusted.
     fn start_ms(&self, node: &Node) -> u64 {
-        let start_ms = now_ms().saturating_sub(millis(node.since(Default::default())));
+        let start_ms = now_ms().saturating_sub(millis(node.operator().since(Default::default())));
         let before = self.start_ms.load(Ordering::Relaxed);
         if start_ms.abs_diff(before) < CLOCK_SET_MS {
             return before;

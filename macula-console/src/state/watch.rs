@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use macula::authorization::Right;
-use macula::{Kind, Shared, View};
+use macula::state::{Kind, Shared, View};
 use macula_http::RequiredRight;
 use macula_http::state::{content, objects, requested_kind, to_payload};
 use tokio::task::JoinSet;

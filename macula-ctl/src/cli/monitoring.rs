@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::builder::PossibleValuesParser;
 use clap::{Args, Subcommand};
-use macula::Layer;
+use macula::diagnostics::Layer;
 use macula_console::api::EventLevel;
 
 use super::values::{one_of, path};

@@ -4,7 +4,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use hyper::Method;
-use macula::APPEND_BYTES_MAX;
+use macula::coordination::APPEND_BYTES_MAX;
 use macula_console::api::{Append, AppendFenced, Appended, ErrorCode, ErrorInfo, Payload};
 use serde_json::json;
 use tokio::time::timeout;

@@ -2,8 +2,9 @@
 
 use std::path::Path;
 
+use macula::Realm;
 use macula::authorization::{Permission, Policy, Principal};
-use macula::{ConfigErrors, Realm};
+use macula::config::ConfigErrors;
 use macula_console::api;
 
 use super::messages::{query, text_of_stdin};

@@ -15,7 +15,8 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressStyle};
-use macula::{JoinError, Node, Realm};
+use macula::error::JoinError;
+use macula::{Node, Realm};
 use macula_console::api::Status;
 use serde::Serialize;
 use tokio::task::JoinSet;
@@ -89,7 +90,7 @@ impl Mesh {
             seeds = status.advertise;
         }
         let realm = realm.map_or_else(|| Ok(Realm::default()), |realm| realm.parse());
-        let realm = realm.map_err(|error: macula::RealmError| {
+        let realm = realm.map_err(|error: macula::error::RealmError| {
             CliError::usage(error.to_string(), "`macula_ctl status` lists the realms of a node")
         })?;
         Ok(Self { seeds, realm, nodes: Vec::new(), stop: CancellationToken::new() })
@@ -117,7 +118,7 @@ impl Mesh {
                 Err(_slow) => {
                     output::say(&format!("joining the mesh at {}", seeds.join(", ")));
                     let joined = timeout(SETUP_TIMEOUT - NOTICE_DELAY, joining).await;
-                    joined.map_err(|_| unreachable(&seeds, node.join_failure()))?
+                    joined.map_err(|_| unreachable(&seeds, node.operator().join_failure()))?
                 }
             };
             joined.map_err(failed)?;

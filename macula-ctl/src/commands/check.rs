@@ -84,7 +84,7 @@ async fn from_outside(addr: &str) -> Result<Vec<Check>, CliError> {
     if !wrong.is_empty() {
         let mend =
             "docs/CONFIGURATION.md lists every key, docs/CERTIFICATES.md shows how to make certificates";
-        let check = |error: &macula::ConfigError| Check {
+        let check = |error: &macula::config::ConfigError| Check {
             check: "configuration".into(),
             result: CheckResult::Failure,
             found: error.to_string(),

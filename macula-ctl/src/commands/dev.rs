@@ -37,7 +37,7 @@ pub(crate) async fn dev(args: Dev) -> Result<(), CliError> {
     }
     progress.finish_and_clear();
     let rows: Vec<_> = nodes.iter().map(row).collect();
-    let first_node = Client::new(nodes[0].admin_socket().to_owned());
+    let first_node = Client::new(nodes[0].operator().admin_socket().to_owned());
     daemon::run(nodes, log, async || {
         output::rows(&rows)?;
         if output::is_human_readable() {
@@ -69,6 +69,6 @@ fn row(node: &Node) -> super::inspect::RunningNode {
         id: Some(node.node_id().to_string()),
         listen: node.listen_addrs().iter().map(ToString::to_string).collect(),
         pid: Some(std::process::id()),
-        socket: node.admin_socket().display().to_string(),
+        socket: node.operator().admin_socket().display().to_string(),
     }
 }

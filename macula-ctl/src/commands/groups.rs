@@ -4,7 +4,8 @@ use std::pin::pin;
 use std::time::Duration;
 
 use hyper::Method;
-use macula::{CoordinationError, Error};
+use macula::Error;
+use macula::coordination::CoordinationError;
 use macula_console::api::{
     Abandoned, Election, ElectionEvent, ElectionView, Group, Lock, Manage, Recover, Recovered, Resigned,
 };

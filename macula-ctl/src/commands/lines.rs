@@ -1,6 +1,6 @@
 //! Line-by-line reading of call parts and log entries, with text encoding detection.
 
-use macula::PAYLOAD_BYTES_MAX;
+use macula::pubsub::PAYLOAD_BYTES_MAX;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
 use crate::error::CliError;

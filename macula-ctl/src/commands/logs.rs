@@ -5,7 +5,8 @@ use std::pin::pin;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use hyper::Method;
-use macula::{Refusal, config};
+use macula::config;
+use macula::coordination::Refusal;
 use macula_console::api::{Log, LogEntry, LogLimits, RetainLog, TailLine};
 use serde::Serialize;
 use serde_json::{Value, json};

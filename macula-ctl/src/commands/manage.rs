@@ -100,7 +100,7 @@ fn assignment(entry: &ConfigEntry) -> String {
 /// Prints a note if the value may not mean what the user intended.
 fn warn_if_surprising(key: &str, value: &str) {
     let known = KEYS.iter().find(|known| known.name == key);
-    if let Some(doubt) = known.and_then(|known| known.doubt(&Raw::from(value))) {
+    if let Some(doubt) = known.and_then(|known| known.unit_warning(&Raw::from(value))) {
         output::say(&format!("note: {doubt}"));
     }
 }

@@ -20,10 +20,10 @@ use crate::output::{self, count};
 use crate::signals;
 
 /// Maximum size of a message read from stdin, which is the mesh's payload limit.
-const INPUT_BYTES_MAX: usize = macula::PAYLOAD_BYTES_MAX;
+const INPUT_BYTES_MAX: usize = macula::pubsub::PAYLOAD_BYTES_MAX;
 
 pub(crate) async fn publish(client: &Client, args: &cli::Publish) -> Result<(), CliError> {
-    let id = args.id.iter().map(|id| (macula::MESSAGE_ID.to_owned(), id.clone()));
+    let id = args.id.iter().map(|id| (macula::pubsub::MESSAGE_ID.to_owned(), id.clone()));
     let body = Publish {
         topic: args.topic.clone(),
         realm: args.scope.realm.clone(),
@@ -175,7 +175,7 @@ pub(crate) async fn subscribe(client: &Client, args: &cli::Subscribe) -> Result<
 }
 
 /// Internal headers that table output hides: the message id and the links it has crossed.
-const INTERNAL_HEADERS: [&str; 2] = [macula::MESSAGE_ID, "macula-link"];
+const INTERNAL_HEADERS: [&str; 2] = [macula::pubsub::MESSAGE_ID, "macula-link"];
 
 /// Formats a message as its topic, headers (if any) and payload.
 fn line(message: &Message) -> String {

@@ -46,8 +46,8 @@ async fn fetch(client: &Client) -> Result<BTreeMap<String, String>, CliError> {
 
 /// Moves the name out of a member's tags, where version 0.1.0 reports it.
 pub(super) fn read(mut member: Named<Member>) -> Named<Member> {
-    let claimed = macula::claimed_name(&member.row.tags).map(str::to_owned);
-    member.row.tags.remove(macula::NAME_TAG);
+    let claimed = macula::membership::claimed_name(&member.row.tags).map(str::to_owned);
+    member.row.tags.remove(macula::membership::NAME_TAG);
     member.name = member.name.or(claimed);
     member
 }

@@ -253,10 +253,10 @@ async fn forward_lines(
 /// Reads the result, up to the payload limit. A trailing newline does not count, since the node strips it.
 async fn read_result(from: impl AsyncReadExt + Unpin) -> Result<Vec<u8>, String> {
     let mut out = Vec::new();
-    let mut from = from.take(macula::PAYLOAD_BYTES_MAX as u64 + 2);
+    let mut from = from.take(macula::pubsub::PAYLOAD_BYTES_MAX as u64 + 2);
     from.read_to_end(&mut out).await.map_err(|error| error.to_string())?;
-    if out.strip_suffix(b"\n").unwrap_or(&out).len() > macula::PAYLOAD_BYTES_MAX {
-        return Err(format!("the result has more than {} bytes", macula::PAYLOAD_BYTES_MAX));
+    if out.strip_suffix(b"\n").unwrap_or(&out).len() > macula::pubsub::PAYLOAD_BYTES_MAX {
+        return Err(format!("the result has more than {} bytes", macula::pubsub::PAYLOAD_BYTES_MAX));
     }
     Ok(out)
 }

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use macula::Realm;
 use macula::config::RawConfig;
-use macula::{Realm, Visitor};
+use macula::diagnostics::MeshInspector;
 use macula_console::api::{Member, Provider};
 use serde::Serialize;
 
@@ -51,11 +52,11 @@ pub(crate) async fn run(at: &str, command: Command) -> Result<(), CliError> {
 }
 
 /// Creates an external probe with the realms and certificate that a local node would use.
-pub(super) fn visitor(realm: Option<&str>) -> Result<Visitor, CliError> {
+pub(super) fn visitor(realm: Option<&str>) -> Result<MeshInspector, CliError> {
     let config = RawConfig::new().env();
     let config = realm.into_iter().fold(config, |config, realm| config.set_list("node.realms", [realm]));
     let config = config.build().map_err(|errors| misconfigured(&errors))?;
-    Visitor::new(&config).map_err(|error| {
+    MeshInspector::new(&config).map_err(|error| {
         CliError::start(
             error.to_string(),
             Some(
@@ -68,7 +69,7 @@ pub(super) fn visitor(realm: Option<&str>) -> Result<Visitor, CliError> {
 }
 
 impl RemoteMember {
-    fn all(members: &[macula::Member], visitor: &Visitor) -> Vec<Self> {
+    fn all(members: &[macula::Member], visitor: &MeshInspector) -> Vec<Self> {
         let seen = |member: &macula::Member| {
             let Member { id, addrs, state, incarnation, tags, .. } = member.into();
             let name = visitor.name_of(&member.id()).map(|name| name.to_string());

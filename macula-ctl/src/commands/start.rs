@@ -2,10 +2,11 @@
 
 use std::path::{Path, absolute};
 
-use macula::config::{Origin, RawConfig};
+use macula::config::{ConfigError, ConfigErrors, Origin, RawConfig};
 use macula::data_dir::DataDirError;
+use macula::error::BindError;
 use macula::mesh::Ticket;
-use macula::{BindError, Config, ConfigError, ConfigErrors, Node, StartError};
+use macula::{Config, Node, StartError};
 use macula_console::api::ErrorInfo;
 use serde::Serialize;
 
@@ -41,8 +42,8 @@ pub(crate) async fn start(args: Start) -> Result<(), CliError> {
         name,
         id: node.node_id().to_string(),
         listen: node.listen_addrs().iter().map(ToString::to_string).collect(),
-        socket: absolute(node.admin_socket())
-            .unwrap_or_else(|_| node.admin_socket().into())
+        socket: absolute(node.operator().admin_socket())
+            .unwrap_or_else(|_| node.operator().admin_socket().into())
             .display()
             .to_string(),
     };

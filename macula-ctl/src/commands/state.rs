@@ -4,8 +4,8 @@ use std::pin::pin;
 
 use hyper::Method;
 use macula_console::api::{
-    ChangeState, Payload, StateChanged, StateContent, StateEdit, StateField, StateLine, StateNews,
-    StateObject, StatePlace,
+    ChangeState, Payload, StateChanged, StateContent, StateDelta, StateEdit, StateField, StateLine,
+    StateLocation, StateObject,
 };
 use serde::Serialize;
 use serde_json::json;
@@ -57,9 +57,9 @@ pub(crate) async fn state(client: &Client, command: StateCommand) -> Result<(), 
 }
 
 impl StatePath {
-    fn of(self, kind: Option<String>) -> StatePlace {
+    fn of(self, kind: Option<String>) -> StateLocation {
         let Self { name, field, scope } = self;
-        StatePlace { name, path: field, kind: kind.map(|kind| kind.to_lowercase()), realm: scope.realm }
+        StateLocation { name, path: field, kind: kind.map(|kind| kind.to_lowercase()), realm: scope.realm }
     }
 
     /// Formats the path for display.
@@ -74,8 +74,8 @@ fn path<'a>(names: impl IntoIterator<Item = &'a String>) -> String {
 }
 
 /// Encodes `place` as query parameters.
-fn asked(place: &StatePlace) -> String {
-    let StatePlace { name, path, kind, realm } = place;
+fn asked(place: &StateLocation) -> String {
+    let StateLocation { name, path, kind, realm } = place;
     let path = path.iter().map(|field| ("path", field));
     let all = [("name", name)].into_iter().chain(path);
     let all =
@@ -83,7 +83,7 @@ fn asked(place: &StatePlace) -> String {
     all.map(|(what, value)| format!("{what}={}", query(value))).collect::<Vec<_>>().join("&")
 }
 
-async fn get(client: &Client, place: &StatePlace, raw: bool) -> Result<(), CliError> {
+async fn get(client: &Client, place: &StateLocation, raw: bool) -> Result<(), CliError> {
     no_document(raw)?;
     let object: StateObject = client.get(&format!("/v1/state/get?{}", asked(place))).await?;
     match &object.content {
@@ -111,7 +111,7 @@ async fn get(client: &Client, place: &StatePlace, raw: bool) -> Result<(), CliEr
 
 async fn change(
     client: &Client,
-    place: StatePlace,
+    place: StateLocation,
     change: StateEdit,
     replication: &Replication,
 ) -> Result<StateChanged, CliError> {
@@ -122,7 +122,7 @@ async fn change(
 /// Adds or removes the `given` set elements, or the lines of stdin for `-`.
 async fn change_elements(
     client: &Client,
-    place: &StatePlace,
+    place: &StateLocation,
     given: Vec<String>,
     edit: impl Fn(Vec<Payload>) -> StateEdit,
     replication: &Replication,
@@ -170,7 +170,7 @@ async fn list(client: &Client, prefix: &str, scope: &RealmArg) -> Result<(), Cli
     output::fitted(&objects)
 }
 
-async fn watch(client: &Client, place: &StatePlace) -> Result<(), CliError> {
+async fn watch(client: &Client, place: &StateLocation) -> Result<(), CliError> {
     let mut changes = client.lines(&format!("/v1/state/watch?{}", asked(place))).await?;
     let mut stop_or_stdout_closed = pin!(signals::stop_or_stdout_closed());
     output::say(&format!(
@@ -199,12 +199,12 @@ fn format_change(change: &StateLine, asked: usize) -> Vec<String> {
         fields => format!("{}  ", path(fields)),
     };
     match &change.news {
-        StateNews::Elements { added, removed } => {
+        StateDelta::Elements { added, removed } => {
             let removed = removed.iter().map(|element| format!("{at}- {}", shown(element)));
             removed.chain(added.iter().map(|element| format!("{at}+ {}", shown(element)))).collect()
         }
-        StateNews::Gone { .. } => vec![format!("{at}(nothing)")],
-        StateNews::Content(content) => vec![format!("{at}{}", summary(content))],
+        StateDelta::Gone { .. } => vec![format!("{at}(nothing)")],
+        StateDelta::Content(content) => vec![format!("{at}{}", summary(content))],
     }
 }
 

@@ -2,8 +2,7 @@
 
 use std::path::Path;
 
-use macula::ConfigError;
-use macula::config::RawConfig;
+use macula::config::{ConfigError, RawConfig};
 use serde::Serialize;
 
 use super::start::read;

@@ -3,11 +3,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use macula::authorization::Forbidden;
+use macula::coordination::{CoordinationError, Refusal};
+use macula::directory::DirectoryError;
+use macula::error::JoinError;
 use macula::mesh::MeshError;
-use macula::{
-    CallError, CoordinationError, DirectoryError, EditError, Error, Forbidden, JoinError, NodeId,
-    PublishError, Realm, Refusal, RegisterError, RetainError, StateError, SubscribeError,
-};
+use macula::pubsub::{PublishError, RetainError, SubscribeError};
+use macula::rpc::{CallError, RegisterError};
+use macula::state::{EditError, StateError};
+use macula::{Error, NodeId, Realm};
 use macula_console::api::ErrorCode::{
     Closed, Conflict, Handler, Internal, Invalid, NotFound, Overloaded, Timeout, Unreachable,
 };

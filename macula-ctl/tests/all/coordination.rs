@@ -97,7 +97,7 @@ fn next_candidate_leads_with_a_higher_token_after_a_crash() {
     let leads = |stream: &mut support::Stream| loop {
         let view = stream.json();
         if view["is_leader"] == true {
-            return view["token"].as_str().unwrap().parse::<macula::FencingToken>().unwrap();
+            return view["token"].as_str().unwrap().parse::<macula::coordination::FencingToken>().unwrap();
         }
     };
     let mut first = campaign(others[0]);
@@ -177,7 +177,7 @@ fn lock_serialises_programs_with_increasing_tokens() {
             });
         }
     });
-    let tokens: Vec<macula::FencingToken> =
+    let tokens: Vec<macula::coordination::FencingToken> =
         std::fs::read_to_string(&file).unwrap().lines().map(|token| token.parse().unwrap()).collect();
     assert_eq!(tokens.len(), 15);
     assert!(tokens.is_sorted_by(|a, b| a < b), "{tokens:?}");

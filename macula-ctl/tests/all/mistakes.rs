@@ -89,7 +89,7 @@ fn unusable_arguments_and_input_are_rejected() {
     given(&vec![b'x'; 2 << 20], "publish home.photo -", 2, &["split larger data into parts"]);
     given(b"\xff\xfe\xfd", "config check -", 2, &["stdin is not text"]);
     given(
-        &vec![b'x'; macula::APPEND_BYTES_MAX + 1],
+        &vec![b'x'; macula::coordination::APPEND_BYTES_MAX + 1],
         "log append notes",
         2,
         &["store large content elsewhere"],

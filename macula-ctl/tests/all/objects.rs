@@ -5,7 +5,8 @@ use std::fmt::Debug;
 use std::time::Duration;
 
 use bytes::Bytes;
-use macula::{Changes, Edit, Error, Kind, Node, StateError, View};
+use macula::state::{Changes, Edit, Kind, StateError, View};
+use macula::{Error, Node};
 use macula_testkit::in_time;
 
 use crate::support::{NodeProcess, User};
@@ -55,7 +56,7 @@ async fn registers_and_counters() {
     visits.add(2).await.unwrap();
     ctl_prints(&user, "state incr page.visits", 0, &[]);
     becomes(&mut counts, 3).await;
-    let unkept = visits.clone().on_keepers(4).add(1).await;
+    let unkept = visits.clone().on_replicas(4).add(1).await;
     assert!(matches!(unkept, Err(Error::State(StateError::TooFewKeepers { wanted: 4, .. }))), "{unkept:?}");
     program.shutdown().await;
 }

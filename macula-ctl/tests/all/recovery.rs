@@ -4,7 +4,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use crate::support::{NodeProcess, User};
-use macula::FencingToken;
+use macula::coordination::FencingToken;
 use macula_testkit::blocking::wait_until;
 use serde_json::{Value, json};
 

@@ -2,7 +2,8 @@
 
 use std::path::Path;
 
-use macula::{LogOffset, Node};
+use macula::Node;
+use macula::coordination::LogOffset;
 use macula_console::WithAdmin as _;
 use macula_gateway::WithGateway as _;
 use macula_testkit::reserve_addr;

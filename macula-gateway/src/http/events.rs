@@ -119,7 +119,7 @@ pub(super) async fn subscribe(
         attached.subscribe(wanted).await?;
     }
     attached.expire_after(SESSION_EXPIRY);
-    let replay = ReplayWindow::new(&request.hub.node.config().gateway);
+    let replay = ReplayWindow::new(&request.hub.node.operator().config().gateway);
     Ok(Events(stream(request.hub.stop.clone(), WAITING_MAX, |events| async move {
         let writer = Writer { client: client.clone(), attached: attached.clone(), position, replay };
         let following = writer.run(is_session_lost, events.clone());

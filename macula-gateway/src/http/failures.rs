@@ -78,8 +78,8 @@ impl From<OfferError> for Failure {
 /// Converts a call error, replacing hints about `macula_ctl` options with hints about request parameters.
 pub(super) fn of_call(error: Error) -> Failure {
     let advice = match &error {
-        Error::Call(macula::CallError::Deadline { .. }) => Some("increase `timeout_ms` to wait longer"),
-        Error::Call(macula::CallError::Lost { .. } | macula::CallError::Protocol { .. }) => {
+        Error::Call(macula::rpc::CallError::Deadline { .. }) => Some("increase `timeout_ms` to wait longer"),
+        Error::Call(macula::rpc::CallError::Lost { .. } | macula::rpc::CallError::Protocol { .. }) => {
             Some("if the call may safely run twice, set `idempotent` to retry it on another provider")
         }
         _ => None,

@@ -21,7 +21,7 @@ const PREFLIGHT_MAX_AGE: &str = "600";
 
 /// Rejects requests from origins that are not allowed, and marks requests for unknown hosts.
 pub(super) async fn guard(State(hub): State<Arc<Hub>>, mut request: Request, next: Next) -> Response {
-    let config = hub.node.config();
+    let config = hub.node.operator().config();
     let names = &config.admin.http_names;
     let headers = request.headers();
     let is_host_known = check_host(headers, names).is_ok();
@@ -62,7 +62,7 @@ pub(super) async fn guard(State(hub): State<Arc<Hub>>, mut request: Request, nex
 /// request.
 fn page(hub: &Hub, headers: &HeaderMap, is_local: bool) -> Result<Option<HeaderValue>, Failure> {
     let Some(origin) = headers.get(ORIGIN) else { return Ok(None) };
-    let config = hub.node.config();
+    let config = hub.node.operator().config();
     let named = text(headers, ORIGIN.as_str()).unwrap_or_default();
     if config.gateway.allows_origin(named) {
         return Ok(Some(origin.clone()));

@@ -1,7 +1,8 @@
 //! Procedure calls over HTTP. The call is cancelled if the client disconnects.
 
+use macula::Reply;
 use macula::authorization::Right;
-use macula::{Payload, Reply};
+use macula::pubsub::Payload;
 use macula_http::input::{Path, Query};
 use macula_http::{Failure, messaging, whole_if_any};
 use schemars::JsonSchema;

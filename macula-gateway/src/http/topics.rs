@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use axum::http::HeaderValue;
 use axum::response::{IntoResponse as _, Response};
-use macula::Payload;
 use macula::authorization::Right;
+use macula::pubsub::Payload;
 use macula_http::answer::{Answer, Document, Events, json};
 use macula_http::input::{Path, Query};
 use macula_http::{Failure, Operation, whole_if_any};
@@ -129,7 +129,7 @@ pub(super) async fn read(
     let node = &request.hub.node;
     let mut values = node.retained(node.realm(), pattern.as_str()).await?.values;
     if name(&topic).is_err() {
-        let shown = |value: macula::RetainedMessage| TopicValue {
+        let shown = |value: macula::pubsub::RetainedMessage| TopicValue {
             topic: value.topic.to_string(),
             content: JsonPayload::of(&visible(value.payload)),
         };

@@ -4,7 +4,8 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use macula::{Name, Node, Pattern, Realm};
+use macula::pubsub::Pattern;
+use macula::{Name, Node, Realm};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
@@ -178,7 +179,7 @@ impl LinkRequest {
     fn read(node: &Node, hello: &Hello, user: &str) -> Result<Self, String> {
         let realm = if hello.realm.is_empty() { Ok(node.realm()) } else { hello.realm.parse() };
         let realm = realm.map_err(|error| error.to_string())?;
-        if !node.realms().contains(&realm) {
+        if !node.operator().realms().contains(&realm) {
             return Err(format!("the remote node is not in the realm `{realm}`"));
         }
         let Hello { receives, sends, offers, calls, .. } = hello;

@@ -188,7 +188,7 @@ fn answer(number: u64, outcome: Result<Reply, Error>) -> LinkReply {
         Ok(Reply { payload, content_type, headers, .. }) => {
             LinkReply { number, payload, content_type, headers, failure: None }
         }
-        Err(Error::Call(macula::CallError::Handler(HandlerError { text, code, .. }))) => {
+        Err(Error::Call(macula::rpc::CallError::Handler(HandlerError { text, code, .. }))) => {
             let failure = Some(LinkFailure { text, code: code.unwrap_or(0) });
             LinkReply { number, failure, ..LinkReply::default() }
         }

@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use macula::{Error, Pattern, Realm};
+use macula::pubsub::Pattern;
+use macula::{Error, Realm};
 use macula_proto::report;
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;

@@ -10,9 +10,10 @@ use std::net::Ipv6Addr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use macula::config::tls_files::authorities;
 use macula::config::{Kind, Raw, Rule, Value, decoded, expanded};
-use macula::tls_files::authorities;
-use macula::{Name, Pattern, Realm};
+use macula::pubsub::Pattern;
+use macula::{Name, Realm};
 use rustls::ClientConfig;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};

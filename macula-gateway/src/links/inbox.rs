@@ -6,7 +6,8 @@ use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
-use macula::{Error, Name, Node, Pattern, Payload, Publish, Realm};
+use macula::pubsub::{Pattern, Payload};
+use macula::{Error, Name, Node, Publish, Realm};
 use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 

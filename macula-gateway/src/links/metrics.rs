@@ -1,6 +1,6 @@
 //! Prometheus metrics for links.
 
-use macula::MeshLink;
+use macula::gateway::MeshLink;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;

@@ -31,7 +31,7 @@ mod wire;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use macula::MeshLink;
+use macula::gateway::MeshLink;
 use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
 use tokio::task::JoinSet;
@@ -109,8 +109,8 @@ impl Links {
 ///
 /// Must be called on the gateway's runtime.
 pub(crate) fn refresh(hub: &Arc<Hub>) -> Result<(), String> {
-    let configured = hub.node.config().gateway.links_file.clone();
-    let own = || Some(hub.node.data_dir()?.join("links.toml")).filter(|path| path.exists());
+    let configured = hub.node.operator().config().gateway.links_file.clone();
+    let own = || Some(hub.node.operator().data_dir()?.join("links.toml")).filter(|path| path.exists());
     let file = configured.or_else(own);
     let mut dialled = hub.links.dialled.lock();
     let needed = dialled.links.values().flat_map(|entry| &entry.link.files);

@@ -10,7 +10,8 @@ use std::convert::Infallible;
 use std::num::NonZeroUsize;
 use std::sync::Arc;
 
-use macula::{Error, Feed, FeedInterest, MESSAGE_ID, Message, Node, Pattern, Realm, SubscribeOptions};
+use macula::pubsub::{Feed, FeedInterest, MESSAGE_ID, Pattern, SubscribeOptions};
+use macula::{Error, Message, Node, Realm};
 use tokio::task::JoinHandle;
 
 use super::frame::{Header, LinkMessage};
@@ -134,7 +135,7 @@ impl Outbox {
 
     /// Drops the oldest messages beyond what may wait.
     fn limit(&mut self) {
-        let gateway = &self.node.config().gateway;
+        let gateway = &self.node.operator().config().gateway;
         while self.waiting.len() > gateway.queue_messages_max || self.waiting_bytes > gateway.queue_bytes_max
         {
             let Some(oldest) = self.waiting.pop_front() else { break };
@@ -283,7 +284,7 @@ fn path_of(message: &Message, realm: &Realm) -> Option<Path> {
 
 /// As much as may wait for any client.
 fn room(node: &Node) -> SubscribeOptions {
-    let gateway = &node.config().gateway;
+    let gateway = &node.operator().config().gateway;
     let number = |number: usize| NonZeroUsize::new(number).unwrap_or(NonZeroUsize::MIN);
     SubscribeOptions {
         queue_messages: number(gateway.queue_messages_max),

@@ -34,7 +34,7 @@ impl Permit {
 
     /// Fails with a description of the first missing right. A success is cached until the policy changes.
     pub(super) fn check(&self) -> Result<(), String> {
-        let generation = self.node.policy_generation();
+        let generation = self.node.operator().policy_generation();
         if self.granted.load(Relaxed) != generation {
             self.check_user()?;
             self.check_node()?;
@@ -55,8 +55,10 @@ impl Permit {
 
     /// Returns whether a message on `topic` may be queued for the peer, even if the link lacks another right.
     pub(super) fn may_queue(&self, topic: &Name) -> bool {
-        let allows = |principal| self.node.allows(&principal, &self.realm, Right::Subscribe, topic.as_str());
-        self.granted.load(Relaxed) == self.node.policy_generation()
+        let allows = |principal| {
+            self.node.operator().allows(&principal, &self.realm, Right::Subscribe, topic.as_str())
+        };
+        self.granted.load(Relaxed) == self.node.operator().policy_generation()
             || allows(Principal::Node(self.node.node_id()))
                 && self.user.as_deref().is_none_or(|user| allows(Principal::User(user.into())))
     }
@@ -69,7 +71,9 @@ impl Permit {
         let required = required.chain(received.iter().map(|pattern| (Right::Publish, pattern.as_str())));
         let required = required.chain(used.keys().map(|procedure| (Right::Register, procedure.as_str())));
         let mut required = required.chain(open.values().map(|procedure| (Right::Call, procedure.as_str())));
-        match required.find(|(right, name)| !self.node.allows(&principal, &self.realm, *right, name)) {
+        match required
+            .find(|(right, name)| !self.node.operator().allows(&principal, &self.realm, *right, name))
+        {
             None => Ok(()),
             Some((right, name)) => {
                 Err(format!("the policy there does not allow the user `{user}` to {} `{name}`", right.key()))
@@ -82,9 +86,9 @@ impl Permit {
     fn check_node(&self) -> Result<(), String> {
         let principal = Principal::Node(self.node.node_id());
         let mut sent = self.scope.sent.iter();
-        match sent
-            .find(|pattern| !self.node.allows(&principal, &self.realm, Right::Subscribe, pattern.as_str()))
-        {
+        match sent.find(|pattern| {
+            !self.node.operator().allows(&principal, &self.realm, Right::Subscribe, pattern.as_str())
+        }) {
             None => Ok(()),
             Some(pattern) => {
                 let place = if self.user.is_some() { "there" } else { "here" };

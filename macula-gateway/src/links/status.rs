@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-use macula::MeshLink;
+use macula::gateway::MeshLink;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 

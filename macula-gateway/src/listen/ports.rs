@@ -5,10 +5,11 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use macula::Node;
 use macula::config::GatewaySection;
-use macula::file::is_pipe;
-use macula::tls_files::{self, TlsFileError};
-use macula::{Node, OpenDoor};
+use macula::config::tls_files::{self, TlsFileError};
+use macula::data_dir::file::is_pipe;
+use macula::gateway::GatewayListener;
 use macula_http::{Certificates, ConnectionLimits, PlaintextPolicy, Port, Tls};
 use macula_proto::report;
 use parking_lot::Mutex;
@@ -88,10 +89,10 @@ impl Ports {
     }
 
     /// Returns the open listeners, sorted by configuration key.
-    pub(crate) fn open(&self) -> Vec<OpenDoor> {
+    pub(crate) fn open(&self) -> Vec<GatewayListener> {
         let open = self.open.lock();
-        let mut doors: Vec<OpenDoor> =
-            open.iter().map(|open| OpenDoor::new(open.kind.key(), open.at)).collect();
+        let mut doors: Vec<GatewayListener> =
+            open.iter().map(|open| GatewayListener::new(open.kind.key(), open.at)).collect();
         doors.sort_by_key(|kind| kind.key);
         doors
     }
@@ -103,7 +104,7 @@ impl Ports {
 
     /// Opens all configured listeners, stopping at the first error.
     pub(crate) async fn start(&self) -> Result<(), GatewayError> {
-        let config = self.hub.node.config();
+        let config = self.hub.node.operator().config();
         check_files(&config.gateway)?;
         for kind in ListenerKind::ALL {
             self.adjust(kind, kind.wanted(&config.gateway)).await?;
@@ -135,7 +136,7 @@ impl Ports {
     pub(crate) async fn refresh(&self) -> Result<(), String> {
         let _one_at_a_time = self.changing.lock().await;
         self.hub.refresh_unless_deferred();
-        let config = self.hub.node.config();
+        let config = self.hub.node.operator().config();
         let (max, of_one) = connection_limits(&self.hub.node);
         self.places.resize(max, of_one);
         let mut troubles = Vec::new();
@@ -273,13 +274,13 @@ fn places(node: &Node) -> ConnectionLimits {
 
 /// Returns the connection limits: in total, and per remote address or proxy.
 fn connection_limits(node: &Node) -> (usize, usize) {
-    let max = node.config().gateway.clients_max + EXTRA_CONNECTIONS_MAX;
+    let max = node.operator().config().gateway.clients_max + EXTRA_CONNECTIONS_MAX;
     (max, max / 2)
 }
 
 /// Returns the gateway's TLS files, falling back to those of the web console.
 fn certificates(node: &Node, authorities: Vec<Vec<u8>>, protocols: &'static [&'static [u8]]) -> Certificates {
-    let config = node.config();
+    let config = node.operator().config();
     let (certificate, key) = match &config.gateway.cert_file {
         Some(certificate) => (Some(certificate.clone()), config.gateway.key_file.clone()),
         None => (config.admin.https_cert_file.clone(), config.admin.https_key_file.clone()),

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use macula::authorization::Right;
-use macula::{CallRequest, Error, HandlerError, Name, Payload, Reply};
+use macula::pubsub::Payload;
+use macula::{CallRequest, Error, HandlerError, Name, Reply};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 

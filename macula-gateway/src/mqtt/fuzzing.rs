@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::task::{Context, Waker};
 
 use bytes::BytesMut;
-use macula::{NodeId, Pattern};
+use macula::NodeId;
+use macula::pubsub::Pattern;
 use tokio::time::Instant;
 
 use super::codec::{Connect, Fault, Frame, Framer, Incoming, Outbox, Version};

@@ -80,7 +80,7 @@ pub(super) async fn open(
             return refuse(transport, version, fault, takes_reasons).await;
         }
     };
-    let expiry_max = hub.node.config().gateway.session_expiry_max;
+    let expiry_max = hub.node.operator().config().gateway.session_expiry_max;
     let accepted = Accepted {
         session_present: resumed.was_there && !connect.starts_clean && version != Version::V31,
         topic_alias_maximum: TOPIC_ALIAS_MAXIMUM,

@@ -3,7 +3,7 @@
 //! User Properties map directly to headers. Every other property has a dedicated header.
 
 use bytes::Bytes;
-use macula::Payload;
+use macula::pubsub::Payload;
 
 use super::codec::{Properties, Version, id, put_field, put_text};
 use super::topics;

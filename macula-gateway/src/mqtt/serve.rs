@@ -6,7 +6,8 @@ use std::pin::pin;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, SystemTime};
 
-use macula::{MESSAGE_ID, Name};
+use macula::Name;
+use macula::pubsub::MESSAGE_ID;
 use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 

@@ -1,6 +1,6 @@
 //! A subset of mosquitto's `$SYS` topics, sent once on subscription. Container health checks rely on them.
 
-use macula::{Pattern, Payload};
+use macula::pubsub::{Pattern, Payload};
 
 use super::calls::DirectMessage;
 use super::topics;

@@ -3,7 +3,8 @@
 //! A byte that is not allowed in a mesh segment is escaped as `-_` and two hexadecimal digits, and an empty
 //! level as `-_`. For example, `spBv1.0/été` becomes `spBv1-_2e0.-_c3-_a9t-_c3-_a9`.
 
-use macula::{Name, Pattern};
+use macula::Name;
+use macula::pubsub::Pattern;
 
 use super::codec::{Fault, Reason};
 

@@ -15,7 +15,7 @@ use crate::listen::Stream;
 use crate::progress::Progress;
 
 /// Maximum packet size before truncation: a 1 MiB payload plus topic and properties.
-pub(super) const PACKET_BYTES_MAX: usize = macula::PAYLOAD_BYTES_MAX + 256 * 1024;
+pub(super) const PACKET_BYTES_MAX: usize = macula::pubsub::PAYLOAD_BYTES_MAX + 256 * 1024;
 
 /// Maximum number of bytes per read.
 const READ_BYTES: usize = 32 * 1024;

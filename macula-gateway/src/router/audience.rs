@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-use macula::{Message, Name, Pattern, Trie};
+use macula::pubsub::{Pattern, Trie};
+use macula::{Message, Name};
 
 use super::Routed;
 use crate::session::{Incoming, Quality, Session, SessionId, Wanted};

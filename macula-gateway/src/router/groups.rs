@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
 use data_encoding::BASE32_NOPAD;
-use macula::{Message, Node, Pattern, SubscribeOptions, Subscription};
+use macula::pubsub::{Pattern, SubscribeOptions};
+use macula::{Message, Node, Subscription};
 use parking_lot::Mutex;
 use sha2::{Digest as _, Sha256};
 use tokio::sync::OnceCell;

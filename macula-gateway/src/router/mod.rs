@@ -18,7 +18,8 @@ use std::collections::BTreeMap;
 use std::num::NonZeroUsize;
 use std::sync::{Arc, Weak};
 
-use macula::{Feed, FeedHandle, FeedInterest, Message, Node, Pattern, SubscribeOptions};
+use macula::pubsub::{Feed, FeedHandle, FeedInterest, Pattern, SubscribeOptions};
+use macula::{Message, Node};
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 use tokio::task::yield_now;
@@ -43,7 +44,7 @@ const FEED: SubscribeOptions = SubscribeOptions {
     group: None,
     queue_messages: NonZeroUsize::new(65_536).expect("not zero"),
     queue_bytes: NonZeroUsize::new(256 * 1024 * 1024).expect("not zero"),
-    lag: macula::LagPolicy::DropOldest,
+    lag: macula::pubsub::LagPolicy::DropOldest,
 };
 
 /// Maintains the mesh subscriptions of all sessions and distributes their messages.

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use macula::{Answer, Message, Pattern};
+use macula::pubsub::Pattern;
+use macula::{Answer, Message};
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 

@@ -4,7 +4,8 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
-use macula::{Envelope, Headers, MESSAGE_ID, Message, Name, NodeId, Payload};
+use macula::pubsub::{Envelope, Headers, MESSAGE_ID, Payload};
+use macula::{Message, Name, NodeId};
 use sha2::{Digest as _, Sha256};
 
 use super::groups::Group;

@@ -6,7 +6,7 @@
 
 use std::collections::HashMap;
 
-use macula::Pattern;
+use macula::pubsub::Pattern;
 
 /// Number of similar patterns that are subscribed individually.
 const SIMILAR_MAX: usize = 64;

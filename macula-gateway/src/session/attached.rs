@@ -3,8 +3,8 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use macula::Pattern;
 use macula::authorization::Right;
+use macula::pubsub::Pattern;
 use parking_lot::MutexGuard;
 use tokio::task::JoinHandle;
 #[cfg(test)]
@@ -259,7 +259,7 @@ impl Attached {
     /// Like [`state`](Self::state), but first applies a policy that the session has not been checked against.
     fn checked_state(&self) -> Option<MutexGuard<'_, State>> {
         let state = self.state()?;
-        if state.policy_generation == self.sessions.node().policy_generation() {
+        if state.policy_generation == self.sessions.node().operator().policy_generation() {
             return Some(state);
         }
         drop(state);

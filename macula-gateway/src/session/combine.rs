@@ -92,7 +92,8 @@ fn in_order(deliveries: Vec<Delivery>) -> Vec<Delivery> {
 mod tests {
     use std::sync::Arc;
 
-    use macula::{NodeId, Payload};
+    use macula::NodeId;
+    use macula::pubsub::Payload;
 
     use super::*;
     use crate::router::Origin;

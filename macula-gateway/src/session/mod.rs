@@ -43,7 +43,7 @@ mod subscriptions;
 use std::sync::Arc;
 use std::time::Duration;
 
-use macula::Pattern;
+use macula::pubsub::Pattern;
 
 pub(crate) use attached::Attached;
 pub(crate) use exchanges::{Begun, Ends, Exchange};

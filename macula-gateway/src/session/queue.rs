@@ -10,7 +10,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use macula::Pattern;
+use macula::pubsub::Pattern;
 
 use super::history::History;
 use super::occupancy::Occupancy;

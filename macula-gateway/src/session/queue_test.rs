@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use macula::{NodeId, Payload};
+use macula::NodeId;
+use macula::pubsub::Payload;
 use proptest::prelude::*;
 
 use super::*;

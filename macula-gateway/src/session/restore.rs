@@ -3,8 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use macula::Error;
 use macula::authorization::Right;
-use macula::{DirectoryError, Error, SubscribeError};
+use macula::directory::DirectoryError;
+use macula::pubsub::SubscribeError;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::Instant;

@@ -3,8 +3,9 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use macula::Name;
 use macula::authorization::Right;
-use macula::{Name, Pattern};
+use macula::pubsub::Pattern;
 
 use super::sessions::Sessions;
 use super::state::{Session, State};
@@ -67,7 +68,7 @@ impl Sessions {
     /// Ends the subscriptions that the current policy forbids, and discards the messages that were queued for them.
     pub(super) fn enforce_policy(&self, session: &Arc<Session>) {
         let mut state = session.state.lock();
-        state.policy_generation = self.node().policy_generation();
+        state.policy_generation = self.node().operator().policy_generation();
         let ended = state.end_forbidden_subscriptions();
         let discarded = state.discard_forbidden_messages(&ended);
         drop(state);

@@ -73,7 +73,7 @@ pub(crate) struct SessionInfo {
 impl Sessions {
     /// Those that outlived the last run, if there are any. Call it on the gateway's runtime. It blocks for as long as the disk takes.
     pub(crate) fn open(node: &Node, quotas: Arc<Quotas>) -> Self {
-        let earlier = node.data_dir().filter(|data_dir| Store::is_in(data_dir));
+        let earlier = node.operator().data_dir().filter(|data_dir| Store::is_in(data_dir));
         let age = earlier.and_then(Store::age).unwrap_or_default();
         let (store, loaded) = earlier.and_then(Store::open).unzip();
         let store = if earlier.is_some() { OnceLock::from(store) } else { OnceLock::new() };
@@ -178,7 +178,7 @@ impl Sessions {
     }
 
     pub(super) fn keeper(&self, session: SessionId) -> Option<Keeper> {
-        let open = || self.node().data_dir().and_then(Store::open).map(|(store, _)| store);
+        let open = || self.node().operator().data_dir().and_then(Store::open).map(|(store, _)| store);
         Some(self.0.store.get_or_init(open).as_ref()?.keeper(session))
     }
 
@@ -188,7 +188,7 @@ impl Sessions {
     }
 
     pub(super) fn limits(&self, in_flight: u16) -> Limits {
-        let config = self.0.node.config();
+        let config = self.0.node.operator().config();
         let messages = config.gateway.queue_messages_max;
         let bytes = config.gateway.queue_bytes_max;
         Limits { messages, bytes, in_flight }
@@ -196,7 +196,7 @@ impl Sessions {
 
     /// How long a session may stay without a connection, of what its client asks for.
     pub(super) fn allowed_expiry(&self, asked: Duration) -> Duration {
-        asked.min(self.0.node.config().gateway.session_expiry_max)
+        asked.min(self.0.node.operator().config().gateway.session_expiry_max)
     }
 
     /// Gives a client its session, which is taken from an earlier connection.

@@ -2,8 +2,9 @@
 
 use std::path::Path;
 
+use macula::Publish;
 use macula::authorization::Policy;
-use macula::{Payload, Publish};
+use macula::pubsub::Payload;
 
 use super::*;
 use crate::publish::{Outgoing, PublishFailure, Reached, publish};
@@ -47,7 +48,7 @@ impl Gateway {
     }
 
     fn over(node: Node) -> Self {
-        let sessions = Sessions::open(&node, Quotas::new(&node.config().gateway));
+        let sessions = Sessions::open(&node, Quotas::new(&node.operator().config().gateway));
         sessions.copies().begin();
         Self { node, sessions }
     }
@@ -355,7 +356,7 @@ async fn what_the_policy_forbids_ends_and_does_not_begin() {
         "[node.{}]\npublish = [\"#\"]\nsubscribe = [\"#\"]\n[user.anna]\nsubscribe = [\"garden.#\"]\n",
         gateway.node.node_id()
     );
-    gateway.node.set_policy(Some(Policy::parse("test", &policy).unwrap()));
+    gateway.node.operator().set_policy(Some(Policy::parse("test", &policy).unwrap()));
     gateway.sessions.recheck();
     assert_eq!(gateway.sessions.list()[0].subscriptions, 0);
     let subscribed = anna.subscribe(wanted("home.#", Quality::AtMostOnce)).await;

@@ -9,7 +9,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use macula::{Message, Name, Pattern};
+use macula::pubsub::Pattern;
+use macula::{Message, Name};
 use tokio::time::Instant;
 
 use super::Incoming;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use macula::Pattern;
+use macula::pubsub::Pattern;
 
 use super::Wanted;
 use super::copies::{Note, Of};

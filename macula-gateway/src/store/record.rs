@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use data_encoding::BASE64;
-use macula::{Name, Pattern, Payload};
+use macula::Name;
+use macula::pubsub::{Pattern, Payload};
 use serde::{Deserialize, Serialize};
 
 use crate::publish::Outgoing;

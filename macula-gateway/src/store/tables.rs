@@ -19,7 +19,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::{Buf as _, BufMut as _, Bytes};
-use macula::{Name, NodeId, Payload};
+use macula::pubsub::Payload;
+use macula::{Name, NodeId};
 use macula_platform::storage;
 use redb::{
     Database, Error, ReadableDatabase as _, ReadableTable as _, Table, TableDefinition, WriteTransaction,
@@ -99,7 +100,7 @@ impl OpenError {
 pub(super) fn open(path: &Path) -> Result<(Database, Vec<LoadedSession>, RefCounts), OpenError> {
     let try_open = || -> Result<_, OpenError> {
         let database = storage::verifying_builder().create(path).map_err(Error::from)?;
-        macula::file::adopt(path);
+        macula::data_dir::file::adopt(path);
         prepare(&database)?;
         let (sessions, counts) = read(&database)?;
         delete_orphans(&database, &sessions)?;

@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use macula::file::digest;
+use macula::config::tls_files;
+use macula::data_dir::file::digest;
 use macula::mesh::{subject_name, version_one_key};
-use macula::tls_files;
 use parking_lot::Mutex;
 use rustls::crypto::aws_lc_rs::default_provider;
 use rustls::pki_types::{CertificateDer, UnixTime};

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use macula::config::decoded;
-use macula::file::{lock_directory, replace};
+use macula::data_dir::file::{lock_directory, replace};
 
 use super::password::PasswordHash;
 use crate::client::ANONYMOUS;

@@ -105,19 +105,19 @@ impl Users {
 
     /// Returns the configured users file, or the default one in the data directory.
     pub(crate) fn file(&self) -> Option<UsersFile> {
-        let configured = self.node.config().gateway.users_file.clone();
-        configured.or_else(|| Some(self.node.data_dir()?.join("users"))).map(UsersFile::at)
+        let configured = self.node.operator().config().gateway.users_file.clone();
+        configured.or_else(|| Some(self.node.operator().data_dir()?.join("users"))).map(UsersFile::at)
     }
 
     /// Rereads the files that have changed.
     pub(crate) fn refresh(&self) {
-        self.authorities.refresh(self.node.config().gateway.client_ca_file.as_ref());
+        self.authorities.refresh(self.node.operator().config().gateway.client_ca_file.as_ref());
         self.reload();
     }
 
     /// Rereads the users file if it has changed or could not be read. This costs one `stat` otherwise.
     pub(crate) fn reload(&self) {
-        let is_configured = self.node.config().gateway.users_file.is_some();
+        let is_configured = self.node.operator().config().gateway.users_file.is_some();
         let file = self.file();
         let mut read = self.read.lock();
         let stamp = file.as_ref().map(|file| FileStamp::of(file.path()));
@@ -153,7 +153,10 @@ impl Users {
 
     /// Returns the credentials that are currently accepted.
     pub(crate) fn access(&self) -> Access {
-        Access { table: self.read.lock().table.clone(), anonymous: self.node.config().gateway.anonymous }
+        Access {
+            table: self.read.lock().table.clone(),
+            anonymous: self.node.operator().config().gateway.anonymous,
+        }
     }
 
     /// Fails if `gateway.users_file` names a path that holds no users file.

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use macula::authorization::{Principal, Right};
-use macula::{Node, Realm, SESSIONS_PROCEDURE};
+use macula::gateway::SESSIONS_PROCEDURE;
+use macula::{Node, Realm};
 use macula_proto::{Events, report};
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -91,7 +92,7 @@ impl Rights {
 
     /// Like [`check`](Self::check), but does not count or log a denial.
     pub(crate) fn allows(&self, right: Right, name: &str) -> bool {
-        let generation = self.node.policy_generation();
+        let generation = self.node.operator().policy_generation();
         let is_internal = matches!(right, Right::Call | Right::Register) && name == SESSIONS_PROCEDURE;
         // Generation 0 means that there has never been a policy.
         !is_internal && (generation == 0 || self.decide(generation, right, name))
@@ -106,7 +107,7 @@ impl Rights {
         let mut decisions = cache.decisions.get(name).copied().unwrap_or_default();
         if decisions.decided & bit == 0 {
             decisions.decided |= bit;
-            if self.node.allows(&self.principal, &self.realm, right, name) {
+            if self.node.operator().allows(&self.principal, &self.realm, right, name) {
                 decisions.allowed |= bit;
             }
             if cache.decisions.len() >= DECISIONS_MAX {
@@ -158,12 +159,12 @@ mod tests {
         assert!(may(Right::Publish, "home.door"), "there is no policy");
         assert!(!may(Right::Call, SESSIONS_PROCEDURE), "clients must not reach other clients' sessions");
         let policy = |text| Some(Policy::parse("test", text).unwrap());
-        node.set_policy(policy("[user.anna]\npublish = [\"home.#\"]\nsubscribe = [\"home.*\"]\n"));
+        node.operator().set_policy(policy("[user.anna]\npublish = [\"home.#\"]\nsubscribe = [\"home.*\"]\n"));
         for _ in 0..2 {
             assert!(may(Right::Publish, "home.door") && may(Right::Subscribe, "home.*"));
             assert!(!may(Right::Subscribe, "home.#") && !may(Right::Call, "home.door"));
         }
-        node.set_policy(policy("[user.anna]\ncall = [\"home.#\"]\n"));
+        node.operator().set_policy(policy("[user.anna]\ncall = [\"home.#\"]\n"));
         assert!(!may(Right::Publish, "home.door") && may(Right::Call, "home.door"));
         let forbidden = rights.check(Right::Publish, "home.door").unwrap_err().to_string();
         assert_eq!(forbidden, "the policy does not allow the user `anna` to publish `home.door`");

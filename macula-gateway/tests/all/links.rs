@@ -4,9 +4,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use macula::authorization::Policy;
-use macula::{
-    Call, Decode as _, HandlerError, Node, NodeEvent, Publish, Reply, SubscribeOptions, Subscription, reply,
-};
+use macula::diagnostics::NodeEvent;
+use macula::pubsub::SubscribeOptions;
+use macula::{Call, Decode as _, HandlerError, Node, Publish, Reply, Subscription, reply};
 use macula_gateway::WithGateway as _;
 use macula_testkit::{TIMEOUT, in_time, reserve_addr, wait_until};
 use tempfile::TempDir;
@@ -51,12 +51,12 @@ impl Gateway {
     fn allow(&self, rights: &str) {
         let all = "publish = ['#']\nsubscribe = ['#']\ncall = ['#']\nregister = ['#']";
         let policy = format!("[node.{}]\n{all}\n[user.anonymous]\n{rights}\n", self.node.node_id());
-        self.node.set_policy(Some(Policy::parse("policy.toml", &policy).unwrap()));
+        self.node.operator().set_policy(Some(Policy::parse("policy.toml", &policy).unwrap()));
     }
 
     /// Waits until the event `name` has occurred `times` times, and returns the last occurrence.
     async fn nth_event(&self, name: &str, times: usize) -> Arc<NodeEvent> {
-        let mut events = self.node.events();
+        let mut events = self.node.operator().events();
         let nth_event = async {
             let mut left = times;
             loop {
@@ -67,7 +67,7 @@ impl Gateway {
                 }
             }
         };
-        let links = || format!("no event `{name}`: {:?}", self.node.doors().unwrap().links());
+        let links = || format!("no event `{name}`: {:?}", self.node.operator().gateway().unwrap().links());
         timeout(TIMEOUT, nth_event).await.unwrap_or_else(|_| panic!("{}", links()))
     }
 }
@@ -138,7 +138,7 @@ async fn awaited_messages_wait_for_a_node_of_the_other_mesh_that_is_4_mib_behind
     }
     // Acknowledge nothing until all messages have crossed the link.
     wait_until("all messages to cross the link", || {
-        b.node.doors().unwrap().links()[0].received >= u64::from(COUNT)
+        b.node.operator().gateway().unwrap().links()[0].received >= u64::from(COUNT)
     })
     .await;
     let mut pictures = Vec::new();
@@ -249,7 +249,7 @@ async fn messages_queued_during_outage_are_delivered_once() {
         b.nth_event("link_up", break_number).await;
         for count in 0..20 {
             if count == 10 {
-                assert_eq!(b.node.doors().unwrap().disconnect("anonymous", None, false), 1);
+                assert_eq!(b.node.operator().gateway().unwrap().disconnect("anonymous", None, false), 1);
             }
             a.node.publish("a.count", format!("{break_number}.{count}")).await.unwrap();
             b.node.publish("b.count", format!("{break_number}.{count}")).await.unwrap();
@@ -266,7 +266,7 @@ async fn failed_link_reports_the_cause() {
     let a = Gateway::linkable().await;
     let b = Gateway::linkable().await;
     let policy = "[user.anonymous]\nsubscribe = [\"garden.#\"]\n[everybody]\npublish = [\"#\"]\n";
-    b.node.set_policy(Some(Policy::parse("policy.toml", policy).unwrap()));
+    b.node.operator().set_policy(Some(Policy::parse("policy.toml", policy).unwrap()));
     let why = async |number| {
         a.nth_event("link_down", number)
             .await
@@ -280,7 +280,7 @@ async fn failed_link_reports_the_cause() {
     a.dial(&b, "receive = [\"#\"]").await;
     assert_eq!(why(1).await, "the policy there does not allow the user `anonymous` to subscribe `#`");
 
-    b.node.doors().unwrap().set_user("house", Some("secret")).unwrap();
+    b.node.operator().gateway().unwrap().set_user("house", Some("secret")).unwrap();
     std::fs::write(a.directory.path().join("password"), "wrong\n").unwrap();
     a.dial(&b, "user = \"house\"\npassword_file = \"password\"").await;
     assert_eq!(why(2).await, "refused: the user name or the password is wrong");
@@ -288,7 +288,7 @@ async fn failed_link_reports_the_cause() {
     let unreachable = reserve_addr();
     a.dial_at(unreachable, "").await;
     assert!(why(3).await.starts_with(&format!("{unreachable} cannot be reached: ")));
-    let links = a.node.doors().unwrap().links();
+    let links = a.node.operator().gateway().unwrap().links();
     assert!(
         links.len() == 1
             && links[0].trouble.as_ref().is_some_and(|trouble| trouble.contains("cannot be reached"))
@@ -307,7 +307,8 @@ async fn messages_stop_as_soon_as_a_right_is_lost() {
 
     b.allow("publish = ['home.#']");
     b.node.publish("garden.pump", "forbidden").await.unwrap();
-    wait_until("the message to be refused", || b.node.doors().unwrap().links()[0].refused > 0).await;
+    wait_until("the message to be refused", || b.node.operator().gateway().unwrap().links()[0].refused > 0)
+        .await;
     a.nth_event("link_down", 1).await;
     b.allow(rights);
     b.node.publish("garden.pump", "allowed").await.unwrap();
@@ -315,10 +316,14 @@ async fn messages_stop_as_soon_as_a_right_is_lost() {
 
     b.allow("subscribe = ['garden.#']");
     a.node.publish("home.door", "forbidden").await.unwrap();
-    let is_refused =
-        || a.node.doors().unwrap().links()[0].trouble.as_ref().is_some_and(|why| why.contains("publish"));
+    let is_refused = || {
+        a.node.operator().gateway().unwrap().links()[0]
+            .trouble
+            .as_ref()
+            .is_some_and(|why| why.contains("publish"))
+    };
     wait_until("the link to be refused", is_refused).await;
-    assert_eq!(b.node.doors().unwrap().links()[0].received, 0);
+    assert_eq!(b.node.operator().gateway().unwrap().links()[0].received, 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -342,7 +347,7 @@ async fn calls_stop_as_soon_as_a_right_is_lost() {
 async fn queue_of_removed_user_is_discarded() {
     let a = Gateway::linkable().await;
     let b = Gateway::linkable().await;
-    let doors = b.node.doors().unwrap();
+    let doors = b.node.operator().gateway().unwrap();
     doors.set_user("house", Some("secret")).unwrap();
     std::fs::write(a.directory.path().join("password"), "secret\n").unwrap();
     a.dial(&b, "user = 'house'\npassword_file = 'password'\nreceive = ['garden.#']").await;
@@ -371,15 +376,15 @@ async fn a_pinned_link_accepts_a_renewed_certificate_and_no_other_key() {
     let garden_dir = tempfile::tempdir().unwrap();
     let garden = start(&garden_dir).await;
     let pinned = certificate(&garden_dir);
-    garden.set_config("admin.http_names", "garden.example.org").unwrap();
-    garden.doors().unwrap().follow().await.unwrap();
+    garden.operator().set_config("admin.http_names", "garden.example.org").unwrap();
+    garden.operator().gateway().unwrap().follow().await.unwrap();
     assert_ne!(certificate(&garden_dir), pinned);
 
     let house = Gateway::linkable().await;
     let saved_on_windows = format!("\u{feff}{}", pinned.replace('\n', "\r\n"));
     std::fs::write(house.directory.path().join("garden.pem"), saved_on_windows).unwrap();
     let dial = async |node: &Node| {
-        let addr = node.doors().unwrap().open()[0].addr;
+        let addr = node.operator().gateway().unwrap().open()[0].addr;
         house
             .write_links(&format!("[garden]\nurl = 'https://{addr}'\ncertificate_file = 'garden.pem'\n"))
             .await;

@@ -28,7 +28,7 @@ impl Gateway {
     /// Starts a node whose configuration refers to files in `directory`.
     pub(crate) async fn start_in(directory: TempDir, builder: NodeBuilder) -> Self {
         let node = builder.gateway().start().await.unwrap();
-        let addr = node.doors().unwrap().open()[0].addr;
+        let addr = node.operator().gateway().unwrap().open()[0].addr;
         Self { node, addr, directory }
     }
 
@@ -61,7 +61,7 @@ impl Gateway {
 
     /// Changes a configuration key and waits until the gateway has applied it.
     pub(crate) async fn set(&self, key: &str, value: &str) {
-        self.node.set_config(key, value).unwrap();
-        self.node.doors().unwrap().follow().await.unwrap();
+        self.node.operator().set_config(key, value).unwrap();
+        self.node.operator().gateway().unwrap().follow().await.unwrap();
     }
 }

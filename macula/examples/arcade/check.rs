@@ -2,7 +2,8 @@
 
 use std::error::Error;
 
-use macula::{LogOffset, Node};
+use macula::Node;
+use macula::coordination::LogOffset;
 
 use crate::ledger::{LEDGER, Ledger};
 

@@ -3,7 +3,8 @@
 use std::error::Error;
 use std::time::Duration;
 
-use macula::{Call, Election, FencingToken, HandlerError, Log, Node, Registration, Reply};
+use macula::coordination::FencingToken;
+use macula::{Call, Election, HandlerError, Log, Node, Registration, Reply};
 
 use crate::ledger::{Entry, LEDGER, Reader};
 

@@ -12,7 +12,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
 use std::time::Duration;
 
-use macula::{CoordinationError, FencingToken, LogOffset, LogTail, Node};
+use macula::Node;
+use macula::coordination::{CoordinationError, FencingToken, LogOffset, LogTail};
 use serde::{Deserialize, Serialize};
 
 /// Name of the replicated log.

@@ -10,7 +10,8 @@ use std::error::Error;
 use std::time::Duration;
 
 use clap::Parser;
-use macula::{Call, Decode, Json, Message, Node, Publish, RegisterOptions, Registration};
+use macula::rpc::RegisterOptions;
+use macula::{Call, Decode, Json, Message, Node, Publish, Registration};
 use serde::{Deserialize, Serialize};
 use tokio::task::AbortHandle;
 
@@ -183,7 +184,7 @@ impl Chat {
     /// Prints the members of the current room. The directory omits nodes that have failed.
     async fn print_members(&self) -> Result<(), Box<dyn Error>> {
         let room = self.current_room()?;
-        let mut nicks: Vec<_> = self.node.providers(&presence(room)).await?;
+        let mut nicks: Vec<_> = self.node.operator().providers(&presence(room)).await?;
         nicks.sort_by(|a, b| a.description.cmp(&b.description));
         let nicks: Vec<_> = nicks.iter().map(|one| sanitize(&one.description)).collect();
         println!("* in {room}: {}", nicks.join(", "));

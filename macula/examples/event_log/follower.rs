@@ -3,7 +3,8 @@
 use std::error::Error;
 use std::time::Duration;
 
-use macula::{CallRequest, Decode, IntoPayload, Json, Node};
+use macula::payload::IntoPayload;
+use macula::{CallRequest, Decode, Json, Node};
 
 use crate::{Event, READ};
 

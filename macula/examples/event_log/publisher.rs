@@ -34,7 +34,7 @@ async fn publish_until_stored(node: &Node, topic: &str, id: &str, text: &str) ->
         let event = Publish::new(topic, text.to_owned())?.header(ID_HEADER, id.to_owned()).wait(ACK_TIMEOUT);
         let acks = node.publish_acknowledged(event, ACK_TIMEOUT).await?;
         // The topic may have other subscribers, but only a recorder's acknowledgement counts.
-        let recorders = node.providers(READ).await?;
+        let recorders = node.operator().providers(READ).await?;
         if recorders.iter().any(|recorder| acks.taken.contains(&recorder.contact.id)) {
             return Ok(());
         }

@@ -4,9 +4,9 @@ use std::error::Error;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use macula::{
-    Call, Decode, HandlerError, Json, LagPolicy, Message, Node, RegisterOptions, Reply, SubscribeOptions,
-};
+use macula::pubsub::{LagPolicy, SubscribeOptions};
+use macula::rpc::RegisterOptions;
+use macula::{Call, Decode, HandlerError, Json, Message, Node, Reply};
 use tokio::sync::watch;
 
 use crate::file::{Cursor, LogFile};

@@ -3,7 +3,8 @@
 //! A key belongs to the three nodes that rank first for it. When a node joins or leaves, only that node's
 //! keys move.
 
-use macula::{Error, Key, Node, NodeId, Realm};
+use macula::directory::Key;
+use macula::{Error, Node, NodeId, Realm};
 
 /// Replication factor.
 pub(crate) const COPIES: usize = 3;
@@ -13,7 +14,7 @@ pub(crate) const REPLICA: &str = "kv.replica";
 
 /// Returns the storage nodes currently listed in the directory.
 pub(crate) async fn holders(node: &Node) -> Result<Vec<NodeId>, Error> {
-    Ok(node.providers(REPLICA).await?.iter().map(|provider| provider.contact.id).collect())
+    Ok(node.operator().providers(REPLICA).await?.iter().map(|provider| provider.contact.id).collect())
 }
 
 /// Returns the owners of `key` among `holders`, in rank order.

@@ -3,9 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use macula::{
-    Call, CallRequest, Decode, Error, HandlerError, Json, Node, NodeId, RegisterOptions, Registration, Reply,
-};
+use macula::rpc::RegisterOptions;
+use macula::{Call, CallRequest, Decode, Error, HandlerError, Json, Node, NodeId, Registration, Reply};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -56,7 +55,7 @@ pub(crate) async fn call_replica<A: DeserializeOwned>(
     holder: NodeId,
     request: &Request,
 ) -> Result<A, Error> {
-    let (payload, content_type) = macula::IntoPayload::into_payload(Json(request))?;
+    let (payload, content_type) = macula::payload::IntoPayload::into_payload(Json(request))?;
     let call = CallRequest::new(REPLICA.parse()?)
         .realm(node.realm())
         .payload(payload)

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use macula::{Call, HandlerError, Json, Node, RegisterOptions, Registration, Reply};
+use macula::rpc::RegisterOptions;
+use macula::{Call, HandlerError, Json, Node, Registration, Reply};
 use serde::{Deserialize, Serialize};
 
 use crate::typed::stdin_lines;
@@ -73,7 +74,7 @@ where
                 println!("resumed");
             }
             ("metrics", _) => {
-                let metrics = node.metrics();
+                let metrics = node.operator().metrics();
                 metrics
                     .lines()
                     .filter(|line| line.starts_with("macula_rpc"))
@@ -124,7 +125,8 @@ async fn register_health(
     let state = state.clone();
     let provider = node.clone();
     let answer = move |_: Call| {
-        let running = provider.registrations().into_iter().find(|info| info.procedure.as_str() == procedure);
+        let running =
+            provider.operator().registrations().into_iter().find(|info| info.procedure.as_str() == procedure);
         let health = Health {
             service: name.into(),
             draining: state.draining.load(Ordering::Relaxed),

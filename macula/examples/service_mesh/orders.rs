@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::error::Error;
 use std::time::{Duration, Instant};
 
-use macula::{CallError, Decode, Json, Node, Strategy};
+use macula::rpc::{CallError, Strategy};
+use macula::{Decode, Json, Node};
 use tokio::task::JoinSet;
 use tokio::time::MissedTickBehavior;
 
@@ -108,7 +109,7 @@ fn report(node: &Node, outcomes: Vec<(Outcome, Duration)>) {
     };
     println!("total {cents} cents; latency p50 {:?}, p99 {:?}", at(50), at(99));
     charged.iter().for_each(|(instance, count)| println!("charged by {instance}: {count}"));
-    let metrics = node.metrics();
+    let metrics = node.operator().metrics();
     let counters = ["macula_rpc_calls_retried_total", "macula_rpc_calls_completed_total"];
     let shown = metrics.lines().filter(|line| counters.iter().any(|counter| line.starts_with(counter)));
     shown.for_each(|line| println!("{line}"));

@@ -3,9 +3,9 @@
 use std::error::Error;
 use std::time::Duration;
 
-use macula::{
-    Call, CallRequest, Decode, HandlerError, IntoPayload, Json, Node, RegisterOptions, Reply, Strategy,
-};
+use macula::payload::IntoPayload;
+use macula::rpc::{RegisterOptions, Strategy};
+use macula::{Call, CallRequest, Decode, HandlerError, Json, Node, Reply};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 

@@ -3,7 +3,8 @@
 use std::error::Error;
 use std::time::Duration;
 
-use macula::{Decode, Json, Node, ProviderInfo};
+use macula::rpc::ProviderInfo;
+use macula::{Decode, Json, Node};
 use tokio::task::JoinSet;
 
 use crate::instance::{HEALTH, Health};
@@ -20,7 +21,7 @@ pub(crate) async fn watch(node: &Node) -> Result<(), Box<dyn Error>> {
     loop {
         ticks.tick().await;
         let mut checks = JoinSet::new();
-        for instance in node.providers(HEALTH).await? {
+        for instance in node.operator().providers(HEALTH).await? {
             let node = node.clone();
             checks.spawn(async move { line(&node, instance).await });
         }

@@ -9,7 +9,8 @@ use std::collections::BTreeMap;
 use std::error::Error;
 
 use clap::Parser;
-use macula::{Kind, Node, View};
+use macula::Node;
+use macula::state::{Kind, View};
 
 use crate::typed::stdin_lines;
 

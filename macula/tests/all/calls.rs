@@ -4,10 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use macula::{
-    Access, Action, Call, CallError, CallRequest, Decode, Error, Forbidden, Gate, HandlerError, Node,
-    RegisterOptions, Registration, Reply,
-};
+use macula::authorization::{Access, Action, Forbidden, Gate};
+use macula::rpc::{CallError, RegisterOptions};
+use macula::{Call, CallRequest, Decode, Error, HandlerError, Node, Registration, Reply};
 use macula_testkit::wait_until;
 use tokio_util::sync::CancellationToken;
 
@@ -53,7 +52,7 @@ async fn misbehave(call: Call) -> Result<Reply, HandlerError> {
     match call.procedure.as_str() {
         "fail" => Err(HandlerError::new("out of stock").code(17)),
         "panic" => panic!("injected panic"),
-        "huge" => Ok(Reply::new(vec![0; macula::PAYLOAD_BYTES_MAX + 1])),
+        "huge" => Ok(Reply::new(vec![0; macula::pubsub::PAYLOAD_BYTES_MAX + 1])),
         _ => std::future::pending().await,
     }
 }
@@ -71,10 +70,11 @@ async fn failure(node: &Node, request: CallRequest) -> CallError {
 
 /// Waits until exactly `calls` calls of `procedure` are in flight.
 async fn wait_for_in_flight(provider: &Node, procedure: &str, calls: u32) {
-    let runs =
-        |info: &macula::RegistrationInfo| info.procedure.as_str() == procedure && info.in_flight == calls;
+    let runs = |info: &macula::rpc::RegistrationInfo| {
+        info.procedure.as_str() == procedure && info.in_flight == calls
+    };
     wait_until(&format!("{calls} calls of `{procedure}` are in flight"), || {
-        provider.registrations().iter().any(runs)
+        provider.operator().registrations().iter().any(runs)
     })
     .await;
 }
@@ -98,7 +98,7 @@ async fn each_failure_has_a_distinct_error() {
         assert_eq!((error.kind(), error.may_have_run()), (kind, ran), "{procedure}: {error}");
         assert!(error.to_string().contains(message), "{error}");
     }
-    let large = failure(&caller, ask("fail").payload(vec![0; macula::PAYLOAD_BYTES_MAX + 1])).await;
+    let large = failure(&caller, ask("fail").payload(vec![0; macula::pubsub::PAYLOAD_BYTES_MAX + 1])).await;
     assert_eq!((large.kind(), large.may_have_run()), ("too_large", false), "{large}");
 
     let held = caller.clone();
@@ -188,13 +188,13 @@ async fn replies_are_cached_if_provider_and_config_allow_it() {
     let _count = provider.register_in(provider.realm(), "count", options, count).await.unwrap();
     let call = async || caller.call("count", "").await.unwrap().text().unwrap();
     assert_eq!((call().await, call().await), ("1".into(), "1".into()));
-    assert!(caller.metrics().contains("macula_rpc_cache_hits_total 1"));
-    caller.set_config("rpc.cache_enabled", false).unwrap();
+    assert!(caller.operator().metrics().contains("macula_rpc_cache_hits_total 1"));
+    caller.operator().set_config("rpc.cache_enabled", false).unwrap();
     assert_eq!((call().await, call().await), ("2".into(), "3".into()));
-    caller.set_config("rpc.cache_enabled", true).unwrap();
+    caller.operator().set_config("rpc.cache_enabled", true).unwrap();
     assert_eq!(call().await, "1", "the cached reply should still be valid");
-    let providers = caller.providers("count").await.unwrap();
+    let providers = caller.operator().providers("count").await.unwrap();
     assert_eq!(providers.len(), 1);
     assert_eq!(providers[0].cache_for, Some(Duration::from_secs(600)));
-    assert_eq!(provider.registrations().iter().filter(|info| info.cache_for.is_some()).count(), 1);
+    assert_eq!(provider.operator().registrations().iter().filter(|info| info.cache_for.is_some()).count(), 1);
 }

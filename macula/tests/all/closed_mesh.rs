@@ -5,8 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
+use macula::diagnostics::Health;
 use macula::mesh::Invite;
-use macula::{Call, Config, Decode, Health, Node, NodeBuilder, Subscription};
+use macula::{Call, Config, Decode, Node, NodeBuilder, Subscription};
 use macula_proto::{Clock as _, Signer as _, SystemClock, UnixMillis};
 use macula_testkit::{in_time, reserve_addr, wait_until};
 use macula_transport::{Authority, Claims, Identity, certificates_pem};
@@ -25,12 +26,12 @@ fn restartable(dir: &Path, name: &str) -> NodeBuilder {
 /// Starts a node on a reserved port and creates a mesh whose certificates are valid for `lifetime`.
 async fn issuer(dir: &Path, lifetime: &str) -> Node {
     let node = restartable(dir, "issuer").set("security.certificate_life", lifetime).start().await.unwrap();
-    node.mesh().create("home", Vec::new()).await.unwrap();
+    node.operator().mesh().create("home", Vec::new()).await.unwrap();
     node
 }
 
 async fn invited(dir: &Path, name: &str, by: &Node, invite: Invite, lifetime: &str) -> Node {
-    let ticket = by.mesh().invite(invite).await.unwrap().to_string();
+    let ticket = by.operator().mesh().invite(invite).await.unwrap().to_string();
     let builder = restartable(dir, name).ticket(&ticket).set("security.certificate_life", lifetime);
     let node = builder.start().await.unwrap();
     node.joined().await.unwrap();
@@ -86,17 +87,20 @@ async fn closing_a_busy_mesh_loses_no_message() {
         }
         number
     });
-    let strangers = first.mesh().create("home", Vec::new()).await.unwrap();
+    let strangers = first.operator().mesh().create("home", Vec::new()).await.unwrap();
     assert_eq!(strangers.len(), count - 1);
-    let ticket = first.mesh().invite(Invite::new().count(count as u32)).await.unwrap().to_string();
+    let ticket = first.operator().mesh().invite(Invite::new().count(count as u32)).await.unwrap().to_string();
     for node in &others {
-        assert!(first.mesh().close(false).await.is_err(), "a member has no certificate yet");
-        node.mesh().join(&ticket).await.unwrap();
+        assert!(first.operator().mesh().close(false).await.is_err(), "a member has no certificate yet");
+        node.operator().mesh().join(&ticket).await.unwrap();
     }
-    wait_until("all nodes have certificates", || first.mesh().info().unwrap().strangers.is_empty()).await;
-    first.mesh().close(false).await.unwrap();
+    wait_until("all nodes have certificates", || {
+        first.operator().mesh().info().unwrap().strangers.is_empty()
+    })
+    .await;
+    first.operator().mesh().close(false).await.unwrap();
     wait_until("all nodes see the mesh as closed", || {
-        others.iter().all(|node| node.mesh().info().unwrap().is_closed)
+        others.iter().all(|node| node.operator().mesh().info().unwrap().is_closed)
     })
     .await;
     // Connections made before the mesh was closed are replaced within seconds.
@@ -120,7 +124,7 @@ async fn concurrent_enrolments_all_succeed() {
     let count: u32 = std::env::var("MESH_NODES").map_or(12, |nodes| nodes.parse().unwrap());
     let dir = tempfile::tempdir().unwrap();
     let first = issuer(dir.path(), "1d").await;
-    let ticket = first.mesh().invite(Invite::new().count(count)).await.unwrap().to_string();
+    let ticket = first.operator().mesh().invite(Invite::new().count(count)).await.unwrap().to_string();
     let mut starting = tokio::task::JoinSet::new();
     for at in 0..count {
         let builder = builder(dir.path(), &format!("n{at}")).ticket(&ticket);
@@ -128,7 +132,11 @@ async fn concurrent_enrolments_all_succeed() {
     }
     let _nodes = starting.join_all().await;
     wait_until("all nodes have joined", || first.members().len() == 1 + count as usize).await;
-    assert_eq!(first.mesh().invitations()[0].used.len(), count as usize, "each use should be counted once");
+    assert_eq!(
+        first.operator().mesh().invitations()[0].used.len(),
+        count as usize,
+        "each use should be counted once"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -137,12 +145,15 @@ async fn certificates_are_renewed_when_the_issuer_is_gone() {
     let first = issuer(dir.path(), "3s").await;
     let second = invited(dir.path(), "second", &first, Invite::new().authority(), "3s").await;
     let member = invited(dir.path(), "member", &first, Invite::new().role("sensor"), "3s").await;
-    let expires = || member.mesh().certificate().unwrap().expires;
+    let expires = || member.operator().mesh().certificate().unwrap().expires;
     let before = expires();
     first.shutdown().await;
     wait_until("the second issuer has renewed the certificate", || expires().0 > before.0 + 3_000).await;
-    assert_eq!(member.mesh().certificate().unwrap().roles, ["sensor"]);
-    assert!(second.mesh().info().unwrap().holds_key && !member.mesh().info().unwrap().holds_key);
+    assert_eq!(member.operator().mesh().certificate().unwrap().roles, ["sensor"]);
+    assert!(
+        second.operator().mesh().info().unwrap().holds_key
+            && !member.operator().mesh().info().unwrap().holds_key
+    );
     assert_eq!(member.members().len(), 2);
 }
 
@@ -155,7 +166,7 @@ async fn mesh_created_offline_announces_that_it_is_closed() {
     macula::mesh::create(&config, "home", &[]).unwrap();
     let node = Node::start(config).await.unwrap();
     wait_until("the CA certificate and the closing statement are known", || {
-        node.metrics().contains("macula_notices_known 2\n")
+        node.operator().metrics().contains("macula_notices_known 2\n")
     })
     .await;
 }
@@ -181,49 +192,49 @@ async fn the_authority_is_replaced_while_the_mesh_runs() {
     let first = issuer(dir.path(), "1h").await;
     let second = invited(dir.path(), "second", &first, Invite::new().authority(), "1h").await;
     let member = invited(dir.path(), "member", &first, Invite::new(), "1h").await;
-    let before = first.mesh().info().unwrap().fingerprint;
-    first.mesh().rotate().await.unwrap();
-    assert!(first.mesh().rotate().await.is_err(), "only one rotation may be in progress");
-    wait_until("all nodes have new certificates", || first.mesh().outdated().is_empty()).await;
-    first.mesh().retire_former().await.unwrap();
+    let before = first.operator().mesh().info().unwrap().fingerprint;
+    first.operator().mesh().rotate().await.unwrap();
+    assert!(first.operator().mesh().rotate().await.is_err(), "only one rotation may be in progress");
+    wait_until("all nodes have new certificates", || first.operator().mesh().outdated().is_empty()).await;
+    first.operator().mesh().retire_former().await.unwrap();
     wait_until("all nodes use the new authority", || {
-        let info = [&second, &member].map(|node| node.mesh().info().unwrap());
+        let info = [&second, &member].map(|node| node.operator().mesh().info().unwrap());
         info.iter().all(|info| info.fingerprint != before && info.is_closed)
     })
     .await;
     // The second issuer has received the new key.
     let late = invited(dir.path(), "late", &second, Invite::new(), "1h").await;
     wait_until("all nodes see each other", || late.members().len() == 4 && first.members().len() == 4).await;
-    let backup = first.mesh().export(true).await.unwrap();
-    assert!(member.mesh().export(true).await.is_err());
-    member.mesh().import(&backup).await.unwrap();
-    assert!(member.mesh().info().unwrap().holds_key);
+    let backup = first.operator().mesh().export(true).await.unwrap();
+    assert!(member.operator().mesh().export(true).await.is_err());
+    member.operator().mesh().import(&backup).await.unwrap();
+    assert!(member.operator().mesh().info().unwrap().holds_key);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn node_admitted_by_isolated_issuer_rejoins_after_rotation() {
     let dir = tempfile::tempdir().unwrap();
     let first = issuer(dir.path(), "1h").await;
-    let for_second = first.mesh().invite(Invite::new().authority()).await.unwrap().to_string();
+    let for_second = first.operator().mesh().invite(Invite::new().authority()).await.unwrap().to_string();
     let second = restartable(dir.path(), "second").ticket(&for_second).start().await.unwrap();
     second.joined().await.unwrap();
     let [first_at, second_at] = [&first, &second].map(addr_of);
     first.shutdown().await;
-    let for_late = second.mesh().invite(Invite::new().role("sensor")).await.unwrap().to_string();
+    let for_late = second.operator().mesh().invite(Invite::new().role("sensor")).await.unwrap().to_string();
     let late = builder(dir.path(), "late").ticket(&for_late).start().await.unwrap();
     late.joined().await.unwrap();
     late.shutdown().await;
     second.shutdown().await;
 
     let first = builder(dir.path(), "issuer").listen(&first_at).start().await.unwrap();
-    first.mesh().rotate().await.unwrap();
-    first.mesh().retire_former().await.unwrap();
+    first.operator().mesh().rotate().await.unwrap();
+    first.operator().mesh().retire_former().await.unwrap();
     let second = builder(dir.path(), "second").listen(&second_at).ticket(&for_second);
     let _second = second.start().await.unwrap();
     wait_until("the second issuer has rejoined", || first.members().len() == 2).await;
     let late = builder(dir.path(), "late").ticket(&for_late).start().await.unwrap();
     wait_until("the node admitted by the second issuer has rejoined", || first.members().len() == 3).await;
-    assert_eq!(late.mesh().certificate().unwrap().roles, ["sensor"]);
+    assert_eq!(late.operator().mesh().certificate().unwrap().roles, ["sensor"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -236,11 +247,17 @@ async fn leaked_key_is_useless_after_emergency_rotation() {
     let entry = addr_of(&first);
     asleep.shutdown().await;
     drop(asleep);
-    let copy = first.mesh().export(true).await.unwrap();
-    first.mesh().rotate_at_once().await.unwrap();
-    wait_until("the former authority is retired", || !first.mesh().info().unwrap().believes_former).await;
-    wait_until("the second issuer has dropped its key", || !second.mesh().info().unwrap().holds_key).await;
-    assert_eq!(second.mesh().certificate().unwrap().roles, ["sensor"]);
+    let copy = first.operator().mesh().export(true).await.unwrap();
+    first.operator().mesh().rotate_at_once().await.unwrap();
+    wait_until("the former authority is retired", || {
+        !first.operator().mesh().info().unwrap().believes_former
+    })
+    .await;
+    wait_until("the second issuer has dropped its key", || {
+        !second.operator().mesh().info().unwrap().holds_key
+    })
+    .await;
+    assert_eq!(second.operator().mesh().certificate().unwrap().roles, ["sensor"]);
     assert!(!dir.path().join("second/mesh/authority.key").exists());
 
     let data = dir.path().join("copy").display().to_string();
@@ -261,8 +278,8 @@ async fn certificate_determines_realms() {
     let realm = "factory".parse().unwrap();
     let invite = || Invite::new().realm("default".parse().unwrap()).realm("factory".parse().unwrap());
     let member = invited(dir.path(), "member", &first, invite(), "1h").await;
-    assert!(member.realms().contains(&realm) && member.realms().len() == 2);
-    let ticket = first.mesh().invite(invite()).await.unwrap().to_string();
+    assert!(member.operator().realms().contains(&realm) && member.operator().realms().len() == 2);
+    let ticket = first.operator().mesh().invite(invite()).await.unwrap().to_string();
     let other = builder(dir.path(), "other").ticket(&ticket).realm("office").start().await;
     let refusal = other.unwrap_err().to_string();
     assert!(
@@ -284,10 +301,10 @@ async fn revocation_drops_announcements_and_new_ticket_readmits() {
     let _rooms = third.subscribe("home.*").await.unwrap();
     let _registration = third.register("who", |_: Call| async { macula::reply("third") }).await.unwrap();
     assert_eq!(second.publish("home.kitchen", "1").await.unwrap().peers, 1);
-    assert_eq!(second.providers("who").await.unwrap().len(), 1);
+    assert_eq!(second.operator().providers("who").await.unwrap().len(), 1);
 
     assert!(
-        !first.mesh().revoke(third.node_id()).await.unwrap(),
+        !first.operator().mesh().revoke(third.node_id()).await.unwrap(),
         "the revoked node should not hold the CA key"
     );
     wait_until("the revoked node is removed", || {
@@ -295,17 +312,17 @@ async fn revocation_drops_announcements_and_new_ticket_readmits() {
     })
     .await;
     assert_eq!(second.publish("home.kitchen", "2").await.unwrap().peers, 0);
-    assert_eq!(second.providers("who").await.unwrap().len(), 0);
+    assert_eq!(second.operator().providers("who").await.unwrap().len(), 0);
     wait_until(
         "the node reports its revocation",
-        || matches!(third.health(), Health::Unhealthy(why) if why.contains("revoked")),
+        || matches!(third.operator().health(), Health::Unhealthy(why) if why.contains("revoked")),
     )
     .await;
 
-    let ticket = first.mesh().invite(Invite::new()).await.unwrap().to_string();
-    third.mesh().join(&ticket).await.unwrap();
+    let ticket = first.operator().mesh().invite(Invite::new()).await.unwrap().to_string();
+    third.operator().mesh().join(&ticket).await.unwrap();
     wait_until("the node has rejoined", || second.members().len() == 3).await;
-    assert!(first.mesh().revoked().is_empty());
+    assert!(first.operator().mesh().revoked().is_empty());
 }
 
 /// Stops a node and returns its address.
@@ -334,7 +351,7 @@ async fn certificates_from_a_wrong_clock_are_replaced() {
         let dir = dir.path();
         let first = issuer(dir, "30d").await;
         let member = invited(dir, "member", &first, Invite::new().role("sensor"), "30d").await;
-        let backup = first.mesh().export(true).await.unwrap();
+        let backup = first.operator().mesh().export(true).await.unwrap();
         stop(member).await;
         let addr = stop(first).await;
         for name in ["issuer", "member"] {
@@ -343,7 +360,7 @@ async fn certificates_from_a_wrong_clock_are_replaced() {
         let first = builder(dir, "issuer").listen(&addr).start().await.unwrap();
         let member = builder(dir, "member").start().await.unwrap();
         wait_until("both nodes have rejoined", || first.members().len() == 2).await;
-        assert_eq!(member.mesh().certificate().unwrap().roles, ["sensor"]);
+        assert_eq!(member.operator().mesh().certificate().unwrap().roles, ["sensor"]);
     }
 }
 
@@ -356,25 +373,25 @@ async fn a_new_ticket_readmits_a_node_whose_revocation_is_postdated() {
     let far_ahead = "4000000000000\n";
     std::fs::write(dir.join("issuer/mesh/issued"), far_ahead).unwrap();
     let first = builder(dir, "issuer").listen(&addr).start().await.unwrap();
-    let old = first.mesh().invite(Invite::new()).await.unwrap().to_string();
-    let unused = first.mesh().invite(Invite::new()).await.unwrap().to_string();
+    let old = first.operator().mesh().invite(Invite::new()).await.unwrap().to_string();
+    let unused = first.operator().mesh().invite(Invite::new()).await.unwrap().to_string();
     let member = builder(dir, "member").ticket(&format!("> “{old}”.")).start().await.unwrap();
     member.joined().await.unwrap();
-    member.mesh().join(&old).await.unwrap();
-    first.mesh().revoke(member.node_id()).await.unwrap();
+    member.operator().mesh().join(&old).await.unwrap();
+    first.operator().mesh().revoke(member.node_id()).await.unwrap();
     wait_until(
         "the node reports its revocation",
-        || matches!(member.health(), Health::Unhealthy(why) if why.contains("revoked")),
+        || matches!(member.operator().health(), Health::Unhealthy(why) if why.contains("revoked")),
     )
     .await;
     for ticket in [&old, &unused] {
-        let refusal = member.mesh().join(ticket).await.unwrap_err().to_string();
+        let refusal = member.operator().mesh().join(ticket).await.unwrap_err().to_string();
         assert!(refusal.contains("revoked and needs a new ticket"), "{refusal}");
     }
-    let new = first.mesh().invite(Invite::new()).await.unwrap().to_string();
-    member.mesh().join(&new).await.unwrap();
+    let new = first.operator().mesh().invite(Invite::new()).await.unwrap().to_string();
+    member.operator().mesh().join(&new).await.unwrap();
     wait_until("the node has rejoined", || first.members().len() == 2).await;
-    assert!(member.mesh().certificate().unwrap().expires.0 < 4_000_000_000_000);
+    assert!(member.operator().mesh().certificate().unwrap().expires.0 < 4_000_000_000_000);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -388,8 +405,8 @@ async fn partition_with_own_issuer_catches_up_with_rotation() {
         .await;
     stop(member).await;
     let second_addr = stop(second).await;
-    first.mesh().rotate().await.unwrap();
-    let rotated = first.mesh().info().unwrap().fingerprint;
+    first.operator().mesh().rotate().await.unwrap();
+    let rotated = first.operator().mesh().info().unwrap().fingerprint;
     let first_addr = stop(first).await;
 
     let second = builder(dir, "second").listen(&second_addr).seed(&first_addr).start().await.unwrap();
@@ -397,10 +414,11 @@ async fn partition_with_own_issuer_catches_up_with_rotation() {
     wait_until("the other partition has formed", || member.members().len() == 2).await;
     let first = builder(dir, "issuer").listen(&first_addr).seed(&second_addr).start().await.unwrap();
     let all = [&first, &second, &member];
-    let is_merged =
-        |node: &&Node| node.members().len() == 3 && node.mesh().info().unwrap().fingerprint == rotated;
+    let is_merged = |node: &&Node| {
+        node.members().len() == 3 && node.operator().mesh().info().unwrap().fingerprint == rotated
+    };
     wait_until("the partitions have merged", || all.iter().all(is_merged)).await;
-    wait_until("all nodes have new certificates", || first.mesh().outdated().is_empty()).await;
+    wait_until("all nodes have new certificates", || first.operator().mesh().outdated().is_empty()).await;
 }
 
 #[tokio::test]

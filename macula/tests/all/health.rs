@@ -4,7 +4,8 @@ use std::fs;
 use std::net::UdpSocket;
 use std::sync::mpsc;
 
-use macula::{Call, Health, HealthReport, Node, Verdict};
+use macula::diagnostics::{Health, HealthReport, Verdict};
+use macula::{Call, Node};
 use macula_testkit::wait_for;
 
 use crate::support::{addr_of, loopback};
@@ -16,7 +17,7 @@ fn verdict(report: &HealthReport, name: &str) -> Verdict {
 /// Polls the node's health report until `condition` holds.
 async fn wait_for_report(node: &Node, what: &str, condition: impl Fn(&HealthReport) -> bool) -> HealthReport {
     wait_for(what, async || {
-        let report = node.health_report().await;
+        let report = node.operator().health_report().await;
         if condition(&report) { Ok(report) } else { Err(report) }
     })
     .await
@@ -26,7 +27,7 @@ async fn wait_for_report(node: &Node, what: &str, condition: impl Fn(&HealthRepo
 async fn killed_task_degrades_health_until_restarted() {
     let node = loopback().set("supervision.restarts_max", "100").start().await.unwrap();
     wait_for_report(&node, "the node is ready", HealthReport::is_ready).await;
-    assert_eq!(node.health(), Health::Healthy);
+    assert_eq!(node.operator().health(), Health::Healthy);
     for (check, task) in [
         ("listener", "transport"),
         ("membership", "membership"),
@@ -36,7 +37,7 @@ async fn killed_task_degrades_health_until_restarted() {
     ] {
         // Each kill lengthens the restart backoff, so a report eventually catches the task while it is down.
         let is_down = |report: &HealthReport| {
-            node.kill_task(task);
+            node.operator().kill_task(task);
             verdict(report, check) > Verdict::Ok
         };
         let report = wait_for_report(&node, &format!("{check} is down"), is_down).await;
@@ -59,14 +60,14 @@ async fn node_is_ready_only_while_in_its_mesh() {
     let first = loopback().start().await.unwrap();
     let seed = silent.local_addr().unwrap().to_string();
     let node = loopback().seed(&seed).start().await.unwrap();
-    let alone = node.health_report().await;
+    let alone = node.operator().health_report().await;
     assert!(alone.is_live() && !alone.is_ready(), "{alone:?}");
     assert!(alone.not_ready.unwrap().contains("not joined"));
 
-    node.add_seed(&addr_of(&first)).unwrap();
+    node.operator().add_seed(&addr_of(&first)).unwrap();
     wait_for_report(&node, "the node has joined", HealthReport::is_ready).await;
     node.leave().await.unwrap();
-    let left = node.health_report().await;
+    let left = node.operator().health_report().await;
     assert!(!left.is_ready() && verdict(&left, "mesh") == Verdict::Warning, "{left:?}");
     node.join(&addr_of(&first)).await.unwrap();
     wait_for_report(&node, "the node has rejoined", |report| {
@@ -90,7 +91,7 @@ fn blocked_handler_runtime_is_reported() {
     let (resume, blocked) = mpsc::sync_channel::<()>(1);
     program.spawn(async move { blocked.recv() });
     let observer = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let report = observer.block_on(node.health_report());
+    let report = observer.block_on(node.operator().health_report());
     assert_eq!(verdict(&report, "rpc"), Verdict::Warning, "{report:?}");
     assert_eq!(verdict(&report, "pubsub"), Verdict::Ok, "the node's own thread should be unaffected");
     resume.send(()).unwrap();
@@ -108,7 +109,7 @@ async fn invalid_policy_is_reported_until_corrected() {
     fs::write(&file, good).unwrap();
     let builder = loopback().set("security.policy_file", file.to_str().unwrap());
     let node = builder.start().await.unwrap();
-    assert_eq!(verdict(&node.health_report().await, "policy"), Verdict::Ok);
+    assert_eq!(verdict(&node.operator().health_report().await, "policy"), Verdict::Ok);
     fs::write(&file, "[everybody\n").unwrap();
     wait_for_report(&node, "the policy is reported as invalid", |report| {
         verdict(report, "policy") == Verdict::Warning

@@ -4,10 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use macula::{
-    Call, CallError, CallRequest, CoordinationError, Decode, Election, Error, HandlerError, Node,
-    Registration, Reply,
-};
+use macula::coordination::CoordinationError;
+use macula::rpc::CallError;
+use macula::{Call, CallRequest, Decode, Election, Error, HandlerError, Node, Registration, Reply};
 use macula_testkit::wait_until;
 
 use crate::support::{addr_of, loopback};

@@ -7,11 +7,11 @@ use std::path::Path;
 use std::time::Duration;
 
 use macula::authorization::Policy;
+use macula::coordination::LockMode;
 use macula::mesh::Invite;
-use macula::{
-    Call, CallRequest, HandlerError, LockMode, Node, Publish, RegisterOptions, Reply, SubscribeOptions,
-    Subscription,
-};
+use macula::pubsub::SubscribeOptions;
+use macula::rpc::RegisterOptions;
+use macula::{Call, CallRequest, HandlerError, Node, Publish, Reply, Subscription};
 use macula_testkit::{TIMEOUT, wait_for, wait_until};
 
 use crate::support::{builder, wait_for_members};
@@ -62,7 +62,7 @@ fn monitored() -> BTreeSet<String> {
 
 /// Returns a node's metrics by name, summed over all labels.
 fn values(node: &Node) -> BTreeMap<String, f64> {
-    let text = node.metrics();
+    let text = node.operator().metrics();
     let mut values = BTreeMap::new();
     let mut name = "";
     for line in text.lines() {
@@ -86,7 +86,7 @@ fn counted(nodes: &[&Node]) -> (BTreeSet<String>, BTreeSet<String>) {
 
 /// Returns the time series that `node` exports.
 fn series(node: &Node) -> BTreeSet<String> {
-    let text = node.metrics();
+    let text = node.operator().metrics();
     let lines = text.lines().filter(|line| !line.starts_with('#'));
     lines.map(|line| line.rsplit_once(' ').unwrap().0.to_owned()).collect()
 }
@@ -104,11 +104,11 @@ async fn member(name: &str, dir: &Path, issuer: Option<&Node>) -> Node {
         .set("pubsub.max_cache_size", "20")
         .set("pubsub.direct_max", "1");
     if let Some(issuer) = issuer {
-        builder = builder.ticket(&issuer.mesh().invite(Invite::new()).await.unwrap().to_string());
+        builder = builder.ticket(&issuer.operator().mesh().invite(Invite::new()).await.unwrap().to_string());
     }
     let node = builder.start().await.unwrap();
     if issuer.is_none() {
-        node.mesh().create("home", Vec::new()).await.unwrap();
+        node.operator().mesh().create("home", Vec::new()).await.unwrap();
     }
     node
 }
@@ -126,7 +126,7 @@ async fn send_messages(from: &Node, to: &Node, third: &Node) -> [Subscription; 3
     from.publish("filtered", "no").await.unwrap();
     retry_until("a full queue drops messages", async || {
         from.publish("slow", "a").await.unwrap();
-        to.subscriptions().iter().any(|subscription| subscription.dropped > 0)
+        to.operator().subscriptions().iter().any(|subscription| subscription.dropped > 0)
     })
     .await;
     for n in 0..50 {
@@ -212,8 +212,8 @@ async fn every_metric_is_nonzero_after_a_full_workload() {
     let lost = member("d", dir.path(), Some(&a)).await;
     let gone = member("e", dir.path(), Some(&a)).await;
     wait_for_members(&[&a, &b, &c, &lost, &gone]).await;
-    let ticket = a.mesh().invite(Invite::new()).await.unwrap().to_string();
-    a.mesh().withdraw(&ticket).await.unwrap();
+    let ticket = a.operator().mesh().invite(Invite::new()).await.unwrap().to_string();
+    a.operator().mesh().withdraw(&ticket).await.unwrap();
     assert!(builder("f", Some(dir.path()), None).ticket(&ticket).start().await.is_err());
     coordinate(&a, &b).await;
     let _waiting = send_messages(&a, &b, &c).await;
@@ -222,14 +222,14 @@ async fn every_metric_is_nonzero_after_a_full_workload() {
     let long = a.call_with(CallRequest::new("long".parse().unwrap()).timeout(TIMEOUT));
     let in_flight = tokio::spawn(long);
     let rules = "[everybody]\nsubscribe = [\"#\"]\ncall = [\"#\"]\nregister = [\"#\"]\n";
-    b.set_policy(Some(Policy::parse("test", rules).unwrap()));
+    b.operator().set_policy(Some(Policy::parse("test", rules).unwrap()));
     a.publish("slow", "forbidden").await.unwrap();
     let nodes = [&a, &b, &c, &gone];
     // Sample now, because some gauges may return to zero once nodes leave.
     let (_, mut nonzero) = counted(&nodes);
     drop(lost);
     gone.leave().await.unwrap();
-    assert!(b.kill_task("bridge"));
+    assert!(b.operator().kill_task("bridge"));
 
     let exempt = words(FAULT_METRICS);
     let named =

@@ -25,7 +25,7 @@ async fn receiver_drops_forbidden_messages_until_policy_allows_them() {
     // Both messages used one connection, so the first would have arrived by now.
     assert_eq!(received.recv().await.unwrap().text().unwrap(), "2");
 
-    strict.set_policy(Some(parsed("\"open\", \"secret\"")));
+    strict.operator().set_policy(Some(parsed("\"open\", \"secret\"")));
     free.publish("secret", "3").await.unwrap();
     assert_eq!(received.recv().await.unwrap().text().unwrap(), "3");
     free.shutdown().await;
@@ -47,12 +47,12 @@ async fn missing_policy_fails_start_and_invalid_reload_is_ignored() {
         node.publish("b", "").await.unwrap_err().to_string().contains("no rule in [everybody] allows it")
     );
     fs::write(&file, policy("a")).unwrap();
-    let broken = node.set_config("security.policy_file", path).unwrap_err().to_string();
+    let broken = node.operator().set_config("security.policy_file", path).unwrap_err().to_string();
     assert!(broken.contains("policy.toml:3: not valid TOML"), "{broken}");
     assert!(node.publish("a", "").await.is_ok() && node.publish("b", "").await.is_err());
 
-    node.set_config("security.policy_file", "").unwrap();
-    assert!(node.policy().policy.is_none() && node.publish("b", "").await.is_ok());
+    node.operator().set_config("security.policy_file", "").unwrap();
+    assert!(node.operator().policy().policy.is_none() && node.publish("b", "").await.is_ok());
     node.shutdown().await;
 }
 
@@ -61,18 +61,18 @@ async fn policy_uses_roles_from_certificates() {
     let dir = tempfile::tempdir().unwrap();
     let builder = |name: &str| loopback().name(name).data_dir(dir.path().join(name));
     let entry = builder("entry").start().await.unwrap();
-    entry.mesh().create("home", Vec::new()).await.unwrap();
+    entry.operator().mesh().create("home", Vec::new()).await.unwrap();
     let rules = "[everybody]\nsubscribe = [\"#\"]\n[role.sensor]\npublish = [\"#\"]\n";
-    entry.set_policy(Some(Policy::parse("test", rules).unwrap()));
+    entry.operator().set_policy(Some(Policy::parse("test", rules).unwrap()));
     let mut received = entry.subscribe("#").await.unwrap();
     let wanted = Permission::new("publish", "a").unwrap();
     let mut nodes = Vec::new();
     for role in ["display", "sensor"] {
-        let ticket = entry.mesh().invite(Invite::new().role(role)).await.unwrap().to_string();
+        let ticket = entry.operator().mesh().invite(Invite::new().role(role)).await.unwrap().to_string();
         let node = builder(role).ticket(&ticket).start().await.unwrap();
         node.joined().await.unwrap();
         assert_eq!(node.publish("a", role).await.unwrap().peers, 1, "the sender has no policy");
-        let explained = entry.explain(&Principal::Node(node.node_id()), &entry.realm(), &wanted);
+        let explained = entry.operator().explain(&Principal::Node(node.node_id()), &entry.realm(), &wanted);
         assert_eq!(explained.is_allowed, role == "sensor", "{explained:?}");
         nodes.push(node);
     }

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use macula::{Decode, Node, Publish, SubscribeOptions, Subscription};
+use macula::pubsub::SubscribeOptions;
+use macula::{Decode, Node, Publish, Subscription};
 
 #[cfg(feature = "testing")]
 use crate::support::builder;

@@ -2,7 +2,8 @@
 
 use std::num::NonZeroUsize;
 
-use macula::{Call, Decode, Node, Reply, SubscribeOptions};
+use macula::pubsub::SubscribeOptions;
+use macula::{Call, Decode, Node, Reply};
 use macula_testkit::{TIMEOUT, in_time, reserve_addr, wait_for};
 
 use crate::support::{addr_of, loopback};

@@ -1,6 +1,7 @@
 //! Operations issued immediately after startup wait until the node has joined the mesh.
 
-use macula::{Call, Decode, HandlerError, Node, Publish, Reply, SubscribeOptions};
+use macula::pubsub::SubscribeOptions;
+use macula::{Call, Decode, HandlerError, Node, Publish, Reply};
 
 use crate::support::{addr_of, loopback};
 
@@ -30,7 +31,7 @@ async fn lookups_right_after_startup_wait_for_the_join() {
     assert_eq!(node.retained(node.realm(), "home.light").await.unwrap().values.len(), 1);
 
     let node = newcomer(&home, "early-looker").await;
-    assert_eq!(node.providers("lamp").await.unwrap().len(), 1);
+    assert_eq!(node.operator().providers("lamp").await.unwrap().len(), 1);
 
     let node = newcomer(&home, "early-caller").await;
     let answer = node.caller("lamp").unwrap().call("").await.unwrap();

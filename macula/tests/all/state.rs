@@ -5,7 +5,10 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use macula::{Access, Action, Changes, Decode, Error, Forbidden, Gate, Health, StateError};
+use macula::authorization::{Access, Action, Forbidden, Gate};
+use macula::diagnostics::Health;
+use macula::state::{Changes, StateError};
+use macula::{Decode, Error};
 use macula_testkit::{TIMEOUT, wait_until};
 
 use crate::support::{addr_of, builder, node, wait_for_members};
@@ -85,9 +88,9 @@ async fn write_is_rejected_without_enough_persistent_replicas() {
     for author in [&a, &memory] {
         let visits = author.state().counter("visits").await.unwrap();
         let before = visits.value();
-        let possible = if author.data_dir().is_some() { 1 } else { 2 };
-        visits.clone().on_keepers(possible).add(1).await.unwrap();
-        let refusal = visits.clone().on_keepers(possible + 1).add(1).await.unwrap_err();
+        let possible = if author.operator().data_dir().is_some() { 1 } else { 2 };
+        visits.clone().on_replicas(possible).add(1).await.unwrap();
+        let refusal = visits.clone().on_replicas(possible + 1).add(1).await.unwrap_err();
         assert!(
             matches!(refusal, Error::State(StateError::TooFewKeepers { possible: there, .. }) if there == possible)
         );
@@ -111,13 +114,13 @@ async fn full_node_rejects_writes_but_allows_deletes() {
     };
     assert!((30..40).contains(&written), "{written}");
     assert!(refusal.to_string().contains("raise `state.memory_max`"), "{refusal}");
-    let health = lone.health();
+    let health = lone.operator().health();
     assert!(matches!(&health, Health::Degraded(why) if why.contains("% of the 2 MiB")), "{health:?}");
     notes.remove("note 0").await.unwrap();
     notes.shared().delete().await.unwrap();
     notes.lww("short").set("there is room again").await.unwrap();
     assert_eq!(notes.lww("short").get().unwrap().text().unwrap(), "there is room again");
-    assert_eq!(lone.health(), Health::Healthy);
+    assert_eq!(lone.operator().health(), Health::Healthy);
     lone.shutdown().await;
 }
 
@@ -130,9 +133,9 @@ async fn mesh_without_replicas_reports_degraded_health() {
     let visits = a.state().counter("visits").await.unwrap();
     visits.add(1).await.unwrap();
     assert_eq!(b.state().counter("visits").await.unwrap().value(), 0);
-    let health = a.health();
+    let health = a.operator().health();
     assert!(matches!(&health, Health::Degraded(why) if why.contains("`state.keep`")), "{health:?}");
-    let refusal = visits.on_keepers(1).add(1).await.unwrap_err().to_string();
+    let refusal = visits.on_replicas(1).add(1).await.unwrap_err().to_string();
     assert!(refusal.contains("`state.keep`"), "{refusal}");
     b.shutdown().await;
     a.shutdown().await;
@@ -179,11 +182,11 @@ async fn last_node_has_all_objects_after_the_others_leave() {
     }
     stops.join_all().await;
     for other in &others {
-        assert_eq!(other.handover_failure(), None);
+        assert_eq!(other.operator().handover_failure(), None);
     }
     assert_eq!(last.state().status().unwrap().objects, 40);
     last.shutdown().await;
-    assert_eq!(last.handover_failure(), None, "a lone node has nothing to report");
+    assert_eq!(last.operator().handover_failure(), None, "a lone node has nothing to report");
 }
 
 #[tokio::test]
@@ -193,8 +196,8 @@ async fn last_replica_reports_failed_handover() {
     wait_for_members(&[&replica, &reader]).await;
     replica.state().lww("key").await.unwrap().set("value").await.unwrap();
     replica.shutdown().await;
-    let failure = replica.handover_failure().unwrap();
-    assert_eq!((failure.objects, failure.cause), (1, macula::HandoverCause::NoSuccessor));
+    let failure = replica.operator().handover_failure().unwrap();
+    assert_eq!((failure.objects, failure.cause), (1, macula::state::HandoverCause::NoSuccessor));
 }
 
 #[tokio::test]
@@ -204,10 +207,12 @@ async fn health_warns_of_missing_replicas_after_a_crash() {
     wait_for_members(&[&survivor, &crashing]).await;
     survivor.state().lww("key").await.unwrap().set("value").await.unwrap();
     drop(crashing);
-    let warns =
-        || matches!(survivor.health(), Health::Degraded(why) if why.contains("too few replicas of 1 object"));
+    let warns = || matches!(survivor.operator().health(), Health::Degraded(why) if why.contains("too few replicas of 1 object"));
     wait_until("health reports the missing replica", warns).await;
-    assert!(survivor.metrics().contains("macula_state_objects_under_replicated 1"));
+    assert!(survivor.operator().metrics().contains("macula_state_objects_under_replicated 1"));
     survivor.shutdown().await;
-    assert_eq!(survivor.handover_failure().unwrap().cause, macula::HandoverCause::Unreachable);
+    assert_eq!(
+        survivor.operator().handover_failure().unwrap().cause,
+        macula::state::HandoverCause::Unreachable
+    );
 }

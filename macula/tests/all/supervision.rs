@@ -25,12 +25,12 @@ async fn pair() -> (Node, Node) {
 }
 
 fn restarts(node: &Node) -> BTreeMap<String, u64> {
-    node.tasks().iter().map(|task| (task.name.to_string(), task.restarts)).collect()
+    node.operator().tasks().iter().map(|task| (task.name.to_string(), task.restarts)).collect()
 }
 
 fn restarts_counted(node: &Node, task: &str) -> u64 {
     let line = format!("macula_supervisor_task_restarts_total{{task=\"{task}\"}} ");
-    let metrics = node.metrics();
+    let metrics = node.operator().metrics();
     let value = metrics.lines().find_map(|text| text.strip_prefix(&line));
     value.map_or(0, |value| value.parse().unwrap())
 }
@@ -74,7 +74,7 @@ async fn tasks_restart_individually_and_transparently() {
     for node in [&b, &a] {
         for task in &tasks {
             let before = restarts(node);
-            assert!(node.kill_task(task), "{task} should be running");
+            assert!(node.operator().kill_task(task), "{task} should be running");
             let what = format!("{task} of {} restarts", node.name());
             wait_until(&what, || restarts(node)[task] > before[task]).await;
             let sent = publish_until_delivered(&a, &mut at_b, &format!("a to b after {what}")).await
@@ -84,7 +84,7 @@ async fn tasks_restart_individually_and_transparently() {
             *expected.get_mut(task).unwrap() += 1;
             assert_eq!(restarts(node), expected, "only {task} was restarted");
             assert_eq!(restarts_counted(node, task), 1, "{task}");
-            assert_eq!(node.health(), macula::Health::Healthy);
+            assert_eq!(node.operator().health(), macula::diagnostics::Health::Healthy);
             println!("{what}: {sent} publications until one arrived on each side");
         }
     }
@@ -112,14 +112,19 @@ async fn exceeding_the_restart_limit_makes_the_node_unhealthy() {
         .unwrap();
     for failures in 0..3 {
         wait_until("bridge runs again", || restarts(&lone)["bridge"] == failures).await;
-        wait_until("bridge is killed", || lone.kill_task("bridge")).await;
+        wait_until("bridge is killed", || lone.operator().kill_task("bridge")).await;
     }
-    wait_until("the supervisor gives up", || lone.health() != macula::Health::Healthy).await;
-    assert!(matches!(lone.health(), macula::Health::Unhealthy(why) if why.contains("bridge")));
-    let report = lone.health_report().await;
+    wait_until("the supervisor gives up", || {
+        lone.operator().health() != macula::diagnostics::Health::Healthy
+    })
+    .await;
+    assert!(
+        matches!(lone.operator().health(), macula::diagnostics::Health::Unhealthy(why) if why.contains("bridge"))
+    );
+    let report = lone.operator().health_report().await;
     assert!(!report.is_live() && !report.is_ready(), "the node should need a restart: {report:?}");
-    assert!(!lone.kill_task("bridge"), "the task should stay down");
-    assert!(!lone.kill_task("no such task"));
+    assert!(!lone.operator().kill_task("bridge"), "the task should stay down");
+    assert!(!lone.operator().kill_task("no such task"));
     lone.shutdown().await;
 }
 
@@ -186,7 +191,7 @@ async fn shutdown_announces_departure_and_drains_calls() {
     // The departure is announced while the handler is still running.
     loop {
         match in_time("a membership event", events.recv()).await.unwrap() {
-            macula::Event::Left(member) if member.contact.id == b.node_id() => break,
+            macula::membership::Event::Left(member) if member.contact.id == b.node_id() => break,
             _ => {}
         }
     }

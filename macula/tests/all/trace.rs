@@ -4,8 +4,10 @@ use std::num::NonZeroUsize;
 use std::time::Duration;
 
 use macula::authorization::Policy;
+use macula::membership::Event;
+use macula::pubsub::SubscribeOptions;
 use macula::trace::{Trace, TraceCause, TraceOptions, TraceOutcome, TracedAnswer};
-use macula::{Call, CallRequest, Event, HandlerError, Node, Publish, Reply, SubscribeOptions};
+use macula::{Call, CallRequest, HandlerError, Node, Publish, Reply};
 use macula_testkit::in_time;
 
 use crate::support::{builder, wait_for_members};
@@ -20,7 +22,7 @@ async fn pair() -> [Node; 2] {
 
 async fn trace(node: &Node, topic: &str, text: &'static str) -> Trace {
     let options = TraceOptions::default().within(Duration::from_millis(300));
-    node.trace_publish(Publish::new(topic, text).unwrap(), options).await.unwrap()
+    node.operator().trace_publish(Publish::new(topic, text).unwrap(), options).await.unwrap()
 }
 
 /// Returns the outcome and the first cause, and asserts that every reason has advice.
@@ -34,7 +36,7 @@ async fn trace_explains_undelivered_messages() {
     let [near, far] = pair().await;
     let mut temp = far.subscribe("home.temp").await.unwrap();
     let mut monitor = far.subscribe("#").await.unwrap();
-    far.overlook(&monitor);
+    far.operator().hide_from_traces(&monitor);
     let consumer = tokio::spawn(async move { while temp.recv().await.is_some() {} });
     let observer = tokio::spawn(async move { while monitor.recv().await.is_some() {} });
     let arrived = trace(&near, "home.temp", "21").await;
@@ -59,7 +61,7 @@ async fn trace_explains_undelivered_messages() {
     let full = trace(&near, "orders", "2").await;
     assert_eq!(diagnosis(&full), (TraceOutcome::Lost, Some(TraceCause::Full)), "{full:?}");
 
-    far.set_policy(Some(Policy::parse("test", "[everybody]\nsubscribe = [\"#\"]\n").unwrap()));
+    far.operator().set_policy(Some(Policy::parse("test", "[everybody]\nsubscribe = [\"#\"]\n").unwrap()));
     let forbidden = trace(&near, "home.temp", "22").await;
     assert_eq!(diagnosis(&forbidden), (TraceOutcome::Lost, Some(TraceCause::Right)), "{forbidden:?}");
     let refused = |node: &macula::trace::TracedNode| matches!(node.answer, TracedAnswer::Refused(_));
@@ -69,7 +71,7 @@ async fn trace_explains_undelivered_messages() {
         "the policy should hide the subscription in the other realm"
     );
 
-    far.set_policy(None);
+    far.operator().set_policy(None);
     [consumer, observer].iter().for_each(tokio::task::JoinHandle::abort);
     let mut events = near.member_events();
     // Dropping the node stops it without leaving the mesh, like a killed process.
@@ -88,7 +90,7 @@ async fn trace_explains_failed_call_and_survey_lists_procedure() {
     let _registration = far.register("text.echo", echo).await.unwrap();
     let call = async |name: &str| {
         let request = CallRequest::new(name.parse().unwrap()).realm(near.realm()).payload("hi");
-        near.trace_call(request, TraceOptions::default()).await.unwrap()
+        near.operator().trace_call(request, TraceOptions::default()).await.unwrap()
     };
     let answered = call("text.echo").await;
     assert_eq!(diagnosis(&answered), (TraceOutcome::Arrived, None), "{answered:?}");
@@ -97,7 +99,7 @@ async fn trace_explains_failed_call_and_survey_lists_procedure() {
     assert_eq!(diagnosis(&misspelt), (TraceOutcome::Nobody, Some(TraceCause::Name)), "{misspelt:?}");
     assert_eq!(misspelt.reasons[0].instead.as_deref(), Some("text.echo"));
 
-    let survey = near.survey(near.realm()).await.unwrap();
+    let survey = near.operator().survey(near.realm()).await.unwrap();
     let offers = survey.iter().find(|node| node.id == far.node_id()).unwrap();
     assert!(offers.entries.iter().any(|entry| entry.is_procedure && entry.name == "text.echo"), "{survey:?}");
     near.shutdown().await;

@@ -12,7 +12,9 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use clap::Args;
-use macula::{Call, LagPolicy, Node, RegisterOptions, Reply, SubscribeOptions};
+use macula::pubsub::{LagPolicy, SubscribeOptions};
+use macula::rpc::RegisterOptions;
+use macula::{Call, Node, Reply};
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval};

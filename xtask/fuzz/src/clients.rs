@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use http::{HeaderValue, Request};
 use macula_gateway::fuzzing::Decoders;
-use macula_http::state::{ChangeState, StatePlace};
+use macula_http::state::{ChangeState, StateLocation};
 use macula_http::{JSON, Payload, Received, headers};
 
 use crate::Target;
@@ -124,7 +124,7 @@ fn head(text: &str) -> bool {
     let sent = &request.head.headers;
     headers::check_host(sent, &names).is_ok()
         & headers::check_origin(sent, &names).is_ok()
-        & request.query::<StatePlace>().is_ok()
+        & request.query::<StateLocation>().is_ok()
 }
 
 fn received(request: Request<()>, body: &[u8]) -> Received {

@@ -8,7 +8,7 @@ use macula_dht::kademlia::{Request, Response, SignedRecord};
 use macula_membership::{Packet, SyncMessage};
 use macula_platform::decoders;
 use macula_proto::{AllowAll, Contact, Domain, Frame, FrameKind, Name, Realm, wire};
-use macula_pubsub::{INTEREST_PATTERNS_MAX, KeptReader, fuzzing as pubsub, retained_at};
+use macula_pubsub::{INTEREST_PATTERNS_MAX, StoredValueReader, fuzzing as pubsub, retained_at};
 use macula_rpc::fuzzing as rpc;
 use macula_transport::fuzzing as transport;
 use prost::Message as _;
@@ -112,7 +112,7 @@ fn record(input: &[u8]) -> bool {
     assert!(
         interest.wants.len() <= 2 * INTEREST_PATTERNS_MAX && interest.trees.len() <= INTEREST_PATTERNS_MAX
     );
-    let reader = KeptReader::new(Arc::new(AllowAll), Arc::new(AcceptAll));
+    let reader = StoredValueReader::new(Arc::new(AllowAll), Arc::new(AcceptAll));
     let is_kept = [(Some(envelope.clone()), None), (None, Some(envelope))].map(|(value, record)| {
         let kept = wire::KeptValue { value, record }.encode_to_vec().into();
         let _ = reader.gone_by(&kept);

@@ -4,7 +4,7 @@ use std::fmt::{Debug, Display};
 use std::str::FromStr;
 
 use bytes::Bytes;
-use macula::{Filter, Group, Pattern, Payload, Trie};
+use macula::pubsub::{Filter, Group, Pattern, Payload, Trie};
 use macula_proto::limits::{DECODED_BYTES_FREE, DECODED_BYTES_PER_BYTE, NAME_BYTES_MAX, NAME_SEGMENTS_MAX};
 use macula_proto::{
     Contact, Domain, Ed25519Verifier, Frame, FrameDecoder, Key, Name, NodeId, PublicKey, Realm, SecretKey,

@@ -1,9 +1,10 @@
 //! Fuzz targets for operator input: configuration, policies, seeds, users and links.
 
+use macula::Realm;
 use macula::authorization::{Permission, Policy, Principal, Right};
 use macula::bootstrap::Seed;
 use macula::config::{Config, KEYS, RawConfig, Tag, Value, decoded};
-use macula::{Pattern, Realm};
+use macula::pubsub::Pattern;
 use macula_gateway::fuzzing::Decoders;
 
 use crate::Target;

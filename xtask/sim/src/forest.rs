@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use macula_proto::{Contact, NodeId, Timestamp};
-use macula_pubsub::tree::{Body, Effect, Parcel, StreamId, Tree, TreeConfig, TreeMetrics, Word};
+use macula_pubsub::tree::{Body, ControlMessage, Effect, Gossip, StreamId, Tree, TreeConfig, TreeMetrics};
 use rand::rngs::StdRng;
 use rand::seq::index;
 use rand::{RngExt as _, SeedableRng as _};
@@ -90,8 +90,8 @@ pub(crate) struct Measured {
 }
 
 enum Event {
-    Word { to: NodeIndex, from: NodeIndex, word: Word },
-    Copy { to: NodeIndex, from: NodeIndex, parcel: Parcel<Note> },
+    Word { to: NodeIndex, from: NodeIndex, word: ControlMessage },
+    Copy { to: NodeIndex, from: NodeIndex, parcel: Gossip<Note> },
     Timer { node: NodeIndex, at: Timestamp },
     Death { of: NodeIndex, to: NodeIndex },
     LookUp { by: NodeIndex },
@@ -199,7 +199,7 @@ impl Forest {
         let now = self.now;
         let node = &mut self.nodes[by.as_usize()];
         node.published += 1;
-        let parcel = Parcel {
+        let parcel = Gossip {
             stream: StreamId { origin: id(by), run: 1 },
             number: node.published,
             since: node.published.saturating_sub(50).max(1),
@@ -276,8 +276,8 @@ impl Forest {
             return;
         }
         match event {
-            Event::Word { from, word, .. } => node.tree.on_word(now, &contact(from), word, &mut out),
-            Event::Copy { from, parcel, .. } => node.tree.on_parcel(now, id(from), parcel, &mut out),
+            Event::Word { from, word, .. } => node.tree.on_control(now, &contact(from), word, &mut out),
+            Event::Copy { from, parcel, .. } => node.tree.on_gossip(now, id(from), parcel, &mut out),
             Event::Timer { at, .. } => {
                 if node.wakes != Some(at) {
                     return;
@@ -335,7 +335,7 @@ impl Forest {
         self.queue.push(at, event);
     }
 
-    fn deliver(&mut self, to: NodeIndex, parcel: &Parcel<Note>) {
+    fn deliver(&mut self, to: NodeIndex, parcel: &Gossip<Note>) {
         let node = &mut self.nodes[to.as_usize()];
         let next = node.next.entry(parcel.stream.origin).or_insert(1);
         if parcel.number != *next {

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use macula_platform::{Edit, Keeper, ObjectId, StateDisk, StateMachine, View};
+use macula_platform::{Edit, ObjectId, ReplicaNode, StateDisk, StateMachine, View};
 use macula_proto::{Frame, NodeId, Realm, Timestamp, UnixMillis};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
@@ -72,7 +72,7 @@ struct Replica {
     /// Whether a disk write is in progress.
     is_writing: bool,
     /// The live members according to this node's membership.
-    members: BTreeSet<Keeper>,
+    members: BTreeSet<ReplicaNode>,
     /// Peers whose link loss has not been reported to the state machine yet.
     lost: BTreeSet<NodeIndex>,
 }
@@ -177,7 +177,7 @@ impl Replicas {
         replica.machine = Some(StateMachine::start(id(node), Realm::default(), disk, seed));
         replica.generation += 1;
         replica.lost.clear();
-        replica.members = BTreeSet::from([Keeper { node: id(node), is_durable: true }]);
+        replica.members = BTreeSet::from([ReplicaNode { node: id(node), is_durable: true }]);
         let generation = replica.generation;
         // Links of the previous process do not survive the restart.
         let known = self.links.extract_if(.., |(one, other), _| *one == node || *other == node);
@@ -313,7 +313,7 @@ impl Replicas {
             Event::Lost { node, generation, peer, link } => self.on_lost(node, generation, peer, link),
             Event::MemberUpdate { node, of } => {
                 let is_member = self.is_open(node, of);
-                let keeper = Keeper { node: id(of), is_durable: true };
+                let keeper = ReplicaNode { node: id(of), is_durable: true };
                 let members = &mut self.nodes[node.as_usize()].members;
                 if is_member {
                     members.insert(keeper);

@@ -3,9 +3,9 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use macula::GroupStatus;
-use macula::testing::{LineFaults, RedbStore};
-use macula_transport::QuicTransport;
+use macula::coordination::GroupStatus;
+use macula::testing::{LineFaults, NodeStore};
+use macula_transport::AnyTransport;
 use serde::{Deserialize, Serialize};
 
 use crate::clock::NodeClock;
@@ -63,7 +63,7 @@ impl Request {
     /// Executes the request and returns the resulting status.
     pub(crate) async fn execute(
         self,
-        worker: &Worker<QuicTransport, RedbStore>,
+        worker: &Worker<AnyTransport, NodeStore>,
         handles: &FaultHandles,
     ) -> Status {
         let mut done = true;

@@ -5,7 +5,8 @@ use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use macula::{FencedStore, FencingToken, MemoryFences, Name};
+use macula::Name;
+use macula::coordination::{FencedStore, FencingToken, MemoryFences};
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 

@@ -2,7 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use macula::{LagPolicy, Message, Node, Published, SubscribeOptions, Subscription};
+use macula::pubsub::{LagPolicy, Published, SubscribeOptions};
+use macula::{Message, Node, Subscription};
 use serde::Serialize;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;

@@ -6,7 +6,9 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use macula::{Caller, Error, Key, Lock, Log, Node};
+use macula::directory::Key;
+use macula::rpc::Caller;
+use macula::{Error, Lock, Log, Node};
 use tokio::task::JoinSet;
 
 use super::latency::Latencies;
@@ -51,7 +53,7 @@ impl Client {
             Self::Lookup(node, all) => {
                 let nth = all.begun.fetch_add(1, Relaxed);
                 let key = Key::derive("bench", &node.realm(), &format!("{}-{nth}", std::process::id()));
-                let (trace, _found) = node.lookup(key).await?;
+                let (trace, _found) = node.operator().lookup(key).await?;
                 all.requests.fetch_add(trace.steps.len() as u64, Relaxed);
                 all.hops.fetch_add(trace.hops.into(), Relaxed);
             }

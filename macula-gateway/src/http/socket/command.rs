@@ -3,7 +3,7 @@
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
-use macula::Payload;
+use macula::pubsub::Payload;
 use macula_http::{Failure, JsonObject, Whole};
 use serde::Deserialize;
 use serde::de::value::MapDeserializer;

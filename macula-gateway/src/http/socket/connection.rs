@@ -216,7 +216,8 @@ async fn hello(
         session: session.token.clone(),
         resumed: session.is_resumed,
         stays_ms: u64::try_from(SESSION_EXPIRY.as_millis()).unwrap_or(u64::MAX),
-        call_timeout_ms: u64::try_from(hub.node.config().rpc.default_timeout.as_millis()).unwrap_or(u64::MAX),
+        call_timeout_ms: u64::try_from(hub.node.operator().config().rpc.default_timeout.as_millis())
+            .unwrap_or(u64::MAX),
         lost_total: session.attached.dropped(),
     };
     let missed = session.attached.last_taken().saturating_sub(after);

@@ -1,6 +1,6 @@
 //! Fuzz target for the WebSocket command parser.
 
-use macula::Payload;
+use macula::pubsub::Payload;
 
 use super::command::Command;
 use crate::fuzzing::Decoders;

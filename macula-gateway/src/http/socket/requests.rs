@@ -182,7 +182,7 @@ impl Requests {
         let id = needed(command.id)?;
         let Subscribe { pattern: wanted, group, retained } = command.rest()?;
         if retained && group.is_some() {
-            return Err(macula::Error::Subscribe(macula::SubscribeError::RetainedInGroup).into());
+            return Err(macula::Error::Subscribe(macula::pubsub::SubscribeError::RetainedInGroup).into());
         }
         let wanted = Wanted {
             pattern: pattern(&wanted)?,

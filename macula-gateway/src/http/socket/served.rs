@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-use macula::{HandlerError, Name, Payload, Reply};
+use macula::pubsub::Payload;
+use macula::{HandlerError, Name, Reply};
 use macula_http::{ErrorCode, Failure};
 use parking_lot::Mutex;
 use serde::Serialize;

@@ -3,7 +3,8 @@
 use std::fmt::Display;
 use std::time::Duration;
 
-use macula::{Name, PAYLOAD_BYTES_MAX, Payload};
+use macula::Name;
+use macula::pubsub::{PAYLOAD_BYTES_MAX, Payload};
 
 use super::{Machine, RECEIVE_MAXIMUM};
 use crate::mqtt::codec::{Fault, Publish, Reason};

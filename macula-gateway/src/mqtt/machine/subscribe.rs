@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use macula::{Name, Pattern};
+use macula::Name;
+use macula::pubsub::Pattern;
 
 use super::Machine;
 use crate::mqtt::codec::{Fault, Reason, RetainHandling, Subscribe, SubscriptionRequest, Version};

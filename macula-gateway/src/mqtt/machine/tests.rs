@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
-use macula::{NodeId, Payload};
+use macula::NodeId;
+use macula::pubsub::Payload;
 use tokio::time::Instant;
 
 use super::*;

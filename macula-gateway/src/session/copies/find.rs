@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
-use macula::{CallError, CallRequest, Error, Node, NodeId, SESSIONS_PROCEDURE};
+use macula::gateway::SESSIONS_PROCEDURE;
+use macula::rpc::CallError;
+use macula::{CallRequest, Error, Node, NodeId};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 

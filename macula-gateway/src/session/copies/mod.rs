@@ -24,7 +24,9 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use bytes::Bytes;
-use macula::{Call, HandlerError, Node, NodeId, RegisterOptions, Reply, SESSIONS_PROCEDURE};
+use macula::gateway::SESSIONS_PROCEDURE;
+use macula::rpc::RegisterOptions;
+use macula::{Call, HandlerError, Node, NodeId, Reply};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
@@ -162,8 +164,11 @@ impl Copies {
     async fn look(&self, sessions: &Sessions, listed: &mut BTreeMap<NodeId, u64>) -> bool {
         let node = &self.0.node;
         let members = node.members();
-        let providers =
-            if members.len() < 2 { Ok(Vec::new()) } else { node.providers(SESSIONS_PROCEDURE).await };
+        let providers = if members.len() < 2 {
+            Ok(Vec::new())
+        } else {
+            node.operator().providers(SESSIONS_PROCEDURE).await
+        };
         let has_found = providers.is_ok();
         let instances: BTreeMap<NodeId, u64> =
             members.iter().map(|member| (member.id(), member.instance)).collect();

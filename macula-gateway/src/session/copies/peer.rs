@@ -4,7 +4,10 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use macula::{CallError, CallRequest, Error, Node, NodeId, PAYLOAD_BYTES_MAX, SESSIONS_PROCEDURE};
+use macula::gateway::SESSIONS_PROCEDURE;
+use macula::pubsub::PAYLOAD_BYTES_MAX;
+use macula::rpc::CallError;
+use macula::{CallRequest, Error, Node, NodeId};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio_util::task::AbortOnDropHandle;

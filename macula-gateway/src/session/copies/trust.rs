@@ -6,7 +6,8 @@
 use std::collections::BTreeSet;
 
 use macula::authorization::{Principal, Right};
-use macula::{Node, NodeId, SESSIONS_PROCEDURE};
+use macula::gateway::SESSIONS_PROCEDURE;
+use macula::{Node, NodeId};
 
 use super::note::{Note, Of};
 use crate::session::{Session, SessionName, Sessions, Wanted};
@@ -24,12 +25,12 @@ impl Gateway {
     }
 
     fn may(&self, right: Right, names: &str) -> bool {
-        self.node.allows(&Principal::Node(self.id), &self.node.realm(), right, names)
+        self.node.operator().allows(&Principal::Node(self.id), &self.node.realm(), right, names)
     }
 
     /// Whether there is no policy, or it names the procedure: then all sessions are for this node.
     fn is_trusted(&self) -> bool {
-        self.node.policy_generation() == 0 || self.may(Right::Call, SESSIONS_PROCEDURE)
+        self.node.operator().policy_generation() == 0 || self.may(Right::Call, SESSIONS_PROCEDURE)
     }
 
     /// Whether it may have a session without its messages.
@@ -164,7 +165,7 @@ mod tests {
         let policy = format!(
             "[everybody]\nsubscribe = [\"home.#\"]\n[node.{full}]\ncall = [\"{SESSIONS_PROCEDURE}\"]\n"
         );
-        node.set_policy(Some(Policy::parse("test", &policy).unwrap()));
+        node.operator().set_policy(Some(Policy::parse("test", &policy).unwrap()));
         assert!(others.may_hear(&Note::Session(session("home.*", None))));
         let done = Note::Done { of: Of::from(&session("", None).name()), message: 1 };
         assert!(others.may_hear(&done));

@@ -24,13 +24,13 @@ async fn revoked_event_stream_ends_with_error_event() {
     let gateway = Gateway::http(&[]).await;
     let mut stream = subscribe(&gateway).await;
     let own = format!("[node.{}]\npublish = [\"#\"]\nsubscribe = [\"#\"]\n", gateway.node.node_id());
-    gateway.node.set_policy(Some(Policy::parse("test", &own).unwrap()));
+    gateway.node.operator().set_policy(Some(Policy::parse("test", &own).unwrap()));
     gateway.node.publish("secret.code", "4711").await.unwrap();
     let rest = read_until(&mut stream, END_OF_BODY).await;
     assert!(rest.contains("event: error") && rest.contains("the policy does not allow"), "{rest}");
     assert!(!rest.contains("secret.code"), "{rest}");
 
-    gateway.node.set_policy(None);
+    gateway.node.operator().set_policy(None);
     let mut stream = subscribe(&gateway).await;
     disable_anonymous(&gateway).await;
     let rest = read_until(&mut stream, END_OF_BODY).await;

@@ -64,7 +64,7 @@ async fn policy_applies_to_http_requests() {
     let gateway = Gateway::http(&[]).await;
     let node = gateway.node.node_id();
     let policy = format!("[user.anonymous]\npublish = [\"home.#\"]\n[node.{node}]\npublish = [\"#\"]\n");
-    gateway.node.set_policy(Some(Policy::parse("policy.toml", &policy).unwrap()));
+    gateway.node.operator().set_policy(Some(Policy::parse("policy.toml", &policy).unwrap()));
     assert_eq!(gateway.ask("POST /v1/topics/home.light", &[], b"on").await.status, 200);
     let refused = gateway.ask("POST /v1/topics/work.light", &[], b"on").await;
     assert_eq!((refused.status, refused.json()["error"]["code"].clone()), (403, json!("forbidden")));
@@ -97,7 +97,7 @@ async fn unknown_host_is_rejected_for_anonymous_and_browser_clients() {
         assert!(matches!(publish(&[host, user]).await, 401 | 403), "{user}");
     }
 
-    let mqtt_ws = gateway.node.doors().unwrap().open()[1].addr;
+    let mqtt_ws = gateway.node.operator().gateway().unwrap().open()[1].addr;
     let hello = Message::text(r#"{"id":1,"do":"hello","user":""}"#);
     let connect = Message::binary(&b"\x10\x0d\0\x04MQTT\x04\x02\0\0\0\x01a"[..]);
     for (url, first, refusal) in [
@@ -115,10 +115,10 @@ async fn unknown_host_is_rejected_for_anonymous_and_browser_clients() {
         assert!(connect_async(request).await.is_err(), "{url}");
     }
 
-    gateway.node.doors().unwrap().set_user("anna", Some("x")).unwrap();
+    gateway.node.operator().gateway().unwrap().set_user("anna", Some("x")).unwrap();
     let anna = "authorization: Basic YW5uYTp4";
     assert_eq!(publish(&[host, anna]).await, 200, "a program may use any name");
     assert_eq!(publish(&[host, origin, anna]).await, 403);
-    gateway.node.set_config("admin.http_names", "Page.Test.").unwrap();
+    gateway.node.operator().set_config("admin.http_names", "Page.Test.").unwrap();
     assert_eq!(publish(&[host, origin]).await, 200);
 }

@@ -33,6 +33,9 @@ async fn only_a_trusted_proxy_reports_the_address_of_its_client() {
         let headers = ["accept: text/event-stream", "x-forwarded-for: 198.51.100.1, 192.0.2.7"];
         let mut events = begin(gateway.addr, "GET /v1/topics/home.light", &headers, b"").await;
         read_until(&mut events, "subscribed").await;
-        assert_eq!(gateway.node.doors().unwrap().clients()[0].from, Some(expected.parse().unwrap()));
+        assert_eq!(
+            gateway.node.operator().gateway().unwrap().clients()[0].from,
+            Some(expected.parse().unwrap())
+        );
     }
 }

@@ -1,6 +1,7 @@
 //! Plain HTTP requests and event streams.
 
-use macula::{Call, HandlerError, Payload, Publish, Reply as Answer};
+use macula::pubsub::Payload;
+use macula::{Call, HandlerError, Publish, Reply as Answer};
 use macula_testkit::{in_time, wait_for, wait_until};
 use serde_json::json;
 
@@ -85,11 +86,13 @@ async fn remote_call_succeeds_and_is_cancelled_on_disconnect() {
 
     let under_way = async |count: u32| {
         // The node also registers internal procedures.
-        let is_meant = |offered: &macula::RegistrationInfo| {
+        let is_meant = |offered: &macula::rpc::RegistrationInfo| {
             offered.procedure.as_str() == "text.upper" && offered.in_flight == count
         };
-        wait_until("the expected number of running handlers", || b.node.registrations().iter().any(is_meant))
-            .await;
+        wait_until("the expected number of running handlers", || {
+            b.node.operator().registrations().iter().any(is_meant)
+        })
+        .await;
     };
     under_way(0).await;
     let leaving = begin(a.addr, &format!("{path}?timeout_ms=600000"), &[], b"wait").await;
@@ -141,8 +144,10 @@ async fn events_lost_with_a_connection_are_replayed() {
         gateway.node.publish("count", format!("<{n}>")).await.unwrap();
     }
     // Wait until the gateway has sent all events, without reading any of them.
-    wait_until("all events to be sent", || gateway.node.doors().unwrap().clients()[0].sent > COUNT as u64)
-        .await;
+    wait_until("all events to be sent", || {
+        gateway.node.operator().gateway().unwrap().clients()[0].sent > COUNT as u64
+    })
+    .await;
     drop(events);
     let mut events =
         begin(gateway.addr, "GET /v1/topics/count", &[accept, &format!("last-event-id: {id}")], b"").await;
@@ -166,7 +171,8 @@ async fn a_refused_stream_leaves_no_session() {
     let refused = gateway.ask("GET /v1/topics/count?also=a..b", &["accept: text/event-stream"], b"").await;
     assert_eq!(refused.status, 400);
     // Well below the session expiry of 60 s, which would also remove the session.
-    let is_gone = wait_until("the session to end", || gateway.node.doors().unwrap().clients().is_empty());
+    let is_gone =
+        wait_until("the session to end", || gateway.node.operator().gateway().unwrap().clients().is_empty());
     tokio::time::timeout(std::time::Duration::from_secs(30), is_gone)
         .await
         .expect("the session ends without waiting for its expiry");
@@ -237,6 +243,6 @@ async fn rate_limited_request_gets_retry_after() {
 #[tokio::test(flavor = "multi_thread")]
 async fn clients_cannot_call_the_sessions_procedure() {
     let gateway = Gateway::http(&[]).await;
-    let path = format!("POST /v1/procedures/{}", macula::SESSIONS_PROCEDURE);
+    let path = format!("POST /v1/procedures/{}", macula::gateway::SESSIONS_PROCEDURE);
     assert_eq!(gateway.ask(&path, &[], br#"{"Take":{"of":{"user":"anna","id":"a"}}}"#).await.status, 403);
 }

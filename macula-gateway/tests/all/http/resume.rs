@@ -25,7 +25,7 @@ async fn a_stream_resumes_before_its_first_message() {
     disconnected(&gateway).await;
     let token = id.split('~').next().unwrap();
     assert_ne!(
-        gateway.node.doors().unwrap().clients()[0].client,
+        gateway.node.operator().gateway().unwrap().clients()[0].client,
         token,
         "the client list must not reveal the token"
     );
@@ -77,7 +77,10 @@ async fn an_overflow_is_reported_until_the_client_has_seen_the_report() {
     for n in 0..12 {
         gateway.node.publish("count", format!("<{n}>")).await.unwrap();
     }
-    wait_until("two dropped messages", || gateway.node.doors().unwrap().clients()[0].dropped == 2).await;
+    wait_until("two dropped messages", || {
+        gateway.node.operator().gateway().unwrap().clients()[0].dropped == 2
+    })
+    .await;
     for _ in 0..2 {
         let (mut stream, _, _) = open(&gateway, "count", &id).await;
         let report = read_until(&mut stream, "\n\n").await;
@@ -89,7 +92,7 @@ async fn an_overflow_is_reported_until_the_client_has_seen_the_report() {
 async fn disconnected(gateway: &Gateway) {
     wait_until(
         "the disconnect",
-        || matches!(&gateway.node.doors().unwrap().clients()[..], [client] if client.from.is_none()),
+        || matches!(&gateway.node.operator().gateway().unwrap().clients()[..], [client] if client.from.is_none()),
     )
     .await;
 }

@@ -239,7 +239,7 @@ async fn client_is_notified_of_revoked_rights() {
     let (mut client, _) = Client::connect(gateway.addr, json!({})).await;
     client.ask(json!({ "id": 2, "do": "subscribe", "pattern": "secret.#" })).await.unwrap();
     let own = format!("[node.{}]\npublish = [\"#\"]\nsubscribe = [\"#\"]\n", gateway.node.node_id());
-    gateway.node.set_policy(Some(macula::authorization::Policy::parse("test", &own).unwrap()));
+    gateway.node.operator().set_policy(Some(macula::authorization::Policy::parse("test", &own).unwrap()));
     gateway.node.publish("secret.code", "4711").await.unwrap();
     let notice = client.next().await.unwrap()["unsubscribed"].clone();
     assert_eq!((&notice["subscription"], &notice["error"]["code"]), (&json!(2), &json!("forbidden")));
@@ -259,7 +259,7 @@ async fn a_client_answers_calls_while_the_policy_allows_it() {
         let node = format!("[node.{}]\nregister = [\"#\"]\ncall = [\"#\"]\n", gateway.node.node_id());
         let text = format!("[user.anonymous]\n{right} = [\"math.#\"]\n{node}");
         let policy = macula::authorization::Policy::parse("policy.toml", &text).unwrap();
-        gateway.node.set_policy(Some(policy));
+        gateway.node.operator().set_policy(Some(policy));
     };
     allow("call");
     let refused = gateway.node.call("math.add", "").await.unwrap_err().to_string();

@@ -4,7 +4,8 @@ use std::fs;
 use std::path::Path;
 
 use macula::authorization::Policy;
-use macula::{Node, NodeBuilder, Publish, Verdict};
+use macula::diagnostics::Verdict;
+use macula::{Node, NodeBuilder, Publish};
 use macula_gateway::{UsersFile, WithGateway as _};
 use macula_testkit::{TIMEOUT, in_time};
 
@@ -93,19 +94,20 @@ impl Gateway {
     }
 
     async fn publish(&self, topic: &str) {
-        let message = Publish::to(topic.parse().unwrap(), macula::Payload::new("x"));
+        let message = Publish::to(topic.parse().unwrap(), macula::pubsub::Payload::new("x"));
         self.node.publish_acknowledged(message, TIMEOUT).await.unwrap();
     }
 
     /// Returns the users of all connections and stored sessions, sorted.
     fn users(&self) -> Vec<String> {
-        let mut users: Vec<_> = self.node.doors().unwrap().clients().into_iter().map(|it| it.user).collect();
+        let mut users: Vec<_> =
+            self.node.operator().gateway().unwrap().clients().into_iter().map(|it| it.user).collect();
         users.sort();
         users
     }
 
     async fn health(&self) -> (Verdict, String) {
-        let checks = self.node.health_report().await.checks;
+        let checks = self.node.operator().health_report().await.checks;
         let check = checks.into_iter().find(|check| check.name == "gateway").unwrap();
         (check.verdict, check.message)
     }
@@ -156,7 +158,7 @@ async fn an_unusable_users_file_admits_no_user_and_deletes_no_session() {
         }
         assert_eq!(gateway.connect(login("anna")).await.code, UNAVAILABLE);
         assert_eq!(gateway.connect(login("stranger")).await.code, UNAVAILABLE);
-        assert!(gateway.node.doors().unwrap().users().is_err());
+        assert!(gateway.node.operator().gateway().unwrap().users().is_err());
         let (verdict, message) = gateway.health().await;
         assert!(verdict == Verdict::Failure && message.contains("passwords"), "{message}");
     }
@@ -181,7 +183,7 @@ async fn revoked_client_gets_disconnect_and_will_is_dropped() {
     let directory = tempfile::tempdir().unwrap();
     write_users(directory.path(), &["removed", "changed", "stays"]);
     let gateway = Gateway::start(builder(directory.path())).await;
-    let doors = gateway.node.doors().unwrap();
+    let doors = gateway.node.operator().gateway().unwrap();
     let mut wills = gateway.node.subscribe("wills.*").await.unwrap();
     let mut clients = Vec::new();
     for user in [Some("removed"), Some("changed"), None] {
@@ -220,7 +222,7 @@ async fn changes_made_while_the_node_was_stopped_apply_to_stored_sessions() {
     let restarted = builder(directory.path()).set("gateway.anonymous", "never").policy(narrow);
     let gateway = Gateway::start(restarted).await;
     assert_eq!(gateway.users(), ["anna", "dora"]);
-    for session in gateway.node.doors().unwrap().clients() {
+    for session in gateway.node.operator().gateway().unwrap().clients() {
         assert_eq!((session.subscriptions, session.queued), (1, 1));
     }
     let mut anna = gateway.connect(persistent("anna")).await;
@@ -229,7 +231,7 @@ async fn changes_made_while_the_node_was_stopped_apply_to_stored_sessions() {
 
     // Ending a session publishes its will, if it still has one.
     let mut wills = gateway.node.subscribe("wills.*").await.unwrap();
-    gateway.node.doors().unwrap().disconnect("dora", None, true);
+    gateway.node.operator().gateway().unwrap().disconnect("dora", None, true);
     drop(gateway.connect(Login { id: "last", will: Some("wills/last"), ..login("anna") }).await);
     assert_eq!(in_time("a message", wills.recv()).await.unwrap().topic.as_str(), "wills.last");
 }
@@ -244,7 +246,7 @@ async fn a_narrowed_policy_applies_at_once_to_live_and_queued_messages() {
     let mut ben = gateway.connect(login("ben")).await;
     assert_eq!([ben.subscribe("secret/#").await, ben.subscribe("public/#").await], [1, 1]);
 
-    gateway.node.set_policy(Some(policy(&gateway.node, "[\"public.#\"]")));
+    gateway.node.operator().set_policy(Some(policy(&gateway.node, "[\"public.#\"]")));
     gateway.publish("secret.live").await;
     gateway.publish("public.news").await;
     assert_eq!(ben.topic().await, "public/news");
@@ -268,7 +270,7 @@ async fn a_device_that_fills_its_session_quota_locks_out_no_other_client() {
     assert!(verdict == Verdict::Warning && message.contains("`house` at 127.0.0.1 has 40"), "{message}");
     assert!(gateway.connect(Login { id: "7", ..persistent("house") }).await.has_session);
     assert_eq!(gateway.connect(login("house")).await.code, ACCEPTED);
-    gateway.node.doors().unwrap().disconnect("house", Some("8"), true);
+    gateway.node.operator().gateway().unwrap().disconnect("house", Some("8"), true);
     assert_eq!(gateway.connect(Login { id: "new", ..persistent("house") }).await.code, ACCEPTED);
     assert_eq!(gateway.connect(persistent("anna")).await.code, ACCEPTED);
 }
@@ -314,10 +316,10 @@ async fn all_queues_together_are_bounded() {
         Gateway::start(builder(directory.path()).set("gateway.queue_total_bytes_max", "1048576")).await;
     for topic in (0..20).map(|n| n.to_string()) {
         gateway.leave_session(Login { id: &topic, ..persistent("house") }, &[&topic]).await;
-        let message = Publish::to(topic.parse().unwrap(), macula::Payload::new(vec![0_u8; 100_000]));
+        let message = Publish::to(topic.parse().unwrap(), macula::pubsub::Payload::new(vec![0_u8; 100_000]));
         gateway.node.publish_acknowledged(message, TIMEOUT).await.unwrap();
     }
-    let sessions = gateway.node.doors().unwrap().clients();
+    let sessions = gateway.node.operator().gateway().unwrap().clients();
     assert_eq!(sessions.iter().map(|session| session.queued_bytes).sum::<u64>(), 800_000);
     assert_eq!(sessions.iter().map(|session| session.dropped).sum::<u64>(), 12);
     assert!(gateway.health().await.1.contains("`gateway.queue_total_bytes_max`"));

@@ -1,6 +1,7 @@
 //! Unauthorized access to elections, locks, logs, Raft and shared state.
 
-use macula::{GroupStatus, Publish};
+use macula::Publish;
+use macula::coordination::GroupStatus;
 use macula_testkit::wait_for;
 
 use super::*;
@@ -107,7 +108,7 @@ async fn permissions_apply_per_object_name() {
     let seen = wire::GroupSeen::decode(seen).unwrap().logs;
     assert_eq!(seen.iter().map(|log| log.log.as_str()).collect::<Vec<_>>(), ["open"]);
 
-    let group = fixture.victim.groups()[0].group.unwrap().0;
+    let group = fixture.victim.operator().groups()[0].group.unwrap().0;
     let group_high = (group >> 64) as u64;
     let group_low = group as u64;
     let logs = vec!["open".into(), "orders".into()];
@@ -152,11 +153,11 @@ async fn campaign(peer: &Peer, member: &GroupStatus, trial: bool) -> [Option<Fra
 async fn raft_votes_and_appends_are_refused() {
     let fixture = Fixture::new(&[]).await;
     fixture.victim.log("orders").unwrap().append("first").await.unwrap();
-    let member = fixture.victim.groups()[0].member.clone().unwrap();
+    let member = fixture.victim.operator().groups()[0].member.clone().unwrap();
     assert_eq!(campaign(&fixture.hostile, &member, false).await, [None, None]);
     fixture.assert_refused("be a member of the group");
     fixture.victim.log("orders").unwrap().append("second").await.unwrap();
-    let now = fixture.victim.groups()[0].member.clone().unwrap();
+    let now = fixture.victim.operator().groups()[0].member.clone().unwrap();
     assert_eq!(
         (now.term, now.leader),
         (member.term, Some(member.me)),

@@ -3,7 +3,8 @@
 use std::future::pending;
 use std::pin::Pin;
 
-use macula::{Call, Handler, HandlerError, RegisterOptions, Registration, Reply};
+use macula::rpc::{Handler, RegisterOptions};
+use macula::{Call, HandlerError, Registration, Reply};
 use macula_testkit::wait_until;
 use tokio::task::{JoinSet, yield_now};
 use tokio_util::task::AbortOnDropHandle;
@@ -140,8 +141,14 @@ async fn one_caller_cannot_exhaust_the_handlers() {
         }
         streams.push((tx, rx));
         // Wait for the first batch to start, so that the extra call is the one that is rejected.
-        let in_flight =
-            || fixture.victim.metrics().lines().any(|line| line == "macula_rpc_handlers_in_flight 1024");
+        let in_flight = || {
+            fixture
+                .victim
+                .operator()
+                .metrics()
+                .lines()
+                .any(|line| line == "macula_rpc_handlers_in_flight 1024")
+        };
         wait_until("1024 handlers are in flight", in_flight).await;
     }
     let refused: wire::NumberedAnswer = streams[1].1.recv().await.unwrap().unwrap().header().unwrap();

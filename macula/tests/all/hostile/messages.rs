@@ -32,7 +32,7 @@ async fn forbidden_subscriber_in_the_directory_receives_nothing() {
     let mut fixture = Fixture::new(&["announce"]).await;
     let interest = wire::Interest { patterns: vec!["a.b".into()], ..wire::Interest::default() };
     for peer in [&fixture.hostile, &fixture.friend] {
-        let record = peer.record(fixture.victim.topic_key("a.b").unwrap(), &interest, 1);
+        let record = peer.record(fixture.victim.operator().topic_key("a.b").unwrap(), &interest, 1);
         assert_eq!(peer.announce(record).await, 0);
     }
     let published = fixture.victim.publish("a.b", "for friends").await.unwrap();
@@ -46,7 +46,7 @@ async fn forbidden_subscriber_in_the_directory_receives_nothing() {
 #[tokio::test]
 async fn forbidden_announcement_is_refused() {
     let fixture = Fixture::new(&[]).await;
-    let key = fixture.victim.topic_key("a.b").unwrap();
+    let key = fixture.victim.operator().topic_key("a.b").unwrap();
     let interest = wire::Interest::default();
     assert_eq!(fixture.hostile.announce(fixture.hostile.record(key, &interest, 1)).await, 7);
     assert_eq!(fixture.friend.announce(fixture.friend.record(key, &interest, 1)).await, 0);
@@ -59,7 +59,7 @@ async fn revocation_applies_from_the_next_message() {
     let mut fixture = Fixture::new(&[]).await;
     let mut subscription = fixture.victim.subscribe("a.b").await.unwrap();
     let interest = wire::Interest { patterns: vec!["c".into()], ..wire::Interest::default() };
-    let record = fixture.friend.record(fixture.victim.topic_key("c").unwrap(), &interest, 1);
+    let record = fixture.friend.record(fixture.victim.operator().topic_key("c").unwrap(), &interest, 1);
     fixture.friend.announce(record).await;
     assert_eq!(fixture.victim.publish("c", "before").await.unwrap().peers, 1);
     // Later messages refer to the first header by number, and reuse the gate's cached decision.

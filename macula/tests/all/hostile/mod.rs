@@ -16,7 +16,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 
 use bytes::Bytes;
-use macula::{Access, Forbidden, Gate, Key, Node, NodeId, Object, Realm};
+use macula::authorization::{Access, Forbidden, Gate, Object};
+use macula::directory::Key;
+use macula::{Node, NodeId, Realm};
 use macula_proto::{Clock as _, Domain, Frame, FrameKind, SecretKey, SystemClock, seal, wire};
 use macula_testkit::in_time;
 use macula_transport::{
@@ -105,13 +107,13 @@ impl Fixture {
         let log = self.log.0.lock();
         let is_named = log.iter().any(|line| line.contains(&id) && line.contains(action));
         assert!(is_named, "no refusal of `{action}` by {id} in the log: {log:#?}");
-        let metrics = self.victim.metrics();
+        let metrics = self.victim.operator().metrics();
         let count = metrics.lines().find_map(|line| line.strip_prefix("macula_refusals_total "));
         assert!(count.is_some_and(|count| count != "0"), "{metrics}");
     }
 
     pub(crate) fn has_nonzero_metric(&self, metric: &str) -> bool {
-        self.victim.metrics().lines().any(|line| line.starts_with(metric) && !line.ends_with(" 0"))
+        self.victim.operator().metrics().lines().any(|line| line.starts_with(metric) && !line.ends_with(" 0"))
     }
 }
 

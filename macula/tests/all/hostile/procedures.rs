@@ -1,6 +1,7 @@
 //! Unauthorized calls and procedure registrations.
 
-use macula::{Call, CallError, CallRequest, Error, HandlerError, Reply};
+use macula::rpc::CallError;
+use macula::{Call, CallRequest, Error, HandlerError, Reply};
 
 use super::*;
 
@@ -36,7 +37,7 @@ async fn calls_are_refused_on_dedicated_and_shared_streams() {
 #[tokio::test]
 async fn forbidden_provider_is_never_called() {
     let mut fixture = Fixture::new(&["announce"]).await;
-    let key = fixture.victim.procedure_key("bank").unwrap();
+    let key = fixture.victim.operator().procedure_key("bank").unwrap();
     let offer = wire::ProcedureOffer::default();
     assert_eq!(fixture.hostile.announce(fixture.hostile.record(key, &offer, 1)).await, 0);
     let by_id = CallRequest::new("bank".parse().unwrap()).to(fixture.hostile.id()).payload("my pin");
@@ -55,7 +56,7 @@ async fn forbidden_provider_is_never_called() {
     }
     assert!(!fixture.hostile.has_received("my pin"));
     fixture.assert_refused("register `bank`");
-    assert!(fixture.victim.providers("bank").await.unwrap().is_empty());
+    assert!(fixture.victim.operator().providers("bank").await.unwrap().is_empty());
 
     assert_eq!(fixture.friend.announce(fixture.friend.record(key, &offer, 1)).await, 0);
     let asked = fixture.victim.call("bank", "my pin").await;

@@ -57,7 +57,7 @@ async fn replayed_and_forged_messages_are_dropped() {
 #[tokio::test]
 async fn outdated_and_forged_records_are_refused() {
     let fixture = Fixture::new(&[]).await;
-    let key = fixture.victim.topic_key("a.b").unwrap();
+    let key = fixture.victim.operator().topic_key("a.b").unwrap();
     let interest = wire::Interest::default();
     let old = fixture.friend.record(key, &interest, 1);
     let new = fixture.friend.record(key, &interest, 2);

@@ -9,7 +9,8 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use clap::Args;
-use macula::{Election, GroupStatus, Node, Realm};
+use macula::coordination::GroupStatus;
+use macula::{Election, Node, Realm};
 use parking_lot::Mutex;
 use rustix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
@@ -167,9 +168,9 @@ pub(crate) async fn run(member: Member) -> Result<(), String> {
 }
 
 fn status(node: &Node) -> Status {
-    let group = node.groups().into_iter().find(|group| group.realm == Realm::default());
+    let group = node.operator().groups().into_iter().find(|group| group.realm == Realm::default());
     let member: Option<GroupStatus> = group.and_then(|group| group.member);
-    let metrics = node.metrics();
+    let metrics = node.operator().metrics();
     let count = |name: &str| -> u64 {
         let line =
             metrics.lines().find_map(|line| line.strip_prefix("macula_group_store_")?.strip_prefix(name));

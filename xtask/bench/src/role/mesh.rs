@@ -8,7 +8,9 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use macula::authorization::Policy;
-use macula::{Call, Caller, LagPolicy, Message, Node, Publisher, Reply, SubscribeOptions, Subscription};
+use macula::pubsub::{LagPolicy, Publisher, SubscribeOptions};
+use macula::rpc::Caller;
+use macula::{Call, Message, Node, Reply, Subscription};
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
 

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use clap::Args;
 use futures_util::future::try_join_all;
-use macula::{Counter, Map, Node};
+use macula::Node;
+use macula::state::{Counter, Map};
 use tokio::io::{AsyncBufReadExt as _, BufReader, stdin};
 use tokio::time::sleep;
 
@@ -81,7 +82,7 @@ async fn count(counter: &Counter, share: u64) -> Result<(), String> {
 
 fn total(map: &Map) -> i64 {
     let counted = map.fields().into_values().map(|view| match view {
-        macula::View::Counter(value) => value,
+        macula::state::View::Counter(value) => value,
         _ => 0,
     });
     counted.sum()

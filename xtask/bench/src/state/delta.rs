@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use macula_platform::{Edit, Keeper, Kind, ObjectId, StateDisk, StateMachine};
+use macula_platform::{Edit, Kind, ObjectId, ReplicaNode, StateDisk, StateMachine};
 use macula_proto::{NodeId, Realm, Timestamp, UnixMillis};
 
 use super::quantile;
@@ -31,7 +31,7 @@ impl Pair {
         let start =
             |at: usize| StateMachine::start(ids[at], Realm::default(), StateDisk::default(), at as u64);
         let mut pair = Self { ids, author: start(0), other: start(1) };
-        let replicas = ids.map(|node| Keeper { node, is_durable: true });
+        let replicas = ids.map(|node| ReplicaNode { node, is_durable: true });
         for second in 1..5 {
             pair.author.tick(now(second), &replicas);
             pair.other.tick(now(second), &replicas);

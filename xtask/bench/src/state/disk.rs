@@ -3,7 +3,8 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use macula::{Counter, Error, Node};
+use macula::state::Counter;
+use macula::{Error, Node};
 use tokio::task::JoinSet;
 
 const VALUE_BYTES: usize = 300;

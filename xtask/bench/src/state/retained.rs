@@ -3,7 +3,8 @@
 use std::ops::Range;
 use std::time::Instant;
 
-use macula::{Node, Publish, SubscribeOptions};
+use macula::pubsub::SubscribeOptions;
+use macula::{Node, Publish};
 use tokio::task::JoinSet;
 
 use super::disk::start;

@@ -131,13 +131,13 @@ impl Simulation {
             }
             ObservationKind::Joined => {
                 self.directory_turn(observer, |directory, now, out| {
-                    directory.peer_is(now, &id, instance, out);
+                    directory.set_peer_instance(now, &id, instance, out);
                     directory.peer_back(now, &id, out);
                 });
             }
             ObservationKind::Updated => {
                 self.directory_turn(observer, |directory, now, out| {
-                    directory.peer_is(now, &id, instance, out);
+                    directory.set_peer_instance(now, &id, instance, out);
                 });
             }
             ObservationKind::Suspected | ObservationKind::Refuted => {}
