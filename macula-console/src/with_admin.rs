@@ -24,9 +24,9 @@ use crate::{Admin, AdminError, Control};
 /// let builder = Node::builder().name("thermostat").listen("127.0.0.1:0");
 /// # let builder = builder.set("admin.socket", socket);
 /// let node = builder.admin().start().await?;
-/// assert!(node.open_admin_socket().is_some()); // `macula_ctl --node thermostat status`
+/// assert!(node.operator().open_admin_socket().is_some()); // `macula_ctl --node thermostat status`
 /// node.shutdown().await;
-/// assert!(node.open_admin_socket().is_none());
+/// assert!(node.operator().open_admin_socket().is_none());
 /// # Ok(())
 /// # }
 /// ```

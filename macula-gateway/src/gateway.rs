@@ -31,8 +31,8 @@ const WILL_TIMEOUT: Duration = Duration::from_secs(1);
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// let builder = Node::builder().listen("127.0.0.1:0").set("gateway.mqtt", "0");
 /// let node = builder.gateway().start().await?;
-/// let doors = node.doors().expect("the gateway opens with the node").open();
-/// assert_eq!(doors[0].key, "gateway.mqtt");
+/// let listeners = node.operator().gateway().expect("the gateway opens with the node").open();
+/// assert_eq!(listeners[0].key, "gateway.mqtt");
 /// # node.shutdown().await;
 /// # Ok(())
 /// # }
@@ -51,7 +51,7 @@ impl WithGateway for NodeBuilder {
 
 /// Binds the configured listeners and applies configuration changes until the node stops.
 ///
-/// The gateway runs on a dedicated thread, so a busy application runtime does not delay it. [`Node::doors`]
+/// The gateway runs on a dedicated thread, so a busy application runtime does not delay it. [`macula::Operator::gateway`]
 /// lists the open listeners.
 ///
 /// # Errors

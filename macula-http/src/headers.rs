@@ -52,7 +52,7 @@ pub fn check_host(headers: &HeaderMap, names: &[String]) -> Result<(), Failure> 
             || host.parse::<IpAddr>().is_ok()
             || is_named(host, names))
         {
-            let why = format!("this node is not known as `{}`", host.escape_debug());
+            let why = format!("the host name `{}` is not allowed", host.escape_debug());
             return Err(Failure::new(ErrorCode::Forbidden, why)
                 .hint(Some("the key `admin.http_names` lists the names by which browsers may reach it")));
         }

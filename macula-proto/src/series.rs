@@ -187,7 +187,7 @@ impl From<Part<'_>> for Frame {
         let SharedHeader { kinds, before, after } = &*part.series.0;
         let (number, bytes) = protobuf_varint(part.number);
         Self::with_header(kinds.one, &[before, &number[..bytes], after], part.payload.clone())
-            .expect("lengths were checked when series and part were made")
+            .expect("lengths were checked when the series and the part were constructed")
     }
 }
 

@@ -175,9 +175,9 @@ fn loopback(addr: &std::net::SocketAddr) -> String {
 }
 
 fn unreachable(seeds: &[String], cause: Option<JoinError>) -> CliError {
-    let nobody = || format!("no node answers at {}", seeds.join(", "));
+    let no_answer = || format!("no node answers at {}", seeds.join(", "));
     CliError::no_node(
-        cause.map_or_else(nobody, |cause| cause.to_string()),
+        cause.map_or_else(no_answer, |cause| cause.to_string()),
         "pass the address of a running node to --join, or use --alone",
     )
 }

@@ -184,7 +184,7 @@ pub fn count_seed_nodes(seeds: &BTreeSet<SocketAddr>, own: &[SocketAddr]) -> usi
 
 fn access(deployment: &Deployment) -> CheckupFinding {
     if deployment.is_closed {
-        return Finding::ok(Subject::Access, "only nodes with a certificate get in");
+        return Finding::ok(Subject::Access, "only nodes with a certificate can join");
     }
     let advice = match deployment.renewal {
         None => "run `macula_ctl mesh create NAME` on one node; docs/MESH.md shows how to add the others",

@@ -31,7 +31,7 @@ pub(crate) async fn shutdown(node: &Node) {
     };
     Shutdown::new()
         // Disconnect gateway clients while the layers that they use are still running.
-        .stage("close doors", STAGE_TIMEOUT, async {
+        .stage("close listeners", STAGE_TIMEOUT, async {
             if let Some(gateway) = inner.gateway.get() {
                 gateway.close().await;
             }

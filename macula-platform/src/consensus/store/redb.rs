@@ -318,7 +318,7 @@ fn log_if_slow<R>(path: &Path, open: impl FnOnce() -> R) -> R {
         }
     };
     // If the thread cannot be spawned, only the message is lost.
-    let _ = std::thread::Builder::new().name("macula-patience".into()).spawn(waiting);
+    let _ = std::thread::Builder::new().name("macula-timeout".into()).spawn(waiting);
     let opened = open();
     drop(opening);
     opened
