@@ -112,9 +112,11 @@ fn copy_example(name: &str, project: &Path) -> Result<(), String> {
     Ok(())
 }
 
+/// Lists the examples that can become a project: the programs that have a README.
 fn names(examples: &Path) -> Result<Vec<String>, String> {
     let entries = fs::read_dir(examples).map_err(failed(examples))?.filter_map(Result::ok);
-    let programs = entries.filter(|entry| entry.path().join("main.rs").is_file());
+    let programs =
+        entries.filter(|entry| ["main.rs", "README.md"].iter().all(|file| entry.path().join(file).is_file()));
     let mut names: Vec<_> = programs.map(|entry| entry.file_name().to_string_lossy().into_owned()).collect();
     names.sort();
     Ok(names)
