@@ -16,7 +16,6 @@ concurrency:
 jobs:
   ci:
     runs-on: ubuntu-24.04
-    # The steps take 45 minutes on two cores, plus the time to build cargo-nextest.
     timeout-minutes: 120
     steps:
       - uses: actions/checkout@v6
@@ -25,11 +24,11 @@ jobs:
           version=$(sed -n 's/^rust-version = "\(.*\)"$/\1/p' Cargo.toml)
           rustup toolchain install "$version" --profile minimal --component rustfmt,clippy
           rustup default "$version"
-      # The MQTT interoperability tests need Mosquitto, and `.ci/run` installs it only when run as root.
-      - name: Install Mosquitto
+      # `.ci/run` installs these only when run as root.
+      - name: Install the programs that tests need
         run: |
           sudo apt-get update
-          sudo apt-get install --yes --no-install-recommends mosquitto mosquitto-clients
+          sudo apt-get install --yes --no-install-recommends mosquitto mosquitto-clients prometheus
       - uses: actions/cache@v5
         with:
           path: |

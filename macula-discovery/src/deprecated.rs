@@ -4,7 +4,7 @@ use crate::{BootstrapPlan, MeshState};
 
 #[deprecated(since = "0.2.0", note = "renamed to `MeshState`")]
 #[doc(hidden)]
-pub type Mood = MeshState;
+pub use crate::MeshState as Mood;
 
 impl BootstrapPlan {
     #[deprecated(since = "0.2.0", note = "renamed to `mesh_state`")]

@@ -22,7 +22,7 @@ pub type Line = crate::ConnectionInfo;
 
 #[deprecated(since = "0.2.0", note = "renamed to `PlaintextPolicy`")]
 #[doc(hidden)]
-pub type Plain = crate::PlaintextPolicy;
+pub use crate::PlaintextPolicy as Plain;
 
 #[deprecated(since = "0.2.0", note = "renamed to `SHUTDOWN_GRACE`")]
 #[doc(hidden)]

@@ -16,7 +16,7 @@ use crate::{
 
 #[deprecated(since = "0.2.0", note = "renamed to `ControlMessage`")]
 #[doc(hidden)]
-pub type Word = ControlMessage;
+pub use crate::tree::ControlMessage as Word;
 
 #[deprecated(since = "0.2.0", note = "renamed to `Gossip`")]
 #[doc(hidden)]

@@ -141,8 +141,8 @@ pub trait Transport: Clone + Send + Sync + 'static {
     /// Accepts connections and delivers their traffic to `handler` until `stop` is cancelled, then drains and
     /// closes them.
     ///
-    /// Call this once. [`QuicTransport`](crate::QuicTransport) can also be served again after the future was
-    /// dropped, for example because its task panicked.
+    /// A node calls this again if its task panics. [`QuicTransport`](crate::QuicTransport) supports that. The
+    /// in-memory transport can be served only once.
     fn serve<H: Inbound<Self>>(&self, handler: H, stop: CancellationToken)
     -> impl Future<Output = ()> + Send;
 

@@ -116,7 +116,8 @@ fn new_project(root: &Path, folder: &Path) -> Result<(), String> {
 fn examples(root: &Path, folder: &Path) -> Result<(), String> {
     let examples = root.join("macula/examples");
     let entries = fs::read_dir(&examples).map_err(|cause| format!("{}: {cause}", examples.display()))?;
-    for entry in entries.filter_map(Result::ok).filter(|entry| entry.path().join("main.rs").is_file()) {
+    let is_template = |path: &Path| ["main.rs", "README.md"].iter().all(|file| path.join(file).is_file());
+    for entry in entries.filter_map(Result::ok).filter(|entry| is_template(&entry.path())) {
         let name = entry.file_name().to_string_lossy().into_owned();
         let project = create(root, &folder.join(format!("my_{name}")), Some(&name))?;
         output(outside(root, &project, &["run", "--", "--help"]))?;

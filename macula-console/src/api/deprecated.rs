@@ -6,7 +6,7 @@ pub type Door = super::GatewayListener;
 
 #[deprecated(since = "0.2.0", note = "renamed to `StateDelta`")]
 #[doc(hidden)]
-pub type StateNews = super::StateDelta;
+pub use super::StateDelta as StateNews;
 
 #[deprecated(since = "0.2.0", note = "renamed to `StateLocation`")]
 #[doc(hidden)]

@@ -15,7 +15,7 @@ pub type Known = TableEntry;
 
 #[deprecated(since = "0.2.0", note = "renamed to `InsertOutcome`")]
 #[doc(hidden)]
-pub type Heard = InsertOutcome;
+pub use super::InsertOutcome as Heard;
 
 impl Table {
     #[deprecated(since = "0.2.0", note = "renamed to `observe`")]

@@ -15,7 +15,8 @@ use crate::node::answer::BoxFuture;
 /// The hooks through which a node drives a custom [`Directory`].
 ///
 /// All methods have defaults, so an empty `impl` is enough for a directory that does not use the node's
-/// transport.
+/// transport. A directory that stores records for other nodes should check each announcement with
+/// [`LayerContext::gate`](super::LayerContext::gate), as Kademlia does.
 pub trait DirectoryLayer: Directory {
     /// Runs the directory's background work as a supervised task. Must not return before `stop` is cancelled.
     ///

@@ -81,12 +81,13 @@ pub(crate) fn enter_realms(config: &mut Config, own: &Identity) -> Result<(), Co
 }
 
 /// Logs a warning if the mesh is open and the node is reachable from other machines.
-pub(crate) fn warn_if_open(store: &TrustStore, listen: SocketAddr) {
+pub(crate) fn warn_if_open(store: &TrustStore, listen: SocketAddr, can_close: bool) {
     if store.is_closed() || listen.ip().is_loopback() {
         return;
     }
     let closed_by =
         if store.authorities().is_empty() { "macula_ctl mesh create NAME" } else { "macula_ctl mesh close" };
+    let closed_by = can_close.then_some(closed_by);
     tracing::warn!(
         %listen, closed_by,
         "this mesh is open: any node that reaches this one may join it, and read and change all of its data"

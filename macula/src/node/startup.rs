@@ -225,7 +225,7 @@ fn open(
     };
     layers::check_id("transport", id, transport.local().id)?;
     if !transport.is_in_process() {
-        mesh::warn_if_open(&trust_store, transport.local_addr());
+        mesh::warn_if_open(&trust_store, transport.local_addr(), custom_layer.is_none());
     }
 
     let seed = rand::random();
