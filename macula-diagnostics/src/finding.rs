@@ -25,7 +25,7 @@ pub struct Finding<S> {
     pub subject: S,
     /// Human-readable description of the result.
     pub message: String,
-    /// Suggested fix, unless there is no problem or the message already includes the fix.
+    /// Suggested fix. `None` if there is no problem, or if the message already includes the fix.
     pub advice: Option<String>,
 }
 
@@ -56,7 +56,7 @@ impl<S> Finding<S> {
         Self { advice: Some(advice.into()), ..self }
     }
 
-    /// Converts the subject, so that one diagnostic can report a finding of another.
+    /// Converts the subject, so that one diagnostic can reuse a finding from another.
     pub fn map_subject<T>(self, convert: impl FnOnce(S) -> T) -> Finding<T> {
         let Self { severity, subject, message, advice } = self;
         Finding { severity, subject: convert(subject), message, advice }

@@ -11,7 +11,7 @@
 //! | [`trace`] | Explains why a message or call does not arrive | [`trace::TraceSubject`] |
 //!
 //! [`health`] and [`checkup`] perform no I/O. [`probe`] collects the facts that need only the operating
-//! system or a transport, and [`trace::TraceService`] collects those of a trace from other nodes.
+//! system or a transport, and [`trace::TraceService`] queries other nodes for the facts that a trace needs.
 //!
 //! Applications normally use these diagnostics through `Node` in the `macula` crate.
 //!

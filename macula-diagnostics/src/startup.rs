@@ -29,7 +29,7 @@ impl FileSetting<'_> {
     }
 }
 
-/// Fails if the path, or its nearest existing ancestor, is not a directory.
+/// Fails if the path is not a directory. If the path does not exist, checks its nearest existing ancestor.
 pub fn directory(setting: FileSetting<'_>) -> Option<StartupFinding> {
     let existing = setting.path?.ancestors().find(|path| path.exists())?;
     (!existing.is_dir()).then(|| setting.failure(&format!("{} is not a directory", existing.display())))
@@ -52,10 +52,11 @@ pub fn ca_bundle(setting: FileSetting<'_>) -> Option<StartupFinding> {
     tls_files::authorities(setting.path?).err().map(|error| setting.failure(&error.cause))
 }
 
-/// Checks a listener's certificate chain and private key, as far as their keys are in `selected`.
+/// Checks a listener's certificate chain and private key files.
 ///
-/// The two must match only if both are selected, so that an operator can set one after the other while no
-/// listener uses them. If `private_key` is not set, the key is expected in the chain's file.
+/// Each file is checked only if `selected` contains the name of its setting. The certificate and the private
+/// key are compared only if both are selected, so that an operator can change them one at a time while no
+/// listener uses them. If `private_key` has no path, the private key is expected in the chain's file.
 pub fn tls_pair(
     chain: FileSetting<'_>,
     private_key: FileSetting<'_>,

@@ -1,12 +1,13 @@
 //! Handling of dates that were written while a clock was wrong.
 //!
-//! Certificates and revocations are ordered by their dates, and a clock that was ahead leaves dates in the
-//! future. These rules keep them from doing harm once the clock is right:
+//! Certificates and revocations are ordered by their dates, and a clock that runs ahead produces dates in the
+//! future (*postdated*). These rules keep such dates from causing harm after the clock is corrected:
 //!
-//! - A postdated certificate is replaced at once, and ranks below every other certificate of its node.
-//! - A revocation is dated after every certificate and ticket that its node has issued, so none of them can
-//!   outlive it.
-//! - If that makes the revocation postdated, a new ticket lifts it instead of outdating it.
+//! - A postdated certificate is replaced at once, and ranks below every other certificate of the same node.
+//! - A revocation is dated after every certificate and ticket that the revoking node has issued, so that none
+//!   of them can override it.
+//! - If a revocation is postdated, a node that enrols again cannot be given a later certificate, so the
+//!   issuer lifts the revocation instead.
 //! - An authority's retirement is dated after all valid statements, so that it invalidates none of them.
 
 use std::path::PathBuf;
@@ -19,7 +20,7 @@ use parking_lot::Mutex;
 /// How far a date may be in the future without counting as postdated, in milliseconds.
 const SKEW_MS: u64 = 60_000;
 
-/// Maximum size of the file of [`LatestIssue`], in bytes.
+/// Maximum size of the file that stores [`LatestIssue`], in bytes.
 const FILE_BYTES_MAX: u64 = 64;
 
 /// Returns whether `date` is in the future: either the clock that wrote it was ahead, or this node's clock is
@@ -47,13 +48,13 @@ impl LatestIssue {
         UnixMillis(self.millis.load(Ordering::Relaxed))
     }
 
-    /// Raises the date. Blocks while the file is written.
+    /// Advances the stored date to `date` if that is later. Blocks while the file is written.
     pub(crate) fn raise(&self, date: UnixMillis) {
         let _writing = self.writing.lock();
         if self.millis.fetch_max(date.0, Ordering::Relaxed) >= date.0 {
             return;
         }
-        // A full disk must not stop renewals.
+        // Only log a write error, because a full disk must not stop renewals.
         if let Err(error) = replace_own(&self.path, format!("{}\n", date.0).as_bytes()) {
             tracing::warn!(path = %self.path.display(), %error, "could not save the date of the latest certificate");
         }

@@ -25,7 +25,7 @@ const POLLS_PER_CHECK: u64 = 10;
 /// The files that hold a node's credentials. Clones share their state.
 #[derive(Clone, Debug, Default)]
 pub struct CredentialFiles {
-    /// Shared, because these paths can change while the node runs.
+    /// Paths of the node's certificate and key. Shared between clones, because they can change at run time.
     own: Arc<Mutex<OwnFiles>>,
     authorities: Option<PathBuf>,
     revoked: Option<PathBuf>,
@@ -60,7 +60,7 @@ type Digest = Option<u64>;
 pub struct CertificateRefusal {
     /// A description for operators.
     pub reason: String,
-    /// Whether the node's own check fails too, or no peer is connected.
+    /// Whether the certificate also fails local verification, or the node has no connected peers.
     pub is_fatal: bool,
 }
 
@@ -120,7 +120,7 @@ impl CredentialFiles {
         self.own.lock().key.clone()
     }
 
-    /// Switches to other files for the node's own certificate chain and key.
+    /// Changes the paths of the node's own certificate chain and key.
     pub fn set_own_files(&self, chain: Option<PathBuf>, key: Option<PathBuf>) {
         *self.own.lock() = OwnFiles { chain, key };
     }
@@ -129,7 +129,7 @@ impl CredentialFiles {
         self.authorities.clone().or_else(|| self.joined_mesh().map(MeshFiles::authorities))
     }
 
-    /// Returns a copy without the files of the configuration keys in `missing`.
+    /// Returns a copy that omits the files whose configuration keys are listed in `missing`.
     pub fn without(self, missing: &[&str]) -> Self {
         let is_there = |key: &str| !missing.contains(&key);
         let OwnFiles { chain, key } = self.own.lock().clone();
@@ -150,9 +150,10 @@ impl CredentialFiles {
         self.chain().is_some()
     }
 
-    /// Loads the node's identity, creating a missing key unless a certificate depends on it.
+    /// Loads the node's identity. A missing key file is created, unless the node has a certificate for that
+    /// key.
     ///
-    /// `default_key` applies if no key file is set. Without either, the identity is temporary.
+    /// `default_key` applies if no key file is set. If there is neither, a temporary identity is generated.
     pub fn identity(&self, default_key: Option<&Path>) -> Result<Identity, IdentityError> {
         match (&self.chain(), &self.key(), default_key) {
             (Some(chain), Some(key), _) => Identity::load(chain, key),
@@ -240,7 +241,8 @@ impl CredentialFiles {
     async fn reload(&self, transport: &QuicTransport, store: &TrustStore) -> Result<(), String> {
         let files = self.clone();
         let id = transport.local().id;
-        // A revocation list can be large, so parse it off the thread that handles the node's traffic.
+        // A revocation list can be large, so parse it on a blocking thread to avoid delaying the node's
+        // traffic.
         let read = tokio::task::spawn_blocking(move || {
             let identity = match files.identity(None) {
                 Ok(identity) if identity.id() == id => Ok(identity),
@@ -258,8 +260,8 @@ impl CredentialFiles {
         });
         let (identity, anchors) = read.await.map_err(|error| error.to_string())?;
         let use_trust = |anchors: TrustAnchors| {
-            // For a mesh's own authorities, gossip updates the transport, since it may know more of them than
-            // the files do.
+            // Update the transport directly only for explicitly configured files. Otherwise gossip updates
+            // it, since gossip may know authorities that are not in the files yet.
             if self.configured().is_some() {
                 transport.reload_trust(&anchors.trust).map_err(|error| error.to_string())?;
             }
@@ -305,7 +307,8 @@ impl CredentialFiles {
     ) -> Option<CertificateRefusal> {
         let is_refusal =
             |warning: &&CertificateWarning| matches!(warning, CertificateWarning::Refused { .. });
-        // The local check may report only the expiry of a certificate that is also revoked.
+        // If peers report a revocation, prefer that reason: the local check may detect only that the
+        // certificate has expired.
         let is_revoked = matches!(
             transport.refused_by_peers(),
             Some(CertificateWarning::Refused { refusal: Refusal::Revoked, .. })
@@ -411,7 +414,8 @@ mod tests {
             assert_eq!(is_blamed, warnings > 0, "{authorities}: {refusal:?}");
             assert_eq!(files.problem(&[]).is_none(), authorities != "request.csr");
         }
-        // A mismatched key keeps the old pair in use, but does not block a change of authorities.
+        // With a mismatched key, the old certificate and key stay in use, but the new authorities are still
+        // applied.
         put("ec.key", "node.key");
         put("node.pem", "authorities.pem");
         assert!(files.reload_and_record(&transport, &store).await.unwrap_err().contains("node.key"));

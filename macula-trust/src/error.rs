@@ -56,7 +56,7 @@ pub enum MeshError {
         /// The directory that holds this node's mesh certificates.
         directory: PathBuf,
     },
-    /// The operation needs the authority's key. Lists the nodes that hold it.
+    /// The operation needs the authority's key, which this node lacks. Contains the nodes that hold it.
     #[error("this node does not hold the authority's key: {}", elsewhere(.0))]
     NoKey(Vec<NodeId>),
     /// Closing the mesh would exclude these members, which have no certificate.
@@ -151,14 +151,14 @@ pub enum MeshError {
     Full,
 
     // Unsupported setups.
-    /// The node runs on a custom transport, membership or directory, as named.
+    /// The node uses a custom transport, membership or directory layer. Contains the name of the layer.
     #[error("a node with a custom {0} cannot be in a closed mesh: use the default {0} instead")]
     CustomLayer(&'static str),
 }
 
 impl MeshError {
-    /// Returns the more informative of two failures to get a certificate: a refusal says more than an
-    /// unreachable holder.
+    /// Returns the more informative of two errors from certificate requests. A refusal or an unusable
+    /// response takes precedence over an unreachable issuer.
     pub(crate) fn or_clearer(self, later: Self) -> Self {
         match (&self, &later) {
             (Self::Refused(Refused::Revoked), _)

@@ -1,5 +1,5 @@
-//! Polls files for changes. Contents count only after two identical polls, because the writer may not have
-//! finished.
+//! Polls files for changes. New contents are used only after two consecutive polls agree, because the writer
+//! may not have finished.
 
 use std::time::Duration;
 

@@ -1,8 +1,8 @@
 //! Certificate authority, tickets, revocation and access policy for the Macula mesh.
 //!
 //! A closed mesh has an *authority*: a key that signs a certificate for each node, listing the node's realms
-//! and roles. A new node obtains its first certificate with a [`Ticket`], and later ones by presenting the
-//! certificate that it has.
+//! and roles. A new node obtains its first certificate with a [`Ticket`], and renews by presenting its
+//! current certificate.
 //!
 //! - [`CertificateManager`] creates a mesh, issues tickets and certificates, renews the node's own
 //!   certificate, revokes nodes and rotates the authority. It stores its state in [`MeshFiles`].

@@ -20,10 +20,10 @@ use data_encoding::HEXLOWER;
 use macula_proto::{Key, Realm};
 use macula_transport::{Authority, Claims, RealmKey};
 
-/// Maximum number of keys retained per realm. Older keys are needed to open older records.
+/// Maximum number of keys retained per realm. Older keys are needed to decrypt older records.
 const KEYS_MAX: usize = 6;
 
-/// Time that members have to fetch new keys after the key number is incremented, before those keys are used.
+/// Delay between incrementing the key number and sealing with the new keys, so that members can fetch them.
 pub(crate) const KEY_TRANSITION_MS: u64 = 10 * 60 * 1_000;
 
 /// The realm keys delivered with a certificate.
@@ -45,7 +45,7 @@ impl IssuedKeys {
         Self { number: sources.first().map_or(0, |(_, number)| *number), realms }
     }
 
-    /// Encodes the keys for `Certified` in `mesh.proto`.
+    /// Encodes the keys for the `Certified` message in `mesh.proto`.
     pub(crate) fn to_wire(&self) -> Vec<Bytes> {
         let joined = |keys: &Vec<RealmKey>| keys.iter().flat_map(|key| *key.as_bytes()).collect();
         self.realms.iter().map(|(_, keys)| joined(keys)).collect()
@@ -70,7 +70,7 @@ pub struct KeyRing {
     realms: BTreeMap<Realm, Keys>,
 }
 
-/// The keys of one realm, newest first. Any of them can open a record.
+/// The keys of one realm, newest first. All of them are tried when decrypting a record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Keys {
     all: Vec<RealmKey>,
@@ -79,7 +79,8 @@ struct Keys {
 }
 
 impl KeyRing {
-    /// Returns whether the keys are older than `number`, or missing for a realm in the certificate.
+    /// Returns whether the key ring is older than key number `number`, or has no keys for one of the realms
+    /// in `certificate`.
     pub(crate) fn lacks(&self, number: u64, certificate: &Claims) -> bool {
         let mut realms = certificate.realms.iter().flatten();
         realms.any(|realm| self.number < number || !self.realms.contains_key(realm))
@@ -130,13 +131,14 @@ impl KeyRing {
     }
 }
 
-/// Selects the key that a node seals with.
+/// The key that a node uses to seal directory records.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Sealing {
     /// No key, because the mesh is open.
     #[default]
     Off,
-    /// The newest key. No change is in progress, or this node has not received the new keys yet.
+    /// The newest key. Used when no key change is in progress, or this node has not received the new keys
+    /// yet.
     Newest,
     /// The previous key, because some members may not have received the new one.
     Former,
@@ -175,7 +177,7 @@ impl RealmSealer {
         let in_force = self.in_force.load();
         let (ring, sealing) = &**in_force;
         let own = ring.realms.get(realm).and_then(|Keys { all, current }| match sealing {
-            // An empty value withdraws a record and holds nothing secret.
+            // An empty value withdraws a record and contains nothing secret, so it is not sealed.
             _ if value.is_empty() => None,
             Sealing::Off => None,
             Sealing::Newest => all.first(),
@@ -240,7 +242,7 @@ mod tests {
         let renewed: &[&[u8]] = &[&[1], &[2, 1]];
         let new: &[&[u8]] = &[&[2, 1]];
         let changed = [renewed, new].map(|member_of| member(member_of, Sealing::Former));
-        // A member may still have keys from an earlier change.
+        // The second member has not renewed yet, and still has a key from an earlier key change.
         let replacing: Vec<RealmSealer> = [late, &[&[1, 0]]]
             .map(|member_of| member(member_of, Sealing::Newest))
             .into_iter()

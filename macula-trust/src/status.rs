@@ -23,7 +23,7 @@ pub trait StatusSource: Send + Sync + 'static {
     /// Returns the status of a node.
     fn status(&self, id: &NodeId) -> NodeStatus;
 
-    /// Returns a counter, starting at 1, that grows after any status has changed.
+    /// Returns a counter that starts at 1 and increases after any status has changed.
     fn generation(&self) -> u64;
 }
 

@@ -5,8 +5,8 @@
 //!          16      32      7 or 19 bytes each      4        in base32
 //! ```
 //!
-//! The secret is the seed of a key that may request a certificate. The issuer stores only that key's id. The
-//! text needs no shell quoting and fits on two terminal lines.
+//! The secret is the seed of a key that may request a certificate. The issuer stores only that key's id. A
+//! ticket needs no shell quoting and fits on two terminal lines.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -37,7 +37,7 @@ const ID_BYTES: usize = 32;
 
 const CHECK_BYTES: usize = 4;
 
-/// Maximum total size of the addresses. It limits a ticket to 159 characters.
+/// Maximum encoded size of the issuer's addresses, which limits a ticket to 159 characters.
 const ADDRS_BYTES_MAX: usize = 43;
 
 /// A secret that admits new nodes to a mesh. Anyone with the text can use it, so treat it like a password.
@@ -85,7 +85,8 @@ impl Ticket {
         Self { secret: rand::random(), issuer: Contact { id: issuer.id, addrs } }
     }
 
-    /// Returns a copy with other issuer addresses, which are not subject to the length limit.
+    /// Returns a copy with the issuer's addresses replaced by `addrs`. The size limit on addresses does not
+    /// apply.
     pub(crate) fn with_addrs(&self, addrs: Vec<SocketAddr>) -> Self {
         Self { secret: self.secret, issuer: Contact { id: self.issuer.id, addrs } }
     }
@@ -145,7 +146,7 @@ impl fmt::Display for Ticket {
     }
 }
 
-/// Omits the secret.
+/// Omits the ticket's secret from the output.
 impl fmt::Debug for Ticket {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Ticket({} of {})", self.id().short(), self.issuer.id.short())
@@ -155,7 +156,8 @@ impl fmt::Debug for Ticket {
 impl FromStr for Ticket {
     type Err = TicketTextError;
 
-    /// Ignores case, white space and punctuation, such as the quotes, line breaks and `>` that an email adds.
+    /// Parses a ticket. Ignores case, white space and punctuation, such as the quotes, line breaks and `>`
+    /// that mail clients add.
     fn from_str(text: &str) -> Result<Self, TicketTextError> {
         let text = normalize(text);
         let Some(body) = text.strip_prefix(PREFIX) else {

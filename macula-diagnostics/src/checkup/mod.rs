@@ -18,7 +18,7 @@ pub type CheckupFinding = Finding<Subject>;
 /// The result of probing another node.
 #[derive(Clone, Debug)]
 pub struct PeerReport {
-    /// Name or address by which messages refer to the node.
+    /// Name or address that identifies the node in messages.
     pub name: String,
     /// The measurements, or the error that prevented a connection.
     pub outcome: Result<PeerFacts, TransportError>,
@@ -59,7 +59,7 @@ pub enum Subject {
     Clock,
     /// Multicast discovery on the local network.
     Multicast,
-    /// The routing table of the directory.
+    /// The DHT routing table.
     Buckets,
     /// The Raft groups behind elections, locks and logs.
     Quorum,

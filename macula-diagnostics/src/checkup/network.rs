@@ -18,7 +18,8 @@ pub(crate) const MTU_MIN: u16 = 1_200;
 /// Largest clock skew that is considered harmless, in milliseconds.
 const CLOCK_SKEW_TOLERATED_MS: i64 = 2_000;
 
-/// Clock skew that affects certificates, retained values and directory records, in milliseconds.
+/// Clock skew at which the check fails, in milliseconds. A skew this large affects certificates, retained
+/// values and directory records.
 const CLOCK_SKEW_FAILURE_MS: i64 = 60_000;
 
 /// Health checks that [`node`] ignores, because other checks in this module cover them in more detail.
@@ -35,7 +36,7 @@ pub fn node(health: &[HealthFinding]) -> CheckupFinding {
     }
 }
 
-/// The certificate that a transport presents, and how peers react to it.
+/// Status of the node's certificate, from local checks and from peers.
 #[derive(Clone, Debug)]
 pub struct CertificateReport {
     /// Problems found by checking the certificate locally.
@@ -150,7 +151,8 @@ pub fn udp(reports: &[PeerReport]) -> CheckupFinding {
     Finding::ok(Subject::Udp, format!("{nodes}, within {range}"))
 }
 
-/// Points a failure's advice at the certificate if that has failed too, since it is then the likely cause.
+/// Replaces the advice of a failed `finding` if the certificate check failed too, since the certificate is
+/// then the likely cause.
 pub fn defer_to_certificate(finding: CheckupFinding, certificate: &CheckupFinding) -> CheckupFinding {
     if finding.is_failure() && certificate.is_failure() {
         return finding.with_advice("fix the problem with the certificate first");
@@ -240,7 +242,7 @@ pub fn clock(reports: &[PeerReport]) -> Option<CheckupFinding> {
     }
     let (outlier, name) = offsets.iter().copied().max_by_key(|(offset, _)| (offset - median).abs())?;
     if (outlier - median).abs() > CLOCK_SKEW_TOLERATED_MS {
-        // Another machine's clock is never a failure of this node, however large the skew.
+        // A wrong clock on another machine is only a warning for this node, however large the skew.
         let message = format!("the clock of {name} is {} the others", describe_offset(outlier - median));
         return Some(Finding::warning(Subject::Clock, message, advice));
     }
@@ -267,9 +269,9 @@ pub fn versions(reports: &[PeerReport], local_build: &str) -> Option<CheckupFind
 /// The access policy that a member advertises.
 #[derive(Clone, Debug)]
 pub struct MemberPolicy {
-    /// Name by which messages refer to the member.
+    /// Name that identifies the member in messages.
     pub name: String,
-    /// Fingerprint of its policy, or `None` if it has no policy.
+    /// Fingerprint of the member's policy, or `None` if it has no policy.
     pub fingerprint: Option<String>,
 }
 
@@ -295,8 +297,7 @@ pub fn policies(members: &[MemberPolicy]) -> CheckupFinding {
     Finding::warning(Subject::Policy, format!("{}: {difference}", list(&others)), advice)
 }
 
-/// Checks that the routing table holds at least half of the other members, or half of a bucket if that is
-/// less.
+/// Checks that the routing table holds at least `min(other_members, bucket_size) / 2` contacts.
 pub fn buckets(contacts: usize, buckets: usize, other_members: usize, bucket_size: usize) -> CheckupFinding {
     let message = format!(
         "{} in {}, of {}",
@@ -317,7 +318,7 @@ pub fn buckets(contacts: usize, buckets: usize, other_members: usize, bucket_siz
 
 /// Summarizes the health findings of the Raft groups and their storage.
 ///
-/// Any problem is a failure if a group lacks a majority.
+/// A warning is raised to a failure if any group lacks a majority.
 pub fn quorum(platform: &[HealthFinding], all_have_majority: bool) -> Option<CheckupFinding> {
     let finding =
         worst(platform).or_else(|| platform.iter().find(|finding| finding.subject == name::GROUP))?;

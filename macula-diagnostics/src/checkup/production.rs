@@ -16,10 +16,10 @@ const VOTERS_MIN: usize = 3;
 
 const MIB: u64 = 1024 * 1024;
 
-/// Free space below which writes will soon fail. A voter alone reserves 16 MiB.
+/// Free space below which the check fails, because writes will soon fail. A Raft voter reserves 16 MiB.
 const FREE_BYTES_MIN: u64 = 32 * MIB;
 
-/// Free space below which an operator has little time to react to a growing log.
+/// Free space below which the check warns, because a growing log could soon fill the disk.
 const FREE_BYTES_RECOMMENDED: u64 = 1024 * MIB;
 
 /// File descriptors needed for the node's own files and admin clients. Connections to peers need none.
@@ -38,7 +38,7 @@ pub struct Deployment {
     pub renewal: Option<Renewal>,
     /// The data directory, if there is one.
     pub disk: Option<DataDisk>,
-    /// Name and number of voters of each realm that has a Raft group.
+    /// Realm name and number of voters of each Raft group.
     pub groups: Vec<(String, usize)>,
     /// Value of `platform.voters`.
     pub voters_wanted: usize,
@@ -56,7 +56,7 @@ pub struct Deployment {
     pub has_admin_certificate: bool,
     /// The process's limit on open files, if there is one.
     pub files_max: Option<u64>,
-    /// Number of bytes that the kernel grants of [`UDP_BUFFER_BYTES`], if known.
+    /// UDP buffer size that the kernel grants when [`UDP_BUFFER_BYTES`] is requested, in bytes, if known.
     pub buffer_bytes: Option<usize>,
     /// Configuration keys that were changed at run time.
     pub unsaved_keys: Vec<&'static str>,
@@ -158,7 +158,8 @@ pub fn evaluate(deployment: &Deployment) -> Vec<CheckupFinding> {
 
 /// Estimates the number of machines from the addresses of each member.
 ///
-/// Members that share an IP address share a machine, and members with only loopback addresses are local.
+/// Members that share an IP address count as one machine. Members with only loopback addresses are assumed to
+/// run on the local machine.
 pub fn count_machines<'a>(members: impl Iterator<Item = &'a [SocketAddr]>) -> usize {
     let mut seen = BTreeSet::new();
     let mut machines = 0;
@@ -172,7 +173,7 @@ pub fn count_machines<'a>(members: impl Iterator<Item = &'a [SocketAddr]>) -> us
 
 /// Estimates the number of nodes behind the seed addresses, excluding the node with the addresses `own`.
 ///
-/// A node may have both an IPv4 and an IPv6 address, so only the larger of the two families is counted.
+/// A node may have both an IPv4 and an IPv6 address, so only the address family with more seeds is counted.
 pub fn count_seed_nodes(seeds: &BTreeSet<SocketAddr>, own: &[SocketAddr]) -> usize {
     let is_own = |seed: &SocketAddr| {
         own.iter().any(|own| own == seed || seed.ip().is_loopback() && own.port() == seed.port())
@@ -322,14 +323,14 @@ fn seeds(seeds: usize, has_multicast: bool) -> CheckupFinding {
             format!("{message}: if this node loses its data, it cannot join while that one is down");
         return Finding::warning(Subject::Seeds, message, advice);
     }
-    // Only a node without seeds creates a Raft group by default.
+    // By default, a node that has seeds never creates a Raft group, hence the additional advice.
     let advice = format!("{advice}; if all nodes have seeds, also set `platform.founders_expected`");
     let message = "there is no seed: if this node loses its data, it will start a second mesh";
     Finding::warning(Subject::Seeds, message, advice)
 }
 
-/// Checks authentication and encryption, assuming that other machines reach a loopback listener only through
-/// a proxy.
+/// Checks the gateway's authentication and encryption. Assumes that other machines can reach a loopback
+/// listener only through a proxy.
 fn gateway(deployment: &Deployment) -> Vec<CheckupFinding> {
     let gateway = &deployment.gateway;
     if gateway.listeners.is_empty() {
@@ -363,7 +364,7 @@ fn gateway(deployment: &Deployment) -> Vec<CheckupFinding> {
         let advice = "set `gateway.cert_file` to a certificate that they trust";
         findings.push(Finding::warning(Subject::Gateway, message, advice));
     }
-    // A proxy that adds no headers, or forwards plain TCP, is indistinguishable from a local client.
+    // Connections through a local proxy that adds no headers, or forwards plain TCP, look like local clients.
     let proxy_hides_clients = match gateway.anonymous {
         AnonymousAccess::Local => !gateway.has_local_proxy,
         AnonymousAccess::Always => !gateway.has_local_proxy && !is_any_exposed,

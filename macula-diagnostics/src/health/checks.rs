@@ -35,7 +35,8 @@ pub(super) fn all(facts: &HealthFacts) -> Vec<HealthFinding> {
     ];
     findings.extend(facts.components.iter().cloned());
     findings.extend(facts.listener_certificates.iter().map(listener_certificate));
-    // A refused node loses contact with all members. Report the cause ahead of those symptoms.
+    // A node whose certificate is refused loses contact with all members, which fails other checks too. List
+    // the certificate first so that it is reported as the cause.
     let position = if facts.certificate.is_refused { 0 } else { findings.len() };
     findings.insert(position, certificate(&facts.certificate.health));
     findings
@@ -97,7 +98,7 @@ fn membership(facts: &HealthFacts) -> HealthFinding {
         .unwrap_or_else(|| Finding::ok(name::MEMBERSHIP, "failure detection is running"))
 }
 
-/// Expects every settled member in the routing table, up to the size of one bucket.
+/// Checks that the routing table has at least `min(settled_members, bucket_size)` contacts.
 fn routing_table(facts: &HealthFacts) -> HealthFinding {
     if let Some(problem) = task_problem(name::ROUTING_TABLE, &facts.layers.directory) {
         return problem;
@@ -217,7 +218,8 @@ pub fn disk(data_dir: Option<&Path>, is_full: bool) -> HealthFinding {
     Finding::ok(name::DISK, format!("{disk} has free space"))
 }
 
-/// Names a disk by the data directory on it, which operators recognize more easily than a device name.
+/// Describes a disk by the path of the data directory, which operators recognize more easily than a device
+/// name.
 pub fn describe_disk(data_dir: &Path) -> String {
     format!("the disk with {}", data_dir.display())
 }

@@ -33,10 +33,10 @@ pub struct HealthFacts {
     pub settled_members: usize,
     /// Capacity of a routing table bucket (`routing.k`).
     pub bucket_size: usize,
-    /// Time that a probe task has been waiting on the node's runtime.
+    /// How long the pending probe task has been waiting to run on the node's runtime.
     pub node_delay: Duration,
-    /// Time that a probe task has been waiting on the runtime of the procedure handlers. `None` if no
-    /// procedures are registered, or their handlers run on the node's runtime.
+    /// How long the pending probe task has been waiting to run on the procedure handlers' runtime. `None` if
+    /// no procedures are registered, or their handlers run on the node's runtime.
     pub handler_delay: Option<Duration>,
     /// Capacity of the topic cache (`pubsub.max_cache_size`).
     pub topic_cache_size: usize,
@@ -68,9 +68,9 @@ pub enum TaskCondition {
     /// The task is running.
     #[default]
     Running,
-    /// The task failed, with the given cause if known, and is waiting to be restarted.
+    /// The task failed and is waiting to be restarted. Contains the cause, if known.
     Restarting(Option<String>),
-    /// The task exceeded its restart limit, with the given last cause if known.
+    /// The task exceeded its restart limit. Contains the cause of the last failure, if known.
     Failed(Option<String>),
     /// The task was stopped or never started.
     Stopped,
@@ -146,6 +146,6 @@ pub enum ListenerCertificateStatus {
     Valid,
     /// The certificate or its private key cannot be loaded, for the given reason.
     Unusable(String),
-    /// The validity period is a problem, as described by the given warning.
+    /// The certificate has a problem with its validity period. Contains the warning text.
     BadDates(String),
 }

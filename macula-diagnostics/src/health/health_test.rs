@@ -30,7 +30,8 @@ fn healthy() -> HealthFacts {
     }
 }
 
-/// Returns the severity of one check, and asserts that exactly the problems come with advice.
+/// Returns the severity of one check. Also asserts that every finding has advice if and only if it is a
+/// problem.
 fn severity(facts: &HealthFacts, check: &str) -> Severity {
     let findings = evaluate(facts).findings;
     assert!(findings.iter().all(|finding| finding.advice.is_some() == finding.is_problem()), "{findings:?}");

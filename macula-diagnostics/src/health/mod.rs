@@ -63,7 +63,7 @@ pub mod name {
 /// Checks whose failure can only be fixed by restarting the process.
 const LIVENESS_CHECKS: [&str; 3] = [name::TASKS, name::PUBSUB, name::RPC];
 
-/// Checks whose failure stops both messages and calls.
+/// Checks whose failure makes the node unready, because it can deliver neither messages nor calls.
 const READINESS_CHECKS: [&str; 5] =
     [name::IDENTITY, name::LISTENER, name::MEMBERSHIP, name::ROUTING_TABLE, name::CERTIFICATE];
 
@@ -80,7 +80,7 @@ pub enum Health {
 }
 
 impl Health {
-    /// Summarizes findings by the first one with the highest severity.
+    /// Returns the health described by the most severe finding. Ties go to the earlier finding.
     pub fn from_findings(findings: &[HealthFinding]) -> Self {
         worst(findings).map_or(Self::Healthy, |finding| match finding.severity {
             Severity::Failure => Self::Unhealthy(finding.to_string()),
@@ -92,7 +92,7 @@ impl Health {
 /// The result of [`evaluate`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HealthEvaluation {
-    /// Results of all checks, most important first.
+    /// Results of all checks. Among findings of equal severity, the most important comes first.
     pub findings: Vec<HealthFinding>,
     /// The reason the process must be restarted, if any.
     pub not_live: Option<String>,

@@ -8,7 +8,7 @@ use super::{HealthFinding, name};
 use crate::Finding;
 use crate::text::count;
 
-/// Time for which under-replication is tolerated. It occurs briefly whenever a replica node joins or leaves.
+/// How long under-replication is tolerated. It occurs briefly whenever a replica node joins or leaves.
 const UNDER_REPLICATION_GRACE_PERIOD: Duration = Duration::from_secs(5);
 
 /// Status of one realm's shared state on a node.
@@ -24,7 +24,7 @@ pub struct StateFacts {
     pub replica_nodes: usize,
     /// Number of objects with fewer than `replicas_wanted` replicas.
     pub under_replicated: usize,
-    /// Time for which `under_replicated` has been above zero.
+    /// How long `under_replicated` has been above zero.
     pub under_replicated_for: Duration,
     /// Lowest number of confirmed replicas among the objects that this node stores.
     pub replicas: usize,

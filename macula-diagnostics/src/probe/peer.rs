@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::checkup::network::MTU_MIN;
 use crate::checkup::{PeerFacts, PeerReport};
 
-/// Maximum number of nodes to probe. This is enough to tell a local fault from a remote one.
+/// Maximum number of nodes to probe. This is enough to distinguish a local fault from a remote one.
 pub const PROBED_MAX: usize = 8;
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -65,13 +65,15 @@ pub async fn probe(transport: &QuicTransport, peer: &PeerInfo) -> PeerFacts {
         }
         sleep(REQUEST_INTERVAL).await;
     };
-    // Nodes of the first release report the same version number, but have fewer capabilities.
+    // A build of the first release reports the same version number as this one, so detect it by its missing
+    // capabilities.
     let is_older = !peer.capabilities.contains(Capabilities::CURRENT);
     let build = format!("{}{}", peer.agent, if is_older { " (an older build)" } else { "" });
     PeerFacts { rtt: peer.rtt, mtu, clock_ahead_ms, build }
 }
 
-/// Reads the peer's wall clock from a directory response. Nodes of the first release omit the time.
+/// Reads the peer's wall clock from a directory response. Returns `None` if the request fails, or if the peer
+/// runs the first release, which does not report its time.
 async fn request_time(transport: &QuicTransport, peer: NodeId) -> Option<UnixMillis> {
     let find = Find { key: peer.into(), records: false, watch: None, after: None };
     let request = Request::Find(find).to_frame(&transport.local()).ok()?;

@@ -12,7 +12,7 @@ pub(crate) const SLOW_AFTER: Duration = Duration::from_secs(2);
 /// Delay after which a runtime is not expected to recover.
 pub(crate) const STUCK_AFTER: Duration = Duration::from_secs(10);
 
-/// Slightly longer than [`SLOW_AFTER`], so that a probe that times out always counts as slow.
+/// Timeout of a probe. Slightly longer than [`SLOW_AFTER`], so that a probe that times out counts as slow.
 const PROBE_TIMEOUT: Duration = SLOW_AFTER.saturating_add(Duration::from_millis(50));
 
 /// Probes for the runtimes that a node depends on.

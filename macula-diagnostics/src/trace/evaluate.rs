@@ -11,14 +11,14 @@ use super::query::TraceTarget;
 use super::{TraceCause, TraceFinding, TraceOutcome, TracedAnswer, TracedEntry, TracedNode, reasons};
 use crate::text::count;
 
-/// Maximum number of possible explanations of each kind, when a name has no match.
+/// Maximum number of explanations of each kind to report when the traced name has no match.
 const CANDIDATES_MAX: usize = 3;
 
 /// Context for evaluating a trace.
 pub(super) struct Evidence<'a> {
     pub(super) target: &'a TraceTarget,
     pub(super) mesh: &'a MeshSnapshot,
-    /// Returns the phrase by which messages refer to a node.
+    /// Formats a node for use in messages.
     pub(super) describe: &'a dyn Fn(&NodeId) -> String,
 }
 
@@ -41,7 +41,7 @@ pub(super) struct Conclusion {
     pub(super) findings: Vec<TraceFinding>,
 }
 
-/// The provider and its reply, or the error of a call.
+/// The result of a call: the provider that answered and its reply, or the error.
 pub(super) type CallResult = Result<(NodeId, Reply), CallError>;
 
 pub(super) fn forbidden_locally(target: &TraceTarget, refusal: &str) -> Conclusion {
@@ -118,10 +118,11 @@ fn matching(nodes: &[TracedNode]) -> impl Iterator<Item = (&TracedNode, &TracedE
     entries.filter(|(_, entry)| !matches!(entry.cause, Some(TraceCause::Name | TraceCause::Realm)))
 }
 
-/// Returns whether a delivery to node `id` concerns a subscription that is not hidden.
+/// Returns whether a delivery to node `id` should appear in the trace, which omits hidden subscriptions.
 ///
-/// A node that did not report its subscriptions is assumed to have one. If the node accepted the message
-/// although none of its visible subscriptions could have, a hidden subscription must have done so.
+/// A node that did not report its subscriptions is assumed to have a visible one. If the node accepted the
+/// message although none of its visible subscriptions could have, the recipient must be a hidden
+/// subscription.
 pub(super) fn is_relevant(nodes: &[TracedNode], id: NodeId, was_accepted: bool) -> bool {
     let could_accept = |entry: &TracedEntry| matches!(entry.cause, None | Some(TraceCause::Full));
     nodes.iter().all(|node| node.id != id || node.answer != TracedAnswer::Told)
@@ -146,7 +147,7 @@ pub(super) fn message(
     let mut findings: Vec<_> =
         subscribers.iter().filter_map(|subscriber| skipped(evidence, subscriber)).collect();
     for (node, entry) in matching(nodes) {
-        // A queue that was full during the query is no problem if the message arrived anyway.
+        // Ignore a queue that was full during the query if the node accepted the message anyway.
         let cause = entry.cause.filter(|cause| *cause != TraceCause::Full || !recipients.contains(&node.id));
         findings.extend(cause.map(|cause| blocked(evidence, node, entry, cause)));
     }
@@ -196,7 +197,7 @@ fn blocked(
     }
 }
 
-/// Explains why this node does not send to a subscriber, if it does not.
+/// Returns the reason that this node skips `subscriber` when publishing, or `None` if it is not skipped.
 fn skipped(evidence: &Evidence<'_>, subscriber: &KnownSubscriber) -> Option<TraceFinding> {
     if subscriber.is_gone {
         return Some(reasons::unreachable(evidence, subscriber.node, "it is dead, or has left the mesh"));

@@ -4,7 +4,8 @@ use macula_proto::{Frame, FrameKind, wire};
 
 use super::query::{Query, entry_from_wire, entry_to_wire};
 
-/// Asserts that a query, or the entries of a response, survive a round trip. Returns whether `frame` decoded.
+/// Asserts that the query or response entries in `frame` survive an encoding round trip. Returns whether
+/// `frame` could be decoded.
 pub fn trace(frame: &Frame) -> bool {
     if frame.kind() == FrameKind::TRACE_ASK {
         let round_trip = |request: &wire::TraceAsk| Some(Query::from_wire(request)?.to_wire());

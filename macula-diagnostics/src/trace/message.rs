@@ -123,7 +123,7 @@ impl<T: Transport, D: Directory> Tracer<'_, T, D> {
     }
 }
 
-/// Falls back to the directory's records for a node that did not report its subscriptions.
+/// Fills in a node's subscriptions from the directory's records if the node did not report them.
 fn fill_from_directory(node: &mut TracedNode, subscribers: &[KnownSubscriber], realm: &Realm) {
     if node.answer == TracedAnswer::Told {
         return;

@@ -1,12 +1,12 @@
 //! Tracing of a single message or call, to explain why it does not arrive.
 //!
-//! A trace checks the local policy, looks the name up in the directory, and queries other nodes for their
-//! matching or similar subscriptions and procedures. Unless it is a dry run, it then sends the message or
-//! makes the call. The collected facts are evaluated into a [`Trace`].
+//! A trace checks the local policy, looks the name up in the directory, and queries other nodes for
+//! subscriptions and procedures (*entries*) with a matching or similar name. Unless it is a dry run, it then
+//! sends the message or makes the call. The result is a [`Trace`].
 //!
-//! [`TraceService`] runs traces and answers the queries of other nodes. A query contains only the name, so
-//! filters are evaluated by the tracing node. A response contains only what the policy lets the requester
-//! see.
+//! [`TraceService`] runs traces and answers the queries of other nodes. A query does not contain the payload,
+//! so filters are evaluated by the tracing node. A response contains only the entries that the policy lets
+//! the requester see. A *survey* uses the same queries to list all entries in a realm.
 
 mod call;
 mod evaluate;

@@ -37,7 +37,7 @@ impl TraceFinding {
 }
 
 impl TargetKind {
-    /// Returns the verb for a node that has an entry of this kind.
+    /// Returns the verb that messages put between a node and the name of its subscription or procedure.
     const fn verb(self) -> &'static str {
         match self {
             Self::Topic => "subscribes to",
@@ -52,7 +52,7 @@ impl TargetKind {
         }
     }
 
-    /// Returns the policy key that allows sending to a target of this kind.
+    /// Returns the key in a policy file that allows publishing to a topic or calling a procedure.
     const fn policy_key(self) -> &'static str {
         match self {
             Self::Topic => "publish",
@@ -93,7 +93,8 @@ pub(super) fn not_in_realm(target: &TraceTarget, realms: &[Realm]) -> TraceFindi
     )
 }
 
-/// Reports a matching entry that is blocked by its filter, its capacity or its node's policy.
+/// Reports a matching subscription or procedure that is blocked by its filter, its capacity limit or its
+/// node's policy.
 pub(super) fn blocked_entry(
     evidence: &Evidence<'_>,
     id: NodeId,

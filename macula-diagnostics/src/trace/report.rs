@@ -58,7 +58,7 @@ pub struct Trace {
     pub reasons: Vec<TraceReason>,
     /// The steps taken, in chronological order.
     pub steps: Vec<TraceStep>,
-    /// Nodes that have a matching or similar entry, or that did not report their entries.
+    /// Nodes that have a matching or similar subscription or procedure, or that did not answer the query.
     pub nodes: Vec<TracedNode>,
     /// Number of live members, including this node.
     pub members: usize,
@@ -93,7 +93,7 @@ pub struct TraceSubject {
     pub cause: TraceCause,
     /// The node concerned, if any.
     pub node: Option<NodeId>,
-    /// The name or realm that may have been intended, see [`TraceReason::instead`].
+    /// The name or realm that the caller may have intended, see [`TraceReason::instead`].
     pub alternative: Option<String>,
 }
 
@@ -109,8 +109,8 @@ pub struct TraceReason {
     pub mend: String,
     /// The node concerned, if any.
     pub node: Option<NodeId>,
-    /// The value that may have been intended: a pattern or procedure for [`TraceCause::Name`], or a realm for
-    /// [`TraceCause::Realm`].
+    /// The value that the caller may have intended: a pattern or procedure for [`TraceCause::Name`], or a
+    /// realm for [`TraceCause::Realm`].
     pub instead: Option<String>,
 }
 
@@ -209,9 +209,10 @@ pub struct TracedNode {
     pub rtt: Option<Duration>,
     /// The node's response to the query.
     pub answer: TracedAnswer,
-    /// Its entries that match the name, have a similar name, or match the name in another realm.
+    /// The node's subscriptions or procedures that match the traced name in any realm, or have a similar
+    /// name.
     pub entries: Vec<TracedEntry>,
-    /// Whether a survey's response reached the size limit, so that `entries` may be incomplete.
+    /// Whether the response to a survey reached its size limit, in which case `entries` may be incomplete.
     pub is_cut: bool,
 }
 
@@ -219,7 +220,7 @@ pub struct TracedNode {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum TracedAnswer {
-    /// The node reported its entries.
+    /// The node reported its subscriptions or procedures.
     Told,
     /// The node's policy forbids the message or call, for the given reason.
     Refused(String),
@@ -253,7 +254,7 @@ pub struct TracedEntry {
     pub lost: u64,
     /// Whether the queue is full or the concurrency limit is reached.
     pub is_full: bool,
-    /// Whether the policy of the entry's own node forbids it.
+    /// Whether the policy of the node that hosts this subscription or procedure forbids it.
     pub is_barred: bool,
     /// The reason this entry does not receive the message or call, or `None` if it does.
     pub cause: Option<TraceCause>,

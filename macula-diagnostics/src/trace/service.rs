@@ -24,13 +24,13 @@ const QUERY_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// Maximum number of entries in the response to a query for a name.
 const ENTRIES_MAX: usize = 32;
 
-/// Maximum number of those entries that are not exact matches.
+/// Maximum number of inexact matches in the response to a query for a name.
 const SIMILAR_MAX: usize = 8;
 
 /// Maximum number of entries in the response to a survey.
 pub(super) const SURVEY_ENTRIES_MAX: usize = 256;
 
-/// Maximum total size of a survey's entries, which must fit in a frame header of 64 KiB.
+/// Maximum total size of the entries in a survey response, which must fit in a frame header of 64 KiB.
 const SURVEY_BYTES_MAX: usize = 48 * 1024;
 
 /// Upper bound on the encoded size of one entry.
@@ -77,7 +77,7 @@ impl<T: Transport, D: Directory> TraceService<T, D> {
         Self { transport, pubsub, rpc, gate, realms: Arc::new(realms), limiter, hidden: Arc::default() }
     }
 
-    /// Excludes a subscription, such as that of a monitor, from the traces and surveys of all nodes.
+    /// Hides a local subscription, such as a monitoring tool's, from traces and surveys started on any node.
     pub fn hide(&self, subscription: SubscriptionId) {
         let live: BTreeSet<_> = self.pubsub.subscriptions().iter().map(|info| info.id).collect();
         let mut hidden = self.hidden.lock();
@@ -145,8 +145,8 @@ impl<T: Transport, D: Directory> TraceService<T, D> {
     pub(super) fn authorize(&self, peer: NodeId, target: &TraceTarget) -> Result<(), Forbidden> {
         let access = Access { peer, realm: &target.realm, action: target.action() };
         match target.kind {
-            // Outgoing calls use `check_further`, because gates written for the first release do not expect
-            // to be asked about them.
+            // Outgoing calls go through `check_further`, because `Gate` implementations written for the first
+            // release do not expect them in `check`.
             TargetKind::Procedure if peer == self.local_id() => self.gate.check_further(access),
             _ => self.gate.check(access),
         }
@@ -287,7 +287,8 @@ impl<T: Transport, D: Directory> Clone for TraceService<T, D> {
     }
 }
 
-/// Ranks an exact match first, then a match in another realm, then similar names in the same realm.
+/// Returns an entry's sort key, or `None` if the entry is unrelated to `target`. Exact matches sort first,
+/// then matches in another realm, then similar names in the same realm.
 fn rank(target: &TraceTarget, realm: &Realm, name: &str, is_match: bool) -> Option<u32> {
     match (*realm == target.realm, is_match) {
         (true, true) => Some(0),

@@ -28,7 +28,8 @@ pub(super) fn distance(pattern: &str, name: &str) -> Option<u32> {
 
 /// Returns the cost of the cheapest alignment of the segments, in which `#` matches any number of them.
 fn alignment_cost(expected: &[&str], actual: &[&str]) -> u32 {
-    // The segments next to a `#` determine what it matches, so they must not be missing.
+    // A `#` absorbs extra segments for free, so almost any name would be similar if the pattern's other
+    // segments were cheap to omit. In such a pattern, an omitted segment costs as much as a mismatch.
     let missing_cost = if expected.contains(&"#") { MISMATCH_COST } else { GAP_COST };
     let mut costs: Vec<u32> = (0..=actual.len() as u32).map(|segments| segments * GAP_COST).collect();
     for segment in expected {

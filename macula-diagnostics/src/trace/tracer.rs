@@ -21,7 +21,9 @@ const QUERIED_MAX: usize = 64;
 /// Maximum number of concurrent queries.
 const CONCURRENCY_MAX: usize = 16;
 
-/// Read access to the local node's membership. A trace reads it as it goes, so it may change between calls.
+/// Read access to the local node's membership state.
+///
+/// The view is live, so results may change between calls during a single trace.
 pub trait MeshView: Sync {
     /// Returns the live members, including the local node.
     fn members(&self) -> Vec<NodeId>;
@@ -49,7 +51,8 @@ impl<T: Transport, D: Directory> TraceService<T, D> {
         self.query_all(mesh, &Query::Realm(realm), local, &[]).await
     }
 
-    /// Returns this node with the entries `local`, followed by the other nodes in order of response.
+    /// Queries the selected nodes. Returns the local node first, with `local` as its entries, followed by the
+    /// other nodes in the order in which their queries completed.
     async fn query_all(
         &self,
         mesh: &dyn MeshView,
@@ -156,7 +159,8 @@ impl<'a, T: Transport, D: Directory> Tracer<'a, T, D> {
         allowed
     }
 
-    /// Collects the entries near the target from this node and others, starting with `preferred`.
+    /// Queries this node and others for entries that match or resemble the target. The nodes in `preferred`
+    /// are queried before other members.
     pub(super) async fn query_nodes(&mut self, preferred: &[NodeId]) -> Vec<TracedNode> {
         let started = Instant::now();
         let local = self.service.entries_near(self.service.local_id(), &self.target);
@@ -190,7 +194,7 @@ impl<'a, T: Transport, D: Directory> Tracer<'a, T, D> {
         MeshSnapshot { dead, isolation, queried: self.queried, realms: self.mesh.realms() }
     }
 
-    /// Returns the phrase by which messages refer to a node.
+    /// Formats a node for use in messages.
     pub(super) fn describe(&self, id: &NodeId) -> String {
         match self.mesh.name_of(id) {
             _ if *id == self.service.local_id() => "this node".into(),

@@ -1,9 +1,9 @@
-//! Recovers a node that the rest of its mesh no longer accepts, or no longer recognises.
+//! Recovery of a node whose certificate has become unusable.
 //!
-//! If the authority was replaced while a node was switched off or cut off, or its certificate is outside its
-//! dates, no ordinary handshake succeeds. Holders of the authority's key still answer requests for a
-//! certificate, so the node asks those that are not among its live members: soon after a handshake fails in
-//! this way, and at long intervals otherwise.
+//! If the authority was replaced while a node was offline, or the node's certificate is outside its validity
+//! period, all ordinary handshakes fail. Issuers (nodes that hold the authority's key) still answer
+//! certificate requests, so the node sends one to each issuer that it does not see as a live member. It does
+//! so soon after a handshake fails because of a certificate (a *hint*), and at long intervals otherwise.
 
 use std::time::Duration;
 
@@ -15,20 +15,22 @@ use super::enrolment::request_certificate;
 use super::files::Enrolled;
 use crate::MeshError;
 
-/// Delay before the first request after a start.
+/// Delay between startup and the first certificate request.
 const FIRST_DELAY: Duration = Duration::from_secs(3);
 
-/// Interval between requests of a node that is alone. Also the maximum delay after a hint.
+/// Interval between certificate requests while the node has no live peers. Also the maximum backoff after
+/// failed handshakes.
 const ALONE_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Interval between requests of a node that sees other members, but no holder. Usually the holders are
-/// switched off.
+/// Interval between certificate requests while the node has live peers, but none is an issuer. It is long
+/// because the issuers are usually just offline.
 const ORPHANED_INTERVAL: Duration = Duration::from_secs(600);
 
-/// Minimum interval between requests that follow hints. It doubles while the answers change nothing.
+/// Initial interval between certificate requests triggered by failed handshakes. It doubles whenever an
+/// issuer responds without replacing the certificate.
 const HINT_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Decides when to ask.
+/// Schedule of the certificate requests that check whether this node's certificate is outdated.
 #[derive(Debug)]
 pub(super) struct CatchUpPlan {
     started: Timestamp,
@@ -51,20 +53,21 @@ impl CatchUpPlan {
         self.has_hint = true;
     }
 
-    /// Returns the time until a pending hint is acted on.
+    /// Returns the time until the request triggered by a failed handshake is due, or `None` if no handshake
+    /// has failed.
     pub(super) fn pause(&self, now: Timestamp) -> Option<Duration> {
         let due = self.last_request.map_or(self.started + HINT_INTERVAL, |at| at + self.hint_interval);
         self.has_hint.then(|| due.since(now))
     }
 
-    /// Returns whether to ask now. `interval` applies without a hint, and is `None` while a holder is a live
-    /// member.
+    /// Returns whether a certificate request is due. `interval` is the period of routine requests, or `None`
+    /// to disable them while an issuer is a live member.
     fn is_due(&self, now: Timestamp, interval: Option<Duration>) -> bool {
         let due = |interval| self.last_request.map_or(self.started + FIRST_DELAY, |at| at + interval);
         self.pause(now) == Some(Duration::ZERO) || interval.is_some_and(|interval| due(interval) <= now)
     }
 
-    /// Records a request. `was_futile` means that a holder answered, and nothing changed.
+    /// Records a request. `was_futile` means that an issuer responded, but the certificate was not replaced.
     fn on_request(&mut self, now: Timestamp, was_futile: bool) {
         self.last_request = Some(now);
         self.has_hint = false;
@@ -74,7 +77,8 @@ impl CatchUpPlan {
 }
 
 impl CertificateManager {
-    /// Asks the absent holders if that is due. Returns whether this node got a new certificate.
+    /// Requests a certificate from the issuers that are not live members, if a request is due. Returns
+    /// whether a new certificate was installed.
     pub(super) async fn catch_up(&self, plan: &mut CatchUpPlan) -> bool {
         let now = self.clock.now();
         let is_alone = self.hooks.is_alone();
@@ -92,7 +96,7 @@ impl CertificateManager {
             matches!(outcome, Err(MeshError::Unreachable { .. } | MeshError::NoIssuer))
         };
         let mut outcome = self.catch_up_with(absent).await;
-        // A holder may have moved while this node was away.
+        // An issuer's address may have changed while this node was offline, so try the discovered addresses.
         if is_alone && plan.has_hint && is_unanswered(&outcome) && !self.holders().is_empty() {
             let addrs = self.hooks.discovered_addrs().await;
             let moved = self.holders().into_iter().map(|id| Contact { id, addrs: addrs.clone() });
@@ -106,8 +110,8 @@ impl CertificateManager {
         has_changed
     }
 
-    /// Asks all `issuers` concurrently, and installs the first certificate that this node needs. Returns
-    /// whether there was one.
+    /// Sends a certificate request to all `issuers` concurrently, and installs the first response that
+    /// improves on the current certificate. Returns whether a certificate was installed.
     pub(super) async fn catch_up_with(&self, issuers: Vec<Contact>) -> Result<bool, MeshError> {
         let mut requests = JoinSet::new();
         for issuer in issuers {
@@ -136,12 +140,13 @@ impl CertificateManager {
         outcome
     }
 
-    /// Returns whether an answer brings a newer authority, or a usable certificate in place of an unusable
-    /// one.
+    /// Returns whether an issuer's response should be installed, because it has a newer authority or replaces
+    /// an unusable certificate.
     fn needs(&self, enrolled: &Enrolled) -> bool {
         let Some(theirs) = enrolled.authorities.last() else { return false };
         if Some(theirs) != self.current_authority().as_ref() {
-            // If this node already knows that authority, the holder is the one that is out of date.
+            // If this node already knows the issuer's newest authority, the issuer is out of date rather than
+            // this node.
             return !self.store.authorities().contains(theirs);
         }
         self.is_outdated()

@@ -20,7 +20,7 @@ use crate::{MeshError, Ticket};
 /// Timeout for one request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long a starting node retries the issuer, whose machine may also be starting.
+/// How long a starting node retries its certificate request. The issuer's machine may also be starting.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Delay between attempts.
@@ -37,8 +37,8 @@ pub(super) async fn request_certificate(
     request_certificate_if(own, presented, issuer, name, |_| true).await
 }
 
-/// Like [`request_certificate`], but sends no request unless `accepts_mesh` accepts the name of the issuer's
-/// mesh, so that a ticket is not used up.
+/// Like [`request_certificate`], but first passes the name of the issuer's mesh to `accepts_mesh`, and sends
+/// no request if it returns false. This avoids using up a ticket for the wrong mesh.
 async fn request_certificate_if(
     own: &Identity,
     presented: &Identity,
@@ -79,7 +79,7 @@ fn unusable(issuer: &Contact, cause: &impl ToString) -> MeshError {
     MeshError::Answer { issuer: issuer.id, cause: cause.to_string() }
 }
 
-/// Translates the issuer's handshake refusal into its meaning for a certificate request.
+/// Maps a handshake refusal to the equivalent certificate refusal, if there is one.
 fn refused(refusal: &Refusal, is_ticket: bool) -> Option<Refused> {
     Some(match refusal {
         Refusal::UnknownAuthority if is_ticket => Refused::Unknown,
@@ -124,7 +124,8 @@ pub(super) async fn enrol(
 ) -> Result<Enrolled, MeshError> {
     let presented = Identity::from_secret(ticket.key());
     let known = if files.is_member() { files.known_authorities()? } else { Vec::new() };
-    // Compare by name, because the authorities that this node knows may have been rotated since.
+    // Identify the mesh by name rather than by key, because its authority may have been rotated since this
+    // node last saved it.
     let ours = known.last().map(certificate_name);
     let mut other = None;
     let is_ours = |theirs: String| {
@@ -167,7 +168,7 @@ fn is_transient(error: &MeshError) -> bool {
 /// Obtains a certificate with `ticket` for a node that is not running yet, and saves it in `files`.
 ///
 /// Temporary failures are retried for 30 seconds. If the issuer does not answer at the ticket's addresses,
-/// those from `fallback_addrs` are tried.
+/// the addresses returned by `fallback_addrs` are tried.
 pub async fn enrol_with_retries<F: Future<Output = Vec<SocketAddr>>>(
     files: &MeshFiles,
     own: &Identity,
@@ -187,8 +188,8 @@ pub async fn enrol_with_retries<F: Future<Output = Vec<SocketAddr>>>(
     }
 }
 
-/// Tries the ticket's addresses, then the fallback addresses. The issuer may have moved, as a pod does on
-/// every restart.
+/// Enrols through the ticket's addresses, then through the fallback addresses. The issuer's address may have
+/// changed, as a Kubernetes pod's does on every restart.
 async fn enrol_anywhere<F: Future<Output = Vec<SocketAddr>>>(
     files: &MeshFiles,
     own: &Identity,

@@ -1,4 +1,5 @@
-//! The `mesh` directory inside a node's data directory, which holds its membership of a closed mesh.
+//! The `mesh` directory inside a node's data directory, which stores the node's credentials for a closed
+//! mesh.
 //!
 //! ```text
 //!  mesh/
@@ -45,7 +46,7 @@ pub struct MeshFiles {
 #[derive(Debug)]
 pub(super) struct Keys {
     pub(super) current: Authority,
-    /// The previous authority, whose certificates other nodes may still use.
+    /// The previous authority. Other nodes may still use certificates that it signed.
     pub(super) former: Option<Authority>,
 }
 
@@ -56,13 +57,13 @@ pub(super) struct Enrolled {
     pub(super) own: Identity,
     pub(super) authorities: Vec<CertificateDer<'static>>,
     pub(super) is_closed: bool,
-    /// Present if the node is to become an issuer.
+    /// The authority with its private key, if the node is to become an issuer.
     pub(super) authority: Option<Authority>,
     pub(super) realm_keys: IssuedKeys,
 }
 
 impl MeshFiles {
-    /// Locates the files in the data directory `data`. They need not exist.
+    /// Creates a handle to the files under the data directory `data`. The files need not exist.
     pub fn of(data: &Path) -> Self {
         Self { directory: data.join("mesh"), passphrase: Passphrase::default() }
     }
@@ -110,8 +111,9 @@ impl MeshFiles {
 
     /// Returns whether the node has a certificate from its mesh.
     ///
-    /// An inaccessible directory, as after `sudo macula_ctl mesh create`, counts as membership. The node then
-    /// fails to load its certificate instead of starting in an open mesh.
+    /// Also returns `true` if the directory is inaccessible, as it may be after
+    /// `sudo macula_ctl mesh create`. The node then fails to load its certificate instead of starting in an
+    /// open mesh.
     pub fn is_member(&self) -> bool {
         self.certificate().try_exists().unwrap_or(true)
     }
@@ -158,11 +160,11 @@ impl MeshFiles {
             write(&self.realm_key_file(), keys.to_text().as_bytes())?;
         }
         self.save_certificate(&enrolled.own)?;
-        // Written last, so that the ticket is used again if the certificate was not saved.
+        // Record the ticket last, so that enrolment is retried with it if saving the certificate failed.
         ticket.map_or(Ok(()), |ticket| write(&self.ticket(), format!("{ticket}\n").as_bytes()))
     }
 
-    /// Loads the realm keys. A damaged file yields an empty ring, which triggers a renewal.
+    /// Loads the realm keys. A damaged file yields an empty key ring, which triggers a certificate renewal.
     pub(super) fn realm_keys(&self) -> KeyRing {
         let read = |text: &[u8]| {
             std::str::from_utf8(text).ok().and_then(KeyRing::from_text).ok_or("not a realm key file")
@@ -210,7 +212,8 @@ impl MeshFiles {
         }
     }
 
-    /// Loads the authority's keys, if present. An unencrypted key is encrypted if a passphrase is now set.
+    /// Loads the authority's keys, if present. If a passphrase is set and the current key is stored
+    /// unencrypted, rewrites it encrypted.
     ///
     /// # Errors
     /// [`MeshError::Locked`] if the key is encrypted and no passphrase is set.
@@ -234,7 +237,7 @@ impl MeshFiles {
         self.keys().inspect_err(|_| self.passphrase.set(None))
     }
 
-    /// Rewrites the authority's keys with another passphrase, or unencrypted.
+    /// Rewrites the authority's key files encrypted with `passphrase`, or unencrypted if it is `None`.
     pub(super) fn protect(&self, authority: &Authority, passphrase: Option<&str>) -> Result<(), MeshError> {
         let former = self.read_authority(&self.old_key())?;
         self.passphrase.set(passphrase);
@@ -271,8 +274,8 @@ impl MeshFiles {
         write(&self.key(), self.passphrase.encode(authority).as_bytes())
     }
 
-    /// Saves an authority key that came with a certificate. After a rotation on another node, the previous
-    /// key is retained, because new members need the realm keys of both.
+    /// Saves an authority key that was delivered with a certificate. If it replaces a different key, the old
+    /// key is retained, because new members need the realm keys derived from both.
     fn renew_authority(&self, authority: &Authority) -> Result<(), MeshError> {
         let path = self.key();
         match fs::read(&path) {
@@ -286,8 +289,8 @@ impl MeshFiles {
         self.save_authority(authority)
     }
 
-    /// Rewrites the previous key with the current passphrase. Preserves its modification time, which records
-    /// the date of the rotation.
+    /// Rewrites the previous authority's key with the current passphrase. Preserves the file's modification
+    /// time, which records the date of the rotation.
     fn rewrite_former(&self, former: &Authority) -> Result<(), MeshError> {
         let path = self.old_key();
         let replaced_at = self.replaced_at();
@@ -295,7 +298,7 @@ impl MeshFiles {
         replaced_at.map_or(Ok(()), |at| self.set_replaced_at(at))
     }
 
-    /// Changes the date at which the authority was last replaced.
+    /// Sets the recorded date of the last rotation.
     pub(super) fn set_replaced_at(&self, replaced_at: SystemTime) -> Result<(), MeshError> {
         let path = self.old_key();
         let dated =

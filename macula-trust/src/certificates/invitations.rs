@@ -25,8 +25,8 @@ pub const USES_MAX: u32 = 1_000;
 /// How long a ticket is listed after it has expired: 30 days.
 const LISTED_MS: u64 = 30 * 24 * 3_600 * 1_000;
 
-/// A ticket dated further in the future than this is refused, because it would be valid for too long: one
-/// day.
+/// Maximum time by which a ticket's creation date may lie in the future: one day. A ticket with a later date
+/// is refused, because it would stay valid for too long.
 const POSTDATED_MS: u64 = 24 * 3_600 * 1_000;
 
 /// The issuer's record of a ticket.
@@ -47,7 +47,8 @@ pub struct Invitation {
     pub used: Vec<Use>,
     /// Whether the ticket was withdrawn.
     pub is_withdrawn: bool,
-    /// Revocations that preceded the ticket although their dates are later: the node and the date of each.
+    /// Revocations that already existed when the ticket was created, but carry a later date. The ticket
+    /// overrides them. Each entry is the revoked node and the revocation's date.
     pub(super) supersedes: Vec<(NodeId, UnixMillis)>,
 }
 
@@ -82,7 +83,8 @@ pub(super) struct Enrollee {
     pub(super) name: String,
     /// Date of the node's revocation, if any.
     pub(super) revoked_until: Option<UnixMillis>,
-    /// Whether the node has no certificate issued after that date.
+    /// Whether the revocation is still in effect, meaning that no certificate has been issued to the node
+    /// since.
     pub(super) is_revoked: bool,
 }
 
@@ -100,8 +102,8 @@ impl Invitations {
         self.0.iter().filter(|it| now.0 < it.expires.0.saturating_add(LISTED_MS)).cloned().collect()
     }
 
-    /// Adds a ticket. Returns whether there is room. Others are dropped only to make room, since the clock
-    /// may be wrong.
+    /// Adds a ticket, or returns `false` if the list is full of valid tickets. Invalid tickets are evicted
+    /// only when the list is full, since a wrong clock can make a valid ticket look expired.
     pub(super) fn add(&mut self, now: UnixMillis, invitation: Invitation) -> bool {
         if self.0.len() >= INVITATIONS_MAX {
             let Some(over) = self.0.iter().position(|old| old.end(now).is_some()) else { return false };
@@ -111,8 +113,8 @@ impl Invitations {
         true
     }
 
-    /// Checks whether a ticket's holder may request a certificate. A used-up ticket passes, because a node
-    /// that it admitted may have crashed before saving its certificate.
+    /// Checks whether ticket `id` may be used to request a certificate. A ticket with no uses left passes,
+    /// because a node that it admitted may have crashed before saving its certificate.
     pub(super) fn admits(&self, now: UnixMillis, id: &NodeId) -> Result<(), Refused> {
         match self.find(id).ok_or(Refused::Unknown)?.end(now) {
             None | Some(Refused::Used) => Ok(()),
@@ -145,7 +147,7 @@ impl Invitations {
         Ok(invitation.claims.clone())
     }
 
-    /// Returns the claims of the last ticket that admitted `node` at or after `since`.
+    /// Returns the claims of the ticket that most recently admitted `node`, ignoring uses before `since`.
     pub(super) fn claims_of(&self, node: &NodeId, since: UnixMillis) -> Option<&Claims> {
         let uses = self.0.iter().flat_map(|it| it.used.iter().map(move |used| (used, &it.claims)));
         let by_node = uses.filter(|(used, _)| used.node == *node && used.at >= since);
@@ -169,7 +171,7 @@ impl Invitations {
 #[derive(Debug)]
 pub(super) struct InvitationStore {
     path: PathBuf,
-    /// Lets readers proceed during a write.
+    /// The current list, which can be read without waiting for a write to finish.
     current: ArcSwap<Invitations>,
     writing: Mutex<()>,
 }

@@ -22,7 +22,8 @@ impl Default for Invite {
 }
 
 impl Invite {
-    /// Creates options for a ticket that admits one node, within an hour, to the issuing node's realms.
+    /// Creates options for a ticket that is valid for one hour and admits one node to the issuing node's
+    /// realms.
     pub const fn new() -> Self {
         let expires = Duration::from_secs(3_600);
         Self { realms: Vec::new(), roles: Vec::new(), expires, count: 1, is_authority: false }

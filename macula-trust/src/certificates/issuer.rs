@@ -39,7 +39,7 @@ pub(super) struct CertificateIssuer {
 pub(super) struct Limits {
     /// Lifetime of issued certificates.
     pub(super) lifetime: Duration,
-    /// How long after its expiry a certificate is still renewed, or `None` for no limit.
+    /// How long after its expiry a certificate can still be renewed, or `None` for no limit.
     pub(super) grace: Option<Duration>,
 }
 
@@ -145,7 +145,8 @@ impl CertificateIssuer {
         let authority = self.authority().ok_or(MeshError::NoKey(Vec::new()))?;
         let id = key.node_id();
         let now = shared.clock.unix();
-        // A certificate dated after a postdated revocation would not be valid yet.
+        // A certificate dated after a postdated revocation would not be valid yet, so lift the revocation
+        // instead.
         if shared.store.revoked_until(&id).is_some_and(|until| is_postdated(until, now)) {
             let lifted = Statement::Revoked { node: id, is_lifted: true };
             let announced = shared.store.announce_statement(&authority, now, &lifted);
@@ -173,7 +174,8 @@ impl CertificateIssuer {
         let claims = match applicant.certified {
             Some(certified) if certified.id == id => self.renewal_claims(id, Some(certified))?,
             Some(_) => return Err(Refused::Other("the request is for another node's key".into())),
-            // The node's certificate is from an authority that was replaced while it was offline.
+            // The node's current certificate is from an authority that was replaced while the node was
+            // offline.
             None if applicant.key == id => self.renewal_claims(id, None)?,
             None => self.redeem(applicant.key, id, name.clone()).await?,
         };
@@ -210,15 +212,15 @@ impl CertificateIssuer {
         })
     }
 
-    /// Fails if the local key belongs to a retired or compromised authority. During a rotation the new key
-    /// arrives shortly.
+    /// Fails if this issuer's key belongs to a retired or compromised authority. The failure is temporary,
+    /// because the issuer receives the new key shortly after a rotation.
     fn check_key(&self) -> Result<(), Refused> {
         let is_distrusted =
             self.authority().is_some_and(|authority| self.shared.store.is_distrusted(&authority.id()));
         if is_distrusted { Err(Refused::KeyPending) } else { Ok(()) }
     }
 
-    /// Returns the earliest expiry date of a certificate that is still renewed.
+    /// Returns the renewal cutoff: certificates that expired before this time cannot be renewed.
     fn renewable_since(&self) -> UnixMillis {
         let grace = self
             .shared
@@ -228,10 +230,11 @@ impl CertificateIssuer {
         UnixMillis(self.shared.clock.unix().0.saturating_sub(grace))
     }
 
-    /// Returns the claims of the ticket with which this node admitted `id`.
+    /// Returns the claims of the ticket with which node `id` enrolled at this issuer.
     ///
-    /// If the former authority issued that certificate just before its retirement, no other node has a record
-    /// of it. The authority role is removed, because the former key may have leaked.
+    /// This is a fallback for a node that enrolled just before the former authority was retired, whose
+    /// certificate no other node has recorded. The authority role is removed, because the former key may have
+    /// leaked.
     fn admitted_claims(&self, id: &NodeId) -> Option<Claims> {
         let since = UnixMillis(
             self.renewable_since().0.saturating_sub(self.shared.limits.lifetime.as_secs() * 1_000),
@@ -243,8 +246,8 @@ impl CertificateIssuer {
 
     /// Returns the claims for a member's next certificate.
     ///
-    /// They come from its newest known certificate rather than the one it presents, so that an old
-    /// certificate cannot restore lost roles or realms.
+    /// The claims come from the member's newest known certificate, which may not be the one it presents, so
+    /// that an old certificate cannot restore roles or realms that were removed.
     pub(super) fn renewal_claims(&self, id: NodeId, presented: Option<Certified>) -> Result<Claims, Refused> {
         let store = &self.shared.store;
         let now = self.shared.clock.unix();
@@ -279,7 +282,8 @@ impl CertificateIssuer {
         let body: wire::CertifyBody = decode(body).map_err(|_| malformed())?;
         let key =
             signed.and_then(|signed| PublicKey::from_bytes(&signed.public_key).ok()).ok_or_else(malformed)?;
-        // Prevents another issuer from replaying a request that it received.
+        // Check the issuer id and connection binding, so that another issuer cannot replay a request that it
+        // received.
         if body.issuer != self.shared.id.as_bytes()[..] || body.binding != applicant.binding[..] {
             return Err(malformed());
         }
@@ -287,7 +291,7 @@ impl CertificateIssuer {
         Ok((key, name))
     }
 
-    /// Redeems a ticket. The use is persisted before the node gets its answer.
+    /// Redeems a ticket. The use is persisted before the response is sent.
     async fn redeem(&self, ticket: NodeId, node: NodeId, name: String) -> Result<Claims, Refused> {
         let issuer = self.clone();
         let now = self.shared.clock.unix();

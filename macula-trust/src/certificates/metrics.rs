@@ -4,7 +4,7 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
-/// Clones share the same counters.
+/// Certificate metrics. Clones share the same counters.
 #[derive(Clone, Debug, Default)]
 pub(super) struct MeshMetrics {
     pub(super) expires: Gauge,

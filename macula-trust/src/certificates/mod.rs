@@ -1,5 +1,5 @@
-//! Maintains a running node's membership: renews its certificate, persists what it learns by gossip, and runs
-//! the issuer if the node holds the authority's key.
+//! Certificate management for a running node: renews the node's certificate, persists the authorities learned
+//! by gossip, and issues certificates if the node holds the authority's key.
 
 mod catch_up;
 mod enrolment;
@@ -55,15 +55,16 @@ pub(crate) use self::rotation::holds_key;
 /// The role of nodes that hold the authority's key.
 pub(crate) const AUTHORITY_ROLE: &str = "authority";
 
-/// Sleep time of a node that has not enrolled. Enrolment wakes it early.
+/// Interval between maintenance checks while the node has not enrolled. Enrolment triggers a check at once.
 const IDLE_INTERVAL: Duration = Duration::from_secs(24 * 3_600);
 
-/// Check interval while the node is alone or an authority is compromised.
+/// Maximum interval between maintenance checks while the node has no live peers or an authority is
+/// compromised.
 const URGENT_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Connects a [`CertificateManager`] to the rest of its node: membership, discovery and the address book.
 ///
-/// The default methods describe a node that has no peers.
+/// The default implementations behave like a node that has no peers.
 pub trait NodeHooks: Send + Sync + 'static {
     /// Returns the live members. The list may include this node.
     fn members(&self) -> Vec<NodeId> {
@@ -90,7 +91,8 @@ pub trait NodeHooks: Send + Sync + 'static {
         Vec::new()
     }
 
-    /// Returns the addresses that discovery currently finds, at which an issuer that has moved may answer.
+    /// Returns the addresses currently found by discovery. They are tried when an issuer's address has
+    /// changed.
     fn discovered_addrs(&self) -> Pin<Box<dyn Future<Output = Vec<SocketAddr>> + Send + '_>> {
         Box::pin(async { Vec::new() })
     }
@@ -117,7 +119,7 @@ pub struct CertificateSettings {
     pub lifetime: Duration,
     /// How long after its expiry a certificate can still be renewed, or `None` for no limit.
     pub renewal_grace: Option<Duration>,
-    /// The issuer of the node's ticket, which is also asked for renewals.
+    /// The node that issued this node's ticket. Renewal requests are also sent to it.
     pub ticket_issuer: Option<Contact>,
     /// The configured passphrase of the authority's key, or the error from reading it.
     ///
@@ -125,7 +127,7 @@ pub struct CertificateSettings {
     pub passphrase: Option<Result<String, MeshError>>,
 }
 
-/// The parts of a node that a [`CertificateManager`] works with.
+/// The components of a node that a [`CertificateManager`] uses.
 pub struct NodeParts {
     /// The transport that presents the node's certificate and receives certificate requests.
     pub transport: QuicTransport,
@@ -137,7 +139,7 @@ pub struct NodeParts {
     pub gate: Arc<NodeGate>,
     /// Access to membership and discovery.
     pub hooks: Arc<dyn NodeHooks>,
-    /// The source of dates for certificates. It should follow the system's date.
+    /// The clock used to date certificates. It should track the system's wall clock.
     pub clock: Arc<dyn Clock>,
     /// The destination of events such as `node_certified`.
     pub events: Events,
@@ -169,7 +171,7 @@ pub struct CertificateManager {
     metrics: MeshMetrics,
 }
 
-/// Contents of the files, so that they are written only when something changes.
+/// The state last written to disk, used to skip redundant writes.
 #[derive(Default, PartialEq, Eq)]
 struct Saved {
     authorities: Vec<CertificateDer<'static>>,
@@ -247,7 +249,8 @@ impl CertificateManager {
                 tracing::warn!(%error, "cannot unlock the authority's key with the configured passphrase");
                 MeshError::Locked
             }
-            // Starting anyway would leave the key, or one that arrives later, on the disk unencrypted.
+            // Fail startup, because the current key, or one received later, would otherwise be stored
+            // unencrypted.
             _ => error,
         })
     }
@@ -312,7 +315,8 @@ impl CertificateManager {
                 return if is_urgent { pause.min(URGENT_INTERVAL) } else { pause };
             }
             let renewed = self.renew().await;
-            // The issuer may hold only the former authority's key, or have a wrong clock.
+            // A renewal may succeed without improving the certificate, if the issuer holds only the former
+            // authority's key or has a wrong clock.
             let is_better = |after: Validity| {
                 let is_later =
                     after.until > validity.until || validity.is_outdated || is_postdated(validity.from, now);
@@ -340,8 +344,8 @@ impl CertificateManager {
     fn validity(&self) -> Option<Validity> {
         let own = self.transport.identity();
         let certified = self.checker(&self.store.authorities())?.check(own.chain()).ok();
-        // A holder that missed a rotation may have issued a later certificate, which other nodes treat as
-        // this node's current one.
+        // An issuer that missed a rotation may have signed a later certificate for this node with the former
+        // authority's key. Other nodes would treat that certificate as the current one.
         let is_shadowed =
             self.store.chain(&own.id()).is_some_and(|chain| self.is_of_former_authority(&chain));
         let is_outdated = self.is_outdated()
@@ -427,7 +431,8 @@ impl CertificateManager {
                     if current.is_some_and(|current| current.check(enrolled.own.chain()).is_ok()) {
                         return Ok(enrolled);
                     }
-                    // This holder does not have the new authority's key yet.
+                    // This issuer signed with a former authority's key, so use its certificate only as a
+                    // fallback.
                     if self.store.compromised_since().is_none() {
                         second_best = Some(enrolled);
                     }
@@ -438,22 +443,25 @@ impl CertificateManager {
         second_best.ok_or(failure)
     }
 
-    /// Checks a holder's answer to a renewal, and removes the parts that this node must not trust.
+    /// Validates an issuer's response to a renewal request, and removes the parts that this node must not
+    /// trust.
     fn validate_response(
         &self,
         issuer: NodeId,
         answer: Result<Enrolled, MeshError>,
     ) -> Result<Enrolled, MeshError> {
         if let Err(MeshError::Refused(Refused::Revoked)) = answer {
-            // After a rotation, ordinary handshakes fail before they can report the revocation.
+            // Record the revocation here, because after a rotation ordinary handshakes fail before they can
+            // report it.
             self.transport.record_refusal(issuer, Refusal::Revoked);
         }
         let mut enrolled = answer?;
         if self.is_behind(&enrolled) {
             return Err(Refused::KeyPending.into());
         }
-        // One of the two clocks is wrong. The certificate that this node has is the safer one, unless the new
-        // one extends it.
+        // If the offered certificate is not valid at the local time, one of the two nodes has a wrong clock.
+        // Reject an expired certificate that ends before the current one, and a postdated certificate while
+        // the current one is valid.
         let now = self.clock.unix();
         let offered =
             self.checker(&enrolled.authorities).and_then(|all| all.check(enrolled.own.chain()).ok());
@@ -464,7 +472,8 @@ impl CertificateManager {
             let cause = "it is not valid at this node's time: check the clocks of both nodes".into();
             return Err(MeshError::Answer { issuer, cause });
         }
-        // The answer could come from an attacker who has the compromised key.
+        // The response could come from an attacker who has the compromised key, so accept no new authorities
+        // from it.
         if self.store.compromised_since().is_some() {
             let known = self.store.authorities();
             enrolled.authority =
@@ -474,25 +483,27 @@ impl CertificateManager {
         Ok(enrolled)
     }
 
-    /// Returns whether this node's certificate is valid by its own clock.
+    /// Returns whether this node's certificate is valid according to the local clock.
     fn has_valid_certificate(&self) -> bool {
         self.store.certified(self.transport.identity().chain()).is_some()
     }
 
-    /// Returns the issuers with known addresses: live members first, otherwise in random order.
+    /// Returns the unrevoked issuers with known addresses, in random order except that live members come
+    /// first.
     fn issuers(&self) -> Vec<Contact> {
         let holders = self.holders().into_iter();
         let mut issuers: Vec<Contact> =
             holders.map(|id| Contact { id, addrs: self.hooks.addrs(&id) }).collect();
         if let Some(issuer) = &self.ticket_issuer {
-            // The address book may have evicted it.
+            // The address book may have evicted the ticket's issuer, so fall back to the addresses in the
+            // ticket.
             match issuers.iter_mut().find(|known| known.id == issuer.id) {
                 Some(known) if known.addrs.is_empty() => known.addrs.clone_from(&issuer.addrs),
                 Some(_) => {}
                 None => issuers.push(issuer.clone()),
             }
         }
-        // An attacker with a revoked holder's key could introduce other authorities.
+        // Skip revoked issuers: an attacker with such a node's key could introduce other authorities.
         let is_revoked = |issuer: &Contact| self.store.status(&issuer.id) == NodeStatus::Revoked;
         issuers.retain(|issuer| !issuer.addrs.is_empty() && !is_revoked(issuer));
         issuers.sort_by_cached_key(|issuer| (!self.hooks.is_member(&issuer.id), rand::random::<u32>()));
@@ -506,7 +517,7 @@ impl CertificateManager {
         self.apply_files(authority).await
     }
 
-    /// Runs file operations off the thread that handles the node's traffic.
+    /// Runs file operations on a blocking thread, so that they do not delay the node's traffic.
     async fn on_disk<T: Send + 'static>(
         &self,
         work: impl FnOnce(&MeshFiles) -> Result<T, MeshError> + Send + 'static,
@@ -570,7 +581,7 @@ impl CertificateManager {
         }
     }
 
-    /// Saves the trusted authorities and the closed state, in case the node restarts without peers.
+    /// Saves the trusted authorities and whether the mesh is closed, in case the node restarts without peers.
     async fn persist_state(&self, saved: &mut Saved) {
         self.update_sealing(None);
         let current = || Saved { authorities: self.store.authorities(), is_closed: self.store.is_closed() };
@@ -596,7 +607,8 @@ impl CertificateManager {
         }
     }
 
-    /// Announces that the mesh is closed if only the local files record that, as for a mesh created offline.
+    /// Announces that the mesh is closed if the local files say so but no statement does yet. This happens
+    /// when the mesh was created while the node was not running.
     fn announce_closed(&self) {
         let is_unannounced = self.store.is_closed() && !self.store.is_closed_by_authority();
         if let Some(authority) = self.issuer.authority().filter(|_| is_unannounced) {

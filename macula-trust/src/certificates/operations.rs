@@ -15,15 +15,15 @@ use crate::realm_keys::IssuedKeys;
 use crate::{MeshError, NodeStatus, Ticket};
 
 impl CertificateManager {
-    /// Creates an authority with this node as its first member, and returns the members without a
-    /// certificate. If there are none, the mesh is closed immediately.
+    /// Creates an authority, and issues its first certificate to this node. Returns the members that have no
+    /// certificate. If this node has no live peers, the mesh is closed immediately.
     pub async fn create(&self, name: &str, realms: Vec<Realm>) -> Result<Vec<NodeId>, MeshError> {
         check_mesh_name(name)?;
         self.found_mesh(Authority::generate(name), realms).await
     }
 
-    /// Imports an authority from a backup, so that this node can issue certificates. Returns the members
-    /// without a certificate.
+    /// Imports an authority from a backup, so that this node can issue certificates. Returns the members that
+    /// have no certificate.
     pub async fn import(&self, pem: &str) -> Result<Vec<NodeId>, MeshError> {
         let authority = Authority::from_pem(pem.as_bytes(), pem.as_bytes())?;
         if !self.files.is_member() {
@@ -78,7 +78,7 @@ impl CertificateManager {
         if !is_revoked && !self.hooks.is_alone() {
             return Ok(());
         }
-        // A node that was offline may have missed its revocation, or the lifting of it.
+        // Ask the issuers, because this node may have been revoked or readmitted while it was offline.
         let mut issuers = self.issuers();
         issuers.retain(|known| known.id != issuer.id);
         let mut addrs = self.hooks.addrs(&issuer.id);

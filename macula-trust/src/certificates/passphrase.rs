@@ -69,7 +69,7 @@ impl Passphrase {
     }
 }
 
-/// Omits the secret.
+/// Omits the passphrase from the output.
 impl fmt::Debug for Passphrase {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Passphrase({})", if self.0.lock().is_some() { "known" } else { "none" })
@@ -77,7 +77,7 @@ impl fmt::Debug for Passphrase {
 }
 
 impl CertificateManager {
-    /// Rewrites the authority's key with another passphrase, or unencrypted.
+    /// Rewrites the authority's key files encrypted with `passphrase`, or unencrypted if it is `None`.
     pub async fn protect(&self, passphrase: Option<String>) -> Result<(), MeshError> {
         let authority = self.authority()?;
         if passphrase.as_ref().is_some_and(String::is_empty) {

@@ -32,7 +32,7 @@ pub enum Refused {
         "the authority was replaced, and the contacted node does not hold its key yet: try again in a minute"
     )]
     KeyPending,
-    /// Another reason, as worded by the issuer.
+    /// Any other reason, with the issuer's description.
     #[error("{0}")]
     Other(String),
 }

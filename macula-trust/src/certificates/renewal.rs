@@ -1,8 +1,8 @@
 //! Schedules certificate renewals. Performs no I/O.
 //!
-//! A node renews after two thirds of its certificate's validity, and keeps trying after expiry. It also
-//! renews when the authority is replaced, with jitter because all nodes do so at the same time. A postdated
-//! certificate is renewed immediately.
+//! A node renews after two thirds of its certificate's validity period, and keeps trying after expiry. It
+//! also renews when the authority is replaced, with jitter so that not all nodes send their requests at once.
+//! A postdated certificate (one whose start date is in the future) is renewed immediately.
 
 use std::time::Duration;
 
@@ -13,14 +13,14 @@ use crate::clock_skew::is_postdated;
 /// Maximum time between checks. Timers stop while a machine is suspended, but certificates keep ageing.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Upper limit of the first retry delay, reached for lifetimes of about a month. The delay doubles with each
-/// failure.
+/// Maximum delay before the first retry. Only certificates with a lifetime of about a month or more wait this
+/// long. The delay doubles with each failure.
 const RETRY_MIN: Duration = Duration::from_secs(5 * 60);
 
 /// Maximum retry delay.
 const RETRY_MAX: Duration = Duration::from_secs(3_600);
 
-/// Jitter window per member after the authority is replaced.
+/// Width of the jitter window for renewals after a rotation, in milliseconds per member of the mesh.
 const JITTER_PER_MEMBER_MS: u64 = 20;
 
 /// The validity period of the node's certificate.
@@ -28,11 +28,11 @@ const JITTER_PER_MEMBER_MS: u64 = 20;
 pub(super) struct Validity {
     pub(super) from: UnixMillis,
     pub(super) until: UnixMillis,
-    /// Whether the issuing authority has been replaced.
+    /// Whether the certificate must be renewed early, because the authority or the realm keys were replaced.
     pub(super) is_outdated: bool,
 }
 
-/// Decides when to renew.
+/// Schedule of certificate renewals and retries.
 #[derive(Debug)]
 pub(super) struct RenewalPlan {
     /// This node's position in the jitter window, from 0 to 1.
@@ -87,7 +87,7 @@ impl RenewalPlan {
     /// retried within seconds.
     fn pause(&self, lifetime: u64, is_outdated: bool) -> u64 {
         let millis = |time: Duration| time.as_secs() * 1_000;
-        // Right after a rotation, holders may be seconds away from having the new key.
+        // Retry quickly after a rotation, because issuers usually receive the new key within seconds.
         let first = if is_outdated { 1_000 } else { (lifetime / 10_000).clamp(1_000, millis(RETRY_MIN)) };
         let longest = (lifetime / 50).clamp(1_000, millis(RETRY_MAX));
         first.saturating_mul(1 << (self.failures - 1).min(16)).min(longest)

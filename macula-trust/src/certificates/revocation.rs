@@ -19,7 +19,7 @@ impl CertificateManager {
             || is_refused && transport.peers().is_empty()
     }
 
-    /// Revokes all certificates issued to `node` so far. Returns whether it holds the authority's key.
+    /// Revokes all certificates issued to `node` so far. Returns whether `node` holds the authority's key.
     pub fn revoke(&self, node: NodeId) -> Result<bool, MeshError> {
         self.announce_revocation(node, false)
     }

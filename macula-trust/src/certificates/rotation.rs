@@ -3,12 +3,12 @@
 //! The current authority endorses its successor, all nodes renew their certificates, and the former authority
 //! is retired after 30 days.
 //!
-//! In an emergency rotation the successor also declares the former authority compromised. Nothing new signed
-//! by the former key is accepted, an old certificate does not entitle a node to the new key, and retirement
-//! follows within a minute.
+//! In an emergency rotation, the successor also declares the former authority compromised. Nodes then accept
+//! nothing new that is signed by the former key, an old certificate does not entitle a node to the new key,
+//! and the former authority is retired within a minute.
 //!
-//! Members that have not renewed by then are certified in their absence, and fetch the certificate when they
-//! return.
+//! At retirement, the issuer signs new certificates for members that have not renewed yet, so that they can
+//! renew when they reconnect.
 
 use std::slice;
 use std::time::{Duration, SystemTime};
@@ -23,7 +23,7 @@ use super::{AUTHORITY_ROLE, CertificateManager};
 use crate::MeshError;
 use crate::gossip::{Statement, fingerprint};
 
-/// Minimum time for which a replaced authority stays trusted, for the benefit of offline nodes.
+/// Minimum time for which a replaced authority stays trusted, so that offline nodes have time to renew.
 const TRANSITION_PERIOD: Duration = Duration::from_secs(30 * 24 * 3_600);
 
 /// Maximum time for which a compromised authority stays trusted while members renew.
@@ -37,7 +37,8 @@ impl CertificateManager {
         if self.store.is_distrusted(&former.id()) {
             return Err(MeshError::NoKey(self.holders()));
         }
-        // A node without live peers does not retire the former authority automatically.
+        // Retire an overdue former authority now, since this does not happen automatically on a node without
+        // live peers.
         if !is_compromised && self.has_former_expired() {
             self.retire_all_former().await?;
         }
@@ -62,7 +63,8 @@ impl CertificateManager {
         self.renew().await
     }
 
-    /// Announces the former authority's endorsement again, in case the node crashed before it spread.
+    /// Repeats the former authority's endorsement of the current one, in case this node crashed before
+    /// gossiping it.
     pub(super) fn repeat_endorsement(&self, former: &Authority) {
         let Some(authority) = self.issuer.authority().filter(|authority| authority.id() != former.id())
         else {
@@ -73,13 +75,14 @@ impl CertificateManager {
         }
     }
 
-    /// Retires a former authority whose transition period is over, or that is compromised and no longer
-    /// needed.
+    /// Retires the former authority once its transition period is over. A compromised authority is retired as
+    /// soon as all live members have renewed, or after one minute.
     pub(super) async fn retire_former(&self) {
         self.forget_former().await;
         self.correct_replacement_date();
         let is_due = || match self.store.compromised_since() {
-            // The date may be in the future, if the clock was ahead.
+            // Use the absolute difference, because `since` is in the future if the announcing node's clock
+            // was ahead.
             Some(since) => {
                 self.clock.unix().0.abs_diff(since.0) >= COMPROMISED_PERIOD_MS || self.outdated(1).is_empty()
             }
@@ -98,8 +101,8 @@ impl CertificateManager {
         elapsed.is_some_and(|elapsed| elapsed > TRANSITION_PERIOD.max(self.lifetime))
     }
 
-    /// Returns whether this node's clock roughly agrees with the mesh: a live member's certificate is valid
-    /// by it.
+    /// Returns whether the local clock roughly agrees with the rest of the mesh, meaning that at least one
+    /// live peer's certificate is valid at the local time.
     fn is_clock_confirmed(&self) -> bool {
         let own = self.transport.local().id;
         let is_valid =
@@ -120,7 +123,7 @@ impl CertificateManager {
         }
     }
 
-    /// Deletes the former authority's key once any holder has retired it.
+    /// Deletes the former authority's key once that authority has been retired, by this node or another.
     async fn forget_former(&self) {
         let is_distrusted = || self.files.replaced_at().is_some() && self.store.authorities().len() < 2;
         if !is_distrusted() {
@@ -137,8 +140,10 @@ impl CertificateManager {
         }
     }
 
-    /// Retires all authorities except the current one, which first reissues their statements because new
-    /// members will not trust them.
+    /// Retires all authorities except the current one.
+    ///
+    /// Their statements are first signed again with the current key, because new members will not trust a
+    /// retired authority.
     pub async fn retire_all_former(&self) -> Result<(), MeshError> {
         let authority = self.authority()?;
         if !self.holds_current_key() {
@@ -165,7 +170,7 @@ impl CertificateManager {
     }
 
     /// Deletes the authority's key if this node's certificate no longer has the authority role. A key that is
-    /// still valid is deleted only if another live member holds it, so that the mesh retains an issuer.
+    /// still trusted is deleted only if another live member holds it, so that the mesh retains an issuer.
     pub(super) async fn drop_unneeded_key(&self) {
         let should_drop = |authority: &Authority| {
             let own = self.transport.identity();
@@ -204,7 +209,8 @@ impl CertificateManager {
         others
     }
 
-    /// Signs the closed state, all revocations and the realm key number again with `authority`.
+    /// Re-signs the statements currently in effect with `authority`: the closing of the mesh, all
+    /// revocations and the realm key number.
     fn reissue_statements(&self, authority: &Authority) {
         if self.store.is_closed() {
             self.announce(authority, &Statement::Closed { is_lifted: false });
@@ -232,12 +238,12 @@ impl CertificateManager {
         )
     }
 
-    /// Issues certificates to members that have none from `authority` yet, such as offline nodes. They fetch
-    /// them on their return by proving their keys.
+    /// Issues certificates to members that have none from `authority` yet, such as offline nodes. When such a
+    /// node reconnects, it can renew by proving possession of its private key.
     async fn certify_absent(&self, authority: &Authority) {
         let Some(current) = self.checker(slice::from_ref(authority.certificate())) else { return };
         for (id, _) in self.store.members() {
-            // Verifying and signing are slow, and this thread also handles the node's traffic.
+            // Yield, because verifying and signing are slow and this thread also handles the node's traffic.
             tokio::task::yield_now().await;
             let outdated = self.store.chain(&id).filter(|chain| current.check(chain).is_err());
             let key = outdated.and_then(|chain| certificate_key(chain.first()?));

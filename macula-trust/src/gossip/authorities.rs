@@ -1,4 +1,4 @@
-//! Tracks which authorities are trusted: the configured roots and those that they endorse.
+//! Tracks which authorities are trusted: the configured roots, and any authority endorsed by a trusted one.
 //!
 //! ```text
 //!   endorsed ──▶ trusted ──────────────────▶ retired     its certificates are invalid
@@ -16,8 +16,8 @@ use super::statement::{Fingerprint, SignedStatement, Statement, fingerprint};
 /// Maximum number of authorities, including retired ones.
 const AUTHORITIES_MAX: usize = 32;
 
-/// A mesh's authorities and the period in which each was trusted. A statement dated within that period stays
-/// valid, provided that it arrived before the period ended.
+/// A mesh's authorities and the period in which each was trusted. A statement dated within its signer's
+/// period stays valid, provided that it was received before the period ended.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Authorities {
     entries: Vec<Entry>,
@@ -122,7 +122,8 @@ impl Authorities {
         }
     }
 
-    /// Retires an authority, unless it is the last one, without which no node would be admitted.
+    /// Retires an authority. The last trusted authority is never retired, since no node could be admitted
+    /// without it.
     fn retire(&mut self, fingerprint: &Fingerprint, at: UnixMillis) {
         let is_trusted = |entry: &&mut Entry| entry.until.is_none();
         if self.entries.iter_mut().filter(is_trusted).count() < 2 {

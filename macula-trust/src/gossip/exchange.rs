@@ -30,19 +30,20 @@ use super::{AdmissionRules, Notice, NoticeError, NoticeHash, TrustStore};
 /// Maximum number of 8-byte hashes per frame.
 const HASHES_PER_FRAME: usize = 4_096;
 
-/// Maximum number of hashes accepted from a peer, which is more than a table holds.
+/// Maximum number of hashes accepted from a peer in one exchange. This exceeds the capacity of a notice
+/// table.
 const HASHES_MAX: usize = 65_536;
 
 /// Timeout for one exchange.
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Delay between a change and saving it.
+/// Delay between a change to the store and saving it to disk.
 const SAVE_DELAY: Duration = Duration::from_millis(250);
 
 /// Interval at which an idle node checks whether its own certificate has changed.
 const IDLE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Connects gossip to the layers that see certificates and admit nodes.
+/// Connects gossip to the transport, which supplies certificate chains and enforces the admission rules.
 pub trait Admission: Send + Sync + 'static {
     /// Returns the certificate chain that this node presents.
     fn own_chain(&self) -> Vec<CertificateDer<'static>>;
@@ -104,7 +105,7 @@ impl<T: Transport> CertificateGossip<T> {
     /// [`on_peer`](Self::on_peer) and [`on_stream`](Self::on_stream).
     pub fn new(transport: T, admission: Arc<dyn Admission>, store: TrustStore) -> Self {
         let exchange = Self { transport, admission, store };
-        // Must precede any access check on the local node.
+        // The node's own certificate must be in the store before any access check runs for the local node.
         exchange.announce_own_chain();
         exchange.enforce();
         exchange
@@ -123,8 +124,8 @@ impl<T: Transport> CertificateGossip<T> {
                 if peer.capabilities.contains(Capabilities::NOTICES) {
                     shared.scheduler.lock().connected(shared.clock.now(), peer.id, peer.dialled);
                 }
-                // Runs before the peer's first frame, so that no frame is refused for lack of its
-                // certificate.
+                // This runs before the peer's first frame is handled, so no frame is refused because the
+                // peer's certificate is unknown.
                 self.learn_chain(peer.id);
                 shared.wake.notify_one();
             }
@@ -147,7 +148,7 @@ impl<T: Transport> CertificateGossip<T> {
             rx.stop(code);
             return;
         }
-        // Also releases the slot if this future is dropped with its connection.
+        // The guard releases the slot even if this future is dropped because the connection closed.
         let _slot = InboundSlot { store: &self.store, peer: from };
         let served = timeout(EXCHANGE_TIMEOUT, self.serve(from, first, &mut tx, &mut rx)).await;
         if !matches!(served, Ok(Ok(()))) {
@@ -157,7 +158,8 @@ impl<T: Transport> CertificateGossip<T> {
         }
     }
 
-    /// Forwards, persists and enforces changes to the store, until `stop` is cancelled.
+    /// Forwards new notices to peers, saves them to disk and applies changed admission rules, until `stop` is
+    /// cancelled.
     pub async fn run(self, stop: CancellationToken) {
         let shared = &self.store.shared;
         let mut changes = self.store.subscribe();
@@ -207,8 +209,8 @@ impl<T: Transport> CertificateGossip<T> {
         self.learn(None, || self.admission.own_chain());
     }
 
-    /// Records the certificate from a peer's handshake. This covers nodes of the first release, which send no
-    /// notices.
+    /// Records the certificate from a peer's handshake. This is needed for peers that run the first release,
+    /// which does not gossip certificates.
     fn learn_chain(&self, id: NodeId) {
         self.learn(Some(id), || self.admission.chain_of(&id));
     }
@@ -288,7 +290,7 @@ impl<T: Transport> CertificateGossip<T> {
         let (mut tx, mut rx) = self.transport.stream(id, digest(sum, &[], true)?).await?;
         let theirs = self.receive(id, &mut rx).await?;
         if theirs.sum == sum {
-            // The peer has stopped reading.
+            // The tables match. Ignore any error, because the peer may already have stopped reading.
             let _ = tx.finish();
             return Ok(());
         }
@@ -345,7 +347,7 @@ impl<T: Transport> CertificateGossip<T> {
         Ok(())
     }
 
-    /// Receives notices and digest pages until the last page.
+    /// Receives frames up to the last page of the peer's digest, and stores any notices among them.
     async fn receive(&self, from: NodeId, rx: &mut T::Rx) -> Result<PeerDigest, Failure> {
         let mut received = PeerDigest::default();
         while let Some(frame) = rx.recv().await? {
@@ -372,13 +374,14 @@ impl<T: Transport> CertificateGossip<T> {
         let taken = Notice::from_frame(frame).and_then(|notice| self.store.accept(Some(from), &notice));
         if let Err(refused) = &taken {
             shared.metrics.refuse(*refused);
-            // Outdated notices are not a fault, since a node that was offline for long has many.
+            // Outdated notices do not count against the peer, since a node that was offline for a long time
+            // has many.
             if *refused != NoticeError::Outdated && !shared.scheduler.lock().fault(&from) {
                 return Err(Failure::Protocol);
             }
         }
         if !matches!(taken, Ok(false)) {
-            // Verification is slow, and this thread also handles the node's traffic.
+            // Yield, because verification is slow and this thread also handles the node's traffic.
             tokio::task::yield_now().await;
         }
         Ok(())

@@ -19,14 +19,14 @@ const HEADER: &[u8] = b"macula notices 1\n";
 /// Size of the trailing SHA-256 checksum.
 const DIGEST_BYTES: usize = 32;
 
-/// A file of notices, stored as wire frames. Loading and saving block.
+/// A file of notices, stored as wire frames. Loading and saving perform blocking I/O.
 #[derive(Clone, Debug)]
 pub struct NoticesFile {
     path: PathBuf,
 }
 
 impl NoticesFile {
-    /// Refers to the file at `path`, which need not exist.
+    /// Creates a handle to the file at `path`, which need not exist.
     pub fn new(path: impl Into<PathBuf>) -> Self {
         Self { path: path.into() }
     }

@@ -53,7 +53,7 @@ pub struct TrustStore {
 struct Shared {
     table: RwLock<Table>,
     scheduler: Mutex<Scheduler>,
-    /// The table's status counter plus one, readable without the lock on the message path.
+    /// The table's count of status changes plus one. Access checks read it without locking the table.
     generation: AtomicU64,
     changes: watch::Sender<Changes>,
     /// Wakes the gossip task when there is work.
@@ -125,8 +125,8 @@ impl TrustStore {
         self.accept(None, notice).map(drop)
     }
 
-    /// Signs a statement and announces it. Its date is `now`, or later if it has to supersede a statement
-    /// with a later date.
+    /// Signs a statement and announces it. It is dated `now`, or later if that is needed to supersede an
+    /// existing statement.
     pub(crate) fn announce_statement(
         &self,
         authority: &Authority,
@@ -137,8 +137,8 @@ impl TrustStore {
         self.announce(&Notice::statement(authority.secret(), at, statement)?)
     }
 
-    /// Returns whether a node's certificate permits membership. Once an authority has closed the mesh, every
-    /// member's certificate must be known.
+    /// Returns whether the node's certificate is known or not required. A certificate is required once an
+    /// authority has closed the mesh.
     pub fn vouches_for(&self, id: &NodeId) -> bool {
         self.shared.table.read().vouches_for(id)
     }
@@ -158,8 +158,8 @@ impl TrustStore {
         self.shared.table.read().is_closed()
     }
 
-    /// Returns whether an authority has announced that the mesh is closed, as opposed to only the local
-    /// files.
+    /// Returns whether an authority has announced that the mesh is closed. Unlike `is_closed`, this ignores
+    /// the local configuration.
     pub fn is_closed_by_authority(&self) -> bool {
         self.shared.table.read().is_closed_by_authority()
     }

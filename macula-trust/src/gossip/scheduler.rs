@@ -8,7 +8,7 @@ use macula_proto::{NodeId, Timestamp};
 
 use super::Notice;
 
-/// Maximum number of notices queued per peer. On overflow the two nodes synchronize instead.
+/// Maximum number of notices queued per peer. On overflow, the queue is replaced by a full synchronization.
 const PENDING_MAX: usize = 256;
 
 /// Maximum number of concurrent outbound exchanges.
@@ -29,7 +29,7 @@ const FAULTS_MAX: u32 = 256;
 
 const FAULTS_WINDOW: Duration = Duration::from_secs(60);
 
-/// The connected nodes that exchange notices.
+/// Gossip state of all connected peers.
 #[derive(Debug, Default)]
 pub(super) struct Scheduler {
     peers: BTreeMap<NodeId, Peer>,
@@ -41,13 +41,14 @@ struct Peer {
     pending: Vec<Notice>,
     /// When the next synchronization is due.
     sync_at: Option<Timestamp>,
-    /// Whether the first synchronization is outstanding. Pushed notices are deferred until it completes,
-    /// since closing the mesh, for example, would exclude nodes whose certificates have not arrived yet.
+    /// Whether the first synchronization is outstanding. Pushed notices are deferred until it completes.
+    /// Otherwise a notice that closes the mesh could exclude nodes whose certificates have not arrived yet.
     awaits_first_sync: bool,
-    /// Whether this node dialled, which makes it responsible for periodic synchronization.
+    /// Whether this node opened the connection, which makes it responsible for periodic synchronization.
     is_dialler: bool,
     is_busy: bool,
-    /// Whether the peer has no authority. It initiates an exchange once it has one.
+    /// Whether the peer rejects gossip because it trusts no authority yet. The peer initiates an exchange
+    /// once it does.
     is_unsupported: bool,
     served: u32,
     faults: u32,
@@ -99,7 +100,7 @@ impl Scheduler {
         queued
     }
 
-    /// Removes a notice from the queue of the peer that just sent it.
+    /// Records that peer `id` already has `notice`, and removes the notice from that peer's queue.
     pub(super) fn knows(&mut self, id: &NodeId, notice: &Notice) {
         if let Some(peer) = self.peers.get_mut(id) {
             peer.pending.retain(|waiting| waiting.hash() != notice.hash());
@@ -116,7 +117,7 @@ impl Scheduler {
     }
 
     /// Returns whether to ignore a peer's pushed notices because the first synchronization is outstanding. If
-    /// so, schedules another one to fetch them.
+    /// so, schedules another synchronization to fetch them.
     pub(super) fn postpones(&mut self, now: Timestamp, id: &NodeId) -> bool {
         let Some(peer) = self.peers.get_mut(id).filter(|peer| peer.awaits_first_sync) else { return false };
         // Preserve the retry delay if the last attempt failed.
@@ -156,7 +157,7 @@ impl Scheduler {
         self.in_progress = self.in_progress.saturating_sub(1);
         let Some(peer) = self.peers.get_mut(id) else { return };
         peer.is_busy = false;
-        // Keep deferring if the exchange failed or another one is scheduled.
+        // Keep deferring pushed notices if the exchange failed or another synchronization is scheduled.
         peer.awaits_first_sync &= outcome == Outcome::Failed || peer.sync_at.is_some();
         match outcome {
             Outcome::Done if peer.is_dialler && peer.sync_at.is_none() => {

@@ -24,7 +24,8 @@ pub enum Statement {
     Authority(CertificateDer<'static>),
     /// Retires the authority with this fingerprint.
     Retired(Fingerprint),
-    /// Declares that an authority's key may have leaked. Only notices already known from it remain valid.
+    /// Declares that an authority's key may have leaked. Notices that it signed stay valid only if they were
+    /// received earlier.
     Compromised(Fingerprint),
     /// Sets the number from which realm keys are derived.
     RealmKeys {
@@ -85,7 +86,7 @@ impl Statement {
         body
     }
 
-    /// Returns `None` for statements that this version does not support.
+    /// Decodes a statement. Returns `None` if this version does not support it.
     fn from_wire(body: &wire::StatementBody) -> Option<Self> {
         let is_lifted = body.is_lifted;
         if body.realm_keys > 0 {

@@ -21,17 +21,17 @@ use crate::NodeStatus;
 use crate::certificates::AUTHORITY_ROLE;
 use crate::clock_skew::is_postdated;
 
-/// Maximum number of certificates. Those that expire first are evicted.
+/// Maximum number of certificates. At the limit, the certificate that expires first is evicted.
 const CERTIFICATES_MAX: usize = 16_384;
 
 /// Maximum number of statements; further ones are rejected. Statements, including revocations, never expire.
 const STATEMENTS_MAX: usize = 16_384;
 
-/// The year 4096. Later dates are ignored when dating a retirement, so that a stolen key cannot exhaust the
-/// range of dates.
+/// The start of the year 4096. Statements with later dates are ignored when choosing the date of a
+/// retirement, so that an attacker with a stolen key cannot exhaust the range of dates.
 const DATE_MAX: UnixMillis = UnixMillis(67_090_118_400_000);
 
-/// The trust that a node starts from, before any gossip.
+/// The initial trust configuration of a node, before any gossip is applied.
 #[derive(Clone, Debug, Default)]
 pub struct TrustAnchors {
     /// The root authorities, or [`Trust::Open`] if there are none.
@@ -41,7 +41,7 @@ pub struct TrustAnchors {
 }
 
 impl TrustAnchors {
-    /// Creates anchors that are closed if `trust` has authorities.
+    /// Creates anchors from `trust`. The mesh counts as closed if `trust` has authorities.
     pub fn of(trust: Trust) -> Self {
         Self { is_closed: matches!(trust, Trust::Authority { .. }), trust }
     }
@@ -52,7 +52,7 @@ impl TrustAnchors {
 pub struct AdmissionRules {
     /// The authorities that a peer's certificate must chain to, or [`Trust::Open`] if the mesh is open.
     pub trust: Trust,
-    /// Revocation dates. Certificates issued up to that date are invalid.
+    /// Revocation date of each revoked node. The node's certificates issued up to that date are invalid.
     pub revoked: HashMap<NodeId, UnixMillis>,
     /// Revoked nodes that have no newer certificate.
     pub barred: BTreeSet<NodeId>,
@@ -93,7 +93,7 @@ pub struct Changes {
     pub statuses: u64,
     /// Changes to the admission rules.
     pub rules: u64,
-    /// Changes to the trusted authorities, after which rejected notices may be valid.
+    /// Changes to the trusted authorities, after which previously rejected notices may be valid.
     pub authorities: u64,
 }
 
@@ -196,8 +196,9 @@ impl Table {
         }
     }
 
-    /// Returns whether a node's certificate is known or not required. Nodes of the first release, and meshes
-    /// whose authority makes no statements, do not gossip certificates.
+    /// Returns whether a node's certificate is known or not required. It is required only after an authority
+    /// has closed the mesh, because certificates are not gossiped by nodes of the first release, or in meshes
+    /// whose authority makes no statements.
     pub(crate) fn vouches_for(&self, id: &NodeId) -> bool {
         !self.is_closed_by_authority || self.certificates.contains_key(id)
     }
@@ -232,8 +233,8 @@ impl Table {
         }
     }
 
-    /// Returns a node's newest certificate for renewal. One from a compromised authority may be forged, so it
-    /// loses the authority role.
+    /// Returns a node's newest certificate for renewal. A certificate from a compromised authority may be
+    /// forged, so the authority role is removed from its claims.
     pub(crate) fn renewable(&self, id: &NodeId) -> Option<Certified> {
         let chain = self.chain(id)?;
         let mut certified = self.checker.as_ref()?.check(&chain).ok()?;
@@ -258,12 +259,13 @@ impl Table {
         self.authorities.compromised_since()
     }
 
-    /// Returns the date at which a new statement takes effect despite clock skew between holders: after the
-    /// latest statement on its subject, and after its signer was endorsed.
+    /// Returns the date to give a new statement so that it takes effect despite clock skew between issuers.
+    /// The date is at least `now`, after the latest statement on the same subject, and after the signer was
+    /// endorsed.
     pub(crate) fn date(&self, now: UnixMillis, by: &NodeId, statement: &Statement) -> UnixMillis {
         let last = match statement {
-            // An authority's statements become invalid after this date, which must not undo any made while a
-            // clock was ahead.
+            // Retiring or compromising an authority invalidates its statements with later dates. Choose a
+            // date after all valid statements, including those signed while a clock was ahead.
             Statement::Retired(_) | Statement::Compromised(_) => {
                 let all = self.statements.values().map(|stored| &stored.signed);
                 all.filter(|signed| signed.at < DATE_MAX && self.authorities.trusts(signed))
@@ -322,9 +324,9 @@ impl Table {
         theirs.iter().filter(is_new).copied().collect()
     }
 
-    /// Returns all notices in an order that another table accepts in one pass: authorities, revocations,
-    /// certificates, the closing of the mesh (which needs the members to be known), and finally retirements
-    /// and compromises.
+    /// Returns all notices in an order that lets another table accept them in one pass: endorsements,
+    /// revocations and realm key numbers, certificates, the closing of the mesh (which needs the members to
+    /// be known), and finally retirements and compromises.
     pub(crate) fn in_order(&self) -> impl Iterator<Item = &Notice> {
         let mut statements: Vec<&StoredStatement> = self.statements.values().collect();
         let place = |stored: &StoredStatement| match stored.signed.statement {
@@ -363,7 +365,8 @@ impl Table {
             Ok(certified) => certified,
             Err(refusal) => return Err(self.refuse_chain(chain, &refusal)),
         };
-        // Otherwise one certificate could yield any number of distinct notices.
+        // Reject chains with superfluous certificates, since one certificate could otherwise yield any number
+        // of distinct notices.
         if self.minimal_chain(chain).len() < chain.len() {
             return Err(NoticeError::Garbage);
         }
@@ -372,7 +375,8 @@ impl Table {
         }
         let new = StoredCertificate { hash: notice.hash(), claims: Arc::new(claims), issued, expires };
         if let Some(known) = self.certificates.get(&id).filter(|known| known.rank(now) >= new.rank(now)) {
-            // This node's clock may be the wrong one, so the certificate is evaluated again when it is next
+            // A newer certificate ranks lower only if it looks postdated. The local clock may be wrong, so
+            // return `Ok(false)` to keep it out of the rejection cache and evaluate it again when it is next
             // offered.
             let is_newer = new.issued > known.issued;
             return if is_newer { Ok(false) } else { Err(NoticeError::Outdated) };
@@ -410,7 +414,7 @@ impl Table {
         if !self.authorities.contains(&signed.by) {
             return Err(NoticeError::UnknownAuthority);
         }
-        // The date is irrelevant, because anyone with the key can backdate a statement.
+        // Reject the statement regardless of its date, because anyone with the key can backdate it.
         if self.authorities.is_distrusted(&signed.by) {
             return Err(NoticeError::Outdated);
         }
@@ -520,7 +524,7 @@ impl Table {
         }
     }
 
-    /// Returns whether `chain` does not depend on a compromised authority.
+    /// Returns whether `chain` verifies without relying on a compromised authority.
     fn is_active(&self, chain: &[CertificateDer<'_>]) -> bool {
         self.active.as_ref().is_none_or(|active| active.check(chain).is_ok())
     }

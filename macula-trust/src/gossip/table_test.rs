@@ -238,8 +238,8 @@ fn only_minimal_chains_are_accepted() {
     assert_eq!(table.accept(NOW, &Notice::certificate(&shown[..1]).unwrap()), Ok(true));
 }
 
-/// Returns certificates and statements about three nodes, from two authorities of which the first endorses
-/// the second.
+/// Returns certificates and statements about three nodes, signed by two authorities. `first` endorses
+/// `second`.
 fn notices(first: &Authority, second: &Authority) -> Vec<Notice> {
     let mut notices = vec![
         signed(first, 2, Statement::Authority(second.certificate().clone())),
@@ -287,7 +287,7 @@ proptest! {
         let mut other = table(&first);
         insert_all(&mut one, &received);
         insert_all(&mut other, &sorted);
-        // Every node sends these last.
+        // Compromises and retirements are always gossiped last, so they are not shuffled.
         let over = fingerprint(first.certificate());
         let over = [signed(&second, 8, Statement::Compromised(over)), signed(&second, 9, Statement::Retired(over))];
         insert_all(&mut one, &over[..endings]);
@@ -299,7 +299,7 @@ proptest! {
         for node in 1..=3 {
             prop_assert_eq!(one.status(&id(node)), other.status(&id(node)));
         }
-        // In gossip order, a single pass suffices.
+        // A new table accepts all notices in a single pass if they arrive in gossip order.
         let mut third = table(&first);
         let passed_on: Vec<Notice> = one.in_order().cloned().collect();
         passed_on.iter().for_each(|notice| { let _ = third.accept(NOW, notice); });

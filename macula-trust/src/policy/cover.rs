@@ -1,10 +1,11 @@
 //! Pattern matching for policies, and the check that a set of rules covers another pattern.
 //!
-//! A pattern matches infinitely many names, but a few representatives decide coverage. A wildcard can stand
-//! for a segment that appears in no rule. A rule that matches such a name must have a wildcard in that
-//! position, so it matches every other name of the same shape. That leaves only the number of segments that
-//! each `#` stands for. Names have at most 16 segments, so there are at most 24,310 shapes. [`uncovered`]
-//! enumerates them segment by segment, merging those that the rules cannot distinguish.
+//! A pattern matches too many names to test individually, but a few representatives decide coverage. Replace
+//! each wildcard in the pattern with segments that appear in no rule. A rule that matches the resulting name
+//! must have wildcards in those positions, so it also matches every other name of the same *shape*. Shapes
+//! differ only in the number of segments that each `#` expands to. Names have at most 16 segments, so there
+//! are at most 24,310 shapes. [`uncovered`] enumerates them segment by segment, merging shapes that the rules
+//! cannot distinguish.
 
 use macula_proto::limits::NAME_SEGMENTS_MAX;
 
@@ -21,7 +22,8 @@ pub(super) struct Rule {
     endless: Positions,
 }
 
-/// A set of matcher states. Bit n means that the first n of the pattern's at most 16 segments are consumed.
+/// A set of matcher states. Bit n is set if the first n segments of the pattern have been consumed. A pattern
+/// has at most 16 segments.
 type Positions = u32;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -109,7 +111,7 @@ pub(super) struct Name<'n> {
 }
 
 impl<'n> Name<'n> {
-    /// Returns `None` if `text` has too many segments.
+    /// Splits `text` into segments. Returns `None` if it has too many.
     pub(super) fn of(text: &'n str) -> Option<Self> {
         let mut name = Self { segments: [""; NAME_SEGMENTS_MAX], len: 0 };
         for segment in text.split('.') {
@@ -124,8 +126,8 @@ impl<'n> Name<'n> {
     }
 }
 
-/// Returns a pattern without `#` for names that match `wanted` but no rule, or `None` if the rules cover all
-/// of `wanted`.
+/// Returns a counterexample if `rules` do not cover `wanted`: a pattern without `#` that describes names
+/// matched by `wanted` but by no rule. Returns `None` if the rules cover all of `wanted`.
 pub(super) fn uncovered(rules: &[&Rule], wanted: &str) -> Option<String> {
     Search { rules, wanted: wanted.split('.').collect(), segments_max: NAME_SEGMENTS_MAX, steps: 0 }.run()
 }
@@ -139,14 +141,14 @@ struct Search<'a> {
     steps: usize,
 }
 
-/// The leading segments of a shape.
+/// The leading segments of a candidate name, with the matcher states that they lead to.
 #[derive(Clone)]
 struct Prefix {
     /// Number of consumed segments of the wanted pattern.
     at: usize,
     /// The rules that still match, by index, with their states.
     live: Vec<(usize, Positions)>,
-    /// For each segment, its index in the wanted pattern.
+    /// For each segment of the prefix, the index of the segment in the wanted pattern that produced it.
     taken: [u8; NAME_SEGMENTS_MAX],
 }
 
@@ -192,8 +194,8 @@ impl Search<'_> {
         self.enter(Prefix { at, live, taken }, len + 1, next);
     }
 
-    /// Queues a prefix and its variants in which a `#` matches nothing, skipping those that lead to overlong
-    /// names.
+    /// Queues a prefix, and its variants in which a following `#` matches zero segments. Skips any that could
+    /// only be completed to a name with too many segments.
     fn enter(&self, mut prefix: Prefix, len: usize, prefixes: &mut Vec<Prefix>) {
         loop {
             let behind = self.wanted[prefix.at..].iter().filter(|segment| **segment != "#").count();

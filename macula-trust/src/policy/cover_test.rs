@@ -85,7 +85,7 @@ fn names_end_after_sixteen_segments() {
 
 #[test]
 fn worst_case_search_is_bounded() {
-    // These rules distinguish all shapes, and cover the pattern only in combination.
+    // Worst case: the search cannot merge any prefixes, and no single rule covers the pattern.
     let ladder = (1..=NAME_SEGMENTS_MAX).map(|len| vec!["*"; len].join("."));
     let from_the_end = (0..14).map(|behind| format!("#.a{}", ".*".repeat(behind)));
     let rules = rules(&ladder.chain(from_the_end).collect::<Vec<_>>());

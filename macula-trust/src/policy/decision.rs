@@ -13,7 +13,7 @@ pub struct Decision {
     pub is_allowed: bool,
     /// A human-readable reason.
     pub reason: String,
-    /// The rule that allows the request, or several if they only do so in combination.
+    /// The rule that allows the request, or several rules if no single one is sufficient.
     pub rules: Vec<MatchedRule>,
 }
 

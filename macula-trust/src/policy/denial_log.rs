@@ -60,7 +60,8 @@ impl DenialLog {
         }
     }
 
-    /// Returns the number of suppressed denials if this one is to be logged, and `None` otherwise.
+    /// Applies the rate limit to a denial. Returns `None` if it must not be logged, and otherwise the number
+    /// of denials suppressed since the peer's last log line.
     fn line(&self, peer: NodeId, now: Instant) -> Option<u64> {
         let mut all = self.limits.lock();
         if all.len() >= NODES_MAX && !all.contains_key(&peer) {

@@ -4,7 +4,7 @@
 //!   certificate (revoked? missing? other realm?) ──► policy ──► application's gate
 //! ```
 //!
-//! Denials are counted and logged. The gate also seals directory records with the keys of their realm.
+//! Denials are counted and logged. The gate also encrypts ("seals") directory records with their realm's key.
 
 use std::fmt::Display;
 use std::sync::Arc;
@@ -24,10 +24,10 @@ use super::{Decision, Policy, Principal, Request, Right};
 use crate::realm_keys::RealmSealer;
 use crate::{NodeStatus, StatusSource};
 
-/// Rights to the objects of a realm's consensus group.
+/// The rights that cover the objects of a realm's Raft group: elections, locks and logs.
 const GROUP_RIGHTS: [Right; 3] = [Right::Elect, Right::Lock, Right::Log];
 
-/// Suffix that identifies a denial by the policy.
+/// Suffix of a denial's message that marks the policy as its cause.
 const BY_POLICY: &str = " allows it)";
 
 /// Rights to shared state and retained values.
@@ -36,7 +36,7 @@ const STATE_RIGHTS: [Right; 3] = [Right::State, Right::Subscribe, Right::Publish
 /// A [`Gate`] that checks a node's certificate, then the policy, then the application's own gate.
 pub struct NodeGate {
     statuses: Arc<dyn StatusSource>,
-    /// `None` allows everything.
+    /// The active policy. Without one, the policy stage allows everything.
     policy: ArcSwapOption<Policy>,
     /// Incremented whenever the policy is replaced.
     generation: AtomicU64,
@@ -46,7 +46,7 @@ pub struct NodeGate {
     exempt_procedure: Option<&'static str>,
     pub(crate) sealer: RealmSealer,
     denials: DenialLog,
-    /// Denials of other nodes, by the stage that denied them.
+    /// Number of denied requests from other nodes, by the stage that denied them.
     decided: Family<DenialLabel, Counter>,
 }
 
@@ -129,7 +129,8 @@ impl NodeGate {
     /// Replaces or removes the policy.
     pub(super) fn enforce(&self, policy: Option<Arc<Policy>>) {
         self.policy.store(policy);
-        // Incremented after the store, so that a stale answer is always cached under the old generation.
+        // Increment the generation after storing the policy, so that a stale decision is always cached under
+        // the old generation.
         self.generation.fetch_add(1, SeqCst);
     }
 
@@ -152,7 +153,7 @@ impl NodeGate {
             && id.is_none_or(|id| self.application_allows(id, realm, right, names))
     }
 
-    /// Decides a request and reports the rule or stage responsible.
+    /// Checks a request, and reports the rule or stage that decided it.
     pub fn explain(&self, who: &Principal, realm: &Realm, request: Request<'_>) -> Decision {
         let roles = match who {
             Principal::Node(id) => match self.roles(id, Some(realm)) {
@@ -180,7 +181,8 @@ impl NodeGate {
         let name = names.parse::<Name>();
         let object = match (right, &name) {
             (Right::Subscribe, _) => return check(Action::Subscribe(names)),
-            // The application's gate takes only exact names for the other rights.
+            // Except for subscriptions, the application's gate takes only exact names, so skip it for
+            // patterns.
             (_, Err(_)) => return true,
             (Right::Publish, Ok(name)) => return check(Action::Publish(name)),
             (Right::Call, Ok(name)) => return check(Action::Call(name)),
@@ -216,7 +218,8 @@ impl NodeGate {
         let is_allowed = match query {
             Query::Name(right, name) => policy.allows(&who, roles, realm, right, name),
             Query::Announce | Query::Enter => true,
-            // Group members make these requests on their own behalf.
+            // Voters also send these requests for their own use, so allow any node that may replicate the
+            // group.
             Query::Coordinate => {
                 policy.allows_some(&who, roles, realm, &GROUP_RIGHTS)
                     || policy.may_replicate(&who, roles, realm, Right::Log, &GROUP_RIGHTS)
@@ -254,7 +257,7 @@ impl NodeGate {
     }
 }
 
-/// Denials append their reason to the description of the action.
+/// The error for a denied request has the reason appended to its `action` text.
 impl Gate for NodeGate {
     fn check(&self, access: Access<'_>) -> Result<(), Forbidden> {
         self.decide(
@@ -281,8 +284,9 @@ impl Gate for NodeGate {
         self.application.check_further(access)
     }
 
-    /// Adds to the application's generation, so an uncounted gate stays uncounted while other changes remain
-    /// visible.
+    /// Returns the sum of this gate's counters and the application gate's generation. If the application's
+    /// gate reports `UNCOUNTED` to disable caching, the sum stays in that range but still reflects other
+    /// changes.
     fn generation(&self) -> u64 {
         let own = self.statuses.generation() + self.generation.load(SeqCst) + self.sealer.generation();
         self.application.generation().wrapping_add(own)

@@ -9,10 +9,10 @@ use macula_proto::Name;
 
 use crate::Ticket;
 
-/// The functions that policy parsing delegates to its host.
+/// Hooks that customize how policy files are read and how their errors are described.
 ///
-/// They let a node treat policy files like its other configuration, with the same encodings and hints. The
-/// default reads UTF-8 and gives no hints.
+/// They let a node treat policy files like its other configuration files, with the same encodings and hints.
+/// The default reads UTF-8 and gives no hints.
 #[derive(Clone, Copy, Debug)]
 pub struct PolicyLoader {
     /// Reads a text file.
@@ -21,7 +21,7 @@ pub struct PolicyLoader {
     pub check_pattern: fn(pattern: &str) -> Result<(), String>,
     /// Adds advice to a TOML syntax error, given the text of the offending line.
     pub explain_syntax: fn(message: &str, line: &str) -> String,
-    /// Picks the candidate that a misspelled word most likely meant.
+    /// Returns the candidate that is the most likely correction of a misspelled word.
     pub suggest: for<'a> fn(word: &str, candidates: &[&'a str]) -> Option<&'a str>,
 }
 

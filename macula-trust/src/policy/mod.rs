@@ -49,7 +49,7 @@ type Digest = [u8; 8];
 /// An index into [`Policy::grants`].
 type GrantNumber = usize;
 
-/// The rights granted by one section of the file.
+/// The rights granted by one section of the policy file.
 #[derive(Clone, Debug)]
 struct Grant {
     /// The section header, such as `[role.sensor]`.
@@ -58,7 +58,7 @@ struct Grant {
     is_for_nodes: bool,
     /// The realms in which the section applies, or `None` for all.
     realms: Option<Vec<Realm>>,
-    /// Indexed by [`Right`].
+    /// The rules for each right, indexed by [`Right`].
     rules: [Vec<Rule>; Right::ALL.len()],
     /// Whether the rules cover every name, indexed by [`Right`].
     are_all: [bool; Right::ALL.len()],
@@ -77,7 +77,7 @@ enum Subject {
 struct Section {
     subject: Subject,
     grant: Grant,
-    /// Roles assigned to the section's principal. Each has a section of its own.
+    /// Roles assigned to the section's principal. Each role must be defined by its own section.
     roles: Vec<String>,
 }
 
@@ -166,7 +166,7 @@ impl Policy {
 
     /// Returns whether `who` has `right` to a name, or to every name that a pattern matches.
     ///
-    /// `roles` are added to those that the file assigns, and usually come from a certificate.
+    /// `roles` are added to the roles that the policy file assigns, and usually come from a certificate.
     pub fn allows(&self, who: &Principal, roles: &[String], realm: &Realm, right: Right, name: &str) -> bool {
         let mut rules = self.rules(who, roles, realm, right);
         if name.contains(['*', '#']) {
@@ -182,9 +182,9 @@ impl Policy {
 
     /// Returns whether a node may replicate the data that `rights` protect in a realm.
     ///
-    /// Replicas see all of the data, so they need the right `all` to every name. If the policy grants that to
-    /// no node, any of `rights` suffices. If it grants none of those either, every node qualifies, since the
-    /// data needs replicas.
+    /// A replica sees all of the data, so it needs the right `all` for every name. If the policy grants this
+    /// to no node, any of `rights` suffices. If no node has any of `rights` either, every node qualifies,
+    /// since the data must be stored somewhere.
     fn may_replicate(
         &self,
         who: &Principal,
@@ -200,7 +200,8 @@ impl Policy {
         !of_nodes().any(|grant| grant.has_some(rights)) || self.allows_some(who, roles, realm, rights)
     }
 
-    /// Decides a request and reports the rules responsible. `roles` is as for [`allows`](Self::allows).
+    /// Checks a request, and reports the rules that decided it. `roles` has the same meaning as in
+    /// [`allows`](Self::allows).
     pub fn explain(
         &self,
         who: &Principal,
@@ -226,7 +227,8 @@ impl Policy {
         sections
     }
 
-    /// Returns the rules that allow `names`, or else a pattern for names that are not allowed.
+    /// Returns the rules that allow `names`. If some of the names are not allowed, returns a pattern for
+    /// those instead.
     fn deciding(
         &self,
         who: &Principal,

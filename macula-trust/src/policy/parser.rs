@@ -50,7 +50,8 @@ pub(super) struct Parser {
     errors: Vec<(usize, PolicyError)>,
     warnings: Vec<(usize, String)>,
     sections: Vec<Section>,
-    /// Roles that have a section, with its line number and whether the file assigns the role.
+    /// Each role that has a section, with the section's line number and whether any node or user is assigned
+    /// the role.
     roles: BTreeMap<String, (usize, bool)>,
     /// Role assignments of nodes and users, with their line numbers.
     given: Vec<(usize, String)>,

@@ -35,7 +35,7 @@ pub struct SourceStatus {
     pub reload_error: Option<String>,
 }
 
-/// Receives the new policy's digest, or `None` if the policy was removed.
+/// Callback that receives the new policy's digest, or `None` if the policy was removed.
 type Listener = Box<dyn Fn(Option<[u8; 8]>) + Send + Sync>;
 
 #[derive(Default)]
@@ -137,7 +137,7 @@ impl PolicySource {
                 () = next => {}
             }
             let Some(path) = path else { continue };
-            // Keep disk access off the thread that handles the node's traffic.
+            // Read on a blocking thread, so that disk access does not delay the node's traffic.
             let loader = self.loader;
             let polled = path.clone();
             let Ok(text) = tokio::task::spawn_blocking(move || read_regular_file(&loader, &polled)).await
@@ -164,7 +164,7 @@ impl PolicySource {
             return;
         };
         let mut source = self.source.lock();
-        // The source may have been replaced in the meantime.
+        // The policy file may have been switched or reloaded while this one was being parsed.
         let Some(file) = source.file.as_mut().filter(|file| is_changed(file)) else { return };
         match policy {
             Ok(policy) => {
