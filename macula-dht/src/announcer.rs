@@ -7,8 +7,8 @@
 //! ```
 //!
 //! Changes to a record must reach the directory in order, so each record has a lock that is held during
-//! directory calls. The task that acquires it announces the latest value, and the tasks queued behind it find
-//! nothing left to do. A burst of changes to one record therefore costs only one or two announcements.
+//! directory calls. The task that acquires the lock announces the latest value, which leaves no work for the
+//! tasks queued behind it. A burst of changes to one record therefore costs only one or two announcements.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -31,7 +31,7 @@ const SYNCS_MAX: usize = 32;
 const RETRY_MIN: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(30);
 
-/// The set of records that a layer wants announced.
+/// The set of records that an `Announcer` keeps in the directory.
 pub trait Records: Send + 'static {
     /// Identifier of a record, from which its key is derived.
     type Name: Clone + Into<Key> + Ord + Send + Sync + 'static;
@@ -57,7 +57,7 @@ pub struct Announcer<D, R: Records> {
 
 struct Table<R: Records> {
     records: R,
-    /// One slot per record that may exist in the directory.
+    /// The state and lock of each record that may exist in the directory.
     slots: BTreeMap<R::Name, Slot>,
     /// Records for [`Announcer::maintain`] to reconcile.
     changed: BTreeSet<R::Name>,
@@ -104,7 +104,7 @@ impl<D, R: Records> Announcer<D, R> {
         access(&mut self.table.lock().records)
     }
 
-    /// Queues these records for [`maintain`](Self::maintain) to update.
+    /// Queues the named records for [`maintain`](Self::maintain) to update.
     pub fn sync_later(&self, names: impl IntoIterator<Item = R::Name>) {
         self.table.lock().changed.extend(names);
         self.changed.notify_one();
@@ -187,8 +187,8 @@ impl<D: Directory, R: Records> Announcer<D, R> {
         self.sync_all(self.names()).await.map(drop)
     }
 
-    /// Announces a persistent record and stops tracking it, so that it is never withdrawn. If the table has a
-    /// value for `name`, that value replaces it.
+    /// Announces `value` as a persistent record and stops tracking the record, so that it is never withdrawn.
+    /// If the table has a value for `name`, the table's value is announced afterwards and replaces `value`.
     ///
     /// # Errors
     /// Any error returned by the directory.
@@ -202,8 +202,8 @@ impl<D: Directory, R: Records> Announcer<D, R> {
 
     /// Updates queued records and retries failed ones. Never returns, and must run in only one task.
     ///
-    /// It first checks every record, in case a previous task was cancelled in the middle of a call. Records
-    /// that are up to date cause no directory calls.
+    /// On startup, this checks every record, in case a previous task was cancelled in the middle of a
+    /// directory call. Records that are up to date cause no directory calls.
     pub async fn maintain(self: &Arc<Self>) {
         self.sync_later(self.names());
         let mut running = JoinSet::new();
@@ -298,7 +298,8 @@ impl<D: Directory, R: Records> Announcer<D, R> {
 
     async fn withdraw(&self, name: &R::Name, state: &mut RecordState) -> Result<Announced, DirectoryError> {
         if matches!(state, RecordState::Inherited) {
-            // The directory can only withdraw records announced since this node started.
+            // The directory can only withdraw records that were announced since this node started, so
+            // announce an empty value first.
             self.put(name, Bytes::new()).await?;
         }
         if !matches!(state, RecordState::Absent) {

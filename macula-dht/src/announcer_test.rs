@@ -8,7 +8,7 @@ use crate::{Found, MemoryDirectory, MemoryDirectoryNetwork, Watch};
 
 const ME: NodeId = NodeId::from_bytes([1; 32]);
 
-/// A directory whose announcements take 100 ms and fail while `refuses` is set.
+/// A directory whose announcements take 100 ms. They fail while `refuses` is set.
 #[derive(Clone)]
 struct Slow {
     inner: MemoryDirectory,

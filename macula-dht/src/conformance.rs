@@ -322,7 +322,7 @@ pub async fn last_announcement_wins(harness: &impl Harness) {
     }
 }
 
-/// Checks that the survivors' records remain available after a third of the nodes crash.
+/// Checks that the records of the surviving nodes remain available after a third of the nodes crash.
 pub async fn records_outlive_other_nodes(harness: &impl Mortal) {
     let mut mesh = harness.mesh(9).await;
     for (n, member) in mesh.iter().enumerate().take(6) {

@@ -17,15 +17,16 @@ pub const VALUE_BYTES_MAX: usize = 1024;
 ///
 /// # Guarantees
 /// - There is one record per key and announcer. Announcing again replaces the value.
-/// - Records are signed by their announcer, so holders and relays cannot forge or alter them.
-/// - A record is republished until it is withdrawn or its announcer has been gone for longer than its time to
-///   live.
+/// - Records are signed by their announcer, so the nodes that store them (holders) or relay them cannot forge
+///   or alter them.
+/// - The announcer republishes a record until it withdraws it. If the announcer stops running, a regular
+///   record expires at the end of its time to live.
 /// - When [`announce`](Self::announce) returns, every reachable [`Watch`] of the key shows the record.
-///   [`Announced::watchers_lapsed`] counts those that may not see it until their next refresh.
+///   [`Announced::watchers_lapsed`] counts the watchers that may not see it until their next refresh.
 pub trait Directory: Clone + Send + Sync + 'static {
     /// Announces `value` under `key` as this node and keeps republishing it.
     ///
-    /// If no peers are known, the record is stored locally and replicated once there are some.
+    /// If no peers are known, the record is stored locally and replicated once a peer is found.
     ///
     /// # Errors
     /// [`DirectoryError::ValueTooLarge`], or [`DirectoryError::Refused`] if every holder rejected the record.
@@ -37,8 +38,8 @@ pub trait Directory: Clone + Send + Sync + 'static {
 
     /// Announces a persistent record, which outlives its announcer.
     ///
-    /// Holders retain and replicate it until it is replaced or withdrawn. In contrast, regular records are
-    /// hidden as soon as their announcer is known to have died or left.
+    /// Holders retain and replicate the record until it is replaced or withdrawn. In contrast, regular
+    /// records are hidden as soon as their announcer is known to have died or left.
     ///
     /// # Errors
     /// The same as [`announce`](Self::announce).
@@ -145,8 +146,8 @@ pub enum DirectoryError {
     Closed,
 }
 
-/// A lookup result that is kept up to date. Reading it is a pointer load. Dropping the last clone ends the
-/// watch.
+/// A lookup result that is kept up to date. Reading the result costs one atomic pointer load. Dropping the
+/// last clone ends the watch.
 #[derive(Clone, Debug)]
 pub struct Watch {
     shared: Arc<Shared>,
@@ -179,7 +180,7 @@ impl Watch {
         self.shared.found.load_full()
     }
 
-    /// Returns a counter that increases with every change, for validating cached results.
+    /// Returns a counter that increases whenever the result changes, so that callers can detect stale caches.
     pub fn generation(&self) -> u64 {
         self.shared.generation.load(Ordering::Acquire)
     }
@@ -197,8 +198,8 @@ impl Watch {
         }
     }
 
-    /// Waits through failed lookups until [`ready`](Self::ready) would return a result or
-    /// [`DirectoryError::NoPeers`].
+    /// Waits until a lookup succeeds or fails with [`DirectoryError::NoPeers`], ignoring other failures. Call
+    /// [`ready`](Self::ready) afterwards to get the outcome.
     pub async fn retried(&self) {
         let is_over = |outcome: &Option<_>| matches!(outcome, Some(Ok(()) | Err(DirectoryError::NoPeers)));
         // This fails only if the directory is closed, which `ready` reports.

@@ -80,14 +80,14 @@
 //! ```
 //!
 //! # Malicious nodes
-//! Records are signed and cannot be forged, but malicious nodes can withhold records, refer only to each
-//! other, or invent contacts. The following measures limit such attacks:
+//! Records are signed and cannot be forged, but malicious nodes can withhold records, return only other
+//! malicious nodes as contacts, or invent contacts. The following measures limit such attacks:
 //! - Half of a full bucket holds its oldest contacts, and the other half is a random sample of all contacts
 //!   ever seen. An attacker cannot take over a table by joining early or by flooding it.
-//! - A node repeats the lookup of its own id after bootstrapping, with increasing intervals, and adds a
-//!   second path that starts from its oldest contacts.
-//! - If most of a node's referrals do not respond, a lookup queries its remaining referrals last. The length
-//!   of referral chains is also limited.
+//! - After bootstrapping, a node repeats the lookup of its own id at increasing intervals. These lookups use
+//!   a second path that starts from the node's oldest contacts.
+//! - If most of the contacts that a peer returned do not respond, a lookup queries the rest of that peer's
+//!   contacts last. The length of referral chains is also limited.
 //! - With [`KademliaConfig::paths`] above 1, lookups, announcements and watches use disjoint paths.
 //! - Routing tables, lookups and stores limit the contacts and records per subnet ([`SubnetLimits`],
 //!   [`Quotas`]).

@@ -8,10 +8,10 @@
 //!   and single processes       └ KademliaDriver     task that performs the I/O
 //! ```
 //!
-//! Write code against `D: Directory`. Tests can use a [`MemoryDirectoryNetwork`], and real nodes use
-//! `Kademlia` from the [`kademlia`] module (a default feature). The [`conformance`] suite (feature `testing`)
-//! checks other implementations. Layers with many changing records can use an [`Announcer`] to keep them
-//! announced and a [`WatchCache`] to bound their watches.
+//! Write code that is generic over `D: Directory`. Tests can use a [`MemoryDirectoryNetwork`], and real nodes
+//! use `Kademlia` from the [`kademlia`] module (a default feature). The [`conformance`] suite (feature
+//! `testing`) checks other implementations. Code that manages many changing records can use an [`Announcer`]
+//! to keep them announced and a [`WatchCache`] to limit the number of watches.
 //!
 //! ```
 //! use macula_dht::{Directory, MemoryDirectoryNetwork};

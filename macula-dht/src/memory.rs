@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 
 use crate::{Announced, Directory, DirectoryError, Found, Record, VALUE_BYTES_MAX, Watch, WatchSource};
 
-/// The records that the nodes of one in-memory mesh share. Cheap to clone; all clones are the same mesh.
+/// An in-memory set of records shared by any number of nodes. Clones are cheap and share the same records.
 ///
 /// ```
 /// use macula_dht::{Directory, MemoryDirectoryNetwork};
@@ -50,12 +50,12 @@ pub struct MemoryDirectory {
 struct Hub {
     records: BTreeMap<Key, BTreeMap<NodeId, Record>>,
     watches: BTreeMap<Key, Vec<WatchSource>>,
-    /// The number of watched keys when abandoned watches were last removed.
+    /// Number of watched keys after the last sweep for abandoned watches.
     keys_at_sweep: usize,
     sequence: u64,
     /// Maximum number of records per key, if limited.
     records_max: Option<usize>,
-    /// Announcers rejected by that limit.
+    /// Announcers whose records were rejected because of `records_max`.
     refused: BTreeMap<Key, BTreeSet<NodeId>>,
 }
 
@@ -107,7 +107,8 @@ impl Directory for MemoryDirectory {
     }
 
     async fn announce_lasting(&self, key: Key, value: Bytes) -> Result<Announced, DirectoryError> {
-        // This implementation never hides the records of a node that is gone.
+        // This implementation never hides the records of dead nodes, so persistent records need no special
+        // handling.
         self.announce(key, value).await
     }
 

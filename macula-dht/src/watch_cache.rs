@@ -11,11 +11,11 @@ use macula_proto::Timestamp;
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 
-/// A full cache evicts 1/16 of its values at once, to amortise the search for the oldest.
+/// A full cache evicts 1/16 of its values at once, to amortise the cost of finding the least recently used.
 const EVICTED_SHARE: usize = 16;
 
-/// The cache is thrashing if overflow evicts a tenth of its capacity, and at least [`THRASHING_MIN`] values,
-/// within this window.
+/// Window for detecting thrashing. The cache is thrashing if, within this window, it evicts at least a tenth
+/// of its capacity and at least [`THRASHING_MIN`] values for lack of room.
 const THRASHING_WINDOW: Duration = Duration::from_secs(60);
 const THRASHING_MIN: usize = 100;
 
@@ -27,12 +27,12 @@ pub struct WatchCache<N, T> {
     pressure: Mutex<Pressure>,
 }
 
-/// Statistics on recent overflow evictions.
+/// Statistics on recent evictions from a full cache.
 #[derive(Default)]
 struct Pressure {
     window_start: Timestamp,
     evicted: usize,
-    /// Last time that `evicted` reached the threshold.
+    /// Last time that `evicted` reached the thrashing threshold.
     thrashed_at: Option<Timestamp>,
 }
 
@@ -82,7 +82,8 @@ impl<N: Clone + Eq + Hash, T> WatchCache<N, T> {
             let share = used.len() / EVICTED_SHARE;
             if share < used.len() {
                 let (_, &mut oldest, _) = used.select_nth_unstable(share);
-                // Values touched since the last check share one timestamp, so cap the number evicted.
+                // All values touched since the last scan have the same timestamp, so limit the number of
+                // evictions explicitly.
                 let evicted = self.evict(oldest, share + 1, now, evicts);
                 self.note_overflow(evicted, now);
             }
@@ -135,7 +136,7 @@ impl<N: Clone + Eq + Hash, T> WatchCache<N, T> {
         self.entries.is_empty()
     }
 
-    /// Evicts up to `most` values last used by `oldest`, and returns their number.
+    /// Evicts up to `most` values that were last used at or before `oldest`, and returns the number evicted.
     fn evict(
         &self,
         oldest: u64,

@@ -7,13 +7,14 @@ use macula_transport::{PeerInfo, Target, Transport, TransportError};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-/// Delay before the next address is dialed. All 16 targets of a domain are started within 8 s.
+/// Delay before the next address is dialed. With the maximum of 16 SRV targets per domain, all attempts start
+/// within 8 s.
 const STAGGER: Duration = Duration::from_millis(500);
 
 /// Connects to the first of `addrs` that answers.
 ///
-/// Addresses are dialed in order, 500 ms apart or as soon as an attempt fails, so a dead node behind a shared
-/// name causes only a short delay.
+/// Addresses are dialed in order. Each attempt starts 500 ms after the previous one, or as soon as an attempt
+/// fails. If a name resolves to several nodes, a dead one therefore causes only a short delay.
 ///
 /// # Errors
 /// If all attempts fail, returns [`TransportError::Myself`] if one address was the local node's, and

@@ -1,4 +1,4 @@
-//! The error of a failed join attempt.
+//! The error type for failed join attempts.
 
 use std::time::Duration;
 
@@ -29,7 +29,7 @@ pub enum JoinError {
     Sync {
         /// The address as given.
         addr: String,
-        /// The error from membership or the directory.
+        /// The error reported by the membership layer or the directory.
         cause: String,
     },
     /// The attempt timed out.
@@ -43,8 +43,8 @@ pub enum JoinError {
 }
 
 impl JoinError {
-    /// Returns whether the connection was refused because a certificate is revoked, outside its validity period,
-    /// or issued by an unknown authority.
+    /// Returns whether the connection was refused because a certificate is revoked, outside its validity
+    /// period, or issued by an unknown authority.
     pub const fn is_certificate_refused(&self) -> bool {
         matches!(
             self,

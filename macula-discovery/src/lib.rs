@@ -8,11 +8,11 @@
 //!                                                       └─ BootstrapPlan: which target to dial, and when
 //! ```
 //!
-//! [`Joiner`] runs the whole process on any transport. It reaches membership and the DHT only through the
-//! [`Mesh`] trait. The parts can also be used on their own: [`BootstrapPlan`] is a state machine without I/O, and
-//! [`multicast`] finds nodes on the local network.
+//! [`Joiner`] runs the whole process on any transport. It accesses the membership layer and the DHT only
+//! through the [`Mesh`] trait. The parts can also be used on their own: [`BootstrapPlan`] is a state machine
+//! without I/O, and [`multicast`] finds nodes on the local network.
 //!
-//! Every source provides only addresses to try. Peers are authenticated by the transport's handshake.
+//! These sources only provide addresses to try. Peers are authenticated by the transport's handshake.
 //!
 //! # Example
 //! ```

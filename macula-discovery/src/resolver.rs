@@ -19,7 +19,8 @@ pub struct Resolver {
 }
 
 impl Resolver {
-    /// Creates a resolver that sends SRV queries to `servers`, or to the system's servers if it is empty.
+    /// Creates a resolver that sends SRV queries to `servers`, or to the system's DNS servers if `servers` is
+    /// empty.
     pub fn new(servers: &[SocketAddr]) -> Self {
         Self { servers: servers.to_vec() }
     }

@@ -39,7 +39,7 @@ fn id(n: u32) -> NodeId {
     NodeId::from_bytes(*Key::derive("attack", &Realm::default(), &n.to_string()).as_bytes())
 }
 
-/// Returns an id that shares exactly its first `bits` bits with `with`.
+/// Returns an id whose common prefix with `with` is exactly `bits` bits long.
 fn near(with: &[u8; 32], bits: usize, n: u32) -> NodeId {
     let mut bytes = *id(n).as_bytes();
     for bit in 0..=bits {
@@ -132,7 +132,7 @@ fn sybil_ids_from_one_subnet_are_limited() {
     assert!(waiting <= 100, "only honest contacts should be cached: {waiting}");
 }
 
-/// A gate that denies one node from its second generation onwards.
+/// A gate that denies the node with key seed 2 once the generation counter exceeds 1.
 #[derive(Default)]
 struct RevokingGate(AtomicU64);
 
@@ -186,7 +186,7 @@ fn fake_contacts_are_probed_with_bounded_concurrency() {
     assert!(out.len() <= 16, "{} requests at once", out.len());
     assert!(metrics.overloads.get() > 9_000, "dropped contacts should be counted");
     assert!(node.table().is_empty(), "unresponsive contacts should not be added");
-    // No contact responds, so every probe times out until only maintenance is left.
+    // No contact responds, so run the timers until every probe has timed out.
     let mut asked = 0;
     while let Some(due) = node.deadline().filter(|due| *due < Timestamp::from_start(Duration::from_mins(3))) {
         asked += std::mem::take(&mut out).len();
@@ -306,8 +306,8 @@ fn record_flood_from_one_subnet_leaves_room_for_others() {
     assert_eq!(store(&mut node, vec![record_of(&other, here, 10, [11, 1, 1, 1])]), [None]);
 }
 
-/// Runs `node` until `end`, giving an empty response to every query. Returns each query's time in
-/// milliseconds, peer and key.
+/// Runs `node` until `end`, giving an empty response to every query. Returns the time in milliseconds, the
+/// peer and the key of each query.
 fn answered_with_nothing(node: &mut Node, out: &mut Vec<Effect>, end: u64) -> Vec<(u64, NodeId, Key)> {
     let mut asked = Vec::new();
     let mut millis = 1;

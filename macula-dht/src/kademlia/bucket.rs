@@ -6,9 +6,10 @@
 //!
 //! Standard Kademlia keeps the oldest contacts. That resists any number of malicious nodes that join later,
 //! but not those that joined first. Half of a full bucket is therefore a random sample of all nodes ever
-//! seen. Each id has a rank derived from a local secret, and the lowest ranks stay (min-wise sampling, as in
-//! Brahms, Bortnikov et al. 2009). Joining early or sending often does not improve a rank. Malicious nodes
-//! hold the same share of this half as of the mesh, and can capture at most the other half by joining early.
+//! seen. Each id is hashed with a local secret to give its rank, and the sample consists of the contacts with
+//! the lowest ranks (min-wise sampling, as in Brahms, Bortnikov et al. 2009). A node cannot improve its rank
+//! by joining early or by sending many requests. Malicious nodes therefore make up the same share of the
+//! sample as of the mesh, and joining early gains them at most the other half of the bucket.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -20,7 +21,7 @@ use super::table::TableEntry;
 /// A k-bucket and its replacement cache.
 #[derive(Debug, Default)]
 pub(super) struct Bucket {
-    /// Least recently seen first.
+    /// The bucket's contacts, least recently seen first.
     pub(super) known: Vec<TableEntry>,
     /// The replacement cache, most recently seen last.
     pub(super) waiting: VecDeque<TableEntry>,
@@ -28,15 +29,15 @@ pub(super) struct Bucket {
     pub(super) looked_up: Timestamp,
 }
 
-/// The secret from which the sampling rank of each id is derived.
+/// The secret with which node ids are hashed to select a bucket's random sample.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct SamplingKey(pub(super) u64);
 
-/// Age at which an entry of the replacement cache becomes the first to be evicted.
+/// Time since a contact was last seen after which it is the first to be evicted from the replacement cache.
 const WAIT_MAX: Duration = Duration::from_mins(5);
 
 impl SamplingKey {
-    /// Returns the rank of `id`, which is unpredictable without the secret.
+    /// Returns the rank of `id`: a keyed hash that cannot be predicted without the secret.
     pub(super) fn of(self, id: &NodeId) -> u64 {
         // Use the last bytes, which differ even between ids with a long common prefix, and mix them with
         // SplitMix64.
@@ -53,8 +54,8 @@ impl Bucket {
         self.known.iter().position(|known| known.contact.id == *id)
     }
 
-    /// Returns the index of the contact that `newcomer` evicts from this full bucket, or `None` if it evicts
-    /// none.
+    /// Returns the index of the contact to evict from this full bucket in favour of `newcomer`, or `None` if
+    /// `newcomer` should not be added.
     pub(super) fn evicted(&self, newcomer: &NodeId, sampling_key: SamplingKey) -> Option<usize> {
         let drawn = self.known.len() / 2;
         let rank = sampling_key.of(newcomer);
@@ -64,16 +65,17 @@ impl Bucket {
         if drawn == 0 || rank >= numbers[drawn - 1] {
             return None;
         }
-        // The newcomer displaces the highest rank from the sampled half. Evict the youngest contact outside
-        // that half.
+        // Half of the bucket is reserved for the contacts with the lowest id hashes, and the newcomer is now
+        // one of them. The contacts whose hash is at least `edge` no longer qualify, so evict the most
+        // recently added of those.
         let edge = numbers[drawn - 1];
         let others = self.known.iter().enumerate();
         let undrawn = others.filter(|(_, known)| sampling_key.of(&known.contact.id) >= edge);
         undrawn.max_by_key(|(_, known)| (known.since, known.contact.id)).map(|(at, _)| at)
     }
 
-    /// Adds a contact to the replacement cache. If the cache then exceeds `max`, evicts a stale entry or else
-    /// the one with the highest rank.
+    /// Adds a contact to the replacement cache. If the cache then has more than `max` entries, evicts a stale
+    /// entry if there is one, and otherwise the entry with the highest id hash.
     pub(super) fn wait(&mut self, now: Timestamp, known: TableEntry, sampling_key: SamplingKey, max: usize) {
         self.waiting.retain(|other| other.contact.id != known.contact.id);
         self.waiting.push_back(known);

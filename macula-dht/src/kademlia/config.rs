@@ -6,25 +6,27 @@ use std::time::Duration;
 #[derive(Clone, Debug)]
 pub struct KademliaConfig {
     /// Bucket size and replication factor. Must be at least 1. With the default of 20 (Maymounkov &
-    /// Mazières), all holders of a record are very unlikely to fail within one republish interval.
+    /// Mazières), it is very unlikely that all holders of a record fail within one republish interval.
     pub k: usize,
     /// Initial number of concurrent requests per lookup. Defaults to 3.
     pub alpha: usize,
-    /// Maximum number of concurrent requests once responses stop yielding closer nodes. Only the k closest
-    /// remain at that point, and querying them in parallel saves round trips. Defaults to 10.
+    /// Maximum number of concurrent requests per lookup, used once responses stop yielding closer nodes. At
+    /// that point only the k closest nodes remain to be queried, and querying them in parallel saves round
+    /// trips. Defaults to 10.
     pub alpha_max: usize,
     /// Maximum time that a lookup waits for a peer before also querying the next one. The delay is shorter if
     /// peers usually respond faster. Defaults to 500 ms.
     pub hedge_max: Duration,
     /// Timeout for a request, including dialling, after which the peer is considered failed. Defaults to 3 s,
-    /// which is less than a publisher waits for its lookups.
+    /// which is shorter than a publisher's lookup timeout.
     pub request_timeout: Duration,
     /// Timeout for a store request. It is shorter than other timeouts because the peer has just responded and
     /// the announcer is waiting. Defaults to 2 s.
     pub store_timeout: Duration,
-    /// Number of disjoint paths used to find, announce and watch, from 1 to 8. Each path contributes a share
-    /// of the k closest nodes, so a lookup survives the capture of some paths, at about twice the cost of a
-    /// single path. Use 1 (the default) if nodes trust each other, and 4 otherwise.
+    /// Number of disjoint lookup paths used to find, announce and watch, from 1 to 8. Each path contributes
+    /// some of the k closest nodes, so a lookup succeeds even if an attacker controls some of the paths.
+    /// Multiple paths cost about twice as much as a single one. Use 1 (the default) if nodes trust each
+    /// other, and 4 otherwise.
     pub paths: usize,
     /// Time after which a lookup returns its partial result. Defaults to 15 s.
     pub lookup_timeout: Duration,
@@ -32,7 +34,7 @@ pub struct KademliaConfig {
     pub lookup_requests_max: usize,
     /// Maximum length of a referral chain. Longer chains are assumed to be fabricated. Defaults to 16.
     pub hops_max: u32,
-    /// Number of identical, complete responses that let `find` return before all k holders have responded.
+    /// Number of identical, complete responses after which `find` returns without waiting for all k holders.
     /// Defaults to 3.
     pub agree: usize,
     /// Maximum number of concurrent background lookups (refresh, republish and watch renewal). Defaults to 8.
@@ -47,17 +49,17 @@ pub struct KademliaConfig {
     /// Time after which a holder drops a watch that was not renewed. Defaults to 60 s, twice
     /// [`cache_ttl`](Self::cache_ttl).
     pub watch_lapse: Duration,
-    /// Number of closest nodes with which a watch is registered. It is lower than k because each is queried
-    /// every [`cache_ttl`](Self::cache_ttl) and pushes every change. A change is missed only if all of them
-    /// fail within one refresh. Defaults to 8.
+    /// Number of nodes closest to a key with which a watch is registered. This is lower than k because each
+    /// of these nodes is queried once per [`cache_ttl`](Self::cache_ttl) and pushes every change. A change is
+    /// missed only if all of them fail between two renewals. Defaults to 8.
     pub watch_holders: usize,
-    /// Time that a holder waits for watchers to acknowledge a change before it responds to a store. Defaults
-    /// to 500 ms.
+    /// How long a holder waits for watchers to acknowledge a change before responding to a store request.
+    /// Defaults to 500 ms.
     pub notify_timeout: Duration,
     /// Time without a lookup after which a bucket is refreshed. Defaults to 15 min.
     pub refresh_interval: Duration,
-    /// Minimum idle time of a full bucket's least recently seen contact before a new contact causes it to be
-    /// probed. Defaults to 60 s.
+    /// Idle time after which a contact may be probed. When a new contact arrives at a full bucket, the least
+    /// recently seen contact is probed if it has been idle for at least this long. Defaults to 60 s.
     pub probe_after: Duration,
     /// Per-subnet limits for the routing table and for lookups.
     pub subnets: SubnetLimits,
@@ -101,16 +103,17 @@ impl Default for KademliaConfig {
 /// Limits on the contacts from one subnet (IPv4 /24 or IPv6 /48) in the routing table and in a lookup.
 ///
 /// Node ids are free to generate but addresses are not, so these limits keep the owner of one subnet from
-/// mounting an eclipse attack. Loopback, private and link-local addresses are exempt by default, because a
-/// LAN mesh lies within one subnet and such addresses are not routable on the internet.
+/// mounting an eclipse attack. Loopback, private and link-local addresses are exempt by default, because all
+/// nodes on a LAN share one subnet and these addresses are not routable on the internet.
 #[derive(Clone, Copy, Debug)]
 pub struct SubnetLimits {
     /// Maximum number of contacts per subnet in the whole table. Defaults to 10.
     pub table_max: usize,
     /// Maximum number of contacts per subnet in one bucket. Defaults to 2.
     pub bucket_max: usize,
-    /// Maximum number of contacts per subnet that one lookup queries, excluding those that fail. The default
-    /// of 4 keeps Sybil ids from one subnet to a small share of the k closest.
+    /// Maximum number of contacts per subnet that one lookup queries, not counting failed queries. The
+    /// default of 4 ensures that Sybil nodes from one subnet make up only a small share of the k closest
+    /// nodes.
     pub lookup_max: usize,
     /// Whether loopback addresses are exempt. Defaults to `true`.
     pub exempt_loopback: bool,
@@ -139,9 +142,9 @@ impl Default for SubnetLimits {
 pub struct Quotas {
     /// Maximum number of records per key. Defaults to 1,000.
     pub per_key: usize,
-    /// Maximum number of records per announcer. A node has one record for each procedure and each subscribed
-    /// topic. Ids are free to generate, so only the subnet limits stop an attacker. Defaults to 50,000, a
-    /// quarter of the store.
+    /// Maximum number of records per announcer. A node announces one record for each procedure it serves and
+    /// each topic it subscribes to. This quota does not stop an attacker, which can generate any number of
+    /// ids; the subnet quotas do. Defaults to 50,000, a quarter of the store.
     pub per_announcer: usize,
     /// Maximum number of records per key from one subnet, as defined by [`SubnetLimits`]. Defaults to 200, a
     /// fifth of `per_key`.
@@ -152,8 +155,9 @@ pub struct Quotas {
     pub records: usize,
     /// Maximum total size of the records in bytes, including signatures. Defaults to 64 MiB.
     pub bytes: usize,
-    /// Maximum number of records under a key that are returned in full. Larger sets are sampled. Defaults to
-    /// 1,000, equal to `per_key`, so that a publisher sees every subscriber.
+    /// Maximum number of records under one key for which a lookup returns the complete set. If a key has
+    /// more, a random sample is returned. Defaults to 1,000, equal to `per_key`, so that a publisher sees
+    /// every subscriber.
     pub answer_records: usize,
     /// Maximum number of watchers per key. Defaults to 512.
     pub watchers_per_key: usize,

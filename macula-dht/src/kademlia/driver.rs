@@ -25,7 +25,8 @@ const REQUESTS_MAX: usize = 1_024;
 /// Maximum number of user operations in progress. Further commands wait in the queue.
 const OPERATIONS_MAX: usize = 4_096;
 
-/// Maximum number of commands handled before yielding. Each may carry 32 signatures to verify.
+/// Maximum number of commands handled before yielding to the runtime. Each command may require up to 32
+/// signature checks.
 const BUDGET: usize = 8;
 
 /// Interval between sweeps for dropped watches.
@@ -34,7 +35,8 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// Number of keys checked per periodic sweep. The next sweep resumes where this one stopped.
 const SWEEP_KEYS: usize = 4_096;
 
-/// Number of keys swept per new watch, so that cleanup keeps pace with watch creation.
+/// Number of keys checked for dropped watches whenever a watch is created, so that cleanup keeps pace with
+/// creation.
 const SWEEP_KEYS_PER_WATCH: usize = 4;
 
 type ReplySender<A> = oneshot::Sender<A>;
@@ -72,7 +74,7 @@ enum PendingOp {
     Bootstrap(ReplySender<Result<usize, DirectoryError>>),
 }
 
-/// The background task of a [`Kademlia`](super::Kademlia). If it ends,
+/// The background task of a [`Kademlia`](super::Kademlia). If the task ends,
 /// [`Kademlia::driver`](super::Kademlia::driver) creates a replacement with the same state.
 #[must_use = "the driver does nothing unless it is run"]
 pub struct KademliaDriver<T> {
@@ -97,7 +99,7 @@ impl<T> std::fmt::Debug for KademliaDriver<T> {
     }
 }
 
-/// The state of a driver, which outlives its task.
+/// The driver's state, which is preserved when its task is restarted.
 pub(super) struct State<T> {
     transport: T,
     node: Node,

@@ -1,7 +1,7 @@
 //! Tracks each peer's process instances, so that regular records from earlier instances can be discarded.
 //!
-//! A crashed node cannot withdraw its records and does not remember them after a restart. Membership
-//! identifies each instance by a random number.
+//! A crashed node cannot withdraw its records and does not remember them after a restart. The membership
+//! layer identifies each run of a node (an instance) by a random number.
 
 use std::collections::BTreeMap;
 
@@ -50,7 +50,7 @@ impl PeerInstances {
         }
     }
 
-    /// Returns whether a record comes from an earlier instance and is not persistent.
+    /// Returns whether a record is non-persistent and was signed by an earlier instance of its announcer.
     pub(super) fn is_past(&self, body: &RecordBody) -> bool {
         !body.lasting && self.nodes.get(&body.announcer.id).is_some_and(|node| node.past.contains(&body.life))
     }

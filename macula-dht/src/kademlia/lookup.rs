@@ -13,11 +13,11 @@
 //!                                                 └────────┘
 //! ```
 //!
-//! Contacts referred only by distrusted nodes are queried last. See [`ReferrerReputation`].
+//! A contact is queried last if all the nodes that referred it are distrusted. See [`ReferrerReputation`].
 //!
-//! Requests to slow peers are hedged. A slow peer may still respond, but no longer counts as in flight, so
-//! the next closest contact is queried too. If there are too few other contacts, the lookup waits up to one
-//! more second for the slow peer, unless its previous request also failed.
+//! Requests to slow peers are hedged: the request no longer counts as in flight, so the next closest contact
+//! is queried too, but a late response is still accepted. If there are too few other contacts, the lookup
+//! waits up to one more second for the slow peer, unless the previous request to that peer failed.
 
 mod path;
 
@@ -42,17 +42,17 @@ pub(super) struct LookupParams {
     pub(super) records: bool,
     /// If set, registers a watch for this duration.
     pub(super) watch: Option<Duration>,
-    /// Number of identical, complete responses after which to stop early. `None` queries all of the closest
-    /// nodes.
+    /// Number of identical, complete responses after which the lookup stops early. If `None`, all of the
+    /// closest nodes are queried.
     pub(super) agree: Option<usize>,
-    /// Number of disjoint paths, normally 1. More paths make the lookup harder to capture.
+    /// Number of disjoint paths, normally 1. More paths make it harder for an attacker to control the result.
     pub(super) paths: usize,
     pub(super) subnets: SubnetLimits,
     /// Initial number of concurrent requests per path.
     pub(super) alpha: usize,
     /// Maximum number of concurrent requests per path.
     pub(super) alpha_max: usize,
-    /// Maximum number of requests, divided evenly so that one path cannot starve the others.
+    /// Maximum number of requests, divided evenly among the paths so that one path cannot starve the others.
     pub(super) requests_max: usize,
     /// Maximum length of a referral chain.
     pub(super) hops_max: u32,
@@ -66,7 +66,7 @@ pub(super) struct Answer {
     /// Contacts referred by the peer.
     pub(super) contacts: Vec<Contact>,
     pub(super) records: Vec<Arc<SignedRecord>>,
-    /// The number of records that the peer has.
+    /// Total number of records that the peer holds under the key, as reported by the peer.
     pub(super) estimate: usize,
     /// Whether there are further pages.
     pub(super) more: bool,
@@ -95,7 +95,7 @@ pub(super) struct Lookup {
 /// One request in a [`LookupTrace`].
 #[derive(Clone, Debug, PartialEq)]
 pub struct LookupStep {
-    /// The length of the chain of referrals that led to the node, plus one.
+    /// Number of referrals that led to the node, plus one. This is 1 for a node from the local routing table.
     pub round: u32,
     /// The node that was queried.
     pub peer: Contact,
@@ -147,7 +147,7 @@ pub(super) struct Outcome {
     pub(super) closest: Vec<Contact>,
     /// The newest record of each announcer, withdrawals included.
     pub(super) records: BTreeMap<NodeId, Arc<SignedRecord>>,
-    /// The estimated number of further live records, if the responses were samples.
+    /// Estimated number of live records missing from `records`. Nonzero only if a response was incomplete.
     pub(super) unseen: usize,
     /// Number of requests sent.
     pub(super) asked: usize,
@@ -189,8 +189,8 @@ impl Lookup {
         &self.params
     }
 
-    /// Returns the newest record seen from `announcer`, so that an identical envelope need not be verified
-    /// again.
+    /// Returns the newest record seen from `announcer`. Callers use it to avoid verifying the same envelope
+    /// twice.
     pub(super) fn record_of(&self, announcer: &NodeId) -> Option<&Arc<SignedRecord>> {
         self.records.get(announcer)
     }
@@ -210,12 +210,12 @@ impl Lookup {
         }
     }
 
-    /// Marks a peer returned by [`poll`](Self::poll) as having failed its previous request. It is still
-    /// queried, but does not delay the lookup.
+    /// Notes that the previous request to `peer`, which [`poll`](Self::poll) has just returned, failed. The
+    /// peer is still queried, but does not delay the lookup.
     pub(super) fn mark_unresponsive(&mut self, now: Timestamp, peer: &NodeId) {
         let distance = self.params.target.distance(&(*peer).into());
-        // If this is the only peer, a record lookup waits until the deadline, since the peer may hold the
-        // records.
+        // If no other peer responds, a record lookup waits for this one until the deadline, since it may hold
+        // the records.
         let until = self.params.records.then_some(self.params.deadline);
         self.paths.iter_mut().for_each(|path| path.mark_unresponsive(now, &distance, until));
     }
@@ -248,8 +248,8 @@ impl Lookup {
         let hops = candidate.hops;
         path.reputation.answered(&candidate.referrers, candidate.is_slow());
         candidate.take(&answer);
-        // Use the estimate only if the response was a sample. Holders that merely missed a record do not
-        // affect it.
+        // Raise the lookup's estimate of the total number of records only if the peer reports more records
+        // than it sent, as it does when it sends a sample.
         if candidate.state == State::Answered && candidate.live < answer.estimate {
             self.estimate = self.estimate.max(answer.estimate);
         }
@@ -319,15 +319,15 @@ impl Lookup {
             return;
         }
         if self.taken.contains(&contact.id) {
-            // Another referral is irrelevant once a path has queried the contact.
+            // A contact that one path has already queried must not be added to any path again.
             return;
         }
         let distance = self.params.target.distance(&contact.id.into());
         self.paths[at].refer(distance, contact, hops, by, &self.subnets.limits);
     }
 
-    /// Returns the number of responses needed per path. The total is twice `want`, so that half of the paths
-    /// can be lost.
+    /// Returns the number of responses needed per path. With multiple paths, these add up to twice `want`, so
+    /// that the lookup succeeds even if half of the paths fail.
     fn want_each(&self) -> usize {
         (2 * self.params.want).div_ceil(self.paths.len().max(1)).min(self.params.want)
     }

@@ -251,7 +251,7 @@ fn fake_referrals_do_not_stall_lookup() {
         now += 10;
         for distance in questions {
             let answer = match distance {
-                // Node 1002 is malicious and refers to fake contacts that never respond.
+                // Node 1002 is malicious and returns fake contacts that never respond.
                 1002 => referrals(1..=20),
                 1..500 => continue,
                 1000 | 1001 => referrals([500, 501, 502, 503]),
@@ -288,7 +288,7 @@ fn untrusted_referrals_are_last_resort() {
 fn captured_path_cannot_claim_nodes_by_referral() {
     let mut lookup = lookup(LookupParams { paths: 2, agree: None, ..params(4) }, [1000, 1001]);
     assert_eq!(asked(&mut lookup, at(0)), [1000, 1001]);
-    // The malicious node refers to all honest nodes, and to closer fake ones that keep its path busy.
+    // The malicious node returns all the honest nodes, plus closer fake nodes that keep its own path busy.
     lookup.answered(at(1), &contact(1000).id, referrals((1..=20).chain(500..504)));
     lookup.answered(at(1), &contact(1001).id, referrals(500..504));
     let next = asked(&mut lookup, at(1));

@@ -134,12 +134,12 @@ impl Mesh {
         self.with(id, |node, now, out| node.peer_up(now, contact, out));
     }
 
-    /// Tells `id` that `other` has died.
+    /// Notifies node `id` that `other` has died.
     pub(super) fn lose(&mut self, id: NodeId, other: NodeId) {
         self.with(id, |node, now, out| node.peer_lost(now, &other, out));
     }
 
-    /// Tells `id` that `other` has returned.
+    /// Notifies node `id` that `other` is alive again.
     pub(super) fn back(&mut self, id: NodeId, other: NodeId) {
         self.with(id, |node, now, out| node.peer_back(now, &other, out));
     }
@@ -206,7 +206,7 @@ impl Mesh {
         Now { at: Timestamp::from_start(self.now), unix }
     }
 
-    /// Calls a node and performs the resulting effects.
+    /// Runs `call` on node `id` and performs the resulting effects.
     pub(super) fn with<R>(
         &mut self,
         id: NodeId,
@@ -240,7 +240,7 @@ impl Mesh {
         self.run_until(self.now + span, |_| false);
     }
 
-    /// Runs until the command is done.
+    /// Runs the network until `op` completes, and returns its result.
     pub(super) fn finish(&mut self, op: Op) -> Done {
         self.run_until(self.now + Duration::from_secs(60), |mesh| mesh.done.contains_key(&op));
         self.done.remove(&op).expect("the command ends within a minute")

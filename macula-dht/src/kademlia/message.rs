@@ -13,7 +13,7 @@ use super::store::Refusal;
 /// Maximum number of records in one store or notify request.
 pub(super) const BATCH_RECORDS_MAX: usize = 32;
 
-/// Maximum size of the records in one message. This is the header limit minus space for contacts.
+/// Maximum total size of the records in one message: the frame header size limit minus space for contacts.
 pub(super) const RECORDS_BYTES_MAX: usize = 52 * 1024;
 
 /// Maximum number of watcher ids in each list of a [`Stored`].
@@ -27,9 +27,9 @@ const CONTACTS_MAX: usize = 64;
 pub enum Request {
     /// Requests the contacts closest to a key, and optionally its records.
     Find(Find),
-    /// Asks the receiver to store these unverified records.
+    /// Asks the receiver to store records. The receiver must verify their signatures.
     Store(Vec<wire::Signed>),
-    /// Notifies a watcher that these unverified records have changed.
+    /// Notifies a watcher of changed records. The receiver must verify their signatures.
     Notify(Vec<wire::Signed>),
 }
 
@@ -53,8 +53,8 @@ pub enum Response {
     Found(Findings),
     /// Answers [`Request::Store`].
     Stored(Stored),
-    /// Acknowledges a [`Request::Notify`] once the changes are visible, and lists the keys that are no longer
-    /// watched.
+    /// Acknowledges a [`Request::Notify`] once the changes are visible to local watches. Lists the keys from
+    /// the request that the responding node no longer watches.
     Notified(Vec<Key>),
 }
 
@@ -65,7 +65,7 @@ pub struct Findings {
     pub contacts: Vec<Contact>,
     /// Unverified records, including withdrawals.
     pub records: Vec<wire::Signed>,
-    /// The number of live records that the sender has.
+    /// Total number of live records that the sender holds under the key.
     pub estimate: usize,
     /// Whether there are further pages.
     pub more: bool,
@@ -91,7 +91,7 @@ pub struct Stored {
 pub struct StoreOutcome {
     /// The reason for rejecting the record, or `None` if it was stored.
     pub refusal: Option<Refusal>,
-    /// The newer record, if the one sent was outdated.
+    /// The holder's newer version of the record, if the one sent was outdated.
     pub newer: Option<wire::Signed>,
 }
 

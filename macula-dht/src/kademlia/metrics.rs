@@ -28,23 +28,23 @@ pub struct DhtMetrics {
     pub buckets_refreshed: Counter,
     /// Contacts in the routing table.
     pub table_size: Gauge,
-    /// Contacts that replaced another one in a full bucket, by random sampling.
+    /// Contacts that replaced another contact in a full bucket through random sampling.
     pub contacts_drawn: Counter,
     /// Contacts rejected by the subnet limits.
     pub contacts_crowded: Counter,
-    /// Records held for others.
+    /// Records currently stored for other nodes.
     pub records_held: Gauge,
     /// Records announced by this node.
     pub records_announced: Gauge,
-    /// Records that this node stored for others since its start.
+    /// Records accepted for storage since this node started.
     pub stores_accepted: Counter,
     /// Records that this node refused, by reason.
     pub stores_refused: Family<RefusalLabel, Counter>,
     /// Changes pushed to watchers.
     pub notifies_sent: Counter,
-    /// Pushes that were not acknowledged in time.
+    /// Change notifications that watchers did not acknowledge in time.
     pub notifies_lapsed: Counter,
-    /// Pushes received.
+    /// Change notifications received from holders.
     pub notifies_received: Counter,
     /// Watches registered at this node by other nodes.
     pub watches_held: Gauge,
@@ -56,7 +56,8 @@ pub struct DhtMetrics {
     pub garbage: Counter,
     /// Contacts and requests dropped because a queue was full.
     pub overloads: Counter,
-    /// Seconds by which this node's wall clock lags its peers. Negative if it is ahead, and 0 if within 30 s.
+    /// Seconds by which this node's wall clock is behind its peers' clocks. Negative if it is ahead, and 0 if
+    /// the difference is at most 30 s.
     pub clock_skew: Gauge,
 }
 

@@ -1,8 +1,8 @@
 //! The sans-IO Kademlia state machine.
 //!
 //! Pass the current time to every command and `on_*` method, and call [`Node::on_timeout`] when
-//! [`Node::deadline`] is reached. Methods append effects to `out`, which must be performed in order before
-//! the next call.
+//! [`Node::deadline`] is reached. Methods append effects to `out`. The caller must perform these effects in
+//! order before the next call.
 
 mod announcing;
 mod effect;
@@ -53,7 +53,7 @@ pub struct Node {
     signer: Arc<dyn Signer>,
     verifier: Arc<dyn Verifier>,
     gate: Arc<dyn Gate>,
-    /// Gate generation against which the records were last checked.
+    /// The gate's generation when the records were last checked against its policy.
     gate_generation: u64,
     metrics: DhtMetrics,
     events: Events,
@@ -67,9 +67,9 @@ pub struct Node {
     skew: Skew,
     own: BTreeMap<Key, OwnRecord>,
     watched: BTreeMap<Key, WatchedKey>,
-    /// Lost nodes whose records are hidden by at least one watch.
+    /// Dead or departed nodes whose records are hidden from at least one watch.
     hidden: BTreeSet<NodeId>,
-    /// Contacts whose last request failed. Lookups do not wait for them.
+    /// Contacts that are suspected dead or whose last request failed. Lookups do not wait for them.
     silent: BTreeSet<NodeId>,
     running: BTreeMap<LookupId, RunningLookup>,
     /// Number of running background lookups.
@@ -81,7 +81,7 @@ pub struct Node {
     bootstrap: Option<Bootstrap>,
     /// Delay before the next lookup of this node's own id.
     self_lookup_interval: Duration,
-    /// Second-hand contacts waiting to be probed.
+    /// Contacts learned from a third party that are waiting to be probed.
     unprobed: VecDeque<Contact>,
     probing: BTreeSet<NodeId>,
     timers: Timers<Timer>,
@@ -121,7 +121,7 @@ enum Timer {
     Expire,
     /// The persistent records under a key may need to be replicated.
     Replicate(Key),
-    /// The next records for a new node must be sent.
+    /// The next batch of records must be sent to a new node.
     HandOver(NodeId),
     /// This node's own id must be looked up again.
     Neighbours,
@@ -152,13 +152,14 @@ const UNPROBED_MAX: usize = 256;
 /// Maximum number of concurrent probes.
 const PROBING_MAX: usize = 16;
 
-/// Divisor of the refresh interval for the first self-lookup after a bootstrap, giving 15 s by default.
+/// The first self-lookup after a bootstrap is delayed by the refresh interval divided by this value, which
+/// gives 15 s by default.
 const SELF_LOOKUPS_PER_REFRESH: u32 = 60;
 
 /// Growth factor of the interval between self-lookups.
 const SELF_LOOKUP_BACKOFF: u32 = 4;
 
-/// Retry delay for bucket refreshes while background lookups are at their limit.
+/// Delay before a bucket refresh is retried when the limit on background lookups has been reached.
 const BUSY_PAUSE: Duration = Duration::from_millis(50);
 
 impl Node {
@@ -253,8 +254,8 @@ impl Node {
             .collect()
     }
 
-    /// Sets whether to retain persistent records that their announcer has stopped renewing, as long as there
-    /// is space.
+    /// Sets whether to retain persistent records that their announcer has stopped renewing. They are retained
+    /// only while the store has space.
     pub fn keep_abandoned(&mut self, keeps: bool) {
         self.keeps_abandoned = keeps;
     }
@@ -281,7 +282,7 @@ impl Node {
         }
     }
 
-    /// Probes a second-hand contact and adds it to the routing table if it responds.
+    /// Probes a contact learned from a third party, and adds it to the routing table if it responds.
     pub fn add_contact(&mut self, now: Now, contact: Contact, out: &mut Vec<Effect>) {
         let is_known = contact.id == self.local.id
             || contact.addrs.is_empty()
@@ -304,14 +305,15 @@ impl Node {
         self.observe(now, contact, None, out);
     }
 
-    /// Marks a node as suspected dead. Lookups do not wait for it until it is seen again.
+    /// Marks a node as suspected dead. Lookups do not wait for the node until it is seen again.
     pub fn peer_suspected(&mut self, id: &NodeId) {
         if self.table.get(id).is_some() {
             self.silent.insert(*id);
         }
     }
 
-    /// Removes a node that died or left, and hides its records. Do not call this for a closed connection.
+    /// Removes a node that died or left, and hides its records. Do not call this merely because a connection
+    /// closed.
     pub fn peer_lost(&mut self, now: Now, id: &NodeId, out: &mut Vec<Effect>) {
         self.table.remove(id);
         self.silent.remove(id);
@@ -339,8 +341,8 @@ impl Node {
         self.config.life = life;
     }
 
-    /// Sets a peer's current process instance, as reported by membership. Regular records from earlier
-    /// instances are discarded.
+    /// Sets a peer's current process instance, as reported by the membership layer. Non-persistent records
+    /// from the peer's earlier instances are discarded.
     pub fn set_peer_instance(&mut self, now: Now, id: &NodeId, life: u64, out: &mut Vec<Effect>) {
         if self.instances.set(*id, life) {
             self.store.forget(id, |body| self.instances.is_past(body));
@@ -351,7 +353,7 @@ impl Node {
         }
     }
 
-    /// Restores the hidden records of a node that has returned, and notifies their watchers.
+    /// Restores the hidden records of a node that is alive again, and notifies the watchers of those records.
     pub fn peer_back(&mut self, now: Now, id: &NodeId, out: &mut Vec<Effect>) {
         self.show_watched(id, now, out);
         let records = self.store.show(id);
@@ -360,7 +362,7 @@ impl Node {
         }
     }
 
-    /// Handles a peer's request. `sender` is the contact that the peer claims for itself.
+    /// Handles a peer's request. `sender` is the contact information that the peer included in the request.
     pub fn on_request(
         &mut self,
         now: Now,

@@ -64,7 +64,7 @@ fn records_survive_packet_loss_and_mass_failure() {
         let holders = mesh.announce(announcer, key(n), "value").unwrap().holders;
         assert!(holders >= 15, "{holders} holders");
     }
-    // No node is notified, so the routing tables still contain the dead nodes.
+    // The deaths are not reported, so the routing tables still contain the dead nodes.
     mesh.dead = mesh.ids.iter().skip(100).step_by(3).take(60).copied().collect();
     let alive: Vec<NodeId> = mesh.ids.iter().filter(|id| !mesh.dead.contains(id)).copied().collect();
     let mut slowest = Duration::ZERO;
@@ -143,7 +143,7 @@ fn dead_announcers_records_are_hidden_until_it_returns() {
     mesh.run_for(seconds(1));
     assert!(mesh.values(watcher, key(1)).is_empty());
     mesh.dead.remove(&announcer);
-    // The death was a false positive. The announcer never learned of it, so it has not announced again.
+    // The announcer was wrongly declared dead. It never noticed, so it has not announced its record again.
     others.iter().for_each(|id| mesh.back(*id, announcer));
     mesh.run_for(seconds(1));
     assert_eq!(mesh.values(watcher, key(1)), ["value"]);
@@ -194,7 +194,8 @@ fn second_watch_after_first_contact_triggers_lookup() {
     mesh.watch(newcomer, key(1));
     mesh.meet(newcomer, announcer);
     mesh.watch(newcomer, key(1));
-    // This is shorter than the delay before the first watch is renewed.
+    // Wait for less than the renewal delay of the first watch, so that only the second can trigger the
+    // lookup.
     mesh.run_for(Duration::from_millis(50));
     assert_eq!(mesh.values(newcomer, key(1)), ["value"]);
 }
@@ -210,8 +211,8 @@ fn watch_hides_dead_announcer_before_holders_do() {
     mesh.watch(watcher, key(1));
     mesh.run_for(seconds(2));
     assert_eq!(mesh.values(watcher, key(1)).len(), 2);
-    // Every node is a holder in this small mesh, so the watch is renewed at holders that are unaware of the
-    // death.
+    // Every node is a holder in this small mesh, so the watch is renewed at holders that still consider the
+    // announcer alive.
     mesh.dead.insert(announcer);
     mesh.lose(watcher, announcer);
     assert_eq!(mesh.values(watcher, key(1)), ["other"]);
@@ -558,7 +559,7 @@ fn response_cost_is_independent_of_watch_count() {
     mesh.watch(watcher, numbered(1_000));
     mesh.run_for(seconds(1));
     assert_eq!(WATCHES_SCANNED.get(), before, "a response should not scan the watches");
-    // The return of a node without watched records must not scan the watches.
+    // When a node without watched records comes back, the watches must not be scanned.
     mesh.lose(watcher, lost);
     let before = WATCHES_SCANNED.get();
     mesh.back(watcher, lost);
@@ -622,7 +623,7 @@ fn all_watches_are_renewed_under_backlog() {
     let watcher = mesh.ids[0];
     let holder = mesh.ids[1];
     (0..WATCHES).for_each(|n| mesh.watch(watcher, numbered(n)));
-    // Let the initial burst of renewals pass.
+    // Wait until the initial burst of renewals is over.
     mesh.run_for(seconds(180));
     for _ in 0..5 {
         mesh.run_for(seconds(31));

@@ -13,8 +13,8 @@ use crate::{Record, VALUE_BYTES_MAX};
 /// Maximum time to live of a record.
 pub const TTL_MAX: Duration = Duration::from_hours(48);
 
-/// How long holders retain the withdrawal of a persistent record. A replica that reappears later, from a
-/// partitioned node, would become valid again.
+/// How long holders retain the withdrawal of a persistent record. If a partitioned node brings back a replica
+/// of the record after this time, the record becomes valid again.
 pub(super) const WITHDRAWN_TTL: Duration = Duration::from_hours(24);
 
 /// Maximum envelope size, which covers the value, contact and signature with some margin.
@@ -65,7 +65,7 @@ pub enum RecordError {
     /// The body is not a valid message.
     #[error("the record is malformed: {0}")]
     Malformed(#[from] macula_proto::MessageError),
-    /// The key does not have 32 bytes.
+    /// The key is not 32 bytes long.
     #[error("a record's key has 32 bytes, not {0}")]
     Key(usize),
     /// The announcer is not a valid contact.

@@ -12,8 +12,8 @@ use super::{Effect, KademliaConfig, Node, Request, Response, StoreOutcome, Store
 
 const HOUR: Duration = Duration::from_hours(1);
 
-/// A mesh with infrequent maintenance, so that days can be simulated quickly. Every node knows each peer's
-/// instance.
+/// A mesh with infrequent maintenance, so that days can be simulated quickly. Every node knows the process
+/// instance id of each peer.
 struct LongRunningMesh {
     mesh: Mesh,
     instances: BTreeMap<NodeId, u64>,

@@ -1,9 +1,10 @@
 //! Tracks the quality of each node's referrals during a lookup.
 //!
-//! A node can invent any number of contacts closer to a key than all real ones, and each costs a request and
-//! a timeout. A node is distrusted once most of its referrals fail to respond, and contacts referred only by
-//! distrusted nodes are queried last. Honest nodes refer to contacts that responded to them, so they are
-//! rarely distrusted, and other nodes refer to the same contacts anyway.
+//! A node can invent any number of contacts that are closer to a key than all real ones, and each fake
+//! contact costs a request and a timeout. A node is therefore distrusted once most of the contacts that it
+//! referred fail to respond. Contacts referred only by distrusted nodes are queried last. Honest nodes refer
+//! only contacts that responded to them, so they are rarely distrusted. If one is, other nodes usually refer
+//! the same contacts.
 
 use std::collections::BTreeMap;
 
@@ -23,15 +24,15 @@ struct Referrals {
 }
 
 impl ReferrerReputation {
-    /// Records that a contact referred by these nodes is slow or has failed.
+    /// Records that a contact referred by `referrers` is slow or has failed.
     pub(super) fn silent(&mut self, referrers: &[NodeId]) {
         for referrer in referrers {
             self.0.entry(*referrer).or_default().silent += 1;
         }
     }
 
-    /// Records that a contact referred by these nodes responded. `was_silent` undoes an earlier
-    /// [`silent`](Self::silent).
+    /// Records that a contact referred by `referrers` responded. If `was_silent` is set, also reverts the
+    /// earlier call to [`silent`](Self::silent) for that contact.
     pub(super) fn answered(&mut self, referrers: &[NodeId], was_silent: bool) {
         for referrer in referrers {
             let tally = self.0.entry(*referrer).or_default();

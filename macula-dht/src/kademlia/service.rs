@@ -89,7 +89,7 @@ impl<T: Transport> Kademlia<T> {
         KademliaDriver::new(self.state.clone())
     }
 
-    /// Connects to `seeds` and fills the routing table, returning its new size. Call this again if the table
+    /// Connects to `seeds`, fills the routing table and returns its new size. Call this again if the table
     /// becomes empty.
     ///
     /// # Errors
@@ -123,8 +123,9 @@ impl<T: Transport> Kademlia<T> {
         }
     }
 
-    /// Probes a second-hand contact, such as one from membership, and adds it to the routing table if it
-    /// responds. If the command queue is full, the contact is dropped and counted.
+    /// Probes a contact learned from a third party, such as the membership layer, and adds it to the routing
+    /// table if it responds. If the command queue is full, the contact is dropped and the `overloads` metric
+    /// is incremented.
     pub fn add_contact(&self, contact: Contact) {
         self.hint(Command::Contact(contact));
     }
@@ -137,7 +138,8 @@ impl<T: Transport> Kademlia<T> {
         }
     }
 
-    /// Reports that membership suspects a node. Lookups do not wait for it until it is seen again.
+    /// Reports that the membership layer suspects a node of having failed. Lookups do not wait for the node
+    /// until it is seen again.
     pub fn peer_suspected(&self, id: NodeId) {
         self.hint(Command::PeerSuspected(id));
     }
@@ -147,8 +149,8 @@ impl<T: Transport> Kademlia<T> {
         self.registry.is_silent(id)
     }
 
-    /// Reports that a node died or left, which hides its records until [`peer_back`](Self::peer_back). Do not
-    /// call this for a closed connection.
+    /// Reports that a node died or left. Its records are hidden until [`peer_back`](Self::peer_back) is
+    /// called. Do not call this merely because a connection closed.
     pub fn peer_lost(&self, id: NodeId) {
         self.hint(Command::PeerLost(id));
     }
@@ -159,7 +161,7 @@ impl<T: Transport> Kademlia<T> {
         self.hint(Command::PeerInstance(id, instance));
     }
 
-    /// Reports that a lost node has returned with the given process instance.
+    /// Reports that a node that died or left is alive again, with the given process instance id.
     pub fn peer_back(&self, id: NodeId, instance: u64) {
         self.hint(Command::PeerBack(id, instance));
     }

@@ -2,10 +2,11 @@
 //!
 //! Announcers timestamp records with their own clock, while holders and readers check expiry against theirs.
 //! Records from a device whose clock starts in 1970 would therefore never be found. To prevent this,
-//! responses carry the sender's time and each node follows the majority.
+//! responses carry the sender's time and each node corrects its own time by the median offset.
 //!
-//! One peer is enough to move the time forward, since records from the future are harmless. Moving it back
-//! takes two peers, because with only two clocks there is no way to tell which is right.
+//! One peer is enough to move the local time forward, since records with future timestamps are harmless.
+//! Moving the time back requires two peers, because with only two clocks there is no way to tell which is
+//! right.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -18,12 +19,13 @@ const PEERS_MAX: usize = 15;
 /// Offsets up to this size are ignored. They are harmless and may be caused by network delay.
 const SLACK_MS: i64 = 30_000;
 
-/// A warning is logged whenever the correction has changed by this much since the last warning.
+/// Change in the clock correction since the last warning, in milliseconds, at which a new warning is logged.
 const WARN_MS: i64 = 60_000;
 
 #[derive(Debug, Default)]
 pub(super) struct Skew {
-    /// Each peer's lead over the local clock in milliseconds, most recent last.
+    /// How far each peer's clock is ahead of the local clock, in milliseconds. The most recent sample is
+    /// last.
     peers: VecDeque<(NodeId, i64)>,
     correction: i64,
     warned: i64,
@@ -55,7 +57,7 @@ impl Skew {
         UnixMillis(own.0.saturating_add_signed(self.correction))
     }
 
-    /// Reverses the correction.
+    /// Converts a corrected time back to the local clock's time.
     pub(super) fn uncorrected(&self, time: UnixMillis) -> UnixMillis {
         UnixMillis(time.0.saturating_add_signed(-self.correction))
     }
@@ -65,8 +67,8 @@ impl Skew {
         self.correction
     }
 
-    /// Returns the median offset, or 0 if it should be ignored. With an even count, the smaller correction is
-    /// used.
+    /// Returns the median offset, or 0 if it should be ignored. With an even number of samples, uses the
+    /// middle value that is closer to zero.
     fn median_offset(&self) -> i64 {
         let mut sorted: Vec<i64> = self.peers.iter().map(|(_, ahead)| *ahead).collect();
         sorted.sort_unstable();

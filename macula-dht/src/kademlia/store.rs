@@ -33,10 +33,10 @@ pub enum Refusal {
     /// The per-announcer quota has been reached.
     #[error("the announcer's share is full")]
     AnnouncerFull,
-    /// The store is full, with records whose keys are closer to the holder.
+    /// The store is full, and none of its keys is farther from the holder than this record's key.
     #[error("the store is full")]
     Full,
-    /// Enough other nodes are closer to the key than the holder.
+    /// The holder is not among the nodes closest to the key.
     #[error("the key is too far away")]
     Far,
     /// The quota of the announcer's subnet has been reached, for this key or overall.
@@ -88,7 +88,7 @@ impl Refusal {
 pub enum Put {
     /// The visible content changed, so watchers must be notified.
     Changed,
-    /// At most the time to live changed.
+    /// The visible content is unchanged, although the time to live may have been extended.
     Refreshed,
 }
 
@@ -105,8 +105,8 @@ pub struct Page {
 
 /// The records that this node holds for other nodes.
 ///
-/// Keys are ordered by their distance from this node. When the store is full, a record with a closer key
-/// evicts one with the farthest key.
+/// Keys are ordered by their distance from this node. When the store is full, a new record evicts a record
+/// under the farthest key, provided that its own key is closer.
 #[derive(Debug)]
 pub struct Store {
     own: Key,
@@ -116,7 +116,7 @@ pub struct Store {
     per_announcer: BTreeMap<NodeId, BTreeSet<Distance>>,
     limits: SubnetLimits,
     per_subnet: SubnetCounts,
-    /// Lost announcers whose records are hidden.
+    /// Dead or departed announcers whose records are hidden.
     gone: BTreeSet<NodeId>,
     expiry: BTreeSet<(Timestamp, Distance, NodeId)>,
     bytes: usize,
@@ -146,7 +146,8 @@ struct StoredRecord {
     sent: Timestamp,
 }
 
-/// Window within which a rejected announcer is expected to retry.
+/// Length of the window in which rejected records are counted. A rejected announcer is expected to retry
+/// within this time.
 const REFUSED_FOR: Duration = Duration::from_mins(10);
 
 /// Time to live used for persistent records, longer than any process runs.
@@ -232,7 +233,8 @@ impl Store {
         Ok(put)
     }
 
-    /// Returns an upper estimate of the announcers recently rejected under `key` because of a quota.
+    /// Returns an upper estimate of the number of announcers whose records under `key` were recently rejected
+    /// because of a quota.
     pub(super) fn refused_at(&mut self, now: Timestamp, key: &Key) -> usize {
         self.count_refused(now, key, 0);
         let key_records = self.keys.get(&self.own.distance(key));
@@ -269,8 +271,8 @@ impl Store {
         })
     }
 
-    /// Hides the regular records of a lost announcer until they expire or it returns. Persistent records stay
-    /// visible.
+    /// Hides the non-persistent records of a dead or departed announcer until they expire or the announcer
+    /// comes back. Persistent records stay visible.
     pub fn hide(&mut self, announcer: &NodeId) {
         if self.per_announcer.contains_key(announcer) {
             self.gone.insert(*announcer);
@@ -308,7 +310,7 @@ impl Store {
         Some(record)
     }
 
-    /// Records that an identical copy of the record was received.
+    /// Updates the time at which a record was last received, after an identical copy has arrived.
     pub(super) fn sent_again(&mut self, now: Timestamp, key: &Key, announcer: &NodeId) {
         let key_records = self.keys.get_mut(&self.own.distance(key));
         if let Some(held) = key_records.and_then(|key_records| key_records.records.get_mut(announcer)) {
@@ -316,8 +318,8 @@ impl Store {
         }
     }
 
-    /// Returns whether any persistent record under `key` was last received by `since`, and marks them all as
-    /// received `now`. Returns `None` if there are no persistent records.
+    /// Returns whether any persistent record under `key` was last received at or before `since`, and sets the
+    /// receive time of all of them to `now`. Returns `None` if there are no persistent records.
     pub(super) fn replicate(&mut self, key: &Key, since: Timestamp, now: Timestamp) -> Option<bool> {
         let key_records = self.keys.get_mut(&self.own.distance(key))?;
         let lasting = key_records.records.values_mut().filter(|held| held.record.body().lasting);
@@ -377,8 +379,8 @@ impl Store {
         distances.filter_map(|distance| Some((*distance, self.keys.get(distance)?.records.get(announcer)?)))
     }
 
-    /// Makes space for a new record by evicting records with farther keys, or returns the quota that prevents
-    /// it.
+    /// Makes space for a new record by evicting records with farther keys. Fails with the quota that was
+    /// exceeded if that is not possible.
     fn make_room(&mut self, key: &Key, announcer: &NodeId, bytes: usize) -> Result<(), Refusal> {
         let distance = self.own.distance(key);
         if self
@@ -459,8 +461,9 @@ impl Store {
 }
 
 impl Page {
-    /// Returns the page of `records` that follows the announcer `after`. `records` must be sorted by
-    /// announcer. If more than `complete_max` are live, returns a single page with a random sample instead.
+    /// Returns the page of `records` that starts after the announcer `after`. `records` must be sorted by
+    /// announcer. If there are more than `complete_max` live records, returns a single page with a random
+    /// sample instead.
     pub fn cut(
         records: Vec<Arc<SignedRecord>>,
         after: Option<NodeId>,

@@ -74,7 +74,8 @@ impl SubnetLimits {
 }
 
 impl Subnet {
-    /// IPv4 gets its own prefix, because all IPv4-mapped addresses would fall within one /48.
+    /// Returns the subnet of `ip`. IPv4 addresses are encoded separately, because as IPv4-mapped IPv6
+    /// addresses they would all fall within one /48.
     fn of(ip: &IpAddr) -> Self {
         match ip {
             IpAddr::V4(ip) => {

@@ -38,7 +38,8 @@ const SAVED_MAX: usize = 10_000;
 pub struct TableEntry {
     /// The node's id and addresses.
     pub contact: Contact,
-    /// Time at which the contact was added. In the replacement cache, the time it was last seen.
+    /// Time at which the contact was added. For an entry in the replacement cache, the time at which it was
+    /// last seen.
     pub since: Timestamp,
     /// Time at which the contact was last seen.
     pub seen: Timestamp,
@@ -66,7 +67,7 @@ pub struct Table {
 pub enum InsertOutcome {
     /// The contact was added.
     Added,
-    /// The contact was added, and evicted another one through random sampling.
+    /// The contact was selected for a full bucket's random sample and replaced another contact.
     Drawn,
     /// The contact was already in the table and was updated.
     Updated,
@@ -116,8 +117,8 @@ impl TableSnapshot {
 }
 
 impl Table {
-    /// Creates an empty table for the node `own`. `secret` keys the random sampling and must not be known to
-    /// other nodes.
+    /// Creates an empty table for the node `own`. `secret` determines which contacts are randomly sampled,
+    /// and must not be known to other nodes.
     pub fn new(own: NodeId, config: &KademliaConfig, secret: u64) -> Self {
         Self {
             own: own.into(),
@@ -167,8 +168,8 @@ impl Table {
 
     /// Records that a contact failed a request sent at `asked`. Returns whether the contact was removed.
     ///
-    /// If no contact at all has been seen since `asked`, this node is probably disconnected. The contact is
-    /// then retained so that the node can reconnect later.
+    /// If no contact at all has been seen since `asked`, this node is probably disconnected. In that case the
+    /// failed contact is retained, so that this node can reconnect later.
     pub fn failed(&mut self, id: &NodeId, asked: Timestamp) -> bool {
         let is_cut_off = self.last_heard <= asked;
         let at = self.bucket_of(&(*id).into());
@@ -319,8 +320,9 @@ impl Table {
         Ok(contacts.filter_map(|contact| Contact::from_wire(Some(contact)).ok()).collect())
     }
 
-    /// Returns ranges of bucket indices in order of distance from `target`. These are the target's own
-    /// bucket, then all deeper buckets together, then each shallower bucket from the deepest up.
+    /// Returns ranges of bucket indices in order of increasing distance from `target`: first the target's own
+    /// bucket, then all buckets with a higher index as one range, then each bucket with a lower index in
+    /// descending order.
     fn by_closeness(&self, target: &Key) -> impl Iterator<Item = Range<usize>> {
         let at = self.bucket_of(target);
         let near = [at..at + 1, at + 1..self.buckets.len()];
@@ -378,7 +380,7 @@ impl Table {
     /// Inserts a contact into a full bucket. A failed entry is replaced first. Otherwise random sampling
     /// decides which contact goes to the replacement cache.
     fn compete(&mut self, now: Timestamp, at: usize, newcomer: TableEntry) -> InsertOutcome {
-        // A cache of half the bucket size is enough, since new contacts keep arriving.
+        // A replacement cache of half the bucket size is enough, since new contacts keep arriving.
         let waiting_max = self.k.div_ceil(2);
         let bucket = &mut self.buckets[at];
         let failed = bucket.known.iter().find(|known| known.failures > 0).map(|known| known.contact.id);

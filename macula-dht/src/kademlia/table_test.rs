@@ -135,7 +135,8 @@ proptest! {
         for n in &ns {
             table.observe(at(1), contact(*n), None);
         }
-        // The local id is all zeros, so clearing `shared` leading bits gives the target that common prefix.
+        // The local id is all zeros, so clearing the first `shared` bits makes the target share those bits
+        // with it.
         let bits = u16::from_be_bytes([target[0], target[1]]) & (u16::MAX >> shared);
         let mut target = target;
         target[..2].copy_from_slice(&bits.to_be_bytes());

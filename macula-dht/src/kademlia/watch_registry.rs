@@ -58,7 +58,8 @@ impl WatchRegistry {
     fn take_wanted(&self) -> Vec<Key> {
         let mut state = self.state.lock();
         let mut wanted = std::mem::take(&mut state.wanted);
-        // Skip keys that a sweep already removed, since their watch would never be cancelled.
+        // Skip keys that a sweep has already removed. If the driver started watching them, it would never
+        // stop.
         wanted.retain(|key| state.sources.contains_key(key));
         wanted
     }

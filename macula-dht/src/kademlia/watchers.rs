@@ -7,11 +7,11 @@ use macula_proto::{Contact, Key, NodeId, Timestamp};
 
 use super::config::Quotas;
 
-/// Maximum registration time of a watch.
+/// Maximum time for which a watch stays registered without being renewed.
 const LAPSE_MAX: Duration = Duration::from_mins(10);
 
-/// Remote watches by key and peer. Entries are kept small, because peers do not cancel watches and a
-/// publisher that keeps using new topics fills its whole quota.
+/// Remote watches by key and peer. Entries must be small, because there can be many: peers do not cancel
+/// watches, so a publisher that keeps using new topics fills its whole quota.
 #[derive(Debug)]
 pub(super) struct Watchers {
     quotas: Quotas,

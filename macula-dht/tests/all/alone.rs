@@ -2,10 +2,10 @@
 
 use std::process::Command;
 
-/// Cargo builds examples into a sibling of the test binary's directory.
 #[test]
 fn example_finds_announced_record() {
     let test = std::env::current_exe().unwrap();
+    // Cargo builds examples into a sibling of the test binary's directory.
     let example = test.parent().and_then(std::path::Path::parent).unwrap().join("examples/dht_alone");
     let output = Command::new(&example).output().unwrap_or_else(|error| {
         panic!("{}: {error}: `cargo build -p macula-dht --examples` first", example.display())

@@ -89,7 +89,7 @@ impl Mesh {
         node
     }
 
-    /// Starts a node and bootstraps it through the first one.
+    /// Starts a node and bootstraps it through the first node of the mesh.
     pub(crate) async fn node(&self, n: u8) -> Node {
         let seed = self.nodes.lock().values().map(|node| node.transport.local()).find(is_first);
         let node = self.lone(n);

@@ -37,7 +37,7 @@ const TARGET_LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Returns at least one address for `domain`, in the order in which to try them.
 ///
-/// Queries `servers`, or the system's DNS servers if it is empty.
+/// Queries `servers`, or the system's DNS servers if `servers` is empty.
 pub(crate) async fn targets(domain: &str, servers: &[SocketAddr]) -> io::Result<Vec<SocketAddr>> {
     let service = service_name(domain);
     let resolver = resolver(servers);
@@ -117,7 +117,8 @@ fn service_name(domain: &str) -> String {
 /// Resolves a host with `resolver`, falling back to the system resolver.
 async fn addresses(resolver: Option<&TokioResolver>, host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     if let Some(resolver) = resolver {
-        // `lookup_ip` waits for both answers, so a timeout around it would discard the one that has arrived.
+        // Query AAAA and A records separately. `lookup_ip` waits for both answers, so if one timed out, the
+        // other would be discarded too.
         let (v6, v4) = tokio::join!(
             addresses_of_type(resolver, host, RecordType::AAAA),
             addresses_of_type(resolver, host, RecordType::A)
@@ -142,7 +143,7 @@ fn at_port(addrs: impl IntoIterator<Item = IpAddr>, port: u16) -> Vec<SocketAddr
     addrs.into_iter().take(CONTACT_ADDRS_MAX).map(|addr| SocketAddr::new(addr, port)).collect()
 }
 
-/// Builds a non-caching resolver for `servers`, or for the system's servers if it is empty.
+/// Builds a non-caching resolver for `servers`, or for the system's DNS servers if `servers` is empty.
 fn resolver(servers: &[SocketAddr]) -> io::Result<TokioResolver> {
     let mut builder = match servers {
         [] => TokioResolver::builder_tokio().map_err(io::Error::other)?,

@@ -7,7 +7,7 @@ use macula_proto::Timestamp;
 use super::plan::BootstrapTarget;
 use crate::SeedOrigin;
 
-/// A bootstrap target and the outcome of the last attempt on it.
+/// A bootstrap target and the outcome of the last attempt to join through it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct TargetStatus {
@@ -19,8 +19,8 @@ pub struct TargetStatus {
     pub origin: SeedOrigin,
     /// The last finished attempt, if any.
     pub last: Option<Attempt>,
-    /// Whether the node joined its mesh through this target. False for all targets if the other nodes joined
-    /// through this node instead.
+    /// Whether the node joined its mesh through this target. This is false for all targets if the other nodes
+    /// joined through this node instead.
     pub has_joined: bool,
 }
 
@@ -33,16 +33,17 @@ pub struct Attempt {
     pub failure: Option<String>,
 }
 
-/// The last attempt on each target, and the target through which the node joined.
+/// The last join attempt for each target, and the target through which the node joined.
 #[derive(Debug, Default)]
 pub(super) struct JoinHistory {
     attempts: BTreeMap<BootstrapTarget, Attempt>,
-    /// Stored separately from `attempts`, because the target may be removed from the plan after the join.
+    /// The target through which the node joined. It is stored separately from `attempts`, because it may be
+    /// removed from the bootstrap plan after the join.
     joined_through: Option<(BootstrapTarget, Attempt)>,
 }
 
 impl JoinHistory {
-    /// Records the outcome of an attempt. The caller bounds the number of targets.
+    /// Records the outcome of an attempt. The caller must limit the number of targets.
     pub(super) fn record(&mut self, now: Timestamp, target: BootstrapTarget, failure: Option<String>) {
         self.attempts.insert(target, Attempt { at: now, failure });
     }
@@ -56,7 +57,7 @@ impl JoinHistory {
         self.joined_through.get_or_insert_with(|| (target.clone(), Attempt { at: now, failure: None }));
     }
 
-    /// Clears that target after the node has lost all its peers.
+    /// Forgets the target through which the node joined. Called when the node has lost all its peers.
     pub(super) fn clear_join(&mut self) {
         self.joined_through = None;
     }

@@ -77,7 +77,7 @@ fn seed_of(transport: &MemoryTransport) -> Seed {
     transport.local().addrs[0].to_string().parse().unwrap()
 }
 
-/// Runs the joiner until it has settled, then stops it.
+/// Runs the joiner until the initial join has finished, then stops it.
 async fn settle(joiner: &Joiner<FakeMesh>) {
     let stop = CancellationToken::new();
     let task = tokio::spawn(joiner.clone().run(stop.clone()));

@@ -1,10 +1,11 @@
-//! The interface through which the join loop reaches the other layers.
+//! The interface through which the join loop accesses the transport, membership and routing table.
 
 use bytes::Bytes;
 use macula_proto::{Contact, NodeId};
 use macula_transport::{AddressBook, Transport};
 
-/// The local node's transport, membership and routing table, as far as a [`Joiner`](crate::Joiner) needs them.
+/// The operations that a [`Joiner`](crate::Joiner) needs from the local node's transport, membership and
+/// routing table.
 pub trait Mesh: Send + Sync + 'static {
     /// The transport used to dial bootstrap targets.
     type Transport: Transport;
@@ -24,7 +25,8 @@ pub trait Mesh: Send + Sync + 'static {
     /// Returns the live members, excluding the local node.
     fn peers(&self) -> Vec<Contact>;
 
-    /// Returns nodes that must be saved for the next run even while they are down, ahead of all other peers.
+    /// Returns the nodes that must be saved for the next run even if they are currently down. They take
+    /// priority over all other peers.
     fn essential_peers(&self) -> Vec<NodeId> {
         Vec::new()
     }

@@ -1,4 +1,4 @@
-//! The join loop, which dials bootstrap targets to bring a node into its mesh and keep it there.
+//! The join loop, which dials bootstrap targets to join a mesh and to rejoin it after losing contact.
 
 mod history;
 mod mesh;
@@ -36,7 +36,7 @@ const SAVE_INTERVAL: Duration = Duration::from_secs(60);
 /// Delay between a membership change and the next save, which also limits the rate of writes.
 const SAVE_DELAY: Duration = Duration::from_secs(1);
 
-/// Maximum time between polls of the plan, regardless of its deadline.
+/// Maximum time between polls of the bootstrap plan, even if its next deadline is later.
 const POLL_INTERVAL_MAX: Duration = Duration::from_secs(5);
 
 /// The result of a successful join.
@@ -89,7 +89,7 @@ impl PeerSources {
 ///
 /// Run [`run`](Self::run) as a task. Clones are handles to the same joiner.
 pub struct Joiner<M> {
-    /// The sources of targets. Replace them only before the joiner is cloned or run.
+    /// The sources of bootstrap targets. This field may only be replaced before the joiner is cloned or run.
     pub sources: PeerSources,
     shared: Arc<Shared<M>>,
 }
@@ -104,9 +104,10 @@ struct Shared<M> {
     progress: watch::Sender<Progress>,
     /// Set when the node leaves, and cleared by an explicit join. No attempts start while it is set.
     has_left: AtomicBool,
-    /// Cancelled when the node leaves, so that a running attempt cannot bring it back.
+    /// Cancelled when the node leaves, so that an attempt in progress cannot rejoin the mesh.
     cancel_attempts: Mutex<CancellationToken>,
-    /// Peer count of the last `mesh_joined` event, so that concurrent successes are logged once.
+    /// Number of peers reported by the last `mesh_joined` event. Used to log concurrent successful attempts
+    /// only once.
     logged_peers: AtomicUsize,
     /// Whether a seed has turned out to be the local node.
     is_own_seed: AtomicBool,
@@ -117,7 +118,8 @@ struct Shared<M> {
 /// Progress of the initial join.
 #[derive(Debug, Default)]
 struct Progress {
-    /// Whether the node has met a peer since it started, or has no target left to wait for.
+    /// Whether the initial join is over, because the node has found a peer, has left, or has no more targets
+    /// to try.
     is_settled: bool,
     /// The last failed attempt, if none has succeeded since.
     failure: Option<(BootstrapTarget, JoinError)>,
@@ -138,7 +140,8 @@ impl<M> Clone for Joiner<M> {
 }
 
 impl<M: Mesh> Joiner<M> {
-    /// Creates a joiner. Without `files`, no peers are loaded or saved. `rng_seed` initializes the retry jitter.
+    /// Creates a joiner. If `files` is `None`, no peers are loaded or saved. `rng_seed` initializes the retry
+    /// jitter.
     pub fn new(
         mesh: M,
         sources: PeerSources,
@@ -169,8 +172,8 @@ impl<M: Mesh> Joiner<M> {
         &self.shared.mesh
     }
 
-    /// Dials targets as scheduled by a [`BootstrapPlan`], and saves peers and the routing table, until `stop` is
-    /// cancelled.
+    /// Dials targets as scheduled by a [`BootstrapPlan`], and saves peers and the routing table, until `stop`
+    /// is cancelled.
     pub async fn run(self, stop: CancellationToken) {
         let mut plan = BootstrapPlan::new(PlanConfig::default(), self.shared.rng_seed);
         self.load_saved(&mut plan);
@@ -202,7 +205,8 @@ impl<M: Mesh> Joiner<M> {
                 biased;
                 () = stop.cancelled() => break,
                 Some(finished) = attempts.join_next() => {
-                    // A panicked attempt is not reported, and eventually times out in the plan.
+                    // If an attempt panics, no outcome is reported, and the plan eventually treats it as
+                    // timed out.
                     if let Ok((target, outcome)) = finished {
                         self.on_outcome(&mut plan, &target, outcome);
                     }
@@ -226,8 +230,8 @@ impl<M: Mesh> Joiner<M> {
     /// `addr` is the seed as the user wrote it, for error messages.
     ///
     /// # Errors
-    /// Fails if the seed cannot be resolved or reached, if the exchange fails, if the node leaves in the meantime,
-    /// or after 20 seconds.
+    /// Fails if the seed cannot be resolved or reached, if the exchange of member lists fails, if the node
+    /// leaves in the meantime, or if the attempt takes longer than 20 seconds.
     pub async fn join(&self, seed: &Seed, addr: &str) -> Result<Joined, JoinError> {
         self.shared.has_left.store(false, Ordering::Relaxed);
         self.sources.changed.notify_one();
@@ -248,7 +252,7 @@ impl<M: Mesh> Joiner<M> {
         Ok(joined)
     }
 
-    /// Joins through a peer that has just become reachable, without waiting for the plan's next attempt.
+    /// Joins through a peer that has just become reachable, without waiting for the next scheduled attempt.
     pub async fn join_peer(&self, id: NodeId) {
         if !self.has_left() && matches!(self.attempt(&BootstrapTarget::Peer(id)).await, Outcome::Joined) {
             self.on_joined();
@@ -293,7 +297,8 @@ impl<M: Mesh> Joiner<M> {
         self.shared.progress.borrow().failure.as_ref().map(|(_, error)| error.clone())
     }
 
-    /// Returns the status of each seed, each node discovered by multicast, and each saved peer that was tried.
+    /// Returns the status of every seed, every node discovered by multicast, and every saved peer that was
+    /// tried.
     pub fn targets(&self) -> Vec<TargetStatus> {
         let mut targets = self.sources.targets();
         let history = self.shared.history.lock();
@@ -325,7 +330,8 @@ impl<M: Mesh> Joiner<M> {
         }
     }
 
-    /// Applies changes of the sources to the plan. `planned` holds the targets of the previous call.
+    /// Adds new seeds and multicast addresses to the plan, and removes those that are gone. `planned` holds
+    /// the targets seen by the previous call.
     fn update_targets(&self, plan: &mut BootstrapPlan, planned: &mut BTreeSet<BootstrapTarget>) {
         let now = self.shared.clock.now();
         let targets: BTreeSet<_> = self.sources.targets().into_iter().map(|(target, _)| target).collect();
@@ -339,8 +345,8 @@ impl<M: Mesh> Joiner<M> {
         *planned = targets;
     }
 
-    /// Settles the initial join without a successful attempt if peers have joined through this node, or if all
-    /// targets were tried and this node is the first of its mesh.
+    /// Marks the initial join as finished even though no attempt succeeded. This happens if other nodes have
+    /// joined through this one, or if all targets were tried and this node is the first in its mesh.
     fn update_progress(&self, plan: &BootstrapPlan, is_idle: bool) {
         let is_first_node = || {
             !self.sources.nearby.is_awaited()
@@ -366,7 +372,7 @@ impl<M: Mesh> Joiner<M> {
         if before == 0 {
             self.record_join(target);
         }
-        // Periodic attempts usually find no new members, and are logged only if they do.
+        // Periodic attempts usually find no new members, so log only those that increase the member count.
         if after > before && after > self.shared.logged_peers.fetch_max(after, Ordering::Relaxed) {
             report!(self.shared.events, Info, "mesh_joined", "joined", through = target, members = after + 1);
         }
@@ -401,7 +407,8 @@ impl<M: Mesh> Joiner<M> {
         let transport = self.mesh().transport();
         let seed = match first_to_answer(transport, addrs).await {
             Ok((socket_addr, peer)) => self.sync_or_redial(&addr, socket_addr, peer.id).await?,
-            // A seed list shared by all nodes contains this node's own address.
+            // The seed is this node's own address, which is normal if all nodes share one seed list. The node
+            // already has peers, so report success.
             Err(TransportError::Myself) if !self.is_alone() => transport.local().id,
             Err(cause) => return Err(JoinError::Connect { addr, cause }),
         };
@@ -410,8 +417,8 @@ impl<M: Mesh> Joiner<M> {
 
     /// Synchronizes with the node at `socket_addr`, and returns its id.
     ///
-    /// The connection to `peer` may be a stale one to a process that has died. The failed exchange reveals that, so
-    /// the address is dialed once more in case another node now listens there.
+    /// The existing connection to `peer` may be stale because that process has died. If the exchange fails,
+    /// the address is therefore dialed once more, in case another node now listens there.
     async fn sync_or_redial(
         &self,
         addr: &str,
@@ -456,7 +463,7 @@ impl<M: Mesh> Joiner<M> {
     fn report_failure(&self, target: &BootstrapTarget, error: &JoinError) {
         let Shared { events, progress, is_own_seed, .. } = &*self.shared;
         if matches!(target, BootstrapTarget::Nearby(_)) {
-            // This target was not configured, so it may simply belong to another mesh.
+            // A node discovered by multicast may simply belong to another mesh, so do not log a warning.
             report!(
                 events,
                 Info,
@@ -465,8 +472,8 @@ impl<M: Mesh> Joiner<M> {
                 error = error
             );
         } else if error.is_own_address() {
-            // The first node of a shared seed list finds only itself. Clear an earlier failure of this seed: the
-            // name of a new pod, for example, does not resolve at first.
+            // If all nodes share one seed list, the first node to start finds only itself. Clear any earlier
+            // failure of this seed, such as a new pod's name that did not resolve at first.
             progress.send_if_modified(|progress| {
                 progress.failure.take_if(|(failed, _)| failed == target).is_some()
             });
@@ -491,7 +498,8 @@ impl<M: Mesh> Joiner<M> {
         self.shared.history.lock().record(self.shared.clock.now(), target.clone(), failure);
     }
 
-    /// Records that a previously lone node joined through `target`, if it now has peers.
+    /// Records that the node joined through `target`, provided that it now has peers. Called only if the node
+    /// was alone before the attempt.
     fn record_join(&self, target: &BootstrapTarget) {
         if !self.is_alone() {
             self.shared.history.lock().record_join(self.shared.clock.now(), target);

@@ -10,14 +10,14 @@ use macula_transport::Transport as _;
 use super::{BootstrapPlan, BootstrapTarget, Joiner, Mesh};
 use crate::{KnownPeer, PEERS_MAX, PeersFile, TableFile};
 
-/// Timeout for exporting the routing table, which stalls while the directory's task restarts.
+/// Timeout for exporting the routing table. An export blocks while the directory's task is restarting.
 const EXPORT_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl<M: Mesh> Joiner<M> {
-    /// Loads the files of the previous run.
+    /// Loads the peers and the routing table saved by the previous run.
     ///
-    /// The saved peers, and then the routing contacts, become targets of the plan up to a total of [`PEERS_MAX`].
-    /// All contacts are also handed to the routing table.
+    /// The saved peers, followed by the routing table's contacts, are added to the plan as targets, up to a
+    /// total of [`PEERS_MAX`]. The saved routing table is also imported in full.
     pub(super) fn load_saved(&self, plan: &mut BootstrapPlan) {
         let Some(files) = &self.shared.files else { return };
         let peers = files.peers.load().into_iter().map(|peer| peer.contact);
@@ -72,7 +72,8 @@ impl<M: Mesh> Joiner<M> {
         }
     }
 
-    /// Runs `save` on a blocking thread. Reports only the first of repeated failures, and the recovery.
+    /// Runs `save` on a blocking thread. Logs the first of a series of failures, and the next success after
+    /// it.
     async fn write(&self, path: PathBuf, save: impl FnOnce() -> io::Result<()> + Send + 'static) {
         let error = match tokio::task::spawn_blocking(save).await {
             Ok(result) => result.err().map(|error| error.to_string()),

@@ -9,8 +9,9 @@
 //! ```
 //!
 //! While the node is alone, it tries its seeds and saved peers with exponential backoff. After joining, it no
-//! longer tries saved peers. It still retries its seeds, frequently if the mesh has shrunk and rarely
-//! otherwise, because two partitions that have forgotten each other cannot reconnect in any other way.
+//! longer tries saved peers. It keeps retrying its seeds, because that is the only way for two partitions
+//! that have forgotten each other to reconnect. These retries are frequent if the mesh has shrunk, and rare
+//! otherwise.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -32,12 +33,13 @@ pub struct PlanConfig {
     pub backoff_max: Duration,
     /// Delay before a reachable seed is retried while the node is still alone. Defaults to 5 s.
     pub alone_interval: Duration,
-    /// Interval between attempts on a reachable seed while the mesh has shrunk. Defaults to 30 s.
+    /// Interval between attempts to join through a reachable seed after the mesh has shrunk. Defaults to 30
+    /// s.
     pub shrunk_interval: Duration,
-    /// Interval between attempts on a seed after joining, and the maximum backoff in that state. Defaults to
-    /// 10 min.
+    /// Interval between attempts to reach each seed once the node has joined. This is also the maximum
+    /// backoff after joining. Defaults to 10 min.
     pub joined_interval: Duration,
-    /// Time after which the size of a shrunk mesh is accepted as normal. Defaults to 15 min.
+    /// Time after which a mesh that has shrunk is considered normal at its new size. Defaults to 15 min.
     pub shrunk_for: Duration,
     /// Maximum number of concurrent attempts. Defaults to 4.
     pub attempts_max: usize,
@@ -99,9 +101,9 @@ pub enum MeshState {
 
 /// Decides which bootstrap targets to dial, and when.
 ///
-/// Call [`poll`](Self::poll) at each [`deadline`](Self::deadline) and after every other call. Report each
-/// returned target exactly once, with [`on_success`](Self::on_success) or [`on_failure`](Self::on_failure).
-/// Call [`on_members`](Self::on_members) whenever the membership changes.
+/// Call [`poll`](Self::poll) at each [`deadline`](Self::deadline) and after calling any other method. Report
+/// the outcome for each returned target exactly once, with [`on_success`](Self::on_success) or
+/// [`on_failure`](Self::on_failure). Call [`on_members`](Self::on_members) whenever the membership changes.
 ///
 /// ```
 /// use macula_discovery::{BootstrapPlan, BootstrapTarget, PlanConfig};
@@ -170,7 +172,7 @@ impl BootstrapPlan {
         true
     }
 
-    /// Removes a target and returns whether it was present. Later reports about it are ignored.
+    /// Removes a target and returns whether it was present. Outcomes reported for it later are ignored.
     pub fn remove(&mut self, target: &BootstrapTarget) -> bool {
         self.targets.remove(target).is_some()
     }
@@ -242,13 +244,14 @@ impl BootstrapPlan {
         }
     }
 
-    /// Returns the time of the next call to [`poll`](Self::poll), or `None` if nothing is scheduled.
+    /// Returns the time at which [`poll`](Self::poll) must next be called, or `None` if nothing is scheduled.
     pub fn deadline(&self) -> Option<Timestamp> {
         let mesh_state = self.mesh_state();
         let mut in_flight: Vec<Timestamp> =
             self.targets.values().filter_map(|attempts| attempts.in_flight).collect();
         in_flight.sort_unstable_by(|a, b| b.cmp(a));
-        // A slot becomes free when the oldest of the last `attempts_max` attempts stops counting.
+        // If `attempts_max` attempts are running, the next one can start once the oldest of them has run for
+        // `attempt_patience`.
         let latest = self.config.attempts_max.checked_sub(1).and_then(|nth| in_flight.get(nth));
         let slot_free_at = latest.map_or(Timestamp::ZERO, |since| *since + self.config.attempt_patience);
         let timed_out = in_flight.iter().map(|since| *since + self.config.attempt_timeout);
@@ -260,7 +263,7 @@ impl BootstrapPlan {
         waiting.map(|(_, attempts)| attempts.due.max(slot_free_at)).chain(timed_out).chain(normal).min()
     }
 
-    /// Returns whether every target has at least one finished attempt.
+    /// Returns whether at least one attempt has finished for every target.
     pub fn has_tried_all(&self) -> bool {
         self.targets.values().all(|attempts| attempts.tried)
     }
@@ -274,13 +277,14 @@ impl BootstrapPlan {
         }
     }
 
-    /// Uses a threshold of one quarter, so that normal churn in a large mesh is ignored.
+    /// Returns whether more than a quarter of the members were lost. The threshold is high enough to ignore
+    /// normal churn in a large mesh.
     fn looks_shrunk(&self) -> bool {
         self.members.saturating_mul(4) < self.members_peak.saturating_mul(3)
     }
 
-    /// Resets the backoff and makes every target due within `span`. The delay is random because other nodes
-    /// react to the same event at the same time.
+    /// Resets the backoff and makes every target due within `span`. The delay is randomized so that nodes
+    /// reacting to the same event do not all dial at once.
     fn reset_backoff(&mut self, now: Timestamp, span: Duration) {
         for attempts in self.targets.values_mut() {
             attempts.failures = 0;
@@ -310,7 +314,8 @@ impl BootstrapPlan {
     }
 }
 
-/// Saved peers are useful only while the node is alone. After that, membership has newer information.
+/// Returns whether `target` should be dialed in this state. Saved peers are useful only while the node is
+/// alone, because the membership layer has newer information after a join.
 fn worth_trying(mesh_state: MeshState, target: &BootstrapTarget) -> bool {
     mesh_state == MeshState::Alone || !is_peer(target)
 }

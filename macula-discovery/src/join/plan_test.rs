@@ -33,7 +33,8 @@ fn poll(plan: &mut BootstrapPlan, now: Timestamp) -> Vec<BootstrapTarget> {
     out
 }
 
-/// Runs the plan until `end` and returns its attempts. `reached` decides which targets answer.
+/// Runs the plan until `end` and returns its attempts. An attempt succeeds if `reached` returns true for its
+/// target.
 fn run(
     plan: &mut BootstrapPlan,
     mut now: Timestamp,

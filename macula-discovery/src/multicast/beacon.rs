@@ -1,11 +1,12 @@
-//! The wire format of multicast beacons, and the scopes that select their audience.
+//! The wire format of multicast beacons, and the scopes that determine which nodes respond to them.
 //!
 //! ```text
 //!   "macula" 0 1 │ instance (8) │ port (2) │ flags (1) │ scope count (1) │ scopes (8 each) │ extensions
 //! ```
 //!
-//! Beacons are unsigned. A receiver only uses one to dial its sender, which then authenticates in the
-//! handshake. An eavesdropper learns that a node exists, and can test guessed realm names against its scopes.
+//! Beacons are unsigned. A receiver uses a beacon only to dial its sender, which is then authenticated in the
+//! handshake. An eavesdropper learns that a node exists, and can test guessed realm names against the scopes
+//! in its beacon.
 
 use macula_proto::{Key, Realm};
 
@@ -27,13 +28,14 @@ pub type Scope = [u8; 8];
 /// A multicast datagram that announces a node, or asks nodes to announce themselves.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Beacon {
-    /// The sender's membership instance id, which shows whether it is already a member.
+    /// The sender's process instance id, which receivers use to check whether it is already a member of their
+    /// mesh.
     pub instance: u64,
     /// The sender's UDP port. Its IP address is the source address of the datagram.
     pub port: u16,
     /// Whether the sender knows no other member and is waiting for a reply.
     pub is_alone: bool,
-    /// Whether the sender is not a node and only asks for replies.
+    /// Whether this is a query, which asks nodes to reply without announcing the sender as a node.
     pub is_query: bool,
     /// Hashes that identify the sender's mesh, at most 32.
     pub scopes: Vec<Scope>,
@@ -70,8 +72,8 @@ impl Beacon {
     }
 }
 
-/// Computes a node's scopes: one for each pair of ALPN protocol and authority or, in an open mesh, of
-/// protocol and realm.
+/// Computes a node's scopes. There is one scope for each combination of ALPN protocol and certificate
+/// authority. An open mesh has no authority, so its realms are used instead.
 ///
 /// Nodes with a common scope accept each other as long as their certificates are valid. `user` is also
 /// hashed, to restrict discovery to one user's nodes.

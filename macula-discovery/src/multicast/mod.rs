@@ -1,10 +1,12 @@
 //! Discovery of nodes on the local network through multicast beacons.
 //!
 //! [`MulticastDiscovery`] announces the local node and publishes the addresses that it discovers in
-//! [`NearbyNodes`], where the [`Joiner`](crate::Joiner) picks them up. [`query`] lists nodes without running one.
+//! [`NearbyNodes`], where the [`Joiner`](crate::Joiner) picks them up. [`query`] lists nearby nodes without
+//! starting a local node.
 //!
-//! A beacon is only a hint: its sender authenticates in the handshake, like a seed. On the loopback interface, only
-//! nodes of the same user discover each other, so that unrelated experiments on one machine stay separate.
+//! A beacon is only a hint: its sender is authenticated in the handshake, just like a seed. On the loopback
+//! interface, only nodes run by the same user discover each other, so that unrelated experiments on one
+//! machine stay separate.
 
 mod beacon;
 mod schedule;
@@ -47,7 +49,7 @@ const POLL_INTERVAL_MAX: Duration = Duration::from_secs(5);
 /// The settings that determine which nodes discover each other.
 #[derive(Clone, Debug)]
 pub struct MulticastConfig {
-    /// The IP address that the node listens on, which selects the interfaces.
+    /// The IP address that the node listens on. It determines which interfaces are used for multicast.
     pub listen: IpAddr,
     /// The node's ALPN protocols. Nodes must share at least one.
     pub alpn: Vec<String>,
@@ -66,7 +68,7 @@ pub trait LocalNode: Send + Sync + 'static {
     /// Returns the addresses that the node advertises to its peers.
     fn advertised_addrs(&self) -> Vec<SocketAddr>;
 
-    /// Returns the fingerprints of the trusted certificate authorities, which is empty in an open mesh.
+    /// Returns the fingerprints of the trusted certificate authorities. The list is empty in an open mesh.
     fn authorities(&self) -> Vec<[u8; 32]>;
 
     /// Returns whether the process with this instance id is a known member.
@@ -92,8 +94,8 @@ struct NearbyState {
 }
 
 impl NearbyNodes {
-    /// Creates an empty set. `is_enabled` must be true only if a [`MulticastDiscovery`] will run, because the
-    /// initial join then waits for its first replies.
+    /// Creates an empty set. Set `is_enabled` only if a [`MulticastDiscovery`] will run, because it makes the
+    /// initial join wait for replies to the first beacon.
     pub fn new(is_enabled: bool) -> Self {
         Self(Arc::new(NearbyState { is_awaited: AtomicBool::new(is_enabled), ..NearbyState::default() }))
     }
@@ -222,7 +224,7 @@ impl<N: LocalNode> MulticastDiscovery<N> {
         }
     }
 
-    /// Computes the scopes on every use, because the trusted authorities can change.
+    /// Computes the node's scopes. They are not cached, because the trusted authorities can change.
     fn scopes(&self) -> Vec<Scope> {
         scopes(&self.config.alpn, &self.config.realms, &self.node.authorities(), &self.user_scope)
     }
@@ -269,9 +271,11 @@ impl<N: LocalNode> MulticastDiscovery<N> {
     }
 }
 
-/// Asks the nodes on the local network to announce themselves, and returns the addresses received within a second.
+/// Asks the nodes on the local network to announce themselves, and returns the addresses received within a
+/// second.
 ///
-/// Only nodes that match `config` and `authorities` reply. In a mesh, usually only one or two members do.
+/// Only nodes that match `config` and `authorities` reply. Usually only one or two members of each mesh
+/// reply.
 ///
 /// # Errors
 /// Fails if the multicast sockets cannot be opened or used.
@@ -300,10 +304,12 @@ pub async fn query(config: &MulticastConfig, authorities: &[[u8; 32]]) -> io::Re
     error.map_or(Ok(addrs), Err)
 }
 
-/// Returns a string that identifies the current user if `listen` is a loopback address, and is empty otherwise.
+/// Returns a string that identifies the current user if `listen` is a loopback address, and an empty string
+/// otherwise.
 ///
-/// This keeps the nodes of different users, or of containers that share the host's network, from merging by
-/// accident. The user id alone is the same in many containers, so the home directory's device and inode are added.
+/// This keeps the nodes of different users, or of containers that share the host's network, from joining each
+/// other by accident. Many containers have the same user id, so the string also includes the device and inode
+/// of the home directory.
 fn user_scope(listen: IpAddr) -> String {
     if !listen.to_canonical().is_loopback() {
         return String::new();

@@ -1,11 +1,12 @@
 //! The sans-IO state machine that decides when to send beacons and which senders to dial.
 //!
-//! A node that is alone sends beacons with exponential backoff and dials every node that it hears. A member
-//! of a mesh replies to nodes that are alone, and otherwise sends only if no other member has sent recently.
-//! A mesh of any size therefore sends about two beacons per minute, and a new node gets one or two replies.
+//! A node that is alone sends beacons with exponential backoff and dials every node from which it receives
+//! one. A member of a mesh replies to nodes that are alone, and otherwise sends a beacon only if no other
+//! member has done so recently. A mesh of any size therefore sends about two beacons per minute, and a new
+//! node gets one or two replies.
 //!
-//! Two meshes that hear each other merge. Each member waits for a random delay, and dials the sender only if
-//! it has not become a member by then.
+//! Two meshes merge when they receive each other's beacons. Each member waits for a random delay, and dials
+//! the beacon's sender only if that sender is still not a member.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -15,26 +16,26 @@ use macula_proto::Timestamp;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-/// Maximum number of candidates. Further senders are ignored until an entry is removed.
+/// Maximum number of non-members tracked for dialing. Further senders are ignored until an entry is removed.
 const CANDIDATES_MAX: usize = 32;
 
 /// Initial interval between the beacons of a node that is alone. It doubles after each beacon.
 const ALONE_INTERVAL_MIN: Duration = Duration::from_secs(1);
 const ALONE_INTERVAL_MAX: Duration = Duration::from_secs(30);
 
-/// Maximum interval between the beacons of a mesh. The minimum is half of this.
+/// Maximum interval between beacons once the node has joined a mesh. The minimum is half of this.
 const JOINED_INTERVAL_MAX: Duration = Duration::from_secs(60);
 
 /// Maximum random delay before a reply. The first reply suppresses those of the other members.
 const REPLY_DELAY_MAX: Duration = Duration::from_millis(200);
 
-/// Minimum time between a beacon and the next reply, regardless of the number of queries.
+/// Minimum time between sending a beacon and sending the next reply, regardless of how many queries arrive.
 const REPLY_INTERVAL_MIN: Duration = Duration::from_millis(250);
 
 /// Maximum random delay before a member dials a node of another mesh.
 const MERGE_DELAY_MAX: Duration = Duration::from_secs(5);
 
-/// Time that a member allows a lone node to join by itself before dialing it.
+/// How long a member waits for a new node to join on its own before dialing that node.
 const NEWCOMER_GRACE: Duration = Duration::from_secs(10);
 
 /// Extra delay for link-local IPv6 addresses, so that a sender's IPv4 address is tried first.
@@ -43,7 +44,7 @@ const LINK_LOCAL_DELAY: Duration = Duration::from_millis(300);
 /// Time without a beacon after which a candidate is removed.
 const CANDIDATE_TTL: Duration = Duration::from_secs(150);
 
-/// The sender of a beacon that is not a known member.
+/// A node that sent a beacon but is not a known member.
 #[derive(Debug)]
 struct Candidate {
     instance: u64,
@@ -80,7 +81,7 @@ impl BeaconSchedule {
         }
     }
 
-    /// Handles another member's beacon, which makes this node's next one redundant.
+    /// Handles a beacon from another member by postponing this node's next beacon, which would be redundant.
     pub(super) fn on_member(&mut self, now: Timestamp) {
         self.next_send = now + self.joined_interval();
     }
@@ -140,7 +141,8 @@ impl BeaconSchedule {
         due.fold(self.next_send, Timestamp::min)
     }
 
-    /// Returns the addresses that are due, after removing candidates that have joined or expired.
+    /// Returns the addresses that should be dialed now, after removing candidates that have joined or
+    /// expired.
     pub(super) fn addrs_to_dial(
         &mut self,
         now: Timestamp,

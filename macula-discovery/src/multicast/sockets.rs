@@ -1,7 +1,7 @@
 //! Link-local multicast sockets for beacons.
 //!
 //! IPv4 uses the interface of the node's advertised address, and IPv6 uses all interfaces. A node that
-//! listens only on loopback sends and receives only there.
+//! listens only on loopback uses only the loopback interface.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6};
@@ -14,10 +14,11 @@ use super::beacon::BEACON_BYTES_MAX;
 /// UDP port for beacons, just above the range of default node ports.
 const PORT: u16 = 4100;
 
-/// A group in the administratively scoped block (RFC 2365).
+/// The IPv4 multicast group for beacons, in the administratively scoped block (RFC 2365).
 const GROUP_V4: Ipv4Addr = Ipv4Addr::new(239, 255, 109, 97);
 
-/// A transient group of link-local scope (RFC 4291 §2.7). The last six bytes spell `macula`.
+/// The IPv6 multicast group for beacons, a transient group of link-local scope (RFC 4291 §2.7). The last six
+/// bytes spell `macula`.
 const GROUP_V6: Ipv6Addr = Ipv6Addr::new(0xff12, 0, 0, 0, 0, 0x6d61, 0x6375, 0x6c61);
 
 /// The multicast sockets for IPv4, IPv6 or both.
@@ -29,7 +30,7 @@ pub(super) struct BeaconSockets {
 struct FamilySockets {
     receiver: UdpSocket,
     sender: UdpSocket,
-    /// The group address, once per interface.
+    /// The destination addresses for beacons, one per interface.
     groups: Vec<SocketAddr>,
 }
 
@@ -75,7 +76,8 @@ impl BeaconSockets {
         outcome
     }
 
-    /// Receives a datagram and returns its length and source. The length is 0 if the source may be off-link.
+    /// Receives a datagram and returns its length and source. The length is reported as 0 if the source may
+    /// be outside the local link.
     pub(super) async fn recv(&self, buffer: &mut [u8; BEACON_BYTES_MAX]) -> io::Result<(usize, SocketAddr)> {
         loop {
             let family = tokio::select! {
@@ -94,7 +96,8 @@ impl BeaconSockets {
 }
 
 impl FamilySockets {
-    /// Uses the interface of the first advertised non-loopback IPv4 address, or else of the default route.
+    /// Opens IPv4 sockets on the interface of the first advertised non-loopback address, falling back to the
+    /// interface of the default route.
     fn v4_for_advertised(advertised: &[SocketAddr]) -> io::Result<Self> {
         let own = advertised.iter().find_map(|addr| match addr.ip() {
             IpAddr::V4(own) if !own.is_loopback() => Some(own),
@@ -160,7 +163,8 @@ fn bind_shared(domain: Domain, at: SocketAddr) -> io::Result<Socket> {
         socket.set_only_v6(true)?;
     }
     socket.set_reuse_address(true)?;
-    // Other Unix systems need `SO_REUSEPORT`. On Linux it would restrict the port to a single user.
+    // Unix systems other than Linux need `SO_REUSEPORT`. On Linux it would restrict the port to a single
+    // user.
     #[cfg(all(unix, not(target_os = "linux")))]
     socket.set_reuse_port(true)?;
     socket.bind(&at.into())?;

@@ -12,7 +12,8 @@ use serde::{Deserialize, Serialize};
 /// Maximum number of peers in a [`PeersFile`].
 pub const PEERS_MAX: usize = 64;
 
-/// Size above which the file is treated as corrupt. 64 peers with 8 addresses each take far less.
+/// Size above which the file is treated as corrupt. This leaves ample room for 64 peers with 8 addresses
+/// each.
 const FILE_BYTES_MAX: u64 = 128 * 1024;
 
 /// Version of the file format.

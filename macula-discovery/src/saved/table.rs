@@ -1,4 +1,5 @@
-//! The `routing.table` file, which lets a restarted node look up records at once and without seeds.
+//! The `routing.table` file, which lets a restarted node look up records immediately, without contacting a
+//! seed.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -7,7 +8,8 @@ use bytes::Bytes;
 use macula_proto::{Contact, decode, wire};
 use macula_transport::file::{load_or_quarantine, replace_own};
 
-/// Size above which the file is treated as corrupt. 10,000 contacts with 8 addresses each take less.
+/// Size above which the file is treated as corrupt. This leaves room for 10,000 contacts with 8 addresses
+/// each.
 const FILE_BYTES_MAX: u64 = 4 << 20;
 
 /// Maximum number of contacts in a [`wire::DhtTable`].
@@ -94,7 +96,7 @@ mod tests {
         Contact::new(NodeId::from_bytes([n; 32]), SocketAddr::from(([192, 0, 2, n], 4000)))
     }
 
-    /// Encodes contacts that were seen in the given order.
+    /// Encodes a saved table from `contacts`, which are given least recently seen first.
     fn table(contacts: &[Contact]) -> Bytes {
         let contacts = contacts.iter().rev().map(Contact::to_wire).collect();
         wire::DhtTable { contacts }.encode_to_vec().into()

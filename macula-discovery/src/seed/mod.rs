@@ -12,14 +12,14 @@ use macula_transport::find_ticket;
 /// Maximum number of seeds in a [`SeedList`].
 pub const SEEDS_MAX: usize = 64;
 
-/// Longest host name, in bytes (RFC 1035 §2.3.4, without the root's dot).
+/// Maximum length of a host name in bytes, excluding the trailing dot (RFC 1035 §2.3.4).
 const HOST_BYTES_MAX: usize = 253;
 
 /// An entry point into a mesh: a host name or IP address with a port, or a domain with SRV records (RFC
 /// 2782).
 ///
-/// A domain has no port and contains a dot, and parsing one requires the `dns` feature. The records of
-/// `example.org` are looked up at `_macula._udp.example.org`. A domain without SRV records is treated as a
+/// A seed that contains a dot but no port is a domain, and parsing it requires the `dns` feature. The records
+/// of `example.org` are looked up at `_macula._udp.example.org`. A domain without SRV records is treated as a
 /// host that listens on port 4000. Names are resolved again for every attempt, so DNS changes take effect.
 ///
 /// ```
@@ -94,8 +94,8 @@ impl FromStr for Seed {
     fn from_str(text: &str) -> Result<Self, SeedError> {
         let text = text.trim();
         let quoted: String = text.chars().take(HOST_BYTES_MAX).collect();
-        // Part of a ticket may be a valid host name, which would be listed and sent to a DNS server.
-        // A ticket's secret must never be logged or sent to a DNS server.
+        // Reject tickets first. Part of a ticket may be a valid host name, and a ticket's secret must never
+        // be logged or sent to a DNS server.
         if find_ticket(text).is_some() {
             return Err(SeedError::Ticket);
         }
@@ -126,12 +126,13 @@ fn normalize(name: &str) -> String {
     name.trim_end_matches('.').to_ascii_lowercase()
 }
 
-/// Requires a dot, because a single label is more likely a host whose port was forgotten.
+/// Returns whether `text` is a domain. A dot is required, because a single label is more likely a host name
+/// whose port was forgotten.
 fn is_domain(text: &str) -> bool {
     is_host_name(text) && text.trim_end_matches('.').contains('.')
 }
 
-/// Rejects the leading plus sign that `u16::from_str` accepts.
+/// Returns whether the port consists only of digits. `u16::from_str` would also accept a leading plus sign.
 fn port_is_plain(text: &str) -> bool {
     text.ends_with(|c: char| c.is_ascii_digit()) && !text.contains(":+")
 }
@@ -161,7 +162,7 @@ impl fmt::Display for Seed {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum SeedOrigin {
-    /// A configuration file or the program.
+    /// A configuration file, or configuration set by the application.
     Config,
     /// An environment variable.
     Environment,

@@ -19,7 +19,8 @@ const PAGES_MAX: u32 = 16;
 /// otherwise delay every lookup by the full request timeout.
 const SLOW_MAX: Duration = Duration::from_secs(1);
 
-/// Limit on the same wait as a multiple of the hedge delay, so that it is shorter on fast networks.
+/// Maximum extra wait for a slow peer as a multiple of the hedge delay. This shortens the wait on fast
+/// networks.
 const SLOW_FACTOR: u32 = 10;
 
 /// Maximum number of candidates, as a multiple of the number of nodes wanted.
@@ -64,7 +65,7 @@ pub(super) struct Candidate {
     pub(super) hops: u32,
     pub(super) after: Option<NodeId>,
     pub(super) pages: u32,
-    /// Order-independent hash of the candidate's records, set once all of them have arrived.
+    /// Order-independent hash of the records that the candidate returned, set once the last page has arrived.
     pub(super) complete: Option<u64>,
     fingerprint: u64,
     pub(super) live: usize,
@@ -75,9 +76,11 @@ pub(super) struct Candidate {
 pub(super) enum State {
     Fresh,
     Asked(Timestamp),
-    /// Slow to respond. A lookup that has other responses waits until the given time.
+    /// The peer is slow to respond. If other peers have responded, the lookup waits for it only until the
+    /// given time.
     Slow(Timestamp),
-    /// Failed its previous request. Only a lookup without other responses waits until the given time.
+    /// The previous request to this peer failed. The lookup waits for it until the given time, but only if no
+    /// other peer has responded.
     Silent(Timestamp),
     Answered,
     Failed,
@@ -151,8 +154,8 @@ impl Path {
         self.candidates.values().filter(|candidate| matches!(candidate.state, State::Asked(_))).count()
     }
 
-    /// Returns the `want` closest candidates, excluding those that are failed, slow, untrusted or over the
-    /// subnet limit.
+    /// Returns the `want` closest candidates, skipping those that have failed or are slow, untrusted or over
+    /// the subnet limit.
     fn best_candidates<'a>(
         &'a self,
         want: usize,
@@ -198,8 +201,8 @@ impl Path {
         hedged
     }
 
-    /// Marks a just-queried candidate as having failed its previous request. Without other responses, the
-    /// lookup waits for it until `until`, or only briefly if that is `None`.
+    /// Notes that the previous request to a candidate that was just queried failed. If no other peer
+    /// responds, the lookup waits for the candidate until `until`, or only briefly if `until` is `None`.
     pub(super) fn mark_unresponsive(
         &mut self,
         now: Timestamp,
@@ -222,8 +225,8 @@ impl Path {
         }
     }
 
-    /// Drops the farthest unqueried candidates, starting with those over the subnet limit and then the
-    /// untrusted ones.
+    /// Limits the number of candidates by dropping unqueried ones, farthest first. Candidates over the subnet
+    /// limit are dropped first, then untrusted ones, then the rest.
     pub(super) fn trim(&mut self, want: usize, subnets: &AskedSubnets) {
         while self.candidates.len() > CANDIDATES_FACTOR * want.max(20) {
             let farthest = |is_next: &dyn Fn(&Candidate) -> bool| {
@@ -238,8 +241,8 @@ impl Path {
         }
     }
 
-    /// Returns whether the closest candidates have responded. `spent` means that the request budget is
-    /// exhausted.
+    /// Returns whether the closest candidates have responded. `spent` indicates that the path's request
+    /// budget is exhausted.
     pub(super) fn is_settled(
         &self,
         now: Timestamp,
@@ -296,8 +299,8 @@ impl Candidate {
         self.pages > 0 || subnets.has_room(self)
     }
 
-    /// Records a response. If more pages are available, the candidate becomes fresh so that it is queried
-    /// again.
+    /// Records a response. If more pages are available, the candidate is reset to `Fresh` so that it is
+    /// queried again.
     pub(super) fn take(&mut self, answer: &Answer) {
         self.pages += 1;
         for record in &answer.records {
@@ -315,7 +318,8 @@ impl Candidate {
     }
 
     fn add_referrer(&mut self, by: Option<NodeId>) {
-        // Contacts from this node's own table need no referrers.
+        // A contact from the local routing table has no referrers and is always trusted, so leave its list
+        // empty.
         if let Some(by) = by
             && (1..REFERRERS_MAX).contains(&self.referrers.len())
             && !self.referrers.contains(&by)

@@ -7,8 +7,8 @@
 //!          republish interval over · half of the holders lost ─► store again
 //! ```
 //!
-//! A new node that becomes a holder receives its missing records in batches, together with the records held
-//! for other nodes (see `replication.rs`).
+//! When a new node becomes a holder, it receives the missing records in batches, together with the records
+//! that this node holds for other nodes (see `replication.rs`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{self, Unbounded};
@@ -33,11 +33,12 @@ const SPREAD_DELAY: Duration = Duration::from_millis(250);
 /// Minimum interval between two stores of the same record.
 const SPREAD_INTERVAL_MIN: Duration = Duration::from_secs(2);
 
-/// Retry delay when no node stored a record. Not used if the holders were full, since a quick retry would not
-/// help.
+/// Delay before retrying when no node stored a record. It does not apply if the holders were full, since a
+/// quick retry would not help.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Maximum number of times a record is re-signed to supersede one from an earlier run with a different clock.
+/// Maximum number of times a record is re-signed with a higher sequence number. This is needed when a holder
+/// has a version from an earlier run of this node, whose clock was further ahead.
 const SUPERSEDE_ATTEMPTS_MAX: u32 = 3;
 
 /// The kinds of record that this node signs.
@@ -47,8 +48,8 @@ enum Kind {
     /// A record that outlives its announcer.
     Persistent,
     Withdrawal,
-    /// The withdrawal of a persistent record. It is retained longer, because stale replicas may reappear
-    /// late.
+    /// The withdrawal of a persistent record. It is retained longer than other withdrawals, because stale
+    /// replicas can reappear much later.
     PersistentWithdrawal,
 }
 
@@ -73,7 +74,7 @@ pub(super) struct OwnRecord {
     /// The distance of the farthest holder from the key; `None` while there are fewer holders than wanted.
     reach: Option<Distance>,
     stored_at: Timestamp,
-    /// Whether a potential holder was too slow during the last store.
+    /// Whether the last store operation skipped a potential holder because it was too slow to respond.
     is_partial: bool,
 }
 
@@ -96,7 +97,7 @@ pub(super) struct StoreOp {
     refusal: Option<Refusal>,
     /// Number of nodes that rejected the record because of a quota.
     without_room: usize,
-    /// The sequence number of a holder's newer record, if one has it.
+    /// The highest sequence number that a holder reported when rejecting the record as outdated.
     newer: Option<u64>,
     supersede_attempts: u32,
     unreachable: Option<DirectoryError>,
@@ -153,8 +154,8 @@ impl Node {
         }
         let moved = record.body().announcer != self.local;
         let is_old = record.body().ttl - left >= self.config.republish_interval * 3 / 4;
-        // A record signed while the clock was ahead would never look old here, but still expires at the
-        // holders.
+        // Re-sign a record whose timestamp is in the future because the clock was ahead. It would never
+        // appear old locally, but would still expire at the holders.
         let is_from_future = record.body().issued > now.unix;
         if is_from_future || !record.body().withdrawn && (is_old || moved) {
             self.put_own(now, key, record.body().value.clone(), Kind::of(record.body()), None, out);
@@ -163,8 +164,8 @@ impl Node {
         }
     }
 
-    /// Schedules an early republish of the records that may not be at their closest nodes. Called when a
-    /// contact is added.
+    /// Schedules an early republish of this node's records that may not be stored at the nodes closest to
+    /// their keys. Called when a contact is added.
     pub(super) fn republish_unplaced(&mut self, now: Now) {
         let is_small = self.is_small();
         for (key, own) in self.own.iter().filter(|(_, own)| !own.is_placed(is_small)) {
@@ -183,8 +184,8 @@ impl Node {
         missing.take(BATCH_RECORDS_MAX).map(|(_, own)| own.record.clone()).collect()
     }
 
-    /// Handles a new node's response to one of this node's records. If it stored the record, it may displace
-    /// the farthest holder.
+    /// Handles a new node's response to a request to store one of this node's records. If the new node
+    /// accepted the record, it becomes a holder and may replace the farthest one.
     pub(super) fn on_own_record_stored(
         &mut self,
         now: Now,
@@ -208,8 +209,8 @@ impl Node {
         }
     }
 
-    /// Removes a lost node from all holder sets. A record is republished early only if fewer than half of its
-    /// holders remain and other nodes are available.
+    /// Removes a dead or departed node from the holders of all of this node's records. A record is
+    /// republished early only if fewer than k/2 holders remain and other nodes are available.
     pub(super) fn replace_holder(&mut self, now: Now, id: &NodeId) {
         let enough = self.config.k.div_ceil(2);
         let known = self.table.len();
@@ -319,7 +320,8 @@ impl Node {
         }
     }
 
-    /// Feeds a peer's time to the skew estimator, and republishes all records if the correction changes.
+    /// Passes a peer's wall-clock time to the skew estimator, and republishes all records if the clock
+    /// correction changes.
     pub(super) fn observe_time(&mut self, now: Now, peer: NodeId, theirs: UnixMillis) {
         let own = self.skew.uncorrected(now.unix);
         if self.skew.observe(peer, theirs, own) {
@@ -344,7 +346,8 @@ impl Node {
         op: Option<Op>,
         out: &mut Vec<Effect>,
     ) {
-        // A record from before this node's restart may have been stored here by another node.
+        // Another node may have handed over a record that this node announced before a restart. The new
+        // record needs a higher sequence number.
         let earlier = self.store.take_out(&key, &self.local.id);
         let earlier = earlier.map_or(0, |earlier| earlier.body().sequence);
         self.last_sequence = self.last_sequence.max(earlier);
@@ -419,8 +422,8 @@ impl Node {
     }
 
     fn sign(&mut self, now: Now, key: Key, value: Bytes, kind: Kind) -> Arc<SignedRecord> {
-        // Wall-clock milliseconds increase across restarts, and the counter keeps numbers unique within a
-        // run.
+        // Sequence numbers are based on the wall clock so that they increase across restarts. The counter
+        // keeps them unique within a run.
         self.last_sequence = now.unix.0.max(self.last_sequence.saturating_add(1));
         let ttl = match kind {
             Kind::Regular | Kind::Withdrawal => {
@@ -480,7 +483,8 @@ impl Node {
         }
     }
 
-    /// Signs a record again, with a higher sequence number than the holder's.
+    /// Re-signs a record with a higher sequence number than the version that a holder has, and stores it
+    /// again.
     fn supersede(&mut self, now: Now, storing: StoreOp, out: &mut Vec<Effect>) {
         let body = storing.record.body();
         let record = self.sign(now, body.key, body.value.clone(), Kind::of(body));
@@ -514,8 +518,8 @@ impl Node {
 }
 
 impl OwnRecord {
-    /// Returns whether the record is known to be at its closest nodes. This is false if it was announced
-    /// without peers, since this node may be joining a large mesh.
+    /// Returns whether the record is known to be stored at the nodes closest to its key. This is false for a
+    /// record announced without any peers, since this node may be about to join a large mesh.
     fn is_placed(&self, is_small: bool) -> bool {
         self.reach.is_some() || (is_small && !self.holders.is_empty())
     }
@@ -532,11 +536,12 @@ impl StoreOp {
         self.without_room > self.holders.len()
     }
 
-    /// Returns the result for the caller. A record that this node has since superseded is not reported as
-    /// failed.
+    /// Returns the result for the caller. If this node has since announced a newer version of the record, the
+    /// operation is not reported as failed.
     fn outcome(&self, is_superseded: bool) -> Done {
         let holders = self.holders.len() + usize::from(self.is_holder);
-        // If only this node had space for the record, other nodes would not find it.
+        // Report a failure if most peers had no space, even if this node holds the record, because other
+        // nodes would be unlikely to find it.
         let refused = self.asked > 0 && (holders == 0 || self.lacks_room()) && !is_superseded;
         if self.record.body().withdrawn {
             let no_holders = self.holders.is_empty() && !is_superseded;

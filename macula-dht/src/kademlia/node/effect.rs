@@ -17,11 +17,11 @@ pub struct Now {
     pub unix: UnixMillis,
 }
 
-/// Caller-chosen identifier of a command, echoed in its result.
+/// Identifier of a command, chosen by the caller and returned with the command's result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Op(pub u64);
 
-/// Caller-chosen identifier of an inbound request, echoed in the reply.
+/// Identifier of an inbound request, chosen by the caller and returned with the reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ReplyTo(pub u64);
 

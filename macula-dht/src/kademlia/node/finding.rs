@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{DirectoryError, Found};
 
-/// Maximum number of records accepted per response. A valid response cannot hold this many.
+/// Maximum number of records processed per response. Valid responses always contain fewer.
 const ANSWER_RECORDS_MAX: usize = 1_024;
 
 /// Maximum number of buckets filled during a bootstrap, which is enough for a mesh of 2^32 nodes.
@@ -70,12 +70,13 @@ impl LookupPurpose {
 pub(super) struct Bootstrap {
     ops: Vec<Op>,
     pending: usize,
-    /// Number of far buckets left to fill, nearest first. `None` until the self-lookup has completed.
+    /// Number of distant buckets that remain to be filled, starting with the nearest. `None` until the lookup
+    /// of this node's own id has completed.
     left: Option<usize>,
 }
 
-/// Maximum number of buckets filled concurrently. It is low because one lookup's contacts may make the next
-/// unnecessary.
+/// Maximum number of buckets filled concurrently. This is low because the contacts found by one lookup may
+/// make the next lookup unnecessary.
 const FILLS_AT_A_TIME: usize = 3;
 
 impl Node {
@@ -89,7 +90,8 @@ impl Node {
             return;
         }
         let paths = paths.unwrap_or(self.config.paths).clamp(1, PATHS_MAX);
-        // Multiple paths imply untrusted holders, whose agreement proves nothing.
+        // Multiple paths are used when holders are untrusted, so do not stop early just because several of
+        // them agree.
         let agree = (paths == 1).then_some(self.config.agree.max(1));
         let params = LookupParams { records: true, agree, paths, ..self.params(now, key, self.config.k) };
         self.start(now, params, Vec::new(), LookupPurpose::Find(op), out);
@@ -117,9 +119,9 @@ impl Node {
         self.start(now, params, Vec::new(), LookupPurpose::Trace(op), out);
     }
 
-    /// Fills the routing table by looking up this node's id, then a random id in each farther bucket that is
-    /// less than half full. Inbound requests and refreshes fill the rest later. Requires at least one
-    /// contact. Completes with [`Done::Bootstrapped`].
+    /// Fills the routing table by looking up this node's id, and then a random id in each more distant bucket
+    /// that is less than half full. Inbound requests and refreshes fill the remaining slots later. Requires
+    /// at least one contact. Completes with [`Done::Bootstrapped`].
     pub fn bootstrap(&mut self, now: Now, op: Op, out: &mut Vec<Effect>) {
         if self.table.is_empty() {
             out.push(Effect::Done { op, outcome: Done::Bootstrapped(Err(DirectoryError::NoPeers)) });
@@ -161,8 +163,9 @@ impl Node {
 
     /// Looks up this node's own id again, with a second path that starts from the oldest contacts.
     ///
-    /// This runs soon after a bootstrap, which may have missed nodes that joined concurrently or relied on
-    /// malicious referrals. It then backs off to the refresh interval.
+    /// This first runs soon after a bootstrap, because the bootstrap may have missed nodes that joined
+    /// concurrently or may have relied on malicious referrals. The interval then grows until it reaches the
+    /// refresh interval.
     pub(super) fn self_lookup(&mut self, now: Now, out: &mut Vec<Effect>) {
         self.self_lookup_interval =
             (self.self_lookup_interval * SELF_LOOKUP_BACKOFF).min(self.config.refresh_interval);
@@ -170,7 +173,7 @@ impl Node {
         self.timers.set(Timer::Neighbours, now.at + pause);
         if !self.table.is_empty() {
             let paths = self.config.paths.clamp(2, PATHS_MAX);
-            // Each path returns `want` nodes, so ask for half of k.
+            // Each of the two paths finds the requested number of nodes, so requesting k/2 yields k in total.
             let params =
                 LookupParams { paths, ..self.params(now, self.local.id.into(), self.config.k.div_ceil(2)) };
             self.start(now, params, Vec::new(), LookupPurpose::Refresh, out);
@@ -219,9 +222,9 @@ impl Node {
 
     /// Returns the initial contacts of each path.
     ///
-    /// The first path starts from the closest contacts and `hints`, all of which an eclipse attacker may
-    /// control. The second therefore starts from the oldest contacts, which include the seeds, and the rest
-    /// from random contacts.
+    /// The first path starts from the closest contacts and `hints`. An eclipse attacker may control all of
+    /// those, so the second path starts from the oldest contacts, which include the seeds. Any further paths
+    /// start from random contacts.
     fn starts(&mut self, params: &LookupParams, hints: Vec<Contact>) -> Vec<Vec<Contact>> {
         let count = params.want.max(self.config.k);
         let mut closest = self.table.closest(&params.target, count, false);
@@ -242,7 +245,7 @@ impl Node {
         starts
     }
 
-    /// Sends the next requests, or ends the lookup.
+    /// Sends the next requests of a lookup, or finishes the lookup if it is done.
     pub(super) fn drive(&mut self, now: Now, id: LookupId, out: &mut Vec<Effect>) {
         let hedge_after = self.hedge_timer.hedge_after();
         let Some(running) = self.running.get_mut(&id) else { return };
@@ -256,7 +259,8 @@ impl Node {
                 break;
             }
             known = asks.len();
-            // Stop counting them as in flight, so that the next poll queries other peers too.
+            // Requests to unresponsive peers do not count as in flight, so the next poll queries other peers
+            // too.
             silent.iter().for_each(|id| running.lookup.mark_unresponsive(now.at, id));
         }
         let deadline = running.lookup.params().deadline;

@@ -1,11 +1,12 @@
 //! Hands records over to new nodes, and re-replicates persistent records whose announcer is gone.
 //!
 //! A handover starts when a node is added, a holder restarts, or a persistent record has not been republished
-//! in time. It sends this node's own records first and then those held for others, one batch at a time.
+//! in time. This node's own records are sent first, followed by those held for other nodes, one batch at a
+//! time.
 //!
 //! Announcers republish their records regularly. If the announcer of a persistent record is gone, the first
-//! holder to notice republishes it instead. That resets the timestamp at the other holders, so only one of
-//! them does it per interval.
+//! holder to notice republishes the record instead. The other holders then see it as recently republished, so
+//! only one holder does this per interval.
 
 use std::collections::VecDeque;
 use std::ops::Bound::{self, Excluded, Unbounded};
@@ -18,18 +19,18 @@ use super::super::record::WITHDRAWN_TTL;
 use super::serving::AfterPush;
 use super::{Effect, Node, Now, Purpose, Timer};
 
-/// A holder hands over a record only if fewer than this many known nodes are closer to the key. The closest
-/// nodes know the neighbourhood best, and three are enough.
+/// A holder hands over a record only if it knows fewer than this many nodes that are closer to the key. The
+/// closest nodes have the best view of the key's neighbourhood, and three senders are enough.
 const RANK_MAX: usize = 3;
 
 /// Maximum number of keys scanned per handover step.
 const KEYS_AT_A_TIME: usize = 1_024;
 
-/// Delay between handover steps that found nothing to send.
+/// Delay before the next step of a handover if the previous step found nothing to send.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// Delay before a handover starts. Nodes often join in groups, and waiting gives a better view of which
-/// records belong where. The delay repeats while too many handovers are running.
+/// Delay before a handover starts. Nodes often join in groups, and waiting gives a better view of which node
+/// should hold which records. If too many handovers are running, the handover is delayed again.
 const NEWCOMER_DELAY: Duration = Duration::from_millis(250);
 
 /// Maximum number of concurrent handovers.
@@ -43,7 +44,7 @@ const RETRY_AFTER: Duration = Duration::from_secs(3);
 #[derive(Debug)]
 pub(super) struct Handover {
     to: Contact,
-    /// Distinguishes responses to this handover from responses to earlier ones.
+    /// Identifier of this handover, used to ignore responses to earlier handovers to the same node.
     number: u64,
     /// Cursor into this node's own records. `None` once the scan is complete.
     own: Option<Bound<Key>>,
@@ -51,7 +52,7 @@ pub(super) struct Handover {
     sent: Vec<Key>,
     /// Whether the last batch is awaiting its response.
     is_in_flight: bool,
-    /// Keys left to send, each with the last announcer already sent.
+    /// Keys left to send, each with the announcer of the last record already sent under that key.
     keys: VecDeque<(Key, Option<NodeId>)>,
     /// Cursor into the store's keys. `None` once the scan is complete.
     rest: Option<Bound<Distance>>,
@@ -59,8 +60,8 @@ pub(super) struct Handover {
 }
 
 impl Node {
-    /// Schedules a handover to a new node. It covers this node's own records and those of keys for which this
-    /// node is among the closest.
+    /// Schedules a handover to a new node. The handover covers this node's own records, and stored records if
+    /// this node is among the closest to their key.
     pub(super) fn hand_over_to(&mut self, now: Now, contact: &Contact) {
         if self.own.is_empty() && self.store.is_empty() {
             return;
@@ -129,7 +130,7 @@ impl Node {
         self.handovers.get_mut(&to.id)
     }
 
-    /// Handles the response to the last batch.
+    /// Handles the response to the last batch of a handover.
     pub(super) fn handed_over(
         &mut self,
         now: Now,
@@ -238,7 +239,8 @@ impl Node {
         batch
     }
 
-    /// Scans for more keys to send, closest first, once the queue is empty.
+    /// Refills a handover's queue, if it is empty, with the next stored keys that the new node should hold,
+    /// closest first.
     fn look_for_more(&mut self, to: &NodeId) {
         let Some(handover) = self.handovers.get(to).filter(|handover| handover.keys.is_empty()) else {
             return;
@@ -259,7 +261,8 @@ impl Node {
     fn hands_over(&self, key: &Key, contact: &Contact) -> bool {
         let newcomer = key.distance(&contact.id.into());
         let own = key.distance(&self.local.id.into());
-        // Saturate, because `closer_than` omits the new node if its last request failed.
+        // Do not count the new node. The subtraction saturates because `closer_than` already omits the new
+        // node if its last request failed.
         let closer = self.table.closer_than(key, &own).saturating_sub(usize::from(newcomer < own));
         self.table.closer_than(key, &newcomer) + usize::from(own < newcomer) < self.config.k
             && closer < RANK_MAX
@@ -287,8 +290,8 @@ impl Node {
         }
     }
 
-    /// Records the current time. If this node was suspended for longer than withdrawals are retained, the
-    /// persistent records that it holds may have been withdrawn, so it drops them.
+    /// Records the current time. If this node was suspended for longer than withdrawals are retained, it
+    /// drops the persistent records that it holds, because it may have missed their withdrawal.
     pub(super) fn note_time(&mut self, unix: UnixMillis) {
         let slept = Duration::from_millis(unix.0.saturating_sub(self.last_active.0));
         self.last_active = unix;

@@ -14,10 +14,10 @@ use super::super::store::{Page, Put, Refusal};
 use super::super::table::TableEntry;
 use super::{Effect, Node, Now, Purpose, PushId, ReplyTo, RequestId, StoreOpId, Timer};
 
-/// Maximum size of the newer records returned in a store response.
+/// Maximum total size of the records that a store response returns in place of outdated ones.
 const NEWER_BYTES_MAX: usize = 8 * 1024;
 
-/// Returns whether the gate allows the announcer to hold this record in the directory.
+/// Returns whether the gate allows the record's announcer to announce under the record's key.
 pub(super) fn may_announce(gate: &dyn Gate, body: &RecordBody) -> bool {
     let action = Action::Announce(body.key);
     gate.check_further(Access { peer: body.announcer.id, realm: &Realm::default(), action }).is_ok()
@@ -61,7 +61,8 @@ impl Node {
             let page = Page::cut(records, find.after, self.config.quotas.answer_records, &mut self.rng);
             findings.records = page.records.iter().map(|record| record.envelope().clone()).collect();
             findings.estimate = page.estimate;
-            // Only watches get this adjustment, since they wait for all holders anyway.
+            // Include records rejected by a quota in the estimate, but only for watches. A higher estimate
+            // keeps a lookup from finishing early, and watch lookups wait for all holders anyway.
             if find.watch.is_some() {
                 findings.estimate += self.store.refused_at(now.at, &find.key);
             }
@@ -154,8 +155,8 @@ impl Node {
         out.push(Effect::Reply { to, response: Response::Notified(unwatched) });
     }
 
-    /// Returns whether a record is unexpired, is not from an earlier instance of its announcer, and is
-    /// allowed by the gate.
+    /// Returns whether a record should be accepted: it has not expired, does not come from an earlier
+    /// instance of its announcer, and is allowed by the gate.
     pub(super) fn counts(&self, now: Now, record: &SignedRecord) -> bool {
         !record.is_expired(now.unix)
             && !self.instances.is_past(record.body())
@@ -289,8 +290,8 @@ impl Node {
         }
     }
 
-    /// If this node announced `record`, returns its current version. A node's own records are not placed in
-    /// its store.
+    /// If `record` was announced by this node, returns the version that this node currently announces. A node
+    /// does not keep its own records in its store.
     fn own_instead(&self, record: &SignedRecord) -> Option<wire::Signed> {
         let is_own = record.body().announcer.id == self.local.id;
         let own = self.own.get(&record.body().key).filter(|_| is_own)?;
@@ -315,9 +316,9 @@ impl Node {
         Ok(put)
     }
 
-    /// Returns whether `key` is too distant for this node to store. Normally that takes 2k closer nodes,
-    /// since the announcer may know the neighbourhood less well. Once the store is half full, k closer nodes
-    /// are enough.
+    /// Returns whether `key` is too distant for this node to store its records. Normally this is the case if
+    /// 2k known nodes are closer, which allows for announcers that know fewer nodes near the key. Once the
+    /// store is half full, the threshold drops to k.
     fn is_far(&self, key: &Key) -> bool {
         let own = key.distance(&self.local.id.into());
         let enough = if self.store.is_half_full() { self.config.k } else { 2 * self.config.k };

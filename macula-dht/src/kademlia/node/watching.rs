@@ -18,17 +18,18 @@ use crate::Found;
 /// Delay before registering watches with a new node, since nodes often join in groups.
 const REWATCH_DELAY: Duration = Duration::from_millis(100);
 
-/// Minimum interval between lookups of a key that are triggered by churn.
+/// Minimum interval between two lookups of a watched key when nodes join or leave.
 const REWATCH_INTERVAL_MIN: Duration = Duration::from_secs(1);
 
-/// Target limit on watch renewals per second. With more watches, each is renewed less often.
+/// Target maximum number of watch renewals per second. If there are too many watches for this rate, each is
+/// renewed less often.
 const RENEWALS_PER_SECOND: u64 = 100;
 
 /// Spacing between renewals when a joining or departing node affects many watches.
 const RENEWAL_SPACING: Duration = Duration::from_millis(1_000 / RENEWALS_PER_SECOND);
 
-/// Maximum multiplier of the renewal interval. Holders keep a watch for at most ten minutes, ten times the
-/// default.
+/// Maximum factor by which the renewal interval is extended. Holders keep a watch for at most ten minutes,
+/// which is ten times the default registration time.
 const INTERVAL_SCALE_MAX: u32 = 10;
 
 /// Base delay for retrying a failed lookup. It doubles with each failure.
@@ -38,10 +39,11 @@ const RETRY_INTERVAL_MIN: Duration = Duration::from_secs(1);
 pub(super) struct WatchedKey {
     /// The newest record of each announcer, including withdrawals.
     records: BTreeMap<NodeId, Arc<SignedRecord>>,
-    /// Lost announcers and their sequence numbers at that time. Holders that are unaware of the loss still
-    /// return these records.
+    /// Dead or departed announcers, each with the sequence number of its record at the time. These records
+    /// are hidden, because holders that consider the announcer alive still return them.
     lost: BTreeMap<NodeId, u64>,
-    /// Announcers whose records were pushed during the current lookup, whose responses may be older.
+    /// Announcers whose records were pushed while the current lookup was running. The lookup's responses may
+    /// predate these records.
     pushed: BTreeSet<NodeId>,
     /// The estimated number of records that the last lookup did not return.
     unseen: usize,
@@ -51,7 +53,7 @@ pub(super) struct WatchedKey {
     is_looking: bool,
     /// Whether the holders changed during the current lookup.
     is_due_again: bool,
-    /// Whether a node was too slow for the last lookup.
+    /// Whether the last lookup gave up waiting for a slow node.
     is_partial: bool,
     is_ready: bool,
     failures: u32,
@@ -72,7 +74,8 @@ impl Node {
         }
     }
 
-    /// Stops watching `key`. Holders find out on their next push or when the registration expires.
+    /// Stops watching `key`. Holders drop the watch after their next notification or when the registration
+    /// expires.
     pub fn unwatch(&mut self, key: &Key) {
         self.watched.remove(key);
         self.timers.cancel(Timer::Renew(*key));
@@ -83,15 +86,16 @@ impl Node {
         self.watched.len()
     }
 
-    /// Removes the nodes from `hidden` whose records no watch is hiding any more.
+    /// Removes a node from `hidden` if none of its records is hidden from a watch any more.
     pub(super) fn prune_hidden(&mut self) {
         if !self.hidden.is_empty() {
             self.hidden = self.watched.values().flat_map(|watched| watched.lost.keys().copied()).collect();
         }
     }
 
-    /// Returns the multiplier of the renewal interval and the registration time, which grows with the number
-    /// of watches. A larger value delays the detection of changes that holders fail to push.
+    /// Returns the factor by which the renewal interval and the registration time are extended. The factor
+    /// grows with the number of watches. A larger factor delays the detection of changes that holders fail to
+    /// push.
     fn interval_scale(&self) -> u32 {
         let usual = RENEWALS_PER_SECOND * self.config.cache_ttl.as_secs().max(1);
         u32::try_from(self.watched.len() as u64 / usual).unwrap_or(u32::MAX).clamp(1, INTERVAL_SCALE_MAX)
@@ -105,7 +109,7 @@ impl Node {
         self.look_up_watched(now, key, out);
     }
 
-    /// Schedules renewals of the watches for which a new contact should be a holder.
+    /// Schedules a renewal of each watch that should be registered with the new contact.
     pub(super) fn rewatch_at(&mut self, now: Now, contact: &Contact) {
         self.rewatch(now, |key, watched| is_wanted(key, contact, &watched.holders, watched.reach));
     }
@@ -114,7 +118,8 @@ impl Node {
         self.rewatch(now, |_, watched| {
             let had = watched.holders.remove(id).is_some();
             watched.reach = watched.reach.filter(|_| !had);
-            // A failed lookup may have been waiting for this node.
+            // Also retry failed lookups, which may have failed because they were waiting for the removed
+            // node.
             had || watched.failures > 0
         });
     }
@@ -131,8 +136,8 @@ impl Node {
         }
     }
 
-    /// Hides a lost node's records from the watches until it announces them again, even if holders still
-    /// return them.
+    /// Hides the records of a dead or departed node from the watches until that node announces them again,
+    /// even if holders still return them.
     pub(super) fn hide_watched(&mut self, announcer: &NodeId, now: Now, out: &mut Vec<Effect>) {
         let hidden = &mut self.hidden;
         let changed = change(&mut self.watched, |watched| {
@@ -153,7 +158,7 @@ impl Node {
         changed.iter().for_each(|key| self.show(now, key, out));
     }
 
-    /// Removes the records that the gate no longer allows from the watches.
+    /// Removes records from the watches if the gate no longer allows them.
     pub(super) fn forget_forbidden(&mut self, now: Now, out: &mut Vec<Effect>) {
         let gate = &*self.gate;
         let changed = change(&mut self.watched, |watched| {
@@ -164,8 +169,8 @@ impl Node {
         changed.iter().for_each(|key| self.show(now, key, out));
     }
 
-    /// Restores the records of a node that has returned. This runs for every contact seen, so the common case
-    /// must be cheap.
+    /// Shows the hidden records of a node that is alive again. This runs whenever a contact is seen, so it
+    /// must be cheap if nothing is hidden.
     pub(super) fn show_watched(&mut self, announcer: &NodeId, now: Now, out: &mut Vec<Effect>) {
         if !self.hidden.remove(announcer) {
             return;
@@ -174,8 +179,8 @@ impl Node {
         changed.iter().for_each(|key| self.show(now, key, out));
     }
 
-    /// Applies a changed record to the local watch of its key, and returns whether there is one. Users see
-    /// the change once the effects have been performed.
+    /// Applies a changed record to the local watch of its key, and returns whether such a watch exists. Users
+    /// see the change once the effects have been performed.
     pub(super) fn apply_to_watch(
         &mut self,
         now: Now,
@@ -208,7 +213,7 @@ impl Node {
         let wanted = self.config.watch_holders;
         let local = self.local_records(&key);
         let cache_ttl = self.config.cache_ttl;
-        // Without pushes from any holder, poll at the base interval.
+        // If no holder registered the watch, changes will not be pushed, so poll at the base interval.
         let interval_scale = if outcome.watching > 0 { self.interval_scale() } else { 1 };
         let pause = self.jitter(cache_ttl * interval_scale);
         let Some(watched) = self.watched.get_mut(&key) else { return };
@@ -275,8 +280,8 @@ impl Node {
         }
     }
 
-    /// Handles a failed lookup by serving the previous result or the local records. Reports an error only if
-    /// there are neither.
+    /// Handles a failed lookup by publishing the previous result or the local records. Reports an error only
+    /// if neither is available.
     fn show_failure(&mut self, now: Now, key: Key, outcome: &Outcome, out: &mut Vec<Effect>) {
         let local = self.local_records(&key);
         let Some(watched) = self.watched.get_mut(&key) else { return };
@@ -319,7 +324,7 @@ impl WatchedKey {
         to_found(self.records.values().filter(is_there), now.unix, self.unseen)
     }
 
-    /// Returns the earliest time for a lookup triggered by churn.
+    /// Returns the earliest time at which a node joining or leaving may trigger another lookup.
     fn next_lookup(&self, now: Now) -> Timestamp {
         let soon = now.at + REWATCH_DELAY;
         self.looked_up.map_or(soon, |at| soon.max(at + REWATCH_INTERVAL_MIN))
