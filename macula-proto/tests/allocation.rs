@@ -13,8 +13,8 @@ use schema::{Field, MESSAGES, Shape};
 
 const SIZES: [usize; 5] = [0, 600, 4 * 1024, 33 * 1024, HEADER_BYTES_MAX];
 
-/// Builds a message of `size` bytes with the maximum number of minimal elements, padded with an unknown
-/// field.
+/// Builds a message of about `size` bytes that repeats `field` as often as the decoder allows. Each element
+/// is empty, and an unknown field pads the message to its size.
 fn most_elements(field: &Field, size: usize) -> Vec<u8> {
     let mut message = Vec::new();
     // The padding also counts as an element, and may end a few bytes short of `size`.
@@ -44,7 +44,7 @@ fn peak_bytes(shape: &Shape, message: &[u8]) -> usize {
     let message = Bytes::copy_from_slice(message);
     let reencode = shape.reencode;
     let mut outcome = Ok(Vec::new());
-    // Re-encoding is measured too, which only makes the check stricter.
+    // The measurement includes re-encoding, which only makes the check stricter.
     let peak = measure(|| outcome = reencode(message)).bytes_max;
     outcome.unwrap_or_else(|cause| panic!("{}: {cause}", shape.name));
     peak as usize

@@ -1,4 +1,4 @@
-//! Rules for the `.proto` files that the bound on decoding memory depends on.
+//! Checks that the `.proto` files follow the rules that keep the decoder's memory use bounded.
 
 mod schema;
 
@@ -12,8 +12,9 @@ fn broken(rule: impl Fn(&Field) -> bool) -> Vec<String> {
     named.collect()
 }
 
-/// `decode` counts the elements of the outermost message only. To repeat something inside of a nested message, pack it
-/// into `bytes` (as in `Contact.addrs`), or send the nested message as `bytes` and decode it by itself.
+/// `decode` limits the number of elements in the outermost message only. If a nested message needs a list,
+/// pack the list into `bytes` (as in `Contact.addrs`), or send the nested message as `bytes` and decode it
+/// separately.
 #[test]
 fn a_nested_message_has_no_repeated_fields() {
     let repeats = |name: &str| schema::shape(name).fields.iter().any(|field| field.repeated);
@@ -21,8 +22,8 @@ fn a_nested_message_has_no_repeated_fields() {
     assert_eq!(wrong, Vec::<String>::new(), "these fields nest a message that has repeated fields");
 }
 
-/// A repeated varint takes one byte on the wire and eight in memory, and no element is counted for it. Take `fixed64`,
-/// `fixed32`, or `bytes`.
+/// A repeated varint can take one byte on the wire but eight in memory, and packed values do not count
+/// towards the element limit. Use `fixed64`, `fixed32` or `bytes` instead.
 #[test]
 fn repeated_numbers_have_a_fixed_size() {
     let allowed = ["TYPE_MESSAGE", "TYPE_BYTES", "TYPE_STRING", "TYPE_FIXED64", "TYPE_FIXED32"];

@@ -27,7 +27,8 @@ fn kinds() -> Vec<FrameKind> {
     (0..1000).map(FrameKind).filter(|kind| kind.name().is_some()).collect()
 }
 
-/// Parses the table of kinds into number, name and message. The message is `none` for kinds without a header.
+/// Parses each row of the frame kind table into its number, name and header message. The message is `none`
+/// for kinds without a header.
 fn rows(page: &str) -> Vec<(u32, String, String)> {
     let row = |line: &str| {
         let cells: Vec<&str> = line.split('|').map(str::trim).collect();

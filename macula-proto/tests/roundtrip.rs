@@ -9,8 +9,8 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use schema::{MESSAGES, Shape};
 
-/// Checks that re-encoding an accepted input reaches a fixed point. It removes unknown fields, unusual field
-/// order and overlong varints, and preserves the values.
+/// Checks that re-encoding an accepted input a second time changes nothing. The first pass drops unknown
+/// fields and normalises field order and varint lengths.
 fn check_fixpoint(shape: &Shape, input: &[u8]) -> Result<(), MessageError> {
     let once = (shape.reencode)(Bytes::copy_from_slice(input))?;
     let twice = (shape.reencode_unlimited)(&once);
@@ -19,7 +19,7 @@ fn check_fixpoint(shape: &Shape, input: &[u8]) -> Result<(), MessageError> {
 }
 
 proptest! {
-    // A failing seed is printed; keep it as a file in `xtask/fuzz/cases`.
+    // On failure, the seed is printed. Save it as a regression case in `xtask/fuzz/cases`.
     #![proptest_config(ProptestConfig { cases: 64, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]

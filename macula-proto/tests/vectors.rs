@@ -1,7 +1,8 @@
 //! Checks encoding and decoding against the test vectors in `docs/vectors/*.txt`.
 //!
-//! A changed vector is a protocol change. If it is intended, run `MACULA_VECTORS=write cargo test -p
-//! macula-proto --test vectors` and record it in CHANGELOG.md.
+//! Changing a vector changes the protocol. If that is intended, regenerate the files and record the change in
+//! CHANGELOG.md. To regenerate them, run this test with `MACULA_VECTORS=write`:
+//! `cargo test -p macula-proto --test vectors`.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking, in its own functions too")]
 
@@ -33,12 +34,11 @@ mod trace;
 #[path = "vectors/trees.rs"]
 mod trees;
 
-/// One test vector.
 struct Vector {
     name: &'static str,
     note: &'static str,
     encoded: Vec<u8>,
-    /// Decodes the bytes from the file and compares the values.
+    /// Decodes the bytes from the file and asserts that they yield the expected value.
     check: Check,
 }
 
@@ -95,7 +95,8 @@ fn only_frame(bytes: &[u8]) -> Frame {
     frame
 }
 
-/// Checks the file against `vectors` in both directions, or rewrites it if `MACULA_VECTORS=write`.
+/// Checks that `vectors` encode to the bytes in `file`, and that those bytes decode to the same values. With
+/// `MACULA_VECTORS=write`, regenerates the file first.
 fn check_file(file: &str, vectors: &[Vector]) {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/vectors").join(file);
     if env::var("MACULA_VECTORS").is_ok_and(|mode| mode == "write") {
@@ -480,7 +481,7 @@ fn framing() {
 #[test]
 fn longer_varints_than_needed_are_read_as_well() {
     let bytes = [0x80, 0, 0, 9, 0x40, 35, 0xc0, 0, 0, 0, 0, 0, 0, 0];
-    // The length says nine, but ten bytes follow it: the frame's parts do not fit.
+    // The length prefix is nine, but the frame needs ten bytes, so decoding fails.
     let mut decoder = FrameDecoder::default();
     decoder.feed(Bytes::copy_from_slice(&bytes));
     assert!(decoder.next_frame().is_err());

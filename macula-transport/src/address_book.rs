@@ -6,8 +6,8 @@ use dashmap::DashMap;
 use macula_proto::limits::CONTACT_ADDRS_MAX;
 use macula_proto::{Contact, NodeId};
 
-/// A map from node id to addresses, used when dialling by id. Hellos, membership and directory lookups fill
-/// it.
+/// A map from node ids to addresses, used when dialling by id. Entries come from handshakes, the membership
+/// protocol and directory lookups.
 ///
 /// It holds at most `nodes_max` nodes with [`CONTACT_ADDRS_MAX`] addresses each. When it is full, new nodes
 /// are ignored until others are removed.

@@ -223,7 +223,7 @@ fn custom_halves(tx: impl StreamTx, rx: impl StreamRx) -> (AnyTx, AnyRx) {
     (AnyTx(Dispatch::Custom(Box::new(Boxed(tx)))), AnyRx(Dispatch::Custom(Box::new(Boxed(rx)))))
 }
 
-/// Passes QUIC traffic to a handler, returning the handler's futures unwrapped.
+/// Passes QUIC traffic to a handler without boxing the handler's futures.
 struct QuicInbound<H>(H);
 
 impl<H: Inbound<AnyTransport>> Inbound<QuicTransport> for QuicInbound<H> {

@@ -1,4 +1,4 @@
-//! The certificate authority of a closed mesh.
+//! The certificate authority of a closed mesh, which admits only nodes that the authority has certified.
 
 use macula_proto::{NodeId, PublicKey, Realm, SecretKey, Signer as _, UnixMillis};
 use rcgen::{
@@ -16,7 +16,7 @@ use crate::identity::{CertificateKey, certificate_params};
 use crate::quic::certificate::{key_and_subject, key_identifier, may_certify};
 use crate::{ChainChecker, RealmKey, Trust};
 
-/// Latest expiry date, in Unix seconds: the year 4096, as for self-signed certificates.
+/// Latest allowed expiry date, in Unix seconds. This is the year 4096, when self-signed certificates expire.
 const SECONDS_MAX: u64 = 67_090_118_400;
 
 /// A certificate authority: the key that signs node certificates, and the CA certificate that nodes trust.
@@ -56,7 +56,7 @@ pub enum AuthorityError {
     /// The certificate is not a CA certificate.
     #[error("not a CA certificate: `basicConstraints` must be `CA:TRUE`")]
     NoAuthority,
-    /// The subject cannot be reproduced byte for byte as the issuer of new certificates.
+    /// The authority's subject name cannot be copied exactly into the issuer field of new certificates.
     #[error(
         "the authority's name cannot be written into certificates: create an authority whose subject has only a common name"
     )]
@@ -125,7 +125,8 @@ impl Authority {
         if authority.issues_valid_certificates() { Ok(authority) } else { Err(AuthorityError::Name) }
     }
 
-    /// Issues and verifies a sample certificate, which fails unless the issuer name is reproduced exactly.
+    /// Returns whether a sample certificate from this authority verifies. Verification fails unless the
+    /// issuer name matches the authority's subject byte for byte.
     fn issues_valid_certificates(&self) -> bool {
         let trust = Trust::Authority { roots: vec![self.certificate.clone()], crls: Vec::new() };
         let sample =
@@ -158,7 +159,7 @@ impl Authority {
         credential::pem("ENCRYPTED PRIVATE KEY", &encrypted)
     }
 
-    /// Derives the key that is handed to nodes certified for `realm`.
+    /// Derives the encryption key for `realm`, which is distributed to the nodes certified for that realm.
     ///
     /// The result depends only on the authority's key and the arguments. Change `number` to rotate the key.
     pub fn realm_key(&self, realm: &Realm, number: u64) -> RealmKey {

@@ -1,5 +1,5 @@
-//! Batching of outgoing frames. Small frames are copied into shared buffers, and large payloads are not
-//! copied.
+//! Batching of outgoing frames. Small frames are copied into shared buffers, while large payloads are passed
+//! by reference.
 
 use bytes::{Bytes, BytesMut};
 use macula_proto::{Frame, FrameDecoder, FrameKind, OpenSeries, Part, ProtoError};
@@ -15,8 +15,8 @@ pub(crate) const COPY_BYTES_MAX: usize = 4 * 1024;
 /// A sequence of encoded frames that are written together by
 /// [`StreamTx::send_batch`](crate::StreamTx::send_batch).
 ///
-/// Small frames are copied when they are added, so the sending thread never touches their original
-/// allocations.
+/// Small frames are copied when they are added, so the thread that writes the batch never touches their
+/// original allocations.
 ///
 /// ```
 /// use bytes::Bytes;
@@ -36,7 +36,7 @@ pub struct FrameBatch {
     small: BytesMut,
     chunks: Vec<Bytes>,
     counts: Vec<Count>,
-    /// The last frame in `small`, if it is a series that can take more messages.
+    /// The last frame in `small`, if further messages of the same series can be appended to it.
     open: Option<OpenSeries>,
     /// Whether the previous batch outgrew its first buffer.
     is_busy: bool,
@@ -91,7 +91,8 @@ impl FrameBatch {
         Ok(wire_len)
     }
 
-    /// Appends a message, extending the last frame if the message is the next one in the same series.
+    /// Appends a message of a series. If it directly follows the previous message of that series, both share
+    /// one frame.
     pub fn push_part(&mut self, part: &Part<'_>) {
         if part.payload().len() >= COPY_BYTES_MAX {
             return self.push(Frame::from(*part));
@@ -110,7 +111,7 @@ impl FrameBatch {
         self.count(part.kind(), 1, self.small.len() - before);
     }
 
-    /// Takes all frames, and sizes the next batch on the assumption that it will be similar.
+    /// Takes all frames and leaves an empty batch, which will size its buffers for a similar load.
     pub(crate) fn take(&mut self) -> Self {
         let next = Self { is_busy: !self.chunks.is_empty(), ..Self::default() };
         std::mem::replace(self, next)

@@ -15,7 +15,8 @@ const ROLE_BYTES_MAX: usize = 63;
 /// Maximum number of roles per node.
 const ROLES_MAX: usize = 64;
 
-/// The realms and roles in a certificate. They are only meaningful if it chains to a trusted authority.
+/// The realms and roles in a certificate. They are only meaningful if the certificate chains to a trusted
+/// authority.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Claims {
     /// The 1 to 64 realms that the node may join. With `None`, the node may join any realm that it announces.
@@ -40,14 +41,14 @@ pub enum ClaimsError {
 }
 
 impl Claims {
-    /// Reads the claims of a certificate, or returns `None` if it cannot be parsed. Invalid names grant
-    /// nothing.
+    /// Reads the claims of a certificate, or returns `None` if it cannot be parsed. Invalid realm and role
+    /// names are skipped.
     pub fn of(certificate: &CertificateDer<'_>) -> Option<Self> {
         let certificate = EndEntityCert::try_from(certificate).ok()?;
         let mut claims = Self::default();
         for name in certificate.valid_uri_names() {
             if let Some(realm) = name.strip_prefix(REALM) {
-                // Even an invalid realm name restricts the node to the listed realms.
+                // Create the list even if the name is invalid, because `None` would allow all realms.
                 claims.realms.get_or_insert_default().extend(realm.parse::<Realm>().ok());
             } else if let Some(role) = name.strip_prefix(ROLE).filter(|role| is_role(role)) {
                 claims.roles.push(role.to_owned());

@@ -1,4 +1,4 @@
-//! A lock-free latency histogram for use on the call path.
+//! A lock-free latency histogram that is cheap enough to update on every call.
 
 use std::fmt;
 use std::sync::Arc;
@@ -8,8 +8,8 @@ use std::time::Duration;
 use prometheus_client::encoding::{EncodeMetric, MetricEncoder, NoLabelSet};
 use prometheus_client::metrics::MetricType;
 
-/// Upper bound of the first bucket, in nanoseconds. 50 µs is typical of an in-process call. Later bounds
-/// double.
+/// Upper bound of the first bucket, in nanoseconds. An in-process call typically takes about 50 µs. Each
+/// following bucket doubles the bound.
 const FIRST_NANOS: u64 = 50_000;
 
 /// Number of buckets. The last finite bound is 26 s, which covers calls that wait for user input.

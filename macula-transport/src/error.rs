@@ -106,7 +106,7 @@ pub enum TransportError {
     PoolFull(usize),
 }
 
-/// The reason for refusing a peer. It is sent as a TLS alert, a close code or a code in a WELCOME frame.
+/// The reason for refusing a peer. It is sent as a TLS alert, as a QUIC close code or in a WELCOME frame.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, thiserror::Error)]
 #[non_exhaustive]
 pub enum Refusal {
@@ -143,10 +143,12 @@ pub enum Refusal {
     /// The total or per-source connection limit has been reached.
     #[error("the peer has no room for another connection")]
     Full,
-    /// Both nodes dialled at once, and the other dial won. Callers only see this if that dial also fails.
+    /// Both nodes dialled at once, and the other connection takes precedence. Callers only see this if the
+    /// other connection fails too.
     #[error("both nodes dialled, and the other connection is kept")]
     Crossed,
-    /// Another live process already uses the dialler's key. Contains its address, if known.
+    /// Another running process already uses the dialler's key. Contains the address of that process, if
+    /// known.
     #[error("another process with the same key is in the mesh already{}", .0.map(|at| format!(", at {at}")).unwrap_or_default())]
     Duplicate(Option<SocketAddr>),
     /// A refusal code that this version does not recognise.

@@ -1,4 +1,4 @@
-//! A concurrency limit for expensive requests that no single peer can exhaust.
+//! A concurrency limit for expensive requests. A per-peer limit keeps one peer from taking all the capacity.
 
 use macula_proto::NodeId;
 use parking_lot::Mutex;

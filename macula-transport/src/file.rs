@@ -1,12 +1,12 @@
-//! Writing small files safely, and noticing when a file changes.
+//! Safe writing of small files, and detection of changes to them.
 //!
 //! All keys, certificates, user lists and similar files are written through this module, so the same rules
 //! hold for each:
 //!
-//! - Readers see the old content or the new one, also after a power failure. [`replace`] lists the
+//! - Readers see either the old or the new content, even after a power failure. [`replace`] lists the
 //!   exceptions.
 //! - An existing file keeps its owner, group, mode and extended attributes (ACLs, SELinux labels).
-//! - Symbolic links are followed and stay links. No other file is touched.
+//! - Symbolic links are followed and preserved. No other file is modified.
 //! - A new file has mode 0600. If root creates it in another user's directory, it belongs to that user.
 
 use std::fmt::Display;
@@ -15,18 +15,20 @@ use std::hash::{DefaultHasher, Hasher as _};
 use std::io::{self, BufRead as _, BufReader, ErrorKind, Read as _, Write as _};
 use std::path::{Path, PathBuf};
 
-/// Maximum number of symbolic links in a row, as in Linux.
+/// Maximum length of a chain of symbolic links, the same as in Linux.
 const LINKS_MAX: usize = 40;
 
-/// Maximum number of bytes that [`digest`] reads. Longer files are refused by their readers anyway.
+/// Maximum number of bytes that [`digest`] reads. Larger files are rejected when they are loaded anyway.
 const DIGESTED_BYTES_MAX: u64 = 64 << 20;
 
 /// Replaces the content of a file, or creates it. Blocks until the content is on disk.
 ///
-/// The content goes to a temporary file, which is renamed over the old one. Where that is impossible, the
-/// file is overwritten in place, which is not atomic: it is a mount point (a single file mounted into a
-/// container), its directory is not writable, or this process may write to it but not give a new file the
-/// same owner and group.
+/// The content is written to a temporary file, which is then renamed over the old one. In the following
+/// cases, the file is overwritten in place instead, which is not atomic:
+///
+/// - The file is a mount point, such as a single file mounted into a container.
+/// - Its directory is not writable.
+/// - This process can write to the file, but cannot give a new file the same owner and group.
 ///
 /// ```
 /// # let directory = tempfile::tempdir()?;
@@ -37,41 +39,43 @@ const DIGESTED_BYTES_MAX: u64 = 64 << 20;
 /// ```
 ///
 /// # Errors
-/// The system's error, or [`ErrorKind::PermissionDenied`] if the only way to change the file would give it
-/// another owner.
+/// Returns any I/O error, or [`ErrorKind::PermissionDenied`] if the file cannot be updated without changing
+/// its owner.
 pub fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
     write(path, content, ForeignOwner::Refuse)
 }
 
-/// Like [`replace`], for a file that only this program maintains. If the file belongs to another user and is
-/// not writable, this process becomes its owner: a file that was restored with `sudo cp` must not stop a node
-/// from saving its state. A group that has no rights of its own to the file is given up if keeping it would
-/// mean overwriting the file in place.
+/// Like [`replace`], but for a file that only this program maintains.
+///
+/// If the file belongs to another user and is not writable, this process takes ownership of it, so that a
+/// node can still save its state after the file was restored with `sudo cp`. The file's group may also
+/// change, if it has the same permissions as other users and keeping it would require overwriting in place.
 ///
 /// # Errors
-/// The system's error.
+/// Returns any I/O error.
 pub fn replace_own(path: &Path, content: &[u8]) -> io::Result<()> {
     write(path, content, ForeignOwner::TakeOver)
 }
 
-/// Creates a file atomically, unless it exists.
+/// Creates a file atomically. Never replaces an existing file.
 ///
 /// # Errors
-/// The system's error, which is [`ErrorKind::AlreadyExists`] if there is such a file.
+/// Returns [`ErrorKind::AlreadyExists`] if the file exists, or any other I/O error.
 pub fn create(path: &Path, content: &[u8]) -> io::Result<()> {
     let path = resolve(path)?;
     let mut temporary = Temporary::beside(&path)?;
     adopt(&temporary.path);
     temporary.write(content)?;
-    // A link, unlike a rename, does not replace what another process created in the meantime.
+    // Unlike a rename, a hard link fails if another process has created the file in the meantime.
     fs::hard_link(&temporary.path, &path)?;
     drop(temporary);
     sync_directory(&path)
 }
 
-/// Gives a file or directory that root has created to the owner of the directory that contains it, so that a
-/// service can still use its data directory after a command was run with `sudo`. Does nothing for other
-/// users, and where the file system has no owners.
+/// Transfers ownership of a file or directory from root to the owner of its parent directory.
+///
+/// This lets a service keep using its data directory after a command was run with `sudo`. It has no effect on
+/// files that root does not own, or on file systems without ownership.
 pub fn adopt(path: &Path) {
     #[cfg(unix)]
     {
@@ -89,16 +93,17 @@ pub fn adopt(path: &Path) {
     let _ = path;
 }
 
-/// Locks the directory that really contains a file, until the returned handle is dropped. Processes that
-/// read, change and [`replace`] the same file take turns this way, without a lock file. Returns `None` where
-/// the directory cannot be locked.
+/// Locks the directory that contains a file, following symbolic links, until the returned handle is dropped.
+///
+/// This serialises processes that read, modify and [`replace`] the same file, without needing a lock file.
+/// Returns `None` if the directory cannot be locked.
 pub fn lock_directory(path: &Path) -> Option<File> {
     let directory = File::open(directory_of(&resolve(path).ok()?)).ok()?;
     directory.lock().ok()?;
     Some(directory)
 }
 
-/// Reads and parses a state file that the node can start without. `description` names it in log messages.
+/// Reads and parses an optional state file. `description` names the file's content in log messages.
 ///
 /// Returns `None` if the file is missing or unreadable. A file that exceeds `bytes_max` or fails to parse is
 /// renamed with the suffix `.broken`, and a warning is logged. Blocks on disk I/O.
@@ -137,8 +142,8 @@ pub fn load_or_quarantine<T, E: Display>(
 
 /// Returns a hash of a file's content, or `None` if it is not a readable regular file.
 ///
-/// Size and modification time are not enough to notice a change: a copy may keep both, and so does a file
-/// that becomes readable again.
+/// Size and modification time are not enough to detect a change. Copying over a file may preserve both, and
+/// neither changes when a file becomes readable again.
 pub fn digest(path: &Path) -> Option<u64> {
     // A pipe can be read only once, and opening it again may block forever.
     path.metadata().ok().filter(Metadata::is_file)?;
@@ -155,13 +160,13 @@ pub fn digest(path: &Path) -> Option<u64> {
     }
 }
 
-/// Returns whether a path names a pipe or a device, such as the result of `<(command)`. It can be read only
-/// once, so checks must leave it to the reader that needs its content.
+/// Returns whether a path names a pipe or a device, such as the result of `<(command)`. Such a file can be
+/// read only once, so validation code must not consume it.
 pub fn is_pipe(path: &Path) -> bool {
     path.metadata().is_ok_and(|found| !found.is_file() && !found.is_dir())
 }
 
-/// How to treat a file that is not writable, and whose owner or group this process cannot give to a new file.
+/// The behaviour when a file is not writable and this process cannot preserve its owner or group.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum ForeignOwner {
     Refuse,
@@ -186,8 +191,8 @@ fn write(path: &Path, content: &[u8], foreign: ForeignOwner) -> io::Result<()> {
     match &old {
         None => adopt(&temporary.path),
         Some(old) => {
-            // After `chown -R USER`, files often have a group that USER is not in. Saving state must stay
-            // atomic then.
+            // After `chown -R USER`, files often belong to a group that USER is not a member of. State must
+            // still be saved atomically in that case.
             let may_change_group =
                 foreign == ForeignOwner::TakeOver && is_group_irrelevant(old, &temporary.file);
             if let Err(refusal) = copy_owner(old, &temporary.file)
@@ -216,7 +221,7 @@ fn write(path: &Path, content: &[u8], foreign: ForeignOwner) -> io::Result<()> {
     }
 }
 
-/// Writes over the old content. The file is truncated afterwards, so that readers never find it empty.
+/// Overwrites a file in place. It is truncated only after writing, so that readers never find it empty.
 fn overwrite(path: &Path, content: &[u8]) -> io::Result<()> {
     let mut file = OpenOptions::new().write(true).open(path)?;
     file.write_all(content)?;
@@ -224,7 +229,7 @@ fn overwrite(path: &Path, content: &[u8]) -> io::Result<()> {
     file.sync_all()
 }
 
-/// Follows symbolic links, also to a file that does not exist yet.
+/// Follows symbolic links, even if the final target does not exist yet.
 fn resolve(path: &Path) -> io::Result<PathBuf> {
     let mut path = path.to_owned();
     for _ in 0..LINKS_MAX {
@@ -238,7 +243,8 @@ fn directory_of(path: &Path) -> &Path {
     path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
-/// Makes a file's new name durable. A directory that may be written but not read cannot be synced.
+/// Syncs the parent directory, to make the file's new name durable. Skips the sync if the directory is not
+/// readable.
 fn sync_directory(path: &Path) -> io::Result<()> {
     match File::open(directory_of(path)) {
         Err(error) if error.kind() == ErrorKind::PermissionDenied => Ok(()),
@@ -269,8 +275,8 @@ fn copy_owner(_old: &Metadata, _new: &File) -> io::Result<()> {
     Ok(())
 }
 
-/// Returns whether both files have the same owner, and the old one gives its group the same rights as all
-/// other users.
+/// Returns whether both files have the same owner, and the old file's group has the same permissions as other
+/// users.
 #[cfg(unix)]
 fn is_group_irrelevant(old: &Metadata, new: &File) -> bool {
     use std::os::unix::fs::MetadataExt as _;
@@ -284,14 +290,14 @@ fn is_group_irrelevant(_old: &Metadata, _new: &File) -> bool {
     false
 }
 
-/// Copies the extended attributes that this process may read and set. They include the ACL, which may be how
-/// a service reads the file.
+/// Copies the extended attributes that this process is allowed to read and set. These include the ACL, which
+/// a service may rely on to read the file.
 #[cfg(target_os = "linux")]
 fn copy_attributes(old: &Path, new: &File) {
     use rustix::fs::{XattrFlags, fremovexattr, fsetxattr, getxattr, listxattr};
-    /// The kernel's limit for the list of names, and for each value.
+    /// The kernel's size limit for the list of attribute names, and for each value.
     const BYTES_MAX: usize = 64 << 10;
-    // The new file may have inherited entries from its directory that the old one does not have.
+    // Remove any ACL that the new file inherited from its directory, since the old file may not have it.
     let _ = fremovexattr(new, "system.posix_acl_access");
     let mut names = vec![0_u8; BYTES_MAX];
     let mut value = vec![0_u8; BYTES_MAX];
@@ -306,7 +312,7 @@ fn copy_attributes(old: &Path, new: &File) {
 #[cfg(not(target_os = "linux"))]
 fn copy_attributes(_old: &Path, _new: &File) {}
 
-/// A new file with mode 0600 and a random name. The name is removed on drop.
+/// A temporary file with mode 0600 and a random name, which is unlinked on drop.
 struct Temporary {
     path: PathBuf,
     file: File,
@@ -331,7 +337,7 @@ impl Temporary {
 
 impl Drop for Temporary {
     fn drop(&mut self) {
-        // After a rename, there is no such name.
+        // This fails harmlessly if the file has been renamed.
         let _ = fs::remove_file(&self.path);
     }
 }

@@ -1,4 +1,4 @@
-//! HMAC-SHA-256 (RFC 2104) from the library that provides TLS.
+//! HMAC-SHA-256 (RFC 2104), using the same crypto library as TLS.
 
 #[cfg(feature = "aws-lc-rs")]
 use aws_lc_rs::hmac;

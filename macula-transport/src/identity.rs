@@ -16,8 +16,8 @@ use crate::quic::certificate;
 
 /// A private key and its certificate chain, leaf first. Cheap to clone.
 ///
-/// The certificate's common name is the node id, which is the hash of the key, so peers can check that they
-/// match.
+/// The certificate's common name is the node id. Since the id is the hash of the public key, peers can verify
+/// that the name belongs to the key.
 ///
 /// ```
 /// let identity = macula_transport::Identity::generate();
@@ -321,7 +321,7 @@ fn key_pem(secret: &SecretKey) -> String {
     credential::pem("PRIVATE KEY", &secret.to_pkcs8())
 }
 
-/// Writes a key file that does not exist yet, and creates its directory.
+/// Creates a key file and its parent directories. Fails if the file exists.
 fn write_new(path: &Path, content: &[u8]) -> io::Result<()> {
     if let Some(directory) = path.parent() {
         fs::create_dir_all(directory)?;

@@ -51,14 +51,14 @@ pub enum Outgoing<'a> {
 
 /// The sending end of a lane; cheap to clone.
 ///
-/// A frame that was accepted is delivered, in order, unless the connection is lost. When the queue is full,
-/// [`try_send`](Self::try_send) gives the frame back and [`send`](Self::send) waits.
+/// Accepted frames are delivered in order unless the connection is lost. When the queue is full,
+/// [`try_send`](Self::try_send) returns the frame and [`send`](Self::send) waits.
 #[derive(Clone, Debug)]
 pub struct LaneSender {
     shared: Arc<Shared>,
 }
 
-/// The draining end of a lane, held by the transport's writer. Dropping it closes the lane.
+/// The consuming end of a lane's queue, held by the transport's writer task. Dropping it closes the lane.
 #[derive(Debug)]
 pub struct LaneQueue {
     shared: Arc<Shared>,
@@ -91,7 +91,7 @@ impl LaneSender {
         loop {
             let drained = self.shared.drained.notified();
             tokio::pin!(drained);
-            // Register before trying, so that a concurrent drain is not missed.
+            // Register for the notification first, so that a concurrent drain is not missed.
             drained.as_mut().enable();
             match self.push(Outgoing::Frame(frame)) {
                 Err(LaneError::Full(back)) => frame = back,
@@ -123,7 +123,7 @@ impl LaneSender {
     pub async fn taken(&self) {
         let drained = self.shared.drained.notified();
         tokio::pin!(drained);
-        // Register before checking, as in `send`.
+        // Register for the notification first, so that a concurrent drain is not missed.
         drained.as_mut().enable();
         let is_waiting = {
             let state = self.shared.state.lock();

@@ -1,5 +1,5 @@
-//! Authenticated connections between Macula nodes, carrying datagrams, ordered lanes and bidirectional
-//! streams.
+//! Authenticated connections between Macula nodes, carrying datagrams, lanes and bidirectional streams. A
+//! lane is a long-lived, one-way channel that delivers frames reliably and in order.
 //!
 //! ```text
 //!   services (membership, directory, pub/sub, rpc)

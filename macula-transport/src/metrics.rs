@@ -11,7 +11,7 @@ use prometheus_client::registry::{Registry, Unit};
 
 use crate::{CloseReason, Refusal};
 
-/// Frame kinds below this value have their own counter, which is looked up without hashing.
+/// Number of frame kinds that have their own counter, which is looked up by index instead of by hash.
 const KINDS: usize = 64;
 
 /// Counters and gauges of one node's transport. Cloning shares them.
@@ -71,7 +71,7 @@ pub enum Dropped {
     BadFrame,
     /// An outgoing datagram that was displaced from the full send buffer.
     DatagramBuffer,
-    /// A stream whose first frame timed out.
+    /// An incoming stream whose first frame did not arrive in time.
     SilentStream,
     /// A connection attempt that exceeded the handshake limits.
     HalfOpen,
@@ -165,7 +165,7 @@ impl TransportMetrics {
         self.closes.get_or_create(&ReasonLabels { reason: close_label(reason) }).inc();
     }
 
-    /// Counts a drop.
+    /// Counts a dropped frame, stream or connection attempt.
     pub fn dropped(&self, what: Dropped) {
         self.dropped.get_or_create(&ReasonLabels { reason: what.label() }).inc();
     }

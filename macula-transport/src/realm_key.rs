@@ -74,8 +74,8 @@ impl RealmKey {
         std::array::from_fn(|at| code[at])
     }
 
-    /// Borrows the TLS provider's QUIC packet cipher. It XORs the nonce with a packet number, which is always
-    /// 0 here.
+    /// Returns the TLS provider's ChaCha20-Poly1305 cipher for QUIC packets. That cipher XORs the nonce with
+    /// a packet number, so callers always pass 0.
     fn cipher(&self, nonce: [u8; NONCE_BYTES]) -> Box<dyn PacketKey> {
         let suites = provider().cipher_suites.clone();
         let suite =

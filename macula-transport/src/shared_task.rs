@@ -49,7 +49,7 @@ pub fn spawn_shared(runtime: &Handle, work: impl Future<Output = ()> + Send + 's
     runtime.spawn(RuntimeTask(Arc::new(task)))
 }
 
-/// Calls `wakes`, and then polls the shared tasks that it woke on the current thread.
+/// Calls `wakes`, and then uses the current thread to poll the shared tasks that it woke.
 pub fn run_here<R>(wakes: impl FnOnce() -> R) -> R {
     let Some(_collector) = WakeCollector::begin() else { return wakes() };
     let result = wakes();
@@ -64,7 +64,7 @@ pub fn run_here<R>(wakes: impl FnOnce() -> R) -> R {
 struct WakeCollector;
 
 impl WakeCollector {
-    /// Returns `None` if this thread is already collecting.
+    /// Starts collecting, or returns `None` if this thread is already doing so.
     fn begin() -> Option<Self> {
         WOKEN.with_borrow_mut(|woken| woken.is_none().then(|| *woken = Some(Vec::new()))).map(|()| Self)
     }
@@ -100,9 +100,10 @@ impl SharedTask {
         // Timers and sockets must register with the node's runtime, whichever thread polls.
         let _node = self.runtime.enter();
         let done = self.work.try_lock().map(|mut work| self.poll(&mut work));
-        // Hand over to the runtime if another thread holds the lock and may miss this wake-up, if the task
-        // completed and must be joined, or if the cooperative budget is exhausted, which would defer the
-        // wake-up until the caller yields.
+        // Wake the runtime's task in three cases:
+        // - Another thread holds the lock and may miss this wake-up.
+        // - The future has completed, so the runtime's task must finish too.
+        // - The cooperative budget is exhausted, so tokio would defer the wake-up until the caller yields.
         if done.is_none_or(|done| done.is_ready()) || !has_budget_remaining() {
             self.wake_on_runtime();
         }
@@ -138,7 +139,7 @@ impl Future for RuntimeTask {
 
 impl Drop for RuntimeTask {
     fn drop(&mut self) {
-        // The future and its wakers refer to each other, so drop it explicitly to break the cycle.
+        // The future and its wakers refer to each other, so drop the future explicitly to break the cycle.
         let work = self.0.work.lock().take();
         drop(work);
     }

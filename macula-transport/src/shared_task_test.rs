@@ -24,7 +24,8 @@ impl NodeThread {
         Self { runtime: handle, thread: thread.thread().id(), _stop }
     }
 
-    /// Spawns a task that reports its thread on each notification, and exits after running on `until`.
+    /// Spawns a task that reports its current thread on each notification, and exits once it has run on the
+    /// thread `until`.
     fn reporter(&self, until: ThreadId) -> (Arc<Notify>, mpsc::Receiver<ThreadId>, JoinHandle<()>) {
         let asked = Arc::new(Notify::new());
         let (report, reports) = mpsc::channel(1);

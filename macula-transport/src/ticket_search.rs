@@ -1,29 +1,34 @@
-//! Finds tickets in arbitrary text, so that they are recognised when pasted and never repeated in a message.
+//! Detection of invitation tickets in arbitrary text, so that a pasted ticket is recognised and never echoed
+//! in a message.
 //!
 //! The search does not rely on the checksum, because a damaged or truncated ticket still contains its secret.
-//! It lives in this crate because both `macula-trust` and `macula-discovery` need it.
+//! This module lives here because both `macula-trust` and `macula-discovery` need it.
 
 use std::ops::Range;
 
-/// Start of every ticket, without the version digit.
+/// The prefix of every ticket. A version digit and the base32 body follow it.
 const NAME: &[u8] = b"macula";
 
-/// Minimum number of characters after the version digit. The secret takes the first 26.
+/// Minimum length of a ticket's body, in characters. The first 26 characters of a complete body encode the
+/// secret.
 const BODY_CHARS_MIN: usize = 24;
 
-/// Maximum number of characters after the version digit.
+/// Maximum length of a ticket's body, in characters.
 const BODY_CHARS_MAX: usize = 152;
 
-/// Minimum number of them before the first line break. This excludes host names such as `macula1`.
+/// Minimum number of body characters before the first line break or other separator. This excludes host names
+/// such as `macula1`.
 const FIRST_PART_CHARS_MIN: usize = 8;
 
-/// Minimum length of a part that follows a space instead of a line break. This excludes most words.
+/// Minimum length of a ticket fragment that follows a space instead of a line break. This excludes most
+/// ordinary words.
 const SPACED_PART_CHARS_MIN: usize = 16;
 
 /// Minimum length of a ticket whose prefix is damaged. Node ids and DNS labels are shorter.
 const UNPREFIXED_CHARS_MIN: usize = 64;
 
-/// Returns the byte range of the first ticket in `text`, including any line breaks and quote marks within it.
+/// Returns the byte range of the first ticket in `text`. If the ticket is wrapped, the range includes the
+/// line breaks and email quote markers within it.
 pub fn find_ticket(text: &str) -> Option<Range<usize>> {
     let mut start = 0;
     while let Some(offset) = text[start..].find(|c: char| c.is_ascii_alphanumeric()) {
@@ -58,7 +63,8 @@ const fn is_base32(byte: &u8) -> bool {
     byte.is_ascii_alphabetic() || matches!(byte, b'2'..=b'7')
 }
 
-/// Returns whether a word is long, random base32 in one case, which hexadecimal and base64 are not.
+/// Returns whether a word looks like a ticket with a damaged prefix: long, random base32 in a single letter
+/// case. Hexadecimal and base64 strings do not match.
 fn is_unprefixed(word: &[u8]) -> bool {
     let count = |is: fn(&u8) -> bool| word.iter().filter(|byte| is(byte)).count();
     (UNPREFIXED_CHARS_MIN..=NAME.len() + 2 + BODY_CHARS_MAX).contains(&word.len())
@@ -68,8 +74,8 @@ fn is_unprefixed(word: &[u8]) -> bool {
         && count(|byte| byte.to_ascii_lowercase() > b'f') >= word.len() / 4
 }
 
-/// Follows a wrapped ticket that has `chars` characters up to `end`. Returns its end and its number of
-/// characters.
+/// Finds the rest of a ticket that was wrapped at offset `end`, after `chars` characters. Returns the
+/// ticket's end offset and its total number of characters.
 fn continuation(text: &str, mut end: usize, mut chars: usize) -> (usize, usize) {
     loop {
         let mut rest = &text[end..];

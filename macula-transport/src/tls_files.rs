@@ -1,8 +1,8 @@
 //! Certificates, keys and CA bundles for ordinary TLS: HTTPS, MQTT and links between meshes.
 //!
-//! The files are parsed by the same code as a node's own: PEM or DER, with byte order marks, in UTF-16, with
-//! any line endings, and joined with `cat`. Unlike a node's key, these keys may be RSA, ECDSA or Ed25519, in
-//! PKCS#8, PKCS#1 or SEC 1 form.
+//! These files use the same parser as a node's own credentials. They may be PEM or DER, use UTF-16, have byte
+//! order marks or any line endings, and be concatenated. Unlike a node's key, the keys may be RSA, ECDSA or
+//! Ed25519, in PKCS#8, PKCS#1 or SEC 1 form.
 
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
@@ -16,12 +16,12 @@ use crate::credential::{self, asn1};
 use crate::quic::certificate::{display_name, flaw};
 use crate::quic::provider;
 
-/// A file that cannot be used, and the reason.
+/// An error from loading a certificate or key file.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{}: {cause}", path.display())]
 #[non_exhaustive]
 pub struct TlsFileError {
-    /// The file at fault.
+    /// The path of the file.
     pub path: PathBuf,
     /// The cause, and how to fix it.
     pub cause: String,
@@ -33,10 +33,10 @@ impl TlsFileError {
     }
 }
 
-/// Reads all certificates of a file, in order.
+/// Reads all certificates in a file, in order.
 ///
 /// # Errors
-/// The file cannot be read, holds no certificate, or holds one that is damaged.
+/// Fails if the file cannot be read, contains no certificate, or contains a damaged one.
 pub fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsFileError> {
     parse_certificates(path, &read(path)?)
 }
@@ -44,8 +44,8 @@ pub fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsFile
 /// Reads a bundle of CA certificates.
 ///
 /// # Errors
-/// As for [`certificates`]. Nothing is skipped: a certificate that cannot be a trust anchor is an error, and
-/// so is a revocation list, which would have no effect.
+/// As for [`certificates`]. Also fails if a certificate cannot be used as a trust anchor, or if the file
+/// contains a revocation list, which would have no effect.
 pub fn authorities(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsFileError> {
     let content = read(path)?;
     let certificates = parse_certificates(path, &content)?;
@@ -61,10 +61,10 @@ pub fn authorities(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsFileE
     Ok(certificates)
 }
 
-/// Reads the private key of a file.
+/// Reads a private key from a file.
 ///
 /// # Errors
-/// The file cannot be read, or its key is missing, encrypted or of an unsupported type.
+/// Fails if the file cannot be read, or if the key is missing, encrypted or of an unsupported type.
 pub fn private_key(path: &Path) -> Result<Arc<dyn SigningKey>, TlsFileError> {
     parse_key(path, &read(path)?)
 }
@@ -73,7 +73,8 @@ pub fn private_key(path: &Path) -> Result<Arc<dyn SigningKey>, TlsFileError> {
 /// may be in any order.
 ///
 /// # Errors
-/// As for [`certificates`] and [`private_key`], or the key is not that of the server's certificate.
+/// As for [`certificates`] and [`private_key`]. Also fails if the key does not match the server's
+/// certificate.
 pub fn certified_key(chain_path: &Path, key_path: &Path) -> Result<CertifiedKey, TlsFileError> {
     let is_one_file = chain_path == key_path;
     let chain_content = read(chain_path)?;
@@ -144,8 +145,8 @@ fn parse_key(path: &Path, content: &[u8]) -> Result<Arc<dyn SigningKey>, TlsFile
     })
 }
 
-/// Moves each certificate's issuer right behind it. TLS 1.2 demands this order (RFC 5246 §7.4.2), and small
-/// devices rely on it.
+/// Sorts the chain so that each certificate is followed by its issuer. TLS 1.2 requires this order (RFC 5246
+/// §7.4.2), and embedded clients rely on it.
 fn sort_issuers(chain: &mut [CertificateDer<'_>]) {
     for next in 1..chain.len() {
         let Some(offset) = chain[next..].iter().position(|issuer| is_issuer(issuer, &chain[next - 1])) else {
@@ -161,7 +162,7 @@ fn is_issuer(issuer: &[u8], certificate: &[u8]) -> bool {
     both.is_some_and(|(issuer, certificate)| issuer.subject == certificate.issuer)
 }
 
-/// Fields that certificates of all versions have (RFC 5280 §4.1). webpki reads version 3 only.
+/// The fields that are common to all X.509 versions (RFC 5280 §4.1). webpki can only parse version 3.
 struct Fields<'a> {
     issuer: &'a [u8],
     subject: &'a [u8],
@@ -189,7 +190,7 @@ mod tests {
         Path::new(env!("CARGO_MANIFEST_DIR")).join("src/credential/samples").join(name)
     }
 
-    /// Writes samples into one file, each with a byte order mark and without its last line ending.
+    /// Concatenates sample files. Each gets a byte order mark, and its final line ending is removed.
     fn joined(directory: &Path, names: &[&str]) -> PathBuf {
         let text = |name: &&str| format!("\u{feff}{}", fs::read_to_string(sample(name)).unwrap().trim_end());
         let path = directory.join(names.join("+"));

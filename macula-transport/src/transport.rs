@@ -16,7 +16,7 @@ use crate::{FrameBatch, LaneId, LaneSender, StreamError, TransportError};
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Target {
-    /// A known node, at the addresses in the address book.
+    /// A node with this id. Its addresses are looked up in the address book.
     Id(NodeId),
     /// Any node at this address. Its id is learned and verified in the handshake.
     Addr(SocketAddr),
@@ -154,8 +154,8 @@ pub trait Transport: Clone + Send + Sync + 'static {
 
     /// Connects to a peer that may be reachable again, ignoring the backoff that follows failed dials.
     ///
-    /// The caller limits the rate. Other callers are not affected: they still fail fast while the peer is in
-    /// backoff.
+    /// The caller is responsible for limiting the rate of attempts. Other callers still fail fast while the
+    /// peer is in backoff.
     ///
     /// # Errors
     /// As for [`connect`](Self::connect).
@@ -166,8 +166,8 @@ pub trait Transport: Clone + Send + Sync + 'static {
     /// Sends a small frame unreliably over the existing connection to `to`. Never blocks or dials.
     ///
     /// # Errors
-    /// [`TransportError::NotConnected`], or [`TransportError::TooLarge`] if it does not fit one packet. A
-    /// full send buffer drops the oldest datagrams and counts them.
+    /// [`TransportError::NotConnected`], or [`TransportError::TooLarge`] if the frame does not fit in one
+    /// packet. A full send buffer is not an error: the oldest datagrams are dropped and counted instead.
     fn datagram(&self, to: NodeId, frame: Frame) -> Result<(), TransportError>;
 
     /// Returns the sender for a lane to `to`, dialling if necessary. Reuse the sender to avoid repeated
@@ -201,7 +201,7 @@ pub trait Transport: Clone + Send + Sync + 'static {
         self.peers().iter().any(|peer| peer.id == *id)
     }
 
-    /// Returns how long a connected peer has failed to acknowledge data sent to it.
+    /// Returns how long this node has been waiting for a connected peer to acknowledge data.
     ///
     /// Returns `None` until an acknowledgement is overdue, which takes one second or eight round trips,
     /// whichever is longer.
@@ -212,7 +212,7 @@ pub trait Transport: Clone + Send + Sync + 'static {
 
     /// Returns whether all peers are in this process and the transport reads only tokio's clock.
     ///
-    /// Higher layers then measure leases on tokio's clock too, so that they work while it is paused.
+    /// If so, higher layers measure leases on tokio's clock too, so that leases work with paused time.
     fn is_in_process(&self) -> bool {
         false
     }
@@ -223,8 +223,8 @@ pub(crate) fn is_overdue(waited: Duration, rtt: Duration) -> bool {
     waited >= (rtt * 8).max(Duration::from_secs(1))
 }
 
-/// A transport that accepts liveness hints from a failure detector, which reacts much sooner than its own
-/// timeouts.
+/// A transport that accepts liveness hints from a failure detector, which notices failures much sooner than
+/// the transport's own timeouts do.
 pub trait HangUp: Transport {
     /// Closes all connections to `id` immediately. Pending operations fail as if the connection had been
     /// lost.
@@ -233,7 +233,7 @@ pub trait HangUp: Transport {
     fn hang_up(&self, id: &NodeId);
 
     /// Closes the connection if the peer does not respond on it but is reachable by a new handshake, for
-    /// example after an address change. A connection that is only suffering a temporary outage is kept.
+    /// example after an address change. During a temporary outage, the connection is kept.
     fn hang_up_if_dead(&self, _id: &NodeId) {}
 
     /// Clears the dial backoff for `id`, so that the next connection attempt starts immediately.
@@ -320,8 +320,8 @@ pub trait StreamTx: Send + 'static {
         }
     }
 
-    /// Returns a token that is cancelled when the connection starts draining. Callers should then start no
-    /// new work on this stream, and open a new stream, which will use a new connection.
+    /// Returns a token that is cancelled when the connection starts a graceful close. Callers should then
+    /// start no new work on this stream and open another one, which will use a new connection.
     fn draining(&self) -> CancellationToken;
 
     /// Ends the stream gracefully. Frames that were already sent are still delivered.

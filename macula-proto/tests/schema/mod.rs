@@ -19,13 +19,13 @@ pub(crate) struct Field {
     pub(crate) number: u32,
     pub(crate) name: &'static str,
     pub(crate) repeated: bool,
-    /// protobuf's own name for the type, such as `TYPE_BYTES`.
+    /// The protobuf name of the field's type, such as `TYPE_BYTES`.
     pub(crate) kind: &'static str,
-    /// The message's name where `kind` is `TYPE_MESSAGE`.
+    /// The name of the nested message type, if `kind` is `TYPE_MESSAGE`.
     pub(crate) message: &'static str,
 }
 
-/// A message type.
+/// The description of a message type, with functions that exercise its codec.
 pub(crate) struct Shape {
     pub(crate) name: &'static str,
     pub(crate) fields: &'static [Field],
@@ -78,7 +78,7 @@ fn through_frame<M: Message + Default + PartialEq + Debug>(message: Bytes, paylo
     assert_eq!(decoder.pending_bytes(), 0);
 }
 
-/// Encodes a random message of type `shape`. Each field may be absent, extreme or ordinary.
+/// Encodes a random message of type `shape`. Fields are randomly omitted or set to boundary values.
 pub(crate) fn random_message(shape: &Shape, rng: &mut StdRng) -> Vec<u8> {
     let mut out = Vec::new();
     for field in shape.fields {

@@ -26,7 +26,7 @@ fn signed_by(seed: u8, domain: Domain, body: &impl Message) -> Option<wire::Sign
     Some(seal(&key(seed), domain, body.encode_to_vec().into()))
 }
 
-/// Returns the hash that identifies a notice in a digest.
+/// Returns the hash that identifies a gossip message in a `NoticeDigest`.
 fn hash(notice: &wire::Notice) -> u64 {
     let hash = Sha256::digest(notice.encode_to_vec());
     u64::from_le_bytes(std::array::from_fn(|i| hash[i]))

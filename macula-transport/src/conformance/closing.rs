@@ -9,7 +9,7 @@ use crate::{
     TransportError,
 };
 
-/// Checks that a stopping node delivers everything its lanes and streams accepted before it disconnects.
+/// Checks that a stopping node delivers all frames queued on its lanes and streams before it disconnects.
 pub async fn a_graceful_stop_delivers_what_was_accepted<H: Harness>(harness: &H) {
     let (a, mut b) = connected_pair(harness).await;
     let lane = within("a lane", a.transport.lane(b.id(), LaneId::DATA)).await.expect("connected");
@@ -40,8 +40,8 @@ pub async fn a_graceful_stop_delivers_what_was_accepted<H: Harness>(harness: &H)
     b.until("the shutdown notification", |log| log.downs(id) == [CloseReason::Shutdown]).await;
 }
 
-/// Checks that a stopping node receives everything its peers' lanes accepted, and that those lanes then
-/// close.
+/// Checks that a stopping node receives all frames that its peers have queued on their lanes, and that those
+/// lanes then close.
 pub async fn a_graceful_stop_receives_frames_in_flight<H: Harness>(harness: &H) {
     let (a, b) = connected_pair(harness).await;
     a.block(LaneId::DATA);

@@ -49,7 +49,7 @@ pub async fn an_address_alone_is_enough<H: Harness>(harness: &H) {
     within("a lane by id", a.transport.lane(b.id(), LaneId::DATA)).await.expect("connected");
 }
 
-/// Checks that finding a different node at the address fails with an error that contains both ids.
+/// Checks that a dial fails if a different node answers, and that the error contains both ids.
 pub async fn a_wrong_id_is_an_error<H: Harness>(harness: &H) {
     let a = start(harness, 1).await;
     let b = start(harness, 2).await;

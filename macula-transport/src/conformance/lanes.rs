@@ -126,7 +126,7 @@ pub async fn a_blocked_lane_blocks_no_other<H: Harness>(harness: &H) {
 pub async fn the_largest_frames_pass<H: Harness>(harness: &H) {
     let (a, mut b) = connected_pair(harness).await;
     let payload = Bytes::from((0..PAYLOAD_BYTES_MAX).map(|n| n as u8).collect::<Vec<_>>());
-    // Leave a few bytes for the header's own encoding.
+    // Leave room for the header's field tags and lengths.
     let header = wire::Welcome { refusal: 1, reason: "h".repeat(HEADER_BYTES_MAX - 16) };
     let largest = Frame::new(FrameKind::PUBLISH, &header, payload).expect("within the limits");
     let lane = within("a lane", a.transport.lane(b.id(), LaneId::DATA)).await.expect("connected");

@@ -76,8 +76,8 @@ pub trait Harness: Sync {
     /// connections.
     fn node(&self, spec: NodeSpec) -> impl Future<Output = Self::Transport> + Send;
 
-    /// Simulates a crash as closely as the transport allows. The `serve` future has already been dropped, and
-    /// `node` is the check's last handle.
+    /// Simulates a crash as closely as the transport allows. When this is called, the `serve` future has
+    /// already been dropped, and `node` is the last handle that the check holds.
     fn crash(&self, node: Self::Transport) -> impl Future<Output = ()> + Send {
         async { drop(node) }
     }

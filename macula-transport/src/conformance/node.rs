@@ -126,7 +126,7 @@ impl<T: Transport> Node<T> {
         info
     }
 
-    /// Waits until the log satisfies `inspect`. `what` describes the condition if it times out.
+    /// Waits until `inspect` returns true for the log. `what` describes the condition in the timeout message.
     pub(super) async fn until(&self, what: &str, inspect: impl Fn(&Log) -> bool) {
         self.recorder.until(what, inspect).await;
     }

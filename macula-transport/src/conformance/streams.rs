@@ -119,7 +119,8 @@ pub async fn a_stop_is_seen_with_its_code<H: Harness>(harness: &H) {
     assert_eq!(within("the answer", rx.recv()).await, Ok(Some(frame(3, 10))));
 }
 
-/// Checks that dropping an unfinished sending half resets the stream, and dropping a receiving half stops it.
+/// Checks that dropping an unfinished sending half resets the stream, and that dropping a receiving half
+/// stops the sender.
 pub async fn dropping_a_half_cancels<H: Harness>(harness: &H) {
     let (a, mut b) = connected_pair(harness).await;
     let (tx, mut rx) = within("a stream", a.transport.stream(b.id(), frame(1, 10))).await.expect("connected");

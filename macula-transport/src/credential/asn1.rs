@@ -53,7 +53,8 @@ pub(crate) fn signed_fields(document: &[u8]) -> Option<impl Iterator<Item = Elem
     Some(elements(signed.content))
 }
 
-/// Returns the first common name in a distinguished name (RFC 5280 §4.1.2.4) without its outer SEQUENCE.
+/// Returns the first common name in a distinguished name (RFC 5280 §4.1.2.4). `name` must not include the
+/// outer SEQUENCE.
 pub(crate) fn common_name(name: &[u8]) -> Option<&[u8]> {
     const COMMON_NAME: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.4.3");
     let mut attributes = elements(name).filter_map(|set| elements(set.content).next());
@@ -72,7 +73,7 @@ impl Date {
     /// Parses a UTCTime or GeneralizedTime in the form that RFC 5280 §4.1.2.5 requires: UTC, with whole
     /// seconds.
     pub(crate) fn read(time: Element<'_>) -> Option<Self> {
-        // The time types of `der` reject dates before 1970, which certificates may contain.
+        // Use yasna, because the `der` crate rejects dates before 1970, which certificates may contain.
         let digits = time.content.strip_suffix(b"Z")?;
         if !digits.iter().all(u8::is_ascii_digit) {
             return None;

@@ -50,8 +50,8 @@ pub(super) fn documents(content: &[u8]) -> Result<Vec<Document>, CredentialError
     if found.is_empty() { Err(CredentialError::Format) } else { Ok(found) }
 }
 
-/// Finds a DER file that was concatenated with PEM files. A SEQUENCE (tag 0x30) of 128 bytes or more starts
-/// with two bytes that are not valid UTF-8.
+/// Returns the offset of a DER document that was concatenated with PEM text. A SEQUENCE (tag 0x30) of 128
+/// bytes or more starts with two bytes that cannot occur together in UTF-8.
 fn start_of_der(content: &[u8]) -> Option<usize> {
     let is_utf16 = content.starts_with(&[0xff, 0xfe]) || content.starts_with(&[0xfe, 0xff]);
     content.windows(2).position(|pair| !is_utf16 && matches!(pair, [0x30, 0x81..=0x83]))
@@ -88,8 +88,8 @@ fn bare_der(content: &[u8]) -> Option<Vec<Document>> {
     Some(found)
 }
 
-/// Reduces PEM text to ASCII by removing the zero bytes of UTF-16 and all byte order marks. Marks can also
-/// appear in the middle of concatenated files.
+/// Reduces PEM text to ASCII by removing the zero bytes of UTF-16 and all byte order marks, including those
+/// in the middle of concatenated files.
 fn strip_encoding(content: &[u8]) -> Vec<u8> {
     const MARKS: [&[u8]; 3] = [&[0xef, 0xbb, 0xbf], &[0xff, 0xfe], &[0xfe, 0xff]];
     let mut text = Vec::with_capacity(content.len());
@@ -137,8 +137,8 @@ fn section(text: &[u8]) -> Result<Option<(Document, &[u8])>, CredentialError> {
         der.truncate(element.whole.len());
     }
     let kind = Kind::of(&der);
-    // With a line missing, the rest is still base64. Skipping the section would silently drop a CA or a
-    // revocation list.
+    // A section that has lost a line is still valid base64. Skipping it would silently drop a CA certificate
+    // or a revocation list.
     if kind == Kind::Other && ["CERTIFICATE", "CRL", "PRIVATE KEY"].iter().any(|known| label.ends_with(known))
     {
         return Err(CredentialError::Damaged(label));
@@ -146,7 +146,7 @@ fn section(text: &[u8]) -> Result<Option<(Document, &[u8])>, CredentialError> {
     Ok(Some((Document { kind, der }, rest)))
 }
 
-/// Returns `None` if the section has the encryption headers of a traditional key (RFC 1421 §4.6).
+/// Returns `body`, or `None` if it has the headers of an encrypted traditional key (RFC 1421 §4.6).
 fn without_headers(body: &[u8]) -> Option<&[u8]> {
     let is_encrypted = body.contains(&b':') && split_once(body, b"ENCRYPTED").is_some();
     (!is_encrypted).then_some(body)

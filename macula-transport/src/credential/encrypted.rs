@@ -96,7 +96,8 @@ pub(crate) fn decrypt(der: &[u8], passphrase: &str) -> Result<SecretKey, Credent
         let context = DecryptionContext::Iv128(FixedLength::from(&scheme.iv));
         SecretKey::from_pkcs8(cipher.decrypt(&mut key, context).ok()?).ok()
     };
-    // Version 0.1, like OpenSSL, treated a passphrase file's byte order mark as part of the passphrase.
+    // Version 0.1, like OpenSSL, treated a byte order mark in the passphrase file as part of the passphrase,
+    // so retry with one.
     let decrypted = decrypt_with(passphrase).or_else(|| decrypt_with(&format!("\u{feff}{passphrase}")));
     decrypted.ok_or(CredentialError::Passphrase)
 }
@@ -115,7 +116,7 @@ pub(crate) fn read(der: &[u8]) -> Option<(Scheme<'_>, &[u8])> {
     let mut parts = elements(parameters(derivation.content, PBKDF2)?);
     let salt = parts.next()?;
     let rounds = parts.next()?;
-    // An optional key length may come first. Without a PRF, the key uses HMAC-SHA-1, which is not supported.
+    // Skip the optional key length. If no PRF is given, the default is HMAC-SHA-1, which is not supported.
     let prf = parts.find(|part| part.tag == Tag::Sequence)?;
     let is_supported = elements(prf.content).next()?.is_oid(HMAC_SHA_256);
     let rounds = u32::from_der(rounds.whole).ok().filter(|rounds| *rounds <= ROUNDS_MAX)?;

@@ -1,5 +1,5 @@
-//! Detection of a DER document's kind from its structure. PEM labels vary between tools, and plain DER has
-//! none.
+//! Detection of a DER document's kind from its structure. PEM labels are not used, because they vary between
+//! tools and plain DER files have none.
 
 use der::Tag;
 use der::asn1::ObjectIdentifier;

@@ -71,7 +71,7 @@ pub enum CredentialError {
          `openssl genpkey -algorithm ed25519 -out FILE`"
     )]
     Algorithm(&'static str),
-    /// Next to usable items, the file holds a container whose items cannot be read.
+    /// The file contains usable items, but also a PKCS#7 or PKCS#12 bundle, which cannot be read.
     #[error("a part of it cannot be read: it is {0}")]
     Bundle(&'static str),
 }
@@ -157,7 +157,7 @@ fn all(
     if found.is_empty() {
         return Err(other_kind(wanted, &others));
     }
-    // These may contain more of the wanted kind, which would be left out silently.
+    // A bundle may contain further documents of the wanted kind, which must not be ignored silently.
     if let Some(bundle) = others.iter().find(|document| matches!(document.kind, Kind::Pkcs7 | Kind::Pkcs12)) {
         return Err(CredentialError::Bundle(bundle.kind.name()));
     }

@@ -7,8 +7,8 @@ use rcgen::{DistinguishedName, DnType, DnValue};
 
 use super::asn1::{Element, elements};
 
-/// Parses a name without its outer SEQUENCE. Returns `None` for multi-valued RDNs and unsupported string
-/// types.
+/// Parses a distinguished name, given without its outer SEQUENCE. Returns `None` for multi-valued RDNs and
+/// unsupported string types.
 pub(crate) fn read(name: &[u8]) -> Option<DistinguishedName> {
     let mut read = DistinguishedName::new();
     for set in elements(name) {
@@ -22,7 +22,8 @@ pub(crate) fn read(name: &[u8]) -> Option<DistinguishedName> {
     Some(read)
 }
 
-/// Decodes an OID. yasna rejects valid arcs that contain the byte 0x80, and `der` those above 32 bits.
+/// Decodes an OID into its arcs. Two parsers are needed, because yasna rejects valid arcs that contain the
+/// byte 0x80, and the `der` crate rejects arcs larger than 32 bits.
 #[allow(
     clippy::redundant_closure_for_method_calls,
     reason = "the method path is not generic enough over lifetimes"

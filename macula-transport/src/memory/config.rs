@@ -10,8 +10,8 @@ use crate::{AddressBook, TransportMetrics};
 
 /// Settings of a [`MemoryTransport`](super::MemoryTransport). Clones share the address book and the metrics.
 ///
-/// It can be converted from a key or a number: `MemoryConfig::from(7)` has a fixed key and listens on
-/// 10.0.0.7:4000.
+/// A configuration can be created from a key or a number. For example, `MemoryConfig::from(7)` has a fixed
+/// key and listens on 10.0.0.7:4000.
 #[derive(Clone, Debug)]
 pub struct MemoryConfig {
     /// The node's private key.
@@ -32,15 +32,15 @@ pub struct MemoryConfig {
     pub instance: Option<u64>,
     /// Maximum number of live connections. Defaults to 100.
     pub connections_max: usize,
-    /// Time without application frames, open streams or undelivered data before a connection closes. Defaults
-    /// to 60 s.
+    /// Idle time after which a connection closes. Application frames, open streams and undelivered data count
+    /// as activity. Defaults to 60 s.
     pub idle_timeout: Duration,
     /// Time without hearing from a peer before its connection closes. Defaults to 10 s.
     pub peer_timeout: Duration,
     /// Timeout for a dial. Defaults to 5 s.
     pub dial_timeout: Duration,
-    /// Maximum time that a stopping node waits for its lanes to empty and its streams to end. Defaults to 5
-    /// s.
+    /// Maximum time that a stopping node waits for its lanes to empty and its streams to end.
+    /// Defaults to 5 s.
     pub drain_timeout: Duration,
     /// Capacity of a lane's queue, in bytes. Defaults to 256 KiB.
     pub lane_queue_bytes: usize,
@@ -49,12 +49,12 @@ pub struct MemoryConfig {
     pub window_bytes: usize,
     /// Maximum number of open outgoing streams per peer. Further streams wait. Defaults to 256.
     pub streams_max: usize,
-    /// Maximum number of undelivered datagrams per peer. The oldest is dropped on overflow. Defaults to
-    /// 1,024.
+    /// Maximum number of undelivered datagrams per peer. The oldest is dropped on overflow.
+    /// Defaults to 1,024.
     pub datagrams_max: usize,
     /// Maximum size of a datagram frame, in bytes. Defaults to 1,200.
     pub datagram_bytes_max: usize,
-    /// The known addresses of other nodes. Defaults to an empty book for 10,000 nodes.
+    /// The known addresses of other nodes. Defaults to an empty address book with capacity for 10,000 nodes.
     pub book: Arc<AddressBook>,
     /// The metrics to update. Defaults to a new set.
     pub metrics: TransportMetrics,

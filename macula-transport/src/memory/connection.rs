@@ -39,7 +39,7 @@ pub(super) struct Connection {
     idle_timeout: Duration,
     sides: [Side; 2],
     usage: Mutex<Usage>,
-    /// When traffic stopped passing in at least one direction.
+    /// The time since which traffic has been blocked in at least one direction.
     silent_since: Mutex<Option<Instant>>,
     /// Signalled when a lane or stream ends.
     work_ended: Notify,
@@ -56,12 +56,13 @@ pub(super) struct Side {
     pub(super) lanes: Mutex<BTreeMap<LaneId, (LaneSender, PipeProbe)>>,
     /// Permits for outgoing streams.
     pub(super) streams: Arc<Semaphore>,
-    /// Lanes and streams that the peer opened; bounded by its `streams` and [`LaneId::COUNT`].
+    /// Lanes and streams that the peer opened and this side has not accepted yet. Bounded by the peer's
+    /// stream permits and [`LaneId::COUNT`].
     inbox: Mutex<VecDeque<Arrival>>,
     inbox_filled: Notify,
     /// Incoming datagrams.
     pub(super) datagrams: Datagrams,
-    /// When the outgoing link finishes transmitting its backlog.
+    /// The time at which the outgoing link finishes transmitting its backlog.
     link_free_at: Mutex<Instant>,
     frames_sent: AtomicU64,
     frames_received: AtomicU64,
@@ -268,14 +269,15 @@ async fn supervise(connection: Arc<Connection>) {
 fn close_both(connection: &Arc<Connection>, reason: CloseReason) {
     for at in [0, 1] {
         connection.close_side(at, reason);
-        // Unclaimed arrivals refer to the connection, so drop them to break the cycle.
+        // Lanes and streams in the inbox refer to the connection, so drop them to break the reference cycle.
         let untaken = std::mem::take(&mut *connection.sides[at].inbox.lock());
         drop(untaken);
         connection.sides[at].lanes.lock().clear();
     }
 }
 
-/// Waits until the other side is notified of the close or times out, and returns the reason that it observes.
+/// Waits until the peer of side `closed` is notified of the close or times out, and returns the close reason
+/// that the peer observes.
 async fn close_notification(connection: &Connection, closed: usize) -> CloseReason {
     let from = connection.id(closed);
     let to = connection.id(1 - closed);
@@ -363,7 +365,7 @@ impl ConnectionEnd {
         Some(since.elapsed()).filter(|waited| is_overdue(*waited, rtt))
     }
 
-    /// Closes this side. The peer is notified if the network delivers the notification.
+    /// Closes this side. The peer is notified unless the network blocks the notification.
     pub(super) fn close(&self, reason: CloseReason) {
         self.connection.close_side(self.at, reason);
     }
@@ -441,14 +443,14 @@ impl ConnectionEnd {
         self.connection.usage.lock().last_nth
     }
 
-    /// Transmits `bytes` bytes to the peer and returns their arrival time.
+    /// Simulates sending `bytes` bytes to the peer, and returns their arrival time.
     pub(super) fn departure(&self, bytes: usize) -> Instant {
         let (transmission, trip) = self.connection.network.reliable_trip(self.me(), self.peer(), bytes);
         self.occupy_link(transmission) + trip
     }
 
-    /// Transmits a datagram and returns the arrival times of its copies. Drops it if the send backlog is too
-    /// long.
+    /// Simulates sending a datagram, and returns the arrival times of up to two copies. The datagram is
+    /// dropped if the send backlog is too long.
     pub(super) fn datagram_departure(&self, bytes: usize) -> [Option<Instant>; 2] {
         let network = &self.connection.network;
         let behind = self.mine().link_free_at.lock().saturating_duration_since(Instant::now());

@@ -7,8 +7,8 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-/// A bounded queue ordered by arrival time, so that delayed datagrams are overtaken. Drops the oldest when
-/// full.
+/// A bounded queue of datagrams, ordered by arrival time so that later datagrams can overtake delayed ones.
+/// The oldest is dropped when the queue is full.
 pub(super) struct Datagrams {
     state: Mutex<State>,
     datagrams_max: usize,

@@ -91,7 +91,7 @@ async fn run(
     Err(failure)
 }
 
-/// Waits until either side has established a connection. Never returns if `id` is `None`.
+/// Waits until a connection to `id` exists, whichever side dialled. Never returns if `id` is `None`.
 async fn linked(endpoint: &Endpoint, id: Option<NodeId>) -> ConnectionEnd {
     let Some(id) = id else { return std::future::pending().await };
     let live = || endpoint.pool.lock().get(id).cloned();

@@ -85,7 +85,7 @@ impl Endpoint {
         }
     }
 
-    /// Moves to `to` if it is later than the current stage, and returns whether the stage changed.
+    /// Advances to stage `to` unless it has already been reached, and returns whether the stage changed.
     pub(super) fn advance(&self, to: Stage) -> bool {
         let mut stage = self.stage.lock();
         let order = |stage: Stage| stage as u8;
@@ -98,7 +98,7 @@ impl Endpoint {
         later
     }
 
-    /// Fails once this node is stopping.
+    /// Returns an error if this node is stopping or has stopped.
     pub(super) fn check_open(&self) -> Result<(), TransportError> {
         match self.stage() {
             Stage::New | Stage::Serving => Ok(()),

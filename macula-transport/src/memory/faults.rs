@@ -30,7 +30,7 @@ pub struct Faults {
     pub bandwidth_bytes_per_s: Option<u64>,
 }
 
-/// Maximum number of retransmissions per frame. QUIC would have timed out by then too.
+/// Maximum number of retransmissions per frame. A real QUIC connection would time out before exceeding it.
 const RETRANSMISSIONS_MAX: u32 = 10;
 
 /// Minimum retransmission timeout.
@@ -40,15 +40,15 @@ const RETRANSMISSION_MIN: Duration = Duration::from_millis(25);
 const HELD_BACK_MAX: Duration = Duration::from_millis(20);
 
 impl Faults {
-    /// Returns the faults of a local network: 0.2 ms of latency, 0.1 ms of jitter and no loss.
+    /// Returns the conditions of a local network: 0.2 ms of latency, 0.1 ms of jitter and no loss.
     pub fn lan() -> Self {
         let latency = Duration::from_micros(200);
         let jitter = Duration::from_micros(100);
         Self { latency, jitter, ..Self::default() }
     }
 
-    /// Returns the faults of a wide-area network: 40 ms of latency, 10 ms of jitter, 1 % loss, and occasional
-    /// duplication and reordering.
+    /// Returns the conditions of a wide-area network: 40 ms of latency, 10 ms of jitter, 1 % loss, and
+    /// occasional duplication and reordering.
     pub fn wan() -> Self {
         Self {
             latency: Duration::from_millis(40),
@@ -79,7 +79,8 @@ impl Faults {
         trip
     }
 
-    /// Samples the delays of the zero, one or two copies of a datagram that arrive.
+    /// Samples the delay of each delivered copy of a datagram. Loss and duplication result in zero to two
+    /// copies.
     pub(super) fn datagram_trips(&self, rng: &mut StdRng) -> [Option<Duration>; 2] {
         let copies = 1 + usize::from(draw(rng, self.duplication));
         let mut trips = [None; 2];
@@ -113,8 +114,8 @@ impl Faults {
 }
 
 fn draw(rng: &mut StdRng, share: f64) -> bool {
-    // Skip the draw for a zero rate, so that traffic on perfect links does not change the faults on other
-    // links.
+    // Do not consume a random number if the rate is zero, so that traffic on fault-free links does not affect
+    // the faults on other links.
     share > 0.0 && rng.random_bool(share.min(1.0))
 }
 

@@ -14,7 +14,8 @@
 //!   them. If it outlasts the peer timeout, both sides close with [`TimedOut`](crate::CloseReason::TimedOut).
 //!
 //! On a current-thread runtime with paused time, the simulation is deterministic: the same seed and calls
-//! produce the same faults at the same virtual times. It never iterates over a randomly seeded hash map.
+//! produce the same faults at the same virtual times. To keep it so, this module never iterates over a
+//! randomly seeded hash map.
 //!
 //! Certificates, dial backoff, congestion and the delay of flow control updates are not simulated.
 

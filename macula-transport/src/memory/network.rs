@@ -77,9 +77,9 @@ impl MemoryNetwork {
 
     /// Adds a node, given a [`MemoryConfig`], a key or a number.
     ///
-    /// A number `n` gets a fixed key and the address 10.0.0.n:4000, and a key gets the next free address. The
-    /// node accepts connections once [`serve`](crate::Transport::serve) runs. To restart a node, stop or
-    /// [`crash`](Self::crash) it and add it again.
+    /// Given a number `n`, the node has a fixed key and the address 10.0.0.n:4000. Given a key, it is
+    /// assigned the next free address. The node accepts connections once [`serve`](crate::Transport::serve)
+    /// runs. To restart a node, stop or [`crash`](Self::crash) it and add it again.
     ///
     /// # Panics
     /// If a running node already has the address.
@@ -207,8 +207,8 @@ impl Network {
         self.uses.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Returns whether `from` can currently send to `to`. The receiver checks separately whether it is
-    /// paused.
+    /// Returns whether the path to `to` is open and `from` is not paused. The receiver checks its own pause
+    /// state on delivery.
     pub(super) fn can_send(&self, from: NodeId, to: NodeId) -> bool {
         let state = self.state.lock();
         state.is_open(from, to) && !state.paused.contains(&from)
@@ -230,7 +230,7 @@ impl Network {
         loop {
             let changed = self.changed.notified();
             tokio::pin!(changed);
-            // Register before checking, so that a concurrent change is not missed.
+            // Register for the notification first, so that a concurrent change is not missed.
             changed.as_mut().enable();
             if ready() {
                 return;
@@ -305,7 +305,6 @@ impl Network {
     /// Frees an address.
     pub(super) fn forget_endpoint(&self, addr: SocketAddr) {
         let forgotten = self.state.lock().endpoints.remove(&addr);
-        // Drop outside the lock, because dropping an endpoint takes it again.
         drop(forgotten);
         self.announce_change();
     }

@@ -38,11 +38,11 @@ pub(super) struct PipeTx {
     open: bool,
 }
 
-/// The receiving end of a pipe. Dropping it before the end stops the pipe.
+/// The receiving end of a pipe. Dropping it before all data has been read tells the sender to stop.
 pub(super) struct PipeRx {
     end: ConnectionEnd,
     shared: Arc<Shared>,
-    /// False once the end or a reset has been read, or the pipe was stopped.
+    /// False once the end marker or a reset has been read, or `stop` has been called.
     open: bool,
 }
 
@@ -65,7 +65,7 @@ struct State {
     bytes: usize,
     /// Arrival time of the last item.
     latest: Option<Instant>,
-    /// When the acknowledgement of the end reaches the sender.
+    /// The time at which the acknowledgement of the end marker reaches the sender.
     acknowledged: Option<Instant>,
     reset: Option<(Instant, ResetCode)>,
     stopped: Option<(Instant, ResetCode)>,
@@ -155,7 +155,7 @@ impl PipeTx {
         self.shared.arrived.notify_one();
     }
 
-    /// Waits until the receiver stops the pipe or acknowledges its end.
+    /// Waits until the receiver stops the pipe or acknowledges the end marker.
     pub(super) async fn closed(&mut self) -> Result<(), StreamError> {
         loop {
             let (stopped, acknowledged, was_reset) = {

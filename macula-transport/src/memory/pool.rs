@@ -95,7 +95,8 @@ impl Pool {
         }
     }
 
-    /// Claims the next connection that `serve` is not reading from and whose peer satisfies `may`.
+    /// Claims the next connection that `serve` is not reading from yet, considering only peers for which
+    /// `may` returns true.
     pub(super) fn attach(&mut self, may: impl Fn(&NodeId) -> bool) -> Option<ConnectionEnd> {
         let (_, entry) = self.entries.iter_mut().find(|(peer, entry)| !entry.attached && may(peer))?;
         entry.attached = true;
@@ -131,7 +132,7 @@ impl Dial {
 
     /// Publishes the outcome to all waiting callers.
     pub(super) fn settle(&self, outcome: Result<ConnectionEnd, TransportError>) {
-        // Only the task that runs the dial settles it, once.
+        // This cannot fail, because only the task that runs the dial sets the outcome.
         let _ = self.outcome.set(outcome);
         self.done.cancel();
     }

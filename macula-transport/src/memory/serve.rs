@@ -24,7 +24,7 @@ pub(super) async fn serve<H: Inbound<MemoryTransport>>(
         tracing::warn!(node = %endpoint.id().short(), "`serve` was called twice, or after the node stopped");
         return;
     }
-    // If this future is dropped, the guard terminates the node.
+    // `Serving` terminates the node on drop, so dropping this future acts as a crash.
     let mut serving =
         Serving { endpoint, handler: Arc::new(handler), sides: JoinSet::new(), peers: BTreeMap::new() };
     serving.run(&stop).await;
@@ -41,8 +41,8 @@ struct Serving<H> {
     handler: Arc<H>,
     /// One task per connection.
     sides: JoinSet<()>,
-    /// The task of each peer. A peer's new connection is not read until its previous one has been reported
-    /// down.
+    /// The connection task of each peer. A new connection is not read until the peer's previous connection
+    /// has been reported as down.
     peers: BTreeMap<NodeId, Id>,
 }
 
@@ -66,7 +66,7 @@ impl<H: Inbound<MemoryTransport>> Serving<H> {
         }
     }
 
-    /// Lets both sides finish accepted work, for at most the drain timeout.
+    /// Waits for both sides of each connection to finish their lanes and streams, up to the drain timeout.
     async fn drain(&mut self) {
         let ends = self.endpoint.ends();
         for end in &ends {
@@ -126,7 +126,7 @@ impl<H: Inbound<MemoryTransport>> Serving<H> {
     }
 }
 
-/// Reports a connection up, reads from it until it ends, and reports it down.
+/// Emits the `Up` event, reads from the connection until it closes, and then emits the `Down` event.
 async fn run_side<H: Inbound<MemoryTransport>>(end: ConnectionEnd, handler: Arc<H>) {
     handler.on_peer(PeerEvent::Up(end.info()));
     let mut lanes = JoinSet::new();
@@ -208,7 +208,7 @@ async fn run_stream<H: Inbound<MemoryTransport>>(
     mut rx: MemoryRx,
     handler: Arc<H>,
 ) {
-    // The stream was reset before its first frame arrived.
+    // There is no first frame if the stream ended or was reset before one arrived.
     let Some(first) = rx.first().await else { return };
     if is_known(&end, &first) {
         handler.on_stream(end.peer(), first, tx, rx).await;

@@ -40,8 +40,8 @@ pub(crate) struct SourceSlot {
     source: IpAddr,
 }
 
-/// Closes a link on drop unless it is disarmed. A peer joins the pool before its own WELCOME arrives, and
-/// must be removed if that never happens.
+/// Closes a link on drop unless it is disarmed. A dialler is added to the pool before its WELCOME frame
+/// arrives, and must be removed if that frame never comes.
 struct CloseUnlessWelcome(Option<Arc<Link>>);
 
 impl Drop for CloseUnlessWelcome {
@@ -105,7 +105,7 @@ impl Inner {
         };
         let mut server = self.server.clone();
         server.crypto = Arc::new(tls);
-        // Accept before spawning, so that the limits already include this connection at the next attempt.
+        // Accept before spawning, so that this connection counts towards the limits for the next attempt.
         let connecting = incoming.accept_with(Arc::new(server));
         let inner = self.clone();
         let guard = HalfOpen::new(&self.sources);
@@ -191,7 +191,8 @@ impl Inner {
         }
     }
 
-    /// Counts version and ALPN mismatches. The certificate verifier counts its own refusals.
+    /// Counts a handshake that failed due to a version or ALPN mismatch. The certificate verifier counts
+    /// other refusals itself.
     fn note_failed_handshake(&self, error: &ConnectionError) {
         let is_own = matches!(error, ConnectionError::TransportError(_) | ConnectionError::VersionMismatch);
         if let Some(refusal) = refusal_of(error).filter(|_| is_own) {
@@ -211,7 +212,8 @@ impl Inner {
         self.config.loopback_exempt && (from.is_loopback() || self.is_own_address(from))
     }
 
-    /// Returns `None` if the source has reached its limit, and `Some(None)` if it is exempt.
+    /// Takes a connection slot for the source. Returns `None` if the source has reached its limit, and
+    /// `Some(None)` if it is exempt.
     fn take_source(&self, from: IpAddr) -> Option<Option<SourceSlot>> {
         if self.is_exempt(from) {
             return Some(None);

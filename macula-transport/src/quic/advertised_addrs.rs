@@ -66,11 +66,11 @@ impl AdvertisedAddrs {
     }
 }
 
-/// Returns the new list of addresses if it differs from `current`. `found` holds the machine's outgoing
-/// addresses.
+/// Returns the addresses to advertise, or `None` if they equal `current`. `found` holds the machine's
+/// outgoing addresses.
 ///
-/// Earlier addresses are kept while they are still assigned: a VPN may take over the default route while
-/// local peers still need the LAN address.
+/// Previous addresses are kept as long as they are assigned to this machine, because a VPN may take over the
+/// default route while local peers still need the LAN address.
 fn next(
     found: Vec<SocketAddr>,
     current: &[SocketAddr],

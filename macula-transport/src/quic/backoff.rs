@@ -7,7 +7,7 @@ use std::time::Duration;
 use macula_proto::{NodeId, Timestamp};
 use rand::RngExt as _;
 
-/// Maximum number of tracked peers. When full, the entry that expires first is evicted.
+/// Maximum number of tracked peers. At this limit, the entry that expires first is evicted.
 const PEERS_MAX: usize = 4_096;
 
 /// Maximum number of failed addresses per peer. The oldest are evicted first.
@@ -78,7 +78,7 @@ impl Backoff {
         self.failures.remove(id);
     }
 
-    /// Clears the backoff of all peers, for when the cause of the failures may have been fixed.
+    /// Clears the backoff of all peers. Called when the cause of the failures may have been fixed.
     pub(crate) fn forget(&mut self) {
         self.failures.clear();
     }

@@ -68,7 +68,7 @@ pub(crate) fn is_self_signed(certificate: &CertificateDer<'_>) -> bool {
     EndEntityCert::try_from(certificate).is_ok_and(|found| found.issuer() == found.subject())
 }
 
-/// Formats a distinguished name (RFC 5280 §4.1.2.4, without its outer SEQUENCE) for messages.
+/// Formats a distinguished name (RFC 5280 §4.1.2.4) for messages. `name` must not include the outer SEQUENCE.
 pub(crate) fn display_name(name: &[u8]) -> String {
     common_name(name)
         .map_or("an authority without a name".into(), |name| String::from_utf8_lossy(name).into_owned())

@@ -35,7 +35,7 @@ use super::trust::{Trust, TrustError, TrustStore};
 use crate::metrics::Dropped;
 use crate::{AddressBook, CloseReason, Identity, Refusal, TransportError};
 
-/// The application protocol (RFC 7301) of these connections.
+/// The ALPN protocol (RFC 7301) for certificate requests.
 pub(crate) const ALPN: &str = "macula-certify/1";
 /// TLS exporter label for the channel binding of a request. It differs from the label for hellos.
 const EXPORTER_LABEL: &[u8] = b"EXPORTER-macula-certify";
@@ -45,7 +45,7 @@ const REQUEST_BYTES_MAX: usize = 16 * 1024;
 const ANSWER_BYTES_MAX: usize = 256 * 1024;
 /// Maximum number of requests that an issuer processes concurrently. Further requests wait.
 const CONCURRENT_REQUESTS_MAX: usize = 16;
-/// How long the issuer waits for the applicant to close the connection once it has the answer.
+/// How long the issuer waits for the applicant to close the connection after receiving the response.
 const LINGER: Duration = Duration::from_millis(250);
 /// Socket buffer size for the applicant, which only needs one small exchange.
 const SOCKET_BUFFER_BYTES: usize = 64 * 1024;
@@ -54,22 +54,23 @@ const SOCKET_BUFFER_BYTES: usize = 64 * 1024;
 pub trait Issuer: Send + Sync + 'static {
     /// Returns the authorities whose certificates entitle a node to request a renewal.
     ///
-    /// Called once. The result is only used while this node's trust is open; otherwise its trusted
-    /// authorities apply.
+    /// This is called once, when the issuer is installed. The result is only used while this node accepts any
+    /// peer (`Trust::Open`). Otherwise, the node's configured authorities apply.
     fn authorities(&self) -> Vec<CertificateDer<'static>>;
 
-    /// Checks whether an uncertified key, such as that of a ticket, may make a request.
+    /// Checks whether a key without a certificate, such as the key in an invitation ticket, may make a
+    /// request.
     ///
-    /// This must have no side effects. It is called more than once, and first before the peer has proven
-    /// possession of the key.
+    /// This must have no side effects. It is called more than once per request, and the first call happens
+    /// before the peer has proven possession of the key.
     ///
     /// # Errors
     /// The certificate-related refusal to send to the applicant: [`Refusal::UnknownAuthority`] for an unknown
     /// key, [`Refusal::Expired`] or [`Refusal::Revoked`].
     fn admits(&self, key: NodeId) -> Result<(), Refusal>;
 
-    /// Answers a request. The future is dropped on timeout and the response may be lost, in which case the
-    /// applicant repeats its request.
+    /// Answers a request. The future is dropped on timeout, and the response may be lost in transit. In
+    /// either case, the applicant repeats its request.
     fn answer(&self, applicant: Applicant, request: Frame) -> Pin<Box<dyn Future<Output = Frame> + Send>>;
 }
 
@@ -123,8 +124,8 @@ impl QuicTransport {
 }
 
 impl Credentials {
-    /// Checks that the owner of `chain` may request a certificate, and returns its id and any current
-    /// certification.
+    /// Checks that the owner of `chain` may request a certificate. Returns the owner's id, and the contents
+    /// of its certificate if a known authority issued it.
     pub(super) fn applicant(
         &self,
         chain: &[CertificateDer<'_>],
@@ -153,7 +154,8 @@ impl Credentials {
 impl Inner {
     /// Serves the single request of a certificate connection.
     pub(super) async fn certify(&self, connection: &Connection, from: SocketAddr) -> Result<(), String> {
-        // Check again, because the key is only proven now and a ticket may have been used up in the meantime.
+        // Repeat the handshake's check, because possession of the key is only proven now, and a ticket may
+        // have been used up in the meantime.
         let checked = self.credentials.applicant(&peer_chain(connection), UnixTime::now());
         let (key, certified) = checked.map_err(|refusal| {
             self.metrics.refused(&refusal);

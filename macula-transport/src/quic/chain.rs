@@ -44,12 +44,12 @@ impl ChainChecker {
         Ok(Self { store: Arc::new(TrustStore::with_any_lists(trust, &[], algorithms)?) })
     }
 
-    /// Verifies a chain, given leaf first, and returns its contents. An expired chain is accepted and marked
-    /// as such.
+    /// Verifies a chain, given leaf first, and returns the contents of the leaf. An expired chain is accepted
+    /// and marked as expired.
     ///
     /// # Errors
-    /// Any refusal that a peer would give, except [`Refusal::Expired`]. With [`Trust::Open`], always
-    /// [`Refusal::UnknownAuthority`].
+    /// The refusal that a handshake with this chain would produce, except [`Refusal::Expired`]. With
+    /// [`Trust::Open`], the error is always [`Refusal::UnknownAuthority`].
     pub fn check(&self, chain: &[CertificateDer<'_>]) -> Result<Certified, Refusal> {
         self.store.certified(chain, UnixTime::now())
     }
@@ -71,7 +71,8 @@ impl TrustStore {
         let at = |moment| self.check(leaf, others, Side::Dialler, moment);
         let today = at(now);
         let is_expired = today == Err(Refusal::Expired);
-        // Try both ends of the validity period, because the CA certificate may cover only one of them.
+        // Verify an expired chain at both ends of the leaf's validity period, because the CA certificate may
+        // be valid at only one of them.
         let id = if is_expired { at(moment(until)).or_else(|_| at(moment(from))) } else { today }?;
         let claims = Claims::of(leaf).unwrap_or_default();
         let millis = |date: Date| UnixMillis(date.unix_seconds() * 1_000);

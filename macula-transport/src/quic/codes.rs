@@ -15,11 +15,12 @@ use crate::{CloseReason, Refusal};
 
 /// Offset of refusal codes among the application close codes.
 const REFUSAL_BASE: u64 = 0x100;
-/// TLS alerts as QUIC transport errors start here (RFC 9001 §4.8).
+/// Offset of TLS alerts among the QUIC transport error codes (RFC 9001 §4.8).
 const ALERT_BASE: u64 = 0x100;
 /// CONNECTION_REFUSED (RFC 9000 §20.1).
 const CONNECTION_REFUSED: u64 = 0x2;
-/// Close code for a connection that was abandoned before its hello, such as the loser of an address race.
+/// Close code for a connection that was abandoned before its hello, for example because a parallel attempt to
+/// another address succeeded first.
 pub(crate) const ABANDONED: u32 = 5;
 /// Maximum length of a refusal's reason on the wire, in bytes.
 const REASON_BYTES_MAX: usize = 256;
@@ -145,8 +146,8 @@ fn refusal_of_alert(alert: u64) -> Refusal {
     }
 }
 
-/// Parses why a peer rejected this node after admitting it. Older versions send no reason, so assume
-/// revocation.
+/// Parses the refusal with which a peer closed an established connection. Older versions send no reason, in
+/// which case a revocation is assumed.
 ///
 /// The reason is matched by its text, so the messages of these refusals are part of the wire format.
 fn refusal_after_admission(reason: &str) -> Refusal {

@@ -29,7 +29,7 @@ pub struct QuicConfig {
     /// If empty, the listen address is advertised, or the machine's outgoing addresses for a wildcard
     /// listener.
     pub advertise: Vec<SocketAddr>,
-    /// Whether to advertise any addresses. A short-lived client has no need to. Defaults to `true`.
+    /// Whether to advertise any addresses. A short-lived client can disable this. Defaults to `true`.
     pub is_reachable: bool,
     /// The peers to trust. Defaults to [`Trust::Open`].
     pub trust: Trust,
@@ -51,27 +51,29 @@ pub struct QuicConfig {
 
     /// Maximum number of pooled connections. Each uses a few hundred KiB under load. Defaults to 100.
     pub connections_max: usize,
-    /// Time without application frames after which a connection is closed. Pings do not count. Defaults to 60
-    /// s.
+    /// Time without application frames after which a connection is closed. Keep-alive pings do not count as
+    /// activity. Defaults to 60 s.
     pub idle: Duration,
     /// Interval between pings that keep NAT bindings and the connection alive. Defaults to 30 s.
     pub keep_alive: Duration,
-    /// Time without any packet from a peer before it is closed as
+    /// Time without any packet from a peer after which its connection is closed with
     /// [`CloseReason::TimedOut`](crate::CloseReason).
     ///
-    /// Must exceed twice `keep_alive`, to survive two lost pings. Membership detects failures much sooner.
-    /// Defaults to 75 s.
+    /// Must be more than twice `keep_alive`, so that a lost ping does not close the connection. The
+    /// membership protocol detects failures much sooner. Defaults to 75 s.
     pub dead_after: Duration,
     /// Timeout for the TLS handshake and the hello together, on either side. Defaults to 5 s.
     pub handshake_timeout: Duration,
     /// Timeout for the first frame of an incoming stream. Defaults to 5 s.
     pub first_frame_timeout: Duration,
-    /// Maximum wait for open streams and the peer's GO_AWAY during a graceful close. Defaults to 5 s.
+    /// Maximum time that a graceful close waits for open streams to end and for the peer's GO_AWAY frame.
+    /// Defaults to 5 s.
     pub drain: Duration,
 
     /// Maximum number of concurrent streams that one peer may open. Defaults to 1,024.
     pub streams_max: u32,
-    /// Queue capacity per lane and peer, in bytes. Defaults to 512 KiB, a few milliseconds of a fast link.
+    /// Queue capacity per lane and peer, in bytes. Defaults to 512 KiB, which a fast link sends in a few
+    /// milliseconds.
     pub lane_bytes: usize,
     /// Flow control window per stream: the maximum bytes in flight or received but unread. Defaults to 2 MiB.
     pub stream_window_bytes: u32,
@@ -81,22 +83,22 @@ pub struct QuicConfig {
     ///
     /// Keep it below 6,553, because segmentation offload sends ten packets at once and is limited to 64 KiB.
     pub mtu_max: u16,
-    /// Size of the UDP socket buffers, in bytes. A warning is logged if the kernel clamps it. Defaults to 4
-    /// MiB.
+    /// Size of the UDP socket buffers, in bytes. A warning is logged if the kernel clamps it.
+    /// Defaults to 4 MiB.
     pub socket_buffer_bytes: usize,
 
     /// Maximum number of incoming connections per IPv4 address or IPv6 /64. Defaults to 32.
     pub per_source_max: usize,
-    /// Whether loopback and automatically detected local addresses are exempt from that limit. Defaults to
-    /// `true`.
+    /// Whether loopback and automatically detected local addresses are exempt from `per_source_max` and from
+    /// the handshake rate limit. Defaults to `true`.
     pub loopback_exempt: bool,
     /// Maximum number of concurrent incoming handshakes. Further attempts are ignored. Defaults to 256.
     ///
-    /// Attempts are also ignored while twice this number are held in memory, including recently failed ones.
-    /// Each uses about 120 KiB.
+    /// Attempts are also ignored while twice this number of connections exist outside the pool, which
+    /// includes recently failed handshakes. Each of them uses about 120 KiB.
     pub half_open_max: usize,
-    /// Number of concurrent handshakes at which address validation (RFC 9000 §8.1.2) is required. Defaults to
-    /// 32.
+    /// Number of concurrent handshakes at which address validation (RFC 9000 §8.1.2) becomes mandatory.
+    /// Defaults to 32.
     pub retry_above: usize,
 
     /// Backoff after the first failed dial. It doubles with each failure, and jitter shortens it by up to

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use quinn::congestion::{Controller, ControllerFactory, ControllerMetrics, Cubic, CubicConfig};
 use quinn_proto::RttEstimator;
 
-/// Interval at which a full window admits one packet. Must be shorter than the ping interval.
+/// Interval at which one packet may be sent despite a full window. Must be shorter than the ping interval.
 const PAUSE: Duration = Duration::from_millis(750);
 
 /// A factory for [`Probing`] controllers.
@@ -28,10 +28,10 @@ pub(crate) struct ProbingConfig {
 struct Probing {
     cubic: Cubic,
     mtu: u64,
-    /// Allowance for a path MTU probe that may be in flight without having been reported.
+    /// Extra window for a path MTU probe, which may be in flight without being counted in `bytes_in_flight`.
     mtu_max: u64,
     bytes_in_flight: u64,
-    /// Time of the last acknowledgement or admitted probe.
+    /// Time of the last acknowledgement, or of the last packet sent after a pause.
     heard: Instant,
 }
 

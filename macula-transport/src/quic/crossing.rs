@@ -1,6 +1,8 @@
-//! Resolution of simultaneous dials, so that one of the two connections is dropped before it is used.
+//! Resolution of simultaneous dials. If two nodes dial each other at once, one of the two connections is
+//! dropped before it is used.
 //!
-//! The node with the smaller id decides when it is about to send a hello or receives one:
+//! The node with the smaller id decides which connection survives. It keeps its own if it has started to send
+//! its hello before the peer's hello arrives, and otherwise keeps the peer's:
 //!
 //! ```text
 //!                       receives the peer's hello
@@ -10,7 +12,8 @@
 //!   dialling ── receives the peer's hello ──▶ refuses it (CROSSED) ──▶ linked by its own dial
 //! ```
 //!
-//! The node with the larger id accepts in either state, because its own hello will be refused.
+//! The node with the larger id accepts the peer's hello even while it is dialling, because the peer will
+//! refuse its hello.
 
 use std::collections::BTreeMap;
 
@@ -35,7 +38,8 @@ enum Direction {
 pub(crate) struct HelloGuard<'a> {
     crossings: &'a Crossings,
     peer: NodeId,
-    /// Whether dropping this guard clears the state. False if an earlier guard for the same peer is active.
+    /// Whether dropping this guard removes the peer from `pending`. False if an earlier guard for the same
+    /// peer is still active.
     owns: bool,
 }
 
@@ -44,7 +48,8 @@ impl Crossings {
         Self { me, pending: Mutex::default() }
     }
 
-    /// Starts an outgoing hello. Returns `None` if another exchange is in progress or `linked` returns true.
+    /// Starts an outgoing hello. Returns `None` if an exchange with `peer` is already in progress, or if
+    /// `linked` reports an existing connection.
     pub(crate) fn begin_dialling(
         &self,
         peer: NodeId,

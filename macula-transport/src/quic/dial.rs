@@ -1,8 +1,8 @@
 //! Outgoing connections. A peer's addresses are raced with staggered starts, as in RFC 8305.
 //!
-//! Callers share a pending dial unless they bring a new address, which gets a dial of its own. A peer that
-//! restarted elsewhere is thus reached while its old address is still timing out. The first success completes
-//! all dials.
+//! Callers share a pending dial, but a new address gets a separate dial. This way, a peer that restarted at
+//! another address is reached while the dial to its old address is still timing out. The first successful
+//! connection completes all dials to that peer.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -28,7 +28,7 @@ use crate::{Refusal, TransportError};
 pub(crate) enum DialTarget {
     /// A peer whose id is known.
     Peer(NodeId),
-    /// A known peer, bypassing the backoff. Callers with [`DialTarget::Peer`] do not wait for this dial.
+    /// A known peer, dialled regardless of backoff. Callers with [`DialTarget::Peer`] do not share this dial.
     Retry(NodeId),
     /// Any node at this address.
     Address(SocketAddr),
@@ -126,8 +126,8 @@ impl Inner {
     ) -> Outcome {
         let (connection, addr) = tokio::select! {
             raced = self.race(addrs, expected) => raced?,
-            // The peer may connect first. It has not seen a hello from this dial, so abandoning the dial is
-            // harmless.
+            // The peer's own dial may succeed first. Abandoning this dial is then harmless, because it has
+            // not sent a hello yet.
             link = self.linked(expected) => return Ok(link),
         };
         let id = self.identify(&connection).map_err(|refusal| TransportError::Refused { addr, refusal })?;
@@ -151,8 +151,8 @@ impl Inner {
 
     /// Returns the first connection whose TLS handshake succeeds.
     ///
-    /// Each attempt starts when the previous one fails or after `dial_stagger`. The losers are closed before
-    /// their hello, so the peer never adds them to its pool.
+    /// Each attempt starts when the previous one fails or after `dial_stagger`. The remaining attempts are
+    /// closed before their hello, so the peer never adds them to its pool.
     pub(crate) async fn race(
         self: &Arc<Self>,
         addrs: Vec<SocketAddr>,

@@ -1,4 +1,4 @@
-//! Graceful close, which delivers every frame that either side's lanes have accepted.
+//! Graceful close of a connection, which first delivers all frames that either side has queued on its lanes.
 //!
 //! ```text
 //!   this side                                     peer
@@ -28,8 +28,8 @@ use crate::CloseReason;
 /// Delay before the first liveness ping. A live peer has usually acknowledged everything by then.
 const ANSWERED_MAX: Duration = Duration::from_millis(200);
 
-/// Minimum time that a ping may go unanswered before the peer is considered dead. Slow links get
-/// [`SILENT_RTTS`] round trips instead.
+/// Minimum time to wait for a ping to be acknowledged before the peer is considered dead. On slow links, the
+/// wait is extended to [`SILENT_RTTS`] round trips.
 const SILENT_MIN: Duration = Duration::from_secs(1);
 const SILENT_RTTS: u32 = 8;
 
@@ -83,8 +83,8 @@ async fn flush(inner: &Inner, link: &Link, reason: CloseReason) {
         link.retired_acknowledged().await;
         go_away
     };
-    // Only shutdown has a deadline. In other cases, QUIC's idle timeout handles a peer that never
-    // acknowledges.
+    // Flushing has a deadline only during shutdown. Otherwise, QUIC's idle timeout closes the connection if
+    // the peer stops acknowledging.
     let flushed = match reason {
         CloseReason::Shutdown => timeout(deadline, flushed).await.ok().flatten(),
         _ => flushed.await,

@@ -1,7 +1,7 @@
 //! Detection of two processes that share a key, for example after cloning a disk. The older process wins.
 //!
-//! A restarted or relocated node also reuses its key. A member that knows another process with the same key
-//! therefore admits the newcomer only if that process no longer responds:
+//! A node that was restarted or moved also reuses its key. To tell the cases apart, a mesh member that knows
+//! another process with the same key admits the newcomer only if the other process no longer responds:
 //!
 //! ```text
 //!   newcomer            member                    original process
@@ -11,9 +11,9 @@
 //!      │───── HELLO, with its uptime ─────────────────▶│   the younger process goes on standby
 //! ```
 //!
-//! A member's refusal alone never causes standby: the other process must prove possession of the key. A
-//! process on standby closes its connections and neither dials nor accepts, until the original has been
-//! unreachable for a minute.
+//! A refusal by a member is not enough to put a process on standby. The original process must also prove that
+//! it has the key. A process on standby closes its connections and neither dials nor accepts new ones, until
+//! the original has been unreachable for a minute.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -30,31 +30,31 @@ use super::link::Link;
 use super::transport::Inner;
 use crate::{CloseReason, Refusal, TransportError};
 
-/// Time that a process has to show that it is alive.
+/// How long to wait for a response when probing another process with the same key.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
-/// Uptimes that differ by less than this are a tie, since hellos take time to travel. The lower instance then
-/// wins.
+/// Uptimes that differ by less than this are considered equal, to allow for network delay. The process with
+/// the lower instance number then wins.
 const SAME_AGE: Duration = Duration::from_millis(500);
 /// Interval at which a process on standby probes the original.
 const PROBE_INTERVAL: Duration = Duration::from_secs(10);
-/// Number of consecutive failed probes before taking over. The total must exceed the time that a restart
-/// takes.
+/// Number of consecutive failed probes after which a process leaves standby. These probes must take longer
+/// than a restart of the original process.
 const FAILED_PROBES_MAX: u32 = 6;
-/// Maximum number of peers whose instance is remembered.
+/// Maximum number of peers whose instance number is remembered.
 const INSTANCES_MAX: usize = 4_096;
 
 /// State for detecting processes that share a key.
 #[derive(Debug)]
 pub(crate) struct Duplicates {
-    /// When this process started serving.
+    /// The time at which this process started serving.
     since: Timestamp,
     /// The address of the original process, while this one is on standby.
     original: Option<SocketAddr>,
     /// Whether a probe for a reported duplicate is in progress.
     is_probing: bool,
-    /// The instance of the last younger duplicate that was reported.
+    /// The instance number of the last younger duplicate that was reported, to avoid repeated warnings.
     last_reported: Option<u64>,
-    /// The most recently admitted instance of each peer.
+    /// The instance number of each peer's most recently admitted process.
     instances: BTreeMap<NodeId, u64>,
 }
 
@@ -69,7 +69,7 @@ impl Duplicates {
         }
     }
 
-    /// Records the instance that was admitted for `peer`.
+    /// Records the instance number of the process that was admitted as `peer`.
     pub(crate) fn admit(&mut self, peer: NodeId, instance: u64) {
         if self.instances.len() >= INSTANCES_MAX && !self.instances.contains_key(&peer) {
             self.instances.pop_first();
@@ -93,7 +93,7 @@ impl Inner {
         self.duplicates.lock().original
     }
 
-    /// Fails while this process is on standby.
+    /// Returns an error if this process is on standby.
     pub(crate) fn may_connect(&self) -> Result<(), TransportError> {
         self.original().map_or(Ok(()), |at| Err(duplicate(at)))
     }
@@ -119,7 +119,8 @@ impl Inner {
         Err(Refusal::Duplicate(Some(at)))
     }
 
-    /// Dials the peer's other known addresses, unless the newcomer is the most recently admitted instance.
+    /// Looks for another process with the key of `peer` by dialling the peer's other known addresses. Skips
+    /// the search if the connecting process is the one that was admitted last.
     async fn find_other(
         self: &Arc<Self>,
         peer: NodeId,
@@ -137,7 +138,8 @@ impl Inner {
         timeout(PROBE_TIMEOUT, self.link_at(peer, elsewhere)).await.ok()?.ok()
     }
 
-    /// Probes `at` in the background, after a peer reported another process with this node's key there.
+    /// Probes `at` in the background. Called when a peer reports that a process at that address has this
+    /// node's key.
     pub(crate) fn look_for_duplicate(self: &Arc<Self>, at: SocketAddr) {
         if std::mem::replace(&mut self.duplicates.lock().is_probing, true) {
             return;
@@ -150,8 +152,8 @@ impl Inner {
         self.tasks.spawn_on(probe, &self.runtime);
     }
 
-    /// Contacts a process that has this node's key. The error is a `Duplicate` refusal if that process is
-    /// older.
+    /// Contacts a process that has this node's key. Returns a `Duplicate` refusal if that process is older
+    /// than this one.
     pub(crate) async fn probe_duplicate(self: &Arc<Self>, mut addrs: Vec<SocketAddr>) -> TransportError {
         addrs.retain(|addr| !self.is_own(addr));
         if addrs.is_empty() {
@@ -167,7 +169,8 @@ impl Inner {
         timeout(waited, met).await.unwrap_or(TransportError::Unreachable { addrs, waited })
     }
 
-    /// Runs the dialler's hello after reaching this node's own key, which may be this process or a duplicate.
+    /// Runs the dialler's side of the hello with a listener that has this node's key. The listener may be
+    /// this process or a duplicate.
     pub(crate) async fn greet_own_key(
         self: &Arc<Self>,
         connection: &Connection,
@@ -177,8 +180,8 @@ impl Inner {
             initiate_hello(connection, &self.local_hello(), &self.credentials.identity(), self.id()).await;
         let is_older = match &greeted {
             Err(HelloError::Refused(Refusal::Duplicate(_))) => true,
-            // Older versions close the connection without comparing uptimes. They never go on standby, so
-            // this process must.
+            // Older versions close the connection without comparing uptimes and never go on standby, so treat
+            // the other process as the original.
             Err(HelloError::Connection(ConnectionError::ApplicationClosed(close))) => {
                 close.error_code == ABANDONED.into()
             }
@@ -284,7 +287,8 @@ struct Process {
 }
 
 impl Process {
-    /// A process on standby reports a zero age and is never older, even if `other` has just restarted.
+    /// Returns whether this process takes precedence over `other`. A process on standby reports an age of
+    /// zero and never does, even if `other` has just restarted.
     fn is_older_than(self, other: Self) -> bool {
         if self.age.is_zero() {
             return false;

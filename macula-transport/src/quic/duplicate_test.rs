@@ -81,7 +81,7 @@ async fn older_process_wins_after_partition() {
     let copy = start(process(&identity, 2));
     original.transport.connect(Target::Addr(here.addr())).await.unwrap();
     copy.transport.connect(Target::Addr(there.addr())).await.unwrap();
-    // Simulate a healed partition whose other side only knows the copy.
+    // Simulate a partition that has healed, where `there` has only ever seen the copy.
     let error = original.transport.connect(Target::Addr(there.addr())).await.unwrap_err();
     assert!(refused_for(&error, &copy), "{error}");
     there.until_down(&copy).await;

@@ -24,9 +24,11 @@ use super::tls::Credentials;
 use crate::hmac::MacKey;
 use crate::{Identity, LaneId, spawn_shared};
 
-/// Enough for all lanes, a GO_AWAY stream and future extensions.
+/// Maximum number of unidirectional streams that a peer may open. This allows for all lanes, a GO_AWAY stream
+/// and future extensions.
 const UNI_STREAMS_MAX: usize = LaneId::COUNT + 8;
-/// Receive window until the peer's hello is accepted, in bytes. It fits a hello or a certificate request.
+/// Receive window before the peer's hello is accepted, in bytes. Large enough for a hello or a certificate
+/// request.
 const PRE_HELLO_WINDOW_BYTES: u32 = 64 * 1024;
 /// Size of the datagram send and receive buffers, in bytes.
 const DATAGRAM_BUFFER_BYTES: usize = 256 * 1024;
@@ -119,8 +121,8 @@ fn port(
 /// poll them inline.
 #[derive(Debug, Default)]
 pub(crate) struct NodeRuntime {
-    /// Whether the endpoint driver has been spawned. It comes first, and stays on the node's thread because
-    /// it receives for all connections.
+    /// Whether the endpoint driver has been spawned. It is the first task that quinn spawns, and is never
+    /// polled inline because it receives packets for all connections.
     has_endpoint: AtomicBool,
 }
 
@@ -219,7 +221,8 @@ pub(crate) fn transport(config: &QuicConfig) -> Result<TransportConfig, BindErro
     Ok(transport)
 }
 
-/// Like [`transport`], but limited to a single exchange. [`raise_limits`] lifts the limits after the hello.
+/// Like [`transport`], but allows only one stream and a small receive window. [`raise_limits`] lifts these
+/// limits after the hello.
 pub(crate) fn transport_before_hello(config: &QuicConfig) -> Result<TransportConfig, BindError> {
     let mut transport = transport(config)?;
     transport

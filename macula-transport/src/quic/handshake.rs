@@ -6,8 +6,8 @@
 //!     only macula-certify/1 ───────▶ CA-issued, even if expired, or for a key that the Issuer admits
 //! ```
 //!
-//! rustls exposes the ClientHello only to the certificate resolver, and verifies the client later. One object
-//! per handshake implements both traits to carry the ALPN choice from one to the other.
+//! rustls passes the ClientHello only to the certificate resolver, but the client verifier needs the ALPN
+//! choice too. Each handshake therefore has one object that implements both traits.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -63,7 +63,7 @@ impl Handshake {
         Ok((handshake, quic))
     }
 
-    /// Returns whether the client connected to request a certificate. Such a client must not be allowed
+    /// Returns whether the client connected to request a certificate. Such a connection must not be used for
     /// anything else.
     pub(crate) fn wants_certificate(&self) -> bool {
         self.wants_certificate.load(Relaxed)

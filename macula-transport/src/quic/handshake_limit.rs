@@ -1,7 +1,7 @@
 //! Rate limit for incoming handshakes.
 //!
-//! Each handshake costs about half a millisecond of CPU time before the client is authenticated. Unknown
-//! sources have a separate budget from current and former peers, so that a flood cannot lock those out.
+//! Each handshake costs about half a millisecond of CPU time before the client is authenticated. Current and
+//! former peers have their own budget, so that a flood from unknown sources cannot lock them out.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv6Addr};
@@ -9,9 +9,10 @@ use std::time::Duration;
 
 use macula_proto::{RateLimit, RateLimiter, Timestamp};
 
-/// Limit of each budget. The burst of 400 handshakes allows for a whole mesh restarting.
+/// Rate limit of each budget: 200 handshakes per second, in bursts of up to 400 so that a whole mesh can
+/// restart at once.
 const LIMIT: RateLimit = RateLimit::new(200, Duration::from_secs(2));
-/// Maximum number of remembered peer sources.
+/// Maximum number of peer source addresses that are remembered.
 const PEER_SOURCES_MAX: usize = 4_096;
 
 /// Returns the source that limits apply to: the IPv4 address, or the IPv6 /64 prefix.
@@ -39,8 +40,8 @@ impl HandshakeLimiter {
         }
     }
 
-    /// Returns whether a handshake may start now, and charges it if so. `is_proven` is true if the source
-    /// address has been validated.
+    /// Returns whether a handshake may start now, and if so, counts it against its budget. `is_proven` is
+    /// true if the source address has been validated.
     pub(crate) fn take(&mut self, from: IpAddr, is_proven: bool, now: Timestamp) -> bool {
         let is_known = is_proven && self.peer_sources.contains(&source(from));
         let budget = if is_known { &mut self.peers } else { &mut self.unknown };

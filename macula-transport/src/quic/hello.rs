@@ -10,8 +10,8 @@
 //!      │─────────── WELCOME ───────────▶│
 //! ```
 //!
-//! Both sides have added the connection by the time a dial returns. A side that refuses sends the reason in
-//! its WELCOME and closes with the same code.
+//! By the time a dial returns, both sides have added the connection to their pools. To refuse the peer, a
+//! side sends the refusal code in its WELCOME frame and closes the connection with that refusal.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -34,11 +34,11 @@ use crate::{Claims, Identity, Refusal, StreamError};
 /// TLS exporter label for the hello's channel binding (RFC 5705), modelled on RFC 9266.
 const EXPORTER_LABEL: &[u8] = b"EXPORTER-macula-hello";
 const BINDING_BYTES: usize = 32;
-/// Maximum size of a hello, in bytes. A hello with 64 realms has about 5,000.
+/// Maximum size of a hello, in bytes. A hello with 64 realms takes about 5,000 bytes.
 const HELLO_BYTES_MAX: usize = 32 * 1024;
 /// Length at which a peer's agent string is truncated.
 const AGENT_BYTES_MAX: usize = 64;
-/// How long a refusing side waits for its WELCOME to arrive before it closes.
+/// How long to wait for the peer to acknowledge a refusal before closing the connection.
 const LINGER: Duration = Duration::from_millis(250);
 
 /// The contents of this node's hello.
@@ -106,7 +106,7 @@ pub(crate) async fn initiate_hello(
 }
 
 /// Runs the listener's side of the exchange. `admit` registers or refuses the peer before WELCOME is sent, so
-/// the peer is already known here when its dial returns.
+/// that the peer is already in this node's pool when its dial returns.
 pub(crate) async fn accept_hello<F: Future<Output = Result<(), Refusal>>>(
     connection: &Connection,
     me: &LocalHello,
@@ -169,14 +169,14 @@ fn frame(kind: FrameKind, header: &impl prost::Message) -> Result<Frame, HelloEr
     Frame::new(kind, header, Bytes::new()).map_err(|cause| HelloError::Protocol(cause.to_string()))
 }
 
-/// Returns the realms that the peer's certificate restricts it to. Only applies when an authority is
-/// required.
+/// Returns the realms that the peer's certificate allows. Returns `None` if the certificate does not restrict
+/// realms, or if this node does not require CA-issued certificates.
 fn named_realms(connection: &Connection, me: &LocalHello) -> Option<Vec<Realm>> {
     let chain = peer_chain(connection);
     chain.first().filter(|_| me.is_closed).and_then(Claims::of)?.realms
 }
 
-/// Validates a peer's hello. `named` lists the realms that its certificate allows.
+/// Validates a peer's hello. `named` lists the realms that the peer's certificate allows.
 ///
 /// A peer that is certified only for other realms is still accepted, because all realms of a mesh share
 /// membership and the directory.
@@ -218,8 +218,8 @@ pub(super) fn check(
     })
 }
 
-/// Removes unusable addresses, and falls back to the observed address if none remain. That address works
-/// because peers dial from their listening port.
+/// Removes unusable addresses, and falls back to the peer's source address if none remain. The source address
+/// can be dialled because peers send from their listening port.
 fn reachable(mut contact: Contact, remote: SocketAddr) -> Contact {
     contact.addrs.retain(|addr| !addr.ip().is_unspecified() && !addr.ip().is_multicast() && addr.port() != 0);
     if contact.addrs.is_empty() {

@@ -45,7 +45,8 @@ impl QuicTransport {
         self.inner.credentials.identity()
     }
 
-    /// Returns the SHA-256 hash of each trusted authority's SubjectPublicKeyInfo. Empty if trust is open.
+    /// Returns the SHA-256 hash of each trusted authority's SubjectPublicKeyInfo. The list is empty with
+    /// `Trust::Open`.
     pub fn authorities(&self) -> Vec<[u8; 32]> {
         let trust = self.inner.credentials.trust();
         trust

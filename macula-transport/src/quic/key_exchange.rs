@@ -1,8 +1,8 @@
 //! An aws-lc-rs TLS provider that takes its randomness from the operating system.
 //!
-//! aws-lc seeds its own generator from CPU jitter, which costs 45 ms on a process's first connection: three
-//! quarters of the CPU time needed to start and join. This provider avoids that generator in normal
-//! handshakes.
+//! aws-lc seeds its own random number generator from CPU jitter, which adds 45 ms to a process's first
+//! connection. That is three quarters of the CPU time needed to start a node and join a mesh. This provider
+//! does not use that generator in normal handshakes.
 
 use std::fmt;
 

@@ -353,7 +353,7 @@ async fn an_evicted_connection_delivers_what_its_lanes_had_accepted() {
     // The connection cannot be evicted until all frames are acknowledged.
     while let Err(error) = a.transport.connect(Target::Contact(c.contact())).await {
         assert!(matches!(error, TransportError::PoolFull(1)), "{error}");
-        // tidy: allow(sleep): acknowledgements give no event
+        // tidy: allow(sleep): there is no event to wait for when frames are acknowledged
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     for n in 0..100 {

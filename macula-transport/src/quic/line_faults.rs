@@ -21,7 +21,7 @@ const LATE_MAX: usize = 4_096;
 
 /// Faults to apply to outgoing packets, initially none. Clones share the same state.
 ///
-/// Faults only affect the sending side. Configure both nodes to block both directions.
+/// Faults only affect outgoing packets. To block both directions, configure both nodes.
 #[derive(Clone, Debug, Default)]
 pub struct LineFaults(Arc<Shared>);
 
@@ -54,12 +54,12 @@ impl LineFaults {
         self.0.lines.lock().clear();
     }
 
-    /// Returns the number of dropped sends, each of which may contain several packets.
+    /// Returns the number of dropped send calls, each of which may contain several packets.
     pub fn lost(&self) -> u64 {
         self.0.lost.load(Relaxed)
     }
 
-    /// Returns the number of delayed sends.
+    /// Returns the number of delayed send calls.
     pub fn late(&self) -> u64 {
         self.0.late.load(Relaxed)
     }

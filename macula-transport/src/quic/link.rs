@@ -30,7 +30,7 @@ use crate::transport::is_overdue;
 use crate::{CloseReason, Identity, LaneId, LaneSender, PeerInfo, TransportMetrics, lane_queue};
 
 /// Maximum number of finished streams that are tracked until they are acknowledged. QUIC's stream limit
-/// normally keeps the count within this.
+/// normally keeps the number below this.
 const RETIRED_MAX: usize = 4_096;
 /// Maximum number of concurrent directory and membership requests per peer. Further requests wait, so that a
 /// peer with a thousand streams cannot starve the others.
@@ -55,7 +55,7 @@ pub(crate) struct Link {
     pub(crate) draining: CancellationToken,
     /// Whether a deadline has been set for the graceful close.
     pub(crate) ends_soon: AtomicBool,
-    /// Cancelled when the peer has flushed, too.
+    /// Cancelled when the peer signals that it has flushed its lanes and streams.
     pub(crate) peer_drained: CancellationToken,
     /// The tasks that write lanes.
     pub(crate) writers: TaskTracker,
@@ -76,11 +76,11 @@ pub(crate) struct Link {
     used: AtomicTimestamp,
     lane_used: AtomicTimestamp,
     pending_ack: Mutex<Option<PendingAck>>,
-    /// The acknowledgement state at the last call to `ping_if_silent`.
+    /// The snapshot that `ping_if_silent` uses to detect unacknowledged data.
     pinged: Mutex<Option<PendingAck>>,
     /// Expiry times of the certificates in the peer's chain, in Unix seconds.
     pub(crate) expiries: Vec<u64>,
-    /// The identity that this node presented.
+    /// The identity that this node presented in the handshake.
     pub(crate) shown: Identity,
     reason: OnceLock<CloseReason>,
     clock: Arc<dyn Clock>,
@@ -210,7 +210,8 @@ impl Link {
         self.connection.close(VarInt::from_u32(reason.code()), reason_text.as_bytes());
     }
 
-    /// Returns the local close reason, or else the one derived from the connection's error.
+    /// Returns the reason for which this node closed the connection, or else derives one from the
+    /// connection's error.
     pub(crate) fn close_reason(&self) -> CloseReason {
         self.reason.get().copied().unwrap_or_else(|| {
             self.connection.close_reason().map_or(CloseReason::Lost, |error| CloseReason::of(&error))
@@ -335,8 +336,8 @@ impl Link {
         timeout(max_wait, answered).await.is_ok() && !self.is_closed()
     }
 
-    /// Pings the peer if data sent since the last call is unacknowledged, to detect the end of an outage
-    /// quickly.
+    /// Pings the peer if previously sent data is still unacknowledged, so that the end of an outage is
+    /// detected quickly.
     pub(crate) fn ping_if_silent(&self) {
         let mut pinged = self.pinged.lock();
         if pinged.as_ref().is_some_and(|pending_ack| pending_ack.is_open(&self.connection)) {
@@ -395,8 +396,9 @@ impl fmt::Debug for Link {
 struct PendingAck {
     since: Timestamp,
     checked_at: Timestamp,
-    /// The number of ACK frames received, and of ack-eliciting frames sent, at the time of the snapshot.
+    /// The number of ACK frames received before the snapshot was taken.
     answers: u64,
+    /// The number of ack-eliciting frames sent before the snapshot was taken.
     ack_eliciting: u64,
 }
 

@@ -11,18 +11,18 @@ use super::codes::ABANDONED;
 use super::transport::Inner;
 use crate::CloseReason;
 
-/// Time that a link has to respond after a new handshake reached its peer. It is pinged several times
-/// meanwhile.
+/// How long to wait for an acknowledgement on an existing link after a new handshake with its peer has
+/// succeeded. The link is pinged several times during this period.
 const PING_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Inner {
-    /// Pings every peer with an outstanding acknowledgement.
+    /// Pings every peer that has not acknowledged the data sent to it.
     pub(crate) fn ping_silent(&self) {
         let links = self.pool.lock().every();
         links.iter().for_each(|link| link.ping_if_silent());
     }
 
-    /// Closes a peer's link if it is unresponsive although a new handshake succeeds.
+    /// Closes the link to a peer if the link is unresponsive but a new handshake with the peer succeeds.
     pub(crate) fn hang_up_if_dead(self: &Arc<Self>, id: NodeId) {
         let Some(link) = self.pool.lock().current(&id) else { return };
         let inner = self.clone();

@@ -9,7 +9,8 @@ use super::*;
 use crate::quic::testing::*;
 use crate::{HangUp as _, LaneId, LineFaults, Target, TokioClock, Transport as _};
 
-/// Keeps a 1 ms timer running, because paused time jumps to the next timer even if a packet has just arrived.
+/// Keeps a 1 ms timer running to limit how far paused time advances at once. tokio jumps to the next timer
+/// even if a packet has just arrived.
 fn limit_clock_jumps() {
     tokio::spawn(async {
         loop {

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use quinn::udp::{EcnCodepoint, RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, UdpPoller};
 
-/// Maximum number of unread packets per socket. Further packets are dropped, as in a kernel.
+/// Maximum number of unread packets per socket. Further packets are dropped, as with a real socket.
 const UNREAD_MAX: usize = 4_096;
 /// Start of the dynamic port range (RFC 6335 §6).
 const FIRST_DYNAMIC_PORT: u16 = 49_152;

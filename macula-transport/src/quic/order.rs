@@ -7,10 +7,10 @@
 //!   handler                   a  b  c  d  e
 //! ```
 //!
-//! The two connections deliver independently. If an older connection also carries the lane, the sender
-//! therefore writes LANE_FOLLOWS, and the receiver reads the older lane to its end first. LANE_FOLLOWS is not
-//! sent for a lost connection: the receiver delivers the frames that it already has and does not wait for
-//! more.
+//! The two connections deliver their frames independently. If the lane is also open on an older connection,
+//! the sender therefore writes LANE_FOLLOWS, and the receiver reads the older lane to its end first. If the
+//! older connection was lost, LANE_FOLLOWS is not sent, and the receiver only delivers the frames that it has
+//! already received on that connection.
 
 use std::sync::{Arc, Weak};
 
@@ -40,8 +40,8 @@ impl OlderLinks {
         self.0.iter().filter_map(Weak::upgrade).any(|older| older.has_lane(lane) && !is_lost(&older))
     }
 
-    /// Waits until the closed older connections have delivered their frames on `lane`. If `follows` is set,
-    /// also waits for the open ones, unless they stop responding.
+    /// Waits until all older connections that are closed have delivered their frames on `lane`. If `follows`
+    /// is set, also waits for older connections that are still open, unless they stop responding.
     pub(crate) async fn are_read(&self, lane: LaneId, follows: bool) {
         for older in self.0.iter().filter_map(Weak::upgrade) {
             if !follows && !older.is_closed() {

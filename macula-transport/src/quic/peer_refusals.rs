@@ -11,8 +11,7 @@ use crate::Refusal;
 
 /// Maximum number of tracked peers.
 const PEERS_MAX: usize = 64;
-/// Age at which a refusal is discarded once another peer accepts this node. Refusals are kept while no peer
-/// does.
+/// Age at which a refusal becomes stale. Stale refusals are only discarded when some peer accepts this node.
 const STALE_AFTER: Duration = Duration::from_secs(15 * 60);
 
 #[derive(Debug, Default)]
@@ -32,8 +31,8 @@ struct RefusalRecord {
 }
 
 impl PeerRefusals {
-    /// Records a refusal if it concerns the certificate. Each kind is logged once, and again only after
-    /// [`STALE_AFTER`] if no refusal of that kind is still recorded.
+    /// Records a refusal if it concerns this node's certificate, and logs a warning. The warning is
+    /// suppressed if a refusal of the same kind is still recorded or was logged within [`STALE_AFTER`].
     pub(crate) fn refused(&self, peer: NodeId, refusal: Refusal, now: Timestamp) {
         if !refusal.is_of_certificate() {
             return;
@@ -56,7 +55,8 @@ impl PeerRefusals {
         *self.0.lock() = RefusalTable::default();
     }
 
-    /// Returns the oldest refusal. A revocation takes precedence, because no renewal fixes it.
+    /// Returns a warning for the oldest refusal. Revocations take precedence, because renewing the
+    /// certificate does not fix them.
     pub(crate) fn first(&self) -> Option<CertificateWarning> {
         let table = self.0.lock();
         let (peer, record) = table

@@ -1,17 +1,17 @@
 //! Sans-IO bookkeeping for the connection pool.
 //!
-//! Only the newest connection to a peer is used. The `crossing` module resolves simultaneous dials earlier,
-//! so a second connection means that the peer has lost the first. The node with the smaller id then drains
-//! the older one, and the other node uses the newest that is not draining. If the peer's instance has
-//! changed, it was restarted, and its old connections are closed immediately.
+//! Only the newest connection to a peer is used. Simultaneous dials are resolved earlier, in the `crossing`
+//! module, so a second connection means that the peer has lost the first. The node with the smaller id then
+//! drains the older connection, and the other node uses the newest one that is not draining. If the peer's
+//! instance number has changed, the peer has restarted, and its old connections are closed immediately.
 
 use std::collections::BTreeMap;
 
 use macula_proto::{NodeId, Timestamp};
 
-/// Maximum number of connections per peer, including draining ones. The oldest are closed beyond this.
+/// Maximum number of connections per peer, including draining ones. Beyond this limit, the oldest are closed.
 const LINKS_MAX: usize = 4;
-/// Maximum number of draining connections. No further connections are evicted at this limit.
+/// Maximum number of draining connections. Eviction is suspended while this limit is reached.
 const DRAINING_MAX: usize = 32;
 
 /// The pool's view of a connection.
@@ -38,7 +38,7 @@ pub(crate) struct Pool<L> {
 #[derive(Debug)]
 struct Peer<L> {
     instance: u64,
-    /// Oldest first.
+    /// The connections to this peer, oldest first.
     slots: Vec<Slot<L>>,
 }
 
@@ -53,7 +53,7 @@ struct Slot<L> {
 pub(crate) struct Added<L> {
     /// Whether this is the peer's first connection.
     pub(crate) is_new: bool,
-    /// Whether the peer was restarted, in which case it must be reported down before it is reported up again.
+    /// Whether the peer has restarted. If so, a `Down` event must precede the new `Up` event.
     pub(crate) restarted: bool,
     /// Connections to close gracefully.
     pub(crate) superseded: Vec<L>,

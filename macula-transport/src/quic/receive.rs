@@ -37,8 +37,8 @@ impl<H: Inbound<QuicTransport>> Receiver for Handler<H> {
     }
 }
 
-/// Reads from a link until it closes. Lane frames that were already acknowledged are still delivered after
-/// that.
+/// Reads from a link until it closes, and then delivers the remaining lane frames that QUIC has already
+/// acknowledged.
 async fn receive<H: Inbound<QuicTransport>>(handler: Arc<Handler<H>>, inner: Arc<Inner>, link: Arc<Link>) {
     let mut lanes = JoinSet::new();
     let mut streams = JoinSet::new();
@@ -162,7 +162,7 @@ async fn read_lane<H: Inbound<QuicTransport>>(
     }
 }
 
-/// Calls `on_lane_pause` on request, and once more on drop.
+/// A guard that calls the handler's `on_lane_pause` whenever `now` is called, and once more on drop.
 struct Pause<'a, H: Inbound<QuicTransport>> {
     handler: &'a H,
     link: &'a Link,
@@ -202,7 +202,7 @@ async fn read_go_away(
         return broken(link, "duplicate GO_AWAY frame");
     }
     inner.begin_drain(link, CloseReason::from_code(u64::from(go_away.code)));
-    // The stream ends when the peer has flushed.
+    // The peer ends this stream once it has flushed its lanes and streams.
     while let Ok(Some(_)) = reader.next().await {}
     link.peer_drained.cancel();
 }

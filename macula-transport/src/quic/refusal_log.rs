@@ -11,10 +11,11 @@ use crate::Refusal;
 
 /// Minimum interval between reports for the same peer and reason.
 const PAUSE: Duration = Duration::from_secs(15 * 60);
-/// Maximum number of reports per interval. Keys are free to generate, so the limit cannot be per peer only.
+/// Maximum number of reports per interval, across all peers. A per-peer limit alone is not enough, because an
+/// attacker can generate any number of keys.
 const PEERS_MAX: usize = 64;
 
-/// Reports each refused peer at most once per reason and [`PAUSE`].
+/// A log that reports each combination of peer and refusal reason at most once per [`PAUSE`].
 #[derive(Debug, Default)]
 pub(crate) struct RefusalLog {
     clock: SystemClock,

@@ -21,8 +21,8 @@ impl QuicTransport {
     /// Presents `identity` in all future handshakes. Its key must be unchanged, because the key determines
     /// the node id.
     ///
-    /// If it replaces a self-signed certificate with a CA-issued one, existing connections are gracefully
-    /// replaced, so that peers see the new certificate before they start to require it.
+    /// When a CA-issued certificate replaces a self-signed one, existing connections are closed gracefully,
+    /// so that peers see the new certificate before they start to require one.
     ///
     /// # Errors
     /// [`IdentityError::OtherKey`].
@@ -56,34 +56,36 @@ impl QuicTransport {
         self.inner.credentials.warnings()
     }
 
-    /// Returns a warning if a peer has refused this node's certificate, perhaps due to a revocation that is
-    /// unknown here.
+    /// Returns a warning if a peer has refused this node's certificate, for example because of a revocation
+    /// that this node has not heard of.
     ///
-    /// The warning clears once those peers accept this node, or its certificate changes.
+    /// The warning is cleared once the refusing peers accept this node, or when this node's certificate
+    /// changes.
     pub fn refused_by_peers(&self) -> Option<CertificateWarning> {
         self.inner.peer_refusals.first()
     }
 
-    /// Records that `peer` refused this node's certificate on another connection, such as one of
-    /// [`ask_issuer`](crate::ask_issuer). [`refused_by_peers`](Self::refused_by_peers) then reports it.
+    /// Records that `peer` refused this node's certificate on a connection outside this transport, such as
+    /// one made by [`ask_issuer`](crate::ask_issuer). The refusal is then reported by
+    /// [`refused_by_peers`](Self::refused_by_peers).
     pub fn record_refusal(&self, peer: NodeId, refusal: Refusal) {
         self.inner.note_refusal(peer, refusal);
     }
 
     /// Returns a receiver that is notified when a handshake suggests that this node's credentials are out of
-    /// date: a peer presented a certificate of an unknown authority, or refused this node's certificate
-    /// because of its dates.
+    /// date. This happens when a peer presents a certificate from an unknown authority, or refuses this
+    /// node's certificate as expired or not yet valid.
     ///
-    /// Any host can cause a notification, so it is only a hint.
+    /// Any host can trigger a notification, so treat it only as a hint.
     pub fn trust_mismatches(&self) -> watch::Receiver<()> {
         self.inner.credentials.mismatches.subscribe()
     }
 
     /// Replaces the trust settings and re-verifies all connected peers.
     ///
-    /// Revoked peers are closed with [`CloseReason::Revoked`]. Connections whose certificate no longer chains
-    /// to an authority are drained without losing messages, since the peer may have a new certificate by now.
-    /// If it does not, it is refused when it reconnects.
+    /// Connections to revoked peers are closed with [`CloseReason::Revoked`]. If a peer's certificate no
+    /// longer chains to an authority, its connection is drained without losing messages, since the peer may
+    /// have obtained a new certificate. If it has not, it is refused when it reconnects.
     ///
     /// # Errors
     /// [`TrustError`] if `trust` is unusable. The previous settings then stay in effect.
@@ -93,8 +95,8 @@ impl QuicTransport {
         Ok(())
     }
 
-    /// Revokes each key's certificates issued up to the given time, regardless of issuer, and closes their
-    /// connections immediately. Replaces the previous set.
+    /// Sets the revoked keys, replacing the previous set. For each key, all certificates issued up to the
+    /// given time are refused, regardless of their issuer. Connections that use them are closed immediately.
     pub fn revoke(&self, revoked: HashMap<NodeId, UnixMillis>) {
         self.inner.credentials.set_revoked(revoked);
         self.inner.recheck();
@@ -107,7 +109,7 @@ impl Inner {
         let links = self.pool.lock().every();
         loop {
             links.iter().for_each(|link| self.recheck_peer(link, UnixTime::now()));
-            // A later peer's chain may have revealed the signer of a list that revokes an earlier peer.
+            // Verifying one peer's chain may activate a revocation list that affects peers already checked.
             if !self.credentials.trust().take_new_signer() {
                 return;
             }
@@ -130,8 +132,8 @@ impl Inner {
         expired.for_each(|link| self.recheck_peer(link, now));
     }
 
-    /// Closes `link` if its peer is no longer trusted. New links need this too, because trust may have
-    /// changed during their handshake.
+    /// Closes `link` if its peer is no longer trusted. This also runs for new links, because the trust
+    /// settings may have changed during their handshake.
     pub(super) fn recheck_peer(self: &Arc<Self>, link: &Arc<Link>, now: UnixTime) {
         let side = if link.dialled.is_some() { Side::Listener } else { Side::Dialler };
         let chain = peer_chain(&link.connection);
@@ -150,8 +152,8 @@ impl Inner {
         link.close_with_reason(CloseReason::Revoked, &refusal.reason_text());
     }
 
-    /// Drains a connection with a deadline, so that both sides present their current certificates on the next
-    /// dial.
+    /// Drains a connection, and closes it after a deadline. The next connection then uses the current
+    /// certificates of both sides.
     fn replace(self: &Arc<Self>, link: &Arc<Link>) {
         if link.ends_soon.swap(true, Relaxed) {
             return;
@@ -166,7 +168,7 @@ impl Inner {
         self.tasks.spawn_on(close, &self.runtime);
     }
 
-    /// Records a peer's refusal of this node, if it concerns the certificate.
+    /// Records that `peer` refused this node, if the refusal concerns this node's certificate.
     pub(super) fn note_refusal(&self, peer: NodeId, refusal: Refusal) {
         if refusal == Refusal::Expired {
             self.credentials.mismatches.send_replace(());
@@ -174,7 +176,8 @@ impl Inner {
         self.peer_refusals.refused(peer, refusal, self.config.clock.now());
     }
 
-    /// Records a refusal that closed `link`, unless this node's certificate has changed since the handshake.
+    /// Records the peer's refusal if one closed `link`, unless this node's certificate has changed since the
+    /// handshake.
     pub(super) fn note_end(&self, link: &Link) {
         let is_current = link.shown.chain() == self.credentials.identity().chain();
         if is_current

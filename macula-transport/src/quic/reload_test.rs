@@ -16,7 +16,7 @@ async fn peer_revoked_before_hello_is_disconnected() {
     let a = start(config_under(&authority));
     let config = config_under(&authority);
     let identity = config.identity.clone();
-    // This peer is not served, because the test drives its handshake manually.
+    // Do not call `serve` on this peer, because the test drives its handshake manually.
     let peer = QuicTransport::bind(config, Arc::new(AddressBook::new(1))).unwrap();
     let dialler = a.transport.clone();
     let addr = peer.local_addr();
@@ -72,7 +72,7 @@ async fn refusal_is_reported_until_certificate_changes() {
     b.transport.connect(Target::Addr(a.addr())).await.unwrap();
     assert_eq!(b.transport.refused_by_peers(), None);
 
-    // Only the peer has the new list.
+    // Only `a` gets the new revocation list, so `b` learns of it from the refusal.
     a.transport.reload_trust(&authority.trust(&[&identity])).unwrap();
     b.until_down(&a).await;
     let told = CertificateWarning::by_peer(a.id(), Refusal::Revoked);
@@ -143,7 +143,7 @@ async fn open_trust_keeps_expired_peer() {
     assert!(!link.draining.is_cancelled() && !link.is_closed());
 }
 
-/// Issues a certificate for `node` that is valid from the Unix second `from`.
+/// Issues a certificate for `node` that is valid starting at `from`, in Unix seconds.
 fn certify(authority: &Authority, node: &Node, from: u64) -> Identity {
     let secret = node.transport.inner.credentials.identity().secret().clone();
     let from = UnixMillis(from * 1_000);

@@ -1,12 +1,12 @@
-//! Attribution and evaluation of certificate revocation lists.
+//! Certificate revocation lists: identifying their signers, and checking certificates against them.
 //!
 //! A file may contain lists from several authorities, outdated lists, and lists from before and after a key
-//! rotation. Of the lists signed with one key, only the newest applies. Lists signed with different keys all
-//! apply, so revocations survive a rotation.
+//! rotation. If several lists are signed with the same key, only the newest applies. Lists signed with
+//! different keys all apply, so revocations survive a rotation.
 //!
-//! A list takes effect once its signer is known: a configured authority, or an intermediate in the chain of
-//! this node or of a verified peer. It then covers all certificates with that issuer name, whichever key
-//! signed them.
+//! A list takes effect once its signer is known. The signer can be a configured authority, or an intermediate
+//! in the chain of this node or of a verified peer. The list then covers all certificates with that issuer
+//! name, whichever key signed them.
 
 use std::sync::OnceLock;
 
@@ -72,8 +72,8 @@ impl RevocationList {
         (self.due.unix_seconds() <= unix_seconds).then_some(self.due)
     }
 
-    /// Checks whether the trusted `issuer` signed this list, and returns true if that newly activates the
-    /// list.
+    /// Activates this list if the trusted `issuer` signed it. Returns true only if the list was not active
+    /// before.
     pub(crate) fn try_signer(&self, issuer: Issuer<'_>, algorithms: Algorithms) -> bool {
         !self.has_signer()
             && self.list.issuer() == issuer.name
@@ -110,8 +110,8 @@ impl RevocationList {
     }
 }
 
-/// Tries the intermediates of a verified path as signers of `lists`, and returns whether any list was
-/// activated.
+/// Activates the `lists` that were signed by an intermediate in the verified `path`, and returns whether any
+/// list was newly activated.
 pub(crate) fn note_signers(
     path: &VerifiedPath<'_>,
     lists: &[RevocationList],

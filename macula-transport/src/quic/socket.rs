@@ -36,10 +36,10 @@ impl Port {
         Ok(Arc::new(Self { socket, local_addr, state, is_full: AtomicBool::new(false) }))
     }
 
-    /// Closes the socket now; quinn would keep it until the last handle to the endpoint or to a connection is
-    /// dropped.
+    /// Closes the socket immediately. quinn would otherwise keep it open until the last handle to the
+    /// endpoint or to a connection is dropped.
     ///
-    /// Afterwards, packets are discarded and none arrive.
+    /// Afterwards, outgoing packets are discarded and no packets are received.
     pub(super) fn close(&self) {
         self.socket.write().take();
     }

@@ -31,8 +31,8 @@ pub struct QuicTx {
 /// Resolves when the peer has acknowledged all data or stopped reading.
 type Acknowledgement = Pin<Box<dyn Future<Output = Result<Option<VarInt>, StoppedError>> + Send + Sync>>;
 
-/// The receiving half of a QUIC stream. When it is dropped before the end, quinn tells the peer to stop with
-/// code 0, which is [`ResetCode::CANCELLED`].
+/// The receiving half of a QUIC stream. If it is dropped before the stream ends, quinn tells the peer to stop
+/// sending with code 0, which is [`ResetCode::CANCELLED`].
 #[derive(Debug)]
 pub struct QuicRx {
     link: Arc<Link>,
@@ -40,7 +40,7 @@ pub struct QuicRx {
     open: OpenHalf,
 }
 
-/// Counts a stream as open, until both of its halves have ended.
+/// A guard that counts a stream as open until both of its halves have ended.
 #[derive(Debug)]
 struct OpenStream(Arc<Link>);
 
@@ -59,7 +59,7 @@ impl Drop for OpenStream {
     }
 }
 
-/// Counts one half of a stream as open until it ends.
+/// A guard that counts one half of a stream as open until that half ends.
 #[derive(Debug)]
 struct OpenHalf(Option<Arc<OpenStream>>);
 
@@ -103,7 +103,7 @@ impl QuicTx {
     async fn write(&mut self) -> Result<(), StreamError> {
         let stream = self.stream.as_mut().ok_or(StreamError::Finished)?;
         self.unwritten.retain(|chunk| !chunk.is_empty());
-        // This advances `unwritten` as it writes, which makes it cancel-safe.
+        // `write_all_chunks` removes the written data from `unwritten`, which makes this cancel-safe.
         stream.write_all_chunks(&mut self.unwritten).await.map_err(write_error)?;
         self.unwritten.clear();
         Ok(())
@@ -288,8 +288,8 @@ impl FrameReader<RecvStream> {
 
     /// Consumes the end of the stream if it has already arrived.
     ///
-    /// Callers rarely read past the last frame. Without this, quinn would send a needless STOP_SENDING packet
-    /// per call.
+    /// Callers rarely read past the last frame. Without this, quinn would send a needless STOP_SENDING frame
+    /// for each such stream.
     fn take_end(&mut self) {
         let mut end = pin!(self.source.read_chunk(1, true));
         let mut context = Context::from_waker(Waker::noop());

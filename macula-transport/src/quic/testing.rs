@@ -1,4 +1,4 @@
-//! Nodes for tests: real sockets on loopback, and a handler that records.
+//! Test nodes that use real loopback sockets and record the events they receive.
 #![allow(clippy::unwrap_used)]
 
 use std::net::SocketAddr;
@@ -46,7 +46,7 @@ pub(crate) struct Node {
     serving: JoinHandle<()>,
 }
 
-/// Echoes streams, records everything else.
+/// A handler that echoes streams and records all other traffic.
 struct Recorder {
     seen: mpsc::Sender<Seen>,
     lane_pause: Duration,
@@ -192,7 +192,7 @@ pub(crate) fn number_of(frame: &Frame) -> u32 {
     frame.header::<wire::LaneOpen>().unwrap().lane
 }
 
-/// Polls a condition that produces no event until it holds.
+/// Polls `holds` until it returns true, and panics on timeout. Use this if there is no event to wait for.
 pub(crate) async fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
     let polled = async {
         while !holds() {

@@ -26,12 +26,13 @@ use super::trust::{Side, Trust, TrustError, TrustStore};
 use super::warning::CertificateWarning;
 use crate::{Identity, Refusal, TransportMetrics};
 
-/// A placeholder that the API requires. It is never sent, because SNI is disabled.
+/// A placeholder server name, which quinn requires for every dial. It is never sent, because SNI is disabled.
 pub(crate) const SERVER_NAME: &str = "macula";
 
-/// The CA hint `CN=macula` (RFC 5280 §4.1.2.4, without its outer SEQUENCE). It signals that a node with open
-/// trust also accepts CA-issued certificates. The first release accepts only self-signed ones, and sends no
-/// hints.
+/// The distinguished name `CN=macula` (RFC 5280 §4.1.2.4), without its outer SEQUENCE.
+///
+/// Nodes send it as a CA hint to signal that they accept CA-issued certificates even with `Trust::Open`. In
+/// that mode, nodes of the first release accept only self-signed certificates and send no hints.
 const ANY_AUTHORITY: &[u8] = b"\x31\x0f\x30\x0d\x06\x03\x55\x04\x03\x0c\x06macula";
 
 /// This node's identity and trust settings, both of which can be replaced at runtime.
@@ -39,10 +40,10 @@ const ANY_AUTHORITY: &[u8] = b"\x31\x0f\x30\x0d\x06\x03\x55\x04\x03\x0c\x06macul
 pub(crate) struct Credentials {
     identity: RwLock<Identity>,
     shown: RwLock<Arc<CertifiedKey>>,
-    /// A self-signed certificate for the same key.
+    /// A self-signed certificate for this node's key, for peers that accept no other kind.
     self_signed: Arc<CertifiedKey>,
     trust: RwLock<Arc<TrustStore>>,
-    /// For each revoked key, the latest issue time of the certificates that are rejected.
+    /// The revoked keys. A key's certificates are refused if they were issued at or before the given time.
     revoked: RwLock<HashMap<NodeId, UnixMillis>>,
     pub(super) issuing: RwLock<Option<Arc<IssuerState>>>,
     pub(super) provider: Arc<CryptoProvider>,
@@ -55,7 +56,7 @@ pub(crate) struct Credentials {
     metrics: TransportMetrics,
 }
 
-/// The result of a dial's certificate check, which is more precise than the TLS alert.
+/// The reason why a dial's certificate check failed, in more detail than the TLS alert provides.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
     Refused(Refusal),
@@ -110,7 +111,8 @@ impl Credentials {
         side: Side,
         now: UnixTime,
     ) -> Result<NodeId, Refusal> {
-        // Checked first, so that a revoked node is not told to renew a certificate that has also expired.
+        // Check revocation first, so that a revoked node whose certificate has also expired is not told to
+        // renew it.
         let (key, _) = key_and_subject(leaf)?;
         if self.is_revoked(&key.node_id(), leaf) {
             return Err(Refusal::Revoked);
@@ -131,8 +133,8 @@ impl Credentials {
         self.issuing.read().is_some()
     }
 
-    /// Selects the certificate for a peer that sent `hints`. In an open mesh, first-release peers get the
-    /// self-signed one, because they accept nothing else.
+    /// Selects the certificate to present to a peer, based on the peer's CA `hints`. With `Trust::Open`,
+    /// peers running the first release get the self-signed certificate, because they accept no other kind.
     pub(super) fn certificate_for<'a>(&self, mut hints: impl Iterator<Item = &'a [u8]>) -> Arc<CertifiedKey> {
         let takes_any = hints.any(|hint| self.hints.iter().any(|own| own.as_ref() == hint));
         if takes_any || !self.trust().is_open() {
@@ -154,7 +156,8 @@ impl Credentials {
         Ok(())
     }
 
-    /// Builds the client configuration for one dial. A failed certificate check is stored in `verdict`.
+    /// Builds the client configuration for one dial. If the certificate check fails, the reason is stored in
+    /// `verdict`.
     pub(crate) fn client(
         self: &Arc<Self>,
         expected: Option<NodeId>,
@@ -263,7 +266,7 @@ impl Signer for TlsKey {
     }
 }
 
-/// Verifies the listener's certificate and, if known, its expected id.
+/// Verifies the listener's certificate, and checks its id if a specific node is expected.
 #[derive(Debug)]
 struct ServerVerifier {
     credentials: Arc<Credentials>,

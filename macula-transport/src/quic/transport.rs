@@ -45,7 +45,7 @@ use crate::{
 ///
 /// Its tasks run on the tokio runtime where it was bound, whichever thread calls its methods. Connections
 /// close gracefully when [`serve`](Transport::serve) is stopped. If the `serve` future is dropped instead,
-/// they close immediately as lost, and the transport can be served again.
+/// they close immediately with `CloseReason::Lost`, and `serve` can be called again.
 ///
 /// ```no_run
 /// use std::sync::Arc;
@@ -98,7 +98,7 @@ pub(crate) struct Inner {
 }
 
 impl QuicTransport {
-    /// Binds the socket. The transport can dial immediately, and accepts connections once it is served.
+    /// Binds the socket. The transport can dial immediately, and accepts connections once `serve` is running.
     ///
     /// # Errors
     /// [`BindError`] if the port is in use, a setting is invalid, or there is no tokio runtime.
@@ -153,8 +153,8 @@ impl QuicTransport {
 
     /// Closes the UDP socket, so that its port can be bound again while clones of this transport still exist.
     ///
-    /// Call this after the transport has stopped: it sends and receives nothing afterwards, so peers are not
-    /// notified.
+    /// Call this only after the transport has stopped. Nothing is sent or received afterwards, so peers that
+    /// are still connected are not notified.
     pub fn release_socket(&self) {
         self.inner.socket.close();
     }
@@ -240,7 +240,7 @@ impl Transport for QuicTransport {
         if usize::from(lane.0) >= LaneId::COUNT {
             return Err(TransportError::NoSuchLane(lane));
         }
-        // The link may start draining between lookup and use, so retry once with its successor.
+        // The link may start draining between lookup and use, so retry once with a new link.
         for _ in 0..2 {
             if let Some(sender) = self.inner.link_to(to).await?.lane(lane) {
                 return Ok(sender);
@@ -410,7 +410,7 @@ impl Inner {
         }
     }
 
-    /// Waits until either side has established a link. Never returns if `id` is `None`.
+    /// Waits until a link to `id` exists, whichever side dialled. Never returns if `id` is `None`.
     pub(crate) async fn linked(&self, id: Option<NodeId>) -> Arc<Link> {
         let Some(id) = id else { return std::future::pending().await };
         loop {
@@ -424,7 +424,7 @@ impl Inner {
         }
     }
 
-    /// Fails if these addresses of the peer are in backoff.
+    /// Returns an error if all of `addrs` are in backoff for this peer.
     pub(crate) fn may_dial(&self, id: &NodeId, addrs: &[SocketAddr]) -> Result<(), TransportError> {
         match self.backoff.lock().wait(id, addrs, self.config.clock.now()) {
             Some((retry_in, cause)) => Err(TransportError::BackingOff { id: *id, retry_in, cause }),
@@ -436,7 +436,7 @@ impl Inner {
         let mut backoff = self.backoff.lock();
         match outcome {
             Ok(_) => backoff.succeeded(&id),
-            // Local conditions must not put the peer in backoff.
+            // These errors are local, so the peer is not put in backoff.
             Err(TransportError::PoolFull(_) | TransportError::Closed) => {}
             Err(error) => {
                 let cause = error.to_string();
@@ -460,7 +460,7 @@ impl Inner {
         Ok(PoolReservation { inner: self.clone(), taken: false })
     }
 
-    /// Adds a connection that has completed its hello to the pool.
+    /// Adds a connection to the pool after its hello exchange has succeeded.
     pub(crate) fn add(
         self: &Arc<Self>,
         mut reservation: PoolReservation,
@@ -530,16 +530,15 @@ impl Inner {
         self.deliver_events();
     }
 
-    /// Queues an event. The caller must hold the pool's lock. Events are discarded while the transport is not
-    /// served.
+    /// Queues an event. The caller must hold the pool's lock. Events are discarded unless `serve` is running.
     fn queue_event(&self, event: PeerEvent) {
         if self.receiver.borrow().is_some() {
             self.events.lock().push_back(event);
         }
     }
 
-    /// Delivers all queued events in order. On return, they have been delivered by this task or a concurrent
-    /// one.
+    /// Delivers all queued events in order. When this returns, the events have been delivered, either by this
+    /// task or by a concurrent one.
     fn deliver_events(&self) {
         let Some(receiver) = self.receiver.borrow().clone() else { return };
         let _in_order = self.delivery_lock.lock();

@@ -79,7 +79,7 @@ async fn a_peer_that_acknowledges_nothing_is_silent_until_it_does() {
     lane.send(numbered(0, 16)).await.unwrap();
     assert_eq!(b.until_lane_number().await, 0);
     lines.cut(b.addr());
-    // Earlier acknowledgements may still be in flight.
+    // Keep sending, because an earlier acknowledgement may still arrive and reset the silence timer.
     eventually("b is silent", || {
         lane.try_send(numbered(1, 16)).unwrap();
         clock.secs.fetch_add(1, Relaxed);

@@ -23,7 +23,7 @@ use crate::{Identity, Refusal};
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub enum Trust {
-    /// Accepts any peer. Node ids are free to create, but cannot be impersonated.
+    /// Accepts any peer. Anyone can create a new node id, but cannot impersonate an existing one.
     ///
     /// The issuer is ignored, so that a running mesh can migrate to an authority. The validity period is
     /// ignored too, because many devices boot with a wrong clock.
@@ -32,9 +32,9 @@ pub enum Trust {
     /// Accepts only certificates that are currently valid, chain to one of `roots` and are not revoked by
     /// `crls`.
     ///
-    /// Of the lists signed with one key, only the newest applies. A certificate that no list covers is
-    /// accepted. An overdue list stays in effect, so a missed update neither locks out valid nodes nor
-    /// readmits revoked ones.
+    /// If several lists are signed with the same key, only the newest applies. A certificate that no list
+    /// covers is accepted. An overdue list stays in effect, so a missed update neither locks out valid nodes
+    /// nor readmits revoked ones.
     Authority {
         /// The authorities' certificates (DER).
         roots: Vec<CertificateDer<'static>>,
@@ -89,8 +89,8 @@ pub enum TrustError {
 }
 
 impl Trust {
-    /// Loads authorities and revocation lists from PEM or DER files. `own` is this node's identity, whose
-    /// intermediates may also have signed lists.
+    /// Loads authorities and revocation lists from PEM or DER files. `own` is this node's identity. The
+    /// intermediates in its chain are also accepted as signers of revocation lists.
     ///
     /// # Errors
     /// [`TrustError::File`] if a file is unreadable, is invalid, or contains none of the expected items.
@@ -124,8 +124,9 @@ impl Trust {
         Ok(Self::Authority { roots, crls })
     }
 
-    /// Returns warnings for a node with the identity `own`: whether peers with these settings refuse it now
-    /// or soon will, and which revocation lists are overdue or have an unknown signer.
+    /// Returns the warnings that apply to a node with the identity `own` and these settings. They cover a
+    /// certificate that peers refuse now or will refuse soon, and revocation lists that are overdue or have
+    /// an unknown signer.
     ///
     /// # Errors
     /// [`TrustError`] if these settings would prevent the node from starting.
@@ -145,7 +146,7 @@ fn named(path: &Path, cause: &dyn std::fmt::Display) -> TrustError {
 /// A parsed [`Trust`], ready to verify certificates.
 #[derive(Debug)]
 pub(crate) struct TrustStore {
-    /// `None` if trust is open.
+    /// The authorities and revocation lists, or `None` with `Trust::Open`.
     authority: Option<Authority>,
     algorithms: &'static [&'static dyn SignatureVerificationAlgorithm],
     /// Whether a revocation list has been activated since peers were last re-verified.
@@ -180,8 +181,8 @@ impl TrustStore {
         }
     }
 
-    /// Like [`new`](Self::new), but succeeds even if no list has a known signer, since later chains may
-    /// reveal one.
+    /// Like [`new`](Self::new), but succeeds even if no revocation list has a known signer. A signer may
+    /// still appear in a chain that is verified later.
     pub(crate) fn with_any_lists(
         trust: &Trust,
         own: &[CertificateDer<'_>],
@@ -222,7 +223,7 @@ impl TrustStore {
         self.authority.is_none()
     }
 
-    /// Returns the configured authorities, which are empty if trust is open.
+    /// Returns the configured authorities, or an empty slice with `Trust::Open`.
     pub(crate) fn authorities(&self) -> &[TrustAnchor<'static>] {
         match &self.authority {
             Some(authority) => &authority.anchors,
@@ -237,8 +238,8 @@ impl TrustStore {
         }
     }
 
-    /// Returns and clears the flag that a revocation list was activated, after which peers must be
-    /// re-verified.
+    /// Returns whether a revocation list has been activated since the last call. If so, the caller must
+    /// re-verify all peers.
     pub(crate) fn take_new_signer(&self) -> bool {
         self.has_new_signer.swap(false, Relaxed)
     }

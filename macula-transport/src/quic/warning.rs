@@ -16,7 +16,7 @@ use crate::{Refusal, credential};
 
 /// Maximum time before expiry at which the warning starts.
 const WARNING_PERIOD_MAX: Duration = Duration::from_secs(7 * 24 * 3_600);
-/// Short-lived certificates trigger the warning when their lifetime divided by this remains.
+/// The warning period is at most the certificate's lifetime divided by this value.
 const LIFETIME_DIVISOR: u64 = 10;
 /// Maximum number of authorities listed in one message.
 const NAMES_MAX: usize = 3;
@@ -25,7 +25,8 @@ const NAMES_MAX: usize = 3;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum CertificateWarning {
-    /// Peers refuse this node's certificate, according to its own trust settings or to the peer in `by`.
+    /// Peers refuse this node's certificate. This was either reported by the peer in `by`, or inferred from
+    /// this node's own trust settings.
     #[error("peers refuse this node's certificate{}: {why}", example_peer(by))]
     Refused {
         /// The reason that peers give.
