@@ -80,23 +80,20 @@ fn realm_keys_are_distinct_and_reproducible() {
     assert!(other.realm_key(&one, 0) != key);
 }
 
-/// Runs `openssl` in `dir` and returns its output, or `None` if it is not installed.
-fn openssl(dir: &Path, args: &str) -> Option<String> {
-    let run = Command::new("openssl").current_dir(dir).args(args.split(' ')).output().ok()?;
+/// Runs `openssl` in `dir` and returns its output.
+fn openssl(dir: &Path, args: &str) -> String {
+    let run = Command::new("openssl").current_dir(dir).args(args.split(' ')).output().unwrap();
     let said = String::from_utf8_lossy(&run.stdout).into_owned();
     assert!(run.status.success(), "openssl {args}: {said}{}", String::from_utf8_lossy(&run.stderr));
-    Some(said)
+    said
 }
 
 #[test]
-fn interoperates_with_openssl() {
+fn keys_and_certificates_interoperate_needs_openssl() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
     let request = "req -x509 -new -key made.key -days 9 -out made.pem -subj /C=DE/O=Example/CN=Mesh";
-    if openssl(dir, "genpkey -algorithm ed25519 -out made.key").is_none() {
-        eprintln!("openssl is not installed: nothing was tested");
-        return;
-    }
+    openssl(dir, "genpkey -algorithm ed25519 -out made.key");
     openssl(dir, request);
     let read = |name: &str| fs::read(dir.join(name)).unwrap();
     let made = Authority::from_pem(&read("made.pem"), &read("made.key")).unwrap();
@@ -118,7 +115,7 @@ fn interoperates_with_openssl() {
         for purpose in ["sslclient", "sslserver"] {
             openssl(dir, &format!("verify -purpose {purpose} -CAfile authority.pem node.pem"));
         }
-        let shown = openssl(dir, "x509 -in node.pem -noout -ext subjectAltName").unwrap();
+        let shown = openssl(dir, "x509 -in node.pem -noout -ext subjectAltName");
         assert!(shown.contains("URI:macula:realm:home.eu-1, URI:macula:role:sensor"), "{shown}");
     }
 }

@@ -77,12 +77,9 @@ fn overwriting_in_place_leaves_nothing_of_longer_content() {
 }
 
 #[test]
-fn root_keeps_owners_and_gives_new_files_to_the_owner_of_the_directory() {
+fn owners_are_preserved_or_inherited_from_the_directory_needs_root() {
     let directory = tempfile::tempdir().unwrap();
-    if chown(directory.path(), Some(SERVICE), Some(SERVICE)).is_err() {
-        eprintln!("not running as root: nothing was tested");
-        return;
-    }
+    chown(directory.path(), Some(SERVICE), Some(SERVICE)).expect("this test needs root");
     let users = directory.path().join("users");
     let key = directory.path().join("node.key");
     replace(&users, b"anna").unwrap();
@@ -98,13 +95,11 @@ fn root_keeps_owners_and_gives_new_files_to_the_owner_of_the_directory() {
 #[test]
 fn replacing_keeps_extended_attributes() {
     use rustix::fs::{XattrFlags, getxattr, setxattr};
-    let directory = tempfile::tempdir().unwrap();
+    // The temporary directory may be a tmpfs, which lacks user attributes before Linux 6.6.
+    let directory = tempfile::tempdir_in(std::env::current_exe().unwrap().parent().unwrap()).unwrap();
     let path = directory.path().join("users");
     fs::write(&path, "anna").unwrap();
-    if setxattr(&path, "user.label", b"house", XattrFlags::empty()).is_err() {
-        eprintln!("the file system has no extended attributes: nothing was tested");
-        return;
-    }
+    setxattr(&path, "user.label", b"house", XattrFlags::empty()).unwrap();
     replace(&path, b"ben").unwrap();
     let mut value = [0_u8; 5];
     getxattr(&path, "user.label", &mut value[..]).unwrap();

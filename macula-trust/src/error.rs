@@ -85,7 +85,7 @@ pub enum MeshError {
     #[error("node {} is not revoked", .0.short())]
     NotRevoked(NodeId),
     /// The authority's key is encrypted, and has not been unlocked since the node started.
-    #[error("the authority's key at this node is locked: `macula_ctl cert unlock` asks for its passphrase")]
+    #[error("the authority's key on this node is locked: `macula_ctl cert unlock` asks for its passphrase")]
     Locked,
     /// The passphrase is empty.
     #[error("the passphrase must not be empty")]

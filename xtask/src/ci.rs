@@ -5,6 +5,7 @@
 //! would force a rebuild. Only `check` differs: it checks the program with its default features, as users build it.
 
 use std::path::Path;
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use crate::command::{cargo, output, watch};
@@ -30,9 +31,9 @@ const STEPS: [Step; 9] = [
     ("docs", "doc --workspace --no-deps --all-features --locked"),
 ];
 
-/// Programs that some tests run. Such a test has `needs_PROGRAM` in its name, fails without the program, and is
-/// filtered out and counted as skipped here if the program is missing.
-const TEST_PROGRAMS: [&str; 4] = ["curl", "mosquitto", "openssl", "promtool"];
+/// Programs and privileges that some tests need. Such a test has `needs_NAME` in its name and fails without it, so it
+/// is filtered out and counted as skipped if the requirement is not met.
+const TEST_REQUIREMENTS: [&str; 5] = ["curl", "mosquitto", "openssl", "promtool", "root"];
 
 /// Replaces the nextest step. Unlike nextest, these `cargo test` flags do not build the examples that tests run.
 const WITHOUT_NEXTEST: [Step; 2] = [
@@ -95,9 +96,9 @@ fn run_step(root: &Path, name: &str, arguments: &str) -> (Result<(), String>, Ta
     }
     if name == "tests" {
         command.arg("--");
-        for program in TEST_PROGRAMS.into_iter().filter(|program| !is_installed(program)) {
-            println!("note: {program} is not installed; the tests that need it are skipped");
-            command.args(["--skip", &format!("needs_{program}")]);
+        for missing in TEST_REQUIREMENTS.into_iter().filter(|requirement| !is_available(requirement)) {
+            println!("note: skipping the tests that need {missing}");
+            command.args(["--skip", &format!("needs_{missing}")]);
         }
     }
     let mut outcome = watch(command, |line| {
@@ -112,13 +113,16 @@ fn run_step(root: &Path, name: &str, arguments: &str) -> (Result<(), String>, Ta
     (outcome, tests)
 }
 
-fn is_installed(program: &str) -> bool {
-    // Debian packages the broker and its clients separately, and puts the broker in a directory for root.
-    if program == "mosquitto" {
-        let has_broker = web::find(program).is_some() || Path::new("/usr/sbin/mosquitto").exists();
-        return has_broker && web::find("mosquitto_pub").is_some();
+fn is_available(requirement: &str) -> bool {
+    match requirement {
+        "root" => Command::new("id").arg("-u").output().is_ok_and(|id| id.stdout == b"0\n"),
+        // Debian packages the broker and its clients separately, and installs the broker outside a user's PATH.
+        "mosquitto" => {
+            let has_broker = web::find("mosquitto").is_some() || Path::new("/usr/sbin/mosquitto").exists();
+            has_broker && web::find("mosquitto_pub").is_some()
+        }
+        program => web::find(program).is_some(),
     }
-    web::find(program).is_some()
 }
 
 #[derive(Default)]

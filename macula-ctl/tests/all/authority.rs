@@ -41,7 +41,7 @@ fn mesh_without_an_authority_suggests_creating_one() {
     }
     ctl_prints(&user, "mesh create 'a b'", 2, &["`a b` is not a valid mesh name"]);
     ctl_prints(&user, "mesh create home", 0, &["mesh `home` is closed"]);
-    ctl_prints(&user, "mesh create again", 9, &["in mesh `home` already"]);
+    ctl_prints(&user, "mesh create again", 9, &["already in mesh `home`"]);
 }
 
 #[test]

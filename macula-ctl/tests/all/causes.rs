@@ -69,7 +69,7 @@ fn filter_realm_and_pattern_mismatches_are_reported() {
         &user,
         "trace publish zzz.qqq",
         4,
-        &["has anything like `zzz.qqq`", "macula_ctl subscriptions"],
+        &["a name similar to `zzz.qqq`", "macula_ctl subscriptions"],
     );
 
     let _all = user.stream(&["subscribe", "home.temp"], "Ctrl-C");

@@ -139,7 +139,7 @@ fn windows_passphrase_file_protects_a_new_key() {
 }
 
 #[test]
-fn files_created_by_root_belong_to_the_directory_owner() {
+fn new_files_belong_to_the_directory_owner_needs_root() {
     fn assert_owned(path: &Path) {
         assert_eq!(path.metadata().unwrap().uid(), SERVICE, "{}", path.display());
         for entry in fs::read_dir(path).into_iter().flatten() {
@@ -150,10 +150,7 @@ fn files_created_by_root_belong_to_the_directory_owner() {
     let user = User::new();
     let service = user.home().join("service");
     fs::create_dir(&service).unwrap();
-    if chown(&service, Some(SERVICE), Some(SERVICE)).is_err() {
-        eprintln!("not running as root: nothing was tested");
-        return;
-    }
+    chown(&service, Some(SERVICE), Some(SERVICE)).expect("this test needs root");
     let data = service.join("data");
     let data = data.to_str().unwrap();
     ctl_prints(&user, &format!("mesh create home --data-dir {data}"), 0, &[]);

@@ -279,7 +279,7 @@ fn json_configuration_has_typed_values() {
         (&["config", "get", "no.key"], 4, "error: unknown key `no.key`"),
         (&["publish", "a.b", "x", "--realm", "NO PE"], 2, "realms look like"),
         (&["call", "a.b", "--timeout", "0s"], 2, "duration"),
-        (&["call", "a.b", "--timeout", "1h"], 4, "nobody"),
+        (&["call", "a.b", "--timeout", "1h"], 4, "no node offers"),
         (&["seeds", "add", &silent], 0, "is a seed"),
         (&["seeds", "remove", &silent], 0, "is no longer a seed"),
     ] {

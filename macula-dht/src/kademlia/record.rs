@@ -66,7 +66,7 @@ pub enum RecordError {
     #[error("the record is malformed: {0}")]
     Malformed(#[from] macula_proto::MessageError),
     /// The key is not 32 bytes long.
-    #[error("a record's key has 32 bytes, not {0}")]
+    #[error("a record's key must be 32 bytes, got {0}")]
     Key(usize),
     /// The announcer is not a valid contact.
     #[error("the record's announcer: {0}")]

@@ -236,7 +236,7 @@ pub(super) fn no_match(evidence: &Evidence<'_>) -> TraceFinding {
     let TraceTarget { name, kind, .. } = evidence.target;
     let message = match evidence.mesh.queried {
         0 | 1 => format!("this node has nothing like `{name}`, and there was no other node to ask"),
-        _ => format!("no node that answered has anything like `{name}`"),
+        _ => format!("no responding node has a name similar to `{name}`"),
     };
     let advice = match kind {
         TargetKind::Topic => {

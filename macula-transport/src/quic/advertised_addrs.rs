@@ -117,10 +117,10 @@ fn source(to: IpAddr) -> Option<IpAddr> {
 /// Returns a host address in the network of a direct route, given a line of `/proc/net/route` such as
 /// `eth0 0000A8C0 00000000 0001 …`. The numbers are in native byte order.
 fn neighbour(route: &str) -> Option<Ipv4Addr> {
-    let mut reason_text = route.split_whitespace().skip(1);
+    let mut fields = route.split_whitespace().skip(1);
     let number = |word: Option<&str>| u32::from_str_radix(word?, 16).ok();
-    let network = number(reason_text.next())?;
-    let router = number(reason_text.next())?;
+    let network = number(fields.next())?;
+    let router = number(fields.next())?;
     let first = u32::from_be_bytes(network.to_ne_bytes()) | 1;
     (router == 0 && network != 0).then(|| first.into())
 }

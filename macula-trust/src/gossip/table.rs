@@ -490,7 +490,9 @@ impl Table {
         let after = self.authorities.trusted();
         match self.new_checkers() {
             Ok(checkers) => (self.checker, self.active) = checkers,
-            Err(error) => tracing::warn!(%error, "cannot use an additional authority of the mesh"),
+            Err(error) => {
+                tracing::warn!(%error, "cannot load the updated authorities; keeping the previous ones")
+            }
         }
         // Previously rejected notices may be valid now.
         self.rejected.clear();
