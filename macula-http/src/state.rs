@@ -164,7 +164,7 @@ pub async fn delete(node: &Node, asked: &StateLocation, replicas: usize) -> Resu
             }
             if chosen.is_some() && existing.len() > 1 {
                 let message = format!(
-                    "`{field}` is {}; deleting the field removes all of them",
+                    "cannot delete only one kind of `{field}`, which is {}",
                     listing(&existing, " and ")
                 );
                 return Err(Failure::new(ErrorCode::Conflict, message).hint(Some("leave out the kind")));

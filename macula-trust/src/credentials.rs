@@ -326,9 +326,7 @@ impl CredentialFiles {
     /// Describes the failure of the last reload, or else the first of `warnings`.
     pub fn problem(&self, warnings: &[CertificateWarning]) -> Option<String> {
         if let Some(error) = &*self.unusable.lock() {
-            return Some(format!(
-                "the files changed, but cannot be used, so the old ones stay in force: {error}"
-            ));
+            return Some(format!("cannot reload the changed files; keeping the previous ones: {error}"));
         }
         warnings.first().map(|warning| self.with_file(warning))
     }

@@ -121,26 +121,3 @@ async fn unusable_layers_fail_at_start() {
     let other_key = Node::builder().on_this_runtime().transport(move |_| Ok(network.node(7)));
     assert!(matches!(other_key.start().await, Err(StartError::Layer(LayerError::WrongId { .. }))));
 }
-
-#[tokio::test]
-async fn closed_mesh_is_rejected_at_start() {
-    let dir = tempfile::tempdir().unwrap();
-    let founder = Node::builder().listen("127.0.0.1:0").data_dir(dir.path()).start().await.unwrap();
-    founder.operator().mesh().create("home", Vec::new()).await.unwrap();
-    let ticket = founder.operator().mesh().invite(macula::mesh::Invite::new()).await.unwrap();
-    founder.shutdown().await;
-
-    let network = MemoryNetwork::new(1);
-    let records = MemoryDirectoryNetwork::default();
-    let on_quic = Node::builder().listen("127.0.0.1:0");
-    for builder in [
-        Node::builder().in_memory(&network).data_dir(dir.path()),
-        Node::builder().in_memory(&network).ticket(&ticket.to_string()),
-        on_quic
-            .data_dir(dir.path())
-            .directory(move |context| Ok(records.directory_of(context.transport.local()))),
-    ] {
-        let error = builder.start().await.unwrap_err();
-        assert!(matches!(error, StartError::Layer(LayerError::Certificates { .. })), "{error}");
-    }
-}

@@ -22,8 +22,8 @@ use crate::fanout::tree::Tree;
 use crate::interest::keys;
 use crate::pubsub::Inner;
 
-/// Time after linking by which a node's neighbours will have announced their membership. Publishers with few
-/// subscribers only learn of the tree from those announcements.
+/// Time that a new neighbour needs to announce that it is in the tree. Publishers with few subscribers only
+/// learn of the tree from such announcements.
 const REACHED_AFTER: Duration = ANNOUNCE_DELAY.saturating_mul(3);
 
 /// Polling interval while waiting to join a tree.

@@ -285,8 +285,8 @@ impl Gate for NodeGate {
     }
 
     /// Returns the sum of this gate's counters and the application gate's generation. If the application's
-    /// gate reports `UNCOUNTED` to disable caching, the sum stays in that range but still reflects other
-    /// changes.
+    /// gate reports `UNCOUNTED` to disable caching, the sum is at least `UNCOUNTED` too, but still
+    /// reflects other changes.
     fn generation(&self) -> u64 {
         let own = self.statuses.generation() + self.generation.load(SeqCst) + self.sealer.generation();
         self.application.generation().wrapping_add(own)

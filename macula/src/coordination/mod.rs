@@ -453,8 +453,8 @@ impl Log {
     /// ```
     ///
     /// # Errors
-    /// [`Refusal::Fenced`](crate::coordination::Refusal::Fenced) if an entry came with a newer token,
-    /// [`Refusal::Version`](crate::coordination::Refusal::Version) while a member of the group runs a release
+    /// [`Refusal::Fenced`] if an entry came with a newer token,
+    /// [`Refusal::Version`] while a member of the group runs a release
     /// without fencing; nothing was appended then. Otherwise as [`append`](Self::append).
     pub fn append_fenced(&self, token: FencingToken, entry: impl IntoEntry) -> Answer<LogOffset> {
         self.append_read(Some(token), entry.into_entry().map(|entry| vec![entry]))

@@ -1,6 +1,6 @@
 //! Encoding and decoding of the payloads of messages, calls and log entries.
 //!
-//! [`Json`], [`MsgPack`](crate::MsgPack) and [`Protobuf`] wrap a value and set the content type. Strings and
+//! [`Json`], [`MsgPack`] and [`Protobuf`] wrap a value and set the content type. Strings and
 //! bytes are sent unchanged.
 //!
 //! ```
@@ -26,7 +26,7 @@ use serde::de::DeserializeOwned;
 #[cfg(feature = "msgpack")]
 pub use self::msgpack::MsgPack;
 
-/// A value that can be sent: text, bytes, or a value wrapped in [`Json`], [`MsgPack`](crate::MsgPack) or
+/// A value that can be sent: text, bytes, or a value wrapped in [`Json`], [`MsgPack`] or
 /// [`Protobuf`].
 #[diagnostic::on_unimplemented(
     message = "`{Self}` cannot be used as a payload",
@@ -40,7 +40,7 @@ pub trait IntoPayload {
     fn into_payload(self) -> Result<(Bytes, &'static str), CodecError>;
 }
 
-/// A value that can be decoded from a payload: see [`Decode`](crate::Decode).
+/// A value that can be decoded from a payload: see [`Decode`].
 pub trait FromPayload: Sized {
     /// Decodes the bytes, regardless of their content type.
     ///
@@ -52,9 +52,9 @@ pub trait FromPayload: Sized {
 /// A value that can be stored as a [candidate's value](crate::Election::campaign) or a [log
 /// entry](crate::Log::append).
 ///
-/// Anything that converts into [`Bytes`] is stored unchanged, and [`Json`], [`MsgPack`](crate::MsgPack) and
+/// Anything that converts into [`Bytes`] is stored unchanged, and [`Json`], [`MsgPack`] and
 /// [`Protobuf`] are encoded. No content type is stored, so readers choose the format with
-/// [`Decode`](crate::Decode).
+/// [`Decode`].
 ///
 /// ```
 /// use macula::payload::IntoEntry;

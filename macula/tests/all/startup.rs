@@ -37,3 +37,31 @@ async fn lookups_right_after_startup_wait_for_the_join() {
     let answer = node.caller("lamp").unwrap().call("").await.unwrap();
     assert_eq!(answer.text().unwrap(), "on");
 }
+
+#[cfg(feature = "testing")]
+#[tokio::test]
+async fn closed_mesh_is_rejected_with_custom_layers() {
+    use macula::StartError;
+    use macula::layers::{LayerError, MemoryDirectoryNetwork, Transport as _};
+    use macula::testing::MemoryNetwork;
+
+    let dir = tempfile::tempdir().unwrap();
+    let founder = Node::builder().listen("127.0.0.1:0").data_dir(dir.path()).start().await.unwrap();
+    founder.operator().mesh().create("home", Vec::new()).await.unwrap();
+    let ticket = founder.operator().mesh().invite(macula::mesh::Invite::new()).await.unwrap();
+    founder.shutdown().await;
+
+    let network = MemoryNetwork::new(1);
+    let records = MemoryDirectoryNetwork::default();
+    let on_quic = Node::builder().listen("127.0.0.1:0");
+    for builder in [
+        Node::builder().in_memory(&network).data_dir(dir.path()),
+        Node::builder().in_memory(&network).ticket(&ticket.to_string()),
+        on_quic
+            .data_dir(dir.path())
+            .directory(move |context| Ok(records.directory_of(context.transport.local()))),
+    ] {
+        let error = builder.start().await.unwrap_err();
+        assert!(matches!(error, StartError::Layer(LayerError::Certificates { .. })), "{error}");
+    }
+}

@@ -41,7 +41,7 @@ impl From<CodecError> for StoreError {
     }
 }
 
-/// Reads and decodes one of a group's slots.
+/// Reads and decodes the group's metadata value in `slot`, such as its vote.
 pub(super) fn stored<M: Message + Default>(
     store: &impl LogStore,
     group: GroupId,

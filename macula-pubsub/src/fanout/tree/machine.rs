@@ -202,7 +202,7 @@ impl<M: Body> Tree<M> {
             return self.on_duplicate(now, from, &gossip, out);
         }
         let begins = if stream.reorder.is_open() {
-            // Direct copies have already started the stream, so continue from them.
+            // Messages from this publisher have already arrived directly, so keep the reorder buffer's position.
             stream.reorder.floor()
         } else if is_settled {
             gossip.since
