@@ -54,7 +54,7 @@ function topicsInUse(context) {
       { title: 'Size', show: (row) => bytes(row.bytes), by: (row) => row.bytes, kind: 'number', width: '6rem', wide: true },
       { title: 'Publisher', show: (row) => node(row.publisher), by: (row) => nameOf(row.publisher), width: '10rem', wide: true },
       { title: 'Messages', show: (row) => number(row.messages), by: (row) => row.messages, kind: 'number', width: '7rem', wide: true },
-      { title: 'Last seen', show: (row) => ago(row.at_ms), by: (row) => row.at_ms, kind: 'number', width: '6.5rem' },
+      { title: 'Age', show: (row) => ago(row.at_ms), by: (row) => row.at_ms, kind: 'number', width: '6.5rem' },
     ]),
     key: (row) => row.topic,
     href: (row) => href(row.topic),
