@@ -27,12 +27,13 @@
 //! ```
 
 use std::ffi::OsString;
-use std::fs::{self, File, OpenOptions, TryLockError};
+use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{self, Read, Seek, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use macula_transport::file::adopt;
+pub use macula_transport::file::create_private;
+use macula_transport::file::{adopt, create_adopted};
 use rustix::fs::{StatVfs, statvfs};
 
 use crate::Sections;
@@ -285,45 +286,6 @@ impl DataDir {
     }
 }
 
-/// Creates a directory and its missing parents with owner-only access.
-///
-/// An existing directory keeps its mode. If other users can access it, this only logs a warning, because that
-/// may be intended, for example for a group of operators.
-///
-/// # Errors
-/// Fails if the directory cannot be created or inspected.
-pub fn create_private(path: &Path) -> io::Result<()> {
-    let mut builder = fs::DirBuilder::new();
-    builder.recursive(true);
-    #[cfg(unix)]
-    {
-        use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
-        builder.mode(0o700).create(path)?;
-        let mode = fs::metadata(path)?.permissions().mode() & 0o777;
-        if mode & 0o077 != 0 {
-            tracing::warn!(
-                path = %path.display(), mode = format!("{mode:o}"),
-                "other users can enter this private directory; set its mode to 0700"
-            );
-        }
-        Ok(())
-    }
-    #[cfg(not(unix))]
-    builder.create(path)
-}
-
-/// Like [`create_private`], but directories that root creates inside another user's directory are handed over
-/// to that user.
-///
-/// # Errors
-/// As for [`create_private`].
-pub fn create_adopted(path: &Path) -> io::Result<()> {
-    let missing: Vec<&Path> = path.ancestors().take_while(|directory| !directory.exists()).collect();
-    create_private(path)?;
-    missing.into_iter().rev().for_each(adopt);
-    Ok(())
-}
-
 fn lock(dir: &Path) -> Result<File, DataDirError> {
     let path = dir.join("lock");
     let open = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(&path);
@@ -358,6 +320,8 @@ fn failed(path: &Path, cause: io::Error) -> DataDirError {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
     use crate::{Config, RawConfig};
 

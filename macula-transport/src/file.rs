@@ -93,6 +93,45 @@ pub fn adopt(path: &Path) {
     let _ = path;
 }
 
+/// Creates a directory and its missing parents with owner-only access.
+///
+/// An existing directory keeps its mode. If other users can access it, this only logs a warning, because that
+/// may be intended, for example for a group of operators.
+///
+/// # Errors
+/// Fails if the directory cannot be created or inspected.
+pub fn create_private(path: &Path) -> io::Result<()> {
+    let mut builder = fs::DirBuilder::new();
+    builder.recursive(true);
+    #[cfg(unix)]
+    {
+        use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
+        builder.mode(0o700).create(path)?;
+        let mode = fs::metadata(path)?.permissions().mode() & 0o777;
+        if mode & 0o077 != 0 {
+            tracing::warn!(
+                path = %path.display(), mode = format!("{mode:o}"),
+                "other users can enter this private directory; set its mode to 0700"
+            );
+        }
+        Ok(())
+    }
+    #[cfg(not(unix))]
+    builder.create(path)
+}
+
+/// Like [`create_private`], but directories that root creates inside another user's directory are handed over
+/// to that user.
+///
+/// # Errors
+/// As for [`create_private`].
+pub fn create_adopted(path: &Path) -> io::Result<()> {
+    let missing: Vec<&Path> = path.ancestors().take_while(|directory| !directory.exists()).collect();
+    create_private(path)?;
+    missing.into_iter().rev().for_each(adopt);
+    Ok(())
+}
+
 /// Locks the directory that contains a file, following symbolic links, until the returned handle is dropped.
 ///
 /// This serialises processes that read, modify and [`replace`] the same file, without needing a lock file.

@@ -12,7 +12,7 @@ mod foca_peer;
 use std::time::Duration;
 
 use macula::diagnostics::Health;
-use macula::layers::{LayerError, MemoryDirectory, MemoryDirectoryNetwork, Transport as _};
+use macula::layers::{LayerError, MemoryDirectory, MemoryDirectoryNetwork};
 use macula::membership::MemberState;
 use macula::mesh::MeshError;
 use macula::testing::MemoryNetwork;

@@ -20,7 +20,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use macula_proto::{Clock as _, NodeId, Realm, SystemClock};
-use macula_transport::file::{adopt, load_or_quarantine, replace_own};
+use macula_transport::file::{create_adopted, load_or_quarantine, replace_own};
 use macula_transport::{
     Authority, AuthorityError, CertificateDer, CredentialError, Identity, Trust, certificate_name,
     certificates_pem,
@@ -332,30 +332,6 @@ impl MeshFiles {
 /// Encodes the certificate and the key as one PEM document, which is also the backup format.
 pub(super) fn authority_pem(authority: &Authority) -> String {
     format!("{}{}", authority.certificate_pem(), authority.key_pem())
-}
-
-/// Creates a directory that only its owner can enter. If root creates it inside another user's directory,
-/// that user becomes the owner.
-fn create_adopted(path: &Path) -> io::Result<()> {
-    let missing: Vec<&Path> = path.ancestors().take_while(|directory| !directory.exists()).collect();
-    let mut builder = fs::DirBuilder::new();
-    builder.recursive(true);
-    #[cfg(unix)]
-    {
-        use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
-        builder.mode(0o700).create(path)?;
-        let mode = fs::metadata(path)?.permissions().mode() & 0o777;
-        if mode & 0o077 != 0 {
-            tracing::warn!(
-                path = %path.display(), mode = format!("{mode:o}"),
-                "other users can enter this private directory; set its mode to 0700"
-            );
-        }
-    }
-    #[cfg(not(unix))]
-    builder.create(path)?;
-    missing.into_iter().rev().for_each(adopt);
-    Ok(())
 }
 
 fn write(path: &Path, content: &[u8]) -> Result<(), MeshError> {

@@ -491,7 +491,7 @@ impl Table {
         match self.new_checkers() {
             Ok(checkers) => (self.checker, self.active) = checkers,
             Err(error) => {
-                tracing::warn!(%error, "cannot load the updated authorities; keeping the previous ones")
+                tracing::warn!(%error, "cannot load the updated authorities; keeping the previous ones");
             }
         }
         // Previously rejected notices may be valid now.
