@@ -2,8 +2,9 @@
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv6Addr};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use macula_proto::{Clock as _, RateLimit, RateLimiter, SystemClock};
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::Registry;
@@ -14,7 +15,10 @@ const MINUTE: Duration = Duration::from_secs(60);
 /// generic error.
 const DETAILED_FAILURES_MAX: u32 = 10;
 
-/// Maximum number of sources tracked separately. Further sources share one counter.
+/// Limit on each of the two warnings about a source address.
+const WARNING_RATE: RateLimit = RateLimit::per(1, MINUTE);
+
+/// Maximum number of sources tracked separately. Further sources share one limit.
 const SOURCES_MAX: usize = 1_024;
 
 /// Counts failed sign-in attempts per source address.
@@ -23,7 +27,8 @@ const SOURCES_MAX: usize = 1_024;
 pub struct SignInLimiter {
     /// Name of the listener, for log messages.
     listener_name: &'static str,
-    window: Mutex<Option<Window>>,
+    clock: SystemClock,
+    sources: Mutex<HashMap<IpAddr, SourceLimits>>,
     refused: Counter,
 }
 
@@ -32,13 +37,23 @@ pub struct SignInLimiter {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TooManyFailures;
 
-/// Start of the current one-minute window, and the failures in it by source.
-type Window = (Instant, HashMap<IpAddr, u32>);
+/// The rate limit state of one source address.
+#[derive(Default)]
+struct SourceLimits {
+    failures: RateLimiter,
+    failure_warnings: RateLimiter,
+    limit_warnings: RateLimiter,
+}
 
 impl SignInLimiter {
     /// Creates a limiter. `listener_name` appears in log messages, for example `the web console`.
     pub fn new(listener_name: &'static str) -> Self {
-        Self { listener_name, window: Mutex::default(), refused: Counter::default() }
+        Self {
+            listener_name,
+            clock: SystemClock::default(),
+            sources: Mutex::default(),
+            refused: Counter::default(),
+        }
     }
 
     /// Registers the counter of failed attempts.
@@ -56,29 +71,31 @@ impl SignInLimiter {
     /// Records a failed attempt.
     ///
     /// # Errors
-    /// [`TooManyFailures`] if the source has failed more than ten times in the current minute.
+    /// [`TooManyFailures`] if the source exceeds ten failures per minute.
     pub fn record_failure(&self, from: IpAddr, what: &str) -> Result<(), TooManyFailures> {
         self.refused.inc();
         let listener_name = self.listener_name;
-        let mut counted = self.window.lock();
-        if counted.as_ref().is_some_and(|(since, _)| since.elapsed() >= MINUTE) {
-            *counted = None;
-        }
-        let (_, counts) = counted.get_or_insert_with(|| (Instant::now(), HashMap::new()));
-        let source = source(from);
-        let is_new = !counts.contains_key(&source);
-        let source =
-            if is_new && counts.len() >= SOURCES_MAX { Ipv6Addr::UNSPECIFIED.into() } else { source };
-        let count = counts.entry(source).or_default();
-        *count += 1;
-        match *count {
-            1 => tracing::warn!(%from, "rejected a sign-in at {listener_name}: {what}"),
-            DETAILED_FAILURES_MAX => {
-                tracing::warn!(%from, "rejected {DETAILED_FAILURES_MAX} sign-ins at {listener_name} within a minute");
+        let now = self.clock.now();
+        let mut sources = self.sources.lock();
+        let mut source = source(from);
+        if sources.len() >= SOURCES_MAX && !sources.contains_key(&source) {
+            sources
+                .retain(|_, limits| !limits.failures.is_idle(now) || !limits.failure_warnings.is_idle(now));
+            if sources.len() >= SOURCES_MAX {
+                source = Ipv6Addr::UNSPECIFIED.into();
             }
-            _ => {}
         }
-        if *count > DETAILED_FAILURES_MAX { Err(TooManyFailures) } else { Ok(()) }
+        let limits = sources.entry(source).or_default();
+        if limits.failure_warnings.try_acquire(WARNING_RATE, now) {
+            tracing::warn!(%from, "rejected a sign-in at {listener_name}: {what}");
+        }
+        if limits.failures.try_acquire(RateLimit::per(DETAILED_FAILURES_MAX, MINUTE), now) {
+            return Ok(());
+        }
+        if limits.limit_warnings.try_acquire(WARNING_RATE, now) {
+            tracing::warn!(%from, "rejected {DETAILED_FAILURES_MAX} sign-ins at {listener_name} within a minute");
+        }
+        Err(TooManyFailures)
     }
 }
 

@@ -9,7 +9,9 @@ use crate::Timestamp;
 /// The unit is up to the caller: handshakes, messages or bytes, for example.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RateLimit {
-    per_second: u64,
+    /// Number of units that are refilled in each `period`.
+    units: u64,
+    period: Duration,
     burst: Duration,
 }
 
@@ -19,7 +21,21 @@ impl RateLimit {
     /// `burst` sets the size of the bucket: after an idle period, up to `per_second` × `burst` units can be
     /// used at once. With a rate of zero, the bucket is never refilled.
     pub const fn new(per_second: u64, burst: Duration) -> Self {
-        Self { per_second, burst }
+        Self { units: per_second, period: Duration::from_secs(1), burst }
+    }
+
+    /// Creates a limit of `count` events per `period`.
+    ///
+    /// [`RateLimiter::try_acquire`] admits exactly `count` events at once, and then one event each time a
+    /// whole unit has been refilled.
+    ///
+    /// # Panics
+    /// If `count` is zero.
+    pub const fn per(count: u32, period: Duration) -> Self {
+        let interval = period.checked_div(count).expect("the count must not be zero");
+        // `try_acquire` accepts any fraction of a unit, so one nanosecond is enough for the last event.
+        let burst = interval.saturating_mul(count - 1).saturating_add(Duration::from_nanos(1));
+        Self { units: 1, period: interval, burst }
     }
 
     /// Returns the time needed to refill `units`, rounded to nanoseconds.
@@ -27,7 +43,8 @@ impl RateLimit {
         if units == 0 {
             return Duration::ZERO;
         }
-        Duration::try_from_secs_f64(units as f64 / self.per_second as f64).unwrap_or(Duration::MAX)
+        let seconds = units as f64 * self.period.as_secs_f64() / self.units as f64;
+        Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX)
     }
 }
 
@@ -106,6 +123,14 @@ mod tests {
         assert_eq!(drain(&mut limiter, at(1_000)), 200);
         assert_eq!(drain(&mut limiter, at(1_001)), 1, "a partly refilled unit is enough");
         assert_eq!(drain(&mut limiter, at(1_005)), 0);
+    }
+
+    #[test]
+    fn count_per_period_admits_only_whole_units() {
+        let limit = RateLimit::per(5, Duration::from_secs(60));
+        let mut limiter = RateLimiter::default();
+        let admitted = |millis| (0..100).filter(|_| limiter.try_acquire(limit, at(millis))).count();
+        assert_eq!([0, 1, 11_999, 12_000, 72_000].map(admitted), [5, 0, 0, 1, 5]);
     }
 
     #[test]

@@ -1,12 +1,15 @@
 //! Client and server of trace queries, which use streams of [`Service::Trace`](macula_proto::Service::Trace).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use macula_dht::Directory;
-use macula_proto::{Access, Action, Forbidden, Frame, FrameKind, Gate, Name, NodeId, Realm, wire};
+use macula_proto::{
+    Access, Action, Clock as _, Forbidden, Frame, FrameKind, Gate, Name, NodeId, RateLimit, RateLimiter,
+    Realm, SystemClock, Timestamp, wire,
+};
 use macula_pubsub::{Pattern, PubSub, SubscriptionId, SubscriptionInfo, SubscriptionState};
 use macula_rpc::{RegistrationInfo, Rpc};
 use macula_transport::{ResetCode, StreamError, StreamRx, StreamTx, Transport};
@@ -36,11 +39,11 @@ const SURVEY_BYTES_MAX: usize = 48 * 1024;
 /// Upper bound on the encoded size of one entry.
 const ENTRY_BYTES_MAX: usize = 2 * 1024;
 
-/// Maximum number of queries served per second. Each query may scan many subscriptions.
-const QUERIES_PER_SECOND_MAX: usize = 20;
+/// Limit on the queries served for all peers together. Each query may scan many subscriptions.
+const TOTAL_RATE: RateLimit = RateLimit::per(20, Duration::from_secs(1));
 
-/// Maximum number of queries served per second for one peer.
-const PEER_QUERIES_PER_SECOND_MAX: usize = 10;
+/// Limit on the queries served for one peer.
+const PEER_RATE: RateLimit = RateLimit::per(10, Duration::from_secs(1));
 
 /// Maximum length of the reason for a refusal.
 const REFUSAL_BYTES_MAX: usize = 1_024;
@@ -53,6 +56,7 @@ pub struct TraceService<T: Transport, D: Directory> {
     gate: Arc<dyn Gate>,
     /// The realms that this node is in.
     realms: Arc<BTreeSet<Realm>>,
+    clock: SystemClock,
     limiter: Arc<Mutex<QueryLimiter>>,
     /// Subscriptions that are excluded from traces and surveys.
     hidden: Arc<Mutex<BTreeSet<SubscriptionId>>>,
@@ -73,8 +77,16 @@ impl<T: Transport, D: Directory> TraceService<T, D> {
         gate: Arc<dyn Gate>,
         realms: BTreeSet<Realm>,
     ) -> Self {
-        let limiter = Arc::new(Mutex::new(QueryLimiter::new(Instant::now())));
-        Self { transport, pubsub, rpc, gate, realms: Arc::new(realms), limiter, hidden: Arc::default() }
+        Self {
+            transport,
+            pubsub,
+            rpc,
+            gate,
+            realms: Arc::new(realms),
+            clock: SystemClock::default(),
+            limiter: Arc::default(),
+            hidden: Arc::default(),
+        }
     }
 
     /// Hides a local subscription, such as a monitoring tool's, from traces and surveys started on any node.
@@ -116,7 +128,7 @@ impl<T: Transport, D: Directory> TraceService<T, D> {
     }
 
     fn admit(&self, requester: NodeId) -> bool {
-        self.limiter.lock().try_acquire(requester, Instant::now())
+        self.limiter.lock().try_acquire(requester, self.clock.now())
     }
 
     fn name_response(&self, requester: NodeId, target: &TraceTarget) -> wire::TraceTold {
@@ -281,6 +293,7 @@ impl<T: Transport, D: Directory> Clone for TraceService<T, D> {
             rpc: self.rpc.clone(),
             gate: self.gate.clone(),
             realms: self.realms.clone(),
+            clock: self.clock,
             limiter: self.limiter.clone(),
             hidden: self.hidden.clone(),
         }
@@ -318,27 +331,21 @@ fn procedure_entry(info: &RegistrationInfo) -> TracedEntry {
     }
 }
 
-/// Limits queries, in total and per peer, in fixed windows of one second.
+/// Limits queries, in total and per peer. A rejected query counts towards neither limit.
+#[derive(Default)]
 struct QueryLimiter {
-    window_start: Instant,
-    /// The requester of each query admitted in this window.
-    admitted: Vec<NodeId>,
+    total: RateLimiter,
+    /// Only admitted queries add entries, so [`TOTAL_RATE`] bounds the size.
+    peers: BTreeMap<NodeId, RateLimiter>,
 }
 
 impl QueryLimiter {
-    const fn new(now: Instant) -> Self {
-        Self { window_start: now, admitted: Vec::new() }
-    }
-
-    fn try_acquire(&mut self, requester: NodeId, now: Instant) -> bool {
-        if now.duration_since(self.window_start) >= Duration::from_secs(1) {
-            *self = Self::new(now);
-        }
-        let from_requester = self.admitted.iter().filter(|id| **id == requester).count();
-        let is_admitted =
-            self.admitted.len() < QUERIES_PER_SECOND_MAX && from_requester < PEER_QUERIES_PER_SECOND_MAX;
+    fn try_acquire(&mut self, requester: NodeId, now: Timestamp) -> bool {
+        self.peers.retain(|_, peer| !peer.is_idle(now));
+        let mut peer = self.peers.get(&requester).copied().unwrap_or_default();
+        let is_admitted = peer.try_acquire(PEER_RATE, now) && self.total.try_acquire(TOTAL_RATE, now);
         if is_admitted {
-            self.admitted.push(requester);
+            self.peers.insert(requester, peer);
         }
         is_admitted
     }
@@ -350,8 +357,8 @@ mod tests {
 
     #[test]
     fn queries_are_limited_per_peer_and_in_total() {
-        let start = Instant::now();
-        let mut limiter = QueryLimiter::new(start);
+        let start = Timestamp::ZERO;
+        let mut limiter = QueryLimiter::default();
         let mut admitted = |peer: u8, at| {
             let peer = NodeId::from_bytes([peer; 32]);
             (0..100).filter(|_| limiter.try_acquire(peer, at)).count()

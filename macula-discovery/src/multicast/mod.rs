@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-use macula_proto::{Clock, Realm, Timestamp};
+use macula_proto::{Clock, RateLimit, RateLimiter, Realm, Timestamp};
 use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -39,9 +39,8 @@ const REOPEN_INTERVAL: Duration = Duration::from_secs(300);
 /// Delay before the sockets are reopened after an error.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Maximum number of datagrams read per [`RATE_WINDOW`]. The kernel drops the excess once its buffer is full.
-const RECEIVED_MAX: u32 = 100;
-const RATE_WINDOW: Duration = Duration::from_secs(1);
+/// Limit on the datagrams that are read. The kernel drops the excess once its buffer is full.
+const RECEIVE_RATE: RateLimit = RateLimit::per(100, Duration::from_secs(1));
 
 /// Maximum time between checks of whether the node still has peers.
 const POLL_INTERVAL_MAX: Duration = Duration::from_secs(5);
@@ -176,8 +175,7 @@ impl<N: LocalNode> MulticastDiscovery<N> {
         *self.state().failure.lock() = None;
         let opened = self.clock.now();
         let mut buffer = [0; BEACON_BYTES_MAX];
-        let mut received = 0;
-        let mut window_start = opened;
+        let mut limiter = RateLimiter::default();
         loop {
             let now = self.clock.now();
             if schedule.poll(now, self.node.is_alone())
@@ -194,18 +192,15 @@ impl<N: LocalNode> MulticastDiscovery<N> {
             } else {
                 next = next.min(reply_deadline);
             }
-            if now.since(window_start) >= RATE_WINDOW {
-                received = 0;
-                window_start = now;
-            }
-            if received >= RECEIVED_MAX {
-                next = next.min(window_start + RATE_WINDOW);
+            let pause = limiter.delay(RECEIVE_RATE, now);
+            if let Some(pause) = pause {
+                next = next.min(now + pause);
             }
             tokio::select! {
                 () = sleep(next.since(now).max(Duration::from_millis(10))) => {}
-                datagram = sockets.recv(&mut buffer), if received < RECEIVED_MAX => match datagram {
+                datagram = sockets.recv(&mut buffer), if pause.is_none() => match datagram {
                     Ok((length, from)) => {
-                        received += 1;
+                        limiter.charge(RECEIVE_RATE, 1, self.clock.now());
                         self.on_beacon(schedule, from, &buffer[..length]);
                     }
                     Err(error) => return error,

@@ -1,9 +1,11 @@
 //! Counts and logs denied requests, with a rate limit per node.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use macula_proto::{Events, Forbidden, NodeId, report};
+use macula_proto::{
+    Clock as _, Events, Forbidden, NodeId, RateLimit, RateLimiter, SystemClock, Timestamp, report,
+};
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::Registry;
@@ -13,20 +15,21 @@ const LINES_MAX: u32 = 5;
 
 const PERIOD: Duration = Duration::from_secs(60);
 
-/// Maximum number of nodes logged in each [`PERIOD`].
+/// Maximum number of nodes that are rate limited at a time. Denials of further nodes are not logged.
 const NODES_MAX: usize = 1_000;
 
 #[derive(Default)]
 pub(crate) struct DenialLog {
     refused: Counter,
     events: Events,
-    limits: Mutex<BTreeMap<NodeId, RateLimit>>,
+    clock: SystemClock,
+    limits: Mutex<BTreeMap<NodeId, NodeLimit>>,
 }
 
 /// The rate limit state of one node.
-struct RateLimit {
-    since: Instant,
-    lines: u32,
+#[derive(Default)]
+struct NodeLimit {
+    lines: RateLimiter,
     /// Number of denials suppressed since the last log line.
     left_out: u64,
 }
@@ -47,7 +50,7 @@ impl DenialLog {
     /// Counts a denial, and logs it if the node's rate limit allows.
     pub(crate) fn note(&self, forbidden: &Forbidden) {
         self.refused.inc();
-        if let Some(left_out) = self.line(forbidden.peer, Instant::now()) {
+        if let Some(left_out) = self.line(forbidden.peer, self.clock.now()) {
             report!(
                 self.events,
                 Warn,
@@ -62,23 +65,19 @@ impl DenialLog {
 
     /// Applies the rate limit to a denial. Returns `None` if it must not be logged, and otherwise the number
     /// of denials suppressed since the peer's last log line.
-    fn line(&self, peer: NodeId, now: Instant) -> Option<u64> {
+    fn line(&self, peer: NodeId, now: Timestamp) -> Option<u64> {
         let mut all = self.limits.lock();
         if all.len() >= NODES_MAX && !all.contains_key(&peer) {
-            all.retain(|_, limit| now.duration_since(limit.since) < PERIOD);
+            all.retain(|_, limit| !limit.lines.is_idle(now));
             if all.len() >= NODES_MAX {
                 return None;
             }
         }
-        let limit = all.entry(peer).or_insert(RateLimit { since: now, lines: 0, left_out: 0 });
-        if now.duration_since(limit.since) >= PERIOD {
-            (limit.since, limit.lines) = (now, 0);
-        }
-        if limit.lines == LINES_MAX {
+        let limit = all.entry(peer).or_default();
+        if !limit.lines.try_acquire(RateLimit::per(LINES_MAX, PERIOD), now) {
             limit.left_out += 1;
             return None;
         }
-        limit.lines += 1;
         Some(std::mem::take(&mut limit.left_out))
     }
 }
@@ -92,7 +91,7 @@ mod tests {
         let denials = DenialLog::default();
         let loud = NodeId::from_bytes([1; 32]);
         let quiet = NodeId::from_bytes([2; 32]);
-        let now = Instant::now();
+        let now = Timestamp::ZERO;
         let lines = |peer, now, times: usize| (0..times).filter_map(|_| denials.line(peer, now)).count();
         assert_eq!(lines(loud, now, 100), LINES_MAX as usize);
         assert_eq!(denials.line(quiet, now), Some(0));
