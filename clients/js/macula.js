@@ -863,7 +863,10 @@ async function notify(callback, value) {
 /** @param {object} message */
 function serialize(message) {
   const text = JSON.stringify(message);
-  if (text.length > MESSAGE_BYTES_MAX) throw invalid('the content is too large: the limit is 1 MiB');
+  // A UTF-16 code unit takes at most three bytes in UTF-8, so short messages need not be encoded.
+  if (3 * text.length > MESSAGE_BYTES_MAX && new TextEncoder().encode(text).length > MESSAGE_BYTES_MAX) {
+    throw invalid('the encoded message is too large: the limit is 8 MiB');
+  }
   return text;
 }
 

@@ -125,6 +125,14 @@ test('invalid arguments and calls after close are rejected immediately', async (
   await Promise.all(late.map((promise) => assert.rejects(promise, { code: 'unreachable' })));
 });
 
+test('an oversized message is rejected with the limit in bytes', async (context) => {
+  const mesh = await scripted(context, { hello, publish: done })[1];
+  await mesh.publish('a', 'x'.repeat(8_000_000));
+  for (const content of ['x'.repeat(9_000_000), '€'.repeat(3_000_000)]) {
+    await assert.rejects(mesh.publish('a', content), { code: 'invalid', message: /the limit is 8 MiB/ });
+  }
+});
+
 test('each gap is reported once, even before the first message or if resubscribing is interrupted', async (context) => {
   const gaps = [];
   const [gateway, connecting] = scripted(context, { hello, subscribe: done }, { onGap: ({ lost }) => gaps.push(lost) });

@@ -33,7 +33,7 @@ def serialize(message: dict[str, Any]) -> str:
     except ValueError as error:
         raise MaculaError("invalid", f"the content cannot be encoded as JSON: {error}") from error
     if len(text) > MESSAGE_BYTES_MAX:
-        raise MaculaError("invalid", "the content is too large: the limit is 1 MiB")
+        raise MaculaError("invalid", "the encoded message is too large: the limit is 8 MiB")
     return text
 
 

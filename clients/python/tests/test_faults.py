@@ -114,6 +114,12 @@ async def test_a_request_that_is_never_answered_raises(monkeypatch, answers, cod
         assert (caught.value.code, caught.value.may_have_run) == (code, True)
 
 
+async def test_oversized_message_is_rejected_with_the_limit():
+    async with Gateway(hello=WELCOME).open() as address, macula.connect(address) as mesh:
+        with pytest.raises(macula.MaculaError, match="the limit is 8 MiB"):
+            await mesh.publish("a", "x" * 9_000_000)
+
+
 async def test_bad_arguments_and_calls_after_close_raise():
     async with Gateway(hello=WELCOME).open() as address:
         async with macula.connect(address) as mesh:
