@@ -114,12 +114,13 @@ fn new_project(root: &Path, folder: &Path) -> Result<(), String> {
 
 /// Creates a project from each example and runs it with `--help`.
 fn examples(root: &Path, folder: &Path) -> Result<(), String> {
-    let examples = root.join("macula/examples");
-    let entries = fs::read_dir(&examples).map_err(|cause| format!("{}: {cause}", examples.display()))?;
-    let is_template = |path: &Path| ["main.rs", "README.md"].iter().all(|file| path.join(file).is_file());
-    for entry in entries.filter_map(Result::ok).filter(|entry| is_template(&entry.path())) {
-        let name = entry.file_name().to_string_lossy().into_owned();
-        let project = create(root, &folder.join(format!("my_{name}")), Some(&name))?;
+    // `cargo macula new` decides which examples are templates, and lists them when it rejects a name.
+    let error = create(root, &folder.join("unknown"), Some("unknown")).err().unwrap_or_default();
+    let (_, names) = error
+        .rsplit_once("`unknown`, only ")
+        .ok_or_else(|| format!("expected a list of templates: {error}"))?;
+    for name in names.split(", ") {
+        let project = create(root, &folder.join(format!("my_{name}")), Some(name))?;
         output(outside(root, &project, &["run", "--", "--help"]))?;
     }
     Ok(())
