@@ -5,8 +5,8 @@ use std::time::Instant;
 
 use data_encoding::BASE64;
 use macula::rpc::{Caching, PartError, PartSender, ProviderInfo, ResultStream};
-use macula::{CallRequest, Name, NodeId, Reply};
-use macula_http::messaging::CallOptions;
+use macula::{CallRequest, NodeId, Reply};
+use macula_http::messaging::{CallOptions, name};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use tokio::sync::Mutex;
@@ -137,8 +137,7 @@ pub(crate) fn call_request(request: &Request, asked: &api::Call) -> Result<CallR
         return Err(Failure::invalid("`leader_of` chooses the provider: leave out `to` and `strategy`"));
     }
     let (bytes, content_type) = asked.payload.to_bytes().map_err(Failure::invalid)?;
-    let procedure: Name =
-        asked.procedure.parse().map_err(|error| Failure::from(macula::Error::Name(error)))?;
+    let procedure = name(&asked.procedure)?;
     let realm = request.realm(asked.realm.as_deref())?;
     let options = CallOptions { timeout_ms: asked.timeout_ms, idempotent: asked.idempotent };
     let mut call = options.request(realm, procedure, bytes, content_type);

@@ -9,7 +9,7 @@ use crate::answer::{Document, json};
 use crate::api::{self, ErrorCode};
 use crate::failure::Failure;
 use crate::input::Body;
-use crate::request::Request;
+use crate::request::{Request, millis};
 
 /// Returns the node's gateway, or a failure if it has none.
 fn gateway(node: &Node) -> Result<&Arc<dyn GatewayHooks>, Failure> {
@@ -30,7 +30,7 @@ impl From<ClientInfo> for api::GatewayClient {
             received: client.received,
             sent: client.sent,
             refused: client.refused,
-            paused_ms: u64::try_from(client.paused.as_millis()).unwrap_or(u64::MAX),
+            paused_ms: millis(client.paused),
             queued: client.queued,
             queued_bytes: client.queued_bytes,
             dropped: client.dropped,

@@ -1,6 +1,5 @@
 //! Handlers for publishing, subscribing and retained values.
 
-use std::collections::BTreeMap;
 use std::num::NonZeroUsize;
 use std::time::Duration;
 
@@ -9,7 +8,7 @@ use macula::authorization::Right;
 use macula::pubsub::SubscribeOptions;
 use macula::{Error, Message, Publish, Subscription};
 use macula_http::RequiredRight;
-use macula_http::messaging::check_lifetime;
+use macula_http::messaging::{check_lifetime, text_headers};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use tokio::sync::mpsc::WeakSender;
@@ -92,7 +91,7 @@ pub(crate) async fn retained(
         topic: value.topic.to_string(),
         publisher: value.publisher.to_string(),
         payload: api::Payload::show(&value.payload.bytes, &value.payload.content_type),
-        headers: headers_to_api(&value.payload.headers),
+        headers: text_headers(&value.payload.headers),
     };
     let values = found.values.into_iter().map(value).collect();
     json(api::RetainedFound { values, failed: found.failed })
@@ -274,11 +273,6 @@ impl Drop for PendingMessage {
     }
 }
 
-fn headers_to_api(headers: &macula::pubsub::Headers) -> BTreeMap<String, String> {
-    let text = |value: &Bytes| String::from_utf8_lossy(value).into_owned();
-    headers.iter().map(|(name, value)| (name.to_owned(), text(value))).collect()
-}
-
 fn to_api(message: &Message) -> api::Message {
     api::Message {
         topic: message.topic.to_string(),
@@ -287,6 +281,6 @@ fn to_api(message: &Message) -> api::Message {
         sequence: message.sequence,
         retained: message.is_retained,
         payload: api::Payload::show(&message.payload, &message.content_type),
-        headers: headers_to_api(&message.headers),
+        headers: text_headers(&message.headers),
     }
 }

@@ -7,6 +7,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use axum::extract;
 use macula::{Error, Node, Realm};
+pub(crate) use macula_http::answer::millis;
 use macula_http::answer::{self, LineSender, Stream};
 use macula_http::state::realm;
 use macula_http::{ClientUser, ConnectionInfo, Received};
@@ -15,9 +16,6 @@ use crate::caller::Caller;
 use crate::failure::Failure;
 use crate::http::{Cookie, cookie, new_cookie};
 use crate::routes::Shared;
-
-/// Maximum body size for a caller without an access level.
-const ANONYMOUS_BODY_BYTES_MAX: usize = 4_096;
 
 /// A request together with its node, caller and shared state.
 pub(crate) struct Request {
@@ -49,7 +47,7 @@ impl Request {
         shared: Arc<Shared>,
     ) -> Result<Self, Failure> {
         let node = shared.node.upgrade().ok_or(Error::Closed)?;
-        let bytes_max = caller.level.is_none().then_some(ANONYMOUS_BODY_BYTES_MAX);
+        let bytes_max = caller.level.is_none().then_some(Received::ANONYMOUS_BYTES_MAX);
         let received = Received::all(request, bytes_max).await?;
         Ok(Self { node, caller, shared, received })
     }
@@ -103,10 +101,6 @@ pub(crate) fn texts<T: ToString>(items: &[T]) -> Vec<String> {
 /// Returns the current time in Unix milliseconds.
 pub(crate) fn now_ms() -> u64 {
     millis(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default())
-}
-
-pub(crate) fn millis(time: Duration) -> u64 {
-    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
 pub(crate) fn micros(time: Duration) -> u64 {

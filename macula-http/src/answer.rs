@@ -4,6 +4,7 @@
 use std::convert::Infallible;
 use std::marker::PhantomData;
 use std::ops::Deref;
+use std::time::Duration;
 
 use axum::Json;
 use axum::body::Body;
@@ -106,6 +107,11 @@ pub fn json<T>(document: T) -> Document<T> {
 /// Returns a successful response with the body `null`.
 pub fn done() -> Document<()> {
     json(())
+}
+
+/// Converts a duration to whole milliseconds for a JSON field, saturating at `u64::MAX`.
+pub fn millis(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// The sending half of a streaming response. The channel closes when the client disconnects.

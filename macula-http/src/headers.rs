@@ -3,7 +3,9 @@
 
 use std::net::IpAddr;
 
-use axum::http::{HeaderMap, HeaderValue};
+use axum::http::header::WWW_AUTHENTICATE;
+use axum::http::{HeaderMap, HeaderValue, StatusCode};
+use axum::response::Response;
 
 use crate::failure::{ErrorCode, Failure};
 
@@ -24,6 +26,16 @@ pub fn add_security_headers(headers: &mut HeaderMap) {
     for (name, value) in SECURITY_HEADERS {
         headers.entry(name).or_insert(HeaderValue::from_static(value));
     }
+}
+
+/// Adds the [security headers](add_security_headers) to a response, and the authentication `challenge` if its
+/// status is 401 (RFC 9110, section 11.6.1).
+pub fn finish_response(mut response: Response, challenge: &'static str) -> Response {
+    add_security_headers(response.headers_mut());
+    if response.status() == StatusCode::UNAUTHORIZED {
+        response.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static(challenge));
+    }
+    response
 }
 
 #[deprecated(since = "0.2.0", note = "renamed to `add_security_headers`")]

@@ -1,11 +1,27 @@
 //! Handler logic for publishing messages and calling procedures.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use macula::{CallRequest, Name, Realm};
+use macula::pubsub::Headers;
+use macula::{CallRequest, Error, Name, Realm};
 
 use crate::failure::Failure;
+
+/// Parses a topic or procedure name.
+///
+/// # Errors
+/// `text` is not a valid name.
+pub fn name(text: &str) -> Result<Name, Failure> {
+    text.parse().map_err(|error| Error::Name(error).into())
+}
+
+/// Converts message headers to strings, as JSON documents and calls require. Invalid UTF-8 is replaced.
+pub fn text_headers(headers: &Headers) -> BTreeMap<String, String> {
+    let text = |value: &Bytes| String::from_utf8_lossy(value).into_owned();
+    headers.iter().map(|(name, value)| (name.to_owned(), text(value))).collect()
+}
 
 /// Checks that a publish request sets the lifetime `for_ms` only for a retained message.
 ///

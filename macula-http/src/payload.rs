@@ -53,6 +53,17 @@ pub enum Encoding {
     Base64,
 }
 
+impl Encoding {
+    /// Returns the default media type of content in this encoding.
+    pub const fn content_type(self) -> &'static str {
+        match self {
+            Self::Json => JSON,
+            Self::Text => "text/plain",
+            Self::Base64 => "application/octet-stream",
+        }
+    }
+}
+
 /// A payload does not match its declared encoding.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
@@ -115,22 +126,19 @@ impl Payload {
         if self.text.is_some() && encoding != Encoding::Json {
             return Err(PayloadError("`text` applies only to the encoding `json`: use `payload`".into()));
         }
-        match self.encoding {
-            Encoding::Json => match &self.text {
-                Some(text) if !is_json(text) => Err(wrong()),
-                Some(text) => Ok((Bytes::copy_from_slice(text.as_bytes()), JSON)),
-                None => Ok((Bytes::from(self.payload.to_string()), JSON)),
-            },
-            Encoding::Text => {
-                let text = self.payload.as_str().ok_or_else(wrong)?;
-                Ok((Bytes::copy_from_slice(text.as_bytes()), "text/plain"))
+        let bytes = match (encoding, &self.text) {
+            (Encoding::Json, Some(text)) if !is_json(text) => return Err(wrong()),
+            (Encoding::Json, Some(text)) => Bytes::copy_from_slice(text.as_bytes()),
+            (Encoding::Json, None) => self.payload.to_string().into(),
+            (Encoding::Text, _) => {
+                Bytes::copy_from_slice(self.payload.as_str().ok_or_else(wrong)?.as_bytes())
             }
-            Encoding::Base64 => {
+            (Encoding::Base64, _) => {
                 let text = self.payload.as_str().ok_or_else(wrong)?;
-                let bytes = BASE64.decode(text.as_bytes()).map_err(|_| wrong())?;
-                Ok((Bytes::from(bytes), "application/octet-stream"))
+                BASE64.decode(text.as_bytes()).map_err(|_| wrong())?.into()
             }
-        }
+        };
+        Ok((bytes, encoding.content_type()))
     }
 }
 

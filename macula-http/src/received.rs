@@ -51,6 +51,9 @@ fn extended(deadline: Instant, bytes: usize, now: Instant) -> Instant {
 }
 
 impl Received {
+    /// Maximum body size for a client that has not authenticated.
+    pub const ANONYMOUS_BYTES_MAX: usize = 4_096;
+
     /// Reads the whole request. `bytes_max` applies in addition to the router's body limit.
     ///
     /// # Errors

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use axum::extract::{Request, State};
 use axum::http::request::Parts;
-use axum::http::{HeaderMap, HeaderValue, StatusCode};
+use axum::http::{HeaderMap, HeaderValue};
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
 use macula::authorization::{AdminLevel, Principal};
 use macula::{Error, Node};
 use macula_http::ConnectionInfo;
-use macula_http::headers::{add_security_headers, check_host, check_page, credentials, text};
+use macula_http::headers::{check_host, check_page, credentials, finish_response, text};
 
 use super::sessions::Credential;
 use crate::access::{code_caller, token_caller};
@@ -23,7 +23,7 @@ use crate::routes::Shared;
 /// Middleware that identifies the caller. Each route checks the access level itself.
 pub(super) async fn guard(State(shared): State<Arc<Shared>>, request: Request, next: Next) -> Response {
     let (mut head, body) = request.into_parts();
-    let mut response = match admit(&shared, &head, Attempt::First) {
+    let response = match admit(&shared, &head, Attempt::First) {
         Ok(caller) => {
             let admitted =
                 StillAdmitted { shared: shared.clone(), head: Arc::new(head.clone()), level: caller.level };
@@ -34,12 +34,7 @@ pub(super) async fn guard(State(shared): State<Arc<Shared>>, request: Request, n
         }
         Err(failure) => failure.into_response(),
     };
-    let is_unknown = response.status() == StatusCode::UNAUTHORIZED;
-    add_security_headers(response.headers_mut());
-    if is_unknown {
-        response.headers_mut().insert("www-authenticate", HeaderValue::from_static("Bearer"));
-    }
-    response
+    finish_response(response, "Bearer")
 }
 
 /// Checks again that the sender of a request has the access level with which it was admitted.

@@ -12,6 +12,7 @@ use macula::Reply;
 use macula::pubsub::Payload;
 use macula_http::answer::Answer;
 use macula_http::input::Input;
+use macula_http::messaging::text_headers;
 use macula_http::{Encoding, Failure, JSON, Operation, Received, written_json};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -23,9 +24,6 @@ const PREFIX: &str = "macula-";
 
 /// The default content type of `curl -d`, which says nothing about the payload and is ignored.
 const FORM: &str = "application/x-www-form-urlencoded";
-
-const TEXT: &str = "text/plain";
-const BYTES: &str = "application/octet-stream";
 
 /// A payload carried verbatim as an HTTP body.
 #[derive(Clone, Debug, Default)]
@@ -62,7 +60,7 @@ impl Answer for Content {
         let known = HeaderValue::from_str(&content_type).ok().filter(|kind| !kind.is_empty());
         let guessed = || match std::str::from_utf8(&bytes) {
             Ok(_) => HeaderValue::from_static("text/plain; charset=utf-8"),
-            Err(_) => HeaderValue::from_static(BYTES),
+            Err(_) => HeaderValue::from_static(Encoding::Base64.content_type()),
         };
         let content_type = known.unwrap_or_else(guessed);
         let mut response = Response::new(Body::from(bytes));
@@ -112,13 +110,13 @@ impl JsonPayload {
             (None, Some(text)) => (Encoding::Text, string(text)),
             (None, None) => (Encoding::Base64, string(&BASE64.encode(bytes))),
         };
-        let is_usual = content_type.is_empty() || content_type == usual(encoding);
+        let is_usual = content_type.is_empty() || content_type == encoding.content_type();
         let content_type = (!is_usual).then(|| content_type.to_owned());
         Self { encoding, payload, content_type, headers }
     }
 
     pub(super) fn of(payload: &Payload) -> Self {
-        Self::new(&payload.bytes, &payload.content_type, text_headers(payload))
+        Self::new(&payload.bytes, &payload.content_type, text_headers(&payload.headers))
     }
 
     pub(super) fn of_reply(reply: Reply) -> Self {
@@ -136,15 +134,6 @@ fn is_json(text: &str, content_type: &str) -> bool {
 
 fn string(text: &str) -> Box<RawValue> {
     to_raw_value(text).expect("strings always serialize to JSON")
-}
-
-/// Returns the default media type of an encoding.
-const fn usual(encoding: Encoding) -> &'static str {
-    match encoding {
-        Encoding::Json => JSON,
-        Encoding::Text => TEXT,
-        Encoding::Base64 => BYTES,
-    }
 }
 
 /// A payload in a JSON document sent by a client.
@@ -172,24 +161,19 @@ impl PayloadFields<'_> {
         let encoding = self.encoding.unwrap_or(Encoding::Json);
         let text = |json: &RawValue| serde_json::from_str::<String>(json.get());
         let wrong = |what: &str| Failure::invalid(format!("with this `encoding`, `payload` must be {what}"));
-        let (bytes, usual) = match (self.payload, encoding) {
-            (None, _) => (Bytes::new(), ""),
-            (Some(json), Encoding::Json) => (Bytes::copy_from_slice(json.get().as_bytes()), JSON),
-            (Some(json), Encoding::Text) => (Bytes::from(text(json).map_err(|_| wrong("a string"))?), TEXT),
+        let bytes = match (self.payload, encoding) {
+            (None, _) => Bytes::new(),
+            (Some(json), Encoding::Json) => Bytes::copy_from_slice(json.get().as_bytes()),
+            (Some(json), Encoding::Text) => text(json).map_err(|_| wrong("a string"))?.into(),
             (Some(json), Encoding::Base64) => {
                 let bytes = text(json).ok().and_then(|text| BASE64.decode(text.as_bytes()).ok());
-                (Bytes::from(bytes.ok_or_else(|| wrong("a base64 string"))?), BYTES)
+                bytes.ok_or_else(|| wrong("a base64 string"))?.into()
             }
         };
+        let usual = if self.payload.is_some() { encoding.content_type() } else { "" };
         let payload = Payload::new(bytes).content_type(self.content_type.as_deref().unwrap_or(usual));
         Ok(self.headers.iter().fold(payload, |payload, (name, value)| payload.header(name, value.clone())))
     }
-}
-
-/// Converts a payload's headers to strings, as calls require. Invalid UTF-8 is replaced.
-pub(super) fn text_headers(payload: &Payload) -> BTreeMap<String, String> {
-    let text = |value: &Bytes| String::from_utf8_lossy(value).into_owned();
-    payload.headers.iter().map(|(name, value)| (name.to_owned(), text(value))).collect()
 }
 
 #[cfg(test)]
@@ -237,7 +221,7 @@ mod tests {
             (r#"{"payload":{"b":1.10, "a":null}}"#, &br#"{"b":1.10, "a":null}"#[..], JSON),
             (r#"{"payload":null}"#, b"null", JSON),
             (r#"{"payload":"on"}"#, b"\"on\"", JSON),
-            (r#"{"encoding":"text","payload":"a\"\u00e9"}"#, b"a\"\xc3\xa9", TEXT),
+            (r#"{"encoding":"text","payload":"a\"\u00e9"}"#, b"a\"\xc3\xa9", "text/plain"),
             (r#"{"encoding":"base64","payload":"/w==","content_type":"image/png"}"#, b"\xff", "image/png"),
             ("{}", b"", ""),
         ] {

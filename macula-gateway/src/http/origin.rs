@@ -6,12 +6,12 @@ use axum::extract::{Request, State};
 use axum::http::header::{
     ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN,
     ACCESS_CONTROL_EXPOSE_HEADERS, ACCESS_CONTROL_MAX_AGE, ACCESS_CONTROL_REQUEST_HEADERS,
-    ACCESS_CONTROL_REQUEST_METHOD, ORIGIN, VARY, WWW_AUTHENTICATE,
+    ACCESS_CONTROL_REQUEST_METHOD, ORIGIN, VARY,
 };
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode};
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
-use macula_http::headers::{add_security_headers, check_host, check_origin, check_page, text};
+use macula_http::headers::{check_host, check_origin, check_page, finish_response, text};
 use macula_http::{ConnectionInfo, Failure};
 
 use crate::hub::Hub;
@@ -44,18 +44,12 @@ pub(super) async fn guard(State(hub): State<Arc<Hub>>, mut request: Request, nex
         Ok(page) => (page, next.run(request).await),
         Err(failure) => (None, failure.into_response()),
     };
-    let is_unknown = response.status() == StatusCode::UNAUTHORIZED;
     if let Some(page) = page {
         response.headers_mut().insert(ACCESS_CONTROL_ALLOW_ORIGIN, page);
         response.headers_mut().insert(ACCESS_CONTROL_EXPOSE_HEADERS, HeaderValue::from_static("*"));
         response.headers_mut().append(VARY, HeaderValue::from_static("origin"));
     }
-    add_security_headers(response.headers_mut());
-    if is_unknown {
-        let scheme = HeaderValue::from_static("Basic realm=\"macula\", charset=\"UTF-8\"");
-        response.headers_mut().insert(WWW_AUTHENTICATE, scheme);
-    }
-    response
+    finish_response(response, "Basic realm=\"macula\", charset=\"UTF-8\"")
 }
 
 /// Returns the request's origin if `gateway.origins` allows it, or `None` for a same-origin or non-browser

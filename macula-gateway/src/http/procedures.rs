@@ -8,9 +8,9 @@ use macula_http::{Failure, messaging, whole_if_any};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-use super::content::{Content, text_headers};
+use super::content::Content;
 use super::failures::of_call;
-use super::request::{Request, name};
+use super::request::Request;
 use crate::client::Client;
 use crate::hub::Hub;
 
@@ -35,9 +35,9 @@ impl CallOptions {
         procedure: &str,
         payload: Payload,
     ) -> Result<Reply, Failure> {
-        let procedure = name(procedure)?;
+        let procedure = messaging::name(procedure)?;
         client.may(Right::Call, procedure.as_str())?;
-        let headers = text_headers(&payload);
+        let headers = messaging::text_headers(&payload.headers);
         let options = messaging::CallOptions { timeout_ms: self.timeout_ms, idempotent: self.idempotent };
         let mut call = options.request(hub.node.realm(), procedure, payload.bytes, &payload.content_type);
         call.headers = headers;

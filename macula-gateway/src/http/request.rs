@@ -8,8 +8,8 @@ use axum::extract;
 use axum::http::header::CONTENT_LENGTH;
 use axum::http::{HeaderMap, StatusCode};
 use data_encoding::BASE64;
+use macula::Error;
 use macula::pubsub::Pattern;
-use macula::{Error, Name};
 use macula_http::headers::credentials;
 use macula_http::{ConnectionInfo, ErrorCode, Failure, Received};
 use tokio::time::Instant;
@@ -21,9 +21,6 @@ use crate::metrics::Protocol;
 
 /// Maximum size of a payload, and therefore of a request body.
 pub(super) const PAYLOAD_BYTES_MAX: usize = 1024 * 1024;
-
-/// Maximum body size on routes that need no authentication.
-const UNAUTHENTICATED_BYTES_MAX: usize = 4_096;
 
 /// Access level of a route.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -88,7 +85,7 @@ impl Request {
             let why = format!("the payload exceeds the limit of {PAYLOAD_BYTES_MAX} bytes");
             return Err(Failure::invalid(why).status(StatusCode::PAYLOAD_TOO_LARGE));
         }
-        let bytes_max = client.is_none().then_some(UNAUTHENTICATED_BYTES_MAX);
+        let bytes_max = client.is_none().then_some(Received::ANONYMOUS_BYTES_MAX);
         let received = Received::all(request, bytes_max).await?;
         if let Some(client) = &client {
             hub.clients.requesters.count(client, received.body.len(), Instant::now());
@@ -142,11 +139,6 @@ pub(super) async fn sign_in(
     let password = given.password.as_deref().map(str::as_bytes);
     let login = Login { name: given.user.as_deref(), password, line, protocol, client_id: "" };
     Ok(hub.sign_in(login).await?)
-}
-
-/// Parses a topic or procedure name.
-pub(super) fn name(text: &str) -> Result<Name, Failure> {
-    text.parse().map_err(|error| Error::Name(error).into())
 }
 
 pub(super) fn pattern(text: &str) -> Result<Pattern, Failure> {

@@ -8,13 +8,14 @@ use macula::authorization::Right;
 use macula::pubsub::Payload;
 use macula_http::answer::{Answer, Document, Events, json};
 use macula_http::input::{Path, Query};
+use macula_http::messaging::{check_lifetime, name};
 use macula_http::{Failure, Operation, whole_if_any};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::content::{Content, JsonPayload};
 use super::events::{self, Subscribe};
-use super::request::{Request, name, pattern};
+use super::request::{Request, pattern};
 use crate::publish::{Outgoing, Reached};
 use crate::router::is_shown;
 use crate::session::Quality;
@@ -52,7 +53,7 @@ impl From<Reached> for PublishResult {
 impl PublishOptions {
     /// Validates the options and builds the message.
     pub(super) fn message(&self, topic: &str, payload: Payload) -> Result<Outgoing, Failure> {
-        macula_http::messaging::check_lifetime(self.for_ms, self.retain)
+        check_lifetime(self.for_ms, self.retain)
             .map_err(|failure| failure.hint(Some("add `retain`, or leave it out")))?;
         let topic = name(topic)?;
         let lifetime = self.for_ms.map(Duration::from_millis);

@@ -7,6 +7,7 @@ use std::task::Poll;
 
 use futures_util::future::BoxFuture;
 use macula::HandlerError;
+use macula_http::messaging::name;
 use macula_http::{ErrorCode, Failure, whole};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -18,7 +19,7 @@ use super::served::{ServedProcedures, reply};
 use super::writer::Responses;
 use crate::client::Client;
 use crate::http::content::JsonPayload;
-use crate::http::request::{name, pattern};
+use crate::http::request::pattern;
 use crate::http::topics::PublishResult;
 use crate::http::{procedures, topics};
 use crate::hub::Hub;

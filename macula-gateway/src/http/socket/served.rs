@@ -5,6 +5,8 @@ use std::sync::Arc;
 
 use macula::pubsub::Payload;
 use macula::{HandlerError, Name, Reply};
+use macula_http::answer::millis;
+use macula_http::messaging::text_headers;
 use macula_http::{ErrorCode, Failure};
 use parking_lot::Mutex;
 use serde::Serialize;
@@ -13,7 +15,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::writer::Responses;
 use crate::client::Client;
-use crate::http::content::{JsonPayload, text_headers};
+use crate::http::content::JsonPayload;
 use crate::hub::Hub;
 use crate::offers::{IncomingCall, Offer, PROCEDURES_MAX};
 
@@ -113,7 +115,7 @@ impl ServedProcedures {
             procedure: call.procedure.to_string(),
             content: JsonPayload::new(&call.payload, &call.content_type, call.headers.clone()),
             caller: call.caller.to_string(),
-            timeout_ms: u64::try_from(call.remaining().as_millis()).unwrap_or(u64::MAX),
+            timeout_ms: millis(call.remaining()),
         };
         let (reply, replied) = oneshot::channel();
         self.pending.lock().insert(number, reply);
@@ -149,5 +151,5 @@ impl ServedProcedures {
 /// Converts a payload to a reply.
 pub(super) fn reply(payload: Payload) -> Reply {
     let reply = Reply::new(payload.bytes.clone()).content_type(&*payload.content_type);
-    text_headers(&payload).into_iter().fold(reply, |reply, (name, value)| reply.header(name, value))
+    text_headers(&payload.headers).into_iter().fold(reply, |reply, (name, value)| reply.header(name, value))
 }
