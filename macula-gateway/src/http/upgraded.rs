@@ -35,7 +35,7 @@ pub(super) struct Upgraded {
 pub(super) struct Allowance(Arc<AtomicUsize>);
 
 impl Upgrades {
-    /// Wraps `stream` so that reads fail once the allowance is exhausted.
+    /// Wraps `stream` so that reads fail with [`ErrorKind::QuotaExceeded`] once the allowance is exhausted.
     pub(super) fn limit(&self, stream: Box<dyn Stream>) -> Box<dyn Stream> {
         let allowance = self.allowance.clone();
         observe(stream, move |bytes| allowance.use_up(bytes))
@@ -90,7 +90,7 @@ impl Allowance {
         }
         let left = left.checked_sub(bytes);
         let left = left
-            .ok_or_else(|| io::Error::new(ErrorKind::InvalidData, "too much data before authentication"))?;
+            .ok_or_else(|| io::Error::new(ErrorKind::QuotaExceeded, "too much data before authentication"))?;
         self.0.store(left, Relaxed);
         Ok(())
     }

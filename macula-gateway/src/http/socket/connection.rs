@@ -1,17 +1,20 @@
 //! Lifecycle of a WebSocket connection, from `hello` to the close frame.
 
+use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::http::HeaderMap;
 use futures_util::stream::SplitStream;
 use futures_util::{SinkExt as _, StreamExt as _};
+use macula_http::answer::millis;
 use macula_http::{ConnectionInfo, ErrorCode, Failure, SHUTDOWN_GRACE, whole};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::sync::mpsc;
 use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, timeout};
+use tokio_tungstenite::tungstenite::error::ProtocolError;
 use tokio_tungstenite::tungstenite::protocol::CloseFrame;
 use tokio_tungstenite::tungstenite::{Error as SocketError, Message, Utf8Bytes};
 
@@ -60,6 +63,10 @@ pub(super) enum CloseReason {
     Revoked(Revocation),
     /// The client sent a binary message.
     NoText,
+    /// The client sent a frame that violates RFC 6455.
+    InvalidFrame,
+    /// The client sent text that is not UTF-8.
+    InvalidUtf8,
     /// The client exceeded the message size limit.
     TooLong,
     /// Another connection took over the session.
@@ -69,6 +76,18 @@ pub(super) enum CloseReason {
 }
 
 impl CloseReason {
+    fn of_read_error(error: &SocketError) -> Self {
+        match error {
+            SocketError::Capacity(_) => Self::TooLong,
+            // The client has used up its `Allowance`.
+            SocketError::Io(error) if error.kind() == ErrorKind::QuotaExceeded => Self::TooLong,
+            SocketError::Utf8(_) => Self::InvalidUtf8,
+            SocketError::Protocol(ProtocolError::ResetWithoutClosingHandshake) => Self::Gone,
+            SocketError::Protocol(_) => Self::InvalidFrame,
+            _ => Self::Gone,
+        }
+    }
+
     /// Returns the status code and reason of the close frame (RFC 6455, section 7.4).
     const fn close_frame(self) -> Option<(u16, &'static str)> {
         Some(match self {
@@ -78,6 +97,8 @@ impl CloseReason {
             Self::SignedOut => (1008, "signed out"),
             Self::Revoked(revocation) => (1008, revocation.reason()),
             Self::NoText => (1003, "messages must be JSON text"),
+            Self::InvalidFrame => (1002, "invalid WebSocket frame"),
+            Self::InvalidUtf8 => (1007, "text must be valid UTF-8"),
             Self::TooLong => (1009, "message too large: the limit is 8 MiB, or 64 KiB for the first message"),
             Self::Displaced => (4001, "session taken over by another connection"),
             Self::Closing => (1001, "the node is shutting down"),
@@ -215,9 +236,8 @@ async fn hello(
         user: client.user().to_string(),
         session: session.token.clone(),
         resumed: session.is_resumed,
-        stays_ms: u64::try_from(SESSION_EXPIRY.as_millis()).unwrap_or(u64::MAX),
-        call_timeout_ms: u64::try_from(hub.node.operator().config().rpc.default_timeout.as_millis())
-            .unwrap_or(u64::MAX),
+        stays_ms: millis(SESSION_EXPIRY),
+        call_timeout_ms: millis(hub.node.operator().config().rpc.default_timeout),
         lost_total: session.attached.dropped(),
     };
     let missed = session.attached.last_taken().saturating_sub(after);
@@ -291,10 +311,42 @@ impl Reader {
                 Some(Ok(Message::Binary(_))) => return Err(CloseReason::NoText),
                 // tungstenite replies to these on the next read. The stream ends after a close frame.
                 Some(Ok(Message::Ping(_) | Message::Pong(_) | Message::Close(_) | Message::Frame(_))) => {}
-                // This also covers protocol errors and broken connections.
-                Some(Err(_)) => return Err(CloseReason::TooLong),
+                Some(Err(error)) => return Err(CloseReason::of_read_error(&error)),
                 None => return Err(CloseReason::Gone),
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncWriteExt as _, duplex};
+    use tokio_tungstenite::tungstenite::protocol::Role;
+
+    use super::*;
+    use crate::http::upgraded::Upgrades;
+
+    /// Returns the close code for an unauthenticated client that sends `bytes` and then disconnects.
+    async fn close_code(bytes: &[u8]) -> Option<u16> {
+        let (server, mut client) = duplex(1024 * 1024);
+        client.write_all(bytes).await.unwrap();
+        drop(client);
+        let upgrades = Upgrades::default();
+        upgrades.begin().unauthenticated_allowance();
+        let socket = WebSocket::from_raw_socket(upgrades.limit(Box::new(server)), Role::Server, None).await;
+        let mut reader = Reader { stream: socket.split().1, progress: Progress::default() };
+        reader.next().await.unwrap_err().close_frame().map(|(code, _)| code)
+    }
+
+    #[tokio::test]
+    async fn close_code_matches_the_read_error() {
+        assert_eq!(close_code(b"\x81\x02{}").await, Some(1002), "unmasked frame");
+        assert_eq!(close_code(b"\x83\x80\0\0\0\0").await, Some(1002), "reserved opcode");
+        assert_eq!(close_code(b"\x81\x81\0\0\0\0\xff").await, Some(1007), "invalid UTF-8");
+        let header = |length: u64| [&b"\x81\xff"[..], &length.to_be_bytes(), &[0; 4]].concat();
+        assert_eq!(close_code(&header(1 << 30)).await, Some(1009), "oversized frame");
+        let long = [header(100_000), vec![b' '; 100_000]].concat();
+        assert_eq!(close_code(&long).await, Some(1009), "too much data before `hello`");
+        assert_eq!(close_code(&header(100_000)).await, None, "disconnected within a frame");
     }
 }
