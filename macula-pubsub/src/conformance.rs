@@ -25,18 +25,18 @@ const RECV_TIMEOUT: Duration = Duration::from_secs(30);
 /// Panics on the first failed check.
 pub async fn run<B: Bus>(make: impl AsyncFn(usize) -> Vec<(NodeId, B)>) {
     delivers_what_was_published(&make(2).await).await;
-    delivers_by_pattern_and_to_nobody_else(&make(3).await).await;
+    delivers_only_to_matching_patterns(&make(3).await).await;
     delivers_locally(&make(1).await).await;
     keeps_each_publishers_order(&make(3).await).await;
     reaches_a_subscription_as_soon_as_it_is_made(&make(2).await).await;
     ends_a_subscription(&make(2).await).await;
-    delivers_what_a_filter_lets_through(&make(2).await).await;
+    applies_filters(&make(2).await).await;
     gives_a_group_each_message_once(&make(4).await).await;
-    says_who_took_a_message(&make(3).await).await;
-    gives_messages_of_one_id_once(&make(4).await).await;
+    reports_acknowledging_nodes(&make(3).await).await;
+    deduplicates_by_message_id(&make(4).await).await;
     keeps_realms_apart(&make(2).await).await;
-    drops_the_oldest_for_one_that_lags(&make(2).await).await;
-    waits_for_one_that_asks_for_it(&make(2).await).await;
+    drop_oldest_policy_keeps_newest(&make(2).await).await;
+    wait_policy_loses_nothing(&make(2).await).await;
     refuses_a_payload_past_the_limit(&make(1).await).await;
 }
 
@@ -45,7 +45,7 @@ pub async fn run<B: Bus>(make: impl AsyncFn(usize) -> Vec<(NodeId, B)>) {
 /// # Panics
 /// Panics if the check fails.
 pub async fn delivers_what_was_published<B: Bus>(mesh: &[(NodeId, B)]) {
-    let [(anna, publisher), (_, subscriber)] = mesh else { panic!("a mesh of two") };
+    let [(anna, publisher), (_, subscriber)] = mesh else { panic!("expected two nodes") };
     let mut subscription = subscribe(subscriber, "a.*").await;
     let payload = Payload::new("21.5").content_type("text/plain").header("unit", "celsius");
     let published = publisher.publish(&Realm::default(), &name("a.b"), payload.clone()).await.unwrap();
@@ -63,8 +63,8 @@ pub async fn delivers_what_was_published<B: Bus>(mesh: &[(NodeId, B)]) {
 ///
 /// # Panics
 /// Panics if the check fails.
-pub async fn delivers_by_pattern_and_to_nobody_else<B: Bus>(mesh: &[(NodeId, B)]) {
-    let [(_, publisher), (_, near), (_, far)] = mesh else { panic!("a mesh of three") };
+pub async fn delivers_only_to_matching_patterns<B: Bus>(mesh: &[(NodeId, B)]) {
+    let [(_, publisher), (_, near), (_, far)] = mesh else { panic!("expected three nodes") };
     let mut matching = Vec::new();
     for pattern in ["a.b.c.d.e", "a.b.c.d.*", "a.#", "#", "*.b.#.e", "a.b.c.d.#.e", "#.#"] {
         matching.push(subscribe(near, pattern).await);
@@ -95,7 +95,7 @@ pub async fn delivers_by_pattern_and_to_nobody_else<B: Bus>(mesh: &[(NodeId, B)]
 /// # Panics
 /// Panics if the check fails.
 pub async fn delivers_locally<B: Bus>(mesh: &[(NodeId, B)]) {
-    let [(me, bus)] = mesh else { panic!("a mesh of one") };
+    let [(me, bus)] = mesh else { panic!("expected one node") };
     let mut subscription = subscribe(bus, "a").await;
     let published = publish(bus, "a", 1).await;
     assert_eq!((published.peers, published.local), (0, 1));
@@ -107,7 +107,7 @@ pub async fn delivers_locally<B: Bus>(mesh: &[(NodeId, B)]) {
 /// # Panics
 /// Panics if the check fails.
 pub async fn keeps_each_publishers_order<B: Bus>(mesh: &[(NodeId, B)]) {
-    let [(_, subscriber), publishers @ ..] = mesh else { panic!("a mesh of three") };
+    let [(_, subscriber), publishers @ ..] = mesh else { panic!("expected three nodes") };
     let options = SubscribeOptions { queue_messages: bound(10_000), ..SubscribeOptions::default() };
     let mut subscription =
         subscriber.subscribe(&Realm::default(), "#".parse().unwrap(), options).await.unwrap();
@@ -128,7 +128,7 @@ pub async fn keeps_each_publishers_order<B: Bus>(mesh: &[(NodeId, B)]) {
         let key = (message.publisher, message.topic.clone());
         let (expected, sequence) =
             last.insert(key, (number(&message) + 1, message.sequence)).unwrap_or((0, 0));
-        assert_eq!(number(&message), expected, "in order, none missing");
+        assert_eq!(number(&message), expected, "messages should arrive in order and without gaps");
         assert!(message.sequence > sequence);
     }
     for task in tasks {
@@ -142,7 +142,7 @@ pub async fn keeps_each_publishers_order<B: Bus>(mesh: &[(NodeId, B)]) {
 /// # Panics
 /// Panics if the check fails.
 pub async fn reaches_a_subscription_as_soon_as_it_is_made<B: Bus>(mesh: &[(NodeId, B)]) {
-    let [(_, publisher), (_, subscriber)] = mesh else { panic!("a mesh of two") };
+    let [(_, publisher), (_, subscriber)] = mesh else { panic!("expected two nodes") };
     assert_eq!(publish(publisher, "a.b", 0).await.peers, 0);
     let mut subscriptions = Vec::new();
     for (n, pattern) in ["a.b", "a.*", "#"].iter().enumerate() {
@@ -159,7 +159,7 @@ pub async fn reaches_a_subscription_as_soon_as_it_is_made<B: Bus>(mesh: &[(NodeI
 /// # Panics
 /// Panics if the check fails.
 pub async fn ends_a_subscription<B: Bus>(mesh: &[(NodeId, B)]) {
-    let [(_, publisher), (_, subscriber)] = mesh else { panic!("a mesh of two") };
+    let [(_, publisher), (_, subscriber)] = mesh else { panic!("expected two nodes") };
     let mut remaining = subscribe(subscriber, "a").await;
     let ended = subscribe(subscriber, "a").await;
     ended.unsubscribe().await.unwrap();
@@ -173,8 +173,8 @@ pub async fn ends_a_subscription<B: Bus>(mesh: &[(NodeId, B)]) {
 ///
 /// # Panics
 /// Panics if the check fails.
-pub async fn delivers_what_a_filter_lets_through<B: Bus>(mesh: &[(NodeId, B)]) {
-    let [(_, publisher), (_, subscriber)] = mesh else { panic!("a mesh of two") };
+pub async fn applies_filters<B: Bus>(mesh: &[(NodeId, B)]) {
+    let [(_, publisher), (_, subscriber)] = mesh else { panic!("expected two nodes") };
     let mut subscriptions = Vec::new();
     for filter in ["json.n > 3", "header.big"] {
         let options = SubscribeOptions::default().filter(filter).unwrap();
@@ -197,7 +197,7 @@ pub async fn delivers_what_a_filter_lets_through<B: Bus>(mesh: &[(NodeId, B)]) {
 /// # Panics
 /// Panics if the check fails.
 pub async fn gives_a_group_each_message_once<B: Bus>(mesh: &[(NodeId, B)]) {
-    let [(_, publisher), (_, bert), (_, cleo), (_, dora)] = mesh else { panic!("a mesh of four") };
+    let [(_, publisher), (_, bert), (_, cleo), (_, dora)] = mesh else { panic!("expected four nodes") };
     let mut members = Vec::new();
     for (bus, pattern) in [(publisher, "a"), (bert, "a"), (bert, "#"), (cleo, "*"), (dora, "a.#")] {
         members.push(subscribe_in(bus, pattern, "workers").await);
@@ -221,7 +221,7 @@ pub async fn gives_a_group_each_message_once<B: Bus>(mesh: &[(NodeId, B)]) {
     );
     let mut all = got.concat();
     all.sort_unstable();
-    assert_eq!(all, (0..40).collect::<Vec<u32>>(), "each message once");
+    assert_eq!(all, (0..40).collect::<Vec<u32>>(), "each message should arrive once");
 }
 
 async fn subscribe_in<B: Bus>(bus: &B, pattern: &str, group: &str) -> Subscription {
@@ -234,8 +234,8 @@ async fn subscribe_in<B: Bus>(bus: &B, pattern: &str, group: &str) -> Subscripti
 ///
 /// # Panics
 /// Panics if the check fails.
-pub async fn says_who_took_a_message<B: Bus>(mesh: &[(NodeId, B)]) {
-    let [(anna, publisher), (bert_id, bert), (cleo_id, cleo)] = mesh else { panic!("a mesh of three") };
+pub async fn reports_acknowledging_nodes<B: Bus>(mesh: &[(NodeId, B)]) {
+    let [(anna, publisher), (bert_id, bert), (cleo_id, cleo)] = mesh else { panic!("expected three nodes") };
     let mut all = [subscribe(publisher, "a").await, subscribe(bert, "a").await, subscribe(cleo, "#").await];
     let asleep = subscribe_in(bert, "a", "workers").await;
     let mut awake = subscribe_in(cleo, "a", "workers").await;
@@ -279,8 +279,10 @@ pub async fn says_who_took_a_message<B: Bus>(mesh: &[(NodeId, B)]) {
 ///
 /// # Panics
 /// Panics if the check fails.
-pub async fn gives_messages_of_one_id_once<B: Bus>(mesh: &[(NodeId, B)]) {
-    let [(_, anna), (_, bert), (cleo_id, cleo), (dora_id, dora)] = mesh else { panic!("a mesh of four") };
+pub async fn deduplicates_by_message_id<B: Bus>(mesh: &[(NodeId, B)]) {
+    let [(_, anna), (_, bert), (cleo_id, cleo), (dora_id, dora)] = mesh else {
+        panic!("expected four nodes")
+    };
     let mut all = Vec::new();
     for (bus, pattern) in [(anna, "a"), (cleo, "a"), (cleo, "#"), (dora, "a")] {
         all.push(subscribe(bus, pattern).await);
@@ -308,7 +310,7 @@ pub async fn gives_messages_of_one_id_once<B: Bus>(mesh: &[(NodeId, B)]) {
     let served = members.iter_mut().flat_map(|member| std::iter::from_fn(move || member.try_recv()));
     let mut served: Vec<u32> = served.map(|message| number(&message)).collect();
     served.sort_unstable();
-    assert_eq!(served, [1, 2, 3, 4, 5, 5], "to one member each");
+    assert_eq!(served, [1, 2, 3, 4, 5, 5], "each message should reach one member");
     drop((all, members));
     let mut slow = subscribe(cleo, "b").await;
     let mut other = subscribe(dora, "b").await;
@@ -341,7 +343,7 @@ pub async fn gives_messages_of_one_id_once<B: Bus>(mesh: &[(NodeId, B)]) {
 /// # Panics
 /// Panics if the check fails.
 pub async fn keeps_realms_apart<B: Bus>(mesh: &[(NodeId, B)]) {
-    let [(_, publisher), (_, subscriber)] = mesh else { panic!("a mesh of two") };
+    let [(_, publisher), (_, subscriber)] = mesh else { panic!("expected two nodes") };
     let other: Realm = OTHER_REALM.parse().unwrap();
     let mut here = subscribe(subscriber, "#").await;
     let mut there =
@@ -357,8 +359,8 @@ pub async fn keeps_realms_apart<B: Bus>(mesh: &[(NodeId, B)]) {
 ///
 /// # Panics
 /// Panics if the check fails.
-pub async fn drops_the_oldest_for_one_that_lags<B: Bus>(mesh: &[(NodeId, B)]) {
-    let [(_, publisher), (_, subscriber)] = mesh else { panic!("a mesh of two") };
+pub async fn drop_oldest_policy_keeps_newest<B: Bus>(mesh: &[(NodeId, B)]) {
+    let [(_, publisher), (_, subscriber)] = mesh else { panic!("expected two nodes") };
     let options = SubscribeOptions { queue_messages: bound(3), ..SubscribeOptions::default() };
     let mut lagging = subscriber.subscribe(&Realm::default(), "a".parse().unwrap(), options).await.unwrap();
     let mut quick = subscribe(subscriber, "a").await;
@@ -378,8 +380,8 @@ pub async fn drops_the_oldest_for_one_that_lags<B: Bus>(mesh: &[(NodeId, B)]) {
 ///
 /// # Panics
 /// Panics if the check fails.
-pub async fn waits_for_one_that_asks_for_it<B: Bus>(mesh: &[(NodeId, B)]) {
-    let [(_, publisher), (_, subscriber)] = mesh else { panic!("a mesh of two") };
+pub async fn wait_policy_loses_nothing<B: Bus>(mesh: &[(NodeId, B)]) {
+    let [(_, publisher), (_, subscriber)] = mesh else { panic!("expected two nodes") };
     let options = SubscribeOptions { queue_messages: bound(1), lag: LagPolicy::Wait, ..Default::default() };
     let mut slow = subscriber.subscribe(&Realm::default(), "a".parse().unwrap(), options).await.unwrap();
     let sending = tokio::spawn({
@@ -405,7 +407,7 @@ pub async fn waits_for_one_that_asks_for_it<B: Bus>(mesh: &[(NodeId, B)]) {
 /// # Panics
 /// Panics if the check fails.
 pub async fn refuses_a_payload_past_the_limit<B: Bus>(mesh: &[(NodeId, B)]) {
-    let [(_, bus)] = mesh else { panic!("a mesh of one") };
+    let [(_, bus)] = mesh else { panic!("expected one node") };
     let payload = Payload::new(vec![0; PAYLOAD_BYTES_MAX + 1]);
     let refused = bus.publish(&Realm::default(), &name("a"), payload).await;
     assert_eq!(refused, Err(PublishError::Payload(PayloadError::Bytes(PAYLOAD_BYTES_MAX + 1))));
@@ -437,4 +439,40 @@ fn name(topic: &str) -> Name {
 
 fn bound(n: usize) -> NonZeroUsize {
     NonZeroUsize::new(n).unwrap()
+}
+
+#[deprecated(since = "0.2.0", note = "renamed to `delivers_only_to_matching_patterns`")]
+#[doc(hidden)]
+pub async fn delivers_by_pattern_and_to_nobody_else<B: Bus>(mesh: &[(NodeId, B)]) {
+    delivers_only_to_matching_patterns(mesh).await;
+}
+
+#[deprecated(since = "0.2.0", note = "renamed to `applies_filters`")]
+#[doc(hidden)]
+pub async fn delivers_what_a_filter_lets_through<B: Bus>(mesh: &[(NodeId, B)]) {
+    applies_filters(mesh).await;
+}
+
+#[deprecated(since = "0.2.0", note = "renamed to `reports_acknowledging_nodes`")]
+#[doc(hidden)]
+pub async fn says_who_took_a_message<B: Bus>(mesh: &[(NodeId, B)]) {
+    reports_acknowledging_nodes(mesh).await;
+}
+
+#[deprecated(since = "0.2.0", note = "renamed to `deduplicates_by_message_id`")]
+#[doc(hidden)]
+pub async fn gives_messages_of_one_id_once<B: Bus>(mesh: &[(NodeId, B)]) {
+    deduplicates_by_message_id(mesh).await;
+}
+
+#[deprecated(since = "0.2.0", note = "renamed to `drop_oldest_policy_keeps_newest`")]
+#[doc(hidden)]
+pub async fn drops_the_oldest_for_one_that_lags<B: Bus>(mesh: &[(NodeId, B)]) {
+    drop_oldest_policy_keeps_newest(mesh).await;
+}
+
+#[deprecated(since = "0.2.0", note = "renamed to `wait_policy_loses_nothing`")]
+#[doc(hidden)]
+pub async fn waits_for_one_that_asks_for_it<B: Bus>(mesh: &[(NodeId, B)]) {
+    wait_policy_loses_nothing(mesh).await;
 }

@@ -15,19 +15,19 @@ use crate::{Pattern, Published, RETAINED_BYTES_MAX, RETAINED_TOPICS_MAX, STORED_
 #[non_exhaustive]
 pub enum PayloadError {
     /// The content is too large.
-    #[error("a message has at most {PAYLOAD_BYTES_MAX} bytes, not {0}")]
+    #[error("message of {0} bytes exceeds the limit of {PAYLOAD_BYTES_MAX} bytes")]
     Bytes(usize),
     /// The content type is too long.
-    #[error("a content type has at most {CONTENT_TYPE_BYTES_MAX} bytes, not {0}")]
+    #[error("content type of {0} bytes exceeds the limit of {CONTENT_TYPE_BYTES_MAX} bytes")]
     ContentType(usize),
     /// Too many headers.
-    #[error("a message has at most {HEADERS_MAX} headers, not {0}")]
+    #[error("{0} headers exceed the limit of {HEADERS_MAX} per message")]
     Headers(usize),
     /// A header's name is empty or too long.
-    #[error("a header's name has 1 to {HEADER_NAME_BYTES_MAX} bytes, not {0}")]
+    #[error("a header name must be 1 to {HEADER_NAME_BYTES_MAX} bytes long, not {0}")]
     HeaderName(usize),
     /// The total size of the headers is too large.
-    #[error("headers have at most {HEADERS_BYTES_MAX} bytes together, not {0}")]
+    #[error("headers of {0} bytes in total exceed the limit of {HEADERS_BYTES_MAX} bytes")]
     HeadersBytes(usize),
     /// The message does not fit in a frame.
     #[error(transparent)]
@@ -75,8 +75,8 @@ pub enum RetainError {
     // Caller errors.
     /// The message is too large to retain. Nothing was published.
     #[error(
-        "a retained message has at most {STORED_PAYLOAD_BYTES_MAX} bytes, not {0}; without shared state, \
-         {RETAINED_BYTES_MAX} with its topic and headers"
+        "retained message of {0} bytes exceeds the limit of {STORED_PAYLOAD_BYTES_MAX} bytes (without shared \
+         state, {RETAINED_BYTES_MAX} bytes including the topic and headers)"
     )]
     TooLarge(usize),
     /// Values stored in the directory do not support a lifetime. Nothing was published.
@@ -137,7 +137,7 @@ pub enum SubscribeError {
     #[error("this node is in {GROUPS_MAX} queue groups already")]
     Groups,
     /// Retained values were requested for a queue group, which is not supported.
-    #[error("retained values do not go to queue groups: leave out the group, or the retained values")]
+    #[error("queue groups cannot receive retained values: subscribe without one or the other")]
     RetainedInGroup,
     /// This node's queue groups under one pattern prefix do not fit in a single announcement.
     #[error("the queue groups of this node on patterns like `{0}` do not fit into one announcement")]

@@ -34,7 +34,7 @@ pub fn tree_word(frame: &Frame) -> bool {
     let link = frame.header::<wire::TreeLink>().unwrap_or_default();
     let from = Contact::from_wire(link.sender.as_ref()).map_or(PEER, |sender| sender.id);
     let again = |frame: &Frame| match tree::read_control(from, frame)? {
-        (key, ControlFrame::Message(sender, word)) => tree::control(&key, &sender, &word).ok(),
+        (key, ControlFrame::Message(sender, message)) => tree::control(&key, &sender, &message).ok(),
         (key, ControlFrame::Invite(others)) => {
             tree::invitation(&key, &Contact { id: from, addrs: Vec::new() }, &others).ok()
         }

@@ -277,7 +277,7 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
             withdrawn
         };
         if !matches!(tokio::time::timeout(inner.config.shutdown_timeout, farewell).await, Ok(Ok(()))) {
-            tracing::debug!("could not withdraw all subscriptions; the others expire");
+            tracing::debug!("could not withdraw all subscriptions; the remaining ones will expire");
         }
     }
 
@@ -342,7 +342,7 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
             Some(RouteInfo {
                 realm: route.realm().clone(),
                 topic: route.topic().clone(),
-                peers: inner.plan_for(route, &mut order.plan).there.peers(),
+                peers: inner.plan_for(route, &mut order.plan).remote.peers(),
                 last_sequence: order.last_sequence,
                 idle: route.idle(now),
             })

@@ -9,7 +9,7 @@ use macula_dht::{Directory, DirectoryError, Found, Records};
 use macula_proto::{Gate, Key, Realm};
 
 /// A table of records that each belong to a realm.
-pub(crate) trait InRealms: Records<Name = Key> {
+pub(crate) trait RealmRecords: Records<Name = Key> {
     fn realm(&self, key: &Key) -> Option<&Realm>;
 }
 
@@ -25,7 +25,7 @@ impl<R> Sealed<R> {
     }
 }
 
-impl<R: InRealms> Records for Sealed<R> {
+impl<R: RealmRecords> Records for Sealed<R> {
     type Name = Key;
 
     const LASTING: bool = R::LASTING;

@@ -7,7 +7,8 @@ use macula_proto::{Frame, FrameDecoder, NodeId, Realm, UnixMillis, decode};
 use prost::Message as _;
 
 use crate::consensus::group::wire_forms::{
-    Ask, Interest, Query, Question, Remembered, Replica, Reply, VoterState, change_in, change_out,
+    DiskRecord, Interest, Query, Replica, Reply, RequestBody, RequestEnvelope, VoterState, change_in,
+    change_out,
 };
 use crate::consensus::lease::{KeepAlive, KeptAlive};
 use crate::consensus::objects::{
@@ -25,20 +26,28 @@ use crate::consensus::{GroupId, VoterId};
 pub fn decode_all(input: &[u8]) -> usize {
     let bytes = Bytes::copy_from_slice(input);
     let taken = [
-        settles(&bytes, |bytes| Command::decode(bytes).ok(), |it| Some(it.encode())),
-        settles(&bytes, |bytes| Request::decode(bytes).ok(), |it| Some(it.encode())),
-        settles(&bytes, |bytes| Answer::decode(bytes).ok(), |it| Some(it.encode())),
-        settles(&bytes, |bytes| KeepAlive::decode(bytes).ok(), |it| Some(it.encode())),
-        settles(&bytes, |bytes| KeptAlive::decode(bytes).ok(), |it| Some(it.encode())),
-        settles(&bytes, |bytes| Objects::decode(&bytes).ok(), |it| Some(it.encode())),
-        settles(&bytes, |bytes| codec::entry_in(bytes).ok(), |it| Some(codec::entry_out(it).encode_to_vec())),
-        settles(&bytes, |bytes| codec::entries_in(bytes).ok(), |it| Some(codec::entries_out(it).to_vec())),
-        settles(
+        check_round_trip(&bytes, |bytes| Command::decode(bytes).ok(), |it| Some(it.encode())),
+        check_round_trip(&bytes, |bytes| Request::decode(bytes).ok(), |it| Some(it.encode())),
+        check_round_trip(&bytes, |bytes| Answer::decode(bytes).ok(), |it| Some(it.encode())),
+        check_round_trip(&bytes, |bytes| KeepAlive::decode(bytes).ok(), |it| Some(it.encode())),
+        check_round_trip(&bytes, |bytes| KeptAlive::decode(bytes).ok(), |it| Some(it.encode())),
+        check_round_trip(&bytes, |bytes| Objects::decode(&bytes).ok(), |it| Some(it.encode())),
+        check_round_trip(
+            &bytes,
+            |bytes| codec::entry_in(bytes).ok(),
+            |it| Some(codec::entry_out(it).encode_to_vec()),
+        ),
+        check_round_trip(
+            &bytes,
+            |bytes| codec::entries_in(bytes).ok(),
+            |it| Some(codec::entries_out(it).to_vec()),
+        ),
+        check_round_trip(
             &bytes,
             |bytes| codec::membership_in(bytes).ok(),
             |it| Some(codec::membership_out(it).encode_to_vec()),
         ),
-        settles(
+        check_round_trip(
             &bytes,
             |bytes| codec::image_in(decode(bytes).ok()?).ok(),
             |(meta, objects)| Some(codec::image_out(meta, objects.clone()).encode_to_vec()),
@@ -54,7 +63,7 @@ pub fn fences_file(text: &str) -> bool {
 }
 
 /// Returns whether `bytes` decode, and asserts that the value survives a round trip.
-fn settles<D: PartialEq + Debug>(
+fn check_round_trip<D: PartialEq + Debug>(
     bytes: &Bytes,
     decode: impl Fn(Bytes) -> Option<D>,
     encode: impl Fn(&D) -> Option<Vec<u8>>,
@@ -76,17 +85,17 @@ fn decode_frame(frame: &Frame) -> usize {
     let bytes = frame.to_bytes();
     let frame_of = |bytes: Bytes| frames(bytes).pop();
     let taken = [
-        settles(
+        check_round_trip(
             &bytes,
-            |bytes| Ask::from_frame(&frame_of(bytes)?).ok(),
+            |bytes| RequestEnvelope::from_frame(&frame_of(bytes)?).ok(),
             |it| Some(it.to_frame().ok()?.to_bytes().to_vec()),
         ),
-        settles(
+        check_round_trip(
             &bytes,
             |bytes| Reply::from_frame(&frame_of(bytes)?).ok(),
             |it| Some(it.to_frame().ok()?.to_bytes().to_vec()),
         ),
-        settles(
+        check_round_trip(
             &bytes,
             |bytes| change_in(&frame_of(bytes)?).ok(),
             |it| Some(change_out(it).ok()?.to_bytes().to_vec()),
@@ -111,29 +120,29 @@ pub fn samples() -> Vec<Bytes> {
         KeptAlive { to: keep_alive, outcome: crate::consensus::lease::KeepAliveOutcome::Alive }.encode(),
     );
     let voter = VoterId { node: NodeId::from_bytes([3; 32]), storage: 5 };
-    let questions = [
-        Question::Where,
-        Question::KeepAlive(keep_alive),
-        Question::Query(Query::Elections(None)),
-        Question::Offer(voter, crate::consensus::GroupVersion::NEWEST),
-        Question::Withdraw(voter.node),
-        Question::Manage(crate::consensus::Manage::Transfer(Some(voter.node))),
-        Question::Outgrow(Epoch(7)),
-        Question::Compare(VoterState {
+    let bodies = [
+        RequestBody::Discover,
+        RequestBody::KeepAlive(keep_alive),
+        RequestBody::Query(Query::Elections(None)),
+        RequestBody::Offer(voter, crate::consensus::GroupVersion::NEWEST),
+        RequestBody::Withdraw(voter.node),
+        RequestBody::Manage(crate::consensus::Manage::Transfer(Some(voter.node))),
+        RequestBody::RaiseEpoch(Epoch(7)),
+        RequestBody::Compare(VoterState {
             voter,
             durable: DurableState::default(),
             starts: vec![70, 50],
-            of_requester: Remembered::default(),
+            of_requester: DiskRecord::default(),
             floor: None,
             is_unconfirmed: true,
         }),
     ];
-    let asks = questions.into_iter().filter_map(|question| {
-        let ask = Ask { realm: Realm::default(), group: Some(GroupId(9)), question };
-        ask.to_frame().ok()
+    let envelopes = bodies.into_iter().filter_map(|body| {
+        let envelope = RequestEnvelope { realm: Realm::default(), group: Some(GroupId(9)), body };
+        envelope.to_frame().ok()
     });
     let changes = changes.iter().filter_map(|change| change_out(change).ok());
-    samples.extend(asks.chain(changes).map(|frame| frame.to_bytes().to_vec()));
+    samples.extend(envelopes.chain(changes).map(|frame| frame.to_bytes().to_vec()));
     samples.into_iter().map(Bytes::from).collect()
 }
 

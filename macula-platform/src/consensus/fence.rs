@@ -95,7 +95,7 @@ impl<F: Fences> FencedStore<F> {
     /// # Errors
     /// [`FenceError::Old`] if a larger token has been seen.
     pub fn admit(&mut self, name: &Name, token: FencingToken) -> Result<(), FenceError<F::Error>> {
-        self.let_in(name, token, true)
+        self.check_and_record(name, token, true)
     }
 
     /// Admits a shared holder. Shared holders may arrive in any order, but are rejected once an exclusive
@@ -104,7 +104,7 @@ impl<F: Fences> FencedStore<F> {
     /// # Errors
     /// [`FenceError::Old`] if a larger exclusive token has been seen.
     pub fn admit_shared(&mut self, name: &Name, token: FencingToken) -> Result<(), FenceError<F::Error>> {
-        self.let_in(name, token, false)
+        self.check_and_record(name, token, false)
     }
 
     /// Returns the largest tokens seen for `name`.
@@ -112,18 +112,18 @@ impl<F: Fences> FencedStore<F> {
         self.fences.seen(name)
     }
 
-    fn let_in(
+    fn check_and_record(
         &mut self,
         name: &Name,
         given: FencingToken,
-        is_alone: bool,
+        is_exclusive: bool,
     ) -> Result<(), FenceError<F::Error>> {
         let before = self.fences.seen(name);
-        let seen = if is_alone { before.any } else { before.exclusive };
+        let seen = if is_exclusive { before.any } else { before.exclusive };
         if given < seen {
             return Err(FenceError::Old { name: name.clone(), given, seen });
         }
-        let exclusive = if is_alone { given } else { before.exclusive };
+        let exclusive = if is_exclusive { given } else { before.exclusive };
         let after = Seen { exclusive, any: before.any.max(given) };
         if after != before {
             self.fences.keep(name, after)?;

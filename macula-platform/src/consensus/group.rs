@@ -31,11 +31,11 @@ pub use wire::message::Manage;
 /// Wire types, exposed to the decoder fuzz tests.
 #[cfg(feature = "testing")]
 pub(crate) mod wire_forms {
-    pub(crate) use crate::consensus::group::member::compare::{Remembered, VoterState};
+    pub(crate) use crate::consensus::group::member::compare::{DiskRecord, VoterState};
     pub(crate) use crate::consensus::group::member::replica::Replica;
     pub(crate) use crate::consensus::group::session::feed::{Interest, change_in, change_out};
     pub(crate) use crate::consensus::group::session::query::Query;
-    pub(crate) use crate::consensus::group::wire::message::{Ask, Question, Reply};
+    pub(crate) use crate::consensus::group::wire::message::{Reply, RequestBody, RequestEnvelope};
 }
 
 #[cfg(test)]

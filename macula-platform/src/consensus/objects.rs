@@ -5,6 +5,7 @@ mod answer;
 mod change;
 pub(crate) mod codec;
 mod command;
+mod duration_counts;
 mod election;
 #[cfg(test)]
 mod first_version_test;
@@ -22,7 +23,6 @@ mod query;
 pub(crate) mod recovery;
 mod session;
 mod snapshot;
-mod times;
 mod usage;
 mod version;
 mod window;
@@ -31,6 +31,7 @@ pub use answer::{Answer, Ended, GrantStatus, Refusal};
 pub use change::{Change, Effects, Leader, LockChange, LogWrite, SessionChange};
 pub use codec::CodecError;
 pub use command::{Command, LockMode, Request, Retention};
+pub(crate) use duration_counts::DurationCounts;
 pub use machine::Objects;
 pub use names::{ElectionName, LockName, LogName};
 pub use position::{
@@ -40,7 +41,6 @@ pub use position::{
 pub use query::{CandidateInfo, Counts, ElectionInfo, LockInfo, LogInfo, RequestInfo, SessionInfo};
 pub use recovery::LogRecovery;
 pub use snapshot::SnapshotError;
-pub(crate) use times::Times;
 pub use version::GroupVersion;
 
 #[deprecated(since = "0.2.0", note = "renamed to `GrantStatus`")]

@@ -9,6 +9,7 @@
 //! All writes are submitted as [`Batch`]es, which take effect in submission order across all groups. A batch
 //! may not be readable until it is durable, so a caller that needs the data earlier must cache it.
 
+mod catch_panic;
 mod file;
 mod file_watch;
 mod frame;
@@ -20,7 +21,6 @@ mod memtable;
 mod metrics;
 mod opened;
 mod queue;
-mod quiet;
 mod record;
 mod redb;
 mod region;

@@ -238,7 +238,7 @@ impl Editor<'_> {
             (Kind::Lww | Kind::Mv, Edit::Clear) => self.remove(path.into()),
             (Kind::Counter, Edit::Count(by)) => {
                 let key = path.into();
-                let change = self.rows.counting(self.actor, &key, by)?;
+                let change = self.rows.count_change(self.actor, &key, by)?;
                 self.change(key, change);
             }
             (Kind::Set, Edit::Insert(elements)) => {
@@ -247,7 +247,7 @@ impl Editor<'_> {
                 }
                 for element in elements {
                     let key = append_segment(&path, &element).into();
-                    let change = self.rows.putting(self.actor, &key, Leaf::Present);
+                    let change = self.rows.put_change(self.actor, &key, Leaf::Present);
                     self.change(key, change);
                 }
             }
@@ -280,12 +280,12 @@ impl Editor<'_> {
         let stamps = stamps.filter(|stamp| !stamp.is_ahead(horizon(Kind::Map, self.now)));
         let stamp = Stamp::next(self.now, self.actor, stamps.max().unwrap_or_default());
         let value = Leaf::value(stamp, Bytes::copy_from_slice(value));
-        let change = self.rows.putting(self.actor, &key, value);
+        let change = self.rows.put_change(self.actor, &key, value);
         self.change(key, change);
     }
 
     fn remove(&mut self, key: Key) {
-        if let Some(change) = self.rows.removing(self.actor, &key) {
+        if let Some(change) = self.rows.remove_change(self.actor, &key) {
             self.change(key, change);
         }
     }

@@ -218,7 +218,7 @@ fn malformed_row_keys_are_hidden() {
     let deep = [0, Kind::Map as u8].repeat(2_000);
     for key in [b"".as_slice(), &[9], &[1, 0xff, 3], &[1, b'a', 99], &deep] {
         let key = Key::copy_from_slice(key);
-        let change = rows.putting(actor(1), &key, Leaf::Present);
+        let change = rows.put_change(actor(1), &key, Leaf::Present);
         rows.change(&key, &change, &mut Vec::new());
     }
     let View::Map(fields) = view(&Content::Rows(rows), Kind::Map, &[], NOW) else { panic!("expected a map") };

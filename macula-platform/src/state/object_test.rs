@@ -295,8 +295,8 @@ fn most_of(sort: usize) -> Delta {
         let actor = actor(number as usize % 90);
         let key = key(number);
         let change = match sort {
-            0 => rows.putting(actor, &key, Leaf::Present),
-            1 => rows.counting(actor, &key, 1).unwrap(),
+            0 => rows.put_change(actor, &key, Leaf::Present),
+            1 => rows.count_change(actor, &key, 1).unwrap(),
             2 => RowChange { gone: [dot(number)].into_iter().collect(), ..Default::default() },
             _ => {
                 counter.merge(&Counter::default().add(self::actor(number as usize), 1).unwrap());

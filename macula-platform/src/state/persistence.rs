@@ -46,7 +46,7 @@ pub(super) struct Progress {
     /// Writing has failed for the unsaved changes up to this number.
     refused: SaveNumber,
     /// The error that is currently preventing writes.
-    pub(super) trouble: Option<Arc<str>>,
+    pub(super) disk_error: Option<Arc<str>>,
 }
 
 /// The content of a write batch.
@@ -123,20 +123,20 @@ impl RealmState {
         let mut progress = self.saved.subscribe();
         let is_over = |progress: &Progress| progress.saved >= change || progress.refused >= change;
         let wait_max =
-            if self.saved.borrow().trouble.is_some() { FAILING_SAVE_TIMEOUT } else { SAVE_TIMEOUT };
+            if self.saved.borrow().disk_error.is_some() { FAILING_SAVE_TIMEOUT } else { SAVE_TIMEOUT };
         if let Ok(Ok(progress)) = timeout(wait_max, progress.wait_for(is_over)).await
             && progress.saved >= change
         {
             return Ok(());
         }
         let slow = || format!("the disk write did not finish within {wait_max:?}").into();
-        Err(StateError::Unsaved(self.saved.borrow().trouble.clone().unwrap_or_else(slow)))
+        Err(StateError::Unsaved(self.saved.borrow().disk_error.clone().unwrap_or_else(slow)))
     }
 
-    fn refuse(&self, until: SaveNumber, trouble: &str) {
+    fn refuse(&self, until: SaveNumber, disk_error: &str) {
         self.saved.send_modify(|progress| {
             progress.refused = until;
-            progress.trouble = Some(trouble.into());
+            progress.disk_error = Some(disk_error.into());
         });
     }
 }
@@ -184,7 +184,7 @@ impl<T: Transport> SharedState<T> {
             }
         }
         for realm_state in inner.realms.values() {
-            let has_recovered = |progress: &mut Progress| progress.trouble.take().is_some();
+            let has_recovered = |progress: &mut Progress| progress.disk_error.take().is_some();
             if realm_state.saved.send_if_modified(has_recovered) {
                 report!(inner.events, Info, "state_saved_again", "shared state is being saved to disk again");
             }
@@ -272,7 +272,7 @@ impl<T: Transport> SharedState<T> {
     /// Fails all waiting callers with `cause`. The error is logged only for the first of consecutive
     /// failures.
     fn on_disk_error(&self, cause: &str) {
-        let is_first_failure = |realm_state: &RealmState| realm_state.saved.borrow().trouble.is_none();
+        let is_first_failure = |realm_state: &RealmState| realm_state.saved.borrow().disk_error.is_none();
         if self.inner.realms.values().any(is_first_failure) {
             report!(
                 self.inner.events,

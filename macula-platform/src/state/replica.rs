@@ -219,14 +219,14 @@ impl Replica {
         }
         let time = if id.kind == Kind::Lww { now.unix } else { self.wall_clock.plausible(now.unix) };
         let change = self.table.edit(id, time, actor, edit)?;
-        Ok(self.made(now, id, &change, wants_copies))
+        Ok(self.on_local_write(now, id, &change, wants_copies))
     }
 
     /// Deletes an object. The deletion wins over concurrent updates.
     pub(crate) fn delete(&mut self, now: Now, id: &ObjectId, wants_copies: bool) -> LocalWrite {
         let actor = self.author.for_change(id, self.table.get(id).map(|entry| &entry.object));
         let change = self.table.delete(id, self.wall_clock.plausible(now.unix), actor);
-        self.made(now, id, &change, wants_copies)
+        self.on_local_write(now, id, &change, wants_copies)
     }
 
     /// Applies a local delta that already has a stamp, and requests acknowledgements from the replicas. If
@@ -239,7 +239,7 @@ impl Replica {
         if let Err(cause) = self.table.join(id, change) {
             tracing::error!(object = %id, %cause, "failed to apply a local update");
         }
-        Ok(self.made(now, id, change, true))
+        Ok(self.on_local_write(now, id, change, true))
     }
 
     /// Returns whether the memory limit permits a delta. Deltas that shrink an object or barely grow it are
@@ -258,7 +258,13 @@ impl Replica {
         }
     }
 
-    pub(super) fn made(&mut self, now: Now, id: &ObjectId, change: &Delta, wants_copies: bool) -> LocalWrite {
+    pub(super) fn on_local_write(
+        &mut self,
+        now: Now,
+        id: &ObjectId,
+        change: &Delta,
+        wants_copies: bool,
+    ) -> LocalWrite {
         self.note(id);
         self.mark_unreplicated(id);
         let copies = wants_copies.then(|| self.want_copies(now, id, change));

@@ -168,14 +168,14 @@ impl Rows {
     }
 
     /// Builds an update that replaces a row's entries with `leaf`.
-    pub(crate) fn putting(&self, actor: Actor, key: &Key, leaf: Leaf) -> RowChange {
+    pub(crate) fn put_change(&self, actor: Actor, key: &Key, leaf: Leaf) -> RowChange {
         let old = self.rows.get(key).into_iter().flat_map(Row::dots);
         let gone = CausalContext::removed(actor.generation(), old);
         RowChange { row: Row(vec![(self.next(actor), leaf)]), gone }
     }
 
     /// Builds an update that removes a row's observed entries, or returns `None` if the row does not exist.
-    pub(crate) fn removing(&self, actor: Actor, key: &Key) -> Option<RowChange> {
+    pub(crate) fn remove_change(&self, actor: Actor, key: &Key) -> Option<RowChange> {
         let gone = CausalContext::removed(actor.generation(), self.rows.get(key)?.dots());
         Some(RowChange { row: Row::default(), gone })
     }
@@ -183,7 +183,7 @@ impl Rows {
     /// Builds an update that adds `by` to the actor's total in a counter row. Totals from the same node's
     /// earlier runs are folded into it once they are causally stable, and therefore identical on all
     /// replicas.
-    pub(crate) fn counting(&self, actor: Actor, key: &Key, by: i64) -> Result<RowChange, OutOfRange> {
+    pub(crate) fn count_change(&self, actor: Actor, key: &Key, by: i64) -> Result<RowChange, OutOfRange> {
         let none = Row::default();
         let row = self.rows.get(key).unwrap_or(&none);
         check_range(row.counted(), by)?;
@@ -286,10 +286,10 @@ impl Rows {
             }
             RowsDelta::Range { range, rows, context } => {
                 let have_seen = |dot: &Dot| context.contains(dot);
-                let there = rows.iter().map(|(key, row)| grown(key, self.joined(key, row, have_seen)));
+                let present = rows.iter().map(|(key, row)| grown(key, self.joined(key, row, have_seen)));
                 let missing = self.missing(range, rows).into_iter();
                 let gone = missing.map(|key| grown(&key, self.joined(&key, &Row::default(), have_seen)));
-                there.chain(gone).sum::<i64>() + self.context_growth(context)
+                present.chain(gone).sum::<i64>() + self.context_growth(context)
             }
             RowsDelta::Seen(context) => self.context_growth(context),
         }
@@ -315,8 +315,8 @@ impl Rows {
         let until = self.context.settled();
         if until > self.settled {
             self.settled = until;
-            let there: BTreeSet<_> = self.rows.values().flat_map(Row::dots).map(|dot| dot.actor).collect();
-            self.context.forget(until, |actor| there.contains(actor));
+            let present: BTreeSet<_> = self.rows.values().flat_map(Row::dots).map(|dot| dot.actor).collect();
+            self.context.forget(until, |actor| present.contains(actor));
         }
     }
 

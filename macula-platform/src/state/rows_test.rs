@@ -24,12 +24,12 @@ fn change(rows: &mut Rows, key: &Key, change: RowChange) -> RowsDelta {
 }
 
 fn add(rows: &mut Rows, node: u64, key: &Key) -> RowsDelta {
-    let new = rows.putting(actor(node), key, Leaf::Present);
+    let new = rows.put_change(actor(node), key, Leaf::Present);
     change(rows, key, new)
 }
 
 fn remove(rows: &mut Rows, node: u64, key: &Key) -> Option<RowsDelta> {
-    let removal = rows.removing(actor(node), key)?;
+    let removal = rows.remove_change(actor(node), key)?;
     Some(change(rows, key, removal))
 }
 
@@ -45,7 +45,7 @@ fn replicas(random: &mut StdRng) -> Vec<Rows> {
             2 => remove(&mut replicas[at], at as u64, &key),
             3 => {
                 let count =
-                    replicas[at].counting(actor(at as u64), &key, random.random_range(-5..9)).unwrap();
+                    replicas[at].count_change(actor(at as u64), &key, random.random_range(-5..9)).unwrap();
                 Some(change(&mut replicas[at], &key, count))
             }
             _ => Some(replicas[at].whole()),

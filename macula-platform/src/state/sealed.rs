@@ -163,7 +163,7 @@ impl<T: Transport> SharedState<T> {
         let realm_state = self.realm_state(realm)?;
         self.update_placement(realm, realm_state);
         let id = id(name);
-        let made = realm_state.replica.lock().put(self.inner.now(), &id, &written.to_change(value))?;
+        let write = realm_state.replica.lock().put(self.inner.now(), &id, &written.to_change(value))?;
         realm_state.notify_watchers();
         self.inner.to_send.notify_one();
         self.inner.to_save.notify_one();
@@ -174,10 +174,10 @@ impl<T: Transport> SharedState<T> {
             let slow = || {
                 StateError::Unsaved(format!("the disk write did not finish within {SEAL_TIMEOUT:?}").into())
             };
-            timeout(SEAL_TIMEOUT, realm_state.until_saved(made.save)).await.unwrap_or_else(|_| Err(slow()))
+            timeout(SEAL_TIMEOUT, realm_state.until_saved(write.save)).await.unwrap_or_else(|_| Err(slow()))
         };
         let copied = async {
-            match made.copies {
+            match write.copies {
                 Some(copies) => realm_state.until_copied(copies).await,
                 None => (0, 0),
             }

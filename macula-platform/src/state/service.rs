@@ -468,7 +468,7 @@ impl<T: Transport> SharedObject<T> {
         if copies > 0 {
             self.state.update_placement(&self.realm, self.realm_state());
         }
-        let made = {
+        let write = {
             let mut replica = self.realm_state().replica.lock();
             let possible = replica.copies_max(&self.id);
             if copies > possible {
@@ -476,19 +476,19 @@ impl<T: Transport> SharedObject<T> {
             }
             change(&mut replica, self.state.inner.now())?
         };
-        self.until_durable(made, copies).await
+        self.until_durable(write, copies).await
     }
 
-    async fn until_durable(&self, made: LocalWrite, wanted: usize) -> Result<()> {
+    async fn until_durable(&self, write: LocalWrite, wanted: usize) -> Result<()> {
         let inner = &self.state.inner;
         let realm_state = self.realm_state();
-        let copies = made.copies.map(|id| AckGuard { realm_state, id });
+        let copies = write.copies.map(|id| AckGuard { realm_state, id });
         inner.metrics.made.inc();
         realm_state.notify_watchers();
         inner.to_send.notify_one();
         inner.to_save.notify_one();
         if inner.store.is_durable() {
-            realm_state.until_saved(made.save).await?;
+            realm_state.until_saved(write.save).await?;
         }
         match copies {
             Some(copies) => copies.until(wanted).await,

@@ -63,7 +63,7 @@ impl<T: Transport> SharedState<T> {
     }
 
     fn status_of(&self, realm_state: &RealmState) -> StateStatus {
-        let trouble = realm_state.saved.borrow().trouble.clone();
+        let trouble = realm_state.saved.borrow().disk_error.clone();
         let replica = realm_state.replica.lock();
         let replicas_wanted = replica.placement.replicas_wanted(realm_state.failed_replicas.load(Relaxed));
         let (under_replicated, replicas) = replica.under_replicated(replicas_wanted);

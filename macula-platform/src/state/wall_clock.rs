@@ -21,7 +21,7 @@ use super::stamp::{AHEAD_MAX, Stamp};
 
 /// 2020-01-01. A clock that shows an earlier time is assumed to be unset, as on a board without a
 /// battery-backed clock.
-const SET_AFTER: UnixMillis = UnixMillis(1_577_836_800_000);
+const PLAUSIBLE_TIME_MIN: UnixMillis = UnixMillis(1_577_836_800_000);
 
 /// Tolerated clock skew for sealed values. It can be large because the next writer picks a later timestamp
 /// than the current value's.
@@ -33,7 +33,7 @@ const COLLECTION_PAUSE: Duration = Duration::from_secs(3_600);
 /// Returns the reference time to pass to [`Stamp::is_ahead`] for objects of this kind.
 pub(super) const fn horizon(kind: Kind, now: UnixMillis) -> UnixMillis {
     match kind {
-        _ if now.0 < SET_AFTER.0 => UnixMillis(u64::MAX),
+        _ if now.0 < PLAUSIBLE_TIME_MIN.0 => UnixMillis(u64::MAX),
         Kind::Sealed => UnixMillis(now.0.saturating_add(SEALED_AHEAD_MAX.as_millis() as u64)),
         _ => now,
     }
@@ -76,7 +76,7 @@ impl WallClock {
     /// Returns `now`, or the newest timestamp seen if the clock is unset. Peers apply deletions regardless of
     /// their timestamps, and one dated 1970 would be garbage-collected immediately.
     pub(super) fn plausible(&self, now: UnixMillis) -> UnixMillis {
-        if now < SET_AFTER { now.max(self.newest) } else { now }
+        if now < PLAUSIBLE_TIME_MIN { now.max(self.newest) } else { now }
     }
 }
 
@@ -159,7 +159,7 @@ impl Replica {
                 Delta { epoch: whole.epoch, part: DeltaPayload::Register(register.backdated(written)) };
             self.table.discard_future_value(&id, now.unix, &change);
             if self.table.join(&id, &change).is_ok() {
-                self.made(now, &id, &change, false);
+                self.on_local_write(now, &id, &change, false);
                 self.wall_clock.backdated.insert(id);
             }
         }

@@ -32,13 +32,13 @@ impl Voter {
     }
 
     /// Returns the lease table's time at true time `now`.
-    pub(crate) fn look(&mut self, now: u64) -> Timestamp {
-        self.steady.look([self.clock.at(now), self.timers.at(now)])
+    pub(crate) fn advance(&mut self, now: u64) -> Timestamp {
+        self.steady.advance([self.clock.at(now), self.timers.at(now)])
     }
 
     /// Returns the lease table's next deadline in true time, rounded up.
     pub(crate) fn deadline(&mut self, now: u64) -> Option<u64> {
-        let shown = self.look(now);
+        let shown = self.advance(now);
         self.lease_table.deadline().map(|deadline| now + self.timers.takes(deadline.since(shown)))
     }
 }

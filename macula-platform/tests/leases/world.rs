@@ -210,7 +210,7 @@ impl World {
             Event::Learn { voter, term } => self.learn(voter, term),
             Event::VoterTimer { voter } => {
                 self.voters[voter].timer = None;
-                let local = self.voters[voter].look(self.now);
+                let local = self.voters[voter].advance(self.now);
                 self.with_lease_table(voter, |lease_table, out| lease_table.on_timeout(local, out));
             }
             Event::Round { voter, id, ok } => {
@@ -226,7 +226,7 @@ impl World {
                 }
             }
             Event::KeepAlive { voter, client, keep_alive } => {
-                let local = self.voters[voter].look(self.now);
+                let local = self.voters[voter].advance(self.now);
                 if self.voters[voter].lease_table.is_serving() {
                     self.heard.insert((voter, keep_alive.session), self.now);
                 }
@@ -280,7 +280,7 @@ impl World {
             self.apply(from, command);
         }
         let voter = self.leader;
-        let local = self.voters[voter].look(self.now);
+        let local = self.voters[voter].advance(self.now);
         let silent = if self.bug == InjectedBug::NoFreshStart { TTL * 9 / 10 } else { Duration::ZERO };
         let sessions: Vec<(SessionId, Duration)> = self.objects.times_to_live().collect();
         for (session, _) in &sessions {
@@ -388,7 +388,7 @@ impl World {
         };
         let answer = self.objects.apply(LogIndex(self.index), command, &mut effects);
         let voter = self.leader;
-        let local = self.voters[self.leader].look(self.now);
+        let local = self.voters[self.leader].advance(self.now);
         if let Answer::SessionOpened { session, ttl } = answer {
             self.heard.insert((voter, session), self.now);
             self.with_lease_table(voter, |lease_table, _| lease_table.on_opened(local, session, ttl));

@@ -128,12 +128,12 @@ impl Audience {
                 continue;
             }
             match group {
-                None => delivery.give(target, &offering),
+                None => delivery.deliver_to(target, &offering),
                 Some(group) => groups.entry(group).or_default().push(target),
             }
         }
         for members in groups.into_values() {
-            delivery.give_to_one(members, &offering);
+            delivery.deliver_to_group(members, &offering);
         }
         delivery.conclude(offering.tracker);
         delivery
@@ -174,7 +174,7 @@ impl Target {
 }
 
 impl Delivery {
-    fn give(&mut self, target: &Target, offering: &Offering<'_>) {
+    fn deliver_to(&mut self, target: &Target, offering: &Offering<'_>) {
         let Content { payload, sequence, retained_as, .. } = offering.content;
         let message = Message {
             payload: payload.bytes.clone(),
@@ -197,14 +197,14 @@ impl Delivery {
     }
 
     /// Delivers to the group member with the shortest queue that has room, breaking ties round-robin.
-    fn give_to_one(&mut self, mut members: Vec<&Target>, offering: &Offering<'_>) {
+    fn deliver_to_group(&mut self, mut members: Vec<&Target>, offering: &Offering<'_>) {
         let content = offering.content;
         let turn = (content.sequence % members.len() as u64) as usize;
         members.rotate_left(turn);
         members.sort_by_cached_key(|member| member.subscriber.mailbox.load(content.payload.bytes.len()));
         let before = (self.taken, self.refused, self.parked.len());
         for member in members {
-            self.give(member, offering);
+            self.deliver_to(member, offering);
             // The counts stay the same only if this member has just unsubscribed.
             if (self.taken, self.refused, self.parked.len()) != before {
                 self.groups += 1;

@@ -83,7 +83,7 @@ fn flooding_publisher_evicts_its_own_messages() {
 }
 
 #[test]
-fn wait_without_time_drops_the_newest() {
+fn zero_wait_drops_the_newest() {
     let mailbox = mailbox(1, 1000, LagPolicy::Wait);
     mailbox.offer(message(1, 1), false);
     assert!(matches!(mailbox.offer(message(2, 1), false), Offer::Dropped));

@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_is_taken_when_every_copy_was_received_and_dropped() {
+    fn message_is_acknowledged_once_all_copies_are_dropped() {
         let (tracker, outcomes) = tracker();
         let first = tracker.receipt();
         let second = tracker.receipt();

@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn only_higher_numbers_pass_and_gaps_are_fine() {
+    fn only_higher_sequence_numbers_are_accepted() {
         let mut window = Window::new(10);
         let verdicts: Vec<bool> = [5, 5, 4, 6, 9, 7]
             .map(|sequence| window.check(&content("a", 1, sequence), &mut None, false) == Verdict::Fresh)

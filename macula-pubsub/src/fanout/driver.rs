@@ -30,7 +30,9 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         while let Some(effect) = effects.pop_front() {
             let mut more = Vec::new();
             match effect {
-                Effect::Tell { to, word } => self.send_to_neighbour(state, tree, &to, &word, &mut more),
+                Effect::Tell { to, word: message } => {
+                    self.send_to_neighbour(state, tree, &to, &message, &mut more);
+                }
                 Effect::Push { to, parcel: gossip } => {
                     pushed += self.push(state, tree, &to, &gossip, &mut more);
                 }
@@ -50,10 +52,10 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         state: &mut State,
         tree: &TreeKey,
         to: &Contact,
-        word: &ControlMessage,
+        message: &ControlMessage,
         more: &mut Vec<Effect<TreeContent>>,
     ) {
-        let Ok(frame) = wire::control(tree, &self.transport.local(), word) else { return };
+        let Ok(frame) = wire::control(tree, &self.transport.local(), message) else { return };
         let link = self.link_of(state, tree, to);
         if !self.queue_for_neighbour(tree, &link, frame)
             && let Some(member) = state.members.get_mut(tree)

@@ -101,7 +101,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             // The sender needs no permission check, since an invitation only takes effect if this node
             // subscribes to the pattern.
             ControlFrame::Invite(others) => self.on_invitation(&key, others),
-            ControlFrame::Message(sender, word) => self.on_control(&sender, &key, word),
+            ControlFrame::Message(sender, message) => self.on_control(&sender, &key, message),
         }
     }
 
@@ -237,14 +237,14 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         self: &Arc<Self>,
         from: &Contact,
         key: &TreeKey,
-        word: ControlMessage,
+        message: ControlMessage,
     ) -> Result<(), RefuseReason> {
         let Some(fanout) = self.fanout.get() else { return Ok(()) };
         let now = self.clock.now();
         let mut state = fanout.state.lock();
         self.check_sender(&mut state, from.id, key)?;
         let is_linked = state.members.get(key).is_some_and(|member| member.tree.is_linked(&from.id));
-        if let ControlMessage::Want { spans, .. } = &word
+        if let ControlMessage::Want { spans, .. } = &message
             && !is_linked
             && spans.iter().any(|span| span.stream.origin == self.me)
         {
@@ -252,23 +252,23 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             self.answer_own(&state, key, from, spans);
             return Ok(());
         }
-        if word == ControlMessage::Leave {
+        if message == ControlMessage::Leave {
             self.replace_entry(&mut state, key, &from.id);
         }
-        let asks = matches!(word, ControlMessage::Ask { .. });
+        let asks = matches!(message, ControlMessage::Ask { .. });
         if asks && !self.ensure_member(&mut state, key) {
             self.send_unlinked(key, from, &ControlMessage::Refuse { others: Vec::new() });
             return Ok(());
         }
         let Some(member) = state.members.get_mut(key) else {
             // The sender was a neighbour before this node restarted.
-            if matches!(word, ControlMessage::Have(_)) {
+            if matches!(message, ControlMessage::Have(_)) {
                 self.send_unlinked(key, from, &ControlMessage::Leave);
             }
             return Ok(());
         };
         let mut out = Vec::new();
-        member.tree.on_control(now, from, word, &mut out);
+        member.tree.on_control(now, from, message, &mut out);
         self.execute(&mut state, key, out);
         self.plan(&mut state);
         Ok(())
@@ -305,8 +305,8 @@ impl<T: Transport, D: Directory> Inner<T, D> {
     }
 
     /// Sends a control message to a node that is not a neighbour.
-    fn send_unlinked(self: &Arc<Self>, key: &TreeKey, to: &Contact, word: &ControlMessage) {
-        if let Ok(frame) = wire::control(key, &self.transport.local(), word) {
+    fn send_unlinked(self: &Arc<Self>, key: &TreeKey, to: &Contact, message: &ControlMessage) {
+        if let Ok(frame) = wire::control(key, &self.transport.local(), message) {
             self.queue_frame(&self.routes.link(to), frame, |_| {});
         }
     }

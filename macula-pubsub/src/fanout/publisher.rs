@@ -264,7 +264,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
     fn roster(&self, tree: &TreeKey, content: &Content) -> Option<Arc<TreeSubscribers>> {
         let route = self.routes.known(&content.realm, &content.topic, self.clock.now())?;
         let mut order = route.order()?;
-        let trees = &self.plan_for(&route, &mut order.plan).there.trees;
+        let trees = &self.plan_for(&route, &mut order.plan).remote.trees;
         trees.iter().find(|roster| roster.tree == *tree).cloned()
     }
 

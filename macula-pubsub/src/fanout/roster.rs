@@ -24,7 +24,7 @@ use crate::pubsub::Inner;
 
 /// Time that a new neighbour needs to announce that it is in the tree. Publishers with few subscribers only
 /// learn of the tree from such announcements.
-const REACHED_AFTER: Duration = ANNOUNCE_DELAY.saturating_mul(3);
+const NEIGHBOUR_ANNOUNCE_DELAY: Duration = ANNOUNCE_DELAY.saturating_mul(3);
 
 /// Polling interval while waiting to join a tree.
 const JOIN_POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -100,7 +100,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         let is_crowded = listed > self.config.direct_max + 1;
         let is_reached = |tree: &Tree<TreeContent>, now: Timestamp| match is_crowded {
             true => tree.is_settled(now),
-            false => tree.linked_since().is_some_and(|since| now.since(since) >= REACHED_AFTER),
+            false => tree.linked_since().is_some_and(|since| now.since(since) >= NEIGHBOUR_ANNOUNCE_DELAY),
         };
         let until = self.clock.now() + JOIN_TIMEOUT;
         loop {

@@ -160,9 +160,9 @@ pub(crate) enum ControlFrame {
 }
 
 /// Encodes a control message sent by `me`.
-pub(crate) fn control(key: &TreeKey, me: &Contact, word: &ControlMessage) -> Result<Frame, ProtoError> {
+pub(crate) fn control(key: &TreeKey, me: &Contact, message: &ControlMessage) -> Result<Frame, ProtoError> {
     let link = |step, others: &[Contact]| link(key, me, step, others);
-    match word {
+    match message {
         ControlMessage::Ask { urgent: false } => link(step::ASK, &[]),
         ControlMessage::Ask { urgent: true } => link(step::ASK_URGENTLY, &[]),
         ControlMessage::Accept => link(step::ACCEPT, &[]),
@@ -218,8 +218,8 @@ pub(crate) fn read_control(from: NodeId, frame: &Frame) -> Option<(TreeKey, Cont
         }
         FrameKind::TREE_WANT => {
             let want: wire::TreeWant = frame.header().ok()?;
-            let word = ControlMessage::Want { spans: read_spans(&want.spans)?, graft: want.graft };
-            Some((read_key(&want.realm, &want.pattern)?, ControlFrame::Message(sender, word)))
+            let message = ControlMessage::Want { spans: read_spans(&want.spans)?, graft: want.graft };
+            Some((read_key(&want.realm, &want.pattern)?, ControlFrame::Message(sender, message)))
         }
         _ => read_link(sender, &frame.header().ok()?),
     }
@@ -231,7 +231,7 @@ fn read_link(from: Contact, link: &wire::TreeLink) -> Option<(TreeKey, ControlFr
         let others = link.others.iter().take(CONTACTS_MAX);
         others.map(|contact| Contact::from_wire(Some(contact)).ok()).collect()
     };
-    let word = match link.step {
+    let message = match link.step {
         step::ASK | step::ASK_URGENTLY => {
             let sender = Contact::from_wire(link.sender.as_ref()).ok()?;
             let urgent = link.step == step::ASK_URGENTLY;
@@ -248,7 +248,7 @@ fn read_link(from: Contact, link: &wire::TreeLink) -> Option<(TreeKey, ControlFr
         step::INVITE => return Some((key, ControlFrame::Invite(others()?))),
         _ => return None,
     };
-    Some((key, ControlFrame::Message(from, word)))
+    Some((key, ControlFrame::Message(from, message)))
 }
 
 fn read_key(realm: &str, pattern: &str) -> Option<TreeKey> {

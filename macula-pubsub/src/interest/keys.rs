@@ -18,7 +18,7 @@ use macula_proto::limits::SEAL_BYTES_MAX;
 use macula_proto::{Key, Name, Realm, wire};
 use prost::Message as _;
 
-use crate::sealed::InRealms;
+use crate::sealed::RealmRecords;
 use crate::{Filter, Group, Pattern};
 
 /// Maximum number of leading literal segments that determine a pattern's key.
@@ -231,7 +231,7 @@ impl Records for Interests {
     }
 }
 
-impl InRealms for Interests {
+impl RealmRecords for Interests {
     fn realm(&self, key: &Key) -> Option<&Realm> {
         self.keys.get(key).map(|at_key| &at_key.realm)
     }

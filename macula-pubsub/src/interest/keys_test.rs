@@ -103,7 +103,7 @@ fn unfiltered_subscription_supersedes_filters() {
 }
 
 #[test]
-fn filters_that_do_not_fit_are_left_out_before_patterns_are() {
+fn oversized_interest_drops_filters_before_patterns() {
     let realm = Realm::default();
     let mut interests = Interests::default();
     let long = format!("header.x == \"{}\"", "x".repeat(400));

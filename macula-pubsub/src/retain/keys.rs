@@ -17,7 +17,7 @@ use macula_proto::{Key, Name, Realm, wire};
 use prost::Message as _;
 
 use crate::interest::keys::prefixes;
-use crate::sealed::InRealms;
+use crate::sealed::RealmRecords;
 use crate::{PREFIX_DEPTH, Pattern};
 
 /// Maximum size of a retained record in the directory, in bytes. [`LastValues`](crate::LastValues) supports
@@ -175,8 +175,8 @@ impl RetainedTable {
 
     /// Like [`clear`](Self::clear), but only if the value has this sequence number.
     pub(crate) fn clear_if(&mut self, realm: &Realm, topic: &Name, sequence: u64) -> Vec<Key> {
-        let there = self.values.get(&(realm.clone(), topic.clone()));
-        let is_this = there.is_some_and(|value| value.sequence == sequence);
+        let existing = self.values.get(&(realm.clone(), topic.clone()));
+        let is_this = existing.is_some_and(|value| value.sequence == sequence);
         if is_this { self.clear(realm, topic) } else { Vec::new() }
     }
 
@@ -221,7 +221,7 @@ impl Records for RetainedTable {
     }
 }
 
-impl InRealms for RetainedTable {
+impl RealmRecords for RetainedTable {
     fn realm(&self, key: &Key) -> Option<&Realm> {
         self.at_key.get(key).map(|record| match record {
             RecordOf::Value(realm, _) | RecordOf::Shard((realm, _), _) => realm,

@@ -110,14 +110,14 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         let mut last = None;
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
-            let are_there = shared.has_older_members();
-            if last.replace(are_there) != Some(are_there) {
-                shared.values.rely_on_directory(are_there);
-                if are_there {
+            let has_older = shared.has_older_members();
+            if last.replace(has_older) != Some(has_older) {
+                shared.values.rely_on_directory(has_older);
+                if has_older {
                     self.mirror_all_to_legacy(shared).await;
                 }
             }
-            if !are_there && shared.uses_directory() {
+            if !has_older && shared.uses_directory() {
                 self.migrate_from_legacy(shared).await;
                 tokio::time::sleep(MIGRATION_GRACE_PERIOD).await;
                 shared.had_legacy.store(false, Relaxed);

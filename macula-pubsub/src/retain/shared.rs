@@ -57,11 +57,11 @@ impl Shared {
 
     /// Returns whether legacy members are currently present.
     pub(super) fn has_older_members(&self) -> bool {
-        let are_there = self.values.has_older_members();
-        if are_there {
+        let has_older = self.values.has_older_members();
+        if has_older {
             self.had_legacy.store(true, Relaxed);
         }
-        are_there
+        has_older
     }
 
     /// Signs `content` as the successor of `claims`, expiring at `until`. A nonzero `failed` means that

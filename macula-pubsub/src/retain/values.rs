@@ -211,13 +211,13 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         }
         inner.resume_retained(realm).await?;
         let claims = inner.claims(realm, topic).await?;
-        let was_there = last_value(claims.iter()).is_some();
+        let existed = last_value(claims.iter()).is_some();
         let is_left = last_value(claims.iter().filter(|claim| claim.publisher != inner.me)).is_some();
         let may_clear = inner.check(realm, Action::Publish(topic)).is_ok();
         let keys = inner.retained.with(|table| table.clear(realm, topic));
         inner.metrics.retained.set(inner.retained.with(|table| table.len()) as i64);
         let mut result = Ok(());
-        if was_there && is_left && may_clear {
+        if existed && is_left && may_clear {
             // Without a tombstone, another node's value would reappear.
             let mut content = inner.content(realm, topic, Payload::new(""));
             content.sequence = inner.reserve(realm, topic);
@@ -225,7 +225,7 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
             result = inner.retained.leave(&retained_at(realm, topic), record).await;
         }
         let in_step = inner.retained.sync_all(keys).await;
-        result.and(in_step).map(|_| was_there && (may_clear || !is_left))
+        result.and(in_step).map(|_| existed && (may_clear || !is_left))
     }
 
     /// Returns the retained values of all topics that match `pattern`.

@@ -224,7 +224,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         let mut acknowledged =
             Acknowledged { unnamed: progress.published.unnamed, ..Acknowledged::default() };
         let pending = progress.pending.unwrap_or_default();
-        let Pending { unacked_copies, full, delivery, outcome: outcome_here, unserved, content, .. } =
+        let Pending { unacked_copies, full, delivery, outcome: local_outcome, unserved, content, .. } =
             *pending;
         for peer in full {
             self.note(&mut acknowledged, peer, Err(MissReason::Full));
@@ -243,7 +243,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             let outcome = self.outcome(&mut unacked_copy, &links, deadline).await;
             self.note(&mut acknowledged, unacked_copy.link.peer(), outcome);
         }
-        if let Some(outcome) = outcome_here {
+        if let Some(outcome) = local_outcome {
             let outcome = tokio::time::timeout_at(deadline, outcome).await;
             self.note(&mut acknowledged, self.me, read_outcome(outcome.ok().and_then(Result::ok)));
         }
@@ -295,8 +295,8 @@ impl<T: Transport, D: Directory> Inner<T, D> {
                 Member::There(link) => link.peer(),
             };
             let outcome = match member {
-                Member::Here => self.outcome_here(content, &scope, terms.options, until).await,
-                Member::There(link) => self.outcome_there(content, &scope, link, terms, until).await,
+                Member::Here => self.local_outcome(content, &scope, terms.options, until).await,
+                Member::There(link) => self.remote_outcome(content, &scope, link, terms, until).await,
             };
             self.metrics.acknowledge(ack_outcome(outcome));
             if outcome == Ok(Outcome::Taken) {
@@ -306,7 +306,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         None
     }
 
-    async fn outcome_here(
+    async fn local_outcome(
         &self,
         content: &Content,
         scope: &Scope,
@@ -315,12 +315,12 @@ impl<T: Transport, D: Directory> Inner<T, D> {
     ) -> Result<Outcome, MissReason> {
         let audience = Audience::of(&self.local, content);
         let (tracker, outcome) = Tracker::with_outcome();
-        let delivery = self.offer_here(&audience, content, options.wait, scope, Some(tracker));
+        let delivery = self.offer_locally(&audience, content, options.wait, scope, Some(tracker));
         self.settle_delivery(delivery, (Instant::now() + options.wait).min(until)).await;
         read_outcome(tokio::time::timeout_at(until, outcome).await.ok().and_then(Result::ok))
     }
 
-    async fn outcome_there(
+    async fn remote_outcome(
         &self,
         content: &Content,
         scope: &Scope,

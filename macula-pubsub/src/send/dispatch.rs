@@ -67,7 +67,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         let plan = self.plan_for(route, &mut order.plan);
         let bytes = payload.bytes.len();
         plan.load(order.last_sequence + 1, payload, terms);
-        plan.here.renew(&self.local, &plan.content);
+        plan.local.renew(&self.local, &plan.content);
         let progress = if plan.is_plain() && !terms.is_acknowledged {
             self.send_plain(plan, terms.options)
         } else {
@@ -93,9 +93,9 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         options: PublishOptions,
     ) -> Option<Progress> {
         let plan = self.plan_for(route, &mut order.plan);
-        plan.here.renew(&self.local, &plan.content);
+        plan.local.renew(&self.local, &plan.content);
         let first = payloads.peek().filter(|first| can_share(first))?;
-        if !plan.there.is_plain() || !plan.here.is_empty() {
+        if !plan.remote.is_plain() || !plan.local.is_empty() {
             return None;
         }
         let first_bytes = first.bytes.len();
@@ -120,10 +120,10 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         let payload = frame.finish().into_payload();
         let common = Payload { content_type, ..Payload::default() };
         plan.load(order.last_sequence + 1, common, options.into());
-        let Plan { content, there, aliases, .. } = plan;
-        let batch = Batch { content, wait: options.wait, payload: &payload, are_several: true };
+        let Plan { content, remote, aliases, .. } = plan;
+        let batch = Batch { content, wait: options.wait, payload: &payload, is_multiple: true };
         let mut progress = Progress::of(count);
-        self.send_batch(&batch, there, aliases, options, &mut progress).ok()?;
+        self.send_batch(&batch, remote, aliases, options, &mut progress).ok()?;
         order.last_sequence += count as u64;
         self.metrics.published.inc_by(count as u64);
         tracing::trace!(realm = %route.realm(), topic = %route.topic(), messages = count, "published");
@@ -133,13 +133,14 @@ impl<T: Transport, D: Directory> Inner<T, D> {
 
     /// Sends the plan's message unchanged to every subscriber.
     fn send_plain(&self, plan: &mut Plan, options: PublishOptions) -> Result<Progress, PayloadError> {
-        let Plan { content, there, here, aliases, .. } = plan;
+        let Plan { content, remote, local, aliases, .. } = plan;
         let payload = &content.payload.bytes;
-        let batch = Batch { content, wait: options.wait, payload, are_several: false };
+        let batch = Batch { content, wait: options.wait, payload, is_multiple: false };
         let mut progress = Progress::of(1);
-        self.send_batch(&batch, there, aliases, options, &mut progress)?;
-        if !here.is_empty() {
-            progress.add_local(self.offer_here(here, content, options.wait, &Scope::default(), None), None);
+        self.send_batch(&batch, remote, aliases, options, &mut progress)?;
+        if !local.is_empty() {
+            progress
+                .add_local(self.offer_locally(local, content, options.wait, &Scope::default(), None), None);
         }
         Ok(progress)
     }
@@ -149,14 +150,14 @@ impl<T: Transport, D: Directory> Inner<T, D> {
     fn send_batch(
         &self,
         batch: &Batch<'_>,
-        there: &Subscribers,
+        remote: &Subscribers,
         aliases: &mut [PeerAlias],
         options: PublishOptions,
         progress: &mut Progress,
     ) -> Result<(), PayloadError> {
         let mut aliases = aliases.iter_mut();
         let mut whole = None;
-        for link in &there.links {
+        for link in &remote.links {
             let aliased =
                 aliases.next().and_then(|aliases| link.send_aliased(batch, aliases, may_wait(options)));
             let offered = match aliased {
@@ -171,7 +172,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             };
             progress.add(offered, Vec::new());
         }
-        self.count_sent(there, progress);
+        self.count_sent(remote, progress);
         Ok(())
     }
 
@@ -180,7 +181,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
     }
 
     /// Queues a message for local subscribers and updates the metrics.
-    pub(crate) fn offer_here(
+    pub(crate) fn offer_locally(
         &self,
         audience: &Audience,
         content: &Content,
@@ -198,8 +199,8 @@ impl<T: Transport, D: Directory> Inner<T, D> {
 
 impl<T: Transport, D: Directory> Inner<T, D> {
     /// Counts the copies that were just handed to peers.
-    pub(crate) fn count_sent(&self, there: &Subscribers, progress: &mut Progress) {
-        progress.published.unnamed = there.unnamed;
+    pub(crate) fn count_sent(&self, remote: &Subscribers, progress: &mut Progress) {
+        progress.published.unnamed = remote.unnamed;
         self.count_copies(&Published::default(), &progress.published, progress.messages);
     }
 

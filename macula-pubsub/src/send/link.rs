@@ -541,7 +541,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_the_node_that_was_asked_can_acknowledge_and_only_once() {
+    async fn only_the_recipient_can_acknowledge_and_only_once() {
         let transport = MemoryNetwork::new(1).node(1);
         let [asked, other] =
             [0; 2].map(|_| Arc::new(Link::new(transport.local(), LIMITS, Counter::default())));

@@ -33,10 +33,10 @@ pub(crate) struct Plan {
     /// How long the message may wait for room.
     wait: Duration,
     /// Remote subscribers.
-    pub(crate) there: Subscribers,
+    pub(crate) remote: Subscribers,
     /// Local subscribers.
-    pub(crate) here: Audience,
-    /// Topic alias for each peer in `there.links`, in the same order. Empty until two consecutive messages
+    pub(crate) local: Audience,
+    /// Topic alias for each peer in `remote.links`, in the same order. Empty until two consecutive messages
     /// have the same header.
     pub(crate) aliases: Vec<PeerAlias>,
 }
@@ -47,20 +47,20 @@ pub(crate) struct Batch<'a> {
     /// The first message. Its payload is ignored in favour of `payload`.
     pub(crate) content: &'a Content,
     pub(crate) wait: Duration,
-    /// A single payload or, if `are_several` is set, a series of length-prefixed ones.
+    /// A single payload or, if `is_multiple` is set, a series of length-prefixed ones.
     pub(crate) payload: &'a Bytes,
-    pub(crate) are_several: bool,
+    pub(crate) is_multiple: bool,
 }
 
 impl Plan {
     /// Loads the next message, resetting the aliases if its header differs.
     pub(crate) fn load(&mut self, sequence: u64, payload: Payload, terms: SendOptions) {
-        let Self { content, wait, there, aliases, .. } = self;
+        let Self { content, wait, remote, aliases, .. } = self;
         let has_same_header = content.sequence > 0
             && *wait == terms.options.wait
             && content.payload.content_type == payload.content_type;
         if has_same_header {
-            aliases.resize_with(there.links.len(), PeerAlias::default);
+            aliases.resize_with(remote.links.len(), PeerAlias::default);
         } else {
             aliases.clear();
         }
@@ -80,7 +80,7 @@ impl Plan {
     /// Returns whether every subscriber gets the loaded message unchanged.
     pub(crate) fn is_plain(&self) -> bool {
         let Content { payload, retained_as, .. } = &self.content;
-        self.there.is_plain() && payload.headers.is_empty() && *retained_as == 0
+        self.remote.is_plain() && payload.headers.is_empty() && *retained_as == 0
     }
 }
 
@@ -88,13 +88,13 @@ impl Batch<'_> {
     /// Encodes the batch with its full header, assigning it the alias `number` unless that is 0.
     pub(crate) fn frame(&self, number: u32) -> Result<Frame, ProtoError> {
         let header = wire::Publish { number, ..self.content.to_header(self.wait) };
-        let kind = if self.are_several { FrameKind::PUBLISH_SERIES } else { FrameKind::PUBLISH };
+        let kind = if self.is_multiple { FrameKind::PUBLISH_SERIES } else { FrameKind::PUBLISH };
         Frame::new(kind, &header, self.payload.clone())
     }
 
     /// Encodes the batch with the short `header` that refers to its topic alias.
     pub(crate) fn under<'a>(&'a self, header: &'a Series) -> Result<Outgoing<'a>, ProtoError> {
-        Ok(if self.are_several {
+        Ok(if self.is_multiple {
             Outgoing::Frame(header.frame(self.content.sequence, self.payload.clone())?)
         } else {
             Outgoing::Part(header.part(self.content.sequence, self.payload)?)
@@ -114,16 +114,16 @@ impl<T: Transport, D: Directory> Inner<T, D> {
     /// Returns the plan cached in `cached`, rebuilding it if the subscribers have changed.
     pub(crate) fn plan_for<'p>(&self, route: &Route, cached: &'p mut Option<Box<Plan>>) -> &'p mut Plan {
         let generation = self.routes.generation(route, &*self.gate);
-        if let Some(old) = cached.take_if(|plan| plan.there.generation != generation) {
-            self.routes.note_lost(route, old.there.peers());
+        if let Some(old) = cached.take_if(|plan| plan.remote.generation != generation) {
+            self.routes.note_lost(route, old.remote.peers());
         }
         cached.get_or_insert_with(|| {
             self.refresh_policy();
             Box::new(Plan {
                 content: self.content(route.realm(), route.topic(), Payload::default()),
                 wait: Duration::ZERO,
-                there: self.routes.subscribers(route, self.gate.as_ref(), &self.metrics),
-                here: Audience::default(),
+                remote: self.routes.subscribers(route, self.gate.as_ref(), &self.metrics),
+                local: Audience::default(),
                 aliases: Vec::new(),
             })
         })

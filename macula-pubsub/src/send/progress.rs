@@ -45,7 +45,7 @@ pub(crate) struct Pending {
 
 /// A copy that could not be sent immediately.
 struct WaitingCopy {
-    what_for: WaitsFor,
+    waits_for: WaitsFor,
     sent: oneshot::Receiver<Sent>,
     /// The queue groups that this copy is addressed to.
     picks: Vec<Pick>,
@@ -75,8 +75,8 @@ impl Progress {
                     self.pending().unserved.extend(picks);
                 }
             }
-            Offered::Waits(what_for, sent) => {
-                self.pending().waiting.push(WaitingCopy { what_for, sent, picks });
+            Offered::Waits(waits_for, sent) => {
+                self.pending().waiting.push(WaitingCopy { waits_for, sent, picks });
             }
         }
     }
@@ -139,15 +139,15 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         let Pending { waiting, delivery, mut unserved, content, .. } = *pending;
         let before = published;
         let now = Instant::now();
-        for WaitingCopy { what_for, sent, picks } in waiting {
-            let timeout = if what_for == WaitsFor::Room { options.wait } else { options.connect };
+        for WaitingCopy { waits_for, sent, picks } in waiting {
+            let timeout = if waits_for == WaitsFor::Room { options.wait } else { options.connect };
             match timeout_at(now + timeout, sent).await {
                 Ok(Ok(Sent::Yes)) => {
                     published.peers += 1;
                     published.groups += picks.len();
                     continue;
                 }
-                Err(_) if what_for == WaitsFor::Room => published.dropped += messages,
+                Err(_) if waits_for == WaitsFor::Room => published.dropped += messages,
                 Ok(Ok(Sent::Failed) | Err(_)) | Err(_) => published.failed += messages,
             }
             unserved.extend(picks);
@@ -183,7 +183,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             self.metrics.group_handovers.inc();
             let Member::There(link) = member else {
                 let audience = Audience::of(&self.local, content);
-                let delivery = self.offer_here(&audience, content, options.wait, &scope, None);
+                let delivery = self.offer_locally(&audience, content, options.wait, &scope, None);
                 let delivery = self.settle_delivery(delivery, Instant::now() + options.wait).await;
                 if delivery.taken + delivery.repeated == 0 {
                     continue;

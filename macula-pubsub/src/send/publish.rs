@@ -139,7 +139,7 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
             let progress = inner.dispatch(route, &mut order, payload, options.into())?;
             return Ok(match inner.sending(progress, options) {
                 Sending::Done(published) if is_pause_due => {
-                    let links = &inner.plan_for(route, &mut order.plan).there.links;
+                    let links = &inner.plan_for(route, &mut order.plan).remote.links;
                     Sending::Waits(Box::pin(pause::after(published, links)))
                 }
                 sending => sending,
@@ -165,7 +165,7 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         };
         let silent: BTreeMap<NodeId, Duration> = inner
             .plan_for(&route, &mut order.plan)
-            .there
+            .remote
             .recipient_sets()
             .filter_map(all_silent)
             .flatten()

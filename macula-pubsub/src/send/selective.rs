@@ -37,7 +37,7 @@ struct Copies {
     /// Remote nodes chosen to receive the message for queue groups, each with its groups.
     picked: BTreeMap<NodeId, (Arc<Link>, Vec<Pick>)>,
     /// Scope of the local copy.
-    here: Scope,
+    local: Scope,
     /// Queue groups whose members are tried one by one after dispatch, until one acknowledges the message.
     later: Vec<Pick>,
     /// The trees that carry the message.
@@ -53,11 +53,11 @@ impl<T: Transport, D: Directory> Inner<T, D> {
     ) -> Result<Progress, PayloadError> {
         let SendOptions { options, is_acknowledged, .. } = terms;
         let copies = self.copies(plan, is_acknowledged);
-        let Plan { content, there, here, .. } = plan;
+        let Plan { content, remote, local, .. } = plan;
         let number = is_acknowledged.then(|| self.next_number());
         let has_trees = !copies.spread.is_empty();
-        let everybody: &[Arc<Link>] = if is_acknowledged { &there.links } else { there.direct() };
-        let links = everybody.iter().chain(&copies.links);
+        let recipients: &[Arc<Link>] = if is_acknowledged { &remote.links } else { remote.direct() };
+        let links = recipients.iter().chain(&copies.links);
         // A node chosen for a queue group gets a separate frame, which normally also serves its ungrouped
         // subscriptions. With trees, that frame is only for the groups, so the node needs the common frame as
         // well.
@@ -78,14 +78,14 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             progress.add(self.offer(link, frame, options), picks.clone());
         }
         progress.published.peers += self.spread(content, &copies.spread, number);
-        self.count_sent(there, &mut progress);
+        self.count_sent(remote, &mut progress);
         if has_trees && !is_acknowledged {
-            progress.published.by_trees = there.covered + there.unnamed;
+            progress.published.by_trees = remote.covered + remote.unnamed;
             progress.published.unnamed = 0;
         }
-        if !here.is_empty() {
+        if !local.is_empty() {
             let (tracker, outcome) = is_acknowledged.then(Tracker::with_outcome).unzip();
-            let delivery = self.offer_here(here, content, options.wait, &copies.here, tracker);
+            let delivery = self.offer_locally(local, content, options.wait, &copies.local, tracker);
             progress.add_local(delivery, outcome);
         }
         if copies.scope.grouped {
@@ -95,14 +95,14 @@ impl<T: Transport, D: Directory> Inner<T, D> {
     }
 
     fn copies(&self, plan: &Plan, is_acknowledged: bool) -> Copies {
-        let Plan { content, there, here, .. } = plan;
-        let Chosen { links, mut groups } = there.choose(&content.payload, is_acknowledged, &self.metrics);
+        let Plan { content, remote, local, .. } = plan;
+        let Chosen { links, mut groups } = remote.choose(&content.payload, is_acknowledged, &self.metrics);
         let mut copies =
-            Copies { links, spread: self.positions(there, content.sequence - 1), ..Copies::default() };
+            Copies { links, spread: self.positions(remote, content.sequence - 1), ..Copies::default() };
         copies.scope.apart = is_acknowledged && !copies.spread.is_empty();
         if is_acknowledged || !groups.is_empty() {
-            copies.here.grouped = true;
-            for group in here.groups(&content.payload) {
+            copies.local.grouped = true;
+            for group in local.groups(&content.payload) {
                 groups.entry(group.clone()).or_default().push(Member::Here);
             }
         }
@@ -119,7 +119,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
                 continue;
             }
             match pick.next(|peer| self.is_silent(peer)) {
-                Some(Member::Here) => copies.here.groups.push(pick.group),
+                Some(Member::Here) => copies.local.groups.push(pick.group),
                 Some(Member::There(link)) => {
                     let (_, picks) = copies.picked.entry(link.peer()).or_insert_with(|| (link, Vec::new()));
                     picks.push(pick);

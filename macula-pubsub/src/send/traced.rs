@@ -108,7 +108,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         deadline: Instant,
     ) -> Vec<TracedCopy> {
         let pending = progress.pending.unwrap_or_default();
-        let Pending { unacked_copies, full, delivery, outcome: outcome_here, unserved, content, .. } =
+        let Pending { unacked_copies, full, delivery, outcome: local_outcome, unserved, content, .. } =
             *pending;
         let mut results: JoinSet<CopyResult> = JoinSet::new();
         for unacked_copy in unacked_copies {
@@ -128,7 +128,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
                 (node, Some(group), outcome)
             });
         }
-        if let Some(outcome) = outcome_here {
+        if let Some(outcome) = local_outcome {
             let me = self.me;
             results.spawn(async move {
                 let outcome = timeout_at(deadline, outcome).await.ok().and_then(Result::ok);

@@ -147,7 +147,7 @@ pub enum FilterError {
         at: usize,
     },
     /// Too many tests.
-    #[error("character {at}: a filter has at most {FILTER_TESTS_MAX} tests")]
+    #[error("character {at}: the filter exceeds the limit of {FILTER_TESTS_MAX} tests")]
     Tests {
         /// The position of the first test over the limit.
         at: usize,

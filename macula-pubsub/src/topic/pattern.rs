@@ -29,7 +29,7 @@ pub struct Pattern(Arc<str>);
 #[non_exhaustive]
 pub enum PatternError {
     /// Empty, or longer than 255 bytes.
-    #[error("a pattern has 1 to {NAME_BYTES_MAX} bytes, not {0}")]
+    #[error("a pattern must be 1 to {NAME_BYTES_MAX} bytes long, not {0}")]
     Length(usize),
     /// More than 16 segments.
     #[error("`{pattern}` has {segments} segments: at most {NAME_SEGMENTS_MAX} are allowed")]

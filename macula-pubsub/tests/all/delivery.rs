@@ -93,7 +93,7 @@ async fn repeated_headers_follow_subscription_changes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn interest_that_outgrew_its_record_brings_unwanted_copies_and_they_are_counted() {
+async fn oversized_interest_causes_counted_unwanted_copies() {
     let mut mesh = Mesh::new();
     let [anna, bert] = mesh.nodes();
     let mut subscriptions = Vec::new();
@@ -107,7 +107,7 @@ async fn interest_that_outgrew_its_record_brings_unwanted_copies_and_they_are_co
 }
 
 #[tokio::test(start_paused = true)]
-async fn concurrent_publishers_of_one_node_are_received_in_the_order_of_their_numbers() {
+async fn concurrent_publishes_arrive_in_sequence_order() {
     let mut mesh = Mesh::new();
     let [anna, bert] = mesh.nodes();
     let options = SubscribeOptions { queue_messages: NonZeroUsize::new(5000).unwrap(), ..Default::default() };
@@ -154,7 +154,7 @@ async fn slow_subscriber_does_not_delay_others() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_wait_of_a_full_subscriber_is_bounded_by_the_receiver() {
+async fn receiver_caps_wait_for_full_subscriber() {
     let mut mesh = Mesh::new();
     mesh.config.wait_max = Duration::from_secs(1);
     let [anna, bert] = mesh.nodes();
@@ -297,7 +297,7 @@ async fn full_queue_evicts_oldest_batched_messages() {
 
 /// Delivery of a frame waits for room, while the subscriber drains its queue concurrently.
 #[tokio::test(start_paused = true)]
-async fn messages_that_share_a_frame_wait_for_a_full_subscriber_one_by_one() {
+async fn batched_messages_wait_individually_for_full_subscriber() {
     let mut mesh = Mesh::new();
     let [bert] = mesh.nodes();
     let queue_messages = 3.try_into().unwrap();
@@ -416,7 +416,7 @@ impl Gate for Deny {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_gate_is_asked_on_both_sides() {
+async fn gate_is_checked_on_both_sides() {
     let mut mesh = Mesh::new();
     let anna = mesh.node(1);
     mesh.gate = Arc::new(Deny { peer: mesh.id(1), topic: "secret" });
@@ -455,7 +455,7 @@ async fn forbidden_calls_return_errors() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn messages_that_wait_for_a_look_up_are_not_overtaken() {
+async fn messages_awaiting_lookup_are_not_overtaken() {
     let [anna, bert] = Mesh::new().nodes();
     let mut subscription = subscribe(&bert, "a.*").await;
     let mut tasks = Vec::new();

@@ -30,7 +30,7 @@ async fn numbers(feed: &mut Feed, count: usize) -> Vec<String> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_message_comes_once_however_many_patterns_match() {
+async fn overlapping_patterns_deliver_once() {
     let [anna, bert] = Mesh::new().nodes();
     let mut feed = feed(&bert);
     let all = add(&bert, &feed, "home.#").await;
@@ -73,7 +73,7 @@ async fn batched_messages_arrive_once_in_order() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_message_is_acknowledged_when_the_feed_is_done_with_it() {
+async fn feed_acknowledges_after_processing() {
     let [anna, bert] = Mesh::new().nodes();
     let mut feed = feed(&bert);
     let _interests = (add(&bert, &feed, "a.#").await, add(&bert, &feed, "a.b").await);
@@ -94,7 +94,7 @@ async fn a_message_is_acknowledged_when_the_feed_is_done_with_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_feed_gets_messages_of_trees_once() {
+async fn feed_receives_tree_messages_once() {
     let mut mesh = Mesh::new();
     mesh.has_trees = true;
     mesh.config.direct_max = 1;

@@ -25,7 +25,7 @@ async fn text(subscription: &mut Subscription) -> String {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_publisher_sends_only_what_some_filter_of_a_node_lets_through() {
+async fn publisher_skips_nodes_whose_filters_reject() {
     let mut mesh = Mesh::new();
     let [anna, bert, cleo] = mesh.nodes();
     let mut hot = subscribe_if(&bert, "room.*", r#"header.kind == "reading" && json.celsius > 30"#).await;
@@ -54,7 +54,7 @@ async fn a_publisher_sends_only_what_some_filter_of_a_node_lets_through() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_wants_everything_too_gets_everything_once() {
+async fn node_with_unfiltered_subscription_gets_each_message_once() {
     let mut mesh = Mesh::new();
     let [anna, bert] = mesh.nodes();
     let mut some = subscribe_if(&bert, "t", "json.n == 2").await;

@@ -52,7 +52,7 @@ async fn only_the_picked_node_gets_a_copy() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_member_that_cannot_be_reached_is_replaced_by_another() {
+async fn unreachable_member_is_replaced() {
     let mut mesh = Mesh::new();
     let [anna, bert, cleo] = mesh.nodes();
     let _lost = join(&bert, "t", workers()).await;
@@ -80,7 +80,7 @@ async fn a_member_that_cannot_be_reached_is_replaced_by_another() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_member_without_room_is_passed_over() {
+async fn full_member_is_skipped() {
     let mut mesh = Mesh::new();
     let [anna, bert, cleo] = mesh.nodes();
     let _slow = join(&bert, "t", workers()).await;
@@ -99,7 +99,7 @@ async fn a_member_without_room_is_passed_over() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn within_a_node_the_member_with_room_and_the_shortest_queue_gets_it() {
+async fn local_member_with_shortest_queue_is_chosen() {
     let mut mesh = Mesh::new();
     let [anna, bert] = mesh.nodes();
     let tiny =
@@ -143,7 +143,7 @@ async fn local_and_distributed_groups_are_served() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_publishers_own_member_steps_in_for_one_that_cannot_be_reached() {
+async fn local_member_replaces_unreachable_one() {
     let mut mesh = Mesh::new();
     let [anna, bert] = mesh.nodes();
     let mut own = join(&anna, "t", workers()).await;
@@ -158,7 +158,7 @@ async fn a_publishers_own_member_steps_in_for_one_that_cannot_be_reached() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_member_that_does_not_answer_is_passed_over() {
+async fn unresponsive_member_is_skipped() {
     let mut mesh = Mesh::new();
     let [anna, bert, cleo] = mesh.nodes();
     let _cut_off = join(&bert, "t", workers()).await;
@@ -241,7 +241,7 @@ async fn group_limit_rejects_without_side_effects() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_member_whose_node_is_gone_is_not_asked() {
+async fn member_on_dead_node_is_skipped() {
     let mut mesh = Mesh::new();
     let [anna, bert, cleo] = mesh.nodes();
     let mut left = join(&bert, "t", workers()).await;

@@ -30,7 +30,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn messages_published_together_arrive_as_those_published_one_by_one(
+    fn batch_publish_matches_single_publishes(
         rows in prop::collection::vec(
             prop::collection::vec((0_u8..5, prop_oneof![0_usize..300, Just(SERIES_BYTES_MAX)]), 0..60),
             1..6,
@@ -95,7 +95,7 @@ async fn invalid_message_stops_the_batch() {
 
 /// A slow subscriber applies backpressure and receives every message.
 #[tokio::test(start_paused = true)]
-async fn messages_published_together_wait_for_room() {
+async fn batch_publish_waits_for_capacity() {
     let mut mesh = Mesh::new();
     let [anna, bert] = mesh.nodes();
     let options = SubscribeOptions {
@@ -127,7 +127,7 @@ async fn messages_published_together_wait_for_room() {
 
 /// A publisher in a tight loop yields, so that the lanes can drain.
 #[tokio::test(start_paused = true)]
-async fn large_messages_published_one_after_the_other_find_room() {
+async fn consecutive_large_messages_are_not_dropped() {
     let mut mesh = Mesh::new();
     let config = MemoryConfig { lane_queue_bytes: 1024 * 1024, ..MemoryConfig::from(1) };
     let anna = mesh.node_with(1, config);

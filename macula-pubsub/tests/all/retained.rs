@@ -179,7 +179,7 @@ async fn value_published_during_subscribe_is_delivered_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn filters_and_full_queues_hold_for_retained_values_too() {
+async fn filters_and_queue_limits_apply_to_retained_values() {
     let mut mesh = Mesh::new();
     let [anna, bert] = mesh.nodes();
     for n in 1..=5 {

@@ -169,7 +169,7 @@ async fn lookup_timeout_reports_partial_delivery() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_message_to_all_is_sent_once_all_are_looked_up_or_not_at_all() {
+async fn publish_to_all_requires_complete_lookup() {
     let (node, directory, _) = with_fault(Fault::Silent);
     let mut subscription =
         node.subscribe(&realm(), "a".parse().unwrap(), SubscribeOptions::default()).await.unwrap();
@@ -338,7 +338,7 @@ async fn gone_nodes_are_skipped_until_they_return() {
 }
 
 #[test]
-fn numbers_rise_though_routes_are_evicted_under_publishers_on_many_threads() {
+fn sequence_numbers_increase_despite_concurrent_eviction() {
     const TOPICS: usize = 50;
     let transport = MemoryNetwork::new(1).node(1);
     let directory = MemoryDirectoryNetwork::default().directory_of(transport.local());

@@ -194,7 +194,7 @@ async fn values_expire_and_clear_despite_clock_skew() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lifetime_begins_now_also_after_a_publisher_whose_clock_is_ahead() {
+async fn lifetime_starts_now_despite_previous_publishers_fast_clock() {
     let (mut mesh, _) = mesh();
     let [ahead, right] =
         [(1 << 41) + 7_200_000, 1 << 41].map(|unix| TokioClock::starting_at(UnixMillis(unix)));
@@ -237,7 +237,7 @@ async fn a_value_inherits_a_future_time_only_if_other_replicas_accept_it() {
 
 /// A concurrent subscriber gets the last value, followed by each later one exactly once.
 #[tokio::test(start_paused = true)]
-async fn subscribers_miss_nothing_and_get_nothing_twice_while_others_publish() {
+async fn subscribing_during_publishes_has_no_gaps_or_duplicates() {
     const LAST: u32 = 300;
     let (mut mesh, _) = mesh();
     let [anna, bert] = mesh.nodes();

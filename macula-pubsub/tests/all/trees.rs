@@ -170,7 +170,7 @@ async fn tree_survives_node_failures() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_tree_that_is_too_small_is_given_up_without_loss() {
+async fn undersized_tree_is_dissolved_without_loss() {
     let mut mesh = crowded();
     let mut subscribers = subscribers(&mut mesh, "news").await;
     let publisher = mesh.node(100);
@@ -396,7 +396,7 @@ async fn join_all<F: Future>(futures: impl Iterator<Item = F>) -> Vec<F::Output>
 }
 
 #[tokio::test(start_paused = true)]
-async fn queue_groups_and_filters_keep_their_promises_in_a_tree() {
+async fn queue_groups_and_filters_work_in_a_tree() {
     let mut mesh = crowded();
     let mut plain = subscribers(&mut mesh, "news").await;
     let workers = SubscribeOptions::default().group("workers").unwrap();

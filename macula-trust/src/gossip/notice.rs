@@ -64,8 +64,8 @@ impl Notice {
     }
 
     fn new(notice: &wire::Notice) -> Result<Self, NoticeError> {
-        let is_one_thing = notice.chain.is_empty() == notice.statement.is_some();
-        if !is_one_thing || notice.chain.len() > CHAIN_MAX || notice.encoded_len() > NOTICE_BYTES_MAX {
+        let has_one_part = notice.chain.is_empty() == notice.statement.is_some();
+        if !has_one_part || notice.chain.len() > CHAIN_MAX || notice.encoded_len() > NOTICE_BYTES_MAX {
             return Err(NoticeError::Garbage);
         }
         let frame = Frame::new(FrameKind::NOTICE, notice, Bytes::new()).map_err(|_| NoticeError::Garbage)?;

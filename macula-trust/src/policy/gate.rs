@@ -139,9 +139,9 @@ impl NodeGate {
         self.generation.load(SeqCst)
     }
 
-    /// Returns whether `who` has `right` to a name, or to every name that a pattern matches.
-    pub fn allows(&self, who: &Principal, realm: &Realm, right: Right, names: &str) -> bool {
-        let (id, roles) = match who {
+    /// Returns whether `principal` has `right` to a name, or to every name that a pattern matches.
+    pub fn allows(&self, principal: &Principal, realm: &Realm, right: Right, names: &str) -> bool {
+        let (id, roles) = match principal {
             Principal::Node(id) => match self.roles(id, Some(realm)) {
                 Ok(roles) => (Some(*id), roles),
                 Err(_) => return false,
@@ -149,13 +149,13 @@ impl NodeGate {
             Principal::User(_) | Principal::Role(_) => (None, Roles::default()),
         };
         let policy = self.policy.load();
-        policy.as_ref().is_none_or(|policy| policy.allows(who, roles.as_slice(), realm, right, names))
+        policy.as_ref().is_none_or(|policy| policy.allows(principal, roles.as_slice(), realm, right, names))
             && id.is_none_or(|id| self.application_allows(id, realm, right, names))
     }
 
     /// Checks a request, and reports the rule or stage that decided it.
-    pub fn explain(&self, who: &Principal, realm: &Realm, request: Request<'_>) -> Decision {
-        let roles = match who {
+    pub fn explain(&self, principal: &Principal, realm: &Realm, request: Request<'_>) -> Decision {
+        let roles = match principal {
             Principal::Node(id) => match self.roles(id, Some(realm)) {
                 Ok(roles) => roles,
                 Err(denied_by) => return Decision::without_rule(false, denied_by.reason()),
@@ -163,10 +163,10 @@ impl NodeGate {
             Principal::User(_) | Principal::Role(_) => Roles::default(),
         };
         let decision = match self.policy() {
-            Some(policy) => policy.explain(who, roles.as_slice(), realm, request),
+            Some(policy) => policy.explain(principal, roles.as_slice(), realm, request),
             None => Decision::without_rule(true, "there is no policy, so everything is allowed"),
         };
-        match (who, request) {
+        match (principal, request) {
             (Principal::Node(id), Request::To(right, names))
                 if decision.is_allowed && !self.application_allows(*id, realm, right, names) =>
             {
@@ -213,19 +213,19 @@ impl NodeGate {
         let roles = self.roles(&peer, Some(realm).filter(|_| query != Query::Announce))?;
         let policy = self.policy.load();
         let Some(policy) = &*policy else { return Ok(()) };
-        let who = Principal::Node(peer);
+        let principal = Principal::Node(peer);
         let roles = roles.as_slice();
         let is_allowed = match query {
-            Query::Name(right, name) => policy.allows(&who, roles, realm, right, name),
+            Query::Name(right, name) => policy.allows(&principal, roles, realm, right, name),
             Query::Announce | Query::Enter => true,
             // Voters also send these requests for their own use, so allow any node that may replicate the
             // group.
             Query::Coordinate => {
-                policy.allows_some(&who, roles, realm, &GROUP_RIGHTS)
-                    || policy.may_replicate(&who, roles, realm, Right::Log, &GROUP_RIGHTS)
+                policy.allows_some(&principal, roles, realm, &GROUP_RIGHTS)
+                    || policy.may_replicate(&principal, roles, realm, Right::Log, &GROUP_RIGHTS)
             }
-            Query::Govern => policy.may_replicate(&who, roles, realm, Right::Log, &GROUP_RIGHTS),
-            Query::Keep => policy.may_replicate(&who, roles, realm, Right::State, &STATE_RIGHTS),
+            Query::Govern => policy.may_replicate(&principal, roles, realm, Right::Log, &GROUP_RIGHTS),
+            Query::Keep => policy.may_replicate(&principal, roles, realm, Right::State, &STATE_RIGHTS),
             Query::Other => false,
         };
         if is_allowed { Ok(()) } else { Err(DeniedBy::Policy) }

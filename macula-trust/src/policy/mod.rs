@@ -164,20 +164,27 @@ impl Policy {
         self.holders.keys()
     }
 
-    /// Returns whether `who` has `right` to a name, or to every name that a pattern matches.
+    /// Returns whether `principal` has `right` to a name, or to every name that a pattern matches.
     ///
     /// `roles` are added to the roles that the policy file assigns, and usually come from a certificate.
-    pub fn allows(&self, who: &Principal, roles: &[String], realm: &Realm, right: Right, name: &str) -> bool {
-        let mut rules = self.rules(who, roles, realm, right);
+    pub fn allows(
+        &self,
+        principal: &Principal,
+        roles: &[String],
+        realm: &Realm,
+        right: Right,
+        name: &str,
+    ) -> bool {
+        let mut rules = self.rules(principal, roles, realm, right);
         if name.contains(['*', '#']) {
             return uncovered(&rules.collect::<Vec<_>>(), name).is_none();
         }
         Name::of(name).is_some_and(|name| rules.any(|rule| rule.matches(&name)))
     }
 
-    /// Returns whether `who` has any of `rights` to at least one name.
-    fn allows_some(&self, who: &Principal, roles: &[String], realm: &Realm, rights: &[Right]) -> bool {
-        self.granted(who, roles).any(|grant| grant.is_for(realm) && grant.has_some(rights))
+    /// Returns whether `principal` has any of `rights` to at least one name.
+    fn allows_some(&self, principal: &Principal, roles: &[String], realm: &Realm, rights: &[Right]) -> bool {
+        self.granted(principal, roles).any(|grant| grant.is_for(realm) && grant.has_some(rights))
     }
 
     /// Returns whether a node may replicate the data that `rights` protect in a realm.
@@ -187,7 +194,7 @@ impl Policy {
     /// since the data must be stored somewhere.
     fn may_replicate(
         &self,
-        who: &Principal,
+        principal: &Principal,
         roles: &[String],
         realm: &Realm,
         all: Right,
@@ -195,31 +202,31 @@ impl Policy {
     ) -> bool {
         let of_nodes = || self.grants.iter().filter(|grant| grant.is_for_nodes && grant.is_for(realm));
         if of_nodes().any(|grant| grant.are_all[all as usize]) {
-            return self.allows(who, roles, realm, all, "#");
+            return self.allows(principal, roles, realm, all, "#");
         }
-        !of_nodes().any(|grant| grant.has_some(rights)) || self.allows_some(who, roles, realm, rights)
+        !of_nodes().any(|grant| grant.has_some(rights)) || self.allows_some(principal, roles, realm, rights)
     }
 
     /// Checks a request, and reports the rules that decided it. `roles` has the same meaning as in
     /// [`allows`](Self::allows).
     pub fn explain(
         &self,
-        who: &Principal,
+        principal: &Principal,
         roles: &[String],
         realm: &Realm,
         request: Request<'_>,
     ) -> Decision {
         let (rules, missing) = match request {
-            Request::To(right, names) => self.deciding(who, roles, realm, right, names),
-            Request::Admin(level) => (self.admin(who, roles, level), None),
+            Request::To(right, names) => self.deciding(principal, roles, realm, right, names),
+            Request::Admin(level) => (self.admin(principal, roles, level), None),
         };
-        Decision::of(self.path(), request, rules, missing, &self.sections(who, roles))
+        Decision::of(self.path(), request, rules, missing, &self.sections(principal, roles))
     }
 
-    /// Returns the headers of the sections that apply to `who`.
-    fn sections(&self, who: &Principal, roles: &[String]) -> Vec<String> {
+    /// Returns the headers of the sections that apply to `principal`.
+    fn sections(&self, principal: &Principal, roles: &[String]) -> Vec<String> {
         let mut sections = Vec::new();
-        for grant in self.granted(who, roles) {
+        for grant in self.granted(principal, roles) {
             if !sections.contains(&grant.section) {
                 sections.push(grant.section.clone());
             }
@@ -231,19 +238,19 @@ impl Policy {
     /// those instead.
     fn deciding(
         &self,
-        who: &Principal,
+        principal: &Principal,
         roles: &[String],
         realm: &Realm,
         right: Right,
         names: &str,
     ) -> (Vec<MatchedRule>, Option<String>) {
-        let rules: Vec<&Rule> = self.rules(who, roles, realm, right).collect();
+        let rules: Vec<&Rule> = self.rules(principal, roles, realm, right).collect();
         if let Some(shape) = uncovered(&rules, names) {
             return (Vec::new(), Some(shape));
         }
         let alone = rules.iter().copied().find(|rule| uncovered(&[*rule], names).is_none());
         let mut deciding = Vec::new();
-        for grant in self.granted(who, roles).filter(|grant| grant.is_for(realm)) {
+        for grant in self.granted(principal, roles).filter(|grant| grant.is_for(realm)) {
             for rule in &grant.rules[right as usize] {
                 if alone.is_none_or(|alone| std::ptr::eq(alone, rule)) {
                     deciding.push(self.named(grant, right.key(), rule.pattern.as_str(), rule.line));
@@ -253,9 +260,9 @@ impl Policy {
         (deciding, None)
     }
 
-    fn admin(&self, who: &Principal, roles: &[String], wanted: AdminLevel) -> Vec<MatchedRule> {
+    fn admin(&self, principal: &Principal, roles: &[String], wanted: AdminLevel) -> Vec<MatchedRule> {
         let enough = |grant: &Grant| grant.admin.filter(|(level, _)| *level >= wanted);
-        let granted = self.granted(who, roles).filter_map(|grant| Some((grant, enough(grant)?)));
+        let granted = self.granted(principal, roles).filter_map(|grant| Some((grant, enough(grant)?)));
         let named = |(grant, (level, line)): (&Grant, (AdminLevel, usize))| {
             self.named(grant, ADMIN_KEY, level.word(), line)
         };
@@ -274,18 +281,22 @@ impl Policy {
 
     fn rules<'s>(
         &'s self,
-        who: &'s Principal,
+        principal: &'s Principal,
         roles: &'s [String],
         realm: &'s Realm,
         right: Right,
     ) -> impl Iterator<Item = &'s Rule> {
-        let granted = self.granted(who, roles).filter(move |grant| grant.is_for(realm));
+        let granted = self.granted(principal, roles).filter(move |grant| grant.is_for(realm));
         granted.flat_map(move |grant| &grant.rules[right as usize])
     }
 
-    /// Returns the grants that apply to `who` in any realm.
-    fn granted<'s>(&'s self, who: &'s Principal, roles: &'s [String]) -> impl Iterator<Item = &'s Grant> {
-        let own = match who {
+    /// Returns the grants that apply to `principal` in any realm.
+    fn granted<'s>(
+        &'s self,
+        principal: &'s Principal,
+        roles: &'s [String],
+    ) -> impl Iterator<Item = &'s Grant> {
+        let own = match principal {
             Principal::Role(role) => self.roles.get(role),
             one => self.holders.get(one),
         };

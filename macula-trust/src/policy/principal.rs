@@ -46,11 +46,11 @@ pub enum PrincipalError {
     )]
     Node(String),
     /// The user name is empty, too long or contains a control character.
-    #[error("`{}` is not a user: a name has 1 to {USER_BYTES_MAX} bytes and no control characters", .0.escape_debug())]
+    #[error("`{}` is not a user: a name must have 1 to {USER_BYTES_MAX} bytes and no control characters", .0.escape_debug())]
     User(String),
     /// The role name is empty, too long or contains an invalid character.
     #[error(
-        "`{}` is not a role: a name has 1 to {ROLE_BYTES_MAX} characters of A-Z, a-z, 0-9, `.`, `_` and `-`",
+        "`{}` is not a role: a name must have 1 to {ROLE_BYTES_MAX} characters of A-Z, a-z, 0-9, `.`, `_` and `-`",
         .0.escape_debug()
     )]
     Role(String),

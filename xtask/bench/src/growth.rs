@@ -65,8 +65,8 @@ pub(crate) fn run(options: &Options) -> Result<(), String> {
     let runtime = runtime.map_err(|cause| format!("cannot start the runtime: {cause}"))?;
     let _inside = runtime.enter();
     let steps: Vec<u32> = STEPS.into_iter().filter(|step| *step <= options.most).collect();
-    let there: String = steps.iter().map(|step| format!("{step:>10}")).collect();
-    println!("{:<28}{there}    last to first", "µs per addition");
+    let header: String = steps.iter().map(|step| format!("{step:>10}")).collect();
+    println!("{:<28}{header}    last to first", "µs per addition");
     for (name, setup) in KINDS.into_iter().filter(|(name, _)| name.contains(&options.only)) {
         let costs = costs(&steps, setup());
         let ratio = costs.last().zip(costs.first()).map_or(0.0, |(last, first)| last / first);

@@ -23,7 +23,7 @@ use crate::consensus::group::error::{CoordinationError, Result};
 use crate::consensus::group::member::agent::Agent;
 use crate::consensus::group::session::feed::Interest;
 use crate::consensus::group::session::query::{Query, QueryResult, run_query};
-use crate::consensus::group::wire::message::Question;
+use crate::consensus::group::wire::message::RequestBody;
 use crate::consensus::objects::{Request, SessionId};
 use crate::consensus::raft::{Group, GroupError};
 
@@ -39,25 +39,28 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         Access { peer, realm: &self.realm, action }
     }
 
-    /// Checks that `from` is allowed to send `question`.
-    pub(crate) fn check(&self, from: NodeId, question: &Question) -> Result<(), Forbidden> {
+    /// Checks that `from` is allowed to send `body`.
+    pub(crate) fn check(&self, from: NodeId, body: &RequestBody) -> Result<(), Forbidden> {
         let gate = &*self.env.gate;
-        let object = match question {
+        let object = match body {
             // Every node of the realm may learn the membership, since it needs it to find the group.
-            Question::Where => return gate.check_further(self.access(from, Action::Enter)),
-            Question::Compare(_) => return gate.check_further(self.access(from, Action::Govern)),
-            Question::Offer(..) | Question::Withdraw(_) | Question::Manage(_) | Question::Outgrow(_) => {
+            RequestBody::Discover => return gate.check_further(self.access(from, Action::Enter)),
+            RequestBody::Compare(_) => return gate.check_further(self.access(from, Action::Govern)),
+            RequestBody::Offer(..)
+            | RequestBody::Withdraw(_)
+            | RequestBody::Manage(_)
+            | RequestBody::RaiseEpoch(_) => {
                 return gate.check(self.access(from, Action::Govern));
             }
-            Question::KeepAlive(_) => None,
-            Question::Request(request) => request_object(request),
-            Question::Query(look) => query_object(look),
-            Question::Forwarded(forwarded) => {
+            RequestBody::KeepAlive(_) => None,
+            RequestBody::Request(request) => request_object(request),
+            RequestBody::Query(query) => query_object(query),
+            RequestBody::Forwarded(forwarded) => {
                 if forwarded.requester.is_some() {
                     // Only voters may forward requests. Voter status itself is checked later.
                     gate.check_further(self.access(from, Action::Govern))?;
                 }
-                return self.check(forwarded.requester.unwrap_or(from), &forwarded.question);
+                return self.check(forwarded.requester.unwrap_or(from), &forwarded.body);
             }
         };
         gate.check(self.access(from, Action::Coordinate))?;
@@ -86,7 +89,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         if self.checked_generations.lock().get(&node) == Some(&generation) {
             return Ok(());
         }
-        let (elections, locks) = group.look(|objects| objects.places(session));
+        let (elections, locks) = group.with_objects(|objects| objects.places(session));
         let elections = elections.iter().map(|election| Object::Election(election.as_str()));
         for object in elections.chain(locks.iter().map(|lock| Object::Lock(lock.as_str()))) {
             gate.check_object(node, &self.realm, object)?;
@@ -122,8 +125,8 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     }
 
     /// Checks locally that this node may run the query.
-    pub(crate) fn may_query(&self, look: &Query) -> Result<()> {
-        self.may_use(query_object(look))
+    pub(crate) fn may_query(&self, query: &Query) -> Result<()> {
+        self.may_use(query_object(query))
     }
 
     /// Runs a query and removes the logs that `from` may not see.
@@ -131,10 +134,10 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         &self,
         from: NodeId,
         group: &Group<S>,
-        look: Query,
+        query: Query,
     ) -> Result<QueryResult, GroupError> {
-        let mut seen = run_query(group, &look)?;
-        if !matches!(look, Query::Logs(_)) {
+        let mut seen = run_query(group, &query)?;
+        if !matches!(query, Query::Logs(_)) {
             return Ok(seen);
         }
         // Skip pages on which every log was filtered out, since an empty page marks the end of the list.
@@ -224,8 +227,8 @@ fn request_object(request: &Request) -> Option<Object<'_>> {
     }
 }
 
-fn query_object(look: &Query) -> Option<Object<'_>> {
-    match look {
+fn query_object(query: &Query) -> Option<Object<'_>> {
+    match query {
         Query::Log(log) | Query::LogEntries { log, .. } => Some(Object::Log(log.as_str())),
         _ => None,
     }

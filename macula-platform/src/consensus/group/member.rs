@@ -2,7 +2,6 @@
 
 pub(crate) mod agent;
 pub(crate) mod compare;
-pub(crate) mod copies;
 pub(crate) mod damage;
 pub(crate) mod founding;
 pub(crate) mod participation;
@@ -10,5 +9,6 @@ pub(crate) mod recover;
 pub(crate) mod replica;
 pub(crate) mod resume;
 pub(crate) mod rival_groups;
+pub(crate) mod rollback;
 pub(crate) mod run;
-pub(crate) mod starts;
+pub(crate) mod start_markers;

@@ -43,7 +43,7 @@ impl GroupMetrics {
     }
 
     /// Records a completed or failed request.
-    pub(crate) fn asked(&self, request: &'static str, took: Duration, error: Option<&CoordinationError>) {
+    pub(crate) fn record(&self, request: &'static str, took: Duration, error: Option<&CoordinationError>) {
         let outcome = match error {
             None => "answered",
             Some(CoordinationError::NoGroup { .. }) => "no_group",

@@ -21,7 +21,7 @@ use crate::consensus::group::metrics::GroupMetrics;
 use crate::consensus::group::session::client::Client;
 use crate::consensus::group::session::feed::Interest;
 use crate::consensus::group::session::query::Query;
-use crate::consensus::group::wire::message::{Ask, Manage, MessageError, Question};
+use crate::consensus::group::wire::message::{Manage, MessageError, RequestBody, RequestEnvelope};
 use crate::consensus::objects::{
     ElectionInfo, ElectionName, LockInfo, LockName, LogInfo, LogName, SessionId, SessionInfo,
 };
@@ -117,7 +117,7 @@ impl<T: Transport, S: LogStore> Coordination<T, S> {
 
     /// Runs until `stop` is cancelled, then closes sessions and hands over leadership.
     pub async fn run(&self, stop: CancellationToken) {
-        join_all(self.inner.realms.values().map(|client| client.clone().take_part(stop.clone()))).await;
+        join_all(self.inner.realms.values().map(|client| client.clone().participate(stop.clone()))).await;
         // All realms share one store.
         if let Some(client) = self.inner.realms.values().next() {
             client.agent.env.store.end().await;
@@ -182,7 +182,7 @@ impl<T: Transport, S: LogStore> Coordination<T, S> {
     /// # Errors
     /// [`CoordinationError`] if the group does not respond.
     pub async fn elections(&self, realm: &Realm, after: Option<ElectionName>) -> Result<Vec<ElectionInfo>> {
-        Ok(self.client(realm)?.agent.look(Query::Elections(after), REQUEST_TIMEOUT).await?.elections)
+        Ok(self.client(realm)?.agent.query(Query::Elections(after), REQUEST_TIMEOUT).await?.elections)
     }
 
     /// Fetches one page of held locks, sorted by name and starting after `after`.
@@ -190,7 +190,7 @@ impl<T: Transport, S: LogStore> Coordination<T, S> {
     /// # Errors
     /// [`CoordinationError`] if the group does not respond.
     pub async fn locks(&self, realm: &Realm, after: Option<LockName>) -> Result<Vec<LockInfo>> {
-        Ok(self.client(realm)?.agent.look(Query::Locks(after), REQUEST_TIMEOUT).await?.locks)
+        Ok(self.client(realm)?.agent.query(Query::Locks(after), REQUEST_TIMEOUT).await?.locks)
     }
 
     /// Fetches one page of logs, sorted by name and starting after `after`.
@@ -198,7 +198,7 @@ impl<T: Transport, S: LogStore> Coordination<T, S> {
     /// # Errors
     /// [`CoordinationError`] if the group does not respond.
     pub async fn logs(&self, realm: &Realm, after: Option<LogName>) -> Result<Vec<LogInfo>> {
-        Ok(self.client(realm)?.agent.look(Query::Logs(after), REQUEST_TIMEOUT).await?.logs)
+        Ok(self.client(realm)?.agent.query(Query::Logs(after), REQUEST_TIMEOUT).await?.logs)
     }
 
     /// Fetches one page of sessions, oldest first and starting after `after`.
@@ -206,7 +206,7 @@ impl<T: Transport, S: LogStore> Coordination<T, S> {
     /// # Errors
     /// [`CoordinationError`] if the group does not respond.
     pub async fn sessions(&self, realm: &Realm, after: Option<SessionId>) -> Result<Vec<SessionInfo>> {
-        Ok(self.client(realm)?.agent.look(Query::Sessions(after), REQUEST_TIMEOUT).await?.sessions)
+        Ok(self.client(realm)?.agent.query(Query::Sessions(after), REQUEST_TIMEOUT).await?.sessions)
     }
 
     /// Changes the membership or the leader of a realm's group.
@@ -216,9 +216,10 @@ impl<T: Transport, S: LogStore> Coordination<T, S> {
     /// [`CoordinationError::Unreachable`] if the target of a transfer does not take over, in which case
     /// another voter may have.
     pub async fn manage(&self, realm: &Realm, change: Manage) -> Result<()> {
-        let reply = self.client(realm)?.agent.ask(Question::Manage(change.clone()), REQUEST_TIMEOUT).await?;
+        let reply =
+            self.client(realm)?.agent.call(RequestBody::Manage(change.clone()), REQUEST_TIMEOUT).await?;
         match change {
-            Manage::Transfer(Some(to)) => must_lead(to, reply.leader()),
+            Manage::Transfer(Some(to)) => check_transfer(to, reply.leader()),
             Manage::Transfer(None) | Manage::Add(_) | Manage::Remove(_) => Ok(()),
         }
     }
@@ -235,12 +236,12 @@ impl<T: Transport, S: LogStore> Coordination<T, S> {
     pub async fn abandon(&self, realm: &Realm) -> Result<GroupId> {
         let agent = &self.client(realm)?.agent;
         let status = agent.member().map(|member| member.group.status());
-        if status.is_some_and(|status| status.voters == [status.me].into()) && agent.foreign().is_none() {
+        if status.is_some_and(|status| status.voters == [status.me].into()) && agent.rival().is_none() {
             let why = "this node is the only voter of the group, and no other group is known: add another voter first";
             return Err(CoordinationError::Unwilling(why.into()));
         }
-        if let Some(foreign) = agent.foreign() {
-            agent.have_epoch_raised_by(foreign).await?;
+        if let Some(rival) = agent.rival() {
+            agent.request_epoch_raise(rival).await?;
             agent.state.lock().participation.avoid();
         }
         agent.abandon(None).await
@@ -273,7 +274,7 @@ impl<T: Transport, S: LogStore> Coordination<T, S> {
     /// Returns the status of the stored replica if it is readable and no engine is running on it.
     pub fn part_at_rest(&self, realm: &Realm) -> Option<GroupStatus> {
         let agent = &self.client(realm).ok()?.agent;
-        let at_rest = agent.member().is_none().then(|| agent.replica_at_rest().ok());
+        let at_rest = agent.member().is_none().then(|| agent.stored_replica_status().ok());
         at_rest.flatten().map(|(_, status)| status)
     }
 
@@ -285,15 +286,16 @@ impl<T: Transport, S: LogStore> Coordination<T, S> {
     /// Like [`status`](Self::status), but first asks the leaders which voters are responsive. The cached
     /// information can be a few seconds old.
     pub async fn status_asked(&self) -> Vec<RealmStatus> {
-        join_all(self.inner.realms.values().map(|client| client.agent.ask_who_answers())).await;
+        join_all(self.inner.realms.values().map(|client| client.agent.refresh_info())).await;
         self.status()
     }
 
     /// Returns the realms affected by a problem with the local store. Each error includes advice for the
     /// operator.
     pub fn troubles(&self) -> Vec<(Realm, StoreError)> {
-        let of =
-            |(realm, client): (&Realm, &Arc<Client<T, S>>)| Some((realm.clone(), client.agent.trouble()?));
+        let of = |(realm, client): (&Realm, &Arc<Client<T, S>>)| {
+            Some((realm.clone(), client.agent.store_error()?))
+        };
         self.inner.realms.iter().filter_map(of).collect()
     }
 
@@ -317,9 +319,11 @@ impl<T: Transport, S: LogStore> Coordination<T, S> {
             return rx.stop(ResetCode::OVERLOADED);
         };
         let code = match first.kind() {
-            FrameKind::GROUP_ASK => match Ask::from_frame(&first) {
-                Ok(ask) => match self.inner.realms.get(&ask.realm) {
-                    Some(client) => return client.agent.serve_asks(from, ask, &mut tx, &mut rx).await,
+            FrameKind::GROUP_ASK => match RequestEnvelope::from_frame(&first) {
+                Ok(envelope) => match self.inner.realms.get(&envelope.realm) {
+                    Some(client) => {
+                        return client.agent.serve_requests(from, envelope, &mut tx, &mut rx).await;
+                    }
                     None => ResetCode::UNKNOWN,
                 },
                 Err(cause) => garbage(from, &cause),
@@ -383,7 +387,7 @@ impl<T: Transport, S: LogStore> Coordination<T, S> {
 }
 
 /// Checks the result of a transfer. If the target died at that moment, another voter may have been elected.
-fn must_lead(to: NodeId, leader: Option<NodeId>) -> Result<()> {
+fn check_transfer(to: NodeId, leader: Option<NodeId>) -> Result<()> {
     if leader == Some(to) {
         return Ok(());
     }

@@ -16,7 +16,7 @@ use crate::consensus::raft::GroupStatus;
 use crate::consensus::{GroupId, LogStore, VoterId};
 
 /// Time within which an existing group is normally found, or a new one founded.
-const SEARCHED: Duration = Duration::from_secs(5);
+const DISCOVERY_PERIOD: Duration = Duration::from_secs(5);
 
 /// A node's view of the group of one realm.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -60,22 +60,23 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     }
 
     /// Refreshes the group information from the leader, or from the voters if no leader is known.
-    pub(super) async fn ask_who_answers(&self) {
+    pub(super) async fn refresh_info(&self) {
         let Some(GroupInfo { leader, voters, .. }) = self.info() else { return };
         let asked = leader.map_or(voters, |leader| vec![leader]).into_iter().map(|voter| voter.node);
         let others = asked.filter(|node| *node != self.me()).collect();
         self.discover(others).await;
     }
 
-    /// Returns whether the group has been needed for [`SEARCHED`] without being found.
+    /// Returns whether the group has been needed for [`DISCOVERY_PERIOD`] without being found.
     pub(crate) fn misses_group(&self) -> bool {
-        self.group_id().is_none() && self.needed.borrow().is_some_and(|since| since.elapsed() > SEARCHED)
+        self.group_id().is_none()
+            && self.needed.borrow().is_some_and(|since| since.elapsed() > DISCOVERY_PERIOD)
     }
 
     /// Returns the stored status of a superseded replica.
     fn status_superseded(&self) -> Option<GroupStatus> {
         let group = self.superseded()?;
-        let (_, status) = self.replica_at_rest().ok()?;
+        let (_, status) = self.stored_replica_status().ok()?;
         Some(GroupStatus {
             stopped: Some(format!("the group was recovered without this node, as {group}")),
             ..status
@@ -94,7 +95,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         let others = self.env.peers.others(&self.realm);
         let within_reach: BTreeSet<_> = others.into_iter().chain([self.me()]).collect();
         // Include the leader's report, which also covers voters whose node is up but not participating.
-        let is_heard = |leader: VoterId| leader.node != self.me() && !self.misses_leader(&leader.node);
+        let is_heard = |leader: VoterId| leader.node != self.me() && !self.has_lost_leader(&leader.node);
         let reported = self.known().filter(|known| known.leader == leads && leads.is_some_and(is_heard));
         let reported = reported.map_or(silent, |known| known.silent);
         // A voter is gone for good once its node has lost the store.
@@ -107,14 +108,15 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
                 || is_lost(voter)
         };
         let leader = member.as_ref().map_or(leads, |member| self.best_known_leader(member));
-        let recovering = member.as_ref().is_some_and(|member| member.group.look(Objects::is_recovering));
+        let recovering =
+            member.as_ref().is_some_and(|member| member.group.with_objects(Objects::is_recovering));
         let status = RealmStatus {
             realm: self.realm.clone(),
             group: self.group_id(),
             leader,
             silent: voters.iter().filter(is_silent).copied().collect(),
             voters,
-            foreign: self.foreign(),
+            foreign: self.rival(),
             recovering,
             grants_in: self
                 .grants_in()

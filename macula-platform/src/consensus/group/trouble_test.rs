@@ -3,7 +3,7 @@
 use super::*;
 use crate::consensus::MemoryFaults;
 use crate::consensus::group::member::replica::NO_STORAGE;
-use crate::consensus::group::wire::message::Question;
+use crate::consensus::group::wire::message::RequestBody;
 use crate::consensus::objects::{Refusal, Retention};
 
 fn full(is_full: bool) -> MemoryFaults {
@@ -70,7 +70,7 @@ async fn full_disk_accepts_a_retried_append() {
     let mesh = Mesh::founded(45, 0).await;
     let log = mesh.log(0);
     log.append("first").await.unwrap();
-    log.append_unheard("second").await.unwrap();
+    log.append_losing_reply("second").await.unwrap();
     mesh.hosts[0].disk.set_full(true);
     assert_eq!(log.append("second").await.unwrap(), LogOffset(1), "a duplicate is acknowledged");
     let refused = log.append("third").await;
@@ -393,7 +393,7 @@ async fn new_leader_answers_keep_alives_immediately() {
         session: crate::consensus::objects::SessionId::default(),
         number: 1,
     };
-    let asked = tokio::spawn(async move { agent.ask(Question::KeepAlive(keep_alive), TIMEOUT).await });
+    let asked = tokio::spawn(async move { agent.call(RequestBody::KeepAlive(keep_alive), TIMEOUT).await });
     mesh.until(|mesh| mesh.group_leader().is_some()).await;
     let led = Instant::now();
     asked.await.unwrap().unwrap();
@@ -409,6 +409,6 @@ async fn node_offers_no_empty_store_before_reading_its_disk() {
     mesh.start_idle(0);
     let agent = mesh.node(0).agent();
     assert_eq!(agent.group_id(), None, "its task has not run yet");
-    let reply = agent.answer(agent.me(), agent.question(Question::Where)).await;
+    let reply = agent.answer(agent.me(), agent.envelope(RequestBody::Discover)).await;
     assert_eq!(reply.storage, NO_STORAGE);
 }

@@ -1,7 +1,7 @@
 //! The group protocol: message encoding and routing to the leader.
 
-pub(crate) mod answer;
-pub(crate) mod ask;
+pub(crate) mod client;
 pub(crate) mod forwarding;
 pub(crate) mod message;
 pub(crate) mod pipeline;
+pub(crate) mod server;

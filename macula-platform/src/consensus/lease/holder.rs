@@ -12,10 +12,10 @@ use crate::consensus::objects::SessionId;
 const SENT_MAX: usize = 16;
 
 /// Number of keep-alives sent per TTL. With three, the session survives the loss of two.
-const SENDS_OF_TTL: u32 = 3;
+const SENDS_PER_TTL: u32 = 3;
 
 /// Retries per TTL while keep-alives go unanswered.
-const RETRIES_OF_TTL: u32 = 9;
+const RETRIES_PER_TTL: u32 = 9;
 
 /// Safety margins of a lease.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -147,7 +147,7 @@ impl Holder {
             lost: false,
             number: 0,
             sent: VecDeque::new(),
-            next_send: if went_back { now } else { sent + ttl / SENDS_OF_TTL },
+            next_send: if went_back { now } else { sent + ttl / SENDS_PER_TTL },
             give_up: until.max(now) + ttl,
         }
     }
@@ -211,7 +211,7 @@ impl Holder {
     }
 
     fn retry(&self) -> Duration {
-        self.ttl / RETRIES_OF_TTL
+        self.ttl / RETRIES_PER_TTL
     }
 
     fn send(&mut self, now: Timestamp, out: &mut Vec<HolderEffect>) {
@@ -231,19 +231,19 @@ impl Holder {
         }
         self.lease.until = until;
         self.give_up = until + self.ttl;
-        self.next_send = (sent + self.ttl / SENDS_OF_TTL).max(now);
+        self.next_send = (sent + self.ttl / SENDS_PER_TTL).max(now);
         self.lapsed = now >= until;
         out.push(HolderEffect::Lease(self.lease));
     }
 
     fn lose(&mut self, loss: Loss, out: &mut Vec<HolderEffect>) {
         self.lost = true;
-        self.void(out);
+        self.invalidate(out);
         out.push(HolderEffect::Lost(loss));
     }
 
     /// Invalidates the lease and all outstanding keep-alives.
-    fn void(&mut self, out: &mut Vec<HolderEffect>) {
+    fn invalidate(&mut self, out: &mut Vec<HolderEffect>) {
         self.lease.until = Timestamp::ZERO;
         self.sent.clear();
         out.push(HolderEffect::Lease(self.lease));
@@ -251,7 +251,7 @@ impl Holder {
 
     fn observe_clock(&mut self, now: Timestamp, out: &mut Vec<HolderEffect>) {
         if now < self.lease.from && !self.lost {
-            self.void(out);
+            self.invalidate(out);
             self.next_send = now;
             self.give_up = now + self.ttl;
         }

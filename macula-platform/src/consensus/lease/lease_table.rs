@@ -7,7 +7,7 @@ use macula_proto::{Timers, Timestamp};
 
 use super::message::{KeepAlive, KeepAliveOutcome, KeptAlive};
 use crate::consensus::objects::limits::EXPIRE_MAX;
-use crate::consensus::objects::{SessionId, Times};
+use crate::consensus::objects::{DurationCounts, SessionId};
 
 /// Maximum number of keep-alives waiting for a quorum round. Further ones get [`KeepAliveOutcome::Busy`].
 pub const KEEP_ALIVES_MAX: usize = 65_536;
@@ -15,14 +15,15 @@ pub const KEEP_ALIVES_MAX: usize = 65_536;
 /// Delay before an uncommitted expiry is proposed again.
 const EXPIRE_RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// The table starts checking the clock frequently when `1 / CLOSE_OF_TTL` of a silent session's TTL remains.
-const CLOSE_OF_TTL: u32 = 4;
+/// The table starts checking the clock frequently when `1 / NEAR_EXPIRY_DIVISOR` of a silent session's TTL
+/// remains.
+const NEAR_EXPIRY_DIVISOR: u32 = 4;
 
 /// Number of clock checks per TTL while a session is close to expiry.
 const CHECKS_PER_TTL: u32 = 25;
 
-/// If a clock check runs late, at most `1 / LATE_OF_TTL` of the TTL is counted for the delay.
-const LATE_OF_TTL: u32 = 20;
+/// If a clock check runs late, at most `1 / LATE_CHECK_DIVISOR` of the TTL is counted for the delay.
+const LATE_CHECK_DIVISOR: u32 = 20;
 
 /// Identifies a quorum round, in which the leader confirms its leadership.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -77,26 +78,26 @@ pub struct LeaseTable {
 #[derive(Debug, Default)]
 struct PauseTolerantClock {
     /// Real time of the last poll.
-    looked: Timestamp,
+    polled_at: Timestamp,
     /// This clock's time at the last poll.
-    shows: Timestamp,
+    time: Timestamp,
 }
 
 impl PauseTolerantClock {
     /// Advances the clock and returns its time. `due` is the deadline of the next timer, and `shortest` is
     /// the shortest session TTL.
-    fn look(&mut self, now: Timestamp, due: Option<Timestamp>, shortest: Duration) -> Timestamp {
-        let meant = due.map(|due| self.pause(due, shortest)).unwrap_or_default();
-        self.shows = self.shows + now.since(self.looked).min(meant + shortest / LATE_OF_TTL);
-        self.looked = now;
-        self.shows
+    fn advance(&mut self, now: Timestamp, due: Option<Timestamp>, shortest: Duration) -> Timestamp {
+        let planned = due.map(|due| self.pause(due, shortest)).unwrap_or_default();
+        self.time = self.time + now.since(self.polled_at).min(planned + shortest / LATE_CHECK_DIVISOR);
+        self.polled_at = now;
+        self.time
     }
 
     /// Returns the delay from the last poll to the next, for a timer due at `due`.
     fn pause(&self, due: Timestamp, shortest: Duration) -> Duration {
-        let left = due.since(self.shows);
-        let look = shortest / CHECKS_PER_TTL;
-        left.saturating_sub(shortest / CLOSE_OF_TTL).max(look).min(left)
+        let left = due.since(self.time);
+        let interval = shortest / CHECKS_PER_TTL;
+        left.saturating_sub(shortest / NEAR_EXPIRY_DIVISOR).max(interval).min(left)
     }
 }
 
@@ -104,7 +105,7 @@ impl PauseTolerantClock {
 struct Serving {
     sessions: BTreeMap<SessionId, SessionLease>,
     /// The sessions' TTLs, for finding the shortest.
-    times: Times,
+    times: DurationCounts,
     timers: Timers<SessionId>,
     /// Keep-alives that arrived after the current round started.
     arrived: Vec<(Ticket, KeepAlive)>,
@@ -128,9 +129,9 @@ impl LeaseTable {
     /// leader know all sessions, and that no later leader exists.
     pub fn serve(&mut self, now: Timestamp, sessions: impl IntoIterator<Item = (SessionId, Duration)>) {
         let mut serving = Serving::default();
-        let now = self.look(now);
+        let now = self.advance(now);
         for (session, ttl) in sessions {
-            serving.keep(now, session, ttl);
+            serving.renew(now, session, ttl);
         }
         self.serving = Some(serving);
     }
@@ -155,9 +156,9 @@ impl LeaseTable {
 
     /// Adds or renews a session after its opening command, or a duplicate of it, was applied.
     pub fn on_opened(&mut self, now: Timestamp, session: SessionId, ttl: Duration) {
-        let now = self.look(now);
+        let now = self.advance(now);
         if let Some(serving) = &mut self.serving {
-            serving.keep(now, session, ttl);
+            serving.renew(now, session, ttl);
         }
     }
 
@@ -178,7 +179,7 @@ impl LeaseTable {
     ) {
         let mut refuse =
             |outcome| out.push(LeaseTableEffect::Answer { ticket, answer: KeptAlive { to, outcome } });
-        let now = self.look(now);
+        let now = self.advance(now);
         let Some(serving) = &mut self.serving else { return refuse(KeepAliveOutcome::NotLeader) };
         if serving.arrived.len() >= KEEP_ALIVES_MAX {
             return refuse(KeepAliveOutcome::Busy);
@@ -210,11 +211,11 @@ impl LeaseTable {
 
     /// Expires the sessions whose deadline has passed.
     pub fn on_timeout(&mut self, now: Timestamp, out: &mut Vec<LeaseTableEffect>) {
-        let now = self.look(now);
+        let now = self.advance(now);
         let Some(serving) = &mut self.serving else { return };
         let mut over = Vec::new();
         // Postpone the timers of renewed sessions before they enter the phase of frequent checks.
-        let soon = now + serving.shortest() / CLOSE_OF_TTL;
+        let soon = now + serving.shortest() / NEAR_EXPIRY_DIVISOR;
         let near: Vec<_> = std::iter::from_fn(|| serving.timers.pop(soon)).collect();
         for id in near {
             let Some(session) = serving.sessions.get_mut(&id) else { continue };
@@ -231,7 +232,7 @@ impl LeaseTable {
     /// Returns the time at which to call [`on_timeout`](Self::on_timeout).
     pub fn deadline(&self) -> Option<Timestamp> {
         let serving = self.serving.as_ref()?;
-        serving.timers.next().map(|due| self.clock.looked + self.clock.pause(due, serving.shortest()))
+        serving.timers.next().map(|due| self.clock.polled_at + self.clock.pause(due, serving.shortest()))
     }
 
     /// Returns the shortest TTL, or zero if there are no sessions.
@@ -239,9 +240,9 @@ impl LeaseTable {
         self.serving.as_ref().map(Serving::shortest).unwrap_or_default()
     }
 
-    fn look(&mut self, now: Timestamp) -> Timestamp {
+    fn advance(&mut self, now: Timestamp) -> Timestamp {
         let due = self.serving.as_ref().and_then(|serving| serving.timers.next());
-        self.clock.look(now, due, self.shortest())
+        self.clock.advance(now, due, self.shortest())
     }
 
     fn begin_round(&mut self, out: &mut Vec<LeaseTableEffect>) {
@@ -257,7 +258,7 @@ impl LeaseTable {
 }
 
 impl Serving {
-    fn keep(&mut self, now: Timestamp, id: SessionId, ttl: Duration) {
+    fn renew(&mut self, now: Timestamp, id: SessionId, ttl: Duration) {
         let deadline = now + ttl;
         let session = self.sessions.entry(id).or_insert_with(|| {
             self.times.add(ttl);

@@ -85,7 +85,7 @@ impl KeepAliveOutcome {
 
     fn from_wire(outcome: u32) -> Result<Self, CodecError> {
         let all = [Self::Alive, Self::Ended, Self::NotLeader, Self::Busy];
-        all.into_iter().find(|kept| kept.to_wire() == outcome).ok_or(CodecError::Kind("an outcome"))
+        all.into_iter().find(|reply| reply.to_wire() == outcome).ok_or(CodecError::Kind("an outcome"))
     }
 }
 
@@ -107,8 +107,8 @@ mod tests {
             KeepAliveOutcome::NotLeader,
             KeepAliveOutcome::Busy,
         ] {
-            let kept = KeptAlive { to, outcome };
-            assert_eq!(KeptAlive::decode(kept.encode().into()), Ok(kept));
+            let reply = KeptAlive { to, outcome };
+            assert_eq!(KeptAlive::decode(reply.encode().into()), Ok(reply));
         }
         assert_eq!(KeptAlive::decode(Bytes::new()), Err(CodecError::Kind("an outcome")));
     }

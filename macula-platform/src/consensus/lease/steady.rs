@@ -25,15 +25,21 @@ use macula_proto::Timestamp;
 pub struct SteadyClock {
     /// The previous readings of the two sources.
     seen: [Timestamp; 2],
-    shows: Timestamp,
+    time: Timestamp,
 }
 
 impl SteadyClock {
     /// Advances the clock from the current readings of the two sources, and returns its time.
-    pub fn look(&mut self, now: [Timestamp; 2]) -> Timestamp {
+    pub fn advance(&mut self, now: [Timestamp; 2]) -> Timestamp {
         let [one, other] = self.seen;
-        self.shows = self.shows + now[0].since(one).min(now[1].since(other));
+        self.time = self.time + now[0].since(one).min(now[1].since(other));
         self.seen = now;
-        self.shows
+        self.time
+    }
+
+    #[deprecated(since = "0.2.0", note = "renamed to `advance`")]
+    #[doc(hidden)]
+    pub fn look(&mut self, now: [Timestamp; 2]) -> Timestamp {
+        self.advance(now)
     }
 }

@@ -16,19 +16,19 @@ use super::codec::millis;
 use super::log::{Log, Logs};
 use super::version::GroupVersion;
 
-/// The time counted between two commands is capped at `1 / PART_OF_AGE` of the shortest retention age.
-const PART_OF_AGE: u64 = 16;
+/// The time counted between two commands is capped at `1 / AGE_STEP_DIVISOR` of the shortest retention age.
+const AGE_STEP_DIVISOR: u64 = 16;
 
 /// Lower and upper bound on the cap for the time between two commands, in milliseconds.
-const LEAP_MIN: u64 = 1_000;
-const LEAP_MAX: u64 = 3_600_000;
+const STEP_MIN: u64 = 1_000;
+const STEP_MAX: u64 = 3_600_000;
 
 /// Cap on the time between two commands while no log has a retention age, in milliseconds. It is large
 /// because the leader proposes no periodic commands then.
-const LEAP_WITHOUT_AGES: u64 = 30 * 86_400_000;
+const STEP_WITHOUT_AGES: u64 = 30 * 86_400_000;
 
 /// A backward jump of up to this many milliseconds is treated as a stopped clock.
-const STANDS_STILL: u64 = 60_000;
+const BACKWARD_JUMP_MAX: u64 = 60_000;
 
 /// A clock derived from the leaders' timestamps.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -40,16 +40,16 @@ pub(super) struct AgeClock {
 }
 
 impl AgeClock {
-    fn see(&mut self, stamp: UnixMillis, leap: u64) {
+    fn see(&mut self, stamp: UnixMillis, step_max: u64) {
         let passed = stamp.0.saturating_sub(self.stamp.0);
-        self.counted.0 = self.counted.0.saturating_add(passed.min(leap));
+        self.counted.0 = self.counted.0.saturating_add(passed.min(step_max));
         if passed > 0 || self.is_set_back(stamp) {
             self.stamp = stamp;
         }
     }
 
     const fn is_set_back(&self, now: UnixMillis) -> bool {
-        now.0.saturating_add(STANDS_STILL) < self.stamp.0
+        now.0.saturating_add(BACKWARD_JUMP_MAX) < self.stamp.0
     }
 }
 
@@ -60,23 +60,23 @@ impl Logs {
             let stamp = self.clock.stamp.max(stamp);
             self.clock = AgeClock { stamp, counted: stamp };
         } else {
-            self.clock.see(stamp, self.leap());
+            self.clock.see(stamp, self.step_max());
         }
     }
 
     /// Returns the maximum time counted between two commands, in milliseconds.
-    fn leap(&self) -> u64 {
+    fn step_max(&self) -> u64 {
         let shortest = self.ages.shortest();
-        shortest.map_or(LEAP_WITHOUT_AGES, |age| (millis(age) / PART_OF_AGE).clamp(LEAP_MIN, LEAP_MAX))
+        shortest.map_or(STEP_WITHOUT_AGES, |age| (millis(age) / AGE_STEP_DIVISOR).clamp(STEP_MIN, STEP_MAX))
     }
 
     /// Returns the leader's wall-clock time at which the next trim is due.
     pub(super) fn trim_due(&self, version: GroupVersion) -> Option<UnixMillis> {
-        let due = self.by_name.values().filter_map(Log::old_at).min()?;
+        let due = self.by_name.values().filter_map(Log::oldest_expiry).min()?;
         if version == GroupVersion::FIRST {
             return Some(due);
         }
-        let left = due.0.saturating_sub(self.clock.counted.0).min(self.leap());
+        let left = due.0.saturating_sub(self.clock.counted.0).min(self.step_max());
         Some(UnixMillis(self.clock.stamp.0.saturating_add(left)))
     }
 

@@ -128,7 +128,7 @@ impl Elections {
         }
         mine.elections.remove(name);
         if led {
-            self.succeed(step, name);
+            self.promote_next(step, name);
             return Ok(Answer::Ended(Ended::Held));
         }
         remove_waiters(step, election, |candidate| candidate == session);
@@ -143,13 +143,13 @@ impl Elections {
             let Some(election) = self.by_name.get_mut(&name) else { continue };
             remove_waiters(step, election, |session| gone.contains(&session));
             if gone.contains(&election.leader.session) {
-                self.succeed(step, &name);
+                self.promote_next(step, &name);
             }
         }
     }
 
     /// Replaces the leader with the first queued candidate.
-    fn succeed(&mut self, step: &mut Step<'_>, name: &ElectionName) {
+    fn promote_next(&mut self, step: &mut Step<'_>, name: &ElectionName) {
         let Some(election) = self.by_name.get_mut(name) else { return };
         step.sessions.free_slot(election.leader.session, election.leader.value.len());
         if election.waiting.is_empty() {

@@ -109,8 +109,8 @@ impl Locks {
         let noted = mine.window.note(wanted.request);
         let known = mine.locks.contains(&(name.clone(), wanted.request));
         let lock = self.by_name.get(&name).filter(|_| known);
-        let there = lock.and_then(|lock| lock.grant_status(wanted.session, wanted.request));
-        match (there, noted) {
+        let existing = lock.and_then(|lock| lock.grant_status(wanted.session, wanted.request));
+        match (existing, noted) {
             (Some(grant_status), _) => Ok(Answer::Standing(grant_status)),
             (None, Noted::New) => self.enter(step, name, wanted, may_wait),
             (None, Noted::Again) => Err(Refusal::RequestOver(wanted.request)),
@@ -124,8 +124,8 @@ impl Locks {
         if !free && !may_wait {
             return Ok(Answer::Standing(GrantStatus::Busy));
         }
-        let there = lock.map_or(0, |lock| lock.holders.len() + lock.waiting.len());
-        within(Bounded::Waiters, there + 1, step.limits.waiters)?;
+        let existing = lock.map_or(0, |lock| lock.holders.len() + lock.waiting.len());
+        within(Bounded::Waiters, existing + 1, step.limits.waiters)?;
         step.sessions.usage.take_slot(step.by, 0, step.limits)?;
         let name = self.by_name.get_key_value(&name).map_or(name, |(known, _)| known.clone());
         step.sessions.of(wanted.session, step.by)?.locks.insert((name.clone(), wanted.request));

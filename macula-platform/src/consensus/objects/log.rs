@@ -11,18 +11,18 @@ use super::answer::{Answer, Answered, Ended, Refusal};
 use super::change::{Change, LogWrite};
 use super::codec::millis;
 use super::command::Retention;
+use super::duration_counts::DurationCounts;
 use super::limits::{Bounded, Limits};
 use super::machine::{Objects, Step};
 use super::names::LogName;
 use super::position::{Epoch, FencingToken, LogId, LogOffset, Nonce, WriterId, WriterSequence};
 use super::recovery::{self, LogRecovery};
-use super::times::Times;
 use super::usage::within;
 use super::version::{GroupVersion, UNLIMITED};
 
-/// A chunk is full when it reaches `1 / CHUNKS_OF_BOUND` of a retention limit. An unlimited log uses the same
-/// fraction of its current size, so that it can still be trimmed if a limit is set later.
-const CHUNKS_OF_BOUND: u64 = 16;
+/// A chunk is full when it reaches `1 / CHUNKS_PER_LIMIT` of a retention limit. An unlimited log uses the
+/// same fraction of its current size, so that it can still be trimmed if a limit is set later.
+const CHUNKS_PER_LIMIT: u64 = 16;
 
 /// Maximum number of chunks per log, beyond which the oldest are merged. Only reached by logs that are
 /// unlimited or whose limits are raised often.
@@ -33,7 +33,7 @@ pub(super) struct Logs {
     pub(super) by_name: BTreeMap<LogName, Log>,
     pub(super) clock: AgeClock,
     /// The logs' retention ages.
-    pub(super) ages: Times,
+    pub(super) ages: DurationCounts,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -128,7 +128,7 @@ impl Logs {
     pub(super) fn open_writer(&mut self, step: &mut Step<'_>, name: LogName, nonce: Nonce) -> Answered {
         let known = |log: &mut Log| {
             let (id, writer) = log.writers.iter_mut().find(|(_, writer)| writer.is(step.by, nonce))?;
-            writer.used = step.place();
+            writer.used = step.writer_id();
             Some((log.id, *id))
         };
         if let Some((log, writer)) = self.by_name.get_mut(&name).and_then(known) {
@@ -140,9 +140,9 @@ impl Logs {
         let log = self.by_name.get_mut(&name).ok_or(Refusal::LogUnknown)?;
         log.make_room(step.by, step.limits);
         let (first, next, sequence) = Default::default();
-        let writer = Writer { owner: step.by, nonce, sequence, first, next, used: step.place() };
-        log.writers.insert(step.place(), writer);
-        Ok(Answer::WriterOpened { log: log.id, writer: step.place() })
+        let writer = Writer { owner: step.by, nonce, sequence, first, next, used: step.writer_id() };
+        log.writers.insert(step.writer_id(), writer);
+        Ok(Answer::WriterOpened { log: log.id, writer: step.writer_id() })
     }
 
     fn create(&mut self, step: &mut Step<'_>, name: LogName) -> Result<(), Refusal> {
@@ -183,7 +183,7 @@ impl Logs {
         }
         let expected = WriterSequence(writer.sequence.0.saturating_add(1));
         if let Some(appended) = writer.answered(append.sequence) {
-            writer.used = step.place();
+            writer.used = step.writer_id();
             return Ok(appended);
         }
         if append.sequence < expected {
@@ -200,7 +200,7 @@ impl Logs {
         }
         let first = log.next;
         let next = LogOffset(log.next.0 + append.entries.len() as u64);
-        *writer = Writer { sequence: expected, first, next, used: step.place(), ..*writer };
+        *writer = Writer { sequence: expected, first, next, used: step.writer_id(), ..*writer };
         for entry in append.entries {
             log.push(step, entry, self.clock);
         }
@@ -254,10 +254,10 @@ impl Log {
         let bytes = entry.len() as u64;
         let now = clock.counted;
         step.out.writes.push(LogWrite::Put { log: self.id, offset: self.next, stamp: clock.stamp, entry });
-        let kept = (self.next.0 - self.first.0, self.bytes);
+        let retained = (self.next.0 - self.first.0, self.bytes);
         self.next.0 += 1;
         self.bytes += bytes;
-        match self.chunks.back_mut().filter(|chunk| !chunk.is_full(self.retention, kept, now)) {
+        match self.chunks.back_mut().filter(|chunk| !chunk.is_full(self.retention, retained, now)) {
             Some(chunk) => {
                 chunk.entries += 1;
                 chunk.bytes += bytes;
@@ -285,7 +285,7 @@ impl Log {
             let entries_left = self.next.0 - self.first.0 - chunk.entries;
             let bytes_left = self.bytes - chunk.bytes;
             let many = entries_left >= self.retention.entries || bytes_left >= self.retention.bytes;
-            let old = self.old_at().is_some_and(|at| at <= now);
+            let old = self.oldest_expiry().is_some_and(|at| at <= now);
             if !many && !old {
                 break;
             }
@@ -315,7 +315,7 @@ impl Log {
     }
 
     /// Returns the time at which the whole oldest chunk has expired.
-    pub(super) fn old_at(&self) -> Option<UnixMillis> {
+    pub(super) fn oldest_expiry(&self) -> Option<UnixMillis> {
         let age = millis(self.retention.age?);
         Some(UnixMillis(self.chunks.front()?.newest.0.saturating_add(age)))
     }
@@ -336,15 +336,15 @@ impl Log {
 }
 
 impl Chunk {
-    /// Returns whether to start a new chunk. `kept` is the log's entry count and size.
-    fn is_full(&self, retention: Retention, kept: (u64, u64), now: UnixMillis) -> bool {
-        let part = |bound: u64, kept: u64| {
-            let whole = if bound == u64::MAX { kept } else { bound };
-            (whole / CHUNKS_OF_BOUND).max(1)
+    /// Returns whether to start a new chunk. `retained` is the log's entry count and size.
+    fn is_full(&self, retention: Retention, retained: (u64, u64), now: UnixMillis) -> bool {
+        let part = |bound: u64, retained: u64| {
+            let whole = if bound == u64::MAX { retained } else { bound };
+            (whole / CHUNKS_PER_LIMIT).max(1)
         };
-        let old = |age| now.0 - self.oldest.0 >= (millis(age) / CHUNKS_OF_BOUND).max(1);
-        self.entries >= part(retention.entries, kept.0)
-            || self.bytes >= part(retention.bytes, kept.1)
+        let old = |age| now.0 - self.oldest.0 >= (millis(age) / CHUNKS_PER_LIMIT).max(1);
+        self.entries >= part(retention.entries, retained.0)
+            || self.bytes >= part(retention.bytes, retained.1)
             || retention.age.is_some_and(old)
     }
 }

@@ -75,7 +75,7 @@ pub(super) struct Step<'a> {
 }
 
 impl Step<'_> {
-    pub(super) const fn place(&self) -> WriterId {
+    pub(super) const fn writer_id(&self) -> WriterId {
         WriterId::new(self.token.epoch, self.token.index)
     }
 }
@@ -107,7 +107,7 @@ impl Objects {
         self.last.index = at;
         match command {
             Command::Asked { by, stamp, request } => {
-                return self.ask(by, stamp, request, out).unwrap_or_else(Answer::Refused);
+                return self.apply_request(by, stamp, request, out).unwrap_or_else(Answer::Refused);
             }
             Command::Expire { sessions } => {
                 return self.expire(&sessions, out).unwrap_or_else(Answer::Refused);
@@ -139,7 +139,13 @@ impl Objects {
         self.dismissed.retain(|dismissed| dismissed != node);
     }
 
-    fn ask(&mut self, by: NodeId, stamp: UnixMillis, request: Request, out: &mut Effects) -> Answered {
+    fn apply_request(
+        &mut self,
+        by: NodeId,
+        stamp: UnixMillis,
+        request: Request,
+        out: &mut Effects,
+    ) -> Answered {
         request.check()?;
         self.check_version(&request)?;
         let is_for_log = matches!(

@@ -19,7 +19,7 @@ pub struct Epoch(pub u64);
 
 /// An error from parsing a log position, which is written as `epoch.index`.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("`{0}` is not an epoch and an index with a dot between them, such as `0.17`")]
+#[error("`{0}` is not an epoch and an index separated by a dot, such as `0.17`")]
 pub struct ParsePositionError(String);
 
 macro_rules! place {

@@ -262,7 +262,7 @@ impl Objects {
             first: found.first,
             next: found.next,
             bytes: found.bytes,
-            retention: if is_first { found.retention.meant_in_first() } else { found.retention },
+            retention: if is_first { found.retention.without_stand_ins() } else { found.retention },
             writers: found.writers.len(),
             recovered: found.recovered.clone(),
         })

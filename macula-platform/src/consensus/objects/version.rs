@@ -48,12 +48,12 @@ pub(super) const UNLIMITED: Retention = Retention { entries: 1_000_000, bytes: 6
 /// allows if several logs are to use them.
 const UNLIMITED_LONG: Retention = Retention { entries: 100_000_000, bytes: (4 << 30) - 1, age: None };
 
-/// An unlimited log counts as long once it reaches `1 / PART_OF_LONG` of its stand-in limits.
-const PART_OF_LONG: u64 = 4;
+/// An unlimited log counts as long once it reaches `1 / LONG_LOG_DIVISOR` of its stand-in limits.
+const LONG_LOG_DIVISOR: u64 = 4;
 
 impl Retention {
     /// Converts the stand-in limits of version 1 to "unlimited".
-    pub(super) fn meant_in_first(self) -> Self {
+    pub(super) fn without_stand_ins(self) -> Self {
         let read = |bound, unlimited: [u64; 2]| if unlimited.contains(&bound) { u64::MAX } else { bound };
         Self {
             entries: read(self.entries, [UNLIMITED.entries, UNLIMITED_LONG.entries]),
@@ -103,7 +103,7 @@ impl Objects {
             self.version = version;
             // Turn the stand-in limits into truly unlimited ones.
             for log in self.logs.by_name.values_mut() {
-                log.retention = log.retention.meant_in_first();
+                log.retention = log.retention.without_stand_ins();
             }
         }
     }
@@ -121,15 +121,15 @@ impl Objects {
             return false;
         };
         let Retention { entries, bytes, .. } = log.retention;
-        let meant = log.retention.meant_in_first();
-        let kept = log.next.0 - log.first.0;
-        (meant.entries == u64::MAX && kept >= entries / PART_OF_LONG)
-            || (meant.bytes == u64::MAX && log.bytes >= bytes / PART_OF_LONG)
+        let meant = log.retention.without_stand_ins();
+        let retained = log.next.0 - log.first.0;
+        (meant.entries == u64::MAX && retained >= entries / LONG_LOG_DIVISOR)
+            || (meant.bytes == u64::MAX && log.bytes >= bytes / LONG_LOG_DIVISOR)
     }
 
     /// Returns whether the group must be upgraded, or `request` adapted to the group's version, before it is
     /// proposed.
-    pub(crate) fn has_to_prepare(&self, request: &Request) -> bool {
+    pub(crate) fn needs_preparation(&self, request: &Request) -> bool {
         self.version < GroupVersion::NEWEST
             && match request {
                 Request::Append { log, .. } => self.is_long(log),
@@ -143,8 +143,8 @@ impl Objects {
         match request {
             Request::Retain { log, retention } if self.version == GroupVersion::FIRST => {
                 let is_short = |log: &Log| {
-                    log.next.0 - log.first.0 < UNLIMITED.entries / PART_OF_LONG
-                        && log.bytes < UNLIMITED.bytes / PART_OF_LONG
+                    log.next.0 - log.first.0 < UNLIMITED.entries / LONG_LOG_DIVISOR
+                        && log.bytes < UNLIMITED.bytes / LONG_LOG_DIVISOR
                 };
                 let is_short = self.logs.by_name.get(&log).is_none_or(is_short);
                 let unlimited = if is_short { UNLIMITED } else { UNLIMITED_LONG };
@@ -157,7 +157,7 @@ impl Objects {
     /// Returns the request that raises a long log's stand-in limits, unless they are already raised.
     pub(crate) fn lengthened(&self, log: &LogName) -> Option<Request> {
         let present = self.logs.by_name.get(log)?.retention;
-        let retention = present.meant_in_first().to_first(UNLIMITED_LONG);
+        let retention = present.without_stand_ins().to_first(UNLIMITED_LONG);
         (retention != present).then(|| Request::Retain { log: log.clone(), retention })
     }
 }

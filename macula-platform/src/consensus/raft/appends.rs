@@ -25,7 +25,7 @@ use crate::consensus::LogStore;
 const UNANSWERED_MAX: usize = 2;
 
 /// Time that a commit notification waits for entries once the pipeline is empty.
-const COMMIT_ALONE_AFTER: Duration = Duration::from_millis(1);
+const COMMIT_LINGER: Duration = Duration::from_millis(1);
 
 type Request = AppendEntriesRequest<Types>;
 type Answer = Rpc<StreamAppendResult<Types>>;
@@ -128,7 +128,7 @@ async fn due<T: Transport, S: LogStore>(
         let mut log_end = link.local.log_end.clone();
         let entries = async { log_end.wait_for(|end| *end > sent).await.is_ok() };
         let has_entries = match is_idle {
-            true => timeout(COMMIT_ALONE_AFTER, entries).await.is_ok(),
+            true => timeout(COMMIT_LINGER, entries).await.is_ok(),
             false => entries.await,
         };
         if has_entries && !link.is_first() {

@@ -33,7 +33,7 @@ use crate::consensus::LogStore;
 
 /// After writing a vote, a member waits this many times the write's duration before campaigning. The
 /// candidate needs that long for its own vote, the other votes and its first write as leader.
-const WRITES_OF_ELECTION: u32 = 4;
+const VOTE_WRITE_FACTOR: u32 = 4;
 
 /// Time for which a voter's report of its commit position is honored. A live voter repeats the report in
 /// every election. The report of a permanently lost voter must not block elections forever if no other voter
@@ -44,16 +44,16 @@ const CLAIM_TTL: Duration = Duration::from_secs(300);
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Claim {
     pub(crate) at: Position,
-    said: Instant,
+    received: Instant,
 }
 
 impl Claim {
     pub(crate) fn new(at: Position) -> Self {
-        Self { at, said: Instant::now() }
+        Self { at, received: Instant::now() }
     }
 
     pub(crate) fn counts(&self) -> bool {
-        self.said.elapsed() < CLAIM_TTL
+        self.received.elapsed() < CLAIM_TTL
     }
 }
 
@@ -185,15 +185,15 @@ impl ElectionState {
         let missed = state.leader.map_or(self.since, |(_, until)| until);
         let written = match state.last {
             _ if state.is_written => Some(Instant::now()),
-            last => last.map(|(at, took)| at + took * WRITES_OF_ELECTION),
+            last => last.map(|(at, took)| at + took * VOTE_WRITE_FACTOR),
         };
         missed.max(state.stood.unwrap_or(missed)).max(written.unwrap_or(missed)) + drawn
     }
 
     /// Returns whether the candidate that this member voted for may still win.
-    fn is_election_on(&self) -> bool {
+    fn is_election_pending(&self) -> bool {
         let state = self.state.lock();
-        state.is_written || state.last.is_some_and(|(at, took)| at.elapsed() < took * WRITES_OF_ELECTION)
+        state.is_written || state.last.is_some_and(|(at, took)| at.elapsed() < took * VOTE_WRITE_FACTOR)
     }
 }
 
@@ -206,7 +206,7 @@ impl Drop for Writing<'_> {
 }
 
 /// Starts a pre-vote, followed by an election if a majority agrees.
-pub(super) async fn stand<S: LogStore>(raft: &Raft<S>, heard: &ElectionState) -> Result<(), Fatal<Types>> {
+pub(super) async fn campaign<S: LogStore>(raft: &Raft<S>, heard: &ElectionState) -> Result<(), Fatal<Types>> {
     heard.state.lock().stood = Some(Instant::now());
     let ballot = raft.server_metrics().borrow_watched().vote;
     // Clear the engine's leader lease, which is longer than this module's.
@@ -230,7 +230,7 @@ pub(super) async fn vote<S: LogStore>(
     // This call returns only after the engine has persisted its earlier votes.
     let mine = raft.with_raft_state(|state| *state.vote_ref()).await?;
     let last = raft.data_metrics().borrow_watched().last_log;
-    let would_vote = is_free && !heard.is_election_on();
+    let would_vote = is_free && !heard.is_election_pending();
     let granted = would_vote && request.last_log_id >= last && request.vote >= mine;
     Ok(VoteResponse::new(mine, last, granted))
 }

@@ -164,7 +164,7 @@ fn leader(metrics: &RaftMetrics<Types>) -> Option<VoterId> {
 }
 
 /// Describes why the engine stopped. Strips openraft's type prefixes from store errors.
-fn why_stopped(cause: &Fatal<Types>) -> String {
+fn stop_reason(cause: &Fatal<Types>) -> String {
     let text = cause.to_string();
     text.rsplit_once("io::error::Error: ").map(|(_, store)| store.to_owned()).unwrap_or(text)
 }
@@ -246,8 +246,8 @@ impl<S: LogStore> Group<S> {
         let ended = panicked.clone();
         let running = raft.clone();
         tokio::spawn(async move {
-            ticker.keep().await;
-            ended.look(id, &running).await;
+            ticker.run().await;
+            ended.record(id, &running).await;
         });
         // Wait for the first metrics, or the member would look as if it had not been admitted. A failure
         // shows up in the metrics.
@@ -295,21 +295,27 @@ impl<S: LogStore> Group<S> {
     }
 
     /// Waits until a quorum has acknowledged a message sent after this call. Relies on the next regular
-    /// heartbeat unless `hurry` is set.
-    pub(crate) async fn next_round(&self, hurry: bool) -> Result<(), GroupError> {
-        let newer = LinearizerOption::new(Some(Duration::ZERO), hurry);
+    /// heartbeat unless `is_urgent` is set.
+    pub(crate) async fn next_round(&self, is_urgent: bool) -> Result<(), GroupError> {
+        let newer = LinearizerOption::new(Some(Duration::ZERO), is_urgent);
         self.raft.ensure_linearizable(newer.with_wait_timeout(APPEND_TIMEOUT)).await?;
         Ok(())
     }
 
     /// Reads the local objects, which may be stale unless [`read_barrier`](Self::read_barrier) was called
     /// first.
-    pub fn look<R>(&self, at: impl FnOnce(&Objects) -> R) -> R {
-        at(&self.view.objects.read())
+    pub fn with_objects<R>(&self, read: impl FnOnce(&Objects) -> R) -> R {
+        read(&self.view.objects.read())
+    }
+
+    #[deprecated(since = "0.2.0", note = "renamed to `with_objects`")]
+    #[doc(hidden)]
+    pub fn look<R>(&self, read: impl FnOnce(&Objects) -> R) -> R {
+        self.with_objects(read)
     }
 
     /// Subscribes to all changes applied from now on. A receiver that lags gets an error and should re-read
-    /// the state with [`look`](Self::look).
+    /// the state with [`with_objects`](Self::with_objects).
     pub fn watch(&self) -> broadcast::Receiver<Change> {
         self.view.watch()
     }
@@ -439,7 +445,7 @@ impl<S: LogStore> Group<S> {
             matched: matched.into_iter().map(|(voter, position)| (voter, index(position))).collect(),
             stopped: match self.panicked() {
                 Some(panicked) => Some(panicked.to_string()),
-                None => metrics.running_state.err().map(|cause| why_stopped(&cause)),
+                None => metrics.running_state.err().map(|cause| stop_reason(&cause)),
             },
         }
     }
@@ -501,7 +507,7 @@ impl<S: LogStore> Group<S> {
     }
 
     /// Returns the time since the last contact with the leader or, on the leader, with a quorum.
-    pub(crate) fn out_of_touch(&self) -> Duration {
+    pub(crate) fn time_since_contact(&self) -> Duration {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let is_alone = || metrics.membership_config.membership().voter_ids().nth(1).is_none();
@@ -518,17 +524,17 @@ impl<S: LogStore> Group<S> {
         Roles(self.raft.server_metrics())
     }
 
-    /// Waits until the status satisfies `is_so`. Returns `None` on timeout or if the member stops.
+    /// Waits until the status satisfies `condition`. Returns `None` on timeout or if the member stops.
     pub async fn wait_until(
         &self,
         timeout: Duration,
-        is_so: impl Fn(&GroupStatus) -> bool,
+        condition: impl Fn(&GroupStatus) -> bool,
     ) -> Option<GroupStatus> {
         let mut metrics = self.raft.metrics();
         let waiting = async {
             loop {
                 let status = self.status();
-                if is_so(&status) {
+                if condition(&status) {
                     return Some(status);
                 }
                 metrics.changed().await.ok()?;
@@ -546,7 +552,7 @@ impl<S: LogStore> Group<S> {
     pub async fn stop(&self) {
         self.ending.cancel();
         let _ = self.raft.shutdown().await;
-        self.panicked.look(self.id, &self.raft).await;
+        self.panicked.record(self.id, &self.raft).await;
     }
 
     /// Returns the engine's panic, if it ended in one.

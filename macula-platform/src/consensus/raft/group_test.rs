@@ -224,7 +224,7 @@ fn entry(number: u64) -> Bytes {
 
 /// Reads the whole log from one member.
 fn entries(group: &Group<MemoryStore>) -> Vec<Bytes> {
-    let Some(log) = group.look(|objects| objects.log(&log_name())) else { return Vec::new() };
+    let Some(log) = group.with_objects(|objects| objects.log(&log_name())) else { return Vec::new() };
     let mut from = log.first;
     let mut entries = Vec::new();
     while from < log.next {
@@ -249,7 +249,7 @@ async fn members_agree_on_acknowledged_entries() {
     let digests: BTreeSet<_> = mesh
         .members
         .iter()
-        .map(|member| member.group().look(crate::consensus::objects::Objects::digest))
+        .map(|member| member.group().with_objects(crate::consensus::objects::Objects::digest))
         .collect();
     assert_eq!(digests.len(), 1, "the objects differ");
     for member in &mesh.members {

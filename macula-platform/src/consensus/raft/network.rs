@@ -29,7 +29,7 @@ use super::codec::{
     CodecError, ballot_in, ballot_out, entries_out, group_parts, image_out, position_in, position_out,
     voter_out,
 };
-use super::held;
+use super::follower_offset;
 use super::pace;
 use super::state::{Image, LogEntries};
 use super::types::{Ballot, Types, VoterId};
@@ -122,7 +122,7 @@ impl<T: Transport, S: LogStore> Link<T, S> {
     }
 
     /// Sends one frame and waits for the response.
-    async fn ask(&self, action: RPCTypes, frame: Frame, timeout: Duration) -> Rpc<Frame> {
+    async fn call(&self, action: RPCTypes, frame: Frame, timeout: Duration) -> Rpc<Frame> {
         let asking = async {
             let (mut tx, mut rx) = self.open(frame).await?;
             tx.finish().map_err(broken)?;
@@ -165,7 +165,7 @@ impl<T: Transport, S: LogStore> Link<T, S> {
         }
     }
 
-    async fn ask_for_vote(&self, request: VoteRequest<Types>, trial: bool) -> Rpc<VoteResponse<Types>> {
+    async fn request_vote(&self, request: VoteRequest<Types>, trial: bool) -> Rpc<VoteResponse<Types>> {
         let (group_high, group_low) = group_parts(self.local.group);
         let header = wire::RaftVoteRequest {
             group_high,
@@ -176,7 +176,7 @@ impl<T: Transport, S: LogStore> Link<T, S> {
             trial,
             storage: self.to.storage,
         };
-        let answer = self.ask(RPCTypes::Vote, frame(FrameKind::RAFT_VOTE, &header)?, VOTE_TIMEOUT).await?;
+        let answer = self.call(RPCTypes::Vote, frame(FrameKind::RAFT_VOTE, &header)?, VOTE_TIMEOUT).await?;
         let heard = &self.local.heard;
         heard.note_voter(self.to);
         let answer: wire::RaftVoteAnswer = answer.header().map_err(broken)?;
@@ -201,8 +201,8 @@ impl<T: Transport, S: LogStore> Link<T, S> {
         let mut answers = true;
         for log in objects.logs(None, usize::MAX) {
             let mut held = None;
-            if answers && log.bytes >= held::ASKED_BYTES_MIN {
-                held = held::ask(transport, *group, self.to, &log).await;
+            if answers && log.bytes >= follower_offset::ASKED_BYTES_MIN {
+                held = follower_offset::fetch(transport, *group, self.to, &log).await;
                 answers = held.is_some();
             }
             self.send_log(&mut tx, log.id, held.unwrap_or(log.first.0), log.next.0).await?;
@@ -267,7 +267,7 @@ impl<T: Transport, S: LogStore> RaftNetworkV2<Types> for Link<T, S> {
     }
 
     async fn vote(&mut self, request: VoteRequest<Types>, _option: RPCOption) -> Rpc<VoteResponse<Types>> {
-        self.ask_for_vote(request, false).await
+        self.request_vote(request, false).await
     }
 
     async fn pre_vote(
@@ -275,7 +275,7 @@ impl<T: Transport, S: LogStore> RaftNetworkV2<Types> for Link<T, S> {
         request: VoteRequest<Types>,
         _option: RPCOption,
     ) -> Rpc<VoteResponse<Types>> {
-        self.ask_for_vote(request, true).await
+        self.request_vote(request, true).await
     }
 
     async fn full_snapshot(
@@ -307,7 +307,7 @@ impl<T: Transport, S: LogStore> RaftNetworkV2<Types> for Link<T, S> {
             last: request.last_log_id().map(position_out),
         };
         let frame = frame(FrameKind::RAFT_TRANSFER, &header)?;
-        let answer = self.ask(RPCTypes::TransferLeader, frame, VOTE_TIMEOUT).await?;
+        let answer = self.call(RPCTypes::TransferLeader, frame, VOTE_TIMEOUT).await?;
         let answer: wire::RaftAppended = answer.header().map_err(broken)?;
         let expected = *request.from_leader();
         Ok(match answer.outcome() {

@@ -25,7 +25,7 @@ impl PanicCell {
     }
 
     /// Records a panic if that is how the engine ended.
-    pub(super) async fn look<S: LogStore>(&self, group: GroupId, raft: &Raft<S>) {
+    pub(super) async fn record<S: LogStore>(&self, group: GroupId, raft: &Raft<S>) {
         // Probe with a heartbeat, which is harmless for a running engine. Other calls would log an error if
         // the engine has stopped.
         if let Err(Fatal::Panicked) = raft.trigger().heartbeat().await

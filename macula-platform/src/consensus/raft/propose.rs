@@ -53,7 +53,8 @@ impl<S: LogStore> Group<S> {
         {
             // Commit a no-op, so that all earlier proposals have been applied.
             self.commit(&Command::Expire { sessions: Vec::new() }).await?;
-            if let Some(appended) = self.look(|objects| objects.appended(by, log, *writer, *sequence)) {
+            if let Some(appended) = self.with_objects(|objects| objects.appended(by, log, *writer, *sequence))
+            {
                 return Ok(appended);
             }
         }

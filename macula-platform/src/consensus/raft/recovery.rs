@@ -128,7 +128,7 @@ pub(crate) fn status<S: LogStore>(
 }
 
 /// Prevents a stopped member from voting in any term up to `through`, by recording a vote for itself.
-pub(crate) async fn give_vote_up<S: LogStore>(
+pub(crate) async fn block_votes_through<S: LogStore>(
     store: &Arc<S>,
     key: GroupId,
     me: VoterId,

@@ -113,7 +113,7 @@ pub(super) async fn write_images<S: LogStore>(
         let gets_full = is_full && !was_full;
         was_full = is_full;
         let written = match waited {
-            _ if gets_full => give_up_log(&raft).await,
+            _ if gets_full => snapshot_and_purge(&raft).await,
             Ok(()) => raft.trigger().snapshot().await,
             Err(_) => Ok(()),
         };
@@ -124,7 +124,7 @@ pub(super) async fn write_images<S: LogStore>(
 }
 
 /// Takes a snapshot and purges the log that it covers.
-async fn give_up_log<S: LogStore>(raft: &Raft<S>) -> Result<(), Fatal<Types>> {
+async fn snapshot_and_purge<S: LogStore>(raft: &Raft<S>) -> Result<(), Fatal<Types>> {
     let Some(applied) = raft.metrics().borrow_watched().last_applied else { return Ok(()) };
     raft.trigger().snapshot().await?;
     let has_image = |metrics: &RaftMetrics<Types>| metrics.snapshot >= Some(applied);

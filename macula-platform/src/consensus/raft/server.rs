@@ -15,7 +15,7 @@ use super::codec::{
 use super::group::Group;
 use super::state::Image;
 use super::types::{Ballot, Position, Types};
-use super::{candidacy, held};
+use super::{candidacy, follower_offset};
 use crate::consensus::objects::LogId;
 use crate::consensus::{GroupId, LogStore, StoreError};
 
@@ -154,7 +154,7 @@ impl<S: LogStore> Group<S> {
             FrameKind::RAFT_APPEND => return self.take_appends(from, first, tx, rx).await,
             FrameKind::RAFT_HELD => {
                 let storage = self.me().storage;
-                return held::serve(&self.log_entries, &self.view, storage, first, tx, rx).await;
+                return follower_offset::serve(&self.log_entries, &self.view, storage, first, tx, rx).await;
             }
             FrameKind::RAFT_VOTE => {
                 Frame::new(FrameKind::RAFT_VOTED, &self.vote(from, &first).await?, Bytes::new())?
@@ -164,8 +164,8 @@ impl<S: LogStore> Group<S> {
                 Frame::new(FrameKind::RAFT_APPENDED, &taken, Bytes::new())?
             }
             FrameKind::RAFT_TRANSFER => {
-                let heeded = self.take_over(from, &first).await?;
-                Frame::new(FrameKind::RAFT_APPENDED, &heeded, Bytes::new())?
+                let accepted = self.on_transfer(from, &first).await?;
+                Frame::new(FrameKind::RAFT_APPENDED, &accepted, Bytes::new())?
             }
             other => return Err(ServeError::Misplaced(other)),
         };
@@ -175,12 +175,16 @@ impl<S: LogStore> Group<S> {
 
     /// Rejects messages addressed to an earlier store of this node, because the current store lacks the
     /// entries that the earlier one acknowledged.
-    fn must_be_mine(&self, storage: u64) -> Result<(), ServeError> {
+    fn check_storage_id(&self, storage: u64) -> Result<(), ServeError> {
         if storage == self.me().storage { Ok(()) } else { Err(ServeError::OtherStore(storage)) }
     }
 
     /// Rejects a leader whose log conflicts with a committed entry.
-    fn must_agree(&self, ballot: &Ballot, sent: impl Iterator<Item = Position>) -> Result<(), ServeError> {
+    fn check_no_conflict(
+        &self,
+        ballot: &Ballot,
+        sent: impl Iterator<Item = Position>,
+    ) -> Result<(), ServeError> {
         if self.log.contradicts(ballot, sent)? { Err(ServeError::Contradicted) } else { Ok(()) }
     }
 
@@ -198,13 +202,13 @@ impl<S: LogStore> Group<S> {
                 return Err(ServeError::Misplaced(frame.kind()));
             }
             let header: wire::RaftAppend = frame.header()?;
-            self.must_be_mine(header.storage)?;
+            self.check_storage_id(header.storage)?;
             let vote = own_ballot(from, header.ballot)?;
             let before = header.before.map(position_in);
             let entries = entries_in(frame.into_payload())?;
             self.heard.note(&self.raft, &vote, true);
             let sent = || before.into_iter().chain(entries.iter().map(|entry| entry.log_id));
-            self.must_agree(&vote, sent())?;
+            self.check_no_conflict(&vote, sent())?;
             let last = sent().last();
             if !entries.is_empty() {
                 self.log_entries.store.room().await;
@@ -229,7 +233,7 @@ impl<S: LogStore> Group<S> {
 
     async fn vote(&self, from: NodeId, frame: &Frame) -> Result<wire::RaftVoteAnswer, ServeError> {
         let header: wire::RaftVoteRequest = frame.header()?;
-        self.must_be_mine(header.storage)?;
+        self.check_storage_id(header.storage)?;
         let request = VoteRequest {
             vote: own_ballot(from, header.ballot)?,
             last_log_id: header.last.map(position_in),
@@ -244,12 +248,12 @@ impl<S: LogStore> Group<S> {
     }
 
     /// Handles a leadership transfer to this or another member.
-    async fn take_over(&self, from: NodeId, frame: &Frame) -> Result<wire::RaftAppended, ServeError> {
+    async fn on_transfer(&self, from: NodeId, frame: &Frame) -> Result<wire::RaftAppended, ServeError> {
         let header: wire::RaftTransfer = frame.header()?;
         let leader = own_ballot(from, header.ballot)?;
         let to = voter_in(header.to)?;
         self.heard.note(&self.raft, &leader, false);
-        self.must_be_mine(to.storage)?;
+        self.check_storage_id(to.storage)?;
         let request = TransferLeaderRequest::new(leader, to, header.last.map(position_in));
         Ok(match self.raft.handle_transfer_leader(request).await? {
             Ok(()) => outcome_out(wire::RaftOutcome::Matched, None, None),
@@ -271,7 +275,7 @@ impl<S: LogStore> Group<S> {
         rx: &mut impl StreamRx,
     ) -> Result<wire::RaftAppended, ServeError> {
         let header: wire::RaftSnapshot = first.header()?;
-        self.must_be_mine(header.storage)?;
+        self.check_storage_id(header.storage)?;
         let ballot = own_ballot(from, header.ballot)?;
         let mut image = BytesMut::new();
         while let Some(frame) = rx.recv().await? {
@@ -291,7 +295,7 @@ impl<S: LogStore> Group<S> {
         }
         let image: wire::RaftImage = decode(image.freeze()).map_err(CodecError::from)?;
         let (meta, objects) = image_in(image)?;
-        self.must_agree(&ballot, meta.last_log_id.into_iter())?;
+        self.check_no_conflict(&ballot, meta.last_log_id.into_iter())?;
         let snapshot = SnapshotOf::<Types, Image> { meta, snapshot: Image(objects) };
         let taken = self.raft.install_full_snapshot(ballot, snapshot).await?;
         Ok(outcome_out(wire::RaftOutcome::Matched, None, Some(taken.vote)))

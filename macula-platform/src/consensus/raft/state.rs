@@ -111,9 +111,9 @@ impl<S: LogStore> LogEntries<S> {
         for effect in effects {
             writes.push(match effect {
                 LogWrite::Put { log, offset, stamp, entry } => {
-                    let kept = seal(stamp, &entry);
-                    puts.push(((log, offset.0), kept.clone()));
-                    Write::LogPut { log: number(log), offset: offset.0, entry: kept }
+                    let sealed = seal(stamp, &entry);
+                    puts.push(((log, offset.0), sealed.clone()));
+                    Write::LogPut { log: number(log), offset: offset.0, entry: sealed }
                 }
                 LogWrite::Trim { log, up_to } => Write::LogTrim { log: number(log), below: up_to.0 },
                 LogWrite::Drop { log } => Write::LogTrim { log: number(log), below: u64::MAX },
@@ -146,14 +146,14 @@ impl<S: LogStore> LogEntries<S> {
                 put.entry(*log).or_insert(offset.0..offset.0).end = offset.0 + 1;
             }
         }
-        let mut kept = BTreeMap::new();
+        let mut existing = BTreeMap::new();
         for (log, Range { start, end }) in put {
             let stored = self.store.log_entries(self.group, number(log), start, end, usize::MAX)?;
-            kept.extend(stored.into_iter().map(|(offset, entry)| ((log, offset), entry)));
+            existing.extend(stored.into_iter().map(|(offset, entry)| ((log, offset), entry)));
         }
         effects.retain(|write| match write {
             LogWrite::Put { log, offset, stamp, entry } => {
-                kept.get(&(*log, offset.0)).is_none_or(|kept| *kept != seal(*stamp, entry))
+                existing.get(&(*log, offset.0)).is_none_or(|sealed| *sealed != seal(*stamp, entry))
             }
             LogWrite::Trim { .. } | LogWrite::Drop { .. } => removes,
         });
@@ -164,8 +164,8 @@ impl<S: LogStore> LogEntries<S> {
     }
 
     /// Stores an entry received in a snapshot transfer.
-    pub(crate) async fn take(&self, log: LogId, offset: u64, kept: Bytes) -> Result<(), StoreError> {
-        let put = Write::LogPut { log: number(log), offset, entry: kept };
+    pub(crate) async fn take(&self, log: LogId, offset: u64, sealed: Bytes) -> Result<(), StoreError> {
+        let put = Write::LogPut { log: number(log), offset, entry: sealed };
         self.store.room().await;
         self.store.write(Batch { group: self.group, writes: vec![put], urgent: false, done: None })?;
         let mut sent = self.sent.lock();
@@ -177,27 +177,27 @@ impl<S: LogStore> LogEntries<S> {
 
     /// Extends `end`, the end of a log's trusted entries, by the adjacent entries that a leader has sent.
     /// Stored entries beyond the result may be uncommitted remains of an interrupted recovery.
-    pub(super) fn known_until(&self, log: LogId, end: u64) -> u64 {
+    pub(super) fn extend_trusted_end(&self, log: LogId, end: u64) -> u64 {
         let sent = self.sent.lock();
         sent.get(&log).filter(|sent| sent.start <= end).map_or(end, |sent| sent.end.max(end))
     }
 }
 
 fn seal(stamp: UnixMillis, entry: &[u8]) -> Bytes {
-    let mut kept = BytesMut::with_capacity(8 + entry.len());
-    kept.put_u64(stamp.0);
-    kept.put_slice(entry);
-    kept.freeze()
+    let mut sealed = BytesMut::with_capacity(8 + entry.len());
+    sealed.put_u64(stamp.0);
+    sealed.put_slice(entry);
+    sealed.freeze()
 }
 
 impl LogEntry {
     /// Decodes a stored entry and its timestamp.
-    pub(super) fn open(offset: u64, mut kept: Bytes) -> Result<Self, StoreError> {
-        if kept.len() < 8 {
+    pub(super) fn open(offset: u64, mut sealed: Bytes) -> Result<Self, StoreError> {
+        if sealed.len() < 8 {
             return Err(StoreError::Damaged("a log entry is missing its timestamp".into()));
         }
-        let stamp = UnixMillis(kept.get_u64());
-        Ok(Self { offset: LogOffset(offset), stamp, entry: kept })
+        let stamp = UnixMillis(sealed.get_u64());
+        Ok(Self { offset: LogOffset(offset), stamp, entry: sealed })
     }
 }
 
@@ -347,10 +347,10 @@ pub(crate) fn leftovers<S: LogStore>(
     group: GroupId,
     objects: &Objects,
 ) -> Result<Vec<Write>, StoreError> {
-    let kept: BTreeMap<u128, u64> =
+    let first_offsets: BTreeMap<u128, u64> =
         objects.logs(None, usize::MAX).into_iter().map(|log| (number(log.id), log.first.0)).collect();
     let stored = store.logs(group)?;
-    let below = |log: &u128| kept.get(log).copied().unwrap_or(u64::MAX);
+    let below = |log: &u128| first_offsets.get(log).copied().unwrap_or(u64::MAX);
     Ok(stored.into_iter().map(|log| Write::LogTrim { log, below: below(&log) }).collect())
 }
 
@@ -398,8 +398,8 @@ impl<S: LogStore> RaftStateMachine<Types> for State<S> {
         let objects = image.objects()?;
         let store = &*self.store;
         let mut writes = read_for_engine(store, || leftovers(store, self.group, &objects)).await?;
-        let kept = image_out(meta, image.0).encode_to_vec();
-        writes.push(Write::Set(Slot::Image, kept.into()));
+        let encoded = image_out(meta, image.0).encode_to_vec();
+        writes.push(Write::Set(Slot::Image, encoded.into()));
         {
             let mut image_at = self.image_at.lock().await;
             write_durably(&*self.store, self.group, writes).await?;
@@ -432,10 +432,10 @@ impl<S: LogStore> RaftSnapshotBuilder<Types> for Builder<S> {
     type SnapshotData = Image;
 
     async fn build_snapshot(&mut self) -> Result<SnapshotOf<Types, Image>, io::Error> {
-        let kept = image_out(&self.meta, self.image.0.clone()).encode_to_vec();
+        let encoded = image_out(&self.meta, self.image.0.clone()).encode_to_vec();
         let mut image_at = self.image_at.lock().await;
         if self.meta.last_log_id >= *image_at {
-            write_durably(&*self.store, self.group, vec![Write::Set(Slot::Image, kept.into())]).await?;
+            write_durably(&*self.store, self.group, vec![Write::Set(Slot::Image, encoded.into())]).await?;
             *image_at = self.meta.last_log_id;
         }
         Ok(SnapshotOf::<Types, Image> { meta: self.meta.clone(), snapshot: self.image.clone() })

@@ -45,14 +45,14 @@ async fn late_snapshot_does_not_replace_a_newer_one() {
 async fn received_entries_are_trusted_only_without_gaps() {
     let log_entries = LogEntries::new(GROUP, Arc::new(MemoryStore::default()));
     let log = LogId::default();
-    assert_eq!(log_entries.known_until(log, 3), 3);
+    assert_eq!(log_entries.extend_trusted_end(log, 3), 3);
     for offset in 5..8 {
         log_entries.take(log, offset, Bytes::new()).await.unwrap();
     }
-    assert_eq!([3, 5, 6, 9].map(|end| log_entries.known_until(log, end)), [3, 8, 8, 9]);
+    assert_eq!([3, 5, 6, 9].map(|end| log_entries.extend_trusted_end(log, end)), [3, 8, 8, 9]);
     log_entries.take(log, 10, Bytes::new()).await.unwrap();
     assert_eq!(
-        [5, 10].map(|end| log_entries.known_until(log, end)),
+        [5, 10].map(|end| log_entries.extend_trusted_end(log, end)),
         [5, 11],
         "entries before a gap may be from another leader"
     );

@@ -18,7 +18,7 @@ use super::types::Types;
 use crate::consensus::LogStore;
 
 /// Time for which a leader keeps sending heartbeats while its stalled disk accepts no writes.
-const FULL_MAX: Duration = Duration::from_secs(2);
+const DISK_STALL_MAX: Duration = Duration::from_secs(2);
 
 pub(super) type Raft<S> = openraft::Raft<Types, State<S>>;
 
@@ -32,16 +32,16 @@ pub(super) struct Ticker<S: LogStore> {
 
 impl<S: LogStore> Ticker<S> {
     /// Runs the timer for the member's current role until the engine stops.
-    pub(super) async fn keep(self) {
+    pub(super) async fn run(self) {
         let mut roles = self.raft.server_metrics();
         loop {
-            let part = Part::of(&roles.borrow_watched());
+            let part = Role::of(&roles.borrow_watched());
             let acting = async {
                 match part {
-                    Part::Leader => self.beat().await,
-                    Part::Follower => self.follow().await,
-                    Part::OnlyVoter => drop(self.raft.trigger().elect(false).await),
-                    Part::Idle => {}
+                    Role::Leader => self.send_heartbeats().await,
+                    Role::Follower => self.follow().await,
+                    Role::OnlyVoter => drop(self.raft.trigger().elect(false).await),
+                    Role::Idle => {}
                 }
                 std::future::pending::<()>().await;
             };
@@ -53,7 +53,7 @@ impl<S: LogStore> Ticker<S> {
     }
 
     /// Sends heartbeats. Pauses them while the disk is stalled, so that another voter can take over.
-    async fn beat(&self) {
+    async fn send_heartbeats(&self) {
         let mut beats = interval(self.timing.heartbeat);
         beats.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut full_since = None;
@@ -61,7 +61,7 @@ impl<S: LogStore> Ticker<S> {
             let now = beats.tick().await;
             let has_room = self.log_entries.store.room().now_or_never().is_some();
             full_since = if has_room { None } else { full_since.or(Some(now)) };
-            if full_since.is_some_and(|since| now - since >= FULL_MAX) {
+            if full_since.is_some_and(|since| now - since >= DISK_STALL_MAX) {
                 continue;
             }
             if self.raft.trigger().heartbeat().await.is_err() {
@@ -82,7 +82,7 @@ impl<S: LogStore> Ticker<S> {
                 }
                 sleep_until(due).await;
             }
-            if candidacy::stand(&self.raft, &self.heard).await.is_err() {
+            if candidacy::campaign(&self.raft, &self.heard).await.is_err() {
                 return;
             }
         }
@@ -99,7 +99,7 @@ fn random_fraction() -> f64 {
 }
 
 /// The role that determines a member's timers.
-enum Part {
+enum Role {
     /// Leads at least one other member.
     Leader,
     /// One of several voters.
@@ -110,7 +110,7 @@ enum Part {
     Idle,
 }
 
-impl Part {
+impl Role {
     fn of(role: &RaftServerMetrics<Types>) -> Self {
         let members = role.membership_config.membership();
         // A demoted voter keeps its vote until the change commits.

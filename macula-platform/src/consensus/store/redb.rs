@@ -16,10 +16,10 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use redb::StorageBackend;
 
+use super::catch_panic::catch_panic;
 use super::file::{self, StoreLocation};
 use super::memtable::RAFT_LOG;
 use super::opened::{JournalLocation, OpenStore};
-use super::quiet::quietly;
 use super::reserve::{self, Reserve};
 use super::runs::LogKey;
 use super::tables::{Tables, failure};
@@ -345,7 +345,7 @@ fn guard_access<R>(
     file: Option<&Path>,
     read: impl FnOnce() -> Result<R, StoreError>,
 ) -> Result<R, StoreError> {
-    let found = catch_corruption(|| quietly(read));
+    let found = catch_corruption(|| catch_panic(read));
     let found = found.unwrap_or_else(|cause| Err(StoreError::Damaged(cause.to_string().into())));
     let Some(name) = file.map(|file| file.display().to_string()) else { return found };
     let named = |why: Arc<str>| if why.contains(&name) { why } else { format!("{name}: {why}").into() };

@@ -137,8 +137,8 @@ impl Tables {
         let Some((journal, number)) = single(&transaction, START)? else { return Ok(None) };
         // An older release may have advanced `START` without updating `DURABLE_START`.
         let of_start =
-            single(&transaction, DURABLE_START)?.filter(|kept| (kept.0, kept.1) == (journal, number));
-        Ok(Some(JournalPosition { journal, number, file_bytes: of_start.map_or(0, |kept| kept.2) }))
+            single(&transaction, DURABLE_START)?.filter(|stored| (stored.0, stored.1) == (journal, number));
+        Ok(Some(JournalPosition { journal, number, file_bytes: of_start.map_or(0, |stored| stored.2) }))
     }
 
     /// Adds batches to the memtable, making them visible to reads. They must be durable before they are
@@ -215,11 +215,11 @@ impl Tables {
         put_all(&transaction, changes)?;
         {
             let mut table = transaction.open_table(START).map_err(failure)?;
-            let mut kept = transaction.open_table(DURABLE_START).map_err(failure)?;
+            let mut stored = transaction.open_table(DURABLE_START).map_err(failure)?;
             match start {
                 Some(JournalPosition { journal, number, file_bytes }) => {
                     table.insert((), (journal, number)).map_err(failure)?;
-                    kept.insert((), (journal, number, file_bytes)).map_err(failure)?;
+                    stored.insert((), (journal, number, file_bytes)).map_err(failure)?;
                 }
                 None => drop(table.remove(()).map_err(failure)?),
             }
@@ -278,13 +278,13 @@ impl Tables {
         }
         logs.remove(&RAFT_LOG);
         // The memtable may have trimmed all of a log's stored entries.
-        let mut kept = Vec::new();
+        let mut stored = Vec::new();
         for log in logs {
             if self.bounds(LogKey { group, log })?.is_some() {
-                kept.push(log);
+                stored.push(log);
             }
         }
-        Ok(kept)
+        Ok(stored)
     }
 
     pub(super) fn groups(&self) -> Result<Vec<(GroupId, Bytes)>, StoreError> {

@@ -39,7 +39,7 @@ impl<M: Body> Cache<M> {
         self.bytes += gossip.body.bytes();
         self.messages.insert((stream, number), gossip);
         self.ages.push_back((now, stream, number));
-        while self.is_too_much(now) {
+        while self.exceeds_limits(now) {
             self.drop_oldest();
         }
     }
@@ -60,7 +60,7 @@ impl<M: Body> Cache<M> {
         recent_messages.map(|(_, stream, number)| (*stream, *number))
     }
 
-    fn is_too_much(&self, now: Timestamp) -> bool {
+    fn exceeds_limits(&self, now: Timestamp) -> bool {
         let is_old = self.ages.front().is_some_and(|(at, ..)| now.since(*at) > self.ttl);
         // The newest message is kept even if it exceeds the size limit.
         let is_full = self.messages.len() > 1 && self.bytes > self.bytes_max;

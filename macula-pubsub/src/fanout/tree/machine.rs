@@ -15,11 +15,11 @@ use super::metrics::TreeMetrics;
 use super::stream::Stream;
 
 /// Time after which a linked node is assumed to know of all active streams.
-const SETTLED: Duration = Duration::from_secs(5);
+const SETTLE_TIME: Duration = Duration::from_secs(5);
 
-/// Equivalent of [`SETTLED`] for nodes that the directory does not list. It is shorter because they receive
-/// no direct copies, and so only have to wait for their neighbours' announcements.
-const SETTLED_UNLISTED: Duration = Duration::from_millis(1_500);
+/// Equivalent of [`SETTLE_TIME`] for nodes that the directory does not list. It is shorter because they
+/// receive no direct copies, and so only have to wait for their neighbours' announcements.
+const SETTLE_TIME_UNLISTED: Duration = Duration::from_millis(1_500);
 
 /// Maximum number of streams known only from announcements.
 const ANNOUNCED_ONLY_MAX: usize = 64;
@@ -136,7 +136,7 @@ impl<M: Body> Tree<M> {
 
     /// Returns whether this node has been linked for long enough that it will not miss any future message.
     pub fn is_settled(&self, now: Timestamp) -> bool {
-        let after = if self.is_unlisted { SETTLED_UNLISTED } else { SETTLED };
+        let after = if self.is_unlisted { SETTLE_TIME_UNLISTED } else { SETTLE_TIME };
         self.linked_since.is_some_and(|since| now.since(since) >= after)
     }
 
@@ -155,11 +155,11 @@ impl<M: Body> Tree<M> {
         &mut self,
         now: Timestamp,
         from: &Contact,
-        word: ControlMessage,
+        message: ControlMessage,
         out: &mut Vec<Effect<M>>,
     ) {
         let is_linked = self.hear(now, &from.id);
-        match word {
+        match message {
             ControlMessage::Ask { urgent } => self.on_ask(now, from, urgent, out),
             ControlMessage::Accept => self.on_accept(now, from, out),
             ControlMessage::Refuse { others } => self.on_refuse(now, &from.id, others, out),
@@ -202,7 +202,8 @@ impl<M: Body> Tree<M> {
             return self.on_duplicate(now, from, &gossip, out);
         }
         let begins = if stream.reorder.is_open() {
-            // Messages from this publisher have already arrived directly, so keep the reorder buffer's position.
+            // Messages from this publisher have already arrived directly, so keep the reorder buffer's
+            // position.
             stream.reorder.floor()
         } else if is_settled {
             gossip.since
@@ -216,7 +217,7 @@ impl<M: Body> Tree<M> {
         // waiting for a connection handshake.
         let opening = match (is_settled, gossip.continued) {
             _ if self.is_unlisted => Duration::ZERO,
-            (false, _) => SETTLED,
+            (false, _) => SETTLE_TIME,
             (true, true) => self.config.opening,
             (true, false) => Duration::ZERO,
         };
@@ -353,12 +354,12 @@ impl<M: Body> Tree<M> {
         &mut self,
         now: Timestamp,
         to: Contact,
-        word: ControlMessage,
+        message: ControlMessage,
         out: &mut Vec<Effect<M>>,
     ) {
         if let Some(link) = self.links.get_mut(&to.id) {
             link.last_sent = now;
         }
-        out.push(Effect::Tell { to, word });
+        out.push(Effect::Tell { to, word: message });
     }
 }

@@ -31,7 +31,7 @@ const PRUNE_INTERVAL: Duration = Duration::from_millis(200);
 const ANSWERS_MAX: usize = 256;
 
 /// Number of repeat intervals for which an idle stream is still announced.
-const REPEATED_FOR: u32 = 3;
+const IDLE_REPEATS: u32 = 3;
 
 impl<M: Body> Tree<M> {
     /// Pushes or announces a message to every neighbour except those in `have`, which already have it.
@@ -251,7 +251,7 @@ impl<M: Body> Tree<M> {
 
     /// Announces recent messages again.
     pub(super) fn repeat(&mut self, now: Timestamp) {
-        let recent_messages = self.config.repeat_interval * REPEATED_FOR;
+        let recent_messages = self.config.repeat_interval * IDLE_REPEATS;
         let recent =
             self.streams.iter().filter(|(_, stream)| now.since(stream.last_received) <= recent_messages);
         let mut recent = recent.peekable();

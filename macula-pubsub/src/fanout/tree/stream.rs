@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn gaps_are_found_from_where_the_stream_begins() {
+    fn gaps_are_detected_from_stream_start() {
         let mut tracked = Stream::new(Timestamp::ZERO, 1, 10);
         assert_eq!(tracked.arrived(&gossip(5), 3), [3, 4]);
         assert_eq!(tracked.arrived(&gossip(7), 7), [6]);

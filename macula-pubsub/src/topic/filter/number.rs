@@ -66,7 +66,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_are_in_order_however_long_they_are() {
+    fn numbers_of_any_length_are_ordered() {
         let ascending = [
             "-1e300",
             "-9007199254740993",

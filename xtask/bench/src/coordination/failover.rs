@@ -71,9 +71,9 @@ pub(crate) fn measure(group: &mut Group, kills: usize, ends: usize) -> Result<()
     let stopped = times(ends, || {
         let leader = group.settle()?;
         sleep(QUIET_PERIOD);
-        let told = now();
+        let notified = now();
         let stopped: u64 = group.voters[leader].request(&Request::Stop)?;
-        let gap: Gap = group.client.request(&Request::Gap(told, stopped))?;
+        let gap: Gap = group.client.request(&Request::Gap(notified, stopped))?;
         group.voters[leader].kill();
         group.voters[leader].start()?;
         Ok(gap.until - gap.from)
@@ -109,11 +109,11 @@ fn holders(group: &mut Group, ends: usize) -> Result<(), String> {
         sleep(QUIET_PERIOD);
         let died = now();
         candidates[holder].kill();
-        let told: u64 = candidates[other].request(&Request::Elected)?;
+        let notified: u64 = candidates[other].request(&Request::Elected)?;
         candidates[holder].start()?;
         let _: u64 = candidates[holder].request(&Request::Campaign)?;
         holder = other;
-        Ok(told.saturating_sub(died))
+        Ok(notified.saturating_sub(died))
     })?;
     println!("from SIGKILL of an election's leader to its successor's callback (lease 1 s): {died}");
     let resigned = times(ends, || {
@@ -121,10 +121,10 @@ fn holders(group: &mut Group, ends: usize) -> Result<(), String> {
         let _: u64 = candidates[holder].request(&Request::Elected)?;
         sleep(QUIET_PERIOD);
         let resigned: u64 = candidates[holder].request(&Request::Resign)?;
-        let told: u64 = candidates[other].request(&Request::Elected)?;
+        let notified: u64 = candidates[other].request(&Request::Elected)?;
         let _: u64 = candidates[holder].request(&Request::Campaign)?;
         holder = other;
-        Ok(told.saturating_sub(resigned))
+        Ok(notified.saturating_sub(resigned))
     })?;
     println!("from resignation to the successor's callback: {resigned}");
     Ok(())

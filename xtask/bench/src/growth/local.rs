@@ -59,11 +59,11 @@ pub(super) fn subscriptions() -> AddOne {
         at_once(bus.subscribe(&Realm::default(), pattern, SubscribeOptions::default()))
             .expect("subscribing succeeds")
     };
-    let mut kept = Vec::new();
+    let mut subscriptions = Vec::new();
     Box::new(move |number| {
         let pattern = format!("sensor.{number}.*");
         timed(|| {
-            kept.push(subscribe(&pattern));
+            subscriptions.push(subscribe(&pattern));
             at_once(subscribe("sensor.guest.*").unsubscribe()).expect("unsubscribing succeeds");
         })
     })

@@ -54,8 +54,8 @@ impl Flow {
     pub(super) fn name(&self) -> String {
         let Self { qos, subscribers, window, persistent, .. } = self;
         let alone = if *window == 1 { ", one at a time" } else { "" };
-        let kept = if *persistent { ", lasting session" } else { "" };
-        format!("QoS {qos}, 1 to {subscribers}{alone}{kept}")
+        let session = if *persistent { ", persistent session" } else { "" };
+        format!("QoS {qos}, 1 to {subscribers}{alone}{session}")
     }
 
     pub(super) async fn measure(&self, broker: &Broker) -> io::Result<Vec<Figure>> {

@@ -26,13 +26,13 @@ pub(super) struct Row {
 impl Row {
     /// Builds one row per distinct label in `samples`.
     pub(super) fn all(case: &str, samples: &[Sample]) -> Vec<Self> {
-        let mut whats: Vec<&'static str> = Vec::new();
+        let mut labels: Vec<&'static str> = Vec::new();
         for Sample { figure, .. } in samples {
-            if !whats.contains(&figure.what) {
-                whats.push(figure.what);
+            if !labels.contains(&figure.what) {
+                labels.push(figure.what);
             }
         }
-        whats.into_iter().map(|what| Self::of(case, what, samples)).collect()
+        labels.into_iter().map(|what| Self::of(case, what, samples)).collect()
     }
 
     fn of(case: &str, what: &'static str, samples: &[Sample]) -> Self {

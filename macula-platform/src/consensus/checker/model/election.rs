@@ -48,7 +48,7 @@ pub struct ElectionState {
 
 impl ElectionState {
     /// Applies the observation that `candidate` leads with `token`.
-    fn told(self, candidate: u64, token: Token) -> Option<Self> {
+    fn observe(self, candidate: u64, token: Token) -> Option<Self> {
         let now = Self { leader: Some((candidate, Some(token))), token };
         match self.leader {
             Some((leader, known)) if leader == candidate => {
@@ -88,7 +88,7 @@ impl Model for Election {
             }
             (ElectionCall::Observe, Some(ElectionReturn::Leader(None))) => leader.is_none().then_some(*state),
             (ElectionCall::Observe, Some(ElectionReturn::Leader(Some((candidate, token))))) => {
-                state.told(*candidate, *token)
+                state.observe(*candidate, *token)
             }
             (ElectionCall::Observe, None) => Some(*state),
             (ElectionCall::Campaign { .. } | ElectionCall::End { .. } | ElectionCall::Observe, Some(_)) => {

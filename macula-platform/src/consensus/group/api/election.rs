@@ -15,7 +15,7 @@ use crate::consensus::group::error::{CoordinationError, Result};
 use crate::consensus::group::session::client::{Client, SessionView};
 use crate::consensus::group::session::query::Query;
 use crate::consensus::group::session::watched::Observed;
-use crate::consensus::group::wire::message::Question;
+use crate::consensus::group::wire::message::RequestBody;
 use crate::consensus::objects::{
     Answer, CandidateInfo, ElectionName, FencingToken, GrantStatus, Leader, Request,
 };
@@ -95,7 +95,7 @@ impl<T: Transport, S: LogStore> Election<T, S> {
     pub async fn campaign(&self, value: Bytes) -> Result<GrantStatus> {
         let answered = self.client.campaign(&self.name, value, REQUEST_TIMEOUT).await;
         if let Err(CoordinationError::Refused(_) | CoordinationError::Forbidden(_)) = &answered {
-            self.observed.stand_down();
+            self.observed.end_candidacy();
         }
         match answered? {
             Answer::Standing(grant_status) => Ok(grant_status),
@@ -111,12 +111,12 @@ impl<T: Transport, S: LogStore> Election<T, S> {
     /// [`CoordinationError::Unavailable`] if the request did not reach the group. The session then keeps its
     /// position in the election.
     pub async fn resign(&self) -> Result<()> {
-        self.observed.stand_down();
+        self.observed.end_candidacy();
         let Some(session) = self.client.session_now().session else { return Ok(()) };
         let election = self.name.clone();
         let campaign = *self.observed.request.lock();
         let resign = Request::Resign { session, election, campaign };
-        let reply = self.client.agent.ask(Question::Request(resign), REQUEST_TIMEOUT).await?;
+        let reply = self.client.agent.call(RequestBody::Request(resign), REQUEST_TIMEOUT).await?;
         let mut resigned = self.observed.resigned.lock();
         *resigned = reply.applied.max(*resigned);
         Ok(())
@@ -130,7 +130,7 @@ impl<T: Transport, S: LogStore> Election<T, S> {
     /// Completes when the current candidacy is ended through this or any other handle. A later candidacy does
     /// not affect the returned future.
     pub fn resigned(&self) -> impl Future<Output = ()> + Send + 'static {
-        self.observed.clone().stood_down()
+        self.observed.clone().candidacy_ended()
     }
 
     /// Returns whether this node is the leader. This is a local check of the lease against the clock.
@@ -161,7 +161,7 @@ impl<T: Transport, S: LogStore> Election<T, S> {
     /// # Errors
     /// [`CoordinationError`] if the group does not respond.
     pub async fn get_leader(&self) -> Result<Option<Leader>> {
-        let seen = self.client.agent.look(Query::Election(self.name.clone()), REQUEST_TIMEOUT).await?;
+        let seen = self.client.agent.query(Query::Election(self.name.clone()), REQUEST_TIMEOUT).await?;
         Ok(seen.elections.into_iter().next().map(|election| election.leader))
     }
 
@@ -170,7 +170,7 @@ impl<T: Transport, S: LogStore> Election<T, S> {
     /// # Errors
     /// [`CoordinationError`] if the group does not respond.
     pub async fn get_members(&self) -> Result<Vec<CandidateInfo>> {
-        Ok(self.client.agent.look(Query::Candidates(self.name.clone()), REQUEST_TIMEOUT).await?.candidates)
+        Ok(self.client.agent.query(Query::Candidates(self.name.clone()), REQUEST_TIMEOUT).await?.candidates)
     }
 
     /// Returns this node's current view.

@@ -79,7 +79,7 @@ impl<T: Transport, S: LogStore> Lock<T, S> {
             () = tokio::time::sleep(TRY_LOCK_TIMEOUT) => Err(self.client.no_session(TRY_LOCK_TIMEOUT)),
         };
         let pending = pending?;
-        match pending.ask(false, TRY_LOCK_TIMEOUT).await? {
+        match pending.call(false, TRY_LOCK_TIMEOUT).await? {
             GrantStatus::Granted(token) => Ok(pending.granted(token)),
             GrantStatus::Busy | GrantStatus::Waiting { .. } => Err(CoordinationError::Busy),
         }
@@ -90,7 +90,7 @@ impl<T: Transport, S: LogStore> Lock<T, S> {
     /// # Errors
     /// [`CoordinationError`] if the group does not respond.
     pub async fn requests(&self) -> Result<Vec<RequestInfo>> {
-        Ok(self.client.agent.look(Query::LockRequests(self.name.clone()), REQUEST_TIMEOUT).await?.requests)
+        Ok(self.client.agent.query(Query::LockRequests(self.name.clone()), REQUEST_TIMEOUT).await?.requests)
     }
 
     async fn wait_for(&self, mode: LockMode, timeout: Duration) -> Result<LockGuard<T, S>> {
@@ -136,7 +136,7 @@ struct LockRequest<T: Transport, S: LogStore> {
 }
 
 impl<T: Transport, S: LogStore> LockRequest<T, S> {
-    async fn ask(&self, wait: bool, timeout: Duration) -> Result<GrantStatus> {
+    async fn call(&self, wait: bool, timeout: Duration) -> Result<GrantStatus> {
         let session = self.session;
         let request = self.request;
         let mode = self.mode;
@@ -155,10 +155,10 @@ impl<T: Transport, S: LogStore> LockRequest<T, S> {
     async fn wait_for_grant(&self) -> Result<FencingToken> {
         let mut hold = self.hold.clone();
         loop {
-            if let GrantStatus::Granted(token) = self.ask(true, REQUEST_TIMEOUT).await? {
+            if let GrantStatus::Granted(token) = self.call(true, REQUEST_TIMEOUT).await? {
                 return Ok(token);
             }
-            let told = async {
+            let notified = async {
                 loop {
                     match *hold.borrow_and_update() {
                         Hold::Granted(token) => return Ok(token),
@@ -170,8 +170,8 @@ impl<T: Transport, S: LogStore> LockRequest<T, S> {
                     }
                 }
             };
-            if let Ok(told) = tokio::time::timeout(POLL_INTERVAL, told).await {
-                return told;
+            if let Ok(notified) = tokio::time::timeout(POLL_INTERVAL, notified).await {
+                return notified;
             }
         }
     }

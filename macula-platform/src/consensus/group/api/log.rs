@@ -146,7 +146,7 @@ impl<T: Transport, S: LogStore> Log<T, S> {
             Err(CoordinationError::Refused(refusal)) => {
                 // Leaders that run an older release report a full disk without checking for a duplicate, so
                 // after `DiskFull` the sequence number may already be taken.
-                if !is_of_another_history(&refusal) && refusal != Refusal::DiskFull {
+                if !is_writer_history_lost(&refusal) && refusal != Refusal::DiskFull {
                     // Nothing was appended, so the sequence number can be reused.
                     writer.sequence.0 -= 1;
                     *slot = Some(writer);
@@ -159,7 +159,7 @@ impl<T: Transport, S: LogStore> Log<T, S> {
 
     /// Appends an entry and simulates a lost reply.
     #[cfg(test)]
-    pub(crate) async fn append_unheard(&self, entry: &'static str) -> Result<LogOffset> {
+    pub(crate) async fn append_losing_reply(&self, entry: &'static str) -> Result<LogOffset> {
         let mut slot = self.writer.lock().await;
         let before = *slot;
         let appended = self.append_as(&mut slot, None, vec![entry.into()]).await;
@@ -190,8 +190,8 @@ impl<T: Transport, S: LogStore> Log<T, S> {
     /// # Errors
     /// [`CoordinationError`] if the group does not respond.
     pub async fn read(&self, from: LogOffset) -> Result<LogPage> {
-        let look = Query::LogEntries { log: self.name.clone(), from };
-        let QueryResult { logs, entries, .. } = self.client.agent.look(look, REQUEST_TIMEOUT).await?;
+        let query = Query::LogEntries { log: self.name.clone(), from };
+        let QueryResult { logs, entries, .. } = self.client.agent.query(query, REQUEST_TIMEOUT).await?;
         Ok(LogPage { log: logs.into_iter().next(), entries })
     }
 
@@ -214,7 +214,7 @@ impl<T: Transport, S: LogStore> Log<T, S> {
     /// # Errors
     /// [`CoordinationError`] if the group does not respond.
     pub async fn info(&self) -> Result<Option<LogInfo>> {
-        let seen = self.client.agent.look(Query::Log(self.name.clone()), REQUEST_TIMEOUT).await?;
+        let seen = self.client.agent.query(Query::Log(self.name.clone()), REQUEST_TIMEOUT).await?;
         Ok(seen.logs.into_iter().next())
     }
 
@@ -292,7 +292,7 @@ impl<T: Transport, S: LogStore> LogTail<T, S> {
             self.check_rewound(log.as_ref())?;
             self.page = entries.into();
             if self.page.is_empty() {
-                self.more().await;
+                self.wait_for_entries().await;
             }
         }
     }
@@ -329,15 +329,15 @@ impl<T: Transport, S: LogStore> LogTail<T, S> {
     }
 
     /// Waits for an append notification or the poll interval.
-    async fn more(&mut self) {
+    async fn wait_for_entries(&mut self) {
         let next = self.next;
-        let told = self.bounds.wait_for(|bounds| bounds.is_some_and(|(_, _, end)| end > next));
-        let _ = tokio::time::timeout(POLL_INTERVAL, told).await;
+        let notified = self.bounds.wait_for(|bounds| bounds.is_some_and(|(_, _, end)| end > next));
+        let _ = tokio::time::timeout(POLL_INTERVAL, notified).await;
     }
 }
 
 /// Returns whether the log has lost this writer's history, through deletion or a recovery.
-const fn is_of_another_history(refusal: &Refusal) -> bool {
+const fn is_writer_history_lost(refusal: &Refusal) -> bool {
     matches!(
         refusal,
         Refusal::WriterUnknown(_)

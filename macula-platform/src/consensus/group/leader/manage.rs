@@ -9,8 +9,8 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use crate::consensus::group::leader::planner::{Step, Unwilling};
-use crate::consensus::group::leader::task::{Done, LeaderTask, call, make};
-use crate::consensus::group::wire::message::{Manage, Question};
+use crate::consensus::group::leader::task::{Done, LeaderTask, apply_step, call};
+use crate::consensus::group::wire::message::{Manage, RequestBody};
 use crate::consensus::objects::Command;
 use crate::consensus::raft::{Group, GroupError, GroupStatus};
 use crate::consensus::{LogStore, VoterId};
@@ -19,10 +19,10 @@ use crate::consensus::{LogStore, VoterId};
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Number of missed heartbeats after which a voter is suspected to be dead.
-const BEATS_MAX: u32 = 3;
+const MISSED_HEARTBEATS_MAX: u32 = 3;
 
 /// Maximum number of nodes prompted at once to replace a departing voter.
-const CALLED_MAX: usize = 3;
+const PROMPTED_MAX: usize = 3;
 
 /// The reason for removing a member.
 #[derive(Clone, Copy, Debug)]
@@ -34,7 +34,7 @@ enum Removal {
 }
 
 /// Reply channel of a membership change.
-pub(crate) type Answered = oneshot::Sender<Result<(), ManageError>>;
+pub(crate) type ReplySender = oneshot::Sender<Result<(), ManageError>>;
 
 /// An error from a membership change.
 #[derive(Debug, thiserror::Error)]
@@ -62,22 +62,25 @@ impl From<GroupError> for ManageError {
 
 impl<T: Transport, S: LogStore> LeaderTask<T, S> {
     /// Carries out an operator's membership change.
-    pub(super) fn manage(&mut self, manage: Manage, answer: Answered) {
+    pub(super) fn manage(&mut self, manage: Manage, answer: ReplySender) {
         let status = self.group.status();
         let peers = self.agent.env.peers.clone();
         let planned = if status.is_leader() {
             match manage {
                 Manage::Add(node) => {
                     let is_there = peers.others(&self.agent.realm).contains(&node);
-                    call(self.agent.clone(), node, Question::Where);
-                    self.see_dismissed();
-                    if self.group.look(|objects| objects.dismissed().any(|dismissed| *dismissed == node)) {
+                    call(self.agent.clone(), node, RequestBody::Discover);
+                    self.update_dismissed();
+                    if self
+                        .group
+                        .with_objects(|objects| objects.dismissed().any(|dismissed| *dismissed == node))
+                    {
                         self.propose(Command::Readmit { node });
                     }
                     let invited = self.planner.invite(node, &status, is_there);
                     if invited.is_ok() && node != status.me.node {
                         // Tell the node, so that it can renew the invitation if the leader changes first.
-                        call(self.agent.clone(), node, Question::Manage(Manage::Add(node)));
+                        call(self.agent.clone(), node, RequestBody::Manage(Manage::Add(node)));
                     }
                     invited.map(|()| None).map_err(ManageError::from)
                 }
@@ -113,15 +116,15 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
     }
 
     /// Removes a node that is leaving the mesh. It may rejoin later.
-    pub(super) fn let_go(&mut self, node: NodeId, answer: Answered) {
+    pub(super) fn remove_departing(&mut self, node: NodeId, answer: ReplySender) {
         let status = self.group.status();
         let peers = &self.agent.env.peers;
         let votes = status.voters.iter().any(|voter| voter.node == node);
-        let is_parting = votes && self.planner.is_parting(self.agent.env.clock.now(), &node);
+        let is_departing = votes && self.planner.is_departing(self.agent.env.clock.now(), &node);
         let planned = match status.is_leader() {
             false => Err(ManageError::NotLeader),
-            true if self.stepping || is_parting => Err(ManageError::Busy),
-            true => Ok(self.planner.let_go(node, &status, |node| peers.is_gone(node))),
+            true if self.stepping || is_departing => Err(ManageError::Busy),
+            true => Ok(self.planner.remove_departing(node, &status, |node| peers.is_gone(node))),
         };
         match planned.and_then(|step| step.map_err(ManageError::from)) {
             Ok(step) => self.remove(step, Removal::Leaves(node), answer),
@@ -133,14 +136,14 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
 
     /// Removes a member after checking that a majority of the remaining voters responds. Otherwise an
     /// undetected failure could leave the change half done and stall the group.
-    fn remove(&mut self, step: Step, removal: Removal, answer: Answered) {
+    fn remove(&mut self, step: Step, removal: Removal, answer: ReplySender) {
         self.stepping = true;
         let group = self.group.clone();
         let agent = self.agent.clone();
-        let timeout = self.agent.config.timing.heartbeat * BEATS_MAX;
+        let timeout = self.agent.config.timing.heartbeat * MISSED_HEARTBEATS_MAX;
         self.work.spawn(async move {
             if let Step::SetVoters(rest) = &step
-                && !is_followed_by(&group, rest, timeout).await
+                && !has_quorum_of(&group, rest, timeout).await
             {
                 return match removal {
                     Removal::Ordered(_) => Done::Step(Some(answer), Err(GroupError::NoQuorum)),
@@ -151,11 +154,11 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
                 if let Removal::Ordered(node) = removal {
                     group.propose(&Command::Dismiss { node }).await?;
                 }
-                make(&group, step).await
+                apply_step(&group, step).await
             };
             let removed = removing.await;
             if let (Removal::Ordered(node), true) = (removal, removed.is_ok()) {
-                call(agent, node, Question::Where);
+                call(agent, node, RequestBody::Discover);
             }
             Done::Step(Some(answer), removed)
         });
@@ -163,7 +166,7 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
 
     /// Prompts non-members to offer themselves as a replacement for a departing voter that the quorum still
     /// needs. Replies with `Busy`, so that the voter retries its withdrawal.
-    pub(super) fn replace(&mut self, node: NodeId, answer: Answered) {
+    pub(super) fn replace(&mut self, node: NodeId, answer: ReplySender) {
         self.stepping = false;
         self.planner.part(self.agent.env.clock.now(), node);
         // Update the planner first, so that it accepts the offers of the prompted nodes.
@@ -173,8 +176,8 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
             |node: &NodeId| status.voters.iter().chain(&status.learners).any(|member| member.node == *node);
         let mut others = self.agent.env.peers.others(&self.agent.realm);
         others.retain(|node| !is_member(node));
-        for other in self.agent.sample(&others, CALLED_MAX) {
-            call(self.agent.clone(), other, Question::Where);
+        for other in self.agent.sample(&others, PROMPTED_MAX) {
+            call(self.agent.clone(), other, RequestBody::Discover);
         }
         let _ = answer.send(Err(ManageError::Busy));
     }
@@ -184,7 +187,7 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
         &mut self,
         to: Option<NodeId>,
         status: &GroupStatus,
-        answer: Answered,
+        answer: ReplySender,
         then: Result<(), GroupError>,
     ) {
         let Some(successor) = self.successor(to, status) else {
@@ -203,7 +206,7 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
     fn successor(&self, to: Option<NodeId>, status: &GroupStatus) -> Option<VoterId> {
         let peers = &self.agent.env.peers;
         let heard = self.group.heard();
-        let timeout = self.agent.config.timing.heartbeat * BEATS_MAX;
+        let timeout = self.agent.config.timing.heartbeat * MISSED_HEARTBEATS_MAX;
         let answers = |voter: &VoterId| heard.get(voter).copied().flatten().is_some_and(|age| age <= timeout);
         let others = status.voters.iter().filter(|voter| **voter != status.me && !peers.is_gone(&voter.node));
         others
@@ -214,11 +217,7 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
 }
 
 /// Returns whether a majority of `voters` responds to this leader within `timeout`.
-async fn is_followed_by<S: LogStore>(
-    group: &Group<S>,
-    voters: &BTreeSet<VoterId>,
-    timeout: Duration,
-) -> bool {
+async fn has_quorum_of<S: LogStore>(group: &Group<S>, voters: &BTreeSet<VoterId>, timeout: Duration) -> bool {
     let asked = Instant::now();
     // Trigger a heartbeat instead of waiting for the next one.
     let _ = tokio::time::timeout(timeout, group.next_round(true)).await;

@@ -44,18 +44,18 @@ const LEARNERS_MAX: usize = 7;
 const DEAD_MAX: Duration = Duration::from_secs(3);
 
 /// Grace period before replacing a voter that left gracefully, since such a node is usually just restarting.
-const AWAY_MAX: Duration = Duration::from_secs(15);
+const LEFT_REPLACE_DELAY: Duration = Duration::from_secs(15);
 
 /// Delay after a voter leaves gracefully before a replacement starts catching up. Catching up is expensive,
 /// because it copies all logs.
-const AWAY_LEARN: Duration = Duration::from_secs(5);
+const LEFT_CATCH_UP_DELAY: Duration = Duration::from_secs(5);
 
 /// Time spent looking for a replacement for a departing voter before checking again whether it is needed.
-const PARTING_MAX: Duration = Duration::from_secs(3);
+const DEPARTING_MAX: Duration = Duration::from_secs(3);
 
 /// Time after which an unresponsive learner on a live node counts as absent, so that another node can be
 /// added instead.
-const MUTE_MAX: Duration = Duration::from_secs(15);
+const LEARNER_SILENCE_MAX: Duration = Duration::from_secs(15);
 
 /// A member counts as silent if its last response is older than this. Spans many heartbeats, even with WAN
 /// timing.
@@ -121,7 +121,7 @@ pub(crate) enum Unwilling {
     NoMajority { node: NodeId, living: usize, voters: usize },
     #[error("node {} is the only voter: add another voter first", .0.short())]
     OnlyVoter(NodeId),
-    #[error("a group has at most {VOTERS_MAX} voters")]
+    #[error("a group cannot have more than {VOTERS_MAX} voters")]
     Full,
 }
 
@@ -136,14 +136,14 @@ pub(crate) struct Planner {
     offers: BTreeMap<NodeId, (VoterId, Timestamp)>,
     gone: BTreeMap<VoterId, Gone>,
     /// Departing voters that need a replacement first, with the time of their request.
-    parting: BTreeMap<NodeId, Timestamp>,
+    departing: BTreeMap<NodeId, Timestamp>,
     /// Number of voters that have been absent long enough for replacements to start catching up.
     leaving: usize,
     /// Time since which each learner has been responsive. The most stable learner is promoted first.
-    here: BTreeMap<VoterId, Timestamp>,
+    present: BTreeMap<VoterId, Timestamp>,
     /// Time since which each learner on a live node has been unresponsive. Its disk may have failed, or it
     /// may no longer be eligible.
-    mute: BTreeMap<VoterId, Timestamp>,
+    unresponsive: BTreeMap<VoterId, Timestamp>,
     /// Nodes that an operator asked to add as voters.
     invited: BTreeSet<NodeId>,
     /// Nodes that an operator removed, according to the replicated state. Their offers are ignored.
@@ -152,14 +152,25 @@ pub(crate) struct Planner {
 
 impl Planner {
     pub(crate) fn new(wanted: usize, replace_after: Duration) -> Self {
-        let (offers, gone, parting, here, mute) = Default::default();
+        let (offers, gone, departing, present, unresponsive) = Default::default();
         let invited = BTreeSet::new();
         let dismissed = BTreeSet::new();
-        Self { wanted, replace_after, offers, gone, parting, leaving: 0, here, mute, invited, dismissed }
+        Self {
+            wanted,
+            replace_after,
+            offers,
+            gone,
+            departing,
+            leaving: 0,
+            present,
+            unresponsive,
+            invited,
+            dismissed,
+        }
     }
 
     /// Updates the set of nodes that operators removed. Removing a node cancels a pending request to add it.
-    pub(crate) fn see_dismissed(&mut self, dismissed: BTreeSet<NodeId>) {
+    pub(crate) fn update_dismissed(&mut self, dismissed: BTreeSet<NodeId>) {
         self.invited.retain(|node| self.dismissed.contains(node) || !dismissed.contains(node));
         self.dismissed = dismissed;
     }
@@ -186,18 +197,18 @@ impl Planner {
     /// Returns whether another learner is needed. Absent learners do not count, since they can be evicted
     /// without loss.
     pub(crate) fn wants_more(&self, status: &GroupStatus) -> bool {
-        let has_room = status.learners.len() < LEARNERS_MAX || self.least_missed(status).is_some();
-        has_room && self.missing(status) > self.learning(status)
+        let has_room = status.learners.len() < LEARNERS_MAX || self.longest_gone_learner(status).is_some();
+        has_room && self.missing(status) > self.promotable_learners(status)
     }
 
     /// Returns the learner that has been gone the longest. It is evicted when a live node needs its slot.
-    fn least_missed(&self, status: &GroupStatus) -> Option<VoterId> {
+    fn longest_gone_learner(&self, status: &GroupStatus) -> Option<VoterId> {
         let gone = self.gone.iter().filter(|(member, _)| status.learners.contains(member));
         gone.min_by_key(|(_, gone)| gone.since).map(|(member, _)| *member)
     }
 
     /// Returns the number of learners that may soon become voters.
-    fn learning(&self, status: &GroupStatus) -> usize {
+    fn promotable_learners(&self, status: &GroupStatus) -> usize {
         status.learners.iter().filter(|learner| !self.gone.contains_key(learner)).count()
     }
 
@@ -258,7 +269,7 @@ impl Planner {
     }
 
     /// Plans the removal of a node that is leaving the mesh and may rejoin later.
-    pub(crate) fn let_go(
+    pub(crate) fn remove_departing(
         &mut self,
         node: NodeId,
         status: &GroupStatus,
@@ -271,12 +282,12 @@ impl Planner {
     /// Marks a departing voter that must be replaced before it is removed, because the other voters have no
     /// quorum without it.
     pub(crate) fn part(&mut self, now: Timestamp, node: NodeId) {
-        self.parting.insert(node, now);
+        self.departing.insert(node, now);
     }
 
     /// Returns whether a replacement is being sought for `node`.
-    pub(crate) fn is_parting(&self, now: Timestamp, node: &NodeId) -> bool {
-        self.parting.get(node).is_some_and(|since| now.since(*since) < PARTING_MAX)
+    pub(crate) fn is_departing(&self, now: Timestamp, node: &NodeId) -> bool {
+        self.departing.get(node).is_some_and(|since| now.since(*since) < DEPARTING_MAX)
     }
 
     /// Returns the next change to make, if any.
@@ -302,26 +313,29 @@ impl Planner {
         self.note(now, status, &presence);
         let mut ready: Vec<VoterId> =
             status.learners.iter().filter(|learner| self.is_ready(learner, status)).copied().collect();
-        ready.sort_by_key(|learner| self.here.get(learner));
+        ready.sort_by_key(|learner| self.present.get(learner));
         self.replacement(now, status, &ready)
             .or_else(|| self.growth(status, &ready))
             .or_else(|| self.newcomer(status))
-            .or_else(|| self.leftover(now, status, is_gone))
+            .or_else(|| self.remove_stale_learners(now, status, is_gone))
     }
 
     /// Updates the liveness of all members.
     fn note(&mut self, now: Timestamp, status: &GroupStatus, presence: impl Fn(&VoterId) -> Presence) {
-        let mute = status.learners.iter().filter(|learner| presence(learner) == Presence::Silent);
-        self.mute = mute.map(|learner| (*learner, self.mute.get(learner).copied().unwrap_or(now))).collect();
-        let is_mute =
-            |member: &VoterId| self.mute.get(member).is_some_and(|since| now.since(*since) >= MUTE_MAX);
-        self.parting.retain(|_, since| now.since(*since) < PARTING_MAX);
+        let unresponsive = status.learners.iter().filter(|learner| presence(learner) == Presence::Silent);
+        self.unresponsive = unresponsive
+            .map(|learner| (*learner, self.unresponsive.get(learner).copied().unwrap_or(now)))
+            .collect();
+        let is_unresponsive = |member: &VoterId| {
+            self.unresponsive.get(member).is_some_and(|since| now.since(*since) >= LEARNER_SILENCE_MAX)
+        };
+        self.departing.retain(|_, since| now.since(*since) < DEPARTING_MAX);
         let gone = |member: &VoterId| {
             let presence = match presence(member) {
                 _ if *member == status.me => return None,
                 _ if self.has_other_store(member) => Presence::Dead,
-                _ if self.parting.contains_key(&member.node) => Presence::Left,
-                Presence::Silent if is_mute(member) => Presence::Silent,
+                _ if self.departing.contains_key(&member.node) => Presence::Left,
+                Presence::Silent if is_unresponsive(member) => Presence::Silent,
                 Presence::Here | Presence::Silent => return None,
                 gone => gone,
             };
@@ -330,12 +344,13 @@ impl Planner {
         };
         let gone: BTreeMap<_, _> = status.voters.iter().chain(&status.learners).filter_map(gone).collect();
         let is_leaving = |(voter, gone): &(&VoterId, &Gone)| {
-            let is_away = gone.presence == Presence::Left && now.since(gone.since) < AWAY_LEARN;
-            status.voters.contains(voter) && (!is_away || self.parting.contains_key(&voter.node))
+            let is_away = gone.presence == Presence::Left && now.since(gone.since) < LEFT_CATCH_UP_DELAY;
+            status.voters.contains(voter) && (!is_away || self.departing.contains_key(&voter.node))
         };
         self.leaving = gone.iter().filter(is_leaving).count();
-        let here = status.learners.iter().filter(|learner| presence(learner) == Presence::Here);
-        self.here = here.map(|learner| (*learner, self.here.get(learner).copied().unwrap_or(now))).collect();
+        let present = status.learners.iter().filter(|learner| presence(learner) == Presence::Here);
+        self.present =
+            present.map(|learner| (*learner, self.present.get(learner).copied().unwrap_or(now))).collect();
         self.gone = gone;
     }
 
@@ -347,17 +362,17 @@ impl Planner {
     fn is_ready(&self, learner: &VoterId, status: &GroupStatus) -> bool {
         let matched = status.matched.get(learner).copied().flatten();
         let has_log = matched.is_some_and(|at| at + CAUGHT_UP_ENTRIES >= status.last.unwrap_or(0));
-        has_log && self.here.contains_key(learner) && !self.gone.contains_key(learner)
+        has_log && self.present.contains_key(learner) && !self.gone.contains_key(learner)
     }
 
     /// Replaces an absent voter with a learner that has caught up.
     fn replacement(&self, now: Timestamp, status: &GroupStatus, ready: &[VoterId]) -> Option<Step> {
         let is_due = |voter: &VoterId| {
             let gone = self.gone.get(voter)?;
-            let timeout = if gone.presence == Presence::Left { AWAY_MAX } else { DEAD_MAX };
+            let timeout = if gone.presence == Presence::Left { LEFT_REPLACE_DELAY } else { DEAD_MAX };
             let is_over = now.since(gone.since) >= timeout.min(self.replace_after);
-            let is_parting = self.parting.contains_key(&voter.node);
-            (is_over || is_parting || self.has_other_store(voter)).then_some(*voter)
+            let is_departing = self.departing.contains_key(&voter.node);
+            (is_over || is_departing || self.has_other_store(voter)).then_some(*voter)
         };
         let gone = status.voters.iter().find_map(is_due)?;
         // Prefer a learner on the same node.
@@ -393,7 +408,7 @@ impl Planner {
         };
         let newcomer = *offers.find(is_taken)?;
         let is_full = status.learners.len() >= LEARNERS_MAX;
-        Some(match self.least_missed(status).filter(|_| is_full) {
+        Some(match self.longest_gone_learner(status).filter(|_| is_full) {
             Some(gone) => Step::RemoveLearners([gone].into()),
             None => Step::AddLearner(newcomer),
         })
@@ -401,7 +416,7 @@ impl Planner {
 
     /// Removes learners that have been absent for `replace_after` or have lost their store. Removing them
     /// sooner would only make a flapping node leave and rejoin repeatedly.
-    fn leftover(
+    fn remove_stale_learners(
         &self,
         now: Timestamp,
         status: &GroupStatus,

@@ -240,8 +240,8 @@ fn removed_node_rejoins_only_when_invited() {
     assert_eq!(planner.invite(node(3), &left, true), Ok(()));
     assert!(planner.on_offer(at(2), voter(3), &left));
     // Simulate another leader readmitting node 3 and removing it again.
-    planner.see_dismissed(BTreeSet::new());
-    planner.see_dismissed([node(3)].into());
+    planner.update_dismissed(BTreeSet::new());
+    planner.update_dismissed([node(3)].into());
     assert!(!planner.on_offer(at(3), voter(3), &left));
 }
 
@@ -368,7 +368,10 @@ fn member_unknown_to_the_membership_layer_counts_as_left() {
 fn departing_voter_is_removed_and_may_rejoin() {
     let mut planner = planner(&[3]);
     let left = status(&[1, 2], &[]);
-    assert_eq!(planner.let_go(node(3), &status(&[1, 2, 3], &[]), nobody), Ok(Step::SetVoters(set(&[1, 2]))));
+    assert_eq!(
+        planner.remove_departing(node(3), &status(&[1, 2, 3], &[]), nobody),
+        Ok(Step::SetVoters(set(&[1, 2])))
+    );
     assert_eq!(planner.plan(at(1), &left, all_here), None, "its earlier offer is discarded");
     assert!(planner.on_offer(at(2), voter(3), &left));
     assert_eq!(planner.plan(at(2), &left, all_here), Some(Step::AddLearner(voter(3))));
@@ -380,7 +383,7 @@ fn needed_voter_departs_only_after_its_replacement() {
     let full = status(&[1, 2, 3], &[]);
     planner.part(at(0), node(3));
     assert_eq!(planner.plan(at(0), &full, all_here), None);
-    assert!(planner.wants_more(&full) && planner.is_parting(at(0), &node(3)));
+    assert!(planner.wants_more(&full) && planner.is_departing(at(0), &node(3)));
     planner.on_offer(at(0), voter(4), &full);
     assert_eq!(planner.plan(at(0), &full, all_here), Some(Step::AddLearner(voter(4))));
     let learning = status(&[1, 2, 3], &[4]);

@@ -14,12 +14,12 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::consensus::group::leader::manage::{Answered, ManageError};
+use crate::consensus::group::leader::manage::{ManageError, ReplySender};
 use crate::consensus::group::leader::planner::{Planner, Presence, Step};
 use crate::consensus::group::leader::silence::{ReachabilityChange, Silence};
 use crate::consensus::group::member::agent::{Agent, Member};
 use crate::consensus::group::plant::CoordinationBug;
-use crate::consensus::group::wire::message::{Manage, Question};
+use crate::consensus::group::wire::message::{Manage, RequestBody};
 use crate::consensus::lease::{
     KeepAlive, KeptAlive, LeaseTable, LeaseTableEffect, RoundId, SteadyClock, Ticket,
 };
@@ -40,24 +40,24 @@ const STEP_RETRY_DELAY: Duration = Duration::from_secs(2);
 const UPGRADE_RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// Interval between attempts to reach silent members.
-const REACH_OUT_EACH: Duration = Duration::from_secs(1);
+const SILENT_PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// If the shortest session TTL is less than this many heartbeat intervals, keep-alives trigger an immediate
 /// quorum round instead of waiting for the next heartbeat.
-const BEATS_OF_TTL: u32 = 4;
+const SHORT_TTL_HEARTBEATS: u32 = 4;
 
 /// For this many heartbeats after a failover, keep-alives trigger an immediate quorum round, since leases are
 /// close to expiry.
-const BEATS_OF_CHANGE: u32 = 2;
+const FAILOVER_HEARTBEATS: u32 = 2;
 
 /// A request to the [`LeaderTask`].
 pub(crate) enum LeaderRequest {
     KeepAlive(KeepAlive, oneshot::Sender<KeptAlive>),
     /// A node offers to join. The reply is whether it is needed, or `None` if this member is not the leader.
     Offer(VoterId, oneshot::Sender<Option<bool>>),
-    Manage(Manage, Answered),
+    Manage(Manage, ReplySender),
     /// Removes a node that is leaving the mesh.
-    LetGo(NodeId, Answered),
+    LetGo(NodeId, ReplySender),
     /// Upgrades the group to the newest version. The reply is whether that succeeded.
     Upgrade(oneshot::Sender<bool>),
 }
@@ -69,9 +69,9 @@ pub(super) enum Done {
     /// The read barrier of the given term finished. If it succeeded, all earlier commits have been applied.
     Ready(u64, bool),
     /// A membership change finished.
-    Step(Option<Answered>, Result<(), GroupError>),
+    Step(Option<ReplySender>, Result<(), GroupError>),
     /// A departing voter was not removed, because the quorum still needs it.
-    Missed(NodeId, Answered),
+    Missed(NodeId, ReplySender),
     /// A proposal finished.
     Proposed(Result<(), GroupError>),
     /// An upgrade attempt finished, successfully or not.
@@ -153,7 +153,7 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
                 () = stop.cancelled() => return,
                 change = changes.recv() => match change {
                     Ok(change) => self.on_change(&change),
-                    Err(RecvError::Lagged(_)) => self.begin_to_lead_again(),
+                    Err(RecvError::Lagged(_)) => self.rebuild_lease_table(),
                     Err(RecvError::Closed) => return,
                 },
                 changed = roles.changed() => match changed {
@@ -177,7 +177,7 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
     /// Returns the current time for the lease table. It combines the lease clock, which advances during
     /// suspend and might jump, with Tokio's clock, which does neither.
     fn now(&mut self) -> Timestamp {
-        self.steady.look([self.agent.env.clock.now(), Timestamp::from_start(self.begun.elapsed())])
+        self.steady.advance([self.agent.env.clock.now(), Timestamp::from_start(self.begun.elapsed())])
     }
 
     /// Returns whether the lease table's deadline has passed.
@@ -231,11 +231,11 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
         }
         let mut out = Vec::new();
         self.lease_table.stop(&mut out);
-        self.carry_out(out);
+        self.apply_effects(out);
     }
 
     /// Rebuilds the lease table after missed session changes. Every session gets a full TTL.
-    fn begin_to_lead_again(&mut self) {
+    fn rebuild_lease_table(&mut self) {
         if let Some(term) = self.leading {
             self.stop_lease_table();
             self.barrier(term, Duration::ZERO);
@@ -271,10 +271,10 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
             Done::Round(round, confirmed) => {
                 let mut out = Vec::new();
                 self.lease_table.on_round(round, confirmed, &mut out);
-                self.carry_out(out);
+                self.apply_effects(out);
             }
             Done::Ready(term, true) if self.leading == Some(term) => {
-                let sessions: Vec<_> = self.group.look(|objects| objects.times_to_live().collect());
+                let sessions: Vec<_> = self.group.with_objects(|objects| objects.times_to_live().collect());
                 self.agent.state.lock().serving_since = Some(Instant::now());
                 let now = self.now();
                 self.lease_table.serve(now, sessions);
@@ -286,7 +286,7 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
                 self.stepping = false;
                 self.failed_at = result.is_err().then(Instant::now);
                 if let Err(cause) = &result {
-                    tracing::debug!(%cause, "the members could not be changed");
+                    tracing::debug!(%cause, "failed to change the group membership");
                 }
                 if let Some(asked) = asked {
                     let _ = asked.send(result.map_err(ManageError::from));
@@ -316,10 +316,10 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
         let now = self.now();
         let mut out = Vec::new();
         self.lease_table.on_timeout(now, &mut out);
-        self.carry_out(out);
+        self.apply_effects(out);
     }
 
-    fn carry_out(&mut self, effects: Vec<LeaseTableEffect>) {
+    fn apply_effects(&mut self, effects: Vec<LeaseTableEffect>) {
         for effect in effects {
             match effect {
                 LeaseTableEffect::Round(round) => {
@@ -328,10 +328,10 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
                     let skips = config.has(CoordinationBug::KeepWithoutRound);
                     let beat = config.timing.heartbeat;
                     let since = self.agent.state.lock().serving_since;
-                    let hurry = self.lease_table.shortest() < beat * BEATS_OF_TTL
-                        || since.is_some_and(|since| since.elapsed() < beat * BEATS_OF_CHANGE);
+                    let is_urgent = self.lease_table.shortest() < beat * SHORT_TTL_HEARTBEATS
+                        || since.is_some_and(|since| since.elapsed() < beat * FAILOVER_HEARTBEATS);
                     self.work.spawn(async move {
-                        Done::Round(round, skips || group.next_round(hurry).await.is_ok())
+                        Done::Round(round, skips || group.next_round(is_urgent).await.is_ok())
                     });
                 }
                 LeaseTableEffect::Answer { ticket, answer } => {
@@ -370,17 +370,17 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
                 let now = self.now();
                 let mut out = Vec::new();
                 self.lease_table.on_keep_alive(now, ticket, keep_alive, &mut out);
-                self.carry_out(out);
+                self.apply_effects(out);
             }
             LeaderRequest::Offer(voter, answer) => {
                 let status = self.group.status();
                 let now = self.agent.env.clock.now();
-                self.see_dismissed();
+                self.update_dismissed();
                 let is_wanted = status.is_leader().then(|| self.planner.on_offer(now, voter, &status));
                 let _ = answer.send(is_wanted);
             }
             LeaderRequest::Manage(manage, answer) => self.manage(manage, answer),
-            LeaderRequest::LetGo(node, answer) => self.let_go(node, answer),
+            LeaderRequest::LetGo(node, answer) => self.remove_departing(node, answer),
             LeaderRequest::Upgrade(answer) => {
                 self.upgrading.push(answer);
                 self.upgrade();
@@ -389,13 +389,13 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
     }
 
     /// Probes members that do not respond to this node although the membership layer considers them alive.
-    fn reach_out(&mut self) {
-        if self.reached_out.elapsed() < REACH_OUT_EACH {
+    fn probe_silent_members(&mut self) {
+        if self.reached_out.elapsed() < SILENT_PROBE_INTERVAL {
             return;
         }
         self.reached_out = Instant::now();
         let peers = &self.agent.env.peers;
-        let is_lost = |age: Option<Duration>| age.is_none_or(|age| age >= REACH_OUT_EACH * 2);
+        let is_lost = |age: Option<Duration>| age.is_none_or(|age| age >= SILENT_PROBE_INTERVAL * 2);
         for (member, _) in self.group.heard().into_iter().filter(|(_, age)| is_lost(*age)) {
             if !peers.is_gone(&member.node) {
                 peers.insist(&member.node);
@@ -407,12 +407,12 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
 
     /// Plans the next membership change and proposes time-driven commands.
     pub(super) fn manage_members(&mut self) {
-        self.reach_out();
+        self.probe_silent_members();
         if self.leading.is_none() {
             return;
         }
-        self.listen();
-        self.see_dismissed();
+        self.report_reachability();
+        self.update_dismissed();
         let env = &self.agent.env;
         let status = self.group.status();
         if !self.stepping && self.failed_at.is_none_or(|failed| failed.elapsed() >= STEP_RETRY_DELAY) {
@@ -442,7 +442,7 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
         if self.leading.is_none() || is_outdated {
             return self.notify_upgraded(false);
         }
-        let is_wanted = !self.upgrading.is_empty() || self.group.look(Objects::wants_version);
+        let is_wanted = !self.upgrading.is_empty() || self.group.with_objects(Objects::wants_version);
         if is_wanted && !self.stepping {
             self.stepping = true;
             let group = self.group.clone();
@@ -458,7 +458,7 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
     }
 
     /// Reports members that have become unreachable or reachable again.
-    fn listen(&mut self) {
+    fn report_reachability(&mut self) {
         let group = self.group.id();
         let now = self.agent.env.clock.now();
         let changes = self.silence.note(now, &self.group.heard());
@@ -492,9 +492,9 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
     /// Returns the time-driven command that is due: resuming grants after a recovery, or trimming logs.
     fn due(&self) -> Option<Command> {
         let stamp = self.agent.env.clock.unix();
-        let (is_trim_due, recovering) = self
-            .group
-            .look(|objects| (objects.is_trim_due(stamp), objects.is_recovering().then(|| objects.epoch())));
+        let (is_trim_due, recovering) = self.group.with_objects(|objects| {
+            (objects.is_trim_due(stamp), objects.is_recovering().then(|| objects.epoch()))
+        });
         if let Some(epoch) = recovering {
             // The old group has been down since the recovery, so all of its leases have expired once the
             // maximum TTL has passed. A new leader restarts the wait.
@@ -504,22 +504,23 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
         is_trim_due.then_some(Command::Trim { stamp })
     }
 
-    pub(super) fn see_dismissed(&mut self) {
-        self.planner.see_dismissed(self.group.look(|objects| objects.dismissed().copied().collect()));
+    pub(super) fn update_dismissed(&mut self) {
+        self.planner
+            .update_dismissed(self.group.with_objects(|objects| objects.dismissed().copied().collect()));
     }
 
     fn step(&mut self, step: Step) {
         self.stepping = true;
         if let Step::AddLearner(learner) = &step {
             // Wake the node, which otherwise checks its membership only occasionally.
-            call(self.agent.clone(), learner.node, Question::Where);
+            call(self.agent.clone(), learner.node, RequestBody::Discover);
         }
         let group = self.group.clone();
-        self.work.spawn(async move { Done::Step(None, make(&group, step).await) });
+        self.work.spawn(async move { Done::Step(None, apply_step(&group, step).await) });
     }
 }
 
-pub(super) async fn make<S: LogStore>(group: &Group<S>, step: Step) -> Result<(), GroupError> {
+pub(super) async fn apply_step<S: LogStore>(group: &Group<S>, step: Step) -> Result<(), GroupError> {
     tracing::info!(group = %group.id(), ?step, "changing the members of the group");
     match step {
         Step::AddLearner(learner) => group.add_learner(learner).await,
@@ -529,14 +530,14 @@ pub(super) async fn make<S: LogStore>(group: &Group<S>, step: Step) -> Result<()
     }
 }
 
-/// Sends `question` to a node and ignores the reply. This prompts the node to check its membership: an idle
+/// Sends `body` to a node and ignores the reply. This prompts the node to check its membership: an idle
 /// node offers itself, and a removed one leaves.
-pub(super) fn call<T: Transport, S: LogStore>(agent: Arc<Agent<T, S>>, node: NodeId, question: Question) {
-    tokio::spawn(async move { agent.ask_node(node, &agent.question(question)).await });
+pub(super) fn call<T: Transport, S: LogStore>(agent: Arc<Agent<T, S>>, node: NodeId, body: RequestBody) {
+    tokio::spawn(async move { agent.call_node(node, &agent.envelope(body)).await });
 }
 
 /// Sends a request to the member's task. Returns `None` if the task is not running.
-pub(crate) async fn ask_leader_task<S: LogStore, A>(
+pub(crate) async fn send_to_leader_task<S: LogStore, A>(
     member: &Member<S>,
     request: impl FnOnce(oneshot::Sender<A>) -> LeaderRequest,
 ) -> Option<A> {

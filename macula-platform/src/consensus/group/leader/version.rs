@@ -15,10 +15,10 @@ use parking_lot::Mutex;
 
 use crate::consensus::LogStore;
 use crate::consensus::group::error::{CoordinationError, Result};
-use crate::consensus::group::leader::task::{LeaderRequest, ask_leader_task};
+use crate::consensus::group::leader::task::{LeaderRequest, send_to_leader_task};
 use crate::consensus::group::member::agent::{Agent, Member};
 use crate::consensus::group::plant::CoordinationBug;
-use crate::consensus::group::wire::message::{Question, Reply};
+use crate::consensus::group::wire::message::{Reply, RequestBody};
 use crate::consensus::objects::{Answer, Command, GroupVersion, Objects, Refusal, Request};
 use crate::consensus::raft::{Group, GroupError};
 
@@ -65,9 +65,9 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         member: &Member<S>,
         mut request: Request,
     ) -> Result<Answer, GroupError> {
-        if member.group.look(|objects| objects.has_to_prepare(&request)) {
+        if member.group.with_objects(|objects| objects.needs_preparation(&request)) {
             request = Box::pin(self.prepare(member, request)).await?;
-            if let Err(refusal) = member.group.look(|objects| objects.check_version(&request)) {
+            if let Err(refusal) = member.group.with_objects(|objects| objects.check_version(&request)) {
                 return Ok(refusal.into());
             }
         }
@@ -77,24 +77,26 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
 
     async fn prepare(&self, member: &Member<S>, request: Request) -> Result<Request, GroupError> {
         // An upgrade exceeds this timeout only during a membership change, which is not worth waiting for.
-        let upgraded =
-            tokio::time::timeout(VERSION_QUERY_TIMEOUT * 2, ask_leader_task(member, LeaderRequest::Upgrade))
-                .await;
+        let upgraded = tokio::time::timeout(
+            VERSION_QUERY_TIMEOUT * 2,
+            send_to_leader_task(member, LeaderRequest::Upgrade),
+        )
+        .await;
         let is_newest = matches!(upgraded, Ok(Some(true)));
         if let Request::Append { log, .. } = &request
             && !is_newest
-            && let Some(request) = member.group.look(|objects| objects.lengthened(log))
+            && let Some(request) = member.group.with_objects(|objects| objects.lengthened(log))
         {
             tracing::warn!(
                 %log,
-                "the log nears 4 GiB, which is all that the release of some member keeps of it: update that member, or the oldest \
+                "the log is close to 4 GiB, the limit of a member that runs an older release: update that member, or the oldest \
                  entries are deleted"
             );
             let by = self.me();
             let stamp = self.env.clock.unix();
             self.propose(member, &Command::Asked { by, stamp, request }).await?;
         }
-        Ok(member.group.look(|objects| objects.adapt(request)))
+        Ok(member.group.with_objects(|objects| objects.adapt(request)))
     }
 
     /// Returns a local refusal if `node` does not support `request`, which then must not be sent.
@@ -109,9 +111,9 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         // Ask for the node's version on a separate stream. A node that runs the first release would treat
         // `request` as malformed and reset the shared stream.
         let broken = |cause: &dyn std::fmt::Display| CoordinationError::Unreachable(cause.to_string());
-        let question = self.question(Question::Where).to_frame().map_err(|cause| broken(&cause))?;
+        let body = self.envelope(RequestBody::Discover).to_frame().map_err(|cause| broken(&cause))?;
         let asking =
-            tokio::time::timeout(VERSION_QUERY_TIMEOUT, Box::pin(self.ask_alone(node, question))).await;
+            tokio::time::timeout(VERSION_QUERY_TIMEOUT, Box::pin(self.call_on_own_stream(node, body))).await;
         let frame = asking.map_err(|cause| broken(&cause))?.map_err(CoordinationError::Unreachable)?;
         let present = Reply::from_frame(&frame).map_err(|cause| broken(&cause))?.version;
         self.versions.note(node, present);
@@ -121,8 +123,8 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
 
     /// Queries a node's version, falling back to the cached one.
     async fn version_of(&self, node: NodeId) -> GroupVersion {
-        let question = self.question(Question::Where);
-        match tokio::time::timeout(VERSION_QUERY_TIMEOUT, self.ask_node(node, &question)).await {
+        let body = self.envelope(RequestBody::Discover);
+        match tokio::time::timeout(VERSION_QUERY_TIMEOUT, self.call_node(node, &body)).await {
             Ok(Ok(reply)) => reply.version,
             _ => self.versions.of(&node),
         }
@@ -131,7 +133,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     /// Upgrades the group if all members support the newest version. Returns whether the group now runs it.
     pub(crate) async fn upgrade(&self, group: &Group<S>) -> bool {
         let version = self.newest_version();
-        if group.look(Objects::version) >= version {
+        if group.with_objects(Objects::version) >= version {
             return true;
         }
         let status = group.status();

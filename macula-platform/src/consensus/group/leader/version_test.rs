@@ -57,7 +57,7 @@ async fn outdated_node_is_served_but_cannot_vote() {
     let newest = Retention { entries: 100, ..Retention::default() };
     mesh.log(0).retain(newest).await.unwrap();
     assert_eq!(mesh.log(0).info().await.unwrap().unwrap().retention, newest);
-    let version = |mesh: &Mesh| mesh.node(0).members()[0].look(Objects::version);
+    let version = |mesh: &Mesh| mesh.node(0).members()[0].with_objects(Objects::version);
     assert_eq!(version(&mesh), GroupVersion::NEWEST);
     mesh.add(first_release());
     mesh.log(1).append("from the first release").await.unwrap();

@@ -26,7 +26,7 @@ use crate::consensus::group::metrics::GroupMetrics;
 use crate::consensus::group::service::CoordinationEnvironment;
 use crate::consensus::group::session::leave::MeshPresence;
 use crate::consensus::group::session::watching::Watchers;
-use crate::consensus::group::wire::message::{Ask, GroupInfo, Outcome, Question, Reply};
+use crate::consensus::group::wire::message::{GroupInfo, Outcome, Reply, RequestBody, RequestEnvelope};
 use crate::consensus::group::wire::pipeline::RequestPipeline;
 use crate::consensus::objects::FencingToken;
 use crate::consensus::raft::{Group, Lead, recovery};
@@ -70,11 +70,11 @@ pub(crate) struct State<S: LogStore> {
     /// Storage id for this node's next replica.
     storage: u64,
     /// A node that mentioned a different group and should be asked about it.
-    pub(crate) stranger: Option<NodeId>,
+    pub(crate) rival_hint: Option<NodeId>,
     /// Nodes that identified themselves as potential founders in the last discovery round.
     pub(crate) founders: Vec<NodeId>,
     /// The store error that currently prevents this node from being a member.
-    pub(crate) trouble: Option<StoreError>,
+    pub(crate) store_error: Option<StoreError>,
     /// The leader that received an operator's request to add this node. Cleared once this node is a voter.
     pub(crate) invited_by: Option<NodeId>,
     /// Members that do not respond. Only set on the leader.
@@ -114,9 +114,9 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
             participation: Participation::default(),
             member: None,
             storage: new_storage(&mut rng),
-            stranger: None,
+            rival_hint: None,
             founders: Vec::new(),
-            trouble: None,
+            store_error: None,
             invited_by: None,
             silent: Vec::new(),
             serving_since: None,
@@ -170,14 +170,14 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     pub(crate) fn superseded(&self) -> Option<GroupId> {
         let state = self.state.lock();
         let is_superseded = state.participation.role() == Role::Superseded;
-        state.participation.foreign().filter(|_| is_superseded).map(|foreign| foreign.group)
+        state.participation.rival().filter(|_| is_superseded).map(|rival| rival.group)
     }
 
     /// Returns a rival group of the realm, as long as the node that reported it is present.
-    pub(crate) fn foreign(&self) -> Option<RivalGroup> {
-        let foreign = self.state.lock().participation.foreign()?;
-        let is_there = || self.env.peers.others(&self.realm).contains(&foreign.node);
-        (self.superseded().is_some() || is_there()).then_some(foreign)
+    pub(crate) fn rival(&self) -> Option<RivalGroup> {
+        let rival = self.state.lock().participation.rival()?;
+        let is_there = || self.env.peers.others(&self.realm).contains(&rival.node);
+        (self.superseded().is_some() || is_there()).then_some(rival)
     }
 
     /// Returns the group followed by the groups it was recovered from.
@@ -229,14 +229,14 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         self.info().map(|info| info.voters).unwrap_or_default()
     }
 
-    pub(crate) fn question(&self, question: Question) -> Ask {
-        Ask { realm: self.realm.clone(), group: None, question }
+    pub(crate) fn envelope(&self, body: RequestBody) -> RequestEnvelope {
+        RequestEnvelope { realm: self.realm.clone(), group: None, body }
     }
 
     /// Builds a reply without a payload.
     pub(crate) fn reply(&self, outcome: Outcome) -> Reply {
         let at = |member: &Member<S>| {
-            member.group.look(|objects| FencingToken::new(objects.epoch(), objects.last_index()))
+            member.group.with_objects(|objects| FencingToken::new(objects.epoch(), objects.last_index()))
         };
         let applied = self.state.lock().member.as_ref().map(at).unwrap_or_default();
         let info = self.info();
@@ -277,7 +277,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     /// Handles a discovery request from `from`. A request from the leader may mean that this node's
     /// membership has changed. A request from a node in a different group makes this node query that node in
     /// return.
-    pub(crate) fn note_asked_by(&self, from: NodeId, theirs: Option<GroupId>) {
+    pub(crate) fn on_discovery_request(&self, from: NodeId, theirs: Option<GroupId>) {
         let leads = self.info().is_some_and(|info| {
             // A client may not know the latest leader. Ordinary discovery requests name the sender's group,
             // so a request without a group may be a prompt from the leader.
@@ -285,20 +285,20 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
             info.leader.is_some_and(|leader| leader.node == from)
                 || may_lead && info.voters.iter().any(|voter| voter.node == from)
         });
-        let foreign = self.foreign().map(|foreign| foreign.group);
+        let rival = self.rival().map(|rival| rival.group);
         let mut state = self.state.lock();
-        let is_stranger =
-            theirs.is_some_and(|theirs| Some(theirs) != foreign && state.participation.is_stranger(theirs));
-        if is_stranger {
-            state.stranger = Some(from);
+        let is_unknown_group = theirs
+            .is_some_and(|theirs| Some(theirs) != rival && state.participation.is_unknown_group(theirs));
+        if is_unknown_group {
+            state.rival_hint = Some(from);
         }
-        if leads || is_stranger {
+        if leads || is_unknown_group {
             self.called.notify_one();
         }
     }
 
     /// Merges the group information reported by `from`.
-    pub(crate) fn learn(&self, from: NodeId, told: &GroupInfo) {
+    pub(crate) fn learn(&self, from: NodeId, reported: &GroupInfo) {
         let mut effects = Vec::new();
         let (before, now) = {
             let State { participation, member, .. } = &mut *self.state.lock();
@@ -315,7 +315,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
                 }
                 (None, None) => false,
             };
-            participation.on_info(from, told, is_co_member, &mut effects);
+            participation.on_info(from, reported, is_co_member, &mut effects);
             (before, participation.group())
         };
         if let (Some(ours), Some(theirs)) = (before, now)
@@ -348,7 +348,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     }
 
     /// Stops acting as a member: drops the handle to the Raft engine, but remembers the other members.
-    pub(crate) fn step_aside(&self) {
+    pub(crate) fn stop_membership(&self) {
         let info = self.info();
         let now = self.env.clock.now();
         {
@@ -364,7 +364,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     }
 
     /// Discards stale group information and triggers discovery.
-    pub(crate) fn forget_known(&self) {
+    pub(crate) fn forget_info(&self) {
         if self.state.lock().participation.forget_info() {
             self.called.notify_one();
         }
@@ -381,7 +381,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
 
     /// Completes when this node switches to a different group. If no group is known yet, finding the first
     /// one does not count as a switch.
-    pub(crate) async fn until_elsewhere(&self) {
+    pub(crate) async fn wait_for_group_change(&self) {
         let mut changed = self.changes();
         let mut first = self.group_id();
         loop {
@@ -405,7 +405,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     }
 
     /// Returns a random, non-zero group id.
-    pub(crate) fn draw_group(&self) -> GroupId {
+    pub(crate) fn random_group_id(&self) -> GroupId {
         GroupId(self.rng.lock().random::<u128>().max(1))
     }
 
@@ -472,7 +472,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     /// `info` as the last known group information.
     pub(crate) async fn give_up(&self, replica: &Replica, info: Option<GroupInfo>) -> Result<()> {
         let _writing = self.writing.lock().await;
-        let nothing = vec![Write::Forget, Write::Set(Slot::Part, Replica::given_up(&self.realm))];
+        let nothing = vec![Write::Forget, Write::Set(Slot::Part, Replica::tombstone(&self.realm))];
         write_durably(&*self.env.store, replica.key, nothing).await?;
         self.forget(info);
         Ok(())

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use macula_proto::{NodeId, Timestamp, decode, wire};
 use prost::Message as _;
 
-use crate::consensus::group::member::starts::{Starts, misses};
+use crate::consensus::group::member::start_markers::{StartMarkers, misses};
 use crate::consensus::group::wire::message::MessageError;
 use crate::consensus::raft::codec::{position_in, position_out, voter_in, voter_out};
 use crate::consensus::raft::{Claim, DurableState, Position};
@@ -18,10 +18,10 @@ use crate::consensus::{GroupId, VoterId};
 pub(crate) struct VoterState {
     pub(crate) voter: VoterId,
     pub(crate) durable: DurableState,
-    /// The voter's recent start markers. See [`Starts`](crate::consensus::group::member::starts::Starts).
+    /// The voter's recent start markers. See [`StartMarkers`](super::start_markers::StartMarkers).
     pub(crate) starts: Vec<u64>,
     /// The responding voter's record of the requester's store.
-    pub(crate) of_requester: Remembered,
+    pub(crate) of_requester: DiskRecord,
     /// Set if the voter resumed from an old copy of its disk. The voter must not lead until its log reaches
     /// this position.
     pub(crate) floor: Option<Position>,
@@ -31,7 +31,7 @@ pub(crate) struct VoterState {
 
 /// One member's record of another member's store.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Remembered {
+pub(crate) struct DiskRecord {
     /// The last start marker seen before this exchange, or 0.
     pub(crate) start: u64,
     /// The last index that the other member acknowledged while this member was its leader, or 0.
@@ -84,7 +84,7 @@ pub(crate) fn find_gap(
 
 /// Returns whether other voters remember activity of this member that is missing from its disk.
 pub(crate) fn is_outdated<'a>(
-    starts: &Starts,
+    starts: &StartMarkers,
     durable: &DurableState,
     others: impl IntoIterator<Item = &'a VoterState>,
 ) -> bool {
@@ -181,7 +181,7 @@ impl VoterState {
             decode(bytes)?;
         let durable =
             DurableState { term, last: last.map(position_in), committed: committed.map(position_in) };
-        let of_requester = Remembered { start: seen, acknowledged };
+        let of_requester = DiskRecord { start: seen, acknowledged };
         let floor = floor.map(position_in);
         Ok(Self { voter: voter_in(voter)?, durable, starts, of_requester, floor, is_unconfirmed: doubted })
     }
@@ -241,7 +241,7 @@ mod tests {
             voter: voter(1),
             durable: DurableState { term, ..durable((term, 20), (term, 20)) },
             starts: Vec::new(),
-            of_requester: Remembered { start: 0, acknowledged },
+            of_requester: DiskRecord { start: 0, acknowledged },
             floor: None,
             is_unconfirmed: false,
         };
@@ -254,7 +254,7 @@ mod tests {
     #[test]
     fn voter_state_round_trips() {
         for durable in [durable((3, 20), (3, 19)), DurableState::default()] {
-            let of_requester = Remembered { start: 30, acknowledged: 17 };
+            let of_requester = DiskRecord { start: 30, acknowledged: 17 };
             let starts = vec![50, 30];
             let floor = durable.last;
             let state =

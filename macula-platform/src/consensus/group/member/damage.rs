@@ -40,7 +40,7 @@ pub(crate) struct Faults {
     /// The engine's last panic, and whether it followed another within [`PROBATION`].
     panicked: Option<(Panicked, bool)>,
     /// Whether this node has already tried to replace a partly damaged replica.
-    has_given_way: bool,
+    has_abandoned: bool,
 }
 
 impl Faults {
@@ -54,7 +54,7 @@ impl Faults {
     }
 
     /// Returns the repeated panic that currently prevents the engine from restarting, if any.
-    fn off(&self) -> Option<Panicked> {
+    fn blocking_panic(&self) -> Option<Panicked> {
         let (panicked, is_repeated) = self.panicked?;
         (is_repeated && panicked.at.elapsed() < PROBATION).then_some(panicked)
     }
@@ -79,7 +79,7 @@ enum Obstacle {
 
 impl<T: Transport, S: LogStore> Agent<T, S> {
     /// Returns the store error behind `error`, if the store is the cause.
-    pub(crate) fn blame(&self, error: &CoordinationError) -> Option<StoreError> {
+    pub(crate) fn store_cause(&self, error: &CoordinationError) -> Option<StoreError> {
         match error {
             // The data is only suspected to be stale, which is resolved by asking the other voters again.
             CoordinationError::Store(StoreError::Doubted(_)) => None,
@@ -91,21 +91,21 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     }
 
     /// Returns the current store problem, with advice for the operator.
-    pub(crate) fn trouble(&self) -> Option<StoreError> {
-        let (trouble, has_given_way) = {
+    pub(crate) fn store_error(&self) -> Option<StoreError> {
+        let (store_error, has_abandoned) = {
             let state = self.state.lock();
-            (state.trouble.clone(), state.faults.has_given_way)
+            (state.store_error.clone(), state.faults.has_abandoned)
         };
-        if trouble.is_some() {
-            return trouble;
+        if store_error.is_some() {
+            return store_error;
         }
         let damage = self.damage()?;
         let is_alone = self.voters().iter().all(|voter| voter.node == self.me());
-        let remedy = match is_alone || has_given_way {
+        let remedy = match is_alone || has_abandoned {
             true => format!("only a backup of {} can restore it", self.files()),
             false => "this node rejoins as a new voter once the others have a majority without it".into(),
         };
-        let damage = self.named(&damage);
+        let damage = self.with_path(&damage);
         Some(StoreError::Lost(format!("{damage}. The node continues with what it can read; {remedy}").into()))
     }
 
@@ -118,7 +118,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
 
     /// Returns whether the running replica is damaged and the other voters have a quorum without it.
     pub(crate) fn should_give_up_replica(&self) -> bool {
-        if self.damage().is_none() || self.state.lock().faults.has_given_way {
+        if self.damage().is_none() || self.state.lock().faults.has_abandoned {
             return false;
         }
         let status = self.status();
@@ -130,22 +130,22 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     ///
     /// # Errors
     /// [`CoordinationError::Store`] with the reason why the node cannot rejoin, and advice for the operator.
-    pub(crate) async fn do_without_store(&self, cause: StoreError) -> Result<()> {
+    pub(crate) async fn fall_back_to_client(&self, cause: StoreError) -> Result<()> {
         if cause.is_damage() {
             return Ok(self.reset_store(&cause).await?);
         }
         // The failure may be temporary. A member already knows the other voters, so only non-members need
         // discovery.
         if self.member().is_none() {
-            self.discover(self.some_others(DISCOVERY_FANOUT)).await;
+            self.discover(self.discovery_targets(DISCOVERY_FANOUT)).await;
         }
         Err(cause.into())
     }
 
     /// Tries once to replace a damaged replica, and returns whether that succeeded. If it did not, the member
     /// continues with the data that is still readable.
-    pub(crate) async fn makes_room(&self, damage: StoreError) -> bool {
-        if std::mem::replace(&mut self.state.lock().faults.has_given_way, true) {
+    pub(crate) async fn try_replace_replica(&self, damage: StoreError) -> bool {
+        if std::mem::replace(&mut self.state.lock().faults.has_abandoned, true) {
             return false;
         }
         let begun = self.reset_store(&damage).await;
@@ -160,9 +160,9 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     ///
     /// # Errors
     /// [`CoordinationError::Store`] if the engine may not restart yet and the replica cannot be abandoned.
-    pub(crate) async fn gave_way_to_others(&self) -> Result<bool> {
-        let off = self.state.lock().faults.off();
-        let Some(panicked) = off else { return Ok(false) };
+    pub(crate) async fn abandon_after_panics(&self) -> Result<bool> {
+        let blocking_panic = self.state.lock().faults.blocking_panic();
+        let Some(panicked) = blocking_panic else { return Ok(false) };
         if self.reset_store(&StoreError::Lost(panicked.to_string().into())).await.is_ok() {
             return Ok(true);
         }
@@ -178,9 +178,9 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     /// # Errors
     /// An error that explains why the files were kept, with advice for the operator.
     async fn reset_store(&self, cause: &StoreError) -> Result<(), StoreError> {
-        self.step_aside();
+        self.stop_membership();
         let realm = &self.realm;
-        let cause = self.named(cause);
+        let cause = self.with_path(cause);
         let obstacle = match self.replace_store().await {
             Ok(aside) => {
                 tracing::warn!(
@@ -190,13 +190,13 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
                 );
                 return Ok(());
             }
-            Err(Obstacle::Alone | Obstacle::Stranger) if self.has_just_begun() => Obstacle::Searching,
+            Err(Obstacle::Alone | Obstacle::Stranger) if self.is_starting_up() => Obstacle::Searching,
             Err(obstacle) => obstacle,
         };
         Err(StoreError::Lost(format!("{cause}. {}", obstacle.remedy(&self.files())).into()))
     }
 
-    fn has_just_begun(&self) -> bool {
+    fn is_starting_up(&self) -> bool {
         let since = self.state.lock().aside_since;
         since.is_some_and(|since| self.env.clock.now().since(since) < SEARCH_MAX)
     }
@@ -216,8 +216,8 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         if !is_ours {
             return Err(Obstacle::Stranger);
         }
-        let mut marks = self.marks_of_others()?;
-        marks.push((info.group, Replica::given_up(&self.realm)));
+        let mut marks = self.other_realms_tombstones()?;
+        marks.push((info.group, Replica::tombstone(&self.realm)));
         let _writing = self.writing.lock().await;
         let aside = self.env.store.replace(marks).map_err(Obstacle::Store)?;
         self.forget(Some(info));
@@ -225,20 +225,20 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     }
 
     /// Returns the tombstones of other realms, which must be carried over to a new store.
-    fn marks_of_others(&self) -> Result<Vec<(GroupId, Bytes)>, Obstacle> {
+    fn other_realms_tombstones(&self) -> Result<Vec<(GroupId, Bytes)>, Obstacle> {
         let Ok(replicas) = self.env.store.groups() else {
             return if self.is_only_realm { Ok(Vec::new()) } else { Err(Obstacle::OtherRealms) };
         };
         let others = replicas.into_iter().filter(|(_, bytes)| !Replica::is_of(bytes.clone(), &self.realm));
         let others: Vec<_> = others.collect();
-        match others.iter().all(|(_, bytes)| Replica::is_given_up(bytes.clone())) {
+        match others.iter().all(|(_, bytes)| Replica::is_tombstone(bytes.clone())) {
             true => Ok(others),
             false => Err(Obstacle::OtherRealms),
         }
     }
 
     /// Formats `cause`, prefixed with the store's path.
-    fn named(&self, cause: &StoreError) -> String {
+    fn with_path(&self, cause: &StoreError) -> String {
         let text = cause.to_string();
         match self.env.store.path().map(|path| path.display().to_string()) {
             Some(path) if !text.contains(&path) => format!("{path}: {text}"),

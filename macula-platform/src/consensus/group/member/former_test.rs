@@ -1,7 +1,7 @@
 //! Voters that return after they and the other voters they know have been replaced.
 
 use super::*;
-use crate::consensus::group::wire::message::{Outcome, Question};
+use crate::consensus::group::wire::message::{Outcome, RequestBody};
 
 /// The roles in a group of three voters among six nodes.
 struct Roles {
@@ -93,8 +93,8 @@ async fn former_voter_sends_non_idempotent_requests_directly() {
         mesh.network.partition(me, mesh.node(at).me());
     }
     let agent = mesh.node(former).agent();
-    assert!(agent.misses_leader(&leader));
-    let asking = agent.ask_leader(leader, Question::Manage(Manage::Transfer(Some(leader))));
+    assert!(agent.has_lost_leader(&leader));
+    let asking = agent.call_leader(leader, RequestBody::Manage(Manage::Transfer(Some(leader))));
     let reply = tokio::time::timeout(Duration::from_secs(1), asking).await.unwrap().unwrap();
     assert_eq!(reply.outcome, Outcome::Done);
 }

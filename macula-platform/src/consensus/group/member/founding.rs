@@ -13,7 +13,7 @@ use crate::consensus::group::wire::message::Reply;
 use crate::consensus::{LogStore, VoterId};
 
 /// Number of nodes queried per round when searching for the expected founders.
-const SEARCHED_AT_ONCE: usize = 64;
+const SEARCH_FANOUT: usize = 64;
 
 /// The reason why a potential founder is still waiting.
 #[derive(Debug, thiserror::Error)]
@@ -43,9 +43,9 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     pub(crate) fn founder_candidates(&self) -> BTreeSet<NodeId> {
         let expects_others = self.config.founding == Founding::Others && self.config.founders_expected > 0;
         if !expects_others || self.group_id().is_some() {
-            return self.some_others(DISCOVERY_FANOUT);
+            return self.discovery_targets(DISCOVERY_FANOUT);
         }
-        let mut asked = self.some_others(SEARCHED_AT_ONCE);
+        let mut asked = self.discovery_targets(SEARCH_FANOUT);
         asked.extend(&self.state.lock().founders);
         asked
     }

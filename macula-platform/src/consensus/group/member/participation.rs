@@ -70,7 +70,7 @@ pub(crate) struct Participation {
     /// Group information reported by peers.
     info: Option<GroupInfo>,
     /// A rival group in the realm.
-    foreign: Option<RivalGroup>,
+    rival: Option<RivalGroup>,
     /// A group that this node abandoned for another. Reports about it are ignored.
     abandoned: Option<GroupId>,
 }
@@ -94,8 +94,8 @@ impl Participation {
         self.info.as_ref()
     }
 
-    pub(crate) const fn foreign(&self) -> Option<RivalGroup> {
-        self.foreign
+    pub(crate) const fn rival(&self) -> Option<RivalGroup> {
+        self.rival
     }
 
     /// Returns the group and the groups it was recovered from.
@@ -109,7 +109,7 @@ impl Participation {
     }
 
     /// Returns whether `theirs` is neither this node's group nor one it has abandoned.
-    pub(crate) fn is_stranger(&self, theirs: GroupId) -> bool {
+    pub(crate) fn is_unknown_group(&self, theirs: GroupId) -> bool {
         self.group().is_some_and(|ours| ours != theirs) && self.abandoned != Some(theirs)
     }
 
@@ -180,11 +180,11 @@ impl Participation {
                 && kinship == GroupLineage::Newer
                 && self.info.as_ref().is_some_and(is_voter);
             if !follows {
-                let foreign = RivalGroup { group: reported.group, node: from, kinship };
-                if self.foreign.is_none_or(|known| known.group != foreign.group) {
-                    out.push(Effect::Warn(foreign));
+                let rival = RivalGroup { group: reported.group, node: from, kinship };
+                if self.rival.is_none_or(|known| known.group != rival.group) {
+                    out.push(Effect::Warn(rival));
                 }
-                self.foreign = Some(foreign);
+                self.rival = Some(rival);
                 if self.replica.is_some() && kinship == GroupLineage::Newer && is_co_member(&from) {
                     self.state = ReplicaState::Superseded;
                     out.push(Effect::Stop);
@@ -192,7 +192,7 @@ impl Participation {
                 return;
             }
         }
-        self.foreign.take_if(|foreign| foreign.node == from || foreign.group == reported.group);
+        self.rival.take_if(|rival| rival.node == from || rival.group == reported.group);
         if let Some(info) =
             newest(self.info.as_ref(), from, reported).filter(|info| self.info.as_ref() != Some(info))
         {

@@ -35,9 +35,9 @@ fn is_co_member(id: &NodeId) -> bool {
     [1, 2, 3].map(node).contains(id)
 }
 
-fn tell(participation: &mut Participation, from: u8, told: &GroupInfo) -> Vec<Effect> {
+fn tell(participation: &mut Participation, from: u8, reported: &GroupInfo) -> Vec<Effect> {
     let mut out = Vec::new();
-    participation.on_info(node(from), told, is_co_member, &mut out);
+    participation.on_info(node(from), reported, is_co_member, &mut out);
     out
 }
 
@@ -46,8 +46,8 @@ fn client_follows_a_recovery_reported_by_a_voter() {
     let mut participation = Participation::default();
     assert_eq!(tell(&mut participation, 2, &info(1, Some(1), 5)), [Effect::Changed]);
     assert_eq!(tell(&mut participation, 2, &info(1, Some(1), 5)), [], "a repeated report changes nothing");
-    let foreign = RivalGroup { group: GroupId(2), node: node(9), kinship: GroupLineage::Newer };
-    assert_eq!(tell(&mut participation, 9, &info(2, Some(9), 1)), [Effect::Warn(foreign)]);
+    let rival = RivalGroup { group: GroupId(2), node: node(9), kinship: GroupLineage::Newer };
+    assert_eq!(tell(&mut participation, 9, &info(2, Some(9), 1)), [Effect::Warn(rival)]);
     assert_eq!((participation.role(), participation.group()), (Role::Client, Some(GroupId(1))));
     assert_eq!(tell(&mut participation, 3, &info(2, Some(3), 1)), [Effect::Changed]);
     assert_eq!(participation.group(), Some(GroupId(2)));
@@ -92,9 +92,9 @@ enum Op {
 
 fn op() -> impl Strategy<Value = Op> {
     let group = (1..7u8).prop_map(u128::from);
-    let told = (1..6u8, group, prop::option::of(1..4u8), 0..4u64);
+    let reported = (1..6u8, group, prop::option::of(1..4u8), 0..4u64);
     prop_oneof![
-        8 => told.prop_map(|(from, group, leader, term)| Op::Told { from, group, leader, term }),
+        8 => reported.prop_map(|(from, group, leader, term)| Op::Told { from, group, leader, term }),
         3 => Just(Op::Read),
         3 => Just(Op::Trust),
         1 => Just(Op::Rest),
@@ -113,7 +113,7 @@ struct Pair {
     is_read: bool,
     is_trusted: bool,
     is_superseded: bool,
-    given_up: Option<u128>,
+    tombstone: Option<u128>,
     /// Number of groups that this node has founded.
     founded: u128,
 }
@@ -123,11 +123,11 @@ impl Pair {
         self.is_read && self.disk.is_some()
     }
 
-    fn hear(&mut self, from: u8, told: &GroupInfo) {
+    fn hear(&mut self, from: u8, reported: &GroupInfo) {
         let before = self.participation.info().cloned();
-        let effects = tell(&mut self.participation, from, told);
-        let is_recovered = self.disk.is_some_and(|ours| told.replaces.contains(&GroupId(ours)));
-        let is_avoided = self.given_up.map(GroupId) == Some(told.group);
+        let effects = tell(&mut self.participation, from, reported);
+        let is_recovered = self.disk.is_some_and(|ours| reported.replaces.contains(&GroupId(ours)));
+        let is_avoided = self.tombstone.map(GroupId) == Some(reported.group);
         let is_news = self.has_replica() && is_recovered && is_co_member(&node(from)) && !is_avoided;
         assert_eq!(effects.contains(&Effect::Stop), is_news && !self.is_superseded);
         self.is_superseded |= is_news;
@@ -171,14 +171,14 @@ impl Pair {
             Op::GiveUp { is_for_other } if self.has_replica() => {
                 if is_for_other {
                     self.participation.avoid();
-                    self.given_up = self.disk;
+                    self.tombstone = self.disk;
                 }
                 self.participation.give_up(None);
                 (self.disk, self.is_trusted, self.is_superseded) = (None, false, false);
             }
             Op::Recover if self.disk.is_some_and(|ours| ours < 3) => {
                 self.participation.give_up(None);
-                self.disk = self.disk.map(|ours| ours + 1).filter(|new| Some(*new) != self.given_up);
+                self.disk = self.disk.map(|ours| ours + 1).filter(|new| Some(*new) != self.tombstone);
                 (self.is_read, self.is_trusted, self.is_superseded) = (false, false, false);
             }
             Op::Read | Op::Run | Op::GiveUp { .. } | Op::Recover => {}
@@ -201,8 +201,11 @@ impl Pair {
                 "a member of one group belongs to another"
             );
         }
-        let given_up = self.given_up.map(GroupId);
-        assert!(given_up.is_none() || self.participation.group() != given_up, "it came back to {given_up:?}");
+        let tombstone = self.tombstone.map(GroupId);
+        assert!(
+            tombstone.is_none() || self.participation.group() != tombstone,
+            "it came back to {tombstone:?}"
+        );
     }
 }
 

@@ -23,7 +23,7 @@ use crate::consensus::group::member::agent::{Agent, Member};
 use crate::consensus::group::member::replica::Replica;
 use crate::consensus::group::member::run::{DISCOVERY_FANOUT, DISCOVERY_TIMEOUT};
 use crate::consensus::group::session::query::Query;
-use crate::consensus::group::wire::message::{Ask, Outcome, Question, Reply};
+use crate::consensus::group::wire::message::{Outcome, Reply, RequestBody, RequestEnvelope};
 use crate::consensus::objects::{Command, Epoch, Objects};
 use crate::consensus::raft::{GroupStatus, recovery};
 use crate::consensus::{GroupId, LogStore, VoterId};
@@ -36,10 +36,10 @@ const EPOCH_AHEAD_MAX: u64 = 100 * 365 * 86_400;
 pub(crate) const ELECTIONS: u32 = 8;
 
 /// Time to wait for this node to become the leader of the recovered group.
-const LEADS_WITHIN: Duration = Duration::from_secs(10);
+const LEADERSHIP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Time to wait for a rival group to raise its epoch. Allows for a leader election there.
-const RAISED_WITHIN: Duration = Duration::from_secs(10);
+const RAISE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Delay between attempts to raise a rival group's epoch.
 const RAISE_RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -120,13 +120,13 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     pub(crate) async fn recover(self: &Arc<Self>, force: bool) -> Result<Recovered> {
         let status = match self.member() {
             Some(member) => member.group.status(),
-            None => self.replica_at_rest()?.1,
+            None => self.stored_replica_status()?.1,
         };
         if status.voters.is_empty() {
             return Err(CoordinationError::Unwilling("the group has not admitted this node yet".into()));
         }
         if !force {
-            self.refuse_unless_lost(&status).await?;
+            self.check_quorum_lost(&status).await?;
         }
         let recovered = {
             let _moving = self.moving.lock().await;
@@ -134,8 +134,8 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
                 member.group.stop().await;
             }
             let _writing = self.writing.lock().await;
-            let (before, _) = self.replica_at_rest()?;
-            let replica = Replica { owner: Some(self.me()), ..before.recovered_as(self.draw_group()) };
+            let (before, _) = self.stored_replica_status()?;
+            let replica = Replica { owner: Some(self.me()), ..before.recovered_as(self.random_group_id()) };
             // Derive the epoch from the wall clock, so that recoveries on different members get distinct
             // epochs.
             let epoch = Epoch(self.env.clock.unix().0 / 1_000);
@@ -155,7 +155,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         };
         tracing::warn!(realm = %self.realm, ?recovered, "recovered the group from a lost quorum, as an operator asked");
         // The recovery is already durable, even if this times out.
-        let _ = tokio::time::timeout(LEADS_WITHIN, self.until_leading(recovered.group)).await;
+        let _ = tokio::time::timeout(LEADERSHIP_TIMEOUT, self.until_leading(recovered.group)).await;
         Ok(recovered)
     }
 
@@ -170,19 +170,19 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
 
     /// Asks the rival group to raise its epoch above that of this node's group, which is about to be
     /// abandoned.
-    pub(crate) async fn have_epoch_raised_by(&self, foreign: RivalGroup) -> Result<()> {
+    pub(crate) async fn request_epoch_raise(&self, rival: RivalGroup) -> Result<()> {
         // A group recovered from this one already has a higher epoch.
-        if foreign.kinship == GroupLineage::Newer {
+        if rival.kinship == GroupLineage::Newer {
             return Ok(());
         }
         let member = self.member().ok_or_else(|| CoordinationError::NoMember(self.realm.clone()))?;
-        let question = Question::Outgrow(member.group.look(Objects::epoch));
-        let ask = Ask { group: Some(foreign.group), ..self.question(question) };
-        let mut node = foreign.node;
+        let body = RequestBody::RaiseEpoch(member.group.with_objects(Objects::epoch));
+        let envelope = RequestEnvelope { group: Some(rival.group), ..self.envelope(body) };
+        let mut node = rival.node;
         let mut why = String::new();
         let asking = async {
             loop {
-                let reply = tokio::time::timeout(DISCOVERY_TIMEOUT, self.ask_node(node, &ask)).await;
+                let reply = tokio::time::timeout(DISCOVERY_TIMEOUT, self.call_node(node, &envelope)).await;
                 let reply = reply.ok().and_then(Result::ok);
                 if reply.as_ref().is_some_and(|reply| reply.outcome == Outcome::Done) {
                     return;
@@ -196,12 +196,12 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
                 tokio::time::sleep(RAISE_RETRY_DELAY).await;
                 node = match leader {
                     Some(leader) => leader,
-                    None => self.other_leader_of(foreign, node).await,
+                    None => self.other_leader_of(rival, node).await,
                 };
             }
         };
-        tokio::time::timeout(RAISED_WITHIN, asking).await.map_err(|_| {
-            let RivalGroup { group, .. } = foreign;
+        tokio::time::timeout(RAISE_TIMEOUT, asking).await.map_err(|_| {
+            let RivalGroup { group, .. } = rival;
             CoordinationError::Unwilling(format!(
                 "nothing was abandoned: the other group, {group}, must first make its fencing tokens larger than those of this one, and \
                  does not: {why}"
@@ -210,21 +210,21 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     }
 
     /// Finds a likely leader of the rival group other than `asked`.
-    async fn other_leader_of(&self, foreign: RivalGroup, asked: NodeId) -> NodeId {
-        let replies = self.discover(self.some_others(DISCOVERY_FANOUT)).await;
-        let is_theirs = |reply: &Reply| reply.info.as_ref().is_some_and(|info| info.group == foreign.group);
+    async fn other_leader_of(&self, rival: RivalGroup, asked: NodeId) -> NodeId {
+        let replies = self.discover(self.discovery_targets(DISCOVERY_FANOUT)).await;
+        let is_theirs = |reply: &Reply| reply.info.as_ref().is_some_and(|info| info.group == rival.group);
         let theirs = replies.iter().filter(|(_, reply)| is_theirs(reply));
         let mut leaders = theirs.map(|(node, reply)| reply.leader().unwrap_or(*node));
-        leaders.find(|node| *node != asked).unwrap_or(foreign.node)
+        leaders.find(|node| *node != asked).unwrap_or(rival.node)
     }
 
-    async fn refuse_unless_lost(&self, status: &GroupStatus) -> Result<()> {
+    async fn check_quorum_lost(&self, status: &GroupStatus) -> Result<()> {
         let unwilling = |why: String| Err(CoordinationError::Unwilling(why));
         if let Some(group) = self.superseded() {
             return unwilling(format!("the group has been recovered already, as {group}"));
         }
         let timeout = self.config.timing.election_timeout * ELECTIONS;
-        match self.ask(Question::Query(Query::Sessions(None)), timeout).await {
+        match self.call(RequestBody::Query(Query::Sessions(None)), timeout).await {
             Ok(_) => return unwilling("the group has a leader that a majority follows".into()),
             Err(CoordinationError::Unavailable { .. } | CoordinationError::NoGroup { .. }) => {}
             // A suspect local store must not block the recovery.
@@ -234,11 +234,11 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         // Probe the voters directly, since the failure detector lags.
         let votes = usize::from(status.voters.contains(&status.me));
         let others = status.voters.iter().map(|voter| voter.node).filter(|node| *node != self.me());
-        let living = self.discover(others.collect()).await.len() + votes;
+        let alive = self.discover(others.collect()).await.len() + votes;
         let voters = status.voters.len();
-        if living * 2 > voters {
+        if alive * 2 > voters {
             return unwilling(format!(
-                "{living} of the {voters} voters are running: a majority, which elects a leader by itself. If they have lost their data, \
+                "{alive} of the {voters} voters are running: a majority, which elects a leader by itself. If they have lost their data, \
                  or belong to another group, force the recovery (--force)"
             ));
         }
@@ -255,7 +255,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
                 return;
             }
         };
-        member.group.wait_until(LEADS_WITHIN, GroupStatus::is_leader).await;
+        member.group.wait_until(LEADERSHIP_TIMEOUT, GroupStatus::is_leader).await;
     }
 }
 

@@ -290,8 +290,8 @@ async fn watch_streams_per_node_are_limited() {
     // tidy: allow(sleep): paused time; lets the member notice that the streams have ended
     tokio::time::sleep(Duration::from_secs(1)).await;
     let (_tx, mut again) = transport.stream(mesh.node(at).me(), first).await.unwrap();
-    let told = tokio::time::timeout(Duration::from_secs(1), again.recv()).await;
-    assert!(told.is_err(), "the stream must stay open");
+    let reported = tokio::time::timeout(Duration::from_secs(1), again.recv()).await;
+    assert!(reported.is_err(), "the stream must stay open");
 }
 
 #[path = "copy_test.rs"]

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use macula_proto::{MessageError, NodeId, Realm, decode, wire};
 use prost::Message as _;
 
-use crate::consensus::group::member::starts::Starts;
+use crate::consensus::group::member::start_markers::StartMarkers;
 use crate::consensus::group::wire::message::GroupInfo;
 use crate::consensus::objects::codec::id_out;
 use crate::consensus::raft::codec::{group_of, group_parts, position_in, position_out, voter_in, voter_out};
@@ -33,24 +33,24 @@ pub(crate) struct Replica {
     /// The node that wrote the replica. The first release did not record it.
     pub(crate) owner: Option<NodeId>,
     /// Start markers, which reveal whether the replica was restored from an old copy.
-    pub(crate) starts: Starts,
+    pub(crate) starts: StartMarkers,
 }
 
 impl Replica {
     /// Creates metadata for a group that has not been recovered on this node.
     pub(crate) const fn new(group: GroupId, storage: u64, replaces: Vec<GroupId>) -> Self {
-        Self { key: group, group, storage, replaces, owner: None, starts: Starts::new() }
+        Self { key: group, group, storage, replaces, owner: None, starts: StartMarkers::new() }
     }
 
     /// Returns the metadata after a recovery that creates `group`.
     pub(crate) fn recovered_as(&self, group: GroupId) -> Self {
         let replaces = [self.group].into_iter().chain(self.replaces.iter().copied());
         let replaces = replaces.take(REPLACED_MAX).collect();
-        Self { group, replaces, starts: Starts::new(), ..self.clone() }
+        Self { group, replaces, starts: StartMarkers::new(), ..self.clone() }
     }
 
     pub(crate) fn write(&self, realm: &Realm) -> Write {
-        let Starts { own, seen, is_outdated, floor, had_copies } = &self.starts;
+        let StartMarkers { own, seen, is_outdated, floor, had_copies } = &self.starts;
         let seen_out = |(voter, start): (&VoterId, &u64)| wire::VoterStart {
             voter: Some(voter_out(voter)),
             start: *start,
@@ -90,7 +90,7 @@ impl Replica {
     }
 
     /// Returns the tombstone for an abandoned replica.
-    pub(crate) fn given_up(realm: &Realm) -> Bytes {
+    pub(crate) fn tombstone(realm: &Realm) -> Bytes {
         let part = wire::GroupPart { realm: realm.to_wire(), storage: NO_STORAGE, ..Default::default() };
         part.encode_to_vec().into()
     }
@@ -101,7 +101,7 @@ impl Replica {
     }
 
     /// Returns whether stored metadata is a tombstone, of any realm.
-    pub(crate) fn is_given_up(part: Bytes) -> bool {
+    pub(crate) fn is_tombstone(part: Bytes) -> bool {
         decode(part).is_ok_and(|part: wire::GroupPart| part.storage == NO_STORAGE)
     }
 
@@ -128,7 +128,7 @@ impl Replica {
         let seen_in = |seen: wire::VoterStart| Some((voter_in(seen.voter).ok()?, seen.start));
         let seen = seen.into_iter().filter_map(seen_in).collect();
         let floor = floor.map(position_in);
-        let starts = Starts { own: starts, seen, is_outdated: outdated, floor, had_copies: outgrows };
+        let starts = StartMarkers { own: starts, seen, is_outdated: outdated, floor, had_copies: outgrows };
         let group = group.map_or(key, name_in);
         let replaces = names_in(replaces);
         let owner = NodeId::try_from(owner.as_ref()).ok();
@@ -164,7 +164,7 @@ mod tests {
         let owner = NodeId::from_bytes([7; 32]);
         let seen = [(VoterId { node: owner, storage: 9 }, 40)].into();
         let floor = Some(position_in(wire::RaftPosition { term: 2, index: 9 }));
-        let starts = Starts { own: vec![50, 30], seen, is_outdated: true, floor, had_copies: true };
+        let starts = StartMarkers { own: vec![50, 30], seen, is_outdated: true, floor, had_copies: true };
         let first = Replica { owner: Some(owner), starts, ..Replica::new(GroupId(7), 3, Vec::new()) };
         let recovered = first.recovered_as(GroupId(8)).recovered_as(GroupId(9));
         assert_eq!((recovered.key, recovered.group), (GroupId(7), GroupId(9)));
@@ -176,9 +176,9 @@ mod tests {
             assert_eq!(Replica::read(GroupId(7), bytes.clone(), &home).unwrap(), Some(part));
             assert_eq!(Replica::read(GroupId(7), bytes, &away).unwrap(), None);
         }
-        let given_up = Replica::given_up(&home);
-        assert!(Replica::is_given_up(given_up.clone()) && Replica::is_of(given_up.clone(), &home));
-        assert!(!Replica::is_of(given_up, &away));
+        let tombstone = Replica::tombstone(&home);
+        assert!(Replica::is_tombstone(tombstone.clone()) && Replica::is_of(tombstone.clone(), &home));
+        assert!(!Replica::is_of(tombstone, &away));
         let many = (0..20).fold(Replica::new(GroupId(1), 1, Vec::new()), |part, number| {
             part.recovered_as(GroupId(100 + number))
         });

@@ -14,7 +14,7 @@
 //! (`recover.rs`).
 //!
 //! The store detects when its file has been copied ([`LogStore::doubt`]). Whole-disk copies preserve the
-//! file's identity and are detected by the other voters instead (`copies.rs`).
+//! file's identity and are detected by the other voters instead (`rollback.rs`).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -26,9 +26,9 @@ use macula_transport::Transport;
 use crate::consensus::group::error::{CoordinationError, Result};
 use crate::consensus::group::member::agent::Agent;
 use crate::consensus::group::member::compare::{Gap, find_gap, lacks_acknowledged};
-use crate::consensus::group::member::copies::COMPARE_TIMEOUT;
 use crate::consensus::group::member::recover::ELECTIONS;
 use crate::consensus::group::member::replica::Replica;
+use crate::consensus::group::member::rollback::COMPARE_TIMEOUT;
 use crate::consensus::group::member::run::{DISCOVERY_FANOUT, DISCOVERY_TIMEOUT, Running};
 use crate::consensus::group::wire::message::GroupInfo;
 use crate::consensus::raft::{GroupStatus, Position, recovery};
@@ -36,7 +36,7 @@ use crate::consensus::store::write_durably;
 use crate::consensus::{LogStore, StoreError, VoterId};
 
 /// Time that a sole voter spends searching for other voters, which may have joined after its data was copied.
-const ALONE_AFTER: Duration = Duration::from_secs(3);
+const SOLE_VOTER_SEARCH: Duration = Duration::from_secs(3);
 
 /// The combined state of all voters.
 struct Agreed {
@@ -62,14 +62,14 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
             }
             // Boxed because the future is large and rarely needed.
             if let Some(damage) = store.damage(key)
-                && Box::pin(self.makes_room(damage)).await
+                && Box::pin(self.try_replace_replica(damage)).await
             {
                 return Ok(None);
             }
             self.state.lock().faults.note(&before.group);
         }
         store.begin(key)?;
-        if Box::pin(self.gave_way_to_others()).await? {
+        if Box::pin(self.abandon_after_panics()).await? {
             return Ok(None);
         }
         if replica.owner.is_none_or(|owner| owner == self.me()) {
@@ -109,7 +109,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         }
         let mut is_old = replica.starts.is_outdated;
         if !is_old && self.env.store.is_questioned() {
-            let states = self.ask_states(&replica, voters, COMPARE_TIMEOUT).await?;
+            let states = self.fetch_states(&replica, voters, COMPARE_TIMEOUT).await?;
             is_old = !self.check_own_state(states.values()).await?;
         }
         let text = "this node's copy of the group is outdated: other voters have newer entries";
@@ -127,7 +127,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         voters: BTreeSet<VoterId>,
     ) -> Result<bool> {
         let Some(replica) = self.replica() else { return Ok(false) };
-        self.step_aside();
+        self.stop_membership();
         let leads = self.leader_without_self().await;
         if self.superseded().is_some() {
             return Ok(false);
@@ -158,12 +158,13 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     /// Returns the group information of a leader that has a quorum without this node.
     pub(crate) async fn leader_without_self(&self) -> Option<GroupInfo> {
         // Peers may know of new voters or of a recovery.
-        self.discover(self.some_others(DISCOVERY_FANOUT)).await;
+        self.discover(self.discovery_targets(DISCOVERY_FANOUT)).await;
         if self.known()?.voters.iter().all(|voter| voter.node == self.me()) {
             return None;
         }
         // Allow time for an election, since this node may have been the leader.
-        self.ask_leader_where(DISCOVERY_TIMEOUT.max(self.config.timing.election_timeout * ELECTIONS)).await
+        self.fetch_info_from_leader(DISCOVERY_TIMEOUT.max(self.config.timing.election_timeout * ELECTIONS))
+            .await
     }
 
     /// Collects and compares the durable state of all voters.
@@ -173,7 +174,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         sets: &[BTreeSet<VoterId>],
         voters: &BTreeSet<VoterId>,
     ) -> Result<Agreed, Gap> {
-        let mut states = self.ask_states(replica, voters, DISCOVERY_TIMEOUT).await.unwrap_or_default();
+        let mut states = self.fetch_states(replica, voters, DISCOVERY_TIMEOUT).await.unwrap_or_default();
         let starts =
             states.values().map(|state| state.of_requester.start).filter(|start| *start > 0).collect();
         if let Ok(mine) = self.state_on_disk(replica) {
@@ -188,7 +189,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
             find_gap(sets, &states.into_iter().map(|(voter, state)| (voter, state.durable)).collect())?;
         let since = self.state.lock().aside_since.unwrap_or_default();
         let is_alone = voters.iter().all(|voter| voter.node == self.me());
-        if is_alone && self.env.clock.now().since(since) < ALONE_AFTER {
+        if is_alone && self.env.clock.now().since(since) < SOLE_VOTER_SEARCH {
             return Err(Gap::Others);
         }
         Ok(Agreed { term, starts, newest })
@@ -207,9 +208,9 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
             replica.starts.had_copies = true;
         });
         let replica = replica.await?;
-        recovery::give_vote_up(store, replica.key, me, agreed.term).await?;
-        let told = self.ask_states(&replica, voters, DISCOVERY_TIMEOUT).await?;
-        let silent = voters.iter().filter(|voter| **voter != me && !told.contains_key(voter));
+        recovery::block_votes_through(store, replica.key, me, agreed.term).await?;
+        let reported = self.fetch_states(&replica, voters, DISCOVERY_TIMEOUT).await?;
+        let silent = voters.iter().filter(|voter| **voter != me && !reported.contains_key(voter));
         let silent: Vec<NodeId> = silent.map(|voter| voter.node).collect();
         if !silent.is_empty() {
             return Ok(Some(Gap::Silent(silent)));
@@ -220,7 +221,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     }
 
     /// Reads the stored replica and its status while no engine is running.
-    pub(crate) fn replica_at_rest(&self) -> Result<(Replica, GroupStatus)> {
+    pub(crate) fn stored_replica_status(&self) -> Result<(Replica, GroupStatus)> {
         let replica =
             self.stored_replica()?.ok_or_else(|| CoordinationError::NoMember(self.realm.clone()))?;
         let me = VoterId { node: self.me(), storage: replica.storage };

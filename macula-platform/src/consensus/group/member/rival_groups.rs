@@ -52,24 +52,24 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         let newcomers = self.sample(&newcomers, DISCOVERY_FANOUT);
         last.asked.extend(&newcomers);
         // If this member has lost contact, the group may have continued without it.
-        let is_alone = !running.is_in_touch(status);
-        let stranger = self.state.lock().stranger.take();
-        let foreign = self.foreign();
-        let is_hinted = is_alone || stranger.is_some() || foreign.is_some() || !newcomers.is_empty();
+        let is_alone = !running.has_contact(status);
+        let rival_hint = self.state.lock().rival_hint.take();
+        let rival = self.rival();
+        let is_hinted = is_alone || rival_hint.is_some() || rival.is_some() || !newcomers.is_empty();
         if !is_hinted && !self.is_new(running) && now.since(last.at) < RIVAL_SCAN_INTERVAL {
             return;
         }
         last.at = now;
         // Query a random node, the leader and one other member. That member may have been recovered into a
         // new group without this node.
-        let mut asked = self.some_others(1);
+        let mut asked = self.discovery_targets(1);
         let members = status.voters.iter().chain(&status.learners).map(|member| member.node);
         asked.extend(self.sample(&members.filter(|node| *node != me).collect::<Vec<_>>(), 1));
         asked.extend(status.leader.map(|leader| leader.node));
-        asked.extend(stranger.into_iter().chain(foreign.map(|foreign| foreign.node)).chain(newcomers));
+        asked.extend(rival_hint.into_iter().chain(rival.map(|rival| rival.node)).chain(newcomers));
         asked.remove(&me);
         let replies = self.discover(asked).await;
-        let Some(found) = self.foreign().filter(|_| foreign.is_none()) else { return };
+        let Some(found) = self.rival().filter(|_| rival.is_none()) else { return };
         // Query the rival's voters too, so that they query back and notice the conflict.
         let infos = replies.into_iter().filter_map(|(_, reply)| reply.info);
         let voters = infos.filter(|info| info.group == found.group).flat_map(|info| info.voters);

@@ -20,7 +20,7 @@ use crate::consensus::group::member::recover::GroupLineage;
 use crate::consensus::group::member::replica::Replica;
 use crate::consensus::group::member::rival_groups::{RIVAL_SCAN_INTERVAL, RivalScan};
 use crate::consensus::group::session::query::Query;
-use crate::consensus::group::wire::message::{Ask, GroupInfo, Manage, Question, Reply};
+use crate::consensus::group::wire::message::{GroupInfo, Manage, Reply, RequestBody, RequestEnvelope};
 use crate::consensus::raft::{Group, GroupStatus};
 use crate::consensus::{GroupId, LogStore, VoterId};
 
@@ -40,14 +40,14 @@ const SEARCH_PAUSE_MAX: Duration = Duration::from_secs(2);
 const OFFER_PAUSE: Duration = Duration::from_secs(2);
 
 /// Time without contact after which a voter checks whether it has been removed.
-const UNHEARD: Duration = Duration::from_secs(2);
+const REMOVAL_CHECK_AFTER: Duration = Duration::from_secs(2);
 
 /// Time after startup during which a member checks its membership more often, in case the group was recovered
 /// without it.
-const NEW: Duration = Duration::from_secs(5);
+const STARTUP_PERIOD: Duration = Duration::from_secs(5);
 
-/// Interval between membership checks during the [`NEW`] period.
-const NEW_PAUSE: Duration = Duration::from_millis(250);
+/// Interval between membership checks during [`STARTUP_PERIOD`].
+const STARTUP_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Capacity of the leader task's request queue.
 const LEADER_REQUESTS_MAX: usize = 1_024;
@@ -63,10 +63,10 @@ pub(crate) struct Running<S: LogStore> {
 impl<S: LogStore> Running<S> {
     /// Returns whether this member hears from its leader or, as leader, from a quorum. A leader whose
     /// followers were all replaced is never told to step down.
-    pub(crate) fn is_in_touch(&self, status: &GroupStatus) -> bool {
+    pub(crate) fn has_contact(&self, status: &GroupStatus) -> bool {
         match status.is_leader() {
-            true => self.group.out_of_touch() < UNHEARD,
-            false => self.group.leader_heard().is_some_and(|age| age < UNHEARD),
+            true => self.group.time_since_contact() < REMOVAL_CHECK_AFTER,
+            false => self.group.leader_heard().is_some_and(|age| age < REMOVAL_CHECK_AFTER),
         }
     }
 }
@@ -111,7 +111,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
             running.take_if(|running| self.has_ended(running));
             self.note(worked.err(), running.is_some(), &mut warned);
             pause = match &running {
-                Some(running) if self.is_new(running) => NEW_PAUSE,
+                Some(running) if self.is_new(running) => STARTUP_CHECK_INTERVAL,
                 Some(_) => OFFER_PAUSE,
                 None if self.is_served() => RIVAL_SCAN_INTERVAL,
                 None => (pause * 2).min(SEARCH_PAUSE_MAX),
@@ -132,8 +132,8 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     }
 
     /// Records the latest failure for callers, and logs it only when it changes or clears.
-    fn note(&self, trouble: Option<CoordinationError>, is_member: bool, warned: &mut Option<String>) {
-        let text = trouble.as_ref().map(ToString::to_string);
+    fn note(&self, store_error: Option<CoordinationError>, is_member: bool, warned: &mut Option<String>) {
+        let text = store_error.as_ref().map(ToString::to_string);
         if text.is_some() && text != *warned {
             report!(
                 self.events,
@@ -154,7 +154,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
                 realm = self.realm
             );
         }
-        self.state.lock().trouble = match trouble {
+        self.state.lock().store_error = match store_error {
             Some(CoordinationError::Store(cause)) => Some(cause),
             _ => None,
         };
@@ -164,7 +164,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     fn is_served(&self) -> bool {
         let state = self.state.lock();
         let is_wanted = state.participation.info().map(|info| info.is_wanted && self.config.eligible);
-        is_wanted == Some(false) && state.trouble.is_none()
+        is_wanted == Some(false) && state.store_error.is_none()
     }
 
     /// Returns whether the engine has stopped, must stop because of a store failure, or has lost its replica.
@@ -177,13 +177,14 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     }
 
     pub(crate) fn is_new(&self, running: &Running<S>) -> bool {
-        self.env.clock.now().since(running.since) < NEW
+        self.env.clock.now().since(running.since) < STARTUP_PERIOD
     }
 
     async fn hand_over(&self, running: &Running<S>) {
         let status = running.group.status();
         if status.is_leader() && status.voters.len() > 1 {
-            let forwarded = self.answer(self.me(), self.question(Question::Manage(Manage::Transfer(None))));
+            let forwarded =
+                self.answer(self.me(), self.envelope(RequestBody::Manage(Manage::Transfer(None))));
             let _ = tokio::time::timeout(DISCOVERY_TIMEOUT, forwarded).await;
         }
         if self.presence.is_leaving() {
@@ -223,14 +224,14 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
             let offered = self.offer().await.ok();
             // If the group was recovered or reached its size before admitting this node, discard the replica,
             // which is still empty.
-            let is_over = self.foreign().is_some_and(|foreign| foreign.kinship == GroupLineage::Newer);
+            let is_over = self.rival().is_some_and(|rival| rival.kinship == GroupLineage::Newer);
             let is_late = offered.as_ref().is_some_and(|info| !info.is_wanted);
             if status.voters.is_empty() && (is_over || is_late) {
                 return self.abandon(offered.filter(|_| !is_over)).await.map(drop);
             }
         }
         self.scan_for_rivals(running, &status, rival_groups).await;
-        self.compare_notes(&status).await
+        self.compare_with_voters(&status).await
     }
 
     /// Returns the leader's group information if this member has been removed. Checks only after a prompt
@@ -246,12 +247,12 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         // Only a voter acts on a prompt. A non-voter may have seen only configurations from before it was
         // added.
         let is_called = was_called && votes;
-        let is_heard = (!is_called || status.is_leader()) && running.is_in_touch(status);
+        let is_heard = (!is_called || status.is_leader()) && running.has_contact(status);
         let comes_in = status.voters.is_empty() || status.learners.contains(&status.me);
         if comes_in || is_heard {
             return None;
         }
-        let info = self.ask_leader_where(DISCOVERY_TIMEOUT).await?;
+        let info = self.fetch_info_from_leader(DISCOVERY_TIMEOUT).await?;
         // If this member is still a voter locally, the leader's configuration must be strictly newer.
         let is_newer = info.voters_since >= lead.since + u64::from(votes);
         if info.group != status.group || !is_newer || info.voters.contains(&status.me) {
@@ -291,9 +292,11 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
             before.group.stop().await;
         }
         let found = self.resume_or_join().await;
-        let Some(cause) = found.as_ref().err().and_then(|error| self.blame(error)) else { return found };
+        let Some(cause) = found.as_ref().err().and_then(|error| self.store_cause(error)) else {
+            return found;
+        };
         // Boxed because the future is large and rarely needed.
-        Box::pin(self.do_without_store(cause)).await?;
+        Box::pin(self.fall_back_to_client(cause)).await?;
         self.resume_or_join().await
     }
 
@@ -311,7 +314,8 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
             return Ok(None);
         }
         let may_found = !self.had_replica()?;
-        let asked = if may_found { self.founder_candidates() } else { self.some_others(DISCOVERY_FANOUT) };
+        let asked =
+            if may_found { self.founder_candidates() } else { self.discovery_targets(DISCOVERY_FANOUT) };
         let replies = self.discover(asked).await;
         let Some(known) = self.known() else {
             return match may_found.then(|| self.founders(&replies)).flatten() {
@@ -339,7 +343,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     }
 
     async fn found(self: &Arc<Self>, voters: BTreeSet<VoterId>) -> Result<Option<Running<S>>> {
-        let replica = Replica::new(self.draw_group(), self.my_voter().storage, Vec::new());
+        let replica = Replica::new(self.random_group_id(), self.my_voter().storage, Vec::new());
         // Write the metadata and the first log entry atomically. A replica without voters would wait forever
         // to be admitted.
         let running = self.open(self.create(replica, Some(Replica::founded_by(&voters))).await?).await?;
@@ -394,7 +398,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
 /// Group discovery.
 impl<T: Transport, S: LogStore> Agent<T, S> {
     /// Returns the listed co-founders while there is no group, and otherwise a random sample of peers.
-    pub(crate) fn some_others(&self, count: usize) -> BTreeSet<NodeId> {
+    pub(crate) fn discovery_targets(&self, count: usize) -> BTreeSet<NodeId> {
         let me = self.me();
         match &self.config.founding {
             Founding::With(nodes) if self.group_id().is_none() => {
@@ -412,11 +416,11 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     /// Asks the given nodes which group they know.
     pub(crate) async fn discover(&self, asked: BTreeSet<NodeId>) -> Vec<(NodeId, Reply)> {
         // Name this node's group, so that a node in a different one queries back.
-        let ask = Ask { group: self.group_id(), ..self.question(Question::Where) };
+        let envelope = RequestEnvelope { group: self.group_id(), ..self.envelope(RequestBody::Discover) };
         let asking = asked.into_iter().map(|node| {
-            let ask = &ask;
+            let envelope = &envelope;
             async move {
-                let reply = tokio::time::timeout(DISCOVERY_TIMEOUT, self.ask_node(node, ask)).await;
+                let reply = tokio::time::timeout(DISCOVERY_TIMEOUT, self.call_node(node, envelope)).await;
                 Some((node, reply.ok()?.ok()?))
             }
         });
@@ -424,17 +428,17 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     }
 
     /// Fetches the group information from a leader that has a quorum.
-    pub(crate) async fn ask_leader_where(&self, timeout: Duration) -> Option<GroupInfo> {
+    pub(crate) async fn fetch_info_from_leader(&self, timeout: Duration) -> Option<GroupInfo> {
         // A query needs a quorum round, which proves leadership.
-        self.ask(Question::Query(Query::Logs(None)), timeout).await.ok()?.info
+        self.call(RequestBody::Query(Query::Logs(None)), timeout).await.ok()?.info
     }
 
     /// Offers this node as a voter. The returned information says whether the leader wants it.
     async fn offer(&self) -> Result<GroupInfo> {
         self.may_offer()?;
         self.renew_invitation().await;
-        let offer = Question::Offer(self.my_voter(), self.newest_version());
-        let info = self.ask(offer, DISCOVERY_TIMEOUT).await?.info;
+        let offer = RequestBody::Offer(self.my_voter(), self.newest_version());
+        let info = self.call(offer, DISCOVERY_TIMEOUT).await?.info;
         let info =
             info.ok_or_else(|| CoordinationError::Protocol("the reply to an offer names no group".into()))?;
         if !info.is_wanted {
@@ -454,7 +458,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         if leader == inviter {
             return;
         }
-        let renewed = self.ask(Question::Manage(Manage::Add(self.me())), DISCOVERY_TIMEOUT).await;
+        let renewed = self.call(RequestBody::Manage(Manage::Add(self.me())), DISCOVERY_TIMEOUT).await;
         self.state.lock().invited_by = match renewed {
             Ok(_) => Some(leader),
             Err(CoordinationError::Unavailable { .. } | CoordinationError::NoGroup { .. }) => return,

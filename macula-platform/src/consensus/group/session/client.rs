@@ -17,7 +17,7 @@ use crate::consensus::group::error::{CoordinationError, Result};
 use crate::consensus::group::member::agent::Agent;
 use crate::consensus::group::plant::CoordinationBug;
 use crate::consensus::group::session::watched::{Campaign, Watched};
-use crate::consensus::group::wire::message::Question;
+use crate::consensus::group::wire::message::RequestBody;
 use crate::consensus::lease::{Holder, HolderEffect, KeptAlive, Lease};
 use crate::consensus::objects::{Answer, ElectionName, LockName, Nonce, Request, RequestId, SessionId};
 
@@ -28,7 +28,7 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Maximum number of concurrent campaigns after a new session opens.
-const CAMPAIGNS_AT_ONCE: usize = 32;
+const CONCURRENT_CAMPAIGNS_MAX: usize = 32;
 
 /// Timeout for closing the session on shutdown.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -104,8 +104,8 @@ impl<T: Transport, S: LogStore> Client<T, S> {
             if let Some(session) = view.session.filter(|_| view.lease.valid(self.now())) {
                 return Ok(session);
             }
-            self.agent.may_ask()?;
-            // Poll, since there is no notification for `may_ask`.
+            self.agent.check_can_call()?;
+            // Poll, since there is no notification for `check_can_call`.
             let _ = tokio::time::timeout(RETRY_DELAY, session.changed()).await;
         }
     }
@@ -135,7 +135,7 @@ impl<T: Transport, S: LogStore> Client<T, S> {
     }
 
     /// Maintains a session from its first use until `stop` is cancelled, then closes it.
-    pub(crate) async fn keep_session(self: Arc<Self>, stop: CancellationToken) {
+    pub(crate) async fn maintain_session(self: Arc<Self>, stop: CancellationToken) {
         loop {
             let wanted = async {
                 let _ = self.is_session_wanted.subscribe().wait_for(|is_wanted| *is_wanted).await;
@@ -150,7 +150,7 @@ impl<T: Transport, S: LogStore> Client<T, S> {
             tokio::select! {
                 biased;
                 () = stop.cancelled() => {
-                    self.show(SessionView::default());
+                    self.publish_view(SessionView::default());
                     self.watched.lose_holds(session);
                     let close = Request::CloseSession { session };
                     let _ = self.agent.request(close, CLOSE_TIMEOUT).await;
@@ -158,7 +158,7 @@ impl<T: Transport, S: LogStore> Client<T, S> {
                 }
                 () = self.hold(holder) => {}
                 // Session ids are log positions, so in another group the same id may belong to any node.
-                () = self.agent.until_elsewhere() => {}
+                () = self.agent.wait_for_group_change() => {}
             }
             self.agent.metrics.sessions_lost.inc();
             report!(
@@ -170,11 +170,11 @@ impl<T: Transport, S: LogStore> Client<T, S> {
                 session = session
             );
             self.watched.lose_holds(session);
-            self.show(SessionView::default());
+            self.publish_view(SessionView::default());
         }
     }
 
-    fn show(&self, view: SessionView) {
+    fn publish_view(&self, view: SessionView) {
         let before = self.session.send_replace(view);
         if before.session != view.session {
             self.watched.begin_session(view.session);
@@ -210,7 +210,7 @@ impl<T: Transport, S: LogStore> Client<T, S> {
     /// Sends keep-alives until the session is lost.
     async fn hold(&self, mut holder: Holder) {
         self.requests.store(0, Ordering::Relaxed);
-        self.show(SessionView { session: Some(holder.session()), lease: holder.lease() });
+        self.publish_view(SessionView { session: Some(holder.session()), lease: holder.lease() });
         self.campaign_again(holder.session());
         let mut answers = JoinSet::new();
         let mut out = Vec::new();
@@ -230,13 +230,13 @@ impl<T: Transport, S: LogStore> Client<T, S> {
                         let agent = self.agent.clone();
                         let ttl = self.agent.config.session_ttl;
                         answers.spawn(async move {
-                            let reply = agent.ask(Question::KeepAlive(keep_alive), ttl).await.ok()?;
+                            let reply = agent.call(RequestBody::KeepAlive(keep_alive), ttl).await.ok()?;
                             KeptAlive::decode(reply.answer).ok()
                         });
                     }
                     HolderEffect::Lease(lease) => {
-                        let lease = self.counted(lease);
-                        self.show(SessionView { session: Some(holder.session()), lease });
+                        let lease = self.published_lease(lease);
+                        self.publish_view(SessionView { session: Some(holder.session()), lease });
                     }
                     // No notification is needed: readers compare the lease with the clock, and callbacks have
                     // their own timers.
@@ -248,7 +248,7 @@ impl<T: Transport, S: LogStore> Client<T, S> {
     }
 
     /// Returns the lease to publish. It differs from `lease` only if a test has injected a bug.
-    fn counted(&self, lease: Lease) -> Lease {
+    fn published_lease(&self, lease: Lease) -> Lease {
         let config = &self.agent.config;
         match config.has(CoordinationBug::LeaseFromReply) && lease.valid(self.now()) {
             true => lease.ending_at(self.now() + config.lease.span(config.session_ttl)),
@@ -257,7 +257,7 @@ impl<T: Transport, S: LogStore> Client<T, S> {
     }
 
     /// Retries `request` for as long as `session` is current. Fails only if the group refuses it.
-    fn insist(
+    fn retry_in_session(
         &self,
         session: SessionId,
         request: Request,
@@ -285,17 +285,20 @@ impl<T: Transport, S: LogStore> Client<T, S> {
         // Outside a runtime, the lock is released when the session ends.
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
             // Retry until it succeeds, since the lock stays blocked for as long as the session lives.
-            runtime.spawn(self.insist(session, Request::Release { session, lock: lock.clone(), acquired }));
+            runtime.spawn(
+                self.retry_in_session(session, Request::Release { session, lock: lock.clone(), acquired }),
+            );
         }
     }
 
     /// Re-enters all of this node's elections with a new session.
     fn campaign_again(&self, session: SessionId) {
         let again = |Campaign { election, observed, request, value }| {
-            let campaigning = self.insist(session, Request::Campaign { session, election, request, value });
+            let campaigning =
+                self.retry_in_session(session, Request::Campaign { session, election, request, value });
             async move {
                 if let Err(cause) = campaigning.await {
-                    observed.stand_down();
+                    observed.end_candidacy();
                     tracing::warn!(%cause, "this node is no longer a candidate");
                 }
             }
@@ -303,7 +306,7 @@ impl<T: Transport, S: LogStore> Client<T, S> {
         let campaigns: Vec<_> =
             self.watched.campaigns(|| self.next_request()).into_iter().map(again).collect();
         let campaigns = futures_util::stream::iter(campaigns);
-        tokio::spawn(campaigns.for_each_concurrent(CAMPAIGNS_AT_ONCE, |campaigning| campaigning));
+        tokio::spawn(campaigns.for_each_concurrent(CONCURRENT_CAMPAIGNS_MAX, |campaigning| campaigning));
     }
 
     /// Campaigns in an election and returns the group's answer.
@@ -315,7 +318,7 @@ impl<T: Transport, S: LogStore> Client<T, S> {
     ) -> Result<Answer> {
         self.agent.may_use(Some(Object::Election(election.as_str())))?;
         let observed = self.watched.election(election);
-        observed.stand(value.clone());
+        observed.start_candidacy(value.clone());
         let campaigning = async {
             let session = self.open_session().await?;
             let request = self.next_request();

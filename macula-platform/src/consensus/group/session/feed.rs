@@ -20,7 +20,7 @@ use crate::consensus::raft::codec::{group_of, group_parts};
 pub(crate) const NAMES_MAX: usize = 100_000;
 
 /// Maximum number of names in one frame.
-const NAMES_A_FRAME: usize = 200;
+const NAMES_PER_FRAME: usize = 200;
 
 /// The objects that a watcher subscribes to.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -78,10 +78,10 @@ impl Interest {
                 group_high,
                 group_low,
                 session: session.take(),
-                elections: elections.by_ref().take(NAMES_A_FRAME / 2).collect(),
-                logs: logs.by_ref().take(NAMES_A_FRAME / 2).collect(),
+                elections: elections.by_ref().take(NAMES_PER_FRAME / 2).collect(),
+                logs: logs.by_ref().take(NAMES_PER_FRAME / 2).collect(),
             };
-            let is_last = header.elections.len() + header.logs.len() < NAMES_A_FRAME / 2;
+            let is_last = header.elections.len() + header.logs.len() < NAMES_PER_FRAME / 2;
             frames.push(Frame::new(FrameKind::GROUP_WATCH, &header, Bytes::new())?);
             if is_last {
                 return Ok(frames);

@@ -19,7 +19,7 @@ use tokio_util::sync::CancellationToken;
 use crate::consensus::group::error::CoordinationError;
 use crate::consensus::group::member::agent::Agent;
 use crate::consensus::group::session::client::Client;
-use crate::consensus::group::wire::message::{Manage, Question};
+use crate::consensus::group::wire::message::{Manage, RequestBody};
 use crate::consensus::raft::GroupStatus;
 use crate::consensus::{LogStore, VoterId};
 
@@ -72,7 +72,7 @@ impl MeshPresence {
 
 impl<T: Transport, S: LogStore> Client<T, S> {
     /// Participates in the group until `stop` is cancelled, pausing while the node is out of the mesh.
-    pub(crate) async fn take_part(self: Arc<Self>, stop: CancellationToken) {
+    pub(crate) async fn participate(self: Arc<Self>, stop: CancellationToken) {
         let presence = &self.agent.presence;
         while !stop.is_cancelled() {
             let end = stop.child_token();
@@ -104,7 +104,7 @@ impl<T: Transport, S: LogStore> Client<T, S> {
         let member_stop = CancellationToken::new();
         tasks.spawn(self.agent.clone().run(member_stop.clone()));
         tasks.spawn(async move {
-            tokio::join!(self.clone().watch(stop.clone()), self.keep_session(stop));
+            tokio::join!(self.clone().watch(stop.clone()), self.maintain_session(stop));
             member_stop.cancel();
         });
         while let Some(ended) = tasks.join_next().await {
@@ -147,9 +147,9 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         let status = member.group.status();
         let is_gone = |learner: &&VoterId| self.env.peers.is_gone(&learner.node);
         let Some(successor) = status.learners.iter().find(|learner| !is_gone(learner)) else { return false };
-        let add = Question::Manage(Manage::Add(successor.node));
+        let add = RequestBody::Manage(Manage::Add(successor.node));
         let is_shared = |status: &GroupStatus| !status.is_changing && !is_only_voter(status);
-        self.ask(add, SUCCESSOR_TIMEOUT).await.is_ok()
+        self.call(add, SUCCESSOR_TIMEOUT).await.is_ok()
             && member.group.wait_until(SUCCESSOR_TIMEOUT, is_shared).await.is_some()
     }
 
@@ -159,7 +159,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         let mut refused = String::new();
         let asking = async {
             loop {
-                match self.ask(Question::Withdraw(self.me()), WITHDRAW_TIMEOUT).await {
+                match self.call(RequestBody::Withdraw(self.me()), WITHDRAW_TIMEOUT).await {
                     // Another membership change may be in progress.
                     Err(CoordinationError::Unwilling(why)) => refused = why,
                     told => return told.map(drop),

@@ -48,20 +48,22 @@ pub(crate) struct QueryResult {
 }
 
 /// Runs a query against the local state.
-pub(crate) fn run_query<S: LogStore>(group: &Group<S>, look: &Query) -> Result<QueryResult, GroupError> {
-    if let Query::LogEntries { log, from } = look {
-        let Some(log) = group.look(|objects| objects.log(log)) else { return Ok(QueryResult::default()) };
+pub(crate) fn run_query<S: LogStore>(group: &Group<S>, query: &Query) -> Result<QueryResult, GroupError> {
+    if let Query::LogEntries { log, from } = query {
+        let Some(log) = group.with_objects(|objects| objects.log(log)) else {
+            return Ok(QueryResult::default());
+        };
         let from = (*from).max(log.first);
         let mut entries = group.log_entries(log.id, from, log.next, PAGE_BYTES)?;
         entries.truncate(PAGE_MAX);
         return Ok(QueryResult { logs: vec![log], entries, ..QueryResult::default() });
     }
-    Ok(group.look(|objects| query_objects(objects, look)))
+    Ok(group.with_objects(|objects| query_objects(objects, query)))
 }
 
-fn query_objects(objects: &Objects, look: &Query) -> QueryResult {
+fn query_objects(objects: &Objects, query: &Query) -> QueryResult {
     let mut seen = QueryResult::default();
-    match look {
+    match query {
         Query::Election(name) => seen.elections = objects.election(name).into_iter().collect(),
         Query::Elections(after) => seen.elections = objects.elections(after.as_ref(), PAGE_MAX),
         Query::Candidates(name) => seen.candidates = objects.candidates(name, 0, PAGE_MAX),
@@ -95,10 +97,10 @@ impl Query {
         wire::GroupLook { objects: objects.into(), name: name.unwrap_or_default(), list, from }
     }
 
-    pub(crate) fn from_wire(look: wire::GroupLook) -> Result<Self, MessageError> {
+    pub(crate) fn from_wire(query: wire::GroupLook) -> Result<Self, MessageError> {
         use wire::GroupObjects as Objects;
-        let objects = look.objects();
-        let wire::GroupLook { name, list, from, .. } = look;
+        let objects = query.objects();
+        let wire::GroupLook { name, list, from, .. } = query;
         let after = !name.is_empty();
         Ok(match (objects, list) {
             (Objects::Elections, false) => Self::Election(parsed(&name)?),

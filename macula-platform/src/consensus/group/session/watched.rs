@@ -221,8 +221,8 @@ impl Watched {
             if let Some(bounds) = logs.entries.get(log) {
                 return bounds.subscribe();
             }
-            let (told, bounds) = watch::channel(None);
-            logs.insert(log.clone(), told, |entries| entries.receiver_count() > 0, |_| {});
+            let (changes, bounds) = watch::channel(None);
+            logs.insert(log.clone(), changes, |entries| entries.receiver_count() > 0, |_| {});
             bounds
         };
         self.fresh.send_modify(|fresh| _ = fresh.logs.insert(log.clone()));
@@ -268,12 +268,12 @@ impl Default for Observed {
 
 impl Observed {
     /// Starts the candidacy or updates its value.
-    pub(crate) fn stand(&self, value: Bytes) {
+    pub(crate) fn start_candidacy(&self, value: Bytes) {
         self.candidacy.lock().value = Some(value);
     }
 
     /// Ends the candidacy.
-    pub(crate) fn stand_down(&self) {
+    pub(crate) fn end_candidacy(&self) {
         {
             let mut candidacy = self.candidacy.lock();
             if candidacy.value.take().is_some() {
@@ -289,12 +289,12 @@ impl Observed {
     }
 
     /// Completes when the current candidacy ends.
-    pub(crate) fn stood_down(self: Arc<Self>) -> impl Future<Output = ()> + Send + 'static {
-        let mut told = self.leader.subscribe();
+    pub(crate) fn candidacy_ended(self: Arc<Self>) -> impl Future<Output = ()> + Send + 'static {
+        let mut changes = self.leader.subscribe();
         let ended = self.candidacy.lock().ended;
         async move {
             while self.is_candidate() && self.candidacy.lock().ended == ended {
-                if told.changed().await.is_err() {
+                if changes.changed().await.is_err() {
                     return;
                 }
             }

@@ -15,7 +15,7 @@ fn led(by: NodeId, election: ElectionName, at: u64, token: &str) -> Change {
 fn unused_names_are_swept() {
     let watched = Watched::default();
     let kept = watched.election(&name(0));
-    watched.election(&name(1)).stand(Bytes::new());
+    watched.election(&name(1)).start_candidacy(Bytes::new());
     for number in 2..100_000 {
         watched.election(&name(number));
         watched.log(&format!("orders.{number}").parse().unwrap());
@@ -32,10 +32,10 @@ fn stale_grant_is_ignored_after_a_sweep() {
     let me = NodeId::from_bytes([7; 32]);
     let session = "0.1".parse().unwrap();
     let first = watched.election(&name(0));
-    first.stand(Bytes::new());
+    first.start_candidacy(Bytes::new());
     watched.on_change(&led(me, name(0), 5, "0.5"));
     assert!(first.own(me, session).is_some());
-    first.stand_down();
+    first.end_candidacy();
     *first.resigned.lock() = "0.8".parse().unwrap();
     drop(first);
     for number in 1..=SWEEP_THRESHOLD {
@@ -44,7 +44,7 @@ fn stale_grant_is_ignored_after_a_sweep() {
     assert!(!watched.all().elections.contains(&name(0)));
 
     let again = watched.election(&name(0));
-    again.stand(Bytes::new());
+    again.start_candidacy(Bytes::new());
     watched.on_change(&led(me, name(0), 5, "0.5"));
     assert!(again.own(me, session).is_none(), "the grant predates the resignation");
     watched.on_change(&led(me, name(0), 9, "0.9"));

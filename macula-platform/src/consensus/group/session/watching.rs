@@ -22,7 +22,7 @@ use crate::consensus::{GroupId, LogStore};
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// Time without contact with the leader or a quorum after which a member stops serving watches.
-const OUT_OF_TOUCH: Duration = Duration::from_secs(1);
+const CONTACT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Interval at which a member that has lost contact checks whether contact is restored.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -62,8 +62,8 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
             return ResetCode::UNKNOWN;
         };
         let mut changes = group.watch();
-        let out_of_touch = until_out_of_touch(&group);
-        tokio::pin!(out_of_touch);
+        let lost_contact = wait_for_lost_contact(&group);
+        tokio::pin!(lost_contact);
         let mut interest = Interest::default();
         let gate = &self.env.gate;
         let generation = gate.generation();
@@ -80,7 +80,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
                     }
                 }
                 () = group.ended() => return ResetCode::UNKNOWN,
-                () = &mut out_of_touch => return ResetCode::UNKNOWN,
+                () = &mut lost_contact => return ResetCode::UNKNOWN,
                 change = changes.recv() => match change {
                     Ok(change) if !interest.wants(&change) => {}
                     // The policy changed, so the subscriptions must be checked again.
@@ -95,32 +95,32 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
 }
 
 /// Completes when this member's state may be stale.
-async fn until_out_of_touch<S: LogStore>(group: &Group<S>) {
+async fn wait_for_lost_contact<S: LogStore>(group: &Group<S>) {
     let mut roles = group.roles();
     loop {
-        let silence = group.out_of_touch();
-        if silence >= OUT_OF_TOUCH {
+        let silence = group.time_since_contact();
+        if silence >= CONTACT_TIMEOUT {
             return;
         }
         // A sole voter is always up to date and needs no timer.
         let is_alone = silence.is_zero() && group.lead().voters.len() == 1;
         tokio::select! {
             changed = roles.changed() => if !changed { return },
-            () = tokio::time::sleep(OUT_OF_TOUCH - silence), if !is_alone => {}
+            () = tokio::time::sleep(CONTACT_TIMEOUT - silence), if !is_alone => {}
         }
     }
 }
 
 /// Completes when the member regains contact with the leader or a quorum, or has stopped.
-async fn until_in_touch<S: LogStore>(group: &Group<S>) {
-    let looking = async {
-        while group.out_of_touch() >= OUT_OF_TOUCH {
+async fn wait_for_contact<S: LogStore>(group: &Group<S>) {
+    let reading_interest = async {
+        while group.time_since_contact() >= CONTACT_TIMEOUT {
             tokio::time::sleep(RECHECK_INTERVAL).await;
         }
     };
     tokio::select! {
         () = group.ended() => {}
-        () = looking => {}
+        () = reading_interest => {}
     }
 }
 
@@ -131,7 +131,7 @@ async fn add<S: LogStore>(
     group: &Group<S>,
     tx: &mut impl StreamTx,
 ) -> Result<(), ResetCode> {
-    let present = group.look(|objects| more.present(objects));
+    let present = group.with_objects(|objects| more.present(objects));
     if !interest.add(more) {
         return Err(ResetCode::PROTOCOL);
     }
@@ -166,23 +166,23 @@ impl<T: Transport, S: LogStore> Client<T, S> {
 
     /// Receives changes from the local replica or a remote member, until that source ends.
     async fn watch_once(&self) {
-        let Some(member) = self.agent.member() else { return self.watch_elsewhere().await };
-        if member.group.out_of_touch() < OUT_OF_TOUCH {
-            return self.watch_here(&member.group).await;
+        let Some(member) = self.agent.member() else { return self.watch_remote().await };
+        if member.group.time_since_contact() < CONTACT_TIMEOUT {
+            return self.watch_local(&member.group).await;
         }
         tokio::select! {
-            () = self.watch_elsewhere() => {}
-            () = until_in_touch(&member.group) => {}
+            () = self.watch_remote() => {}
+            () = wait_for_contact(&member.group) => {}
         }
     }
 
     /// Watches through a remote member, preferably the leader.
-    async fn watch_elsewhere(&self) {
+    async fn watch_remote(&self) {
         let info = self.agent.info();
         let me = self.agent.me();
         let Some(GroupInfo { group, leader, voters, .. }) = info else { return };
         let is_open = |node: &NodeId| *node != me && !self.agent.env.peers.is_gone(node);
-        let is_reached = |node: &NodeId| !self.agent.is_out_of_reach(node);
+        let is_reached = |node: &NodeId| !self.agent.is_unreachable(node);
         let leader = leader.map(|leader| leader.node).filter(is_reached);
         let voters: Vec<NodeId> = voters.iter().map(|voter| voter.node).filter(is_open).collect();
         let reached: Vec<NodeId> = voters.iter().copied().filter(is_reached).collect();
@@ -220,16 +220,16 @@ impl<T: Transport, S: LogStore> Client<T, S> {
     }
 
     /// Watches the local replica.
-    async fn watch_here(&self, group: &Group<S>) {
+    async fn watch_local(&self, group: &Group<S>) {
         self.watched.begin(group.id());
-        let out_of_touch = until_out_of_touch(group);
-        tokio::pin!(out_of_touch);
+        let lost_contact = wait_for_lost_contact(group);
+        tokio::pin!(lost_contact);
         let mut changes = group.watch();
         let mut fresh = self.watched.fresh();
         let mut more = self.interest();
         loop {
             if !more.is_empty() {
-                for change in group.look(|objects| more.present(objects)) {
+                for change in group.with_objects(|objects| more.present(objects)) {
                     self.apply_change(&change);
                 }
                 more = Interest::default();
@@ -238,7 +238,7 @@ impl<T: Transport, S: LogStore> Client<T, S> {
                 biased;
                 // The replica was abandoned or replaced.
                 () = group.ended() => return,
-                () = &mut out_of_touch => return,
+                () = &mut lost_contact => return,
                 change = changes.recv() => match change {
                     Ok(change) => self.apply_change(&change),
                     Err(RecvError::Lagged(_)) => more = self.interest(),
@@ -262,7 +262,7 @@ impl<T: Transport, S: LogStore> Client<T, S> {
             return;
         };
         self.watched.begin(group);
-        let telling = async {
+        let sending_changes = async {
             loop {
                 for frame in frames.by_ref() {
                     if tx.send(frame).await.is_err() {
@@ -290,7 +290,7 @@ impl<T: Transport, S: LogStore> Client<T, S> {
             self.agent.state.lock().participation.forget_leader();
         };
         tokio::select! {
-            () = telling => {}
+            () = sending_changes => {}
             () = listening => {}
             () = self.agent.until_lost(node) => {}
         }

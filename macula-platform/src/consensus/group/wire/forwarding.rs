@@ -24,8 +24,8 @@ use tokio::time::Instant;
 use crate::consensus::LogStore;
 use crate::consensus::group::error::{CoordinationError, Result};
 use crate::consensus::group::member::agent::{Agent, Member};
-use crate::consensus::group::wire::ask::{CHANGE_TIMEOUT, REPLY_TIMEOUT};
-use crate::consensus::group::wire::message::{Forwarded, Outcome, Question, Reply};
+use crate::consensus::group::wire::client::{CHANGE_TIMEOUT, REPLY_TIMEOUT};
+use crate::consensus::group::wire::message::{Forwarded, Outcome, Reply, RequestBody};
 use crate::consensus::objects::Request;
 
 /// Time without a reply after which the direct route is probed.
@@ -73,7 +73,7 @@ struct ProbeResult {
 pub(crate) struct Reach {
     found: Mutex<BTreeMap<NodeId, ProbeResult>>,
     /// Target and time of the last successfully forwarded request.
-    around: Mutex<Option<(NodeId, Instant)>>,
+    relayed: Mutex<Option<(NodeId, Instant)>>,
 }
 
 impl Reach {
@@ -99,70 +99,70 @@ impl Reach {
 
     /// Returns whether requests recently reached `node` through a forwarder.
     pub(crate) fn is_forwarded_to(&self, node: &NodeId) -> bool {
-        self.around.lock().is_some_and(|(to, at)| to == *node && at.elapsed() < PROBE_TTL * 2)
+        self.relayed.lock().is_some_and(|(to, at)| to == *node && at.elapsed() < PROBE_TTL * 2)
     }
 }
 
-/// Returns whether `question` may be forwarded. Offers may not, since a member needs a direct link to the
+/// Returns whether `body` may be forwarded. Offers may not, since a member needs a direct link to the
 /// leader.
-const fn is_forwardable(question: &Question) -> bool {
+const fn is_forwardable(body: &RequestBody) -> bool {
     matches!(
-        question,
-        Question::Request(_) | Question::KeepAlive(_) | Question::Query(_) | Question::Manage(_)
+        body,
+        RequestBody::Request(_) | RequestBody::KeepAlive(_) | RequestBody::Query(_) | RequestBody::Manage(_)
     )
 }
 
 /// Returns whether a duplicate or late delivery is harmless. Other requests use one route at a time.
-const fn may_repeat(question: &Question) -> bool {
+const fn may_repeat(body: &RequestBody) -> bool {
     !matches!(
-        question,
-        Question::Manage(_) | Question::Request(Request::Retain { .. } | Request::DropLog { .. })
+        body,
+        RequestBody::Manage(_) | RequestBody::Request(Request::Retain { .. } | Request::DropLog { .. })
     )
 }
 
 /// The requester's side.
 impl<T: Transport, S: LogStore> Agent<T, S> {
     /// Sends a request to the presumed leader, directly or through another voter.
-    pub(crate) async fn ask_leader(&self, node: NodeId, question: Question) -> Result<Reply> {
-        let ask = self.question(question);
-        if !is_forwardable(&ask.question) {
-            return self.ask_node(node, &ask).await;
+    pub(crate) async fn call_leader(&self, node: NodeId, body: RequestBody) -> Result<Reply> {
+        let envelope = self.envelope(body);
+        if !is_forwardable(&envelope.body) {
+            return self.call_node(node, &envelope).await;
         }
-        if !self.is_out_of_reach(&node) || self.forwarders(&node).is_empty() {
+        if !self.is_unreachable(&node) || self.forwarders(&node).is_empty() {
             tokio::select! {
-                answered = self.ask_node(node, &ask) => match answered {
+                answered = self.call_node(node, &envelope) => match answered {
                     Err(CoordinationError::Unreachable(_)) if !self.forwarders(&node).is_empty() => {}
                     answered => return answered,
                 },
-                () = self.until_out_of_reach(node) => {}
+                () = self.wait_until_unreachable(node) => {}
             }
         }
         // Boxed because the future is large and rarely needed.
-        Box::pin(self.ask_via_forwarders(node, ask.question)).await
+        Box::pin(self.call_via_forwarders(node, envelope.body)).await
     }
 
     /// Returns whether `node` is known to be unreachable from here.
-    pub(crate) fn is_out_of_reach(&self, node: &NodeId) -> bool {
-        self.pipeline.reach.found(node).is_some_and(|found| !found.is_reached) || self.misses_leader(node)
+    pub(crate) fn is_unreachable(&self, node: &NodeId) -> bool {
+        self.pipeline.reach.found(node).is_some_and(|found| !found.is_reached) || self.has_lost_leader(node)
     }
 
     /// Returns whether `node` is this member's leader and its heartbeats have stopped.
-    pub(crate) fn misses_leader(&self, node: &NodeId) -> bool {
+    pub(crate) fn has_lost_leader(&self, node: &NodeId) -> bool {
         let bound = self.config.timing.heartbeat * BEATS_MISSED;
         self.member().is_some_and(|member| {
             member.group.leader().is_some_and(|leader| leader.node == *node)
-                && member.group.out_of_touch() >= bound
+                && member.group.time_since_contact() >= bound
         })
     }
 
     /// Completes once `node` turns out to be unreachable and a forwarder is available.
-    async fn until_out_of_reach(&self, node: NodeId) {
+    async fn wait_until_unreachable(&self, node: NodeId) {
         loop {
             tokio::time::sleep(PROBE_DELAY).await;
             let recent = self.pipeline.reach.found(&node).filter(|found| found.at.elapsed() < PROBE_TTL);
             let is_reached = match recent {
                 Some(found) => found.is_reached,
-                None => !self.misses_leader(&node) && Box::pin(self.probe(node)).await,
+                None => !self.has_lost_leader(&node) && Box::pin(self.probe(node)).await,
             };
             if !is_reached && !self.forwarders(&node).is_empty() {
                 return;
@@ -177,9 +177,9 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         let is_stale = self.pipeline.reach.is_stale(&node);
         let brief = self.config.timing.lease().min(REPLY_TIMEOUT / 2);
         let timeout = if is_stale { STALE_ANSWER } else { brief };
-        let question = self.question(Question::Where);
+        let body = self.envelope(RequestBody::Discover);
         let is_reached =
-            matches!(tokio::time::timeout(timeout, self.ask_node(node, &question)).await, Ok(Ok(_)));
+            matches!(tokio::time::timeout(timeout, self.call_node(node, &body)).await, Ok(Ok(_)));
         if is_stale && !is_reached && !self.env.peers.is_gone(&node) {
             self.env.peers.reconnect(&node);
             reach.found.lock().remove(&node);
@@ -193,7 +193,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     pub(crate) async fn until_lost(&self, node: NodeId) {
         loop {
             for _ in 0..CHECKS_PER_PROBE {
-                if self.is_out_of_reach(&node) && !self.probe(node).await {
+                if self.is_unreachable(&node) && !self.probe(node).await {
                     return;
                 }
                 tokio::time::sleep(WATCH_CHECK_INTERVAL).await;
@@ -203,7 +203,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     }
 
     /// Completes once `node` is reachable.
-    async fn look_again(&self, node: NodeId) {
+    async fn wait_until_reachable(&self, node: NodeId) {
         loop {
             self.env.peers.insist(&node);
             if self.probe(node).await {
@@ -216,44 +216,45 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     /// Returns the voters that could forward to `leader`, in random order.
     fn forwarders(&self, leader: &NodeId) -> Vec<NodeId> {
         // Include reported voters, since the configuration of a returning member may be outdated.
-        let told = self.known().map(|known| known.voters).unwrap_or_default();
-        let voters: BTreeSet<NodeId> = self.voters().iter().chain(&told).map(|voter| voter.node).collect();
-        let is_way = |node: &NodeId| node != leader && *node != self.me() && !self.env.peers.is_gone(node);
-        let ways: Vec<NodeId> = voters.into_iter().filter(is_way).collect();
-        self.sample(&ways, ways.len())
+        let reported = self.known().map(|known| known.voters).unwrap_or_default();
+        let voters: BTreeSet<NodeId> =
+            self.voters().iter().chain(&reported).map(|voter| voter.node).collect();
+        let is_route = |node: &NodeId| node != leader && *node != self.me() && !self.env.peers.is_gone(node);
+        let routes: Vec<NodeId> = voters.into_iter().filter(is_route).collect();
+        self.sample(&routes, routes.len())
     }
 
     /// Tries forwarders until one returns the leader's reply or names another leader.
     ///
     /// The direct route is also used as soon as a probe succeeds. This matters for a former voter, which gets
     /// no heartbeats even from a reachable leader.
-    async fn ask_via_forwarders(&self, leader: NodeId, question: Question) -> Result<Reply> {
+    async fn call_via_forwarders(&self, leader: NodeId, body: RequestBody) -> Result<Reply> {
         // If the request may use only one route at a time, give the direct route a head start, since a
         // forwarder with outdated information may never reply.
         let (ways_max, delay) =
-            if may_repeat(&question) { (usize::MAX, Duration::ZERO) } else { (1, PROBE_DELAY) };
-        let straight = self.question(question.clone());
-        let around = self.question(Question::Forwarded(Box::new(Forwarded { requester: None, question })));
+            if may_repeat(&body) { (usize::MAX, Duration::ZERO) } else { (1, PROBE_DELAY) };
+        let direct = self.envelope(body.clone());
+        let relayed = self.envelope(RequestBody::Forwarded(Box::new(Forwarded { requester: None, body })));
         let mut asked = FuturesUnordered::new();
         let mut busy = Vec::new();
         let mut is_reached = false;
         let mut last = None;
         let mut next_way = tokio::time::interval_at(Instant::now() + delay, NEXT_ROUTE_DELAY);
-        let looking = self.look_again(leader);
-        tokio::pin!(looking);
+        let reachable = self.wait_until_reachable(leader);
+        tokio::pin!(reachable);
         loop {
             tokio::select! {
-                () = &mut looking, if !is_reached => {
+                () = &mut reachable, if !is_reached => {
                     is_reached = true;
                     next_way.reset_immediately();
                 }
-                Some((way, reply)) = asked.next() => {
-                    busy.retain(|node| *node != way);
+                Some((route, reply)) = asked.next() => {
+                    busy.retain(|node| *node != route);
                     if let Ok(reply) = reply
-                        && brings_answer(&leader, &reply)
+                        && is_from_leader(&leader, &reply)
                     {
-                        if way != leader {
-                            *self.pipeline.reach.around.lock() = Some((leader, Instant::now()));
+                        if route != leader {
+                            *self.pipeline.reach.relayed.lock() = Some((leader, Instant::now()));
                         }
                         return Ok(reply);
                     }
@@ -262,12 +263,12 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
                     // Alternate between the leader and the forwarders, since the leader may have stepped down
                     // without knowing its successor.
                     let first = (is_reached && last != Some(leader)).then_some(leader);
-                    let mut ways = first.into_iter().chain(self.forwarders(&leader));
-                    last = ways.find(|node| !busy.contains(node));
-                    if let Some(way) = last {
-                        busy.push(way);
-                        let ask = if way == leader { &straight } else { &around };
-                        asked.push(async move { (way, self.ask_node(way, ask).await) });
+                    let mut routes = first.into_iter().chain(self.forwarders(&leader));
+                    last = routes.find(|node| !busy.contains(node));
+                    if let Some(route) = last {
+                        busy.push(route);
+                        let envelope = if route == leader { &direct } else { &relayed };
+                        asked.push(async move { (route, self.call_node(route, envelope).await) });
                     } else if busy.is_empty() {
                         return Err(CoordinationError::Unreachable("the leader does not answer".into()));
                     }
@@ -278,7 +279,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
 }
 
 /// Returns whether `reply` is the leader's answer or a redirect to another leader.
-fn brings_answer(leader: &NodeId, reply: &Reply) -> bool {
+fn is_from_leader(leader: &NodeId, reply: &Reply) -> bool {
     match reply.outcome {
         // `BadQuestion` here means that the leader does not accept the forwarder as a voter.
         Outcome::NotLeader
@@ -300,20 +301,20 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         forwarded: Forwarded,
     ) -> BoxFuture<'a, Reply> {
         Box::pin(async move {
-            let Forwarded { requester, question } = forwarded;
+            let Forwarded { requester, body } = forwarded;
             let refused = |why: &str| self.refuse(Outcome::BadQuestion, why);
-            if !is_forwardable(&question) {
+            if !is_forwardable(&body) {
                 return refused("this request cannot be forwarded");
             }
             let leader = member.group.leader().map(|leader| leader.node);
             match requester {
                 Some(requester) if member.group.lead().voters.iter().any(|voter| voter.node == from) => {
-                    self.answer(requester, self.question(question)).await
+                    self.answer(requester, self.envelope(body)).await
                 }
                 Some(_) => refused("only a voter may ask for another node"),
-                None if leader == Some(self.me()) => self.answer(from, self.question(question)).await,
-                None => match leader.filter(|leader| !self.misses_leader(leader)) {
-                    Some(leader) => self.bring(from, leader, question).await,
+                None if leader == Some(self.me()) => self.answer(from, self.envelope(body)).await,
+                None => match leader.filter(|leader| !self.has_lost_leader(leader)) {
+                    Some(leader) => self.relay(from, leader, body).await,
                     None => self.not_leader(None),
                 },
             }
@@ -321,14 +322,14 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     }
 
     /// Relays a request to the leader and returns the reply.
-    async fn bring(&self, requester: NodeId, leader: NodeId, question: Question) -> Reply {
-        let timeout = if matches!(question, Question::Manage(_)) { CHANGE_TIMEOUT } else { REPLY_TIMEOUT };
-        let question =
-            self.question(Question::Forwarded(Box::new(Forwarded { requester: Some(requester), question })));
-        let asking = tokio::time::timeout(timeout, self.ask_node(leader, &question));
+    async fn relay(&self, requester: NodeId, leader: NodeId, body: RequestBody) -> Reply {
+        let timeout = if matches!(body, RequestBody::Manage(_)) { CHANGE_TIMEOUT } else { REPLY_TIMEOUT };
+        let body =
+            self.envelope(RequestBody::Forwarded(Box::new(Forwarded { requester: Some(requester), body })));
+        let asking = tokio::time::timeout(timeout, self.call_node(leader, &body));
         let reply = tokio::select! {
             reply = asking => reply.ok().and_then(Result::ok),
-            () = self.until_another_leads(Some(leader)) => None,
+            () = self.wait_for_other_leader(Some(leader)) => None,
         };
         reply.unwrap_or_else(|| self.reply(Outcome::Unknown))
     }

@@ -5,7 +5,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::*;
 use crate::consensus::group::session::query::Query;
-use crate::consensus::group::wire::message::{Ask, Forwarded, Outcome, Question};
+use crate::consensus::group::wire::message::{Forwarded, Outcome, RequestBody, RequestEnvelope};
 use crate::consensus::objects::{LogName, Nonce, Request, Retention};
 
 /// Time allowed for detecting the broken link and switching to a forwarder.
@@ -120,24 +120,24 @@ async fn only_voters_may_forward() {
     let (mesh, leader, voter, client) = Mesh::with_client(66).await;
     let victim = mesh.node(voter).me();
     let open = Request::OpenSession { nonce: Nonce(7), ttl: Duration::from_secs(60) };
-    let ask = |requester, question: Question| {
-        let question = Question::Forwarded(Box::new(Forwarded { requester, question }));
-        Ask { realm: Realm::default(), group: None, question }
+    let envelope = |requester, body: RequestBody| {
+        let body = RequestBody::Forwarded(Box::new(Forwarded { requester, body }));
+        RequestEnvelope { realm: Realm::default(), group: None, body }
     };
     let from_client = mesh.node(client).agent();
-    let told = from_client
-        .ask_node(mesh.node(leader).me(), &ask(Some(victim), Question::Request(open.clone())))
+    let reported = from_client
+        .call_node(mesh.node(leader).me(), &envelope(Some(victim), RequestBody::Request(open.clone())))
         .await
         .unwrap();
-    assert_eq!(told.outcome, Outcome::BadQuestion);
+    assert_eq!(reported.outcome, Outcome::BadQuestion);
     // A voter must not relay a request that names a different requester either.
-    let told = from_client
-        .ask_node(victim, &ask(Some(mesh.node(leader).me()), Question::Request(open.clone())))
+    let reported = from_client
+        .call_node(victim, &envelope(Some(mesh.node(leader).me()), RequestBody::Request(open.clone())))
         .await
         .unwrap();
-    assert_eq!(told.outcome, Outcome::BadQuestion);
-    let told = from_client.ask_node(victim, &ask(None, Question::Request(open))).await.unwrap();
-    assert_eq!(told.outcome, Outcome::Done);
+    assert_eq!(reported.outcome, Outcome::BadQuestion);
+    let reported = from_client.call_node(victim, &envelope(None, RequestBody::Request(open))).await.unwrap();
+    assert_eq!(reported.outcome, Outcome::Done);
     let sessions = mesh.node(leader).sessions(&Realm::default(), None).await.unwrap();
     let opened: Vec<_> = sessions.iter().filter(|session| session.ttl == Duration::from_secs(60)).collect();
     assert_eq!(opened.iter().map(|session| session.owner).collect::<Vec<_>>(), [mesh.node(client).me()]);
@@ -145,15 +145,17 @@ async fn only_voters_may_forward() {
 
 /// A forwarder that records requests and never replies.
 #[derive(Clone, Default)]
-struct Silent(Arc<Mutex<Vec<Question>>>);
+struct Silent(Arc<Mutex<Vec<RequestBody>>>);
 
 impl Inbound<MemoryTransport> for Silent {
     fn on_peer(&self, _event: PeerEvent) {}
     fn on_datagram(&self, _from: NodeId, _frame: Frame) {}
     async fn on_lane(&self, _from: NodeId, _lane: LaneId, _frame: Frame) {}
     async fn on_stream(&self, _from: NodeId, first: Frame, tx: MemoryTx, rx: MemoryRx) {
-        if let Ok(Ask { question: Question::Forwarded(forwarded), .. }) = Ask::from_frame(&first) {
-            self.0.lock().push(forwarded.question);
+        if let Ok(RequestEnvelope { body: RequestBody::Forwarded(forwarded), .. }) =
+            RequestEnvelope::from_frame(&first)
+        {
+            self.0.lock().push(forwarded.body);
         }
         let _open = (tx, rx);
         std::future::pending::<()>().await;
@@ -182,15 +184,15 @@ async fn non_idempotent_requests_use_one_route_at_a_time() {
     let agent = mesh.node(client).agent();
     assert!(!agent.probe(lead).await);
     let log: LogName = "orders".parse().unwrap();
-    for (question, ways) in [
-        (Question::Manage(Manage::Transfer(None)), 1),
-        (Question::Request(Request::DropLog { log: log.clone() }), 1),
-        (Question::Request(Request::Retain { log, retention: Retention::default() }), 1),
-        (Question::Query(Query::Logs(None)), 2),
+    for (body, routes) in [
+        (RequestBody::Manage(Manage::Transfer(None)), 1),
+        (RequestBody::Request(Request::DropLog { log: log.clone() }), 1),
+        (RequestBody::Request(Request::Retain { log, retention: Retention::default() }), 1),
+        (RequestBody::Query(Query::Logs(None)), 2),
     ] {
-        let asking = agent.ask_leader(lead, question.clone());
+        let asking = agent.call_leader(lead, body.clone());
         assert!(tokio::time::timeout(Duration::from_millis(500), asking).await.is_err());
-        let forwarded = silent.0.lock().iter().filter(|forwarded| **forwarded == question).count();
-        assert_eq!(forwarded, ways, "{question:?}");
+        let forwarded = silent.0.lock().iter().filter(|forwarded| **forwarded == body).count();
+        assert_eq!(forwarded, routes, "{body:?}");
     }
 }

@@ -35,9 +35,9 @@ pub(crate) enum MessageError {
 
 /// The body of a request.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Question {
+pub(crate) enum RequestBody {
     /// Discovery: asks for the group and its voters.
-    Where,
+    Discover,
     /// Changes the replicated objects.
     Request(Request),
     /// Renews a session.
@@ -52,7 +52,7 @@ pub(crate) enum Question {
     Manage(Manage),
     /// The requester is abandoning a rival group with the given epoch, and asks this group to raise its own
     /// epoch above it.
-    Outgrow(Epoch),
+    RaiseEpoch(Epoch),
     /// Exchanges durable state between voters. Carries the requester's state.
     Compare(VoterState),
     /// A request for the leader, which the requester cannot reach directly.
@@ -64,7 +64,7 @@ pub(crate) enum Question {
 pub(crate) struct Forwarded {
     /// The original requester, filled in by the forwarder. `None` on the first hop.
     pub(crate) requester: Option<NodeId>,
-    pub(crate) question: Question,
+    pub(crate) body: RequestBody,
 }
 
 /// A membership change requested by an operator.
@@ -80,11 +80,12 @@ pub enum Manage {
 
 /// A request addressed to a realm's group.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Ask {
+pub(crate) struct RequestEnvelope {
     pub(crate) realm: Realm,
-    /// The target group, or `None` for any. For [`Question::Where`], the group that the requester knows.
+    /// The target group, or `None` for any. For [`RequestBody::Discover`], the group that the requester
+    /// knows.
     pub(crate) group: Option<GroupId>,
-    pub(crate) question: Question,
+    pub(crate) body: RequestBody,
 }
 
 /// The status code of a reply.
@@ -136,38 +137,38 @@ const fn some_group(high: u64, low: u64) -> Option<GroupId> {
     if group.0 == 0 { None } else { Some(group) }
 }
 
-impl Question {
+impl RequestBody {
     /// Returns the kind and payload. For a forwarded request, returns those of the inner one.
     fn to_wire(&self) -> (wire::GroupQuestion, Vec<u8>) {
         use wire::GroupQuestion as Kind;
         match self {
-            Self::Where => (Kind::Where, Vec::new()),
+            Self::Discover => (Kind::Where, Vec::new()),
             Self::Request(request) => (Kind::Request, request.encode()),
             Self::KeepAlive(keep_alive) => (Kind::KeepAlive, keep_alive.encode()),
-            Self::Query(look) => (Kind::Look, look.to_wire().encode_to_vec()),
+            Self::Query(query) => (Kind::Look, query.to_wire().encode_to_vec()),
             Self::Offer(voter, GroupVersion(version)) => {
                 let offer = wire::GroupOffer { voter: Some(voter_out(voter)), version: *version };
                 (Kind::Offer, offer.encode_to_vec())
             }
             // Encoded as an offer without a store, which leaders of the first release treat as a lost store.
             Self::Withdraw(node) => {
-                let nobody = VoterId { node: *node, storage: NO_STORAGE };
+                let storeless = VoterId { node: *node, storage: NO_STORAGE };
                 (
                     Kind::Offer,
-                    wire::GroupOffer { voter: Some(voter_out(&nobody)), version: 0 }.encode_to_vec(),
+                    wire::GroupOffer { voter: Some(voter_out(&storeless)), version: 0 }.encode_to_vec(),
                 )
             }
             Self::Manage(manage) => (Kind::Manage, manage.to_wire().encode_to_vec()),
-            Self::Outgrow(epoch) => (Kind::Outgrow, wire::EpochOutgrow { epoch: epoch.0 }.encode_to_vec()),
+            Self::RaiseEpoch(epoch) => (Kind::Outgrow, wire::EpochOutgrow { epoch: epoch.0 }.encode_to_vec()),
             Self::Compare(state) => (Kind::Compare, state.encode()),
-            Self::Forwarded(forwarded) => forwarded.question.to_wire(),
+            Self::Forwarded(forwarded) => forwarded.body.to_wire(),
         }
     }
 
     fn from_wire(kind: wire::GroupQuestion, payload: Bytes) -> Result<Self, MessageError> {
         use wire::GroupQuestion as Kind;
         Ok(match kind {
-            Kind::Where => Self::Where,
+            Kind::Where => Self::Discover,
             Kind::Request => Self::Request(Request::decode(payload)?),
             Kind::KeepAlive => Self::KeepAlive(KeepAlive::decode(payload)?),
             Kind::Look => Self::Query(Query::from_wire(decode(payload)?)?),
@@ -181,7 +182,7 @@ impl Question {
             Kind::Manage => Self::Manage(Manage::from_wire(decode(payload)?)?),
             Kind::Outgrow => {
                 let wire::EpochOutgrow { epoch } = decode(payload)?;
-                Self::Outgrow(Epoch(epoch))
+                Self::RaiseEpoch(Epoch(epoch))
             }
             Kind::Compare => Self::Compare(VoterState::decode(payload)?),
             // Forwarded requests cannot be nested.
@@ -192,14 +193,14 @@ impl Question {
     }
 }
 
-impl Ask {
+impl RequestEnvelope {
     pub(crate) fn to_frame(&self) -> Result<Frame, ProtoError> {
-        let (kind, payload) = self.question.to_wire();
+        let (kind, payload) = self.body.to_wire();
         let (group_high, group_low) = self.group.map_or((0, 0), group_parts);
         let realm = self.realm.to_wire();
         let mut header =
             wire::GroupAsk { realm, group_high, group_low, question: kind.into(), ..Default::default() };
-        if let Question::Forwarded(forwarded) = &self.question {
+        if let RequestBody::Forwarded(forwarded) = &self.body {
             header.question = wire::GroupQuestion::HandOn.into();
             header.handed_on = kind.into();
             header.asker = forwarded.requester.as_ref().map_or_else(Bytes::new, id_out);
@@ -210,16 +211,16 @@ impl Ask {
     pub(crate) fn from_frame(frame: &Frame) -> Result<Self, MessageError> {
         let header: wire::GroupAsk = frame.header()?;
         let payload = frame.payload().clone();
-        let question = match header.question() {
+        let body = match header.question() {
             wire::GroupQuestion::HandOn => {
                 let requester = (!header.asker.is_empty()).then(|| node_in(&header.asker)).transpose()?;
-                let question = Question::from_wire(header.handed_on(), payload)?;
-                Question::Forwarded(Box::new(Forwarded { requester, question }))
+                let body = RequestBody::from_wire(header.handed_on(), payload)?;
+                RequestBody::Forwarded(Box::new(Forwarded { requester, body }))
             }
-            kind => Question::from_wire(kind, payload)?,
+            kind => RequestBody::from_wire(kind, payload)?,
         };
         let group = some_group(header.group_high, header.group_low);
-        Ok(Self { realm: Realm::from_wire(&header.realm)?, group, question })
+        Ok(Self { realm: Realm::from_wire(&header.realm)?, group, body })
     }
 }
 
@@ -272,23 +273,23 @@ impl Reply {
 }
 
 impl GroupInfo {
-    fn from_wire(told: wire::GroupTold) -> Result<Option<Self>, MessageError> {
-        if told.voters.len() > VOTERS_MAX || told.silent.len() > VOTERS_MAX {
+    fn from_wire(reported: wire::GroupTold) -> Result<Option<Self>, MessageError> {
+        if reported.voters.len() > VOTERS_MAX || reported.silent.len() > VOTERS_MAX {
             return Err(MessageError::Wrong("more than 16 voters"));
         }
         let voters_in = |voters: Vec<wire::RaftVoter>| -> Result<Vec<VoterId>, raft::CodecError> {
             voters.into_iter().map(|voter| voter_in(Some(voter))).collect()
         };
-        let Some(group) = some_group(told.group_high, told.group_low) else { return Ok(None) };
+        let Some(group) = some_group(reported.group_high, reported.group_low) else { return Ok(None) };
         Ok(Some(Self {
             group,
-            leader: told.leader.map(|leader| voter_in(Some(leader))).transpose()?,
-            term: told.term,
-            voters: voters_in(told.voters)?,
-            voters_since: told.voters_since,
-            is_wanted: told.wanted,
-            replaces: names_in(told.replaces),
-            silent: voters_in(told.silent)?,
+            leader: reported.leader.map(|leader| voter_in(Some(leader))).transpose()?,
+            term: reported.term,
+            voters: voters_in(reported.voters)?,
+            voters_since: reported.voters_since,
+            is_wanted: reported.wanted,
+            replaces: names_in(reported.replaces),
+            silent: voters_in(reported.silent)?,
         }))
     }
 }

@@ -19,7 +19,7 @@ use crate::consensus::LogStore;
 use crate::consensus::group::error::{CoordinationError, Result};
 use crate::consensus::group::member::agent::Agent;
 use crate::consensus::group::wire::forwarding::Reach;
-use crate::consensus::group::wire::message::{Ask, Question, Reply};
+use crate::consensus::group::wire::message::{Reply, RequestBody, RequestEnvelope};
 use crate::consensus::objects::GroupVersion;
 
 /// Maximum number of unanswered requests on a stream. Further senders wait.
@@ -50,7 +50,7 @@ type ReplySender = oneshot::Sender<Result<Frame, String>>;
 
 impl RequestPipeline {
     /// Sends a request to `node` and returns the reply, or a description of the failure.
-    pub(crate) async fn ask<T: Transport>(
+    pub(crate) async fn call<T: Transport>(
         &self,
         transport: &T,
         node: NodeId,
@@ -82,7 +82,7 @@ impl RequestPipeline {
             return requests.clone();
         }
         let (requests, asked) = mpsc::channel(BATCH_MAX);
-        tokio::spawn(carry(transport.clone(), node, asked));
+        tokio::spawn(drive_stream(transport.clone(), node, asked));
         *open = Some((node, requests.clone()));
         requests
     }
@@ -108,7 +108,7 @@ impl Drop for InFlight<'_> {
 }
 
 /// Drives one stream until it is idle or fails.
-async fn carry<T: Transport>(transport: T, node: NodeId, mut asked: mpsc::Receiver<PendingRequest>) {
+async fn drive_stream<T: Transport>(transport: T, node: NodeId, mut asked: mpsc::Receiver<PendingRequest>) {
     let Some(first) = asked.recv().await else { return };
     let (tx, mut rx) = match transport.stream(node, first.frame).await {
         Ok(stream) => stream,
@@ -174,18 +174,18 @@ async fn send_all(
 /// The client side.
 impl<T: Transport, S: LogStore> Agent<T, S> {
     /// Sends one request to `node`, without retries.
-    pub(crate) async fn ask_node(&self, node: NodeId, ask: &Ask) -> Result<Reply> {
-        if let Question::Request(request) = &ask.question
+    pub(crate) async fn call_node(&self, node: NodeId, envelope: &RequestEnvelope) -> Result<Reply> {
+        if let RequestBody::Request(request) = &envelope.body
             && request.version() > GroupVersion::FIRST
             && let Some(refused) = Box::pin(self.refused_for(node, request)).await?
         {
             return Ok(refused);
         }
         let broken = |cause: &dyn std::fmt::Display| CoordinationError::Protocol(cause.to_string());
-        let frame = ask.to_frame().map_err(|cause| broken(&cause))?;
-        let answer = match ask.question {
-            Question::Request(_) => self.pipeline.ask(&self.env.transport, node, frame).await,
-            _ => self.ask_alone(node, frame).await,
+        let frame = envelope.to_frame().map_err(|cause| broken(&cause))?;
+        let answer = match envelope.body {
+            RequestBody::Request(_) => self.pipeline.call(&self.env.transport, node, frame).await,
+            _ => self.call_on_own_stream(node, frame).await,
         };
         let frame = answer.map_err(CoordinationError::Unreachable)?;
         let reply = Reply::from_frame(&frame).map_err(|cause| broken(&cause))?;
@@ -197,7 +197,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     }
 
     /// Sends a request on its own stream, avoiding head-of-line blocking.
-    pub(crate) async fn ask_alone(&self, node: NodeId, frame: Frame) -> Result<Frame, String> {
+    pub(crate) async fn call_on_own_stream(&self, node: NodeId, frame: Frame) -> Result<Frame, String> {
         let stream = self.env.transport.stream(node, frame).await;
         let (mut tx, mut rx) = stream.map_err(|cause| cause.to_string())?;
         tx.finish().map_err(|cause| cause.to_string())?;
@@ -208,10 +208,10 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
 /// The server side.
 impl<T: Transport, S: LogStore> Agent<T, S> {
     /// Serves the requests on a stream and replies in order.
-    pub(crate) async fn serve_asks(
+    pub(crate) async fn serve_requests(
         &self,
         from: NodeId,
-        first: Ask,
+        first: RequestEnvelope,
         tx: &mut impl StreamTx,
         rx: &mut impl StreamRx,
     ) {
@@ -222,8 +222,8 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         while !(is_over && answers.is_empty()) {
             tokio::select! {
                 asked = rx.recv(), if !is_over && answers.len() < UNANSWERED_MAX => match asked {
-                    Ok(Some(frame)) => match Ask::from_frame(&frame) {
-                        Ok(ask) if ask.realm == self.realm => answers.push_back(self.answer(from, ask)),
+                    Ok(Some(frame)) => match RequestEnvelope::from_frame(&frame) {
+                        Ok(envelope) if envelope.realm == self.realm => answers.push_back(self.answer(from, envelope)),
                         _ => {
                             rx.stop(ResetCode::PROTOCOL);
                             return tx.reset(ResetCode::PROTOCOL);

@@ -64,8 +64,9 @@ impl Fixture {
         Self { pipeline: RequestPipeline::default(), here, there: there.local().id, streams: echo.0, network }
     }
 
-    async fn ask(&self, words: &str) -> Result<String, String> {
-        let asked = self.pipeline.ask(&self.here, self.there, saying(FrameKind::GROUP_ASK, words.as_bytes()));
+    async fn call(&self, words: &str) -> Result<String, String> {
+        let asked =
+            self.pipeline.call(&self.here, self.there, saying(FrameKind::GROUP_ASK, words.as_bytes()));
         Ok(String::from_utf8(asked.await?.payload().to_vec()).unwrap())
     }
 
@@ -78,7 +79,7 @@ impl Fixture {
 async fn requests_share_a_stream_and_get_their_own_replies() {
     let fixture = Fixture::new();
     let words: Vec<_> = (0..3 * UNANSWERED_MAX).map(|number| number.to_string()).collect();
-    let answers = join_all(words.iter().map(|words| fixture.ask(words))).await;
+    let answers = join_all(words.iter().map(|words| fixture.call(words))).await;
     assert_eq!(answers.into_iter().collect::<Result<Vec<_>, _>>().unwrap(), words);
     assert_eq!(fixture.streams(), 1);
 }
@@ -86,37 +87,37 @@ async fn requests_share_a_stream_and_get_their_own_replies() {
 #[tokio::test(start_paused = true)]
 async fn idle_stream_is_closed() {
     let fixture = Fixture::new();
-    assert_eq!(fixture.ask("one").await.unwrap(), "one");
+    assert_eq!(fixture.call("one").await.unwrap(), "one");
     // tidy: allow(sleep): paused time
     tokio::time::sleep(LINGER * 2).await;
     assert!(fixture.pipeline.open.lock().as_ref().is_some_and(|(_, requests)| requests.is_closed()));
-    assert_eq!(fixture.ask("two").await.unwrap(), "two");
+    assert_eq!(fixture.call("two").await.unwrap(), "two");
     assert_eq!(fixture.streams(), 2);
 }
 
 #[tokio::test(start_paused = true)]
 async fn reset_fails_pending_requests_and_opens_a_new_stream() {
     let fixture = Fixture::new();
-    let answers = join_all(["one", "reset", "two", "three"].map(|words| fixture.ask(words))).await;
+    let answers = join_all(["one", "reset", "two", "three"].map(|words| fixture.call(words))).await;
     let outcomes: Vec<_> = answers.iter().map(Result::is_ok).collect();
     assert_eq!(outcomes[1..], [false; 3], "{answers:?}");
-    assert_eq!(fixture.ask("four").await.unwrap(), "four");
+    assert_eq!(fixture.call("four").await.unwrap(), "four");
     assert_eq!(fixture.streams(), 2);
 }
 
 #[tokio::test(start_paused = true)]
 async fn cancelled_request_does_not_block_later_ones() {
     let fixture = Fixture::new();
-    let stuck = tokio::time::timeout(Duration::from_secs(1), fixture.ask("silence")).await;
+    let stuck = tokio::time::timeout(Duration::from_secs(1), fixture.call("silence")).await;
     assert!(stuck.is_err());
-    assert_eq!(fixture.ask("one").await.unwrap(), "one");
+    assert_eq!(fixture.call("one").await.unwrap(), "one");
 }
 
 #[tokio::test(start_paused = true)]
 async fn unreachable_node_fails_all_pending_requests() {
     let fixture = Fixture::new();
     fixture.network.crash(fixture.there);
-    let answers = join_all(["one", "two", "three"].map(|words| fixture.ask(words))).await;
+    let answers = join_all(["one", "two", "three"].map(|words| fixture.call(words))).await;
     let causes: BTreeSet<_> = answers.into_iter().map(Result::unwrap_err).collect();
     assert_eq!(causes.len(), 1, "{causes:?}");
     assert_ne!(causes.first().map(String::as_str), Some(STREAM_ENDED));

@@ -246,8 +246,8 @@ impl Reader {
     }
 }
 
-fn rule(kept: bool, rule: &'static str) -> Result<(), RecordError> {
-    if kept { Ok(()) } else { Err(RecordError::Rule(rule)) }
+fn rule(holds: bool, rule: &'static str) -> Result<(), RecordError> {
+    if holds { Ok(()) } else { Err(RecordError::Rule(rule)) }
 }
 
 fn read_candidate(record: &wire::RecordCandidate) -> Result<Candidate, RecordError> {

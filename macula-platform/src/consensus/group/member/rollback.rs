@@ -1,8 +1,8 @@
 //! Detects rolled-back disks among running members.
 //!
-//! Members know each other's latest start markers (see `starts.rs`), and the leader knows which entries each
-//! member has acknowledged. A member that finds one of its markers or acknowledged entries missing from its
-//! own disk stops, and resumes as described in `resume.rs`.
+//! Members know each other's latest start markers (see `start_markers.rs`), and the leader knows which
+//! entries each member has acknowledged. A member that finds one of its markers or acknowledged entries
+//! missing from its own disk stops, and resumes as described in `resume.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,10 +14,10 @@ use macula_transport::Transport;
 
 use crate::consensus::group::error::Result;
 use crate::consensus::group::member::agent::{Agent, Member};
-use crate::consensus::group::member::compare::{Remembered, VoterState, is_outdated};
+use crate::consensus::group::member::compare::{DiskRecord, VoterState, is_outdated};
 use crate::consensus::group::member::replica::Replica;
-use crate::consensus::group::member::starts::{START_MARKER_INTERVAL, misses};
-use crate::consensus::group::wire::message::{Ask, Outcome, Question, Reply};
+use crate::consensus::group::member::start_markers::{START_MARKER_INTERVAL, misses};
+use crate::consensus::group::wire::message::{Outcome, Reply, RequestBody, RequestEnvelope};
 use crate::consensus::objects::{Answer, Command, Epoch, Objects};
 use crate::consensus::raft::codec::position_in;
 use crate::consensus::raft::{Group, GroupError, GroupStatus, recovery};
@@ -32,7 +32,7 @@ const COMPARE_INTERVAL: Duration = Duration::from_secs(5);
 /// Exchange of durable state between voters.
 impl<T: Transport, S: LogStore> Agent<T, S> {
     /// Exchanges durable state with the other voters.
-    pub(crate) async fn ask_states(
+    pub(crate) async fn fetch_states(
         &self,
         replica: &Replica,
         voters: &BTreeSet<VoterId>,
@@ -40,12 +40,12 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     ) -> Result<BTreeMap<VoterId, VoterState>> {
         let mine = self.state_on_disk(replica)?;
         let others = voters.iter().filter(|other| other.node != mine.voter.node);
-        let asking = others.map(|other| self.ask_state(*other, replica, &mine, timeout));
-        let told = join_all(asking).await.into_iter().flatten();
-        Ok(told.map(|state| (state.voter, state)).collect())
+        let asking = others.map(|other| self.fetch_state(*other, replica, &mine, timeout));
+        let reported = join_all(asking).await.into_iter().flatten();
+        Ok(reported.map(|state| (state.voter, state)).collect())
     }
 
-    async fn ask_state(
+    async fn fetch_state(
         &self,
         other: VoterId,
         replica: &Replica,
@@ -53,9 +53,10 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         timeout: Duration,
     ) -> Option<VoterState> {
         let start = replica.starts.seen.get(&other).copied().unwrap_or(0);
-        let mine = VoterState { of_requester: Remembered { start, acknowledged: 0 }, ..mine.clone() };
-        let ask = Ask { group: Some(replica.group), ..self.question(Question::Compare(mine)) };
-        let reply = tokio::time::timeout(timeout, self.ask_node(other.node, &ask)).await.ok()?.ok()?;
+        let mine = VoterState { of_requester: DiskRecord { start, acknowledged: 0 }, ..mine.clone() };
+        let envelope =
+            RequestEnvelope { group: Some(replica.group), ..self.envelope(RequestBody::Compare(mine)) };
+        let reply = tokio::time::timeout(timeout, self.call_node(other.node, &envelope)).await.ok()?.ok()?;
         let state = VoterState::decode(reply.answer).ok()?;
         let now = self.env.clock.now();
         self.state.lock().disks.meet(other.node, Some(now));
@@ -69,7 +70,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
             voter: VoterId { node: self.me(), storage: replica.storage },
             durable,
             starts: replica.starts.own.clone(),
-            of_requester: Remembered::default(),
+            of_requester: DiskRecord::default(),
             floor: replica.starts.floor.filter(|floor| durable.last < Some(*floor)),
             is_unconfirmed: self.state.lock().aside_since.is_some(),
         })
@@ -98,7 +99,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         let Some(mut replica) = self.replica().filter(|replica| Some(replica.group) == group) else {
             return Ok(None);
         };
-        let mut of_requester = Remembered::default();
+        let mut of_requester = DiskRecord::default();
         // Record only voters, so that other nodes cannot push the voters' start markers out of the bounded
         // list.
         if requester.voter.node == from && self.is_voter(&replica, &requester.voter)? {
@@ -172,7 +173,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         let Some(other) = member.group.lead().voters.into_iter().find(|voter| voter.node == node) else {
             return Ok(true);
         };
-        let states = self.ask_states(&replica, &[other].into(), COMPARE_TIMEOUT).await?;
+        let states = self.fetch_states(&replica, &[other].into(), COMPARE_TIMEOUT).await?;
         let Some(state) = states.into_values().next() else {
             // The peer did not answer. It may run the first release, which does not support the comparison.
             self.state.lock().disks.meet(node, Some(now));
@@ -241,7 +242,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     }
 
     /// Compares durable state with each voter once after startup, and then periodically with all voters.
-    pub(crate) async fn compare_notes(&self, status: &GroupStatus) -> Result<()> {
+    pub(crate) async fn compare_with_voters(&self, status: &GroupStatus) -> Result<()> {
         if self.member().is_none() {
             return Ok(());
         }
@@ -254,7 +255,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         if asked.is_empty() {
             return Ok(());
         }
-        let states = self.ask_states(&replica, &asked, COMPARE_TIMEOUT).await?;
+        let states = self.fetch_states(&replica, &asked, COMPARE_TIMEOUT).await?;
         self.check_own_state(states.values()).await.map(drop)
     }
 }
@@ -280,7 +281,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
             return Ok(());
         }
         let seconds = Epoch(self.env.clock.unix().0 / 1_000);
-        let epoch = group.look(Objects::epoch).max(seconds);
+        let epoch = group.with_objects(Objects::epoch).max(seconds);
         group.propose(&Command::Outgrow { epoch }).await?;
         // If this write fails, the epoch is simply raised again.
         let _ = self.change_replica(|replica| replica.starts.had_copies = false).await;

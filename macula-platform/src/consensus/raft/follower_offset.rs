@@ -38,7 +38,7 @@ const PAGE_MAX: Duration = Duration::from_secs(30);
 
 /// Asks a follower for the offset up to which it has `log` without gaps. Returns `None` if the follower does
 /// not answer.
-pub(super) async fn ask<T: Transport>(
+pub(super) async fn fetch<T: Transport>(
     transport: &T,
     group: GroupId,
     follower: VoterId,
@@ -82,11 +82,11 @@ pub(super) async fn serve<S: LogStore>(
         }
         let log = LogId::from_wire(asked.log);
         let counted = counted.get(&log).copied().unwrap_or(0);
-        let known = log_entries.known_until(log, counted.max(asked.from)).min(asked.end);
+        let known = log_entries.extend_trusted_end(log, counted.max(asked.from)).min(asked.end);
         let mut at = asked.from;
         let mut read = 0;
         loop {
-            let end = whole_until(log_entries, log, at, known, &mut read);
+            let end = contiguous_end(log_entries, log, at, known, &mut read);
             let is_reading = end > at && end < known;
             at = end;
             if !is_reading || read >= PROGRESS_INTERVAL_BYTES {
@@ -106,7 +106,7 @@ pub(super) async fn serve<S: LogStore>(
 }
 
 /// Reads one page and returns the end of the gapless run starting at `from`. Adds the bytes to `read`.
-fn whole_until<S: LogStore>(
+fn contiguous_end<S: LogStore>(
     log_entries: &LogEntries<S>,
     log: LogId,
     from: u64,

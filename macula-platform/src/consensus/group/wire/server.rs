@@ -6,11 +6,13 @@ use prost::Message as _;
 
 use crate::consensus::group::config::Founding;
 use crate::consensus::group::leader::manage::ManageError;
-use crate::consensus::group::leader::task::{LeaderRequest, ask_leader_task};
+use crate::consensus::group::leader::task::{LeaderRequest, send_to_leader_task};
 use crate::consensus::group::member::agent::{Agent, Member};
 use crate::consensus::group::member::replica::NO_STORAGE;
 use crate::consensus::group::plant::CoordinationBug;
-use crate::consensus::group::wire::message::{Ask, GroupInfo, Manage, Outcome, Question, Reply};
+use crate::consensus::group::wire::message::{
+    GroupInfo, Manage, Outcome, Reply, RequestBody, RequestEnvelope,
+};
 use crate::consensus::lease::KeepAliveOutcome;
 use crate::consensus::objects::Objects;
 use crate::consensus::raft::GroupError;
@@ -18,8 +20,8 @@ use crate::consensus::{LogStore, VoterId};
 
 impl<T: Transport, S: LogStore> Agent<T, S> {
     /// Handles a request from a peer or from this node.
-    pub(crate) async fn answer(&self, from: NodeId, ask: Ask) -> Reply {
-        if let Err(forbidden) = self.check(from, &ask.question) {
+    pub(crate) async fn answer(&self, from: NodeId, envelope: RequestEnvelope) -> Reply {
+        if let Err(forbidden) = self.check(from, &envelope.body) {
             if from != self.me() {
                 self.env.gate.refused(&forbidden);
             }
@@ -27,14 +29,14 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
             // A node that may enter the realm still gets the group information with the refusal.
             return if self.may_enter(from) { refused } else { Reply { info: None, ..refused } };
         }
-        if ask.question == Question::Where {
-            self.note_asked_by(from, ask.group);
+        if envelope.body == RequestBody::Discover {
+            self.on_discovery_request(from, envelope.group);
             return self.answer_where();
         }
-        if let Question::Compare(requester) = &ask.question {
-            return Box::pin(self.answer_compare(from, ask.group, requester)).await;
+        if let RequestBody::Compare(requester) = &envelope.body {
+            return Box::pin(self.answer_compare(from, envelope.group, requester)).await;
         }
-        if from != self.me() && ask.question == Question::Manage(Manage::Add(self.me())) {
+        if from != self.me() && envelope.body == RequestBody::Manage(Manage::Add(self.me())) {
             // Remember the invitation, since the next leader may not know about it.
             self.state.lock().invited_by = Some(from);
         }
@@ -42,64 +44,68 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
             let outcome = if self.group_id().is_some() { Outcome::NotLeader } else { Outcome::NoGroup };
             return self.reply(outcome);
         };
-        if self.superseded().is_some() || ask.group.is_some_and(|group| group != member.group.id()) {
+        if self.superseded().is_some() || envelope.group.is_some_and(|group| group != member.group.id()) {
             return self.reply(Outcome::OtherGroup);
         }
-        match ask.question {
-            Question::Request(request) => {
+        match envelope.body {
+            RequestBody::Request(request) => {
                 let proposed = self.propose_request(from, &member, request).await;
                 self.outcome(proposed.map(|answer| answer.encode()))
             }
-            // Boxed to keep the future small for `Question::Request`, the common case.
+            // Boxed to keep the future small for `RequestBody::Request`, the common case.
             other => Box::pin(self.answer_member(from, &member, other)).await,
         }
     }
 
     /// Handles the remaining requests, which need a running member.
-    async fn answer_member(&self, from: NodeId, member: &Member<S>, question: Question) -> Reply {
-        match question {
+    async fn answer_member(&self, from: NodeId, member: &Member<S>, body: RequestBody) -> Reply {
+        match body {
             // Already handled by the caller.
-            Question::Where | Question::Request(_) | Question::Compare(_) => self.reply(Outcome::Done),
-            Question::Forwarded(forwarded) => self.forward(from, member, *forwarded).await,
-            Question::Query(look) => {
+            RequestBody::Discover | RequestBody::Request(_) | RequestBody::Compare(_) => {
+                self.reply(Outcome::Done)
+            }
+            RequestBody::Forwarded(forwarded) => self.forward(from, member, *forwarded).await,
+            RequestBody::Query(query) => {
                 let barrier = match self.config.has(CoordinationBug::ReadWithoutRound) {
                     true => Ok(()),
                     false => member.group.read_barrier().await,
                 };
-                let seen = barrier.and_then(|()| self.query_as(from, &member.group, look));
+                let seen = barrier.and_then(|()| self.query_as(from, &member.group, query));
                 self.outcome(seen.map(|seen| seen.to_wire().encode_to_vec()))
             }
-            Question::KeepAlive(keep_alive) => {
+            RequestBody::KeepAlive(keep_alive) => {
                 if let Err(forbidden) = self.may_hold(from, &member.group, keep_alive.session) {
                     self.env.gate.refused(&forbidden);
                     return self.refuse(Outcome::Forbidden, forbidden);
                 }
-                match ask_leader_task(member, |answer| LeaderRequest::KeepAlive(keep_alive, answer)).await {
-                    Some(kept) if kept.outcome != KeepAliveOutcome::NotLeader => {
-                        self.reply_with(kept.encode())
+                match send_to_leader_task(member, |answer| LeaderRequest::KeepAlive(keep_alive, answer)).await
+                {
+                    Some(renewal) if renewal.outcome != KeepAliveOutcome::NotLeader => {
+                        self.reply_with(renewal.encode())
                     }
                     _ => self.reply(Outcome::NotLeader),
                 }
             }
-            Question::Offer(VoterId { node, .. }, _) | Question::Withdraw(node) if node != from => {
+            RequestBody::Offer(VoterId { node, .. }, _) | RequestBody::Withdraw(node) if node != from => {
                 self.refuse(Outcome::BadQuestion, "an offer must come from the node itself")
             }
             // A node with an older version would diverge from the other members.
-            Question::Offer(_, version) if version < member.group.look(Objects::version) => {
+            RequestBody::Offer(_, version) if version < member.group.with_objects(Objects::version) => {
                 self.answer_offer(false)
             }
-            Question::Offer(voter, _) => {
-                match ask_leader_task(member, |answer| LeaderRequest::Offer(voter, answer)).await {
+            RequestBody::Offer(voter, _) => {
+                match send_to_leader_task(member, |answer| LeaderRequest::Offer(voter, answer)).await {
                     Some(Some(is_wanted)) => self.answer_offer(is_wanted),
                     _ => self.reply(Outcome::NotLeader),
                 }
             }
-            Question::Withdraw(node) => {
-                self.answer_change(ask_leader_task(member, |answer| LeaderRequest::LetGo(node, answer)).await)
-            }
-            Question::Manage(manage) => self
-                .answer_change(ask_leader_task(member, |answer| LeaderRequest::Manage(manage, answer)).await),
-            Question::Outgrow(epoch) => self.raise_epoch(member, epoch).await,
+            RequestBody::Withdraw(node) => self.answer_change(
+                send_to_leader_task(member, |answer| LeaderRequest::LetGo(node, answer)).await,
+            ),
+            RequestBody::Manage(manage) => self.answer_change(
+                send_to_leader_task(member, |answer| LeaderRequest::Manage(manage, answer)).await,
+            ),
+            RequestBody::RaiseEpoch(epoch) => self.raise_epoch(member, epoch).await,
         }
     }
 

@@ -10,7 +10,7 @@ use crate::consensus::group::error::{CoordinationError, Result};
 use crate::consensus::group::member::agent::{Agent, Member};
 use crate::consensus::group::metrics;
 use crate::consensus::group::session::query::{Query, QueryResult};
-use crate::consensus::group::wire::message::{Outcome, Question, Reply};
+use crate::consensus::group::wire::message::{Outcome, Reply, RequestBody};
 use crate::consensus::objects::{Answer, Request};
 use crate::consensus::{LogStore, StoreError, VoterId};
 
@@ -37,56 +37,56 @@ const PAUSE: Duration = Duration::from_millis(5);
 const PAUSE_MAX: Duration = Duration::from_millis(200);
 
 impl<T: Transport, S: LogStore> Agent<T, S> {
-    /// Sends `question` to the leader, retrying until `timeout`. The request must be safe to repeat.
-    pub(crate) async fn ask(&self, question: Question, timeout: Duration) -> Result<Reply> {
+    /// Sends `body` to the leader, retrying until `timeout`. The request must be safe to repeat.
+    pub(crate) async fn call(&self, body: RequestBody, timeout: Duration) -> Result<Reply> {
         self.need();
-        let request = match &question {
-            Question::Request(request) => Some((metrics::name(request), Instant::now())),
+        let request = match &body {
+            RequestBody::Request(request) => Some((metrics::name(request), Instant::now())),
             _ => None,
         };
         let mut last = None;
-        let asking = tokio::time::timeout(timeout, self.ask_with_retries(question, &mut last)).await;
+        let asking = tokio::time::timeout(timeout, self.call_with_retries(body, &mut last)).await;
         let answered = asking.unwrap_or_else(|_| Err(self.unanswered(timeout, last)));
         if let Some((request, begun)) = request {
-            self.metrics.asked(request, begun.elapsed(), answered.as_ref().err());
+            self.metrics.record(request, begun.elapsed(), answered.as_ref().err());
         }
         answered
     }
 
     /// Retries until there is a definitive reply. Stores the latest failure in `last`.
-    async fn ask_with_retries(&self, question: Question, last: &mut Option<String>) -> Result<Reply> {
+    async fn call_with_retries(&self, body: RequestBody, last: &mut Option<String>) -> Result<Reply> {
         let mut pause = PAUSE;
-        let mut asked = Vec::new();
+        let mut tried = Vec::new();
         // Set once an attempt at a membership change has an unknown outcome. Later replies cannot prove that
         // the attempt had no effect.
         let mut open: Option<String> = None;
         loop {
-            self.may_ask()?;
-            let target = self.target(&asked);
-            asked.retain(|node| Some(*node) != target);
-            asked.extend(target);
-            let why = match self.ask_once(target, question.clone()).await {
+            self.check_can_call()?;
+            let target = self.target(&tried);
+            tried.retain(|node| Some(*node) != target);
+            tried.extend(target);
+            let why = match self.call_once(target, body.clone()).await {
                 // Retry with the new leader immediately.
                 Ok(None) => {
                     *last = Some("another leader was elected meanwhile".into());
                     continue;
                 }
-                Ok(Some(reply)) => match self.judge(reply) {
-                    Verdict::Answered(reply) => return Ok(reply),
-                    Verdict::Refused(error) => return Err(self.refused(error, open)),
-                    Verdict::Again(why) => why,
+                Ok(Some(reply)) => match self.classify(reply) {
+                    NextStep::Answered(reply) => return Ok(reply),
+                    NextStep::Refused(error) => return Err(self.refused(error, open)),
+                    NextStep::Retry(why) => why,
                     // Follow the redirect immediately.
-                    Verdict::Elsewhere => continue,
+                    NextStep::Redirect => continue,
                 },
                 Err(CoordinationError::Unavailable { why, .. }) => {
-                    if matches!(question, Question::Manage(_)) {
+                    if matches!(body, RequestBody::Manage(_)) {
                         open.get_or_insert_with(|| why.clone());
                     }
                     why
                 }
                 Err(cause) => cause.to_string(),
             };
-            if let Some(cause) = self.full_alone() {
+            if let Some(cause) = self.sole_voter_disk_full() {
                 return Err(cause.into());
             }
             *last = Some(open.clone().unwrap_or(why));
@@ -96,15 +96,15 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     }
 
     /// Returns the store error if this node is the only voter and its disk is full.
-    fn full_alone(&self) -> Option<StoreError> {
-        let cause = self.state.lock().trouble.clone().filter(StoreError::is_full)?;
+    fn sole_voter_disk_full(&self) -> Option<StoreError> {
+        let cause = self.state.lock().store_error.clone().filter(StoreError::is_full)?;
         let voters = self.voters();
         let is_alone = !voters.is_empty() && voters.iter().all(|voter| voter.node == self.me());
         is_alone.then_some(cause)
     }
 
     /// Fails if this node has left the mesh or its group was superseded.
-    pub(crate) fn may_ask(&self) -> Result<()> {
+    pub(crate) fn check_can_call(&self) -> Result<()> {
         if self.presence.is_out() {
             return Err(CoordinationError::Left(self.realm.clone()));
         }
@@ -128,13 +128,13 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     /// Builds the timeout error. `last` is the latest failure.
     fn unanswered(&self, waited: Duration, last: Option<String>) -> CoordinationError {
         let realm = self.realm.clone();
-        let trouble = self.state.lock().trouble.clone();
+        let store_error = self.state.lock().store_error.clone();
         let mut why = last.unwrap_or_else(|| "no answer".into());
         let status = self.status();
         if !status.has_majority() {
             why = format!("{} of its {} voters are silent; {why}", status.silent.len(), status.voters.len());
         }
-        match (self.group_id(), trouble) {
+        match (self.group_id(), store_error) {
             // This node may be the one that should have founded the group.
             (None, Some(cause)) => CoordinationError::Store(cause),
             (None, None) => CoordinationError::NoGroup { realm, waited },
@@ -147,21 +147,21 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     }
 
     /// Makes one attempt. Returns `None` if another leader emerges first.
-    async fn ask_once(&self, target: Option<NodeId>, question: Question) -> Result<Option<Reply>> {
+    async fn call_once(&self, target: Option<NodeId>, body: RequestBody) -> Result<Option<Reply>> {
         // A membership change can itself replace the leader. The old leader still replies, so keep waiting
         // for it.
-        let (waited, why) = match question {
-            Question::Manage(_) => {
+        let (waited, why) = match body {
+            RequestBody::Manage(_) => {
                 (CHANGE_TIMEOUT, "the node that was asked did not answer, and may still make the change")
             }
             _ => (REPLY_TIMEOUT, "the node that was asked did not answer"),
         };
-        let is_change = matches!(question, Question::Manage(_));
+        let is_change = matches!(body, RequestBody::Manage(_));
         let asking = async {
             tokio::select! {
-                answered = self.ask_target(target, question) => answered.map(Some),
+                answered = self.call_target(target, body) => answered.map(Some),
                 // A new leader is known long before the old one is declared dead.
-                () = self.until_another_leads(target), if !is_change => Ok(None),
+                () = self.wait_for_other_leader(target), if !is_change => Ok(None),
             }
         };
         let answered = tokio::time::timeout(waited, asking).await.unwrap_or_else(|_| {
@@ -174,29 +174,29 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         answered
     }
 
-    async fn ask_target(&self, target: Option<NodeId>, question: Question) -> Result<Reply> {
+    async fn call_target(&self, target: Option<NodeId>, body: RequestBody) -> Result<Reply> {
         let me = self.me();
         match target {
-            Some(node) if node != me => self.ask_leader(node, question).await,
+            Some(node) if node != me => self.call_leader(node, body).await,
             // Boxed to keep the future small for the common remote case.
-            Some(_) => Ok(Box::pin(self.answer(me, self.question(question))).await),
+            Some(_) => Ok(Box::pin(self.answer(me, self.envelope(body))).await),
             None => Err(CoordinationError::Unreachable("the members of the group are not known yet".into())),
         }
     }
 
-    /// Completes when this node learns of a leader other than `asked`.
-    pub(crate) async fn until_another_leads(&self, asked: Option<NodeId>) {
+    /// Completes when this node learns of a leader other than `tried`.
+    pub(crate) async fn wait_for_other_leader(&self, tried: Option<NodeId>) {
         // A member that has not been admitted yet gets no Raft traffic, so it polls like a client.
-        let let_in = |member: &Member<S>| member.group.runs() && !member.group.lead().voters.is_empty();
-        let Some(member) = self.member().filter(let_in) else {
+        let is_admitted = |member: &Member<S>| member.group.runs() && !member.group.lead().voters.is_empty();
+        let Some(member) = self.member().filter(is_admitted) else {
             tokio::time::sleep(PROBE_DELAY).await;
-            return Box::pin(self.poll_for_new_leader(asked)).await;
+            return Box::pin(self.poll_for_new_leader(tried)).await;
         };
         let mut roles = member.group.roles();
-        let other = || member.group.leader().map(|leader| leader.node).filter(|node| Some(*node) != asked);
-        // Ignore a leader with which this member has already lost contact, since `asked` is based on newer
+        let other = || member.group.leader().map(|leader| leader.node).filter(|node| Some(*node) != tried);
+        // Ignore a leader with which this member has already lost contact, since `tried` is based on newer
         // reports from peers.
-        let missed_in = other().filter(|node| self.misses_leader(node)).map(|_| member.group.lead().term);
+        let missed_in = other().filter(|node| self.has_lost_leader(node)).map(|_| member.group.lead().term);
         loop {
             if other().is_some() && missed_in != Some(member.group.lead().term) {
                 return;
@@ -208,18 +208,18 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     }
 
     /// Polls the other voters until one names a different leader. Non-members are not notified of elections.
-    async fn poll_for_new_leader(&self, asked: Option<NodeId>) {
+    async fn poll_for_new_leader(&self, tried: Option<NodeId>) {
         let pauses =
             std::iter::repeat_n(FAST_PROBE_INTERVAL, FAST_PROBES).chain(std::iter::repeat(PROBE_DELAY));
         for pause in pauses {
             let voters = self.known().map(|known| known.voters).unwrap_or_default();
             let others: Vec<_> =
-                voters.iter().map(|voter| voter.node).filter(|node| Some(*node) != asked).collect();
+                voters.iter().map(|voter| voter.node).filter(|node| Some(*node) != tried).collect();
             if let Some(other) = self.sample(&others, 1).pop() {
-                let question = self.question(Question::Where);
-                let reply = tokio::time::timeout(PROBE_DELAY, self.ask_node(other, &question)).await;
+                let body = self.envelope(RequestBody::Discover);
+                let reply = tokio::time::timeout(PROBE_DELAY, self.call_node(other, &body)).await;
                 let leader = reply.ok().and_then(Result::ok).and_then(|reply| reply.leader());
-                if leader.is_some() && leader != asked {
+                if leader.is_some() && leader != tried {
                     return;
                 }
             }
@@ -230,13 +230,13 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     /// Picks the next node to try. This is the leader if it is known, otherwise a voter that has not been
     /// tried yet, and otherwise any voter but the most recent one. A voter that was already tried may be a
     /// leader that is shutting down.
-    fn target(&self, asked: &[NodeId]) -> Option<NodeId> {
+    fn target(&self, tried: &[NodeId]) -> Option<NodeId> {
         let any = |nodes: &[NodeId]| {
-            let without = |asked: &[NodeId]| {
-                nodes.iter().filter(|node| !asked.contains(node)).copied().collect::<Vec<_>>()
+            let without = |tried: &[NodeId]| {
+                nodes.iter().filter(|node| !tried.contains(node)).copied().collect::<Vec<_>>()
             };
-            let last = &asked[asked.len().saturating_sub(1)..];
-            let choices = [without(asked), without(last), nodes.to_vec()];
+            let last = &tried[tried.len().saturating_sub(1)..];
+            let choices = [without(tried), without(last), nodes.to_vec()];
             self.sample(choices.iter().find(|nodes| !nodes.is_empty())?, 1).pop()
         };
         if let Some(member) = self.member() {
@@ -259,10 +259,10 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         // Peers may still list this node as a voter after it has lost its store.
         let gone = |node: &NodeId| *node == me || self.env.peers.is_gone(node);
         let leader = known.leader.map(|leader| leader.node).filter(|node| !gone(node));
-        let living = known.voters.iter().map(|voter| voter.node).filter(|node| !gone(node));
-        leader.or_else(|| any(&living.collect::<Vec<_>>())).or_else(|| {
+        let alive = known.voters.iter().map(|voter| voter.node).filter(|node| !gone(node));
+        leader.or_else(|| any(&alive.collect::<Vec<_>>())).or_else(|| {
             // All known voters are gone, so restart discovery.
-            self.forget_known();
+            self.forget_info();
             None
         })
     }
@@ -270,34 +270,36 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     /// Returns the engine's leader, or the one reported by peers if the engine has lost contact.
     pub(crate) fn best_known_leader(&self, member: &Member<S>) -> Option<VoterId> {
         let leader = member.group.leader();
-        if leader.is_some_and(|leader| !self.misses_leader(&leader.node)) {
+        if leader.is_some_and(|leader| !self.has_lost_leader(&leader.node)) {
             return leader;
         }
         let term = member.group.lead().term;
-        let told = self.known().filter(|known| known.term >= term).and_then(|known| known.leader);
-        told.filter(|told| told.node != self.me() && !self.env.peers.is_gone(&told.node)).or(leader)
+        let reported = self.known().filter(|known| known.term >= term).and_then(|known| known.leader);
+        reported
+            .filter(|reported| reported.node != self.me() && !self.env.peers.is_gone(&reported.node))
+            .or(leader)
     }
 
-    fn judge(&self, reply: Reply) -> Verdict {
+    fn classify(&self, reply: Reply) -> NextStep {
         match reply.outcome {
-            Outcome::Done => Verdict::Answered(reply),
+            Outcome::Done => NextStep::Answered(reply),
             Outcome::NotLeader => {
                 let named = reply.leader();
                 if named.is_some() && named == self.target(&[]) && named != Some(self.me()) {
-                    return Verdict::Elsewhere;
+                    return NextStep::Redirect;
                 }
-                Verdict::Again("the group has no leader".into())
+                NextStep::Retry("the group has no leader".into())
             }
             Outcome::NoGroup | Outcome::OtherGroup => {
-                self.forget_known();
-                Verdict::Again("the node that was asked is not in the group".into())
+                self.forget_info();
+                NextStep::Retry("the node that was asked is not in the group".into())
             }
-            Outcome::Unknown => Verdict::Again("its leader changed meanwhile".into()),
-            Outcome::NoQuorum => Verdict::Again("a majority of its voters did not answer".into()),
-            Outcome::Forbidden => Verdict::Refused(CoordinationError::Forbidden(reply.text)),
-            Outcome::Failed => Verdict::Refused(CoordinationError::Unwilling(reply.text)),
+            Outcome::Unknown => NextStep::Retry("its leader changed meanwhile".into()),
+            Outcome::NoQuorum => NextStep::Retry("a majority of its voters did not answer".into()),
+            Outcome::Forbidden => NextStep::Refused(CoordinationError::Forbidden(reply.text)),
+            Outcome::Failed => NextStep::Refused(CoordinationError::Unwilling(reply.text)),
             Outcome::BadQuestion | Outcome::Unspecified => {
-                Verdict::Refused(CoordinationError::Protocol(reply.text))
+                NextStep::Refused(CoordinationError::Protocol(reply.text))
             }
         }
     }
@@ -306,7 +308,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     pub(crate) async fn request(&self, request: Request, timeout: Duration) -> Result<Answer> {
         request.check()?;
         self.may_request(&request)?;
-        let reply = self.ask(Question::Request(request), timeout).await?;
+        let reply = self.call(RequestBody::Request(request), timeout).await?;
         let answer =
             Answer::decode(reply.answer).map_err(|cause| CoordinationError::Protocol(cause.to_string()))?;
         answer.granted().map_err(|refusal| {
@@ -316,20 +318,20 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     }
 
     /// Runs a linearizable query.
-    pub(crate) async fn look(&self, look: Query, timeout: Duration) -> Result<QueryResult> {
-        self.may_query(&look)?;
-        let reply = self.ask(Question::Query(look), timeout).await?;
+    pub(crate) async fn query(&self, query: Query, timeout: Duration) -> Result<QueryResult> {
+        self.may_query(&query)?;
+        let reply = self.call(RequestBody::Query(query), timeout).await?;
         reply.seen().map_err(|cause| CoordinationError::Protocol(cause.to_string()))
     }
 }
 
 /// The next step after a reply.
 #[allow(clippy::large_enum_variant, reason = "only one exists at a time, and it is matched immediately")]
-enum Verdict {
+enum NextStep {
     Answered(Reply),
     Refused(CoordinationError),
     /// Retry after a delay.
-    Again(String),
+    Retry(String),
     /// Follow the redirect.
-    Elsewhere,
+    Redirect,
 }

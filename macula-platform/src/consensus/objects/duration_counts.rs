@@ -6,9 +6,9 @@ use std::time::Duration;
 
 /// Counts each duration, so that the shortest can be found without a scan.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(crate) struct Times(BTreeMap<Duration, usize>);
+pub(crate) struct DurationCounts(BTreeMap<Duration, usize>);
 
-impl Times {
+impl DurationCounts {
     pub(crate) fn add(&mut self, time: Duration) {
         *self.0.entry(time).or_default() += 1;
     }

@@ -12,7 +12,7 @@ thread_local! {
 
 /// Runs `run` with its panics logged at `debug` level instead of reaching the panic hook. The caller must
 /// catch them and report an error.
-pub(super) fn quietly<R>(run: impl FnOnce() -> R) -> R {
+pub(super) fn catch_panic<R>(run: impl FnOnce() -> R) -> R {
     static FILTER: Once = Once::new();
     // The hook cannot be changed from a panicking thread.
     if !panicking() {
@@ -48,9 +48,10 @@ mod tests {
     fn only_unexpected_panics_reach_the_panic_hook() {
         let (seen, messages) = channel();
         set_hook(Box::new(move |panic| _ = seen.send(panic.to_string())));
-        catch_unwind(|| quietly(|| panic!("damaged"))).unwrap_err();
+        catch_unwind(|| catch_panic(|| panic!("damaged"))).unwrap_err();
         catch_unwind(|| panic!("a mistake")).unwrap_err();
-        let messages: Vec<_> = messages.try_iter().filter(|messages| messages.contains("quiet.rs")).collect();
+        let messages: Vec<_> =
+            messages.try_iter().filter(|messages| messages.contains("catch_panic.rs")).collect();
         assert!(messages.len() == 1 && messages[0].contains("a mistake"), "{messages:?}");
     }
 }

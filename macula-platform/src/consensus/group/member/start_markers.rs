@@ -36,7 +36,7 @@ pub(crate) const START_MARKER_INTERVAL: Duration = Duration::from_secs(600);
 
 /// The start markers known to a member, in Unix milliseconds.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Starts {
+pub(crate) struct StartMarkers {
     /// This member's markers, newest first.
     pub(crate) own: Vec<u64>,
     /// The latest marker of each other member.
@@ -51,7 +51,7 @@ pub(crate) struct Starts {
     pub(crate) had_copies: bool,
 }
 
-impl Starts {
+impl StartMarkers {
     pub(crate) const fn new() -> Self {
         Self { own: Vec::new(), seen: BTreeMap::new(), is_outdated: false, floor: None, had_copies: false }
     }
@@ -97,7 +97,7 @@ mod tests {
 
     use super::*;
 
-    fn started(starts: &Starts, at: u64) -> Starts {
+    fn started(starts: &StartMarkers, at: u64) -> StartMarkers {
         let mut starts = starts.clone();
         starts.begin(UnixMillis(at));
         starts
@@ -106,8 +106,8 @@ mod tests {
     #[test]
     fn copy_is_detected_by_a_missing_marker() {
         let voter = VoterId { node: NodeId::from_bytes([1; 32]), storage: 1 };
-        let mut other = Starts::new();
-        let first = started(&Starts::new(), 30);
+        let mut other = StartMarkers::new();
+        let first = started(&StartMarkers::new(), 30);
         assert_eq!(other.see(voter, &first.own), 0);
         let second = started(&first, 50);
         assert_eq!(other.see(voter, &second.own), 30);
@@ -123,7 +123,7 @@ mod tests {
 
     #[test]
     fn truncated_history_and_clock_rollback_are_not_copies() {
-        let many = (0..100).fold(Starts::new(), |starts, at| started(&starts, at));
+        let many = (0..100).fold(StartMarkers::new(), |starts, at| started(&starts, at));
         assert_eq!(many.own.len(), OWN_MAX);
         assert!(!misses(&many.own, 3), "older than the retained markers");
         let back = started(&many, 0);
@@ -133,7 +133,7 @@ mod tests {
 
     #[test]
     fn tracked_members_are_bounded() {
-        let mut starts = Starts::new();
+        let mut starts = StartMarkers::new();
         for storage in 1..100 {
             starts.see(VoterId { node: NodeId::from_bytes([1; 32]), storage }, &[storage]);
         }
