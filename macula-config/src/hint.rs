@@ -4,7 +4,7 @@
 ///
 /// A dotted name also matches if its last segment is that of exactly one candidate, which catches a key in
 /// the wrong section.
-pub fn nearest<'a>(given: &str, candidates: impl Iterator<Item = &'a str> + Clone) -> Option<&'a str> {
+pub(crate) fn nearest<'a>(given: &str, candidates: impl Iterator<Item = &'a str> + Clone) -> Option<&'a str> {
     let close = candidates
         .clone()
         .map(|candidate| (edit_distance(given, candidate), candidate))
@@ -26,7 +26,7 @@ fn edits_allowed(candidate: &str) -> usize {
 /// Returns the optimal string alignment distance: Levenshtein, with a transposition counted as one edit.
 ///
 /// Returns `usize::MAX` if either string is longer than 128 bytes.
-pub fn edit_distance(a: &str, b: &str) -> usize {
+fn edit_distance(a: &str, b: &str) -> usize {
     // The algorithm is quadratic, and no key is nearly this long.
     const BYTES_MAX: usize = 128;
     if a.len() > BYTES_MAX || b.len() > BYTES_MAX {

@@ -8,7 +8,8 @@
 //!
 //! [`RawConfig`] collects values and reports all errors together. The resulting [`Config`] exposes them as typed
 //! fields and by key. [`KEYS`] describes every key, and [`reference_page`] renders that description as Markdown.
-//! [`data_dir`] locates and locks the directory in which a node stores its files.
+//! [`data_dir`] locates and locks the directory in which a node stores its files. [`credentials`] and
+//! [`policy`] load the files that a configuration names, and [`check`] validates them before a node starts.
 //!
 //! # Example
 //! ```
@@ -33,12 +34,15 @@
 //! - `dns`: accepts `bootstrap.dns_servers`, and seeds that are domains with SRV records.
 //! - `otel`: accepts `log.traces`.
 
+pub mod check;
 mod config;
 mod constraint;
+pub mod credentials;
 pub mod data_dir;
 mod deprecated;
 mod error;
 mod hint;
+pub mod policy;
 mod schema;
 mod source;
 mod value;
@@ -48,7 +52,6 @@ pub use error::{ConfigError, ConfigErrors, Origin};
 pub use schema::field::{Anonymous, ForwardedHeader, GroupTiming, LogFormat, NodeIdSetting, RoutingStrategy};
 pub use schema::key::{Change, Key};
 pub use schema::reference::reference_page;
-pub use schema::rule::is_valid_node_name;
 pub use schema::{
     AdminSection, BootstrapSection, GatewaySection, KEYS, LogSection, MembershipSection, NodeSection,
     PlatformSection, PubsubSection, QuicSection, RoutingSection, RpcSection, Sections, SecuritySection,
@@ -60,12 +63,6 @@ pub use source::path::expanded;
 pub use value::ip_range::{IpRange, IpRangeError};
 pub use value::tag::{Tag, TagError};
 pub use value::{Kind, Raw, Rule, Value};
-
-/// Functions for reading other user-edited TOML files with the same quality of error messages.
-pub mod parsing {
-    pub use crate::hint::{edit_distance, nearest};
-    pub use crate::source::{explain_toml_error, parse_toml, read_text};
-}
 
 #[cfg(test)]
 #[path = "config_test.rs"]

@@ -13,6 +13,9 @@
 //! [`health`] and [`checkup`] perform no I/O. [`probe`] collects the facts that need only the operating
 //! system or a transport, and [`trace::TraceService`] queries other nodes for the facts that a trace needs.
 //!
+//! [`events`] records a node's recent events. With the feature `otel`, [`spans`] traces messages and calls,
+//! and `telemetry` exports the spans to an OpenTelemetry collector.
+//!
 //! Applications normally use these diagnostics through `Node` in the `macula` crate.
 //!
 //! # Example
@@ -38,10 +41,15 @@
 //! ```
 
 pub mod checkup;
+pub mod events;
 mod finding;
 pub mod health;
 pub mod probe;
+#[cfg_attr(not(feature = "otel"), path = "no_spans.rs")]
+pub mod spans;
 pub mod startup;
+#[cfg(feature = "otel")]
+pub mod telemetry;
 pub mod text;
 pub mod trace;
 

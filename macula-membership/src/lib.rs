@@ -131,9 +131,11 @@ mod inbox;
 mod leave;
 mod machine;
 mod member;
+mod member_log;
 mod membership;
 mod message;
 mod metrics;
+pub mod names;
 mod overlay;
 mod partition;
 mod probe;
@@ -159,6 +161,7 @@ pub use effect::{Effect, Effects};
 pub use event::{Event, EventError, EventReceiver};
 pub use machine::{Machine, MachineParts};
 pub use member::{Incarnation, Member, MemberState, TAGS_BYTES_MAX, TAGS_MAX, Tags, TagsError};
+pub use member_log::MemberLog;
 pub use membership::{Joined, Membership, MembershipError, SeedFailure, SyncError};
 pub use message::{
     BucketDigest, DigestEntry, Doubt, PACKET_BYTES_MAX, Packet, PacketKind, SyncMessage, Update,

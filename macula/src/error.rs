@@ -15,10 +15,10 @@ use macula_pubsub::{FilterError, GroupError, PatternError, PublishError, RetainE
 use macula_rpc::{CallError, RegisterError};
 use macula_transport::IdentityError;
 pub use macula_transport::{BindError, TransportError};
+use macula_trust::MeshError;
 
 use crate::config::{ConfigError, ConfigErrors};
 use crate::data_dir::DataDirError;
-use crate::mesh::MeshError;
 use crate::payload::CodecError;
 
 /// An error from an operation of a [`Node`](crate::Node). Most variants wrap the error of one layer.

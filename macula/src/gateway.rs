@@ -4,17 +4,12 @@
 //! health, metrics, admin API and shutdown.
 
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
 use std::time::Duration;
 
-use macula_proto::{Events, UnixMillis};
+use macula_proto::UnixMillis;
 use prometheus_client::registry::Registry;
 
-use crate::Node;
-use crate::Operator;
-use crate::diagnostics::health::GATEWAY;
-use crate::diagnostics::{HealthCheck, Layer};
-use crate::node::answer::BoxFuture;
+use crate::BoxFuture;
 
 /// The procedure that gateways use to transfer client sessions.
 ///
@@ -22,7 +17,7 @@ use crate::node::answer::BoxFuture;
 /// request itself. Clients may not.
 pub const SESSIONS_PROCEDURE: &str = "-_24gateway.sessions";
 
-/// The interface of a gateway that serves external clients next to a [`Node`].
+/// The interface of a gateway that serves external clients next to a [`Node`](crate::Node).
 pub trait GatewayHooks: Send + Sync + 'static {
     /// Returns the open listeners.
     fn open(&self) -> Vec<GatewayListener>;
@@ -172,43 +167,5 @@ impl MeshLink {
     /// Creates the status of a link that has carried no traffic.
     pub fn new(name: &str, with: &str) -> Self {
         Self { name: name.into(), with: with.into(), ..Self::default() }
-    }
-}
-
-impl Node {
-    /// Returns the gateway's health checks, if one is attached.
-    pub(crate) fn gateway_checks(&self) -> Vec<HealthCheck> {
-        let Some(gateway) = self.operator().gateway() else { return Vec::new() };
-        let failures = gateway.failures();
-        let trouble = |trouble: (String, String)| match failures.contains(&trouble) {
-            true => HealthCheck::failure(GATEWAY, trouble.0, trouble.1),
-            false => HealthCheck::warning(GATEWAY, trouble.0, trouble.1),
-        };
-        let troubles: Vec<HealthCheck> = gateway.troubles().into_iter().map(trouble).collect();
-        let open = gateway.open().len();
-        if !troubles.is_empty() || open == 0 {
-            return troubles;
-        }
-        vec![HealthCheck::ok(GATEWAY, format!("{open} ports are open"))]
-    }
-}
-
-/// Gateway integration.
-impl<'a> Operator<'a> {
-    /// Returns the attached gateway, if any.
-    pub fn gateway(self) -> Option<&'a Arc<dyn GatewayHooks>> {
-        self.node.inner.gateway.get()
-    }
-
-    /// Attaches a gateway, which then appears in the admin API and shuts down with the node. Returns `false`
-    /// if one is already attached.
-    pub fn attach_gateway(self, gateway: Arc<dyn GatewayHooks>) -> bool {
-        self.node.inner.gateway.set(gateway).is_ok()
-    }
-
-    /// Returns an event source whose reports appear in this node's [`events`](Self::events), for use by a
-    /// gateway.
-    pub fn gateway_events(self) -> Events {
-        self.node.inner.core.feed.events(Layer::Gateway)
     }
 }

@@ -114,11 +114,8 @@ pub mod coordination;
 #[cfg(not(feature = "coordination"))]
 #[path = "coordination/disabled.rs"]
 mod coordination;
-pub mod data_dir;
 mod deprecated;
-pub mod descriptors;
 pub mod diagnostics;
-pub mod directory;
 pub mod error;
 pub mod gateway;
 pub mod layers;
@@ -131,11 +128,34 @@ pub mod rpc;
 #[cfg(feature = "coordination")]
 pub mod state;
 pub mod supervisor;
-#[cfg(feature = "otel")]
-pub mod telemetry;
 #[cfg(feature = "testing")]
 pub mod testing;
 pub mod trace;
+
+/// The node's data directory and admin socket path. See [`macula_config::data_dir`] for the layout.
+pub mod data_dir {
+    #[allow(deprecated)]
+    pub use macula_config::data_dir::Places;
+    pub use macula_config::data_dir::{
+        BaseDirs, DataDir, DataDirError, SOCKET_PATH_BYTES_MAX, create_private,
+    };
+    pub use macula_transport::file;
+}
+
+/// Detection of file descriptor exhaustion, which stops a process from accepting connections and opening
+/// files.
+pub mod descriptors {
+    pub use macula_diagnostics::probe::descriptors::{is_shortage, shortage};
+}
+
+/// The distributed directory in which subscriptions and procedures are announced.
+///
+/// Nodes use it automatically. [`Operator::lookup`] and [`Operator::routing_table`] inspect it.
+pub mod directory {
+    pub use macula_dht::kademlia::{BucketSnapshot, LookupTrace, StepOutcome, TableEntry, TableSnapshot};
+    pub use macula_dht::{DirectoryError, Found, Record};
+    pub use macula_proto::Key;
+}
 
 #[doc(inline)]
 pub use config::Config;
@@ -145,6 +165,8 @@ pub use coordination::{Election, Lock, Log};
 pub use deprecated::*;
 #[doc(inline)]
 pub use error::{Error, StartError};
+#[cfg(feature = "otel")]
+pub use macula_diagnostics::telemetry;
 pub use macula_proto::{Name, NodeId, Realm};
 #[doc(inline)]
 pub use membership::Member;
@@ -164,6 +186,8 @@ pub use rpc::{Call, CallRequest, HandlerError, Registration, Reply};
 #[cfg(feature = "coordination")]
 #[doc(inline)]
 pub use state::State;
+
+type BoxFuture<'a, T> = std::pin::Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// Runs the examples in docs/LIBRARY.md as doctests.
 #[cfg(doctest)]

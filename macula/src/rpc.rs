@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use macula_diagnostics::spans;
 use macula_proto::{Key, Name, Realm};
 pub use macula_rpc::{
     Attempt, Caching, Call, CallError, CallRequest, CallerGone, Cause, Handler, HandlerError, PartError,
@@ -15,12 +16,10 @@ pub use macula_rpc::{
 use macula_rpc::{HandlerFuture, Procedures};
 use macula_transport::AnyTransport;
 
-use crate::Operator;
-use crate::bootstrap::join::Discovery;
 use crate::layers::AnyDirectory;
-use crate::node::spans;
+use crate::node::wiring::discovery::Discovery;
 use crate::payload::{CodecError, IntoPayload};
-use crate::{Answer, Error, Node};
+use crate::{Answer, Error, Node, Operator};
 
 /// Maximum time that a provider lookup waits for the node to join.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(10);

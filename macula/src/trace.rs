@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use macula_diagnostics::trace::{MeshView, TraceService, TracedMessage};
+use macula_diagnostics::trace::{MeshView, TracedMessage};
 pub use macula_diagnostics::trace::{
     Trace, TraceCause, TraceOptions, TraceOutcome, TraceReason, TraceStage, TraceStep, TracedAnswer,
     TracedEntry, TracedNode,
@@ -16,13 +16,9 @@ use macula_membership::{Member, MemberState};
 use macula_proto::{NodeId, Realm};
 use macula_pubsub::PublishError;
 use macula_rpc::CallRequest;
-use macula_transport::AnyTransport;
 
 use crate::Operator;
-use crate::layers::AnyDirectory;
 use crate::{Answer, Node, Publish, Subscription};
-
-pub(crate) type TraceExchange = TraceService<AnyTransport, AnyDirectory>;
 
 /// Tracing and surveys.
 impl Operator<'_> {

@@ -17,9 +17,8 @@ use macula::membership::MemberState;
 use macula::mesh::MeshError;
 use macula::testing::MemoryNetwork;
 use macula::{Call, Decode, Error, Node, NodeBuilder, Publish, StartError};
+use macula_testkit::TIMEOUT;
 use tokio::time::{Instant, sleep, timeout};
-
-const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Starts two nodes and waits until both have joined.
 async fn pair(builder: impl Fn() -> NodeBuilder) -> (Node, Node) {

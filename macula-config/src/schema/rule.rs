@@ -11,9 +11,6 @@ use crate::value::ip_range::IpRange;
 use crate::value::tag::Tag;
 use crate::value::web_origin;
 
-/// Maximum length of a node name, which is also used as a directory and socket name.
-const NODE_NAME_BYTES_MAX: usize = 32;
-
 pub(crate) const NODE_ID: Rule = Rule {
     expects: "`auto`, or a node id of 52 characters a-z, 2-7 (base32)",
     check: |text| match text {
@@ -29,23 +26,8 @@ pub(crate) const FOUNDER: Rule = Rule {
 
 pub(crate) const NODE_NAME: Rule = Rule {
     expects: "a name of 1 to 32 letters, digits, `_`, `-` and dots, not beginning with a dot",
-    check: |name| {
-        let allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '.');
-        if let Some(found) = name.chars().find(|c| !allowed(*c)) {
-            return Err(format!("{found:?} is not allowed"));
-        }
-        match name.len() {
-            _ if name.starts_with('.') => Err("it begins with a dot".into()),
-            1..=NODE_NAME_BYTES_MAX => Ok(()),
-            bytes => Err(format!("it has {bytes} characters")),
-        }
-    },
+    check: macula_membership::names::check_name,
 };
-
-/// Returns whether `name` is a valid value for `node.name`.
-pub fn is_valid_node_name(name: &str) -> bool {
-    (NODE_NAME.check)(name).is_ok()
-}
 
 pub(crate) const LISTEN: Rule = Rule {
     expects: "an IP address and a port, as in `0.0.0.0:4000` or `[::]:4000`",

@@ -192,7 +192,7 @@ impl RawConfig {
 
     /// Like [`build`](Self::build), but also returns a configuration if there are errors, with the default in
     /// place of each invalid value.
-    pub fn resolve(self) -> (Config, Vec<ConfigError>) {
+    pub(crate) fn resolve(self) -> (Config, Vec<ConfigError>) {
         Config::from_raw(self.values, self.errors, self.warnings)
     }
 
@@ -244,7 +244,7 @@ fn rank(origin: &Origin) -> u8 {
 ///
 /// # Errors
 /// Returns a message if the file is unreadable, too large or not text.
-pub fn read_text(path: &Path) -> Result<String, String> {
+pub(crate) fn read_text(path: &Path) -> Result<String, String> {
     let mut bytes = vec![];
     let file = File::open(path).map_err(|error| error.to_string())?;
     file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(|error| error.to_string())?;
@@ -257,7 +257,7 @@ pub fn read_text(path: &Path) -> Result<String, String> {
 }
 
 /// Parses as much of `text` as possible, and returns the result with the first 16 syntax errors.
-pub fn parse_toml(text: &str) -> (Spanned<DeTable<'_>>, Vec<toml::de::Error>) {
+fn parse_toml(text: &str) -> (Spanned<DeTable<'_>>, Vec<toml::de::Error>) {
     let (table, mut errors) = DeTable::parse_recoverable(text);
     errors.truncate(SYNTAX_ERRORS_MAX);
     (table, errors)
@@ -268,7 +268,7 @@ fn line_of(text: &str, at: usize) -> usize {
 }
 
 /// Extends the TOML parser's `message` about `line` with advice for common mistakes.
-pub fn explain_toml_error(message: &str, line: &str) -> String {
+pub(crate) fn explain_toml_error(message: &str, line: &str) -> String {
     if message == "duplicate key" {
         let advice = match line.trim_start().starts_with('[') {
             true => "the section is already defined above: move these keys there",

@@ -220,7 +220,7 @@ pub fn disk(data_dir: Option<&Path>, is_full: bool) -> HealthFinding {
 
 /// Describes a disk by the path of the data directory, which operators recognize more easily than a device
 /// name.
-pub fn describe_disk(data_dir: &Path) -> String {
+pub(super) fn describe_disk(data_dir: &Path) -> String {
     format!("the disk with {}", data_dir.display())
 }
 

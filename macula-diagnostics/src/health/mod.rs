@@ -8,9 +8,10 @@
 
 mod checks;
 mod facts;
+pub mod group;
 mod state;
 
-pub use checks::{describe_disk, disk};
+pub use checks::disk;
 pub use facts::{
     CertificateFacts, DuplicateIdentity, HealthFacts, LayerTasks, ListenerCertificate,
     ListenerCertificateStatus, MeshFacts, TaskCondition,

@@ -6,9 +6,9 @@ use bytes::Bytes;
 use macula_platform::{CallbackId, CandidateInfo, ElectionView, FencingToken, GrantStatus, Leader, node};
 use macula_proto::Realm;
 
+use crate::BoxFuture;
 #[cfg(doc)]
 use crate::Error;
-use crate::node::answer::BoxFuture;
 use crate::payload::{CodecError, IntoEntry};
 use crate::{Answer, Node};
 

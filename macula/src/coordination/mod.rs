@@ -4,7 +4,6 @@
 //! [`Node::log`].
 
 mod election;
-mod groups;
 mod leader_calls;
 mod metrics;
 mod voting;
@@ -13,6 +12,7 @@ use std::mem::ManuallyDrop;
 use std::time::Duration;
 
 use bytes::Bytes;
+pub use macula_diagnostics::health::group::FOUNDING_ADVICE;
 use macula_platform::node;
 pub use macula_platform::objects::limits::APPEND_BYTES_MAX;
 pub use macula_platform::{
@@ -24,16 +24,19 @@ pub use macula_platform::{
 pub use macula_platform::{CoordinationError, LogPage};
 use macula_proto::{Name, Realm};
 
-use crate::Operator;
-use crate::node::answer::BoxFuture;
 use crate::payload::{CodecError, IntoEntry};
-use crate::{Answer, Decode, Error, Node};
+use crate::{Answer, BoxFuture, Decode, Error, Node, Operator};
 pub use election::{Election, ElectionChanges};
-pub(crate) use groups::Groups;
 
-/// Advice to append to a message that says that a realm's group was not found.
-pub const FOUNDING_ADVICE: &str = "if all nodes were started with `--join`, none of them founds a group: restart one without `--join`, \
-     or restart them with `platform.founders_expected` set to their number";
+#[cfg(feature = "testing")]
+impl Node {
+    /// Returns the consensus layer behind the node's elections, locks and logs.
+    pub fn coordination(
+        &self,
+    ) -> macula_platform::Coordination<macula_transport::AnyTransport, node::NodeStore> {
+        self.inner.groups.layer.generic()
+    }
+}
 
 /// Elections, locks and logs. Each realm stores them in a Raft group, which a node without seeds founds on
 /// first use.

@@ -1,92 +1,53 @@
-//! Voter eligibility, and the health checks of a node's groups.
+//! Voter eligibility, and the facts for the health checks of a node's groups.
 
 use std::sync::atomic::Ordering;
 
-use macula_diagnostics::text::count;
+use macula_diagnostics::health::HealthFinding;
+use macula_diagnostics::health::group::{self, DATA_DIR_ADVICE, GroupFacts};
 use macula_platform::{CoordinationError, RealmStatus};
 
-use crate::Node;
-use crate::Operator;
 use crate::bootstrap::REJOIN_ADVICE;
-use crate::coordination::FOUNDING_ADVICE;
-use crate::diagnostics::Verdict;
-use crate::diagnostics::health::{DISK, GROUP, HealthCheck, STORE, disk_of, worst};
-
-/// Advice for a node without a data directory.
-const DATA_DIR_ADVICE: &str =
-    "set `NodeBuilder::data_dir` or `node.data_dir`, or set `platform.eligible` to false if this is intended";
-
-/// Advice for problems with a group.
-const STATUS_ADVICE: &str = "`macula_ctl raft status` shows the group";
+use crate::{Node, Operator};
 
 impl Node {
     /// Checks the disk, the group store, each realm's group, and shared state.
-    pub(crate) fn platform_checks(&self) -> Vec<HealthCheck> {
-        let groups = self.operator().groups();
-        let troubles: Vec<_> = groups.iter().filter_map(|group| self.group_problem(group)).collect();
-        let of = |name, fine: String| {
-            let of_it: Vec<_> = troubles.iter().filter(|check| check.name == name).cloned().collect();
-            worst(&of_it).cloned().unwrap_or_else(|| HealthCheck::ok(name, fine))
-        };
-        let known = groups.iter().filter(|status| status.group.is_some());
-        let known = known.map(|status| {
-            format!("realm `{}` has {}", status.realm, count(status.voters.len(), "voter", "voters"))
-        });
-        let known = known.collect::<Vec<_>>().join(", ");
-        let known = if known.is_empty() { "no elections, locks or logs are in use".into() } else { known };
-        let kept =
-            if self.operator().data_dir().is_some() { "can be read and written" } else { "only in memory" };
-        vec![self.disk(), of(STORE, kept.into()), of(GROUP, known), self.state_check()]
+    pub(crate) fn platform_checks(&self) -> Vec<HealthFinding> {
+        let data_dir = self.operator().data_dir();
+        let is_disk_full = self.inner.groups.layer.is_disk_full();
+        let disk = if is_disk_full { group::disk_full(data_dir) } else { self.check_disk_space() };
+        let facts: Vec<_> = self.operator().groups().iter().map(|status| self.group_facts(status)).collect();
+        let [store, groups] = group::evaluate(&facts, data_dir.is_some());
+        vec![disk, store, groups, self.state_check()]
     }
 
-    fn disk(&self) -> HealthCheck {
-        if !self.inner.groups.layer.is_disk_full() {
-            return self.check_disk_space();
-        }
-        let disk = self.inner.data.as_ref().map_or("its disk".into(), disk_of);
-        let message = format!(
-            "{disk} is full: logs accept no entries once the disks of a majority of the voters are full"
-        );
-        let advice = "free some space there, or delete entries with `macula_ctl log retain` or `log delete`";
-        HealthCheck::warning(DISK, message, advice)
-    }
-
-    /// Returns the most important problem of a realm's group, if any.
-    fn group_problem(&self, status: &RealmStatus) -> Option<HealthCheck> {
+    fn group_facts(&self, status: &RealmStatus) -> GroupFacts {
+        let layer = &self.inner.groups.layer;
         let realm = &status.realm;
-        if let Some(why) = self.store_problem(status) {
-            let verdict = if status.leader.is_some() { Verdict::Warning } else { Verdict::Failure };
-            return Some(HealthCheck { verdict, ..HealthCheck::failure(STORE, why, STATUS_ADVICE) });
+        let left = || format!("{}; {REJOIN_ADVICE}", CoordinationError::Left(realm.clone()));
+        GroupFacts {
+            realm: realm.clone(),
+            is_known: status.group.is_some(),
+            is_missing: layer.misses_group(realm),
+            is_member: status.member.is_some(),
+            has_leader: status.leader.is_some(),
+            has_majority: status.has_majority(),
+            lacks_data_dir: self.lacks_data_dir(),
+            voters: status.voters.len(),
+            voters_wanted: self.operator().config().platform.voters,
+            silent_voters: status.silent.len(),
+            rival: status.foreign.map(|rival| (rival.node, rival.kinship.to_string())),
+            stopped: status
+                .member
+                .as_ref()
+                .and_then(|member| member.stopped.as_ref())
+                .map(ToString::to_string),
+            store_error: layer
+                .troubles()
+                .iter()
+                .find(|(other, _)| other == realm)
+                .map(|(_, why)| why.to_string()),
+            left: layer.has_left(realm).then(left),
         }
-        if let Some(foreign) = status.foreign {
-            let node = foreign.node.short();
-            let kinship = foreign.kinship;
-            let message = format!("realm `{realm}` has two groups, the other one at {node}: {kinship}");
-            return Some(HealthCheck::warning(GROUP, message, STATUS_ADVICE));
-        }
-        if let Some(why) = status.member.as_ref().and_then(|member| member.stopped.as_ref()) {
-            let message = format!("the group of realm `{realm}` has stopped here: {why}");
-            return Some(HealthCheck::failure(GROUP, message, STATUS_ADVICE));
-        }
-        if self.inner.groups.layer.misses_group(realm) {
-            let message = format!(
-                "no group of realm `{realm}` is found, and elections, locks and logs wait for it: none has been founded, or none of its \
-                 members can be reached"
-            );
-            return Some(HealthCheck::warning(GROUP, message, FOUNDING_ADVICE));
-        }
-        unresponsive_voters(status).or_else(|| {
-            Some(HealthCheck::warning(GROUP, self.operator().group_warning(status)?, STATUS_ADVICE))
-        })
-    }
-
-    /// Describes an error in this node's store for the group, if any.
-    fn store_problem(&self, group: &RealmStatus) -> Option<String> {
-        let troubles = self.inner.groups.layer.troubles();
-        let (realm, why) = troubles.into_iter().find(|(realm, _)| *realm == group.realm)?;
-        let takes_part = group.member.as_ref().is_some_and(|member| member.stopped.is_none());
-        let part = if takes_part { "cannot read all of its data for" } else { "takes no part in" };
-        Some(format!("this node {part} the group of realm `{realm}`: {why}"))
     }
 
     /// Returns whether only a missing data directory prevents this node from voting.
@@ -119,52 +80,8 @@ impl Operator<'_> {
     /// The node may have left the mesh, its data directory may be unusable, or it may have none while the
     /// group is short of voters. Returns `None` if there is no problem, or if there are enough other voters.
     pub fn group_warning(self, group: &RealmStatus) -> Option<String> {
-        if self.node.inner.groups.layer.has_left(&group.realm) {
-            return Some(format!("{}; {REJOIN_ADVICE}", CoordinationError::Left(group.realm.clone())));
-        }
-        if let Some(trouble) = self.node.store_problem(group) {
-            return Some(trouble);
-        }
-        if !self.node.lacks_data_dir() {
-            return None;
-        }
-        let realm = &group.realm;
-        let voters = group.voters.len();
-        let wanted = self.config().platform.voters;
-        if group.member.is_some() {
-            return Some(format!(
-                "elections, locks and logs of realm `{realm}` are only in this node's memory, and lost when it stops, as it has no data \
-                 directory: {DATA_DIR_ADVICE}"
-            ));
-        }
-        (group.group.is_some() && voters < wanted).then(|| {
-            format!(
-                "the group of realm `{realm}` has {voters} of {wanted} voters, and this node cannot become one, as it has no data \
-                 directory: {DATA_DIR_ADVICE}"
-            )
-        })
+        self.node.group_facts(group).replication_warning()
     }
-}
-
-/// Returns a warning if some of the group's voters are unresponsive.
-fn unresponsive_voters(status: &RealmStatus) -> Option<HealthCheck> {
-    let realm = &status.realm;
-    let silent = status.silent.len();
-    let voters = status.voters.len();
-    if !status.has_majority() {
-        let message = format!(
-            "the group of realm `{realm}` has no majority: {silent} of its {voters} voters are silent"
-        );
-        let advice = "start them, or run `macula_ctl raft recover` if they are lost for good";
-        return Some(HealthCheck::warning(GROUP, message, advice));
-    }
-    (silent > 0).then(|| {
-        let left = voters.div_ceil(2) - silent;
-        let message = format!(
-            "{silent} of the {voters} voters of realm `{realm}` are silent: its group stops if {left} more are lost"
-        );
-        HealthCheck::warning(GROUP, message, "start them, or other nodes that can replace them")
-    })
 }
 
 #[cfg(test)]

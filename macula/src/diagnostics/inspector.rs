@@ -4,9 +4,11 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use macula_config::credentials;
 use macula_dht::{Kademlia, KademliaConfig};
-use macula_discovery::first_to_answer;
+use macula_discovery::{Resolver, Seed, first_to_answer};
 use macula_membership::Member;
+use macula_membership::names::{self, Names};
 use macula_proto::{AllowAll, Clock, Ed25519Verifier, Frame, Name, NodeId, Realm, Signer, Unwatched};
 use macula_rpc::{Procedures, ProviderInfo, Rpc, RpcConfig};
 use macula_transport::{
@@ -16,12 +18,8 @@ use macula_transport::{
 use tokio::task::JoinHandle;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use crate::bootstrap::{Resolver, Seed};
 use crate::config::Config;
-use crate::error::JoinError;
-use crate::membership::names::Names;
-use crate::membership::tags;
-use crate::mesh::credentials::CredentialFiles;
+use crate::error::{BindError, JoinError};
 use crate::{Error, StartError};
 
 /// Capacity of the address book, which only needs to hold the queried nodes.
@@ -69,9 +67,9 @@ impl MeshInspector {
     /// # Errors
     /// [`StartError`] if the configured credentials cannot be read, or the socket cannot be opened.
     pub fn new(config: &Config) -> Result<Self, StartError> {
-        let credentials = CredentialFiles::of(config);
+        let credentials = credentials::files(config, None);
         let identity = credentials.identity(None)?;
-        let trust = credentials.trust(&identity)?;
+        let trust = credentials.trust(&identity).map_err(BindError::Trust)?;
         let signer: Arc<dyn Signer> = Arc::new(identity.secret().clone());
         let clock: Arc<dyn Clock> = Arc::new(TokioClock::default());
         let mut quic = QuicConfig::new(identity, SocketAddr::new(config.node.address.ip(), 0));
@@ -128,7 +126,7 @@ impl MeshInspector {
         };
         let members = with_timeout(addr, request).await?;
         members.iter().for_each(|member| self.names.learn(member));
-        Ok(members.into_iter().map(tags::without_reserved_tags).collect())
+        Ok(members.into_iter().map(names::without_reserved_tags).collect())
     }
 
     /// Returns the [name](crate::Operator::names) of a member that [`members`](Self::members) has listed.

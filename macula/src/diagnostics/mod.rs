@@ -4,15 +4,39 @@
 //! without joining it, and [`trace`](crate::trace) follows a single message or call.
 
 mod checkup;
-pub(crate) mod events;
-pub(crate) mod health;
+mod health;
 mod inspector;
 mod metrics;
 
+pub use macula_diagnostics::events::{Layer, NodeEvent, NodeEvents, UnknownLayer};
 pub use macula_proto::Severity;
 
 pub use self::checkup::{Check, Subject, Verdict};
-pub use self::events::{Layer, NodeEvent, NodeEvents, UnknownLayer};
 pub use self::health::{Health, HealthCheck, HealthReport};
 pub use self::inspector::MeshInspector;
 pub use self::metrics::MetricsFormat;
+use crate::Operator;
+
+impl Operator<'_> {
+    /// Returns a receiver of the last 150 events of each [`Layer`], followed by all future events.
+    ///
+    /// ```
+    /// # #[tokio::main]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// let node = macula::Node::builder().listen("127.0.0.1:0").start().await?;
+    /// let mut events = node.operator().events();
+    /// let _rooms = node.subscribe("home.*").await?;
+    /// let event = loop {
+    ///     let event = events.recv().await?;
+    ///     if event.name == "subscription_added" {
+    ///         break event;
+    ///     }
+    /// };
+    /// assert!(event.fields.contains(&("pattern", "home.*".into())));
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn events(self) -> NodeEvents {
+        self.node.inner.core.feed.subscribe(self.node.closed())
+    }
+}

@@ -10,7 +10,7 @@ use macula_transport::{AnyRx, AnyTransport, AnyTx, PeerEvent, Target};
 use tokio_util::sync::CancellationToken;
 
 use super::reject_stream;
-use crate::node::answer::BoxFuture;
+use crate::BoxFuture;
 
 /// The hooks through which a node drives a custom [`Directory`].
 ///

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use super::reject_stream;
-use crate::node::answer::BoxFuture;
+use crate::BoxFuture;
 
 /// Maximum number of dead and departed members that are remembered for a custom membership.
 const GONE_MAX: usize = 4_096;

@@ -4,16 +4,11 @@
 //! its first certificate with a [`Ticket`] and renews it automatically. docs/MESH.md is the manual, and the
 //! `macula-trust` crate is the implementation.
 
-pub(crate) mod credentials;
-pub(crate) mod gossip;
 mod handle;
 mod offline;
-mod startup;
-mod wiring;
 
 pub use macula_proto::UnixMillis;
 pub use macula_transport::{Claims, ClaimsError, subject_name, version_one_key};
-pub(crate) use macula_trust::MeshFiles;
 pub use macula_trust::{
     Invitation, Invite, MeshError, Refused, Ticket, TicketTextError, USES_MAX, Use, decrypt_backup,
     encrypt_backup, is_encrypted,
@@ -21,5 +16,3 @@ pub use macula_trust::{
 
 pub use handle::{CertificateInfo, CertifiedNode, Mesh, MeshInfo};
 pub use offline::{create, import};
-pub(crate) use startup::{check_open, enter, enter_realms, read_passphrase, warn_if_open};
-pub(crate) use wiring::Certificates;

@@ -2,16 +2,15 @@
 
 use std::path::PathBuf;
 
+use macula_config::credentials::{self, read_passphrase};
 use macula_config::data_dir::BaseDirs;
 use macula_proto::Realm;
 use macula_transport::Authority;
 use macula_trust::{MeshError, MeshFiles, check_mesh_name};
 
-use super::read_passphrase;
 use crate::StartError;
 use crate::config::{Config, Origin};
 use crate::data_dir::DataDir;
-use crate::mesh::credentials::CredentialFiles;
 
 /// Creates an authority and a closed mesh whose first member is the node that `config` describes. Other nodes
 /// need a ticket to join. Returns the node's data directory.
@@ -51,7 +50,7 @@ pub fn import(config: &Config, pem: &str) -> Result<PathBuf, StartError> {
 fn create_with(config: &Config, authority: &Authority, realms: &[Realm]) -> Result<PathBuf, StartError> {
     let data = DataDir::open(BaseDirs::from_environment().data_dir(config)?)?;
     let files = MeshFiles::of(data.path());
-    let credentials = CredentialFiles::of(config);
+    let credentials = credentials::files(config, None);
     if let Some(key) = credentials.configured() {
         let directory = files.directory().to_owned();
         return Err(MeshError::Configured { key, directory }.into());
@@ -61,7 +60,7 @@ fn create_with(config: &Config, authority: &Authority, realms: &[Realm]) -> Resu
     }
     let passphrase = config.security.passphrase_file.as_deref().map(read_passphrase).transpose()?;
     files.set_passphrase(passphrase.as_deref());
-    let own = credentials.identity(Some(&data))?;
+    let own = credentials::identity(&credentials, Some(&data))?;
     let is_chosen = config.entry("node.realms").is_ok_and(|entry| entry.origin != Origin::Default);
     let realms = if realms.is_empty() { config.node.realms.clone() } else { realms.to_vec() };
     let unnamed = config.node.realms.iter().find(|realm| is_chosen && !realms.contains(realm));

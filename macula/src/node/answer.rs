@@ -8,9 +8,7 @@ use std::task::{Context, Poll};
 use parking_lot::Mutex;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::{Error, Node};
-
-pub(crate) type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
+use crate::{BoxFuture, Error, Node};
 
 /// A future that resolves to `Result<T, Error>`, returned by most methods of [`Node`].
 ///

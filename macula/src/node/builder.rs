@@ -5,10 +5,11 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 
+use macula_config::policy::Policy;
 use macula_proto::{AllowAll, Gate};
+use macula_trust::Ticket;
 
 use super::startup::{self, StartOptions};
-use crate::authorization::Policy;
 use crate::config::{Raw, RawConfig};
 use crate::layers::{
     AnyDirectory, AnyMembership, AnyTransport, BoxError, CustomLayers, DirectoryLayer, HangUp, LayerContext,
@@ -261,6 +262,30 @@ impl NodeBuilder {
         self
     }
 
+    /// Runs the node on an in-memory network, and on the current runtime.
+    ///
+    /// Without a data directory, such a node works while tokio's clock is paused. It listens on the
+    /// configured address if that has a port, and otherwise on one that the network assigns.
+    ///
+    /// # Panics
+    /// [`start`](Self::start) panics if a running node on `network` already has the configured address.
+    #[cfg(feature = "testing")]
+    pub fn in_memory(self, network: &crate::testing::MemoryNetwork) -> Self {
+        let network = network.clone();
+        self.on_this_runtime().transport(move |context| {
+            let node = &context.config.node;
+            let is_configured =
+                context.config.entry("node.address")?.origin != crate::config::Origin::Default;
+            Ok(network.endpoint(macula_transport::memory::MemoryConfig {
+                listen: Some(node.address).filter(|addr| is_configured && addr.port() != 0),
+                advertised: node.advertise.clone(),
+                realms: node.realms.clone(),
+                book: context.book.clone(),
+                ..context.identity.secret().clone().into()
+            }))
+        })
+    }
+
     /// Stores retained values only in the directory, like version 0.1.0 and builds without the `coordination`
     /// feature.
     #[cfg(feature = "testing")]
@@ -311,10 +336,7 @@ impl NodeBuilder {
 impl std::fmt::Debug for NodeBuilder {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("NodeBuilder")
-            .field(
-                "seeds",
-                &self.seeds.iter().map(|seed| crate::mesh::Ticket::redact(seed)).collect::<Vec<_>>(),
-            )
+            .field("seeds", &self.seeds.iter().map(|seed| Ticket::redact(seed)).collect::<Vec<_>>())
             .field("persistent", &self.persistent)
             .finish_non_exhaustive()
     }

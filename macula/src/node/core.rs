@@ -14,7 +14,11 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use macula_dht::{Kademlia, KademliaConfig};
-use macula_membership::{Event, EventError, MemberState, Membership, Swim, SwimConfig};
+use macula_diagnostics::events::{EventLog, Layer};
+use macula_diagnostics::spans;
+use macula_diagnostics::trace::TraceService;
+use macula_membership::names::Names;
+use macula_membership::{Event, EventError, MemberLog, MemberState, Membership, Swim, SwimConfig};
 use macula_proto::{Clock, Ed25519Verifier, Events, Frame, Gate, Liveness, NodeId, Signer};
 use macula_pubsub::{PubSub, PubSubConfig};
 use macula_rpc::{Rpc, RpcConfig};
@@ -25,17 +29,12 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::Registry;
 use tokio_util::sync::CancellationToken;
 
-use crate::diagnostics::events::{EventLog, Layer};
+use crate::BoxFuture;
 use crate::layers::{self, AnyDirectory, AnyMembership, CustomLayers, LayerContext, LayerError};
-use crate::membership::member_log::MemberLog;
-use crate::membership::names::Names;
-use crate::mesh::gossip::NodeGossip;
-use crate::node::answer::BoxFuture;
 use crate::node::clock::DatedClock;
 use crate::node::router::Router;
-use crate::node::spans;
+use crate::node::wiring::gossip::NodeGossip;
 use crate::supervisor::{SpawnError, Supervisor};
-use crate::trace::TraceExchange;
 
 /// The settings of the default layers.
 pub(crate) struct CoreConfig {
@@ -68,7 +67,7 @@ pub(crate) struct Core {
     pub(crate) directory: AnyDirectory,
     pub(crate) pubsub: PubSub<AnyTransport, AnyDirectory>,
     pub(crate) rpc: Rpc<AnyTransport, AnyDirectory>,
-    pub(crate) traces: TraceExchange,
+    pub(crate) traces: TraceService<AnyTransport, AnyDirectory>,
     pub(crate) peer_view: Arc<PeerView>,
     pub(crate) names: Arc<Names>,
     pub(crate) feed: EventLog,
@@ -203,7 +202,7 @@ impl Core {
             clock,
             config.rpc,
         );
-        let traces = TraceExchange::new(transport.clone(), pubsub.clone(), rpc.clone(), gate, realms);
+        let traces = TraceService::new(transport.clone(), pubsub.clone(), rpc.clone(), gate, realms);
         let gossip = NodeGossip::new(transport.clone(), membership.clone(), trust_store);
         let names = Arc::default();
         let misplaced = Counter::default();

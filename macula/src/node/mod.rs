@@ -4,14 +4,18 @@ pub(crate) mod answer;
 pub(crate) mod builder;
 pub(crate) mod clock;
 pub(crate) mod core;
-mod deprecated;
+#[cfg(feature = "coordination")]
+mod handover;
 pub(crate) mod lifetime;
+mod reconfigure;
 mod router;
 mod shutdown;
-#[cfg_attr(not(feature = "otel"), path = "no_spans.rs")]
-pub(crate) mod spans;
 mod start_time;
-pub(crate) mod startup;
+mod startup;
+#[cfg(test)]
+#[cfg(feature = "otel")]
+mod telemetry_test;
+pub(crate) mod wiring;
 
 use std::collections::BTreeMap;
 use std::future::ready;
@@ -23,10 +27,14 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use macula_dht::kademlia::{LookupTrace, TableSnapshot};
 use macula_dht::{Directory as _, Found};
+use macula_diagnostics::events::Layer;
+use macula_diagnostics::health::{self, HealthFinding};
 use macula_diagnostics::probe::runtime::RuntimeProbes;
+use macula_membership::names::{self, EventReceiver};
 use macula_membership::{EventError, Member, MemberState, Membership};
-use macula_proto::{Contact, Key, NodeId, Realm, Timestamp};
+use macula_proto::{Contact, Events, Key, NodeId, Realm, Timestamp};
 use macula_transport::{PeerInfo, Transport};
+use macula_trust::CredentialFiles;
 use macula_trust::gossip::TrustStore;
 use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
@@ -34,22 +42,19 @@ use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-use crate::authorization::Authorization;
-use crate::bootstrap::join::{Discovery, Joined};
-use crate::bootstrap::{SeedEntry, SeedError, SeedOrigin, TargetStatus};
+use crate::bootstrap::{Joined, SeedEntry, SeedError, SeedOrigin, TargetStatus};
 use crate::config::{Config, ConfigError, Entry, Raw};
-use crate::coordination::Groups;
 use crate::data_dir::DataDir;
 use crate::error::JoinError;
 use crate::gateway::GatewayHooks;
-use crate::membership::names::EventReceiver;
-use crate::membership::tags;
-use crate::mesh::Certificates;
-use crate::mesh::credentials::CredentialFiles;
 use crate::node::builder::NodeBuilder;
 use crate::node::core::Core;
 use crate::node::lifetime::{AdminSocket, LifetimeGuard};
 use crate::node::start_time::StartTime;
+use crate::node::wiring::authorization::Authorization;
+use crate::node::wiring::certificates::Certificates;
+use crate::node::wiring::discovery::Discovery;
+use crate::node::wiring::groups::Groups;
 use crate::supervisor::{Supervisor, TaskStatus};
 use crate::{Answer, Error, StartError};
 
@@ -431,7 +436,7 @@ impl Operator<'_> {
             let id = member.id();
             member.contact = Arc::new(Contact { id, addrs: self.node.inner.core.book.addrs(&id) });
         }
-        gone.into_iter().map(tags::without_reserved_tags).collect()
+        gone.into_iter().map(names::without_reserved_tags).collect()
     }
 
     /// Returns the open connections.
@@ -517,12 +522,6 @@ impl Operator<'_> {
     }
 }
 
-impl Node {
-    fn set_raw(&self, key: &str, value: Raw) -> Result<Entry, ConfigError> {
-        self.change_config(key, |_| value)
-    }
-}
-
 /// Configuration.
 impl Operator<'_> {
     /// Returns the current configuration.
@@ -555,7 +554,8 @@ impl Operator<'_> {
     /// [`ConfigError::Unknown`] if there is no such key, [`ConfigError::Fixed`] if it needs a restart,
     /// [`ConfigError::Invalid`] if the value breaks a rule. Nothing has changed then.
     pub fn set_config(self, key: &str, value: impl Into<Raw>) -> Result<Entry, ConfigError> {
-        self.node.set_raw(key, value.into())
+        let value = value.into();
+        self.node.change_config(key, |_| value)
     }
 
     /// Returns every configuration key with its value and source.
@@ -564,7 +564,33 @@ impl Operator<'_> {
     }
 }
 
+/// Gateway integration.
+impl<'a> Operator<'a> {
+    /// Returns the attached gateway, if any.
+    pub fn gateway(self) -> Option<&'a Arc<dyn GatewayHooks>> {
+        self.node.inner.gateway.get()
+    }
+
+    /// Attaches a gateway, which then appears in the admin API and shuts down with the node. Returns `false`
+    /// if one is already attached.
+    pub fn attach_gateway(self, gateway: Arc<dyn GatewayHooks>) -> bool {
+        self.node.inner.gateway.set(gateway).is_ok()
+    }
+
+    /// Returns an event source whose reports appear in this node's [`events`](Self::events), for use by a
+    /// gateway.
+    pub fn gateway_events(self) -> Events {
+        self.node.inner.core.feed.events(Layer::Gateway)
+    }
+}
+
 impl Node {
+    /// Checks that the disk with the data directory has free space.
+    pub(crate) fn check_disk_space(&self) -> HealthFinding {
+        let data = self.inner.data.as_ref();
+        health::disk(data.map(DataDir::path), data.is_some_and(DataDir::is_disk_full))
+    }
+
     /// Runs `work` on the node's thread, which drives its timers and tasks.
     pub(crate) fn on_node<T: Send + 'static>(
         &self,

@@ -1,5 +1,6 @@
 //! Dispatches inbound traffic to the layer that handles it.
 
+use macula_diagnostics::trace::TraceService;
 use macula_proto::{Events, Frame, FrameKind, NodeId, Service, report};
 use macula_pubsub::PubSub;
 use macula_rpc::Rpc;
@@ -7,9 +8,8 @@ use macula_transport::{AnyRx, AnyTransport, AnyTx, Inbound, LaneId, LaneMemory, 
 use prometheus_client::metrics::counter::Counter;
 
 use crate::layers::{AnyDirectory, AnyMembership, reject_stream};
-use crate::mesh::gossip::NodeGossip;
 use crate::node::core::Platform;
-use crate::trace::TraceExchange;
+use crate::node::wiring::gossip::NodeGossip;
 
 /// The transport's inbound handler.
 pub(crate) struct Router {
@@ -17,7 +17,7 @@ pub(crate) struct Router {
     pub(crate) membership: AnyMembership,
     pub(crate) directory: AnyDirectory,
     pub(crate) pubsub: PubSub<AnyTransport, AnyDirectory>,
-    pub(crate) traces: TraceExchange,
+    pub(crate) traces: TraceService<AnyTransport, AnyDirectory>,
     pub(crate) rpc: Rpc<AnyTransport, AnyDirectory>,
     pub(crate) platform: Option<Platform>,
     pub(crate) events: Events,

@@ -8,11 +8,14 @@ use std::thread;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use macula_config::credentials;
+use macula_config::policy::Policy;
 use macula_dht::KademliaConfig;
 use macula_dht::kademlia::SubnetLimits;
+use macula_diagnostics::events::{EventLog, Layer};
 use macula_diagnostics::probe::runtime::RuntimeProbes;
-use macula_discovery::SavedFiles;
 use macula_discovery::multicast::NearbyNodes;
+use macula_discovery::{Resolver, SavedFiles};
 use macula_membership::SwimConfig;
 use macula_proto::{AllowAll, Capabilities, Clock, Gate, Signer, report};
 use macula_pubsub::PubSubConfig;
@@ -21,31 +24,29 @@ use macula_transport::{
     AddressBook, AnyTransport, BindError, Identity, QuicConfig, QuicTransport, TokioClock, Transport as _,
     Trust,
 };
-use macula_trust::CertificateManager;
 use macula_trust::gossip::{NoticesFile, TrustStore};
+use macula_trust::{CertificateManager, CredentialFiles};
 use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
-use crate::authorization::{Authorization, Policy};
-use crate::bootstrap::join::Discovery;
-use crate::bootstrap::multicast::MulticastNode;
-use crate::bootstrap::{PeersFile, Resolver, SeedList, SeedOrigin, TableFile};
+use crate::bootstrap::{PeersFile, SeedList, SeedOrigin, TableFile};
 use crate::config::{Config, Origin};
-use crate::coordination::Groups;
 use crate::data_dir::{BaseDirs, DataDir};
-use crate::diagnostics::events::{EventLog, Layer};
 use crate::layers::{self, CustomLayers, LayerError, TransportContext};
-use crate::membership::tags;
-use crate::mesh::credentials::CredentialFiles;
-use crate::mesh::{self, Certificates};
 use crate::node::Inner;
 use crate::node::clock::DatedClock;
 use crate::node::core::{Core, CoreConfig, Environment, task};
 use crate::node::lifetime::AdminSocket;
 use crate::node::start_time::StartTime;
+use crate::node::wiring::authorization::Authorization;
+use crate::node::wiring::certificates::Certificates;
+use crate::node::wiring::discovery::Discovery;
+use crate::node::wiring::groups::Groups;
+use crate::node::wiring::multicast::MulticastNode;
+use crate::node::wiring::{enrolment, tags};
 use crate::supervisor::{RestartPolicy, SpawnError, Supervisor, SupervisorMetrics};
 use crate::{Node, StartError};
 
@@ -176,9 +177,9 @@ async fn enter_and_open(
         .then(|| base_dirs.data_dir(&config).and_then(DataDir::open))
         .transpose()?;
     if let Some(layer) = start_options.layers.lowest() {
-        mesh::check_open(&config, data.as_ref(), layer)?;
+        enrolment::check_open(&config, data.as_ref(), layer)?;
     }
-    mesh::enter(&config, data.as_ref()).await?;
+    enrolment::enter(&config, data.as_ref()).await?;
     open(config, start_options, &base_dirs, data, handlers_on, dropped)
 }
 
@@ -193,11 +194,11 @@ fn open(
 ) -> Result<Inner, StartError> {
     let clock = Arc::new(TokioClock::default());
     let feed = EventLog::default();
-    let credentials = CredentialFiles::of_node(&config, data.as_ref());
-    let identity = credentials.identity(data.as_ref())?;
+    let credentials = credentials::files(&config, data.as_ref());
+    let identity = credentials::identity(&credentials, data.as_ref())?;
     let id = identity.id();
     config.check_id(id)?;
-    mesh::enter_realms(&mut config, &identity)?;
+    enrolment::enter_realms(&mut config, &identity)?;
     let signer: Arc<dyn Signer> = Arc::new(identity.secret().clone());
     let book = Arc::new(AddressBook::new(BOOK_NODES_MAX));
     let trust_store =
@@ -206,7 +207,7 @@ fn open(
     let statuses = Arc::new(trust_store.clone());
     let authorization =
         Authorization::open(&config, &mut start_options, statuses, clock.clone(), events.clone())?;
-    let trust = credentials.trust(&identity)?;
+    let trust = credentials.trust(&identity).map_err(BindError::Trust)?;
     let custom_layer = start_options.layers.lowest();
     let mut custom = std::mem::take(&mut start_options.layers);
     if let Some(layer) = custom_layer
@@ -225,7 +226,7 @@ fn open(
     };
     layers::check_id("transport", id, transport.local().id)?;
     if !transport.is_in_process() {
-        mesh::warn_if_open(&trust_store, transport.local_addr(), custom_layer.is_none());
+        enrolment::warn_if_open(&trust_store, transport.local_addr(), custom_layer.is_none());
     }
 
     let seed = rand::random();
@@ -294,7 +295,7 @@ fn trust_store(
     clock: Arc<dyn Clock>,
     data: Option<&DataDir>,
 ) -> Result<TrustStore, StartError> {
-    let base = credentials.base(identity)?;
+    let base = credentials.anchors(identity).map_err(BindError::Trust)?;
     let file = data.map(|data| NoticesFile::new(data.notices_file()));
     Ok(TrustStore::new(base, clock, file).map_err(BindError::Trust)?)
 }
@@ -363,7 +364,7 @@ fn spawn_tasks(inner: &Inner) -> Result<(), SpawnError> {
         let credentials = inner.credentials.clone();
         let trust_store = inner.trust_store.clone();
         supervisor.spawn(task::CERTIFICATES, move |stop| {
-            credentials.clone().follow(quic.clone(), trust_store.clone(), stop)
+            credentials.clone().watch_files(quic.clone(), trust_store.clone(), stop)
         })?;
     }
     Ok(())

@@ -3,15 +3,14 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use macula_diagnostics::spans;
 use macula_proto::{Name, Realm};
 use macula_pubsub::{Payload, PublishError, PublishOptions, Published, Sending};
 use macula_transport::AnyTransport;
 
-use crate::Error;
 use crate::layers::AnyDirectory;
-use crate::node::answer::BoxFuture;
-use crate::node::spans;
 use crate::payload::IntoPayload;
+use crate::{BoxFuture, Error};
 
 /// A message with options, for [`Node::publish_with`](crate::Node::publish_with).
 #[derive(Clone, Debug)]

@@ -6,6 +6,7 @@ pub(crate) mod message;
 
 use std::time::Duration;
 
+use macula_diagnostics::spans;
 pub use macula_proto::limits::PAYLOAD_BYTES_MAX;
 use macula_proto::{Access, Action, Gate as _, Key, Name, Realm};
 use macula_pubsub::Sending;
@@ -18,11 +19,9 @@ pub use macula_pubsub::{
 };
 
 pub use self::message::{Publish, Publisher};
-use crate::Operator;
-use crate::node::spans;
 use crate::payload::IntoPayload;
 use crate::pubsub::message::typed;
-use crate::{Answer, Error, Node};
+use crate::{Answer, Error, Node, Operator};
 
 /// Maximum time that operations on retained values wait for the node to join.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(10);

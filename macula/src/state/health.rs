@@ -1,16 +1,15 @@
 //! Collects the facts for the health check of shared state.
 
-use macula_diagnostics::health::{StateFacts, shared_state};
+use macula_diagnostics::health::{HealthFinding, StateFacts, shared_state};
 use macula_proto::Realm;
 
 use crate::Node;
-use crate::diagnostics::HealthCheck;
 
 impl Node {
-    pub(crate) fn state_check(&self) -> HealthCheck {
+    pub(crate) fn state_check(&self) -> HealthFinding {
         let realms: Vec<_> =
             self.operator().realms().into_iter().filter_map(|realm| self.state_facts(realm)).collect();
-        HealthCheck::from_finding(shared_state(&realms, self.members().len() < 2))
+        shared_state(&realms, self.members().len() < 2)
     }
 
     fn state_facts(&self, realm: Realm) -> Option<StateFacts> {

@@ -2,11 +2,8 @@
 //!
 //! Start with [`Node::state`].
 
-mod handover;
 mod health;
 mod objects;
-mod retained;
-mod wiring;
 
 use std::time::Duration;
 
@@ -20,8 +17,6 @@ use tokio::sync::watch;
 
 use crate::{Answer, Error, Node};
 pub use objects::{Changes, Counter, Map, Register, Set, Values};
-pub(crate) use retained::share_retained;
-pub(crate) use wiring::{REPLICA_TAG, layer, replica_tag};
 
 /// Maximum time after startup for which opening an object waits for the node to join.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(2);

@@ -27,7 +27,6 @@ use std::sync::Arc;
 pub use macula_platform::node::NodeStore;
 pub use macula_platform::{Plant, RedbStore, StoreError, StoreMetrics, StoreOptions};
 pub use macula_proto::{Clock, Timestamp, UnixMillis};
-use macula_transport::AnyTransport;
 pub use macula_transport::memory::{Faults, MemoryNetwork};
 pub use macula_transport::{LineFaults, MemoryUdp};
 
@@ -52,37 +51,5 @@ pub struct Injected {
 impl std::fmt::Debug for Injected {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Injected").field("plant", &self.plant).finish_non_exhaustive()
-    }
-}
-
-impl crate::NodeBuilder {
-    /// Runs the node on an in-memory network, and on the current runtime.
-    ///
-    /// Without a data directory, such a node works while tokio's clock is paused. It listens on the
-    /// configured address if that has a port, and otherwise on one that the network assigns.
-    ///
-    /// # Panics
-    /// [`start`](Self::start) panics if a running node on `network` already has the configured address.
-    pub fn in_memory(self, network: &MemoryNetwork) -> Self {
-        let network = network.clone();
-        self.on_this_runtime().transport(move |context| {
-            let node = &context.config.node;
-            let is_configured =
-                context.config.entry("node.address")?.origin != crate::config::Origin::Default;
-            Ok(network.endpoint(macula_transport::memory::MemoryConfig {
-                listen: Some(node.address).filter(|addr| is_configured && addr.port() != 0),
-                advertised: node.advertise.clone(),
-                realms: node.realms.clone(),
-                book: context.book.clone(),
-                ..context.identity.secret().clone().into()
-            }))
-        })
-    }
-}
-
-impl crate::Node {
-    /// Returns the consensus layer behind the node's elections, locks and logs.
-    pub fn coordination(&self) -> macula_platform::Coordination<AnyTransport, NodeStore> {
-        self.inner.groups.layer.generic()
     }
 }

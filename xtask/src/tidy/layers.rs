@@ -1,7 +1,11 @@
-//! Rule `layers`: dependencies between the crates point downwards only. See ARCHITECTURE.md.
+//! Rule `layers`: dependencies between the crates, and between the facade's modules, point downwards only.
+//! See ARCHITECTURE.md.
+
+use std::fs;
 
 use super::Finding;
 use super::metadata::{Dependency, Package};
+use crate::command::workspace_root;
 
 const RULE: &str = "layers";
 
@@ -21,22 +25,56 @@ const LAYERS: [(&str, u8, Option<&[&str]>); 24] = [
     ("macula-pubsub", 3, Some(&["macula-proto", "macula-transport", "macula-dht"])),
     ("macula-rpc", 3, Some(&["macula-proto", "macula-transport", "macula-dht"])),
     ("macula-platform", 3, Some(&["macula-proto", "macula-transport"])),
-    ("macula-config", 4, None),
     ("macula-diagnostics", 4, None),
-    ("macula", 5, None),
-    ("macula-http", 6, Some(&["macula-proto", "macula"])),
-    ("macula-console", 7, Some(&["macula-proto", "macula", "macula-http"])),
-    ("macula-gateway", 7, Some(&["macula-proto", "macula-platform", "macula", "macula-http"])),
-    ("macula-ctl", 8, Some(&["macula-proto", "macula", "macula-console", "macula-gateway"])),
-    ("macula-sim", 8, None),
-    ("macula-bench", 8, None),
-    ("macula-torture", 8, None),
-    ("macula-fuzz", 8, None),
-    ("xtask", 9, Some(&["macula-testkit"])),
+    ("macula-config", 5, None),
+    ("macula", 6, None),
+    ("macula-http", 7, Some(&["macula-proto", "macula"])),
+    ("macula-console", 8, Some(&["macula-proto", "macula", "macula-http"])),
+    ("macula-gateway", 8, Some(&["macula-proto", "macula-platform", "macula", "macula-http"])),
+    ("macula-ctl", 9, Some(&["macula-proto", "macula", "macula-console", "macula-gateway"])),
+    ("macula-sim", 9, None),
+    ("macula-bench", 9, None),
+    ("macula-torture", 9, None),
+    ("macula-fuzz", 9, None),
+    ("xtask", 10, Some(&["macula-testkit"])),
+];
+
+/// The modules of `macula/src` from the bottom up, each followed by the names that the crate root re-exports
+/// from it. A module may import only those before it.
+const FACADE: [&str; 23] = [
+    "data_dir",
+    "descriptors",
+    "directory",
+    "telemetry",
+    "bootstrap",
+    "gateway",
+    "supervisor",
+    "testing",
+    "payload Decode Json MsgPack Protobuf reply",
+    "config Config",
+    "layers",
+    "error Error StartError",
+    "node Answer Node NodeBuilder Operator WeakNode",
+    "authorization",
+    "membership Member",
+    "mesh",
+    "pubsub Message Publish Subscription",
+    "rpc Call CallRequest HandlerError Registration Reply",
+    "state State",
+    "coordination Election Lock Log",
+    "trace",
+    "diagnostics",
+    "deprecated",
 ];
 
 pub(crate) fn check(packages: &[Package]) -> Vec<Finding> {
-    packages.iter().flat_map(check_package).collect()
+    let root = workspace_root();
+    // The caller has already listed these files, and fails if it cannot.
+    let files = super::tracked(&root).unwrap_or_default();
+    let sources = files.iter().filter(|path| path.starts_with("macula/src/"));
+    let modules =
+        sources.filter_map(|path| Some(check_facade(path, &fs::read_to_string(root.join(path)).ok()?)));
+    packages.iter().map(check_package).chain(modules).flatten().collect()
 }
 
 fn check_package(package: &Package) -> Vec<Finding> {
@@ -61,18 +99,50 @@ fn check_package(package: &Package) -> Vec<Finding> {
     wrong.map(|dep| Finding::new(&manifest, 1, RULE, advice(dep))).collect()
 }
 
+/// Checks the `crate::` paths in a file of the facade, except those in comments and tests.
+fn check_facade(path: &str, text: &str) -> Vec<Finding> {
+    let file =
+        path.strip_prefix("macula/src/").filter(|file| *file != "lib.rs" && !file.ends_with("_test.rs"));
+    let Some(module) = file.and_then(|file| file.split(['/', '.']).next()) else { return Vec::new() };
+    let level = |name: &str| FACADE.iter().position(|names| names.split(' ').any(|listed| listed == name));
+    let Some(own) = level(module) else {
+        let advice = "this module has no layer: add it to xtask/src/tidy/layers.rs and ARCHITECTURE.md";
+        return vec![Finding::new(path, 1, RULE, advice)];
+    };
+    let mut findings = Vec::new();
+    let lines = text.lines().take_while(|line| *line != "mod tests {").zip(1..);
+    for (line, number) in lines.filter(|(line, _)| !line.trim_start().starts_with("//")) {
+        for name in root_names(line).filter(|name| level(name) > Some(own)) {
+            let advice = format!("`{module}` must not use `crate::{name}`, which is above it");
+            findings.push(Finding::new(path, number, RULE, advice));
+        }
+    }
+    findings
+}
+
+/// Returns the names that follow `crate::` in a line, including all names in `crate::{…}`.
+fn root_names(line: &str) -> impl Iterator<Item = &str> {
+    let items = line
+        .split("crate::")
+        .skip(1)
+        .flat_map(|rest| rest.split(", ").take(if rest.starts_with('{') { usize::MAX } else { 1 }));
+    items.filter_map(|item| {
+        item.trim_start_matches('{').split(|c: char| !c.is_alphanumeric() && c != '_').next()
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     fn findings(name: &str, uses: &str, dev: bool) -> usize {
         let dependency = Dependency { name: uses.into(), dev, local: true };
-        check(&[Package {
+        check_package(&Package {
             name: name.into(),
             dependencies: vec![dependency],
             has_default_features: false,
             is_published: true,
-        }])
+        })
         .len()
     }
 
@@ -89,6 +159,21 @@ mod tests {
             assert_eq!(findings(uses, name, false), 1, "{uses} -> {name}");
             assert_eq!(findings(uses, name, true), 1, "tests of {uses} -> {name}");
         }
+    }
+
+    #[test]
+    fn facade_has_no_upward_imports() {
+        assert_eq!(check(&[]), []);
+    }
+
+    #[test]
+    fn facade_modules_import_only_lower_ones() {
+        let count = |file: &str, text| check_facade(&format!("macula/src/{file}"), text).len();
+        assert_eq!(count("rpc.rs", "use crate::{Answer, Error, Node};"), 0);
+        assert_eq!(count("layers/mod.rs", "use crate::{Config, Node};"), 1);
+        assert_eq!(count("node/core.rs", "use crate::mesh::Ticket;\n/// See [`crate::mesh`]."), 1);
+        assert_eq!(count("error.rs", "mod tests {\n    use crate::Node;"), 0);
+        assert_eq!(count("unlisted.rs", ""), 1);
     }
 
     #[test]

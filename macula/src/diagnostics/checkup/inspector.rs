@@ -9,8 +9,8 @@ use macula_transport::Target;
 
 use super::node::{LOCAL_BUILD, check_certificate, check_policies, display_name};
 use super::{Check, Subject, into_checks, resolve};
-use crate::bootstrap::multicast::query_local_network;
 use crate::diagnostics::MeshInspector;
+use crate::node::wiring::multicast::query_local_network;
 
 impl MeshInspector {
     /// Looks for problems that would keep a node on this machine, with this configuration, from joining a

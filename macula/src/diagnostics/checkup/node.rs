@@ -6,15 +6,14 @@ use macula_diagnostics::checkup::network::{
 use macula_diagnostics::checkup::{CheckupFinding, PeerReport, production};
 use macula_diagnostics::probe::peer::{PROBED_MAX, probe_all};
 use macula_diagnostics::{Finding, health};
+use macula_membership::names::Names;
 use macula_membership::{Member, Membership as _};
 use macula_proto::NodeId;
 use macula_transport::{QuicTransport, Target, Transport as _};
 
 use super::{Check, into_checks, resolve};
-use crate::Operator;
-use crate::membership::names::Names;
-use crate::membership::tags;
-use crate::{Answer, Node};
+use crate::node::wiring::tags;
+use crate::{Answer, Node, Operator};
 
 /// The build that this node reports to its peers.
 pub(super) const LOCAL_BUILD: &str = concat!("macula/", env!("CARGO_PKG_VERSION"));
@@ -97,8 +96,7 @@ impl Node {
     async fn check_quorum(&self) -> Option<CheckupFinding> {
         // Request a fresh status, because the cached one may be several seconds old.
         let groups = self.inner.groups.layer.status_asked().await;
-        let platform: Vec<_> =
-            self.platform_checks().into_iter().map(crate::diagnostics::HealthCheck::into_finding).collect();
+        let platform = self.platform_checks();
         network::quorum(&platform, groups.iter().all(crate::coordination::RealmStatus::has_majority))
     }
 

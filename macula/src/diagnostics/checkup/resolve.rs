@@ -8,13 +8,11 @@ use std::time::Duration;
 use macula_diagnostics::Finding;
 use macula_diagnostics::checkup::{CheckupFinding, PeerReport, Subject, network};
 use macula_diagnostics::probe::peer;
-use macula_discovery::first_to_answer;
+use macula_discovery::{Resolver, Seed, first_to_answer};
 use macula_proto::NodeId;
 use macula_transport::QuicTransport;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
-
-use crate::bootstrap::{Resolver, Seed};
 
 const DNS_TIMEOUT: Duration = Duration::from_secs(5);
 

@@ -1,15 +1,16 @@
 //! Collects the facts that a node's health is evaluated from.
 
+use macula_diagnostics::Finding;
+use macula_diagnostics::health::name::GATEWAY;
 use macula_diagnostics::health::{
-    self, CertificateFacts, DuplicateIdentity, HealthFacts, LayerTasks, ListenerCertificate, MeshFacts,
-    TaskCondition,
+    CertificateFacts, DuplicateIdentity, Health, HealthFacts, HealthFinding, LayerTasks, ListenerCertificate,
+    MeshFacts, TaskCondition,
 };
 use macula_diagnostics::probe::runtime::RuntimeProbe;
 use macula_diagnostics::probe::{descriptors, host};
 use macula_membership::{Member, MemberState, Membership as _};
 use macula_transport::QuicTransport;
 
-use super::HealthCheck;
 use crate::Node;
 use crate::data_dir::DataDir;
 use crate::node::core::task;
@@ -54,7 +55,7 @@ impl Node {
             is_procedure_cache_thrashing: core.rpc.is_cache_thrashing(),
             descriptor_shortage: descriptors::shortage(),
             policy_error: self.operator().policy().trouble,
-            components: components.map(HealthCheck::into_finding).collect(),
+            components: components.collect(),
             listener_certificates: self.listener_certificates(),
             certificate: self.certificate_facts(),
         }
@@ -69,13 +70,20 @@ impl Node {
         }
     }
 
-    /// Checks that the disk with the data directory has free space.
-    pub(crate) fn check_disk_space(&self) -> HealthCheck {
-        let data = self.inner.data.as_ref();
-        HealthCheck::from_finding(health::disk(
-            data.map(DataDir::path),
-            data.is_some_and(DataDir::is_disk_full),
-        ))
+    /// Returns the gateway's health checks, if one is attached.
+    fn gateway_checks(&self) -> Vec<HealthFinding> {
+        let Some(gateway) = self.operator().gateway() else { return Vec::new() };
+        let failures = gateway.failures();
+        let trouble = |trouble: (String, String)| match failures.contains(&trouble) {
+            true => Finding::failure(GATEWAY, trouble.0, trouble.1),
+            false => Finding::warning(GATEWAY, trouble.0, trouble.1),
+        };
+        let troubles: Vec<HealthFinding> = gateway.troubles().into_iter().map(trouble).collect();
+        let open = gateway.open().len();
+        if !troubles.is_empty() || open == 0 {
+            return troubles;
+        }
+        vec![Finding::ok(GATEWAY, format!("{open} ports are open"))]
     }
 
     fn duplicate_identity(&self) -> Option<DuplicateIdentity> {
@@ -126,15 +134,18 @@ impl Node {
 
     fn certificate_facts(&self) -> CertificateFacts {
         let Some(transport) = self.inner.core.transport.as_quic() else {
-            return CertificateFacts { is_refused: false, health: health::Health::Healthy };
+            return CertificateFacts { is_refused: false, health: Health::Healthy };
         };
         let files = &self.inner.credentials;
         let warnings = transport.certificate_warnings();
         let refusal = files.refusal(&warnings, transport);
-        CertificateFacts {
-            is_refused: refusal.is_some(),
-            health: refusal.unwrap_or_else(|| files.health(&warnings)),
-        }
+        let is_refused = refusal.is_some();
+        let health = match refusal {
+            Some(refusal) if refusal.is_fatal => Health::Unhealthy(refusal.reason),
+            Some(refusal) => Health::Degraded(refusal.reason),
+            None => files.problem(&warnings).map_or(Health::Healthy, Health::Degraded),
+        };
+        CertificateFacts { is_refused, health }
     }
 }
 

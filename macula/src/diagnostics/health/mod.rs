@@ -4,9 +4,6 @@ mod facts;
 
 use macula_diagnostics::Finding;
 pub use macula_diagnostics::health::Health;
-pub(crate) use macula_diagnostics::health::name::GATEWAY;
-#[cfg(feature = "coordination")]
-pub(crate) use macula_diagnostics::health::name::{DISK, GROUP, STORE};
 use macula_diagnostics::health::{self, HealthEvaluation, HealthFinding};
 
 use crate::Node;
@@ -62,7 +59,7 @@ impl HealthReport {
 }
 
 impl HealthCheck {
-    pub(crate) fn from_finding(finding: HealthFinding) -> Self {
+    fn from_finding(finding: HealthFinding) -> Self {
         Self {
             name: finding.subject,
             verdict: finding.severity,
@@ -71,36 +68,11 @@ impl HealthCheck {
         }
     }
 
-    pub(crate) fn into_finding(self) -> HealthFinding {
+    fn into_finding(self) -> HealthFinding {
         let mut finding = Finding::new(self.verdict, self.name, self.message);
         finding.advice = self.mend;
         finding
     }
-
-    pub(crate) fn ok(name: &'static str, message: impl Into<String>) -> Self {
-        Self::from_finding(Finding::ok(name, message))
-    }
-
-    pub(crate) fn warning(name: &'static str, message: impl Into<String>, advice: impl Into<String>) -> Self {
-        Self::from_finding(Finding::warning(name, message, advice))
-    }
-
-    pub(crate) fn failure(name: &'static str, message: impl Into<String>, advice: impl Into<String>) -> Self {
-        Self::from_finding(Finding::failure(name, message, advice))
-    }
-}
-
-/// Returns the first check with the highest severity, or `None` if all checks pass.
-#[cfg(feature = "coordination")]
-pub(crate) fn worst(checks: &[HealthCheck]) -> Option<&HealthCheck> {
-    let verdict = checks.iter().map(|check| check.verdict).max()?;
-    checks.iter().find(|check| check.verdict == verdict && verdict > Verdict::Ok)
-}
-
-/// Returns the phrase by which messages refer to the disk that holds `data`.
-#[cfg(feature = "coordination")]
-pub(crate) fn disk_of(data: &crate::data_dir::DataDir) -> String {
-    health::describe_disk(data.path())
 }
 
 impl Node {

@@ -1,0 +1,30 @@
+//! The node's configuration, provided by [`macula_config`].
+//!
+//! [`RawConfig`] collects values from files, the environment and the program, and validates them into a
+//! [`Config`]. [`KEYS`] and `docs/CONFIGURATION.md` describe every key.
+
+pub use macula_config::check::Findings;
+pub use macula_config::{
+    AdminSection, Anonymous, BootstrapSection, Change, Config, ConfigError, ConfigErrors, Entry,
+    ForwardedHeader, GatewaySection, GroupTiming, IpRange, IpRangeError, KEYS, Key, Kind, LogFormat,
+    LogSection, MembershipSection, NodeIdSetting, NodeSection, Origin, PlatformSection, PubsubSection,
+    QuicSection, Raw, RawConfig, RoutingSection, RoutingStrategy, RpcSection, Rule, Sections,
+    SecuritySection, StateSection, SupervisionSection, Tag, TagError, TextError, Value, decoded, expanded,
+    first_line, reference_page,
+};
+pub use macula_transport::tls_files;
+
+/// A change made by [`Operator::set_configs`](crate::Operator::set_configs), which
+/// [`Operator::revert_config`](crate::Operator::revert_config) can undo.
+#[derive(Debug)]
+pub struct ConfigChange {
+    pub(crate) entries: Vec<Entry>,
+    pub(crate) previous: Vec<Entry>,
+}
+
+impl ConfigChange {
+    /// Returns the changed keys with their new values, in the order in which they were given.
+    pub fn entries(&self) -> &[Entry] {
+        &self.entries
+    }
+}

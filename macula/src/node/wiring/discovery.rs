@@ -1,0 +1,234 @@
+//! Connects the join loop of `macula-discovery` to a node's layers, and leaves the mesh on request.
+
+use std::ops::{Deref, DerefMut};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use macula_discovery::{
+    Joined, Joiner, Mesh, PeerSources, SavedFiles, Seed, SeedList, SeedOrigin, TargetStatus,
+};
+use macula_membership::{Event, EventReceiver, Membership, MembershipError};
+use macula_proto::{Clock, Contact, NodeId, report};
+use macula_transport::{AddressBook, AnyTransport, Target, Transport as _};
+use macula_trust::Ticket;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+use crate::Error;
+use crate::error::JoinError;
+use crate::node::core::Core;
+use crate::node::wiring::groups::Groups;
+
+/// Time allowed for discovering nodes by multicast and joining through them.
+const MULTICAST_JOIN_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Time to wait for a peer to acknowledge that this node is leaving.
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Joins and leaves the mesh on behalf of a node. Dereferences to the node's [`PeerSources`].
+pub(crate) struct Discovery {
+    joiner: Joiner<Layers>,
+}
+
+impl Discovery {
+    pub(crate) fn new(
+        core: Core,
+        groups: Groups,
+        clock: Arc<dyn Clock>,
+        seeds: SeedList,
+        files: Option<SavedFiles>,
+        rng_seed: u64,
+    ) -> Self {
+        let sources = PeerSources { seeds: Arc::new(Mutex::new(seeds)), ..PeerSources::default() };
+        let events = core.events.clone();
+        Self { joiner: Joiner::new(Layers { core, groups }, sources, files, clock, events, rng_seed) }
+    }
+
+    pub(crate) fn core(&self) -> &Core {
+        &self.joiner.mesh().core
+    }
+
+    /// Runs the join loop until `stop` is cancelled.
+    pub(crate) async fn run(self: Arc<Self>, stop: CancellationToken) {
+        self.joiner.clone().run(stop).await;
+    }
+
+    /// Makes one attempt to join through the seed `addr`.
+    pub(crate) async fn join(&self, addr: &str) -> Result<Joined, JoinError> {
+        let seed = addr.parse::<Seed>().map_err(|error| JoinError::Address {
+            addr: Ticket::redact(addr).into(),
+            cause: error.to_string(),
+        })?;
+        self.joiner.join(&seed, addr).await
+    }
+
+    pub(crate) async fn join_peer(&self, id: NodeId) {
+        self.joiner.join_peer(id).await;
+    }
+
+    pub(crate) fn targets(&self) -> Vec<TargetStatus> {
+        self.joiner.targets()
+    }
+
+    /// Replaces the configured seeds, keeping those that were added at run time.
+    pub(crate) fn set_configured_seeds(&self, seeds: &[Seed]) {
+        self.seeds.lock().replace(SeedOrigin::Config, seeds);
+        self.changed.notify_one();
+    }
+
+    /// Waits until the node has joined or has no target to join through. Until then, its view of the mesh is
+    /// incomplete.
+    pub(crate) async fn arrived(&self) {
+        self.joiner.settled().await;
+    }
+
+    /// Like [`arrived`](Self::arrived), but fails after `timeout`. Returns the remaining time.
+    pub(crate) async fn arrived_within(&self, timeout: Duration) -> Result<Duration, Error> {
+        let started = Instant::now();
+        match tokio::time::timeout(timeout, self.arrived()).await {
+            Ok(()) => Ok(timeout.saturating_sub(started.elapsed())),
+            Err(_) => Err(Error::NotJoined { waited: timeout, cause: self.failure().map(Box::new) }),
+        }
+    }
+
+    /// Like [`arrived`](Self::arrived), but gives up silently after `timeout`.
+    pub(crate) async fn arrived_or_timeout(&self, timeout: Duration) {
+        let _ = tokio::time::timeout(timeout, self.arrived()).await;
+    }
+
+    /// Waits briefly for a join through multicast discovery, if its first replies are still pending.
+    #[cfg_attr(not(feature = "coordination"), expect(dead_code, reason = "only coordination uses it"))]
+    pub(crate) async fn wait_for_multicast(&self) {
+        if self.nearby.is_awaited() {
+            self.arrived_or_timeout(MULTICAST_JOIN_TIMEOUT).await;
+        }
+    }
+
+    pub(crate) fn has_arrived(&self) -> bool {
+        self.joiner.is_settled()
+    }
+
+    /// Returns the error of the last failed attempt, if none has succeeded since.
+    pub(crate) fn failure(&self) -> Option<JoinError> {
+        self.joiner.failure()
+    }
+
+    pub(crate) fn is_alone(&self) -> bool {
+        self.joiner.is_alone()
+    }
+
+    pub(crate) fn has_left(&self) -> bool {
+        self.joiner.has_left()
+    }
+
+    /// Leaves the coordination groups and the mesh, and drops the state held for the other members.
+    pub(crate) async fn leave(&self) {
+        let Layers { core, groups } = self.joiner.mesh();
+        report!(core.events, Info, "mesh_left", "leaving the mesh, as an operator or the program asked");
+        self.joiner.begin_leave();
+        // Groups go first, because peers ignore a node once it has announced its departure.
+        groups.leave_mesh().await;
+        let members = core.membership.members();
+        self.announce_leave().await;
+        for member in members.iter() {
+            core.directory.on_member(&Event::Left(member.clone()));
+            groups.peer_lost(&member.id());
+        }
+    }
+
+    /// Cancels all join attempts and announces the node's departure to the other members.
+    pub(crate) async fn announce_leave(&self) {
+        self.joiner.leave();
+        if let Err(MembershipError::GoodbyeUnheard(timeout)) =
+            self.core().membership.leave(LEAVE_TIMEOUT).await
+        {
+            tracing::debug!(patience = ?timeout, "no peer acknowledged the leave announcement");
+        }
+    }
+}
+
+impl Deref for Discovery {
+    type Target = PeerSources;
+
+    fn deref(&self) -> &PeerSources {
+        &self.joiner.sources
+    }
+}
+
+impl DerefMut for Discovery {
+    fn deref_mut(&mut self) -> &mut PeerSources {
+        &mut self.joiner.sources
+    }
+}
+
+/// Adapts a node's layers to [`Mesh`].
+struct Layers {
+    core: Core,
+    groups: Groups,
+}
+
+impl Mesh for Layers {
+    type Transport = AnyTransport;
+    type Subscription = EventReceiver;
+
+    fn transport(&self) -> &AnyTransport {
+        &self.core.transport
+    }
+
+    fn address_book(&self) -> &AddressBook {
+        &self.core.book
+    }
+
+    fn peer_count(&self) -> usize {
+        self.core.membership.members_len() - 1
+    }
+
+    fn peers(&self) -> Vec<Contact> {
+        let local = self.core.transport.local().id;
+        let members = self.core.membership.members();
+        let peers = members.iter().filter(|member| member.state.is_present() && member.contact.id != local);
+        peers.map(|member| Contact::clone(&member.contact)).collect()
+    }
+
+    /// A node that restarts with an expired certificate can only connect to holders of the authority's key.
+    fn essential_peers(&self) -> Vec<NodeId> {
+        self.core.peer_view.trust_store.key_holders().into_iter().collect()
+    }
+
+    fn subscribe(&self) -> EventReceiver {
+        self.core.membership.subscribe()
+    }
+
+    async fn next_change(events: &mut EventReceiver) {
+        // A lag error also signals a change, and the members are read from a snapshot anyway.
+        let _ = events.recv().await;
+    }
+
+    async fn sync(&self, peer: NodeId) -> Result<(), String> {
+        let was_alone = self.peer_count() == 0;
+        self.core.membership.join(vec![Target::Id(peer)]).await.map_err(|error| error.to_string())?;
+        self.core.directory.bootstrap(peer).await.map_err(|error| error.to_string())?;
+        if was_alone {
+            self.core.pubsub.mesh_joined();
+        }
+        Ok(())
+    }
+
+    fn on_joined(&self) {
+        self.groups.return_to_mesh();
+    }
+
+    async fn export_table(&self) -> Option<Bytes> {
+        self.core.directory.as_kademlia()?.export_table().await.ok()
+    }
+
+    fn import_table(&self, table: Bytes) -> usize {
+        self.core.directory.as_kademlia().map_or(0, |kademlia| kademlia.import_table(table))
+    }
+}
+
+#[cfg(test)]
+#[path = "discovery_test.rs"]
+mod tests;

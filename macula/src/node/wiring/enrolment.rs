@@ -1,0 +1,92 @@
+//! The steps by which a starting node enters a closed mesh.
+
+use std::net::SocketAddr;
+
+use macula_config::credentials;
+use macula_discovery::Resolver;
+use macula_transport::{Claims, Identity};
+use macula_trust::gossip::TrustStore;
+use macula_trust::{MeshError, MeshFiles, Ticket, enrol_with_retries};
+
+use crate::StartError;
+use crate::config::{Config, ConfigError};
+use crate::data_dir::DataDir;
+use crate::layers::LayerError;
+
+/// Fails if the node is set up for a closed mesh, which a custom `layer` cannot enforce.
+pub(crate) fn check_open(
+    config: &Config,
+    data: Option<&DataDir>,
+    layer: &'static str,
+) -> Result<(), LayerError> {
+    let settings = [
+        ("`bootstrap.ticket`", config.bootstrap.ticket.is_some()),
+        ("`quic.cert_file`", config.quic.cert_file.is_some()),
+        ("`quic.ca_file`", config.quic.ca_file.is_some()),
+        ("`quic.crl_file`", config.quic.crl_file.is_some()),
+        ("the mesh in the data directory", data.is_some_and(|data| MeshFiles::of(data.path()).is_member())),
+    ];
+    match settings.into_iter().find(|(_, is_set)| *is_set) {
+        Some((setting, _)) => Err(LayerError::Certificates { layer, setting: setting.into() }),
+        None => Ok(()),
+    }
+}
+
+/// Enrols the node before it starts, if it is configured with a ticket that it has not used yet.
+pub(crate) async fn enter(config: &Config, data: Option<&DataDir>) -> Result<(), StartError> {
+    let ticket = config.bootstrap.ticket.as_ref();
+    let Some(data) = data else {
+        return if ticket.is_some() { Err(MeshError::NoDirectory.into()) } else { Ok(()) };
+    };
+    let files = MeshFiles::of(data.path());
+    let credentials = credentials::files(config, None);
+    if let Some(key) = credentials.configured() {
+        let directory = files.directory().to_owned();
+        let is_conflict = ticket.is_some() || files.is_member();
+        return if is_conflict { Err(MeshError::Configured { key, directory }.into()) } else { Ok(()) };
+    }
+    let is_new = |ticket: &&Ticket| !files.is_member() || files.used_ticket() != Some(ticket.id());
+    let Some(ticket) = ticket.filter(is_new) else { return Ok(()) };
+    let own = credentials::identity(&credentials, Some(data))?;
+    // With a shared configuration, the issuer sees its own ticket.
+    if files.is_member() && ticket.issuer().id == own.id() {
+        return Ok(());
+    }
+    match enrol_with_retries(&files, &own, ticket, &config.node.name, || seed_addrs(config)).await {
+        // The existing certificate may still be valid.
+        Err(error) if files.is_member() => {
+            tracing::warn!(%error, "could not use the ticket; starting with the existing certificate");
+            Ok(())
+        }
+        outcome => Ok(outcome?),
+    }
+}
+
+async fn seed_addrs(config: &Config) -> Vec<SocketAddr> {
+    let resolver = Resolver::new(&config.bootstrap.dns_servers);
+    let mut addrs = Vec::new();
+    for seed in &config.bootstrap.seeds {
+        addrs.extend(resolver.addresses(seed).await.unwrap_or_default());
+    }
+    addrs
+}
+
+/// Puts the node in the realms that its certificate lists, if it lists any.
+pub(crate) fn enter_realms(config: &mut Config, own: &Identity) -> Result<(), ConfigError> {
+    let claims = own.chain().first().and_then(Claims::of);
+    claims.and_then(|claims| claims.realms).map_or(Ok(()), |realms| config.enter_realms(&realms))
+}
+
+/// Logs a warning if the mesh is open and the node is reachable from other machines.
+pub(crate) fn warn_if_open(store: &TrustStore, listen: SocketAddr, can_close: bool) {
+    if store.is_closed() || listen.ip().is_loopback() {
+        return;
+    }
+    let closed_by =
+        if store.authorities().is_empty() { "macula_ctl mesh create NAME" } else { "macula_ctl mesh close" };
+    let closed_by = can_close.then_some(closed_by);
+    tracing::warn!(
+        %listen, closed_by,
+        "this mesh is open: any node that reaches this one may join it, and read and change all of its data"
+    );
+}

@@ -1,0 +1,264 @@
+//! Connects consensus and shared state to the rest of a node.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+use macula_diagnostics::events::Layer;
+use macula_membership::{Member, Membership as _};
+use macula_platform::node::{Coordination, NodeStore, SharedState};
+use macula_platform::{
+    CoordinationConfig, CoordinationEnvironment, Founding, HandoverError, Peers, RedbStore, StoreMetrics,
+    StoreOptions, Timing,
+};
+use macula_proto::{Clock, Liveness as _, NodeId, Realm};
+use macula_transport::{HangUp as _, TokioClock, Transport as _};
+use parking_lot::Mutex;
+use prometheus_client::registry::Registry;
+
+use crate::StartError;
+use crate::config::{Config, GroupTiming};
+use crate::data_dir::DataDir;
+use crate::node::clock::{BootClock, DatedClock};
+use crate::node::core::{Core, PeerView, Platform, Streams, task};
+use crate::node::startup::StartOptions;
+use crate::node::wiring::discovery::Discovery;
+use crate::node::wiring::{retained, state};
+use crate::supervisor::{SpawnError, Supervisor};
+
+/// A node's consensus and shared state layers.
+#[derive(Clone)]
+pub(crate) struct Groups {
+    pub(crate) layer: Coordination,
+    pub(crate) state: SharedState,
+    store: Arc<RedbStore>,
+    is_durable: bool,
+    /// The failure of the last handover of shared state.
+    pub(crate) handover_failure: Arc<Mutex<Option<HandoverError>>>,
+    /// See [`StartOptions::emulates_first_release`].
+    emulates_first_release: bool,
+    /// Whether the warning about coordination without a data directory has been logged.
+    pub(crate) has_warned: Arc<AtomicBool>,
+    metrics: StoreMetrics,
+    /// Realms whose groups are founded at startup, because the number of nodes may differ from the expected
+    /// one by the time of first use.
+    founded_early: Vec<Realm>,
+}
+
+impl Groups {
+    pub(crate) fn new(
+        core: &Core,
+        config: &Config,
+        start_options: &mut StartOptions,
+        data: Option<&DataDir>,
+        seed: u64,
+    ) -> Result<Self, StartError> {
+        let metrics = StoreMetrics::default();
+        let store = Arc::new(store(data, start_options, metrics.clone())?);
+        let environment = CoordinationEnvironment {
+            transport: core.transport.clone(),
+            store: Arc::new(NodeStore::new(store.clone(), core.transport.is_in_process())),
+            peers: core.peer_view.clone(),
+            clock: boot_clock(core, start_options),
+            gate: start_options.gate.clone(),
+            seed,
+        };
+        let settings = settings(config, start_options, core.transport.local().id, data.is_some());
+        let layer = Coordination::new(environment, config.node.realms.clone(), &settings);
+        let state = state::layer(core, config, start_options, data, seed);
+        if !start_options.emulates_first_release {
+            retained::share_retained(core, &state, start_options.gate.clone());
+        }
+        core.feed.follow(Layer::Coordination, layer.events());
+        core.feed.follow(Layer::State, state.events());
+        let is_durable = data.is_some();
+        let emulates_first_release = start_options.emulates_first_release;
+        let founded_early =
+            if settings.founders_expected > 0 { config.node.realms.clone() } else { Vec::new() };
+        Ok(Self {
+            layer,
+            state,
+            store,
+            is_durable,
+            handover_failure: Arc::default(),
+            emulates_first_release,
+            has_warned: Arc::default(),
+            metrics,
+            founded_early,
+        })
+    }
+
+    pub(crate) fn spawn(
+        &self,
+        supervisor: &Supervisor,
+        discovery: &Arc<Discovery>,
+    ) -> Result<(), SpawnError> {
+        let layer = self.layer.clone();
+        let discovery = discovery.clone();
+        let realms = self.founded_early.clone();
+        supervisor.spawn(task::COORDINATION, move |stop| {
+            let layer = layer.clone();
+            let discovery = discovery.clone();
+            let realms = realms.clone();
+            async move {
+                // Wait for multicast discovery first, because separately founded groups never merge.
+                tokio::select! {
+                    () = stop.cancelled() => {}
+                    () = discovery.wait_for_multicast() => {}
+                }
+                tokio::select! {
+                    () = layer.run(stop) => {}
+                    () = ask_for_groups(&layer, &realms) => {}
+                }
+            }
+        })?;
+        let state = self.state.clone();
+        supervisor.spawn(task::STATE, move |stop| {
+            let state = state.clone();
+            async move { state.run(stop).await }
+        })
+    }
+
+    /// Closes the files of groups and shared state, even while the application still holds handles to them.
+    pub(crate) async fn close_stores(&self) {
+        self.state.close_store().await;
+        let store = self.store.clone();
+        // A panic has already been logged, and closes the files as it unwinds.
+        let _ = tokio::task::spawn_blocking(move || store.release()).await;
+    }
+
+    /// Returns the handlers for inbound consensus streams and shared state frames.
+    pub(crate) fn platform(&self) -> Option<Platform> {
+        let layer = self.layer.clone();
+        let streams: Streams = Arc::new(move |from, first, tx, rx| {
+            let layer = layer.clone();
+            Box::pin(async move { layer.on_stream(from, first, tx, rx).await })
+        });
+        Some(Platform { streams, state: Arc::new(self.state.clone()) })
+    }
+
+    /// Returns the tag that advertises support for shared state, and whether this node stores replicas.
+    pub(crate) fn replica_tag(&self, config: &Config) -> Option<(&'static str, String)> {
+        (!self.emulates_first_release)
+            .then(|| (state::REPLICA_TAG, state::replica_tag(config, self.is_durable)))
+    }
+
+    pub(crate) fn register_metrics(&self, registry: &mut Registry) {
+        let groups = registry.sub_registry_with_prefix("group");
+        self.metrics.register(groups);
+        self.layer.metrics().register(groups);
+        self.state.register_metrics(registry.sub_registry_with_prefix("state"));
+    }
+
+    /// Gives up this node's leaderships, locks and votes before it leaves the mesh.
+    pub(crate) async fn leave_mesh(&self) {
+        self.layer.leave_mesh().await;
+    }
+
+    pub(crate) fn return_to_mesh(&self) {
+        self.layer.return_to_mesh();
+    }
+
+    /// Stops sending state updates to a peer, after this node has left the mesh.
+    pub(crate) fn peer_lost(&self, id: &NodeId) {
+        self.state.lost(id);
+    }
+
+    /// Prepares for shutdown, so that any further changes are sent to the current replicas.
+    pub(crate) fn say_goodbye(&self) {
+        self.state.say_goodbye();
+    }
+}
+
+impl Peers for PeerView {
+    /// Omits members whose certificate excludes the realm. Other members outside the realm reject requests.
+    fn others(&self, realm: &Realm) -> Vec<NodeId> {
+        let me = self.transport.local().id;
+        let members = self.membership.members();
+        let mut others: Vec<_> = members
+            .iter()
+            .map(Member::id)
+            .filter(|id| *id != me && self.trust_store.may_be_in(id, realm))
+            .collect();
+        // Cache the keys, because connections may change during the sort, which would make it panic.
+        others.sort_by_cached_key(|id| !self.transport.is_connected(id));
+        others
+    }
+
+    fn insist(&self, id: &NodeId) {
+        if !self.is_gone(id) && !self.transport.is_connected(id) {
+            self.transport.is_back(id);
+        }
+    }
+
+    fn reconnect(&self, id: &NodeId) {
+        self.transport.hang_up_if_dead(id);
+        self.insist(id);
+    }
+}
+
+/// Starts the search for each realm's group, as its first use would. Never returns.
+async fn ask_for_groups(layer: &Coordination, realms: &[Realm]) {
+    for realm in realms {
+        // The search continues even if this request fails.
+        let _ = layer.logs(realm, None).await;
+    }
+    std::future::pending::<()>().await;
+}
+
+/// Returns the clock that measures leases.
+fn boot_clock(core: &Core, _start_options: &StartOptions) -> Arc<dyn Clock> {
+    #[cfg(feature = "testing")]
+    if let Some(clock) = &_start_options.injected.boot_clock {
+        return clock.clone();
+    }
+    if core.transport.is_in_process() {
+        return Arc::new(DatedClock(Arc::new(TokioClock::default())));
+    }
+    Arc::new(BootClock::default())
+}
+
+/// Opens the store of the groups, in the data directory or else in memory.
+fn store(
+    data: Option<&DataDir>,
+    _start_options: &mut StartOptions,
+    metrics: StoreMetrics,
+) -> Result<RedbStore, StartError> {
+    let options = StoreOptions::default();
+    #[cfg(feature = "testing")]
+    if let Some(open) = _start_options.injected.store.take() {
+        return Ok(open(options, metrics)?);
+    }
+    Ok(match data {
+        // A store that cannot be opened only prevents the node from voting.
+        Some(data) => RedbStore::open_when_possible(&data.groups_file(), options, metrics),
+        None => RedbStore::in_memory(options, metrics),
+    })
+}
+
+/// Derives the founding mode and voter settings from the configuration.
+fn settings(config: &Config, _start_options: &StartOptions, me: NodeId, kept: bool) -> CoordinationConfig {
+    let platform = &config.platform;
+    let founders: BTreeSet<NodeId> = platform.founders.iter().copied().collect();
+    let is_first = config.bootstrap.seeds.is_empty() && config.bootstrap.ticket.is_none();
+    let founding = match (founders.is_empty(), is_first) {
+        (false, _) if founders.contains(&me) => Founding::With(founders),
+        (true, true) => Founding::Alone,
+        _ => Founding::Others,
+    };
+    CoordinationConfig {
+        founding,
+        founders_expected: platform.founders_expected,
+        voters: platform.voters,
+        eligible: platform.eligible && kept,
+        replace_after: platform.replace_after,
+        session_ttl: platform.session_ttl,
+        timing: match platform.timing {
+            GroupTiming::Wan => Timing::WAN,
+            _ => Timing::LAN,
+        },
+        #[cfg(feature = "testing")]
+        plant: _start_options.injected.plant,
+        ..CoordinationConfig::default()
+    }
+}

@@ -1,0 +1,15 @@
+//! Adapters that build each component from the configuration and connect it to the node's layers.
+
+pub(crate) mod authorization;
+pub(crate) mod certificates;
+pub(crate) mod discovery;
+pub(crate) mod enrolment;
+pub(crate) mod gossip;
+#[cfg_attr(not(feature = "coordination"), path = "no_groups.rs")]
+pub(crate) mod groups;
+pub(crate) mod multicast;
+#[cfg(feature = "coordination")]
+mod retained;
+#[cfg(feature = "coordination")]
+pub(crate) mod state;
+pub(crate) mod tags;

@@ -1,0 +1,130 @@
+//! Stores the retained values of pub/sub in shared state.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use macula_dht::DirectoryError;
+use macula_membership::{Member, Membership as _};
+use macula_platform::node::SharedState;
+use macula_platform::{Proofs, SealedValue, StateError, Written};
+use macula_proto::{Ed25519Verifier, Gate, Name, Realm, UnixMillis, wire};
+use macula_pubsub::{
+    FoundValue, LastValues, StoreFuture, StoredValue, StoredValueReader, StoredValues, ValueVersion,
+};
+
+use super::state::REPLICA_TAG;
+use crate::layers::AnyDirectory;
+use crate::node::core::{Core, PeerView};
+
+/// Makes pub/sub store its retained values in `state`.
+pub(crate) fn share_retained(core: &Core, state: &SharedState, gate: Arc<dyn Gate>) {
+    let reader = StoredValueReader::new(gate, Arc::new(Ed25519Verifier));
+    state.with_proofs(Arc::new(Signatures(reader.clone())));
+    let state = state.clone();
+    let peer_view = core.peer_view.clone();
+    let directory = core.directory.clone();
+    core.pubsub.set_retained_store(Arc::new(RetainedValues { state, peer_view, directory }), reader);
+}
+
+/// Authenticates the writer of a retained value by its signature.
+struct Signatures(StoredValueReader);
+
+impl Proofs for Signatures {
+    fn written(&self, realm: &Realm, name: &Name, value: &Bytes) -> Option<Written> {
+        self.0.mark(realm, name, value).map(written)
+    }
+
+    fn prepare(&self, values: &[&Bytes]) {
+        self.0.prove(values);
+    }
+
+    fn gone_by(&self, value: &Bytes) -> Option<UnixMillis> {
+        self.0.gone_by(value)
+    }
+}
+
+fn written(mark: ValueVersion) -> Written {
+    Written { at: mark.at, by: mark.publisher, number: mark.number, until: mark.until }
+}
+
+struct RetainedValues {
+    state: SharedState,
+    peer_view: Arc<PeerView>,
+    directory: AnyDirectory,
+}
+
+impl LastValues for RetainedValues {
+    fn keep<'a>(
+        &'a self,
+        realm: &'a Realm,
+        topic: &'a Name,
+        value: StoredValue,
+    ) -> StoreFuture<'a, Result<usize, DirectoryError>> {
+        Box::pin(async move {
+            let kept = self.state.seal(realm, topic, value.bytes, written(value.mark)).await;
+            kept.map_err(|error| match error {
+                StateError::Copies { wanted: asked, waited, .. } => {
+                    DirectoryError::Unreachable { asked, waited }
+                }
+                StateError::Unsaved(cause) => DirectoryError::Unsaved(cause.to_string()),
+                error => DirectoryError::Refused(error.to_string()),
+            })
+        })
+    }
+
+    fn last<'a>(&'a self, realm: &'a Realm, topic: &'a Name) -> StoreFuture<'a, StoredValues> {
+        Box::pin(async move {
+            match self.state.sealed(realm, topic).await {
+                Ok((value, is_known)) => found(value, usize::from(!is_known)),
+                Err(_) => found(None, 1),
+            }
+        })
+    }
+
+    fn find<'a>(
+        &'a self,
+        realm: &'a Realm,
+        prefix: &'a str,
+        with_over: bool,
+    ) -> StoreFuture<'a, StoredValues> {
+        Box::pin(async move {
+            match self.state.all_sealed(realm, prefix, with_over).await {
+                Ok((values, failed)) => found(values, failed),
+                Err(_) => found(None, 1),
+            }
+        })
+    }
+
+    /// Nodes that support shared state always have the tag, even if they store no replicas.
+    fn has_older_members(&self) -> bool {
+        let is_older = |member: &Member| member.state.is_present() && !member.tags.contains_key(REPLICA_TAG);
+        self.peer_view.membership.supports_tags() && self.peer_view.membership.members().iter().any(is_older)
+    }
+
+    fn directory_records(&self) -> StoreFuture<'_, Vec<wire::Signed>> {
+        // A directory that has shut down has no records.
+        Box::pin(async {
+            let Some(kademlia) = self.directory.as_kademlia() else { return Vec::new() };
+            kademlia.persistent_records().await.unwrap_or_default()
+        })
+    }
+
+    fn is_ahead(&self, at: UnixMillis) -> bool {
+        self.state.is_sealed_ahead(at)
+    }
+
+    fn has_other_replicas(&self, realm: &Realm, topic: &Name) -> bool {
+        self.state.has_other_sealed_replicas(realm, topic)
+    }
+
+    fn rely_on_directory(&self, is_so: bool) {
+        if let Some(kademlia) = self.directory.as_kademlia() {
+            kademlia.keep_abandoned(is_so);
+        }
+    }
+}
+
+fn found(values: impl IntoIterator<Item = SealedValue>, failed: usize) -> StoredValues {
+    let value = |SealedValue { name, value, is_proven }| FoundValue { topic: name, bytes: value, is_proven };
+    StoredValues { values: values.into_iter().map(value).collect(), failed }
+}

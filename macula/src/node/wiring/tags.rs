@@ -1,0 +1,122 @@
+//! Publishes the node's tags, including the reserved ones that carry its name and policy digest.
+
+use macula_config::check;
+use macula_membership::names::NAME_TAG;
+use macula_membership::{Membership, TAGS_BYTES_MAX, TAGS_MAX, Tags};
+
+use crate::config::{Config, ConfigError, Origin, Tag};
+use crate::node::core::Core;
+use crate::node::wiring::authorization::Authorization;
+
+pub(crate) const KEY: &str = "node.tags";
+
+/// The reserved tag that carries the digest of the node's policy, if it has one.
+const POLICY_TAG: &str = "@policy";
+
+/// Publishes the configured tags, the node's name and the tag that marks it as a replica of shared state.
+pub(crate) fn apply(core: &Core, config: &Config, replica_tag: Option<(&'static str, String)>) {
+    if !core.membership.supports_tags() {
+        return;
+    }
+    let mut tags = published_tags(config, replica_tag);
+    if let Some(policy) = core.membership.local().tags.get(POLICY_TAG) {
+        add(&mut tags, POLICY_TAG, policy.clone());
+    }
+    set(core, tags);
+}
+
+/// Publishes the digest of the current policy, and updates it when the policy changes.
+pub(crate) fn follow_policy(core: &Core, authorization: &Authorization) {
+    if !core.membership.supports_tags() {
+        return;
+    }
+    let core = core.clone();
+    authorization.on_change(move |digest| publish_policy(&core, digest));
+}
+
+/// If the policy tag does not fit, the node appears to have no policy.
+fn publish_policy(core: &Core, digest: Option<[u8; 8]>) {
+    let mut tags = Tags::clone(&core.membership.local().tags);
+    tags.remove(POLICY_TAG);
+    if let Some(digest) = digest {
+        add(&mut tags, POLICY_TAG, format!("{:016x}", u64::from_be_bytes(digest)));
+    }
+    set(core, tags);
+}
+
+/// Sets tags that are within the limits, so that only a custom membership can reject them.
+fn set(core: &Core, tags: Tags) {
+    if let Err(error) = core.membership.set_tags(tags) {
+        tracing::warn!(%error, "the membership rejected this node's tags");
+    }
+}
+
+/// Fails if `config` has tags that the node's membership cannot publish.
+pub(crate) fn check_supported(core: &Core, config: &Config) -> Result<(), ConfigError> {
+    if config.node.tags.is_empty() || core.membership.supports_tags() {
+        return Ok(());
+    }
+    Err(check::invalid(config, KEY, &"the custom membership does not support tags"))
+}
+
+/// Returns the policy digest in a member's raw tags.
+pub(crate) fn policy_of(tags: &Tags) -> Option<&str> {
+    tags.get(POLICY_TAG).map(String::as_str)
+}
+
+/// Adds a tag if it fits within the membership limits, and returns whether it did.
+fn add(tags: &mut Tags, name: &str, value: String) -> bool {
+    let bytes: usize = tags.iter().map(|(key, value)| key.len() + value.len()).sum();
+    let has_room = tags.len() < TAGS_MAX && bytes + name.len() + value.len() <= TAGS_BYTES_MAX;
+    if has_room {
+        tags.insert(name.into(), value);
+    }
+    has_room
+}
+
+/// Returns the tags to publish. Configured tags take priority over reserved ones if space runs out.
+fn published_tags(config: &Config, replica_tag: Option<(&'static str, String)>) -> Tags {
+    let mut tags = to_map(&config.node.tags);
+    let is_chosen = config.entry("node.name").is_ok_and(|entry| entry.origin != Origin::Default);
+    let name = &config.node.name;
+    if is_chosen && !add(&mut tags, NAME_TAG, name.clone()) {
+        tracing::info!(%name, "the tags leave no room for the node's name, so other members see only its id");
+    }
+    if let Some((key, value)) = replica_tag
+        && !add(&mut tags, key, value)
+    {
+        tracing::warn!(
+            "the tags leave no room to advertise that this node stores shared state, so it will receive no replicas"
+        );
+    }
+    tags
+}
+
+pub(crate) fn to_map(tags: &[Tag]) -> Tags {
+    tags.iter().map(|tag| (tag.name.clone(), tag.value.clone())).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use macula_membership::names::claimed_name;
+
+    use crate::config::{Config, RawConfig};
+
+    #[test]
+    fn configured_name_is_published_if_it_fits() {
+        let config = |tags: &[String]| {
+            let raw = RawConfig::new().set("node.name", "edge-7");
+            raw.set_list("node.tags", tags).build().unwrap()
+        };
+        assert_eq!(claimed_name(&super::published_tags(&config(&["zone=a".into()]), None)), Some("edge-7"));
+        let full = super::published_tags(&config(&[format!("k={}", "v".repeat(505))]), None);
+        assert_eq!((full.len(), claimed_name(&full)), (1, None));
+        assert_eq!(
+            super::published_tags(&Config::default(), None),
+            super::Tags::new(),
+            "the default name is not published"
+        );
+        let claimed = |name: &str| claimed_name(&[(super::NAME_TAG.into(), name.into())].into()).is_some();
+        assert!(!claimed("\u{1b}[31m") && !claimed("") && !claimed("a b"));
+    }
+}
