@@ -8,11 +8,12 @@ use std::time::Duration;
 
 use macula::authorization::Right;
 use macula::gateway::ClientInfo;
-use macula_proto::{Clock as _, SystemClock, UnixMillis};
+use macula_proto::UnixMillis;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
+use crate::clock;
 use crate::error::{Forbidden, Revocation};
 use crate::metrics::{Protocol, Traffic};
 use crate::quota::Charge;
@@ -178,7 +179,6 @@ pub(crate) struct Clients {
     count: AtomicU64,
     /// Notified when the last client disconnects.
     emptied: Notify,
-    clock: SystemClock,
     rate: RwLock<Rate>,
     pub(crate) requesters: Requesters,
 }
@@ -202,7 +202,6 @@ impl Clients {
             connected: Mutex::default(),
             count: AtomicU64::new(0),
             emptied: Notify::new(),
-            clock: SystemClock::default(),
             rate: rate.into(),
             requesters: Requesters::default(),
         })
@@ -218,7 +217,7 @@ impl Clients {
         let mut connected = self.connected.lock();
         let number = self.count.fetch_add(1, Relaxed);
         let NewClient { id, from, protocol, proof, origin, rights, traffic, ended } = new;
-        let since = self.clock.unix();
+        let since = UnixMillis(clock::unix_millis());
         let all = self.clone();
         let client = Arc::new(Client {
             number,

@@ -5,11 +5,12 @@ use std::pin::Pin;
 use std::sync::{Arc, Weak};
 
 use macula::gateway::{ClientInfo, GatewayHooks, GatewayListener, MeshLink, UserError};
-use macula_proto::{Clock as _, SystemClock, UnixMillis};
+use macula_proto::UnixMillis;
 use prometheus_client::registry::Registry;
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
+use crate::clock;
 use crate::hub::Hub;
 use crate::listen::Ports;
 use crate::quota::REFUSAL_REPORTED_FOR;
@@ -166,7 +167,7 @@ fn socket_warning(ports: &Ports) -> Option<(String, String)> {
 
 /// Lists connected clients with their queue statistics, followed by the sessions of disconnected clients.
 fn clients(hub: &Hub) -> Vec<ClientInfo> {
-    let now = SystemClock::default().unix().0;
+    let now = clock::unix_millis();
     let sessions = hub
         .sessions
         .list()

@@ -5,7 +5,7 @@ use std::sync::{Arc, mpsc};
 use std::thread;
 use std::time::Duration;
 
-use macula::{Node, NodeBuilder, WeakNode};
+use macula::{Node, NodeBuilder};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
@@ -62,36 +62,52 @@ pub fn open(node: &Node) -> Result<(), GatewayError> {
     let weak = node.downgrade();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(GatewayError::Thread)?;
-    let body = move || runtime.block_on(serve(&weak, &opened));
+    let serve = async move {
+        let Some(node) = weak.upgrade() else { return };
+        // `open` is blocked on the startup result.
+        match Gateway::start(node).await {
+            Ok(gateway) => {
+                let _ = opened.send(Ok(()));
+                gateway.run().await;
+            }
+            Err(error) => _ = opened.send(Err(error)),
+        }
+    };
+    let body = move || runtime.block_on(serve);
     thread::Builder::new().name("macula-gateway".into()).spawn(body).map_err(GatewayError::Thread)?;
     let died = || Err(GatewayError::Thread(io::Error::other("the gateway thread exited unexpectedly")));
     is_open.recv().unwrap_or_else(|_| died())
 }
 
-/// Reports the startup result through `opened`, then serves clients until the gateway is stopped.
-async fn serve(node: &WeakNode, opened: &mpsc::SyncSender<Result<(), GatewayError>>) {
-    let Some(node) = node.upgrade() else { return };
-    let hub = Hub::new(node);
-    let ports = Arc::new(Ports::new(hub.clone()));
-    let over = CancellationToken::new();
-    let started = match hub.users.check_configured() {
-        Ok(()) => ports.start().await,
-        Err(error) => Err(error),
-    };
-    let is_open = match started {
-        Ok(()) if hub.node.operator().attach_gateway(GatewayControl::new(&hub, &ports, &over)) => Ok(()),
-        Ok(()) => Err(GatewayError::Twice),
-        Err(error) => Err(error),
-    };
-    let is_serving = is_open.is_ok();
-    // `open` is blocked on this result.
-    let _ = opened.send(is_open);
-    if is_serving {
-        ports.run().await;
-        // Clients that are still connected after the timeout are dropped.
-        let _ = timeout(DISCONNECT_TIMEOUT, hub.clients.wait_until_empty()).await;
-        let _ = timeout(WILL_TIMEOUT, hub.sessions.wills_are_out()).await;
-        hub.sessions.close().await;
+/// A gateway that is attached to its node.
+pub(crate) struct Gateway {
+    pub(crate) hub: Arc<Hub>,
+    ports: Arc<Ports>,
+    /// Cancelled once all clients have disconnected and their sessions are persisted.
+    over: CancellationToken,
+}
+
+impl Gateway {
+    /// Restores the stored sessions and opens the listeners on the current runtime.
+    pub(crate) async fn start(node: Node) -> Result<Self, GatewayError> {
+        let hub = Hub::new(node);
+        let ports = Arc::new(Ports::new(hub.clone()));
+        let over = CancellationToken::new();
+        hub.users.check_configured()?;
+        ports.start().await?;
+        if !hub.node.operator().attach_gateway(GatewayControl::new(&hub, &ports, &over)) {
+            return Err(GatewayError::Twice);
+        }
+        Ok(Self { hub, ports, over })
     }
-    over.cancel();
+
+    /// Serves clients until the gateway is stopped.
+    pub(crate) async fn run(self) {
+        self.ports.run().await;
+        // Clients that are still connected after the timeout are dropped.
+        let _ = timeout(DISCONNECT_TIMEOUT, self.hub.clients.wait_until_empty()).await;
+        let _ = timeout(WILL_TIMEOUT, self.hub.sessions.wills_are_out()).await;
+        self.hub.sessions.close().await;
+        self.over.cancel();
+    }
 }

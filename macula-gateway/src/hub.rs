@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use macula::Node;
 use macula::config::Anonymous;
-use macula_http::ConnectionInfo;
 use macula_proto::{Events, report};
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
@@ -14,6 +13,7 @@ use tokio_util::sync::CancellationToken;
 use crate::client::{ANONYMOUS, Authentication, Client, Clients, NewClient};
 use crate::error::{Revocation, SignInError};
 use crate::links::Links;
+use crate::listen::Peer;
 use crate::metrics::{Metrics, Protocol};
 use crate::offers::Offers;
 use crate::quota::Quotas;
@@ -57,8 +57,7 @@ struct Enforced {
 pub(crate) struct Login<'a> {
     pub(crate) name: Option<&'a str>,
     pub(crate) password: Option<&'a [u8]>,
-    /// The connection on which the client arrived.
-    pub(crate) line: &'a ConnectionInfo,
+    pub(crate) peer: &'a Peer,
     pub(crate) protocol: Protocol,
     /// MQTT client identifier, or empty. It is not authenticated.
     pub(crate) client_id: &'a str,
@@ -116,7 +115,7 @@ impl Hub {
             }
             Err(error) => {
                 self.metrics.note_refusal(error);
-                tracing::debug!(from = %login.line.from, %error, "refused a client");
+                tracing::debug!(from = %login.peer.from, %error, "refused a client");
             }
         }
         client
@@ -129,7 +128,7 @@ impl Hub {
         }
         let (user, proof) = self.identify(login).await?;
         // Any web page can make its own host name resolve to this machine, and send any user name.
-        if login.line.has_unknown_host() && matches!(proof, Authentication::Anonymous { .. }) {
+        if login.peer.has_unknown_host && matches!(proof, Authentication::Anonymous { .. }) {
             return Err(SignInError::UnknownHost);
         }
         let rights = self.users.rights(&user);
@@ -137,10 +136,10 @@ impl Hub {
             self.quotas.connections.user(rights.user()).try_charge(1).map_err(SignInError::Full)?;
         let new = NewClient {
             id: login.client_id.into(),
-            from: login.line.from,
+            from: login.peer.from,
             protocol: login.protocol,
             proof,
-            origin: login.line.cross_origin(),
+            origin: login.peer.cross_origin.clone(),
             rights,
             traffic: self.metrics.traffic(login.protocol),
             ended: self.stop.child_token(),
@@ -155,16 +154,16 @@ impl Hub {
 
     /// Determines the client's user. A valid certificate takes precedence over a user name.
     async fn identify(&self, login: &Login<'_>) -> Result<(String, Authentication), SignInError> {
-        let line = login.line;
-        let rejection = match self.users.authorities.sign_in(&line.chain) {
+        let peer = login.peer;
+        let rejection = match self.users.authorities.sign_in(&peer.chain) {
             Ok(Some((user, chain))) => return Ok((user, Authentication::Certificate(chain))),
             Ok(None) => None,
             Err(rejection) => Some(rejection),
         };
         if let Some(why) = rejection {
-            self.users.authorities.log_rejection(line.from, why);
+            self.users.authorities.log_rejection(peer.from, why);
         }
-        let anonymous = Authentication::Anonymous { is_local: line.is_local };
+        let anonymous = Authentication::Anonymous { is_local: peer.is_local };
         match login.name.filter(|name| !name.is_empty()) {
             None if self.is_still_valid(ANONYMOUS, &anonymous) => Ok((ANONYMOUS.into(), anonymous)),
             None => Err(rejection.map_or(SignInError::PasswordNeeded, SignInError::Certificate)),
@@ -174,7 +173,7 @@ impl Hub {
             }
             Some(name) => {
                 let password = login.password.unwrap_or_default();
-                let hashed = self.users.check(name, password, line.from).await?;
+                let hashed = self.users.check(name, password, peer.from).await?;
                 Ok((name.into(), Authentication::Password(hashed)))
             }
         }

@@ -14,6 +14,7 @@
 //! This crate must not depend on Raft, SWIM or the command line.
 
 mod client;
+mod clock;
 mod control;
 mod error;
 #[cfg(feature = "testing")]
@@ -33,6 +34,8 @@ mod quota;
 mod router;
 mod session;
 mod store;
+#[cfg(feature = "testing")]
+pub mod testing;
 mod throttle;
 mod users;
 

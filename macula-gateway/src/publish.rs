@@ -1,7 +1,7 @@
 //! Publishes messages on behalf of clients and links.
 
 use std::sync::Weak;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use macula::authorization::Right;
 use macula::directory::DirectoryError;
@@ -9,6 +9,7 @@ use macula::pubsub::{Acknowledged, Payload, PublishError, Published, RetainError
 use macula::{Error, Name, Node, Publish};
 
 use crate::client::Client;
+use crate::clock;
 use crate::error::Forbidden;
 use crate::hub::Hub;
 use crate::router::QUALITY;
@@ -41,8 +42,7 @@ impl Outgoing {
     /// published.
     pub(crate) fn starting_now(mut self) -> Self {
         if let Some(lifetime) = self.lifetime {
-            let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-            self.payload = self.payload.header(EXPIRES, (now + lifetime).as_secs().to_string());
+            self.payload = self.payload.header(EXPIRES, (clock::unix() + lifetime).as_secs().to_string());
         }
         self
     }

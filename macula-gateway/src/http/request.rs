@@ -137,7 +137,7 @@ pub(super) async fn sign_in(
     protocol: Protocol,
 ) -> Result<Arc<Client>, Failure> {
     let password = given.password.as_deref().map(str::as_bytes);
-    let login = Login { name: given.user.as_deref(), password, line, protocol, client_id: "" };
+    let login = Login { name: given.user.as_deref(), password, peer: &line.into(), protocol, client_id: "" };
     Ok(hub.sign_in(login).await?)
 }
 

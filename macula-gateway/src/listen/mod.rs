@@ -14,7 +14,11 @@
 mod kind;
 mod ports;
 
+use std::net::IpAddr;
+use std::sync::Arc;
+
 pub(crate) use macula_http::{ConnectionInfo, Stream};
+use rustls::pki_types::CertificateDer;
 
 pub(crate) use ports::Ports;
 
@@ -22,4 +26,25 @@ pub(crate) use ports::Ports;
 pub(crate) struct Connection {
     pub(crate) stream: Box<dyn Stream>,
     pub(crate) line: ConnectionInfo,
+}
+
+/// The parts of a [`ConnectionInfo`] that authentication depends on. Unlike that type, it needs no socket.
+pub(crate) struct Peer {
+    pub(crate) from: IpAddr,
+    pub(crate) is_local: bool,
+    pub(crate) chain: Arc<[CertificateDer<'static>]>,
+    pub(crate) has_unknown_host: bool,
+    pub(crate) cross_origin: Option<Arc<str>>,
+}
+
+impl From<&ConnectionInfo> for Peer {
+    fn from(info: &ConnectionInfo) -> Self {
+        Self {
+            from: info.from,
+            is_local: info.is_local,
+            chain: info.chain.clone(),
+            has_unknown_host: info.has_unknown_host(),
+            cross_origin: info.cross_origin(),
+        }
+    }
 }

@@ -28,7 +28,7 @@ use tokio::time::timeout;
 use transport::Transport;
 
 use crate::hub::Hub;
-use crate::listen::Connection;
+use crate::listen::{Connection, Peer, Stream};
 use crate::progress::Progress;
 
 /// Time allowed from accepting a connection to sending its CONNACK.
@@ -78,10 +78,14 @@ pub(crate) fn serve(hub: Arc<Hub>, connection: Connection) -> impl Future<Output
 /// Serves a connection whose stream buffers partial messages, as a WebSocket does, and records their arrival
 /// in `progress`.
 pub(crate) async fn serve_with(hub: Arc<Hub>, connection: Connection, progress: Progress) {
-    let Connection { stream, line } = connection;
+    serve_peer(hub, connection.stream, &Peer::from(&connection.line), progress).await;
+}
+
+/// Serves MQTT on any byte stream.
+pub(crate) async fn serve_peer(hub: Arc<Hub>, stream: Box<dyn Stream>, peer: &Peer, progress: Progress) {
     // Boxed so that the handshake's state is freed once the connection is established.
     let opening =
-        Box::pin(timeout(CONNECT_TIMEOUT, open::open(&hub, Transport::new(stream, progress), &line)));
+        Box::pin(timeout(CONNECT_TIMEOUT, open::open(&hub, Transport::new(stream, progress), peer)));
     let ended = match opening.await {
         Ok(Ok(served)) => served.run().await,
         Ok(Err(ended)) => ended,
@@ -89,13 +93,13 @@ pub(crate) async fn serve_with(hub: Arc<Hub>, connection: Connection, progress: 
     };
     match ended {
         CloseReason::Fault(Fault { reason, why }) => {
-            tracing::info!(from = %line.from, ?reason, why, "disconnected an MQTT client");
+            tracing::info!(from = %peer.from, ?reason, why, "disconnected an MQTT client");
         }
         CloseReason::Io(error) => {
-            tracing::debug!(from = %line.from, %error, "lost the connection to an MQTT client");
+            tracing::debug!(from = %peer.from, %error, "lost the connection to an MQTT client");
         }
         CloseReason::Server(reason) => {
-            tracing::debug!(from = %line.from, ?reason, "closed an MQTT connection");
+            tracing::debug!(from = %peer.from, ?reason, "closed an MQTT connection");
         }
         CloseReason::Left => {}
     }

@@ -12,7 +12,7 @@ use super::transport::Transport;
 use crate::client::Client;
 use crate::error::SignInError;
 use crate::hub::{Hub, Login};
-use crate::listen::ConnectionInfo;
+use crate::listen::Peer;
 use crate::metrics::Protocol;
 use crate::session::{AttachError, Promise, SessionName, SessionOptions};
 
@@ -29,7 +29,7 @@ const REASON_BYTES_MAX: u32 = 512;
 pub(super) async fn open(
     hub: &Arc<Hub>,
     mut transport: Transport,
-    line: &ConnectionInfo,
+    peer: &Peer,
 ) -> Result<Box<ClientConnection>, CloseReason> {
     let frame = loop {
         if !transport.may_begin_with(CONNECT) {
@@ -50,7 +50,7 @@ pub(super) async fn open(
     let takes_reasons = connect.properties.maximum_packet_size.is_none_or(|bytes| bytes > REASON_BYTES_MAX);
     let assigned = connect.client_id.is_empty().then(fresh_id);
     let id = assigned.as_deref().unwrap_or(connect.client_id);
-    let (opening, client) = match sign_in(hub, &connect, id, line).await {
+    let (opening, client) = match sign_in(hub, &connect, id, peer).await {
         Ok(signed_in) => signed_in,
         Err(fault) => return refuse(transport, version, fault, takes_reasons).await,
     };
@@ -108,11 +108,11 @@ async fn sign_in(
     hub: &Hub,
     connect: &Connect<'_>,
     client_id: &str,
-    line: &ConnectionInfo,
+    peer: &Peer,
 ) -> Result<(ConnectOptions, Arc<Client>), Fault> {
     let opening = ConnectOptions::of(connect)?;
     let login =
-        Login { name: connect.user, password: connect.password, line, protocol: Protocol::Mqtt, client_id };
+        Login { name: connect.user, password: connect.password, peer, protocol: Protocol::Mqtt, client_id };
     let client = hub.sign_in(login).await.map_err(|error| match error {
         SignInError::PasswordNeeded => Fault { reason: Reason::NotAuthorized, why: "no user name" },
         SignInError::UnknownHost => Fault { reason: Reason::NotAuthorized, why: "unknown host name" },

@@ -4,7 +4,7 @@ use std::convert::Infallible;
 use std::future::{pending, ready};
 use std::pin::pin;
 use std::sync::{Arc, Weak};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use macula::Name;
 use macula::pubsub::MESSAGE_ID;
@@ -22,6 +22,7 @@ use super::retained_order::RetainedOrder;
 use super::statistics;
 use super::transport::{PACKET_BYTES_MAX, Transport};
 use crate::client::Client;
+use crate::clock;
 use crate::error::is_forbidden;
 use crate::hub::Hub;
 use crate::publish::{Outgoing, PublishFailure};
@@ -202,7 +203,9 @@ impl ClientConnection {
         while self.can_accept_packets() && self.transport.has_room() {
             let Some(frame) = self.transport.frame(PACKET_BYTES_MAX)? else { return Ok(()) };
             let now = Instant::now();
-            if let Some(request) = self.machine.read(&frame, now, unix(), &mut self.transport.out)? {
+            if let Some(request) =
+                self.machine.read(&frame, now, clock::unix().as_secs(), &mut self.transport.out)?
+            {
                 // Acknowledgements do not count towards the rate limit.
                 if let Request::Publish(_) | Request::Subscribe(_) | Request::Unsubscribe { .. } = &request {
                     self.throttle.count(&self.client, frame.bytes(), now);
@@ -451,7 +454,7 @@ impl ClientConnection {
     }
 
     fn deliver(&mut self, deliveries: &[Delivery]) {
-        let now = unix();
+        let now = clock::unix().as_secs();
         for delivery in deliveries {
             if self.machine.deliver(delivery, now, &mut self.transport.out) {
                 self.client.count_out(delivery.message.payload.bytes.len());
@@ -526,9 +529,4 @@ async fn settle(exchange: &Exchange, reason: Reason, session: &Weak<Session>, at
         // After a rejection, the client may reuse the Packet Identifier.
         attached.released(exchange.packet()).await;
     }
-}
-
-/// Returns the current Unix time in seconds.
-pub(super) fn unix() -> u64 {
-    SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).map_or(0, |since| since.as_secs())
 }

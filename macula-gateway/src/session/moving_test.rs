@@ -1,18 +1,44 @@
-//! Sessions that go from gateway to gateway.
+//! Replication and takeover of sessions, on the in-memory network with paused time.
+
+use macula_testkit::wait_until;
 
 use super::*;
 use crate::router::{Origin, Routed};
 use crate::session::Incoming;
+use crate::testing::TestMesh;
 
 impl Gateway {
-    /// So many in one mesh, once all know of each other.
+    /// Adds a gateway to the mesh of `other`, and waits until both replicate their sessions.
+    async fn beside(mesh: &TestMesh, other: &Self) -> Self {
+        let node = mesh.node(Node::builder()).await;
+        node.joined().await.unwrap();
+        let gateway = Self::over(node);
+        let replicates = |gateway: &Self| gateway.sessions.copies().are_kept();
+        wait_until("replication to start", || replicates(&gateway) && replicates(other)).await;
+        gateway
+    }
+
+    /// Starts a mesh of `count` gateways, and waits until each knows all the others.
     async fn many(count: usize) -> Vec<Self> {
-        let mut gateways = vec![Self::new().await];
+        let mesh = TestMesh::default();
+        let mut gateways = vec![Self::over(mesh.node(Node::builder()).await)];
         while gateways.len() < count {
-            gateways.push(Self::beside(&gateways[0]).await);
+            gateways.push(Self::beside(&mesh, &gateways[0]).await);
         }
-        until(|| gateways.iter().all(|gateway| gateway.sessions.copies().others() == count - 1)).await;
+        wait_until("the gateways to discover each other", || {
+            gateways.iter().all(|gateway| gateway.sessions.copies().others() == count - 1)
+        })
+        .await;
         gateways
+    }
+
+    /// Returns whether the gateway has a replica of anna's session with an active subscription.
+    fn has_copy(&self, id: &str) -> bool {
+        let name = SessionName { user: "anna".into(), id: id.into() };
+        self.sessions.known(&name).is_some_and(|session| {
+            let state = session.state.lock();
+            state.subscriptions.values().any(|subscribed| subscribed.interest.is_some())
+        })
     }
 
     /// Whether it knows of anna's session.
@@ -31,10 +57,13 @@ impl Gateway {
 /// Waits until a session with so many messages is at as many gateways as it should.
 async fn until_copied(gateways: &[Gateway], id: &str, messages: usize) {
     let copies = 2.min(gateways.len() - 1);
-    until(|| gateways.iter().filter(|gateway| gateway.copied(id) == Some(messages)).count() >= copies).await;
+    wait_until("the replicas", || {
+        gateways.iter().filter(|gateway| gateway.copied(id) == Some(messages)).count() >= copies
+    })
+    .await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_client_goes_on_at_gateways_that_never_heard_of_it() {
     let mut gateways = Gateway::many(5).await;
     let (mut anna, _) = gateways[0].attach("a", lasting()).await;
@@ -64,31 +93,32 @@ async fn a_client_goes_on_at_gateways_that_never_heard_of_it() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_gateway_that_comes_later_gets_what_waits() {
-    let here = Gateway::new().await;
+    let mesh = TestMesh::default();
+    let here = Gateway::over(mesh.node(Node::builder()).await);
     let (anna, _) = here.attach("a", lasting()).await;
     anna.subscribe(wanted("home.#", Quality::AtLeastOnce)).await.unwrap();
     drop(anna);
     for n in 0..3 {
         here.publish("home.door", &n.to_string(), Quality::AtLeastOnce).await;
     }
-    let there = Gateway::beside(&here).await;
-    until(|| there.copied("a") == Some(3)).await;
+    let there = Gateway::beside(&mesh, &here).await;
+    wait_until("the replica", || there.copied("a") == Some(3)).await;
     here.node.shutdown().await;
     let (anna, resumed) = there.attach("a", lasting()).await;
     assert!(resumed.was_there);
     assert_eq!(texts(&next(&anna, 3).await), ["0", "1", "2"]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_session_that_moves_leaves_its_groups_behind() {
     let gateways = Gateway::many(2).await;
     let [here, there] = &gateways[..] else { unreachable!("two") };
     let (anna, _) = here.attach("a", lasting()).await;
     let shared = Wanted { group: Some("workers".into()), ..wanted("jobs.#", Quality::AtLeastOnce) };
     anna.subscribe(shared).await.unwrap();
-    until(|| there.copied("a") == Some(0)).await;
+    wait_until("the replica", || there.copied("a") == Some(0)).await;
     let (anna, _) = there.attach("a", lasting()).await;
     for n in 0..10 {
         here.publish("jobs.new", &n.to_string(), Quality::AtLeastOnce).await;
@@ -98,7 +128,7 @@ async fn a_session_that_moves_leaves_its_groups_behind() {
     assert_eq!(all, ["0", "1", "2", "3", "4", "5", "6", "7", "8", "9"]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_clean_start_ends_the_connection_of_its_name_at_any_gateway() {
     let gateways = Gateway::many(5).await;
     for (at, next) in gateways.iter().enumerate().skip(1) {
@@ -107,15 +137,16 @@ async fn a_clean_start_ends_the_connection_of_its_name_at_any_gateway() {
         let (earlier, _) = gateways[0].attach(&id, clean()).await;
         until_copied(&gateways, &id, 0).await;
         let _later = next.attach(&id, clean()).await;
-        until(|| earlier.displaced().is_cancelled()).await;
+        wait_until("the earlier connection to end", || earlier.displaced().is_cancelled()).await;
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn disk_and_copy_follow_each_change_of_a_subscription() {
     let dir = tempfile::tempdir().unwrap();
-    let here = Gateway::at(dir.path()).await;
-    let there = Gateway::beside(&here).await;
+    let mesh = TestMesh::default();
+    let here = Gateway::over(mesh.node(Node::builder().data_dir(dir.path())).await);
+    let there = Gateway::beside(&mesh, &here).await;
     let (anna, _) = here.attach("a", lasting()).await;
     for n in 0..20 {
         anna.subscribe(wanted(&format!("room.{n}"), Quality::AtLeastOnce)).await.unwrap();
@@ -130,24 +161,25 @@ async fn disk_and_copy_follow_each_change_of_a_subscription() {
     };
     let expected = subscriptions(&here);
     assert_eq!(expected.as_ref().map(Vec::len), Some(2));
-    until(|| subscriptions(&there) == expected && there.copied("a") == Some(0)).await;
+    wait_until("the replica", || subscriptions(&there) == expected && there.copied("a") == Some(0)).await;
     for topic in ["room.0", "room.1", "room.2"] {
         here.publish(topic, topic, Quality::AtLeastOnce).await;
     }
-    until(|| there.copied("a") == Some(2)).await;
+    wait_until("the replica", || there.copied("a") == Some(2)).await;
 
     // The connection does not end first, which would tell of the whole session.
     std::mem::forget(anna);
     here.sessions.close().await;
     let next_dir = tempfile::tempdir().unwrap();
     std::fs::copy(dir.path().join("gateway.redb"), next_dir.path().join("gateway.redb")).unwrap();
-    assert_eq!(subscriptions(&Gateway::at(next_dir.path()).await), expected);
+    let restarted = TestMesh::default().node(Node::builder().data_dir(next_dir.path())).await;
+    assert_eq!(subscriptions(&Gateway::over(restarted)), expected);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_session_that_is_over_leaves_no_subscription_on_the_disk() {
     let dir = tempfile::tempdir().unwrap();
-    let gateway = Gateway::at(dir.path()).await;
+    let gateway = Gateway::over(TestMesh::default().node(Node::builder().data_dir(dir.path())).await);
     for id in ["a", "b"] {
         let (anna, _) = gateway.attach(id, lasting()).await;
         anna.subscribe(wanted(id, Quality::AtLeastOnce)).await.unwrap();
@@ -159,13 +191,13 @@ async fn a_session_that_is_over_leaves_no_subscription_on_the_disk() {
     assert_eq!(wanted.map(|wanted| wanted.pattern.to_string()).collect::<Vec<_>>(), ["b"]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_message_that_only_a_copy_has_reaches_the_client() {
     let gateways = Gateway::many(2).await;
     let [here, there] = &gateways[..] else { unreachable!("two") };
     let (anna, _) = here.attach("a", lasting()).await;
     anna.subscribe(wanted("home.#", Quality::ExactlyOnce)).await.unwrap();
-    until(|| there.has_copy("a") && there.copied("a") == Some(0)).await;
+    wait_until("the replica", || there.has_copy("a") && there.copied("a") == Some(0)).await;
     // As if the home had been too slow for its publisher.
     let origin = Origin { publisher: there.node.node_id(), epoch: 1, sequence: 1 };
     let message = Arc::new(Routed::new("home.door".parse().unwrap(), Payload::new("open"), origin));
@@ -177,6 +209,57 @@ async fn a_message_that_only_a_copy_has_reaches_the_client() {
         identifiers: Arc::default(),
     });
     there.sessions.compare(copy);
-    until(|| anna.session.state.lock().queue.len() == 1).await;
+    wait_until("the message to be queued", || anna.session.state.lock().queue.len() == 1).await;
     assert_eq!(texts(&next(&anna, 1).await), ["open"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_client_goes_on_at_another_gateway() {
+    let mesh = TestMesh::default();
+    let here = Gateway::over(mesh.node(Node::builder()).await);
+    let there = Gateway::beside(&mesh, &here).await;
+    let (anna, _) = here.attach("a", lasting()).await;
+    anna.subscribe(wanted("home.#", Quality::ExactlyOnce)).await.unwrap();
+    wait_until("the replica", || there.has_copy("a")).await;
+    for n in 0..4 {
+        here.publish("home.door", &n.to_string(), Quality::ExactlyOnce).await;
+    }
+    let deliveries = next(&anna, 4).await;
+    assert!(anna.received(deliveries[0].number).await && anna.taken(deliveries[0].number));
+    assert!(anna.received(deliveries[1].number).await);
+    let (again, resumed) = there.attach("a", lasting()).await;
+    assert_eq!(resumed, Resumed { was_there: true, received: vec![deliveries[1].number] });
+    let rest = next(&again, 2).await;
+    assert_eq!((texts(&rest), rest[0].packet()), (vec!["2", "3"], deliveries[2].packet()));
+    assert!(anna.displaced().is_cancelled(), "it has one connection in the whole mesh");
+    rest.iter().for_each(|delivery| assert!(again.taken(delivery.number)));
+    here.publish("home.door", "4", Quality::AtLeastOnce).await;
+    assert_eq!(texts(&next(&again, 1).await), ["4"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn nothing_is_lost_when_the_gateway_of_a_client_is_gone() {
+    let mesh = TestMesh::default();
+    let here = Gateway::over(mesh.node(Node::builder()).await);
+    let there = Gateway::beside(&mesh, &here).await;
+    let (watcher, _) = there.attach("w", brief()).await;
+    watcher.subscribe(wanted("status.*", Quality::AtMostOnce)).await.unwrap();
+    let will = Will { message: outgoing("status.a", "gone", Quality::AtMostOnce), delay: Duration::ZERO };
+    let (anna, _) = here.attach("a", SessionOptions { will: Some(will), ..lasting() }).await;
+    anna.subscribe(wanted("home.#", Quality::ExactlyOnce)).await.unwrap();
+    wait_until("the replica", || there.has_copy("a")).await;
+    for n in 0..3 {
+        there.publish("home.door", &n.to_string(), Quality::ExactlyOnce).await;
+    }
+    let deliveries = next(&anna, 3).await;
+    assert!(anna.received(deliveries[0].number).await);
+    // As if the process were killed: nothing is said to anybody by the session itself.
+    std::mem::forget(anna);
+    here.node.shutdown().await;
+    assert_eq!(texts(&next(&watcher, 1).await), ["gone"]);
+    there.publish("home.door", "3", Quality::AtLeastOnce).await;
+    let (anna, resumed) = there.attach("a", lasting()).await;
+    assert_eq!(resumed, Resumed { was_there: true, received: vec![deliveries[0].number] });
+    let rest = next(&anna, 3).await;
+    assert_eq!((texts(&rest), rest[0].packet()), (vec!["1", "2", "3"], deliveries[1].packet()));
 }

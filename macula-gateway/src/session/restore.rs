@@ -13,9 +13,10 @@ use tokio::time::Instant;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::sessions::Sessions;
-use super::state::{Session, unix_millis};
+use super::state::Session;
 use super::subscriptions::Subscribed;
 use super::{Promise, SessionId, SessionName, Wanted};
+use crate::clock::unix_millis;
 use crate::session::copies::Of;
 use crate::store::{LoadedSession, SavedWill};
 use crate::users::Rights;

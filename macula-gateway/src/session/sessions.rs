@@ -15,10 +15,11 @@ use super::attached::Attached;
 use super::occupancy::Occupancy;
 use super::queue::{Limits, Queue};
 use super::start::StartId;
-use super::state::{Attachment, Session, State, unix_millis};
+use super::state::{Attachment, Session, State};
 use super::subscriptions::Subscribed;
 use super::{AttachError, Promise, Resumed, SessionId, SessionName, SessionOptions, Wanted, Will};
 use crate::client::Client;
+use crate::clock::unix_millis;
 use crate::publish;
 use crate::quota::{Charge, Quotas};
 use crate::router::{RetainedValues, Router, redeliver};
@@ -114,6 +115,12 @@ impl Sessions {
     /// A port is open: from now on, this gateway and others keep copies of each other's sessions.
     pub(crate) fn expect_clients(&self) {
         self.copies().begin();
+    }
+
+    /// Returns the number of other gateways that this one knows.
+    #[cfg(feature = "testing")]
+    pub(crate) fn other_gateways(&self) -> usize {
+        self.copies().others()
     }
 
     /// Returns once the wills are published of all clients that are gone.

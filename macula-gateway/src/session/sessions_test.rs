@@ -28,25 +28,6 @@ impl Gateway {
         Self::over(Node::builder().listen("127.0.0.1:0").data_dir(data_dir).start().await.unwrap())
     }
 
-    /// Another one in the same mesh, once both know of each other.
-    async fn beside(other: &Self) -> Self {
-        let seed = other.node.listen_addrs()[0].to_string();
-        let node = Node::builder().listen("127.0.0.1:0").seed(&seed).start().await.unwrap();
-        node.joined().await.unwrap();
-        let gateway = Self::over(node);
-        until(|| gateway.sessions.copies().are_kept() && other.sessions.copies().are_kept()).await;
-        gateway
-    }
-
-    /// Whether it has a copy of anna's session that subscribes.
-    fn has_copy(&self, id: &str) -> bool {
-        let name = SessionName { user: "anna".into(), id: id.into() };
-        self.sessions.known(&name).is_some_and(|session| {
-            let state = session.state.lock();
-            state.subscriptions.values().any(|subscribed| subscribed.interest.is_some())
-        })
-    }
-
     fn over(node: Node) -> Self {
         let sessions = Sessions::open(&node, Quotas::new(&node.operator().config().gateway));
         sessions.copies().begin();
@@ -70,16 +51,6 @@ impl Gateway {
         self.sessions.close().await;
         self.node.shutdown().await;
     }
-}
-
-async fn until(is_so: impl Fn() -> bool) {
-    let mut looks = tokio::time::interval(Duration::from_millis(20));
-    let looking = async {
-        while !is_so() {
-            looks.tick().await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(60), looking).await.expect("it happens");
 }
 
 fn outgoing(topic: &str, payload: &str, quality: Quality) -> Outgoing {
@@ -365,55 +336,6 @@ async fn what_the_policy_forbids_ends_and_does_not_begin() {
     let message = outgoing("garden.gate", "open", Quality::AtMostOnce);
     let published = publish(&gateway.node, &gateway.rights(), message).await;
     assert!(matches!(published, Err(PublishFailure::Forbidden(_))));
-}
-
-#[tokio::test]
-async fn a_client_goes_on_at_another_gateway() {
-    let here = Gateway::new().await;
-    let there = Gateway::beside(&here).await;
-    let (anna, _) = here.attach("a", lasting()).await;
-    anna.subscribe(wanted("home.#", Quality::ExactlyOnce)).await.unwrap();
-    until(|| there.has_copy("a")).await;
-    for n in 0..4 {
-        here.publish("home.door", &n.to_string(), Quality::ExactlyOnce).await;
-    }
-    let deliveries = next(&anna, 4).await;
-    assert!(anna.received(deliveries[0].number).await && anna.taken(deliveries[0].number));
-    assert!(anna.received(deliveries[1].number).await);
-    let (again, resumed) = there.attach("a", lasting()).await;
-    assert_eq!(resumed, Resumed { was_there: true, received: vec![deliveries[1].number] });
-    let rest = next(&again, 2).await;
-    assert_eq!((texts(&rest), rest[0].packet()), (vec!["2", "3"], deliveries[2].packet()));
-    assert!(anna.displaced().is_cancelled(), "it has one connection in the whole mesh");
-    rest.iter().for_each(|delivery| assert!(again.taken(delivery.number)));
-    here.publish("home.door", "4", Quality::AtLeastOnce).await;
-    assert_eq!(texts(&next(&again, 1).await), ["4"]);
-}
-
-#[tokio::test]
-async fn nothing_is_lost_when_the_gateway_of_a_client_is_gone() {
-    let here = Gateway::new().await;
-    let there = Gateway::beside(&here).await;
-    let (watcher, _) = there.attach("w", brief()).await;
-    watcher.subscribe(wanted("status.*", Quality::AtMostOnce)).await.unwrap();
-    let will = Will { message: outgoing("status.a", "gone", Quality::AtMostOnce), delay: Duration::ZERO };
-    let (anna, _) = here.attach("a", SessionOptions { will: Some(will), ..lasting() }).await;
-    anna.subscribe(wanted("home.#", Quality::ExactlyOnce)).await.unwrap();
-    until(|| there.has_copy("a")).await;
-    for n in 0..3 {
-        there.publish("home.door", &n.to_string(), Quality::ExactlyOnce).await;
-    }
-    let deliveries = next(&anna, 3).await;
-    assert!(anna.received(deliveries[0].number).await);
-    // As if the process were killed: nothing is said to anybody by the session itself.
-    std::mem::forget(anna);
-    here.node.shutdown().await;
-    assert_eq!(texts(&next(&watcher, 1).await), ["gone"]);
-    there.publish("home.door", "3", Quality::AtLeastOnce).await;
-    let (anna, resumed) = there.attach("a", lasting()).await;
-    assert_eq!(resumed, Resumed { was_there: true, received: vec![deliveries[0].number] });
-    let rest = next(&anna, 3).await;
-    assert_eq!((texts(&rest), rest[0].packet()), (vec!["1", "2", "3"], deliveries[1].packet()));
 }
 
 #[tokio::test]

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Weak};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use bytes::Bytes;
 use macula::{Message, Name};
@@ -20,6 +20,7 @@ use super::subscriptions::{Place, Subscribed};
 use super::{
     Delivery, Incoming, Promise, Quality, SessionId, SessionInfo, SessionName, Wanted, Will, Withdrawn,
 };
+use crate::clock::unix_millis;
 use crate::quota::Charge;
 use crate::router::{Recipient, RetainedValues};
 use crate::session::copies::{Copies, Note, Of};
@@ -528,10 +529,6 @@ impl Wanted {
     pub(crate) fn quality_of(&self, published: Quality) -> Quality {
         if self.raises_quality { self.quality } else { self.quality.min(published) }
     }
-}
-
-pub(super) fn unix_millis() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, millis)
 }
 
 fn millis(duration: Duration) -> u64 {

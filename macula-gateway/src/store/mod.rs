@@ -57,7 +57,7 @@ impl Store {
 
     /// Returns the time since the store in `data_dir` was last modified.
     pub(crate) fn age(data_dir: &Path) -> Option<Duration> {
-        data_dir.join(FILE).metadata().ok()?.modified().ok()?.elapsed().ok()
+        crate::clock::now().duration_since(data_dir.join(FILE).metadata().ok()?.modified().ok()?).ok()
     }
 
     /// Returns whether `data_dir` contains a store from an earlier run.

@@ -19,6 +19,10 @@ use super::tables::{
 };
 use crate::session::{self, Delivery, Session, SessionId, Wanted};
 
+#[cfg(feature = "testing")]
+#[path = "simulated.rs"]
+mod simulated;
+
 /// Time to collect further changes before a write. Messages that clients acknowledge meanwhile need not be
 /// written.
 const BATCH_DELAY: Duration = Duration::from_millis(2);
@@ -33,9 +37,13 @@ const CLOSED: u64 = u64::MAX;
 type DeliveryKey = (SessionId, u64);
 
 /// State shared between the sessions and the writer thread.
+#[derive(Default)]
 pub(super) struct Shared {
     pending: Mutex<Pending>,
     filled: Condvar,
+    /// Replaces `filled` when a task does the work of the writer thread.
+    #[cfg(feature = "testing")]
+    wake_task: tokio::sync::Notify,
     /// Number of the last batch that was written or has failed.
     done: watch::Sender<u64>,
 }
@@ -93,11 +101,19 @@ pub(super) fn open(path: &Path) -> Result<(Arc<Shared>, Vec<LoadedSession>), Ope
 impl Shared {
     fn start(mut writer: Writer) -> Result<Arc<Self>, Error> {
         let pending = Mutex::new(Pending { number: 1, ..Pending::default() });
-        let shared = Arc::new(Self { pending, filled: Condvar::new(), done: watch::Sender::new(0) });
+        let shared = Arc::new(Self { pending, ..Self::default() });
+        #[cfg(feature = "testing")]
+        if crate::testing::simulated_time().is_some() {
+            tokio::spawn(simulated::write_batches(shared.clone(), writer));
+            return Ok(shared);
+        }
         let served = shared.clone();
         let body = move || {
             while let Some(batch) = served.next() {
                 served.put(&mut writer, batch);
+                if writer.is_failing && !served.pending.lock().is_closing {
+                    thread::sleep(RETRY_DELAY);
+                }
             }
             drop(writer);
             served.done.send_replace(CLOSED);
@@ -109,6 +125,8 @@ impl Shared {
     pub(super) fn change<R>(&self, change: impl FnOnce(&mut Pending) -> R) -> R {
         let changed = change(&mut self.pending.lock());
         self.filled.notify_one();
+        #[cfg(feature = "testing")]
+        self.wake_task.notify_one();
         changed
     }
 
@@ -175,9 +193,6 @@ impl Shared {
             if let Some(session) = session.upgrade() {
                 session.written(number);
             }
-        }
-        if written.is_err() && !self.pending.lock().is_closing {
-            thread::sleep(RETRY_DELAY);
         }
     }
 
@@ -488,10 +503,7 @@ mod tests {
             .expect("a failed write must not block callers");
 
         fs::create_dir(folder).unwrap();
-        while !path.exists() {
-            // tidy: allow(sleep): no event reports the retry, so the test polls
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
+        macula_testkit::wait_until("the write to be retried", || path.exists()).await;
         shared.change(|pending| pending.seen.insert((SessionId(1), 8), true));
         shared.close().await;
         let database = Database::open(&path).unwrap();

@@ -17,6 +17,7 @@ use rustls::{CertificateError, Error, RootCertStore};
 use tokio::time::Instant;
 
 use super::FileStamp;
+use crate::clock;
 use crate::error::CertificateRejection;
 
 /// Minimum interval between log lines about rejected certificates.
@@ -123,7 +124,9 @@ impl Authorities {
         if version_one_key(own).is_some() {
             return Err(CertificateRejection::VersionOne);
         }
-        verifier.verify_client_cert(own, others, UnixTime::now()).map_err(|error| rejection(&error))?;
+        verifier
+            .verify_client_cert(own, others, UnixTime::since_unix_epoch(clock::unix()))
+            .map_err(|error| rejection(&error))?;
         subject_name(own).map(Some).ok_or(CertificateRejection::NoCommonName)
     }
 }

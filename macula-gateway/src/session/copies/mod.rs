@@ -262,7 +262,7 @@ impl Copies {
     }
 
     /// How many other gateways there are.
-    #[cfg(test)]
+    #[cfg(feature = "testing")]
     pub(crate) fn others(&self) -> usize {
         self.0.gateways.borrow().len()
     }

@@ -8,7 +8,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::mosquitto::{LEVELS, compare};
-use super::probe::{Probe, text};
+use super::probe::{Connect, Probe};
 use crate::support::Gateway;
 
 #[tokio::test]
@@ -40,7 +40,8 @@ async fn will_cannot_publish_to_sys_topics_needs_mosquitto() {
             watcher.subscribe("$SYS/broker/clients/mine", 1, 1, &mut seen).await;
             watcher.subscribe("after", 1, 1, &mut seen).await;
             for topic in ["$SYS/broker/clients/mine", "after"] {
-                drop(Probe::connect_with_will(port, level, topic, "bye", &mut seen).await);
+                let connect = Connect { level, will: Some(topic), ..Connect::new("mortal") };
+                drop(Probe::open(port, connect, &mut seen).await);
             }
             watcher.packets(1, &mut seen).await;
             watcher.send(0x40, &[0, 1]).await;
@@ -55,26 +56,12 @@ async fn will_cannot_publish_to_sys_topics_needs_mosquitto() {
 async fn maximum_packet_size_is_respected_needs_mosquitto() {
     compare(async |port| {
         let mut seen = vec![];
-        for bytes_max in [2, 20] {
-            Probe::open(port, 5, 0b10, &[0x27, 0, 0, 0, bytes_max], &text("tiny"), &mut seen).await;
+        for packet_bytes_max in [2, 20] {
+            Probe::open(port, Connect { packet_bytes_max, ..Connect::new("tiny") }, &mut seen).await;
         }
         seen
     })
     .await;
-}
-
-#[tokio::test]
-async fn will_expiry_starts_at_publication() {
-    let gateway = Gateway::mqtt().await;
-    let mut seen = vec![];
-    let mut watcher = Probe::connect(gateway.port(), 5, "watcher", &mut seen).await;
-    watcher.subscribe("gone", 1, 1, &mut seen).await;
-    // The will has a Message Expiry Interval of 2 s and a Will Delay Interval of 4 s.
-    let will = [&[10, 0x18, 0, 0, 0, 4, 0x02, 0, 0, 0, 2][..], &text("gone"), &text("bye")].concat();
-    let payload = [text("mortal"), will].concat();
-    drop(Probe::open(gateway.port(), 5, 0b1110, b"\x11\0\0\0\x3C", &payload, &mut seen).await);
-    let will = in_time("a packet", watcher.packet()).await.unwrap();
-    assert!(will.ends_with("bye"), "{will}");
 }
 
 #[tokio::test]
@@ -109,21 +96,4 @@ async fn unacknowledged_shared_message_is_redelivered() {
         second.send(0x40, &[0, 1]).await;
         second.until_pong(&mut seen).await;
     }
-}
-
-#[tokio::test]
-async fn a_long_packet_may_take_longer_than_the_keep_alive() {
-    let gateway = Gateway::mqtt().await;
-    let mut client = TcpStream::connect(("127.0.0.1", gateway.port())).await.unwrap();
-    client.write_all(b"\x10\x0D\0\x04MQTT\x04\x02\0\x01\0\x01s").await.unwrap();
-    client.read_exact(&mut [0; 4]).await.unwrap();
-    // The Keep Alive expires after 1.5 s of silence, and this message takes 3 s to send.
-    client.write_all(b"\x30\x09\0\x01a").await.unwrap();
-    for _ in 0..6 {
-        let ended = timeout(Duration::from_millis(500), client.read_u8()).await;
-        assert!(ended.is_err(), "the connection ended: {ended:?}");
-        client.write_all(b"x").await.unwrap();
-    }
-    client.write_all(&[0xC0, 0]).await.unwrap();
-    assert_eq!(client.read_u16().await.unwrap(), 0xD000, "a ping is answered");
 }

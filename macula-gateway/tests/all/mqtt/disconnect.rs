@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use macula_testkit::in_time;
 
-use super::probe::{Probe, text};
+use super::probe::{Connect, Probe};
 use crate::support::Gateway;
 
 #[tokio::test]
@@ -15,8 +15,9 @@ async fn all_wills_are_published_before_shutdown() {
     let mut wills = there.node.subscribe("wills.*").await.unwrap();
     let mut clients = vec![];
     for n in 0..50 {
-        let payload = [text(&format!("client {n}")), text(&format!("wills/{n}")), text("gone")].concat();
-        clients.push(Probe::open(here.port(), 4, 0b1110, &[], &payload, &mut vec![]).await);
+        let id = format!("client {n}");
+        let topic = format!("wills/{n}");
+        clients.push(Connect { level: 4, will: Some(&topic), ..Connect::new(&id) }.to(&here).await);
     }
     here.node.shutdown().await;
     let mut seen = BTreeSet::new();

@@ -27,10 +27,14 @@ async fn cli_publish_reaches_application_needs_mosquitto() {
     for qos in ["0", "1", "2"] {
         let arguments = ["-V", "5", "-q", qos, "-t", "home/kitchen", "-m", "21.5"];
         let with_unit = ["-D", "publish", "user-property", "unit", "celsius"];
-        run("mosquitto_pub", &gateway, &[&arguments[..], &with_unit].concat()).await;
-        let message = rooms.recv().await.unwrap();
-        assert_eq!((message.topic.as_str(), message.text().unwrap().as_str()), ("home.kitchen", "21.5"));
-        assert_eq!(message.headers.get("unit").unwrap().as_ref(), b"celsius");
+        let arguments = [&arguments[..], &with_unit].concat();
+        // Above QoS 0, the program waits until the application has dropped the message.
+        let receiving = async {
+            let message = rooms.recv().await.unwrap();
+            assert_eq!((message.topic.as_str(), message.text().unwrap().as_str()), ("home.kitchen", "21.5"));
+            assert_eq!(message.headers.get("unit").unwrap().as_ref(), b"celsius");
+        };
+        tokio::join!(run("mosquitto_pub", &gateway, &arguments), in_time("a message", receiving));
     }
 }
 

@@ -1,4 +1,4 @@
-//! Tests of the MQTT server over real sockets.
+//! Tests of the MQTT server.
 
 mod access;
 mod conformance;
@@ -7,4 +7,5 @@ mod interop;
 mod mosquitto;
 mod needs_mosquitto;
 mod probe;
+mod simulated;
 mod websocket;

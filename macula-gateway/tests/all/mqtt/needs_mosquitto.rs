@@ -4,7 +4,7 @@
 //! in order. A subscriber's PINGRESP therefore follows all messages published up to that point.
 
 use super::mosquitto::{LEVELS, compare};
-use super::probe::{Probe, block, text};
+use super::probe::{Connect, Probe, block, text};
 
 #[tokio::test]
 async fn all_qos_combinations() {
@@ -133,11 +133,8 @@ async fn a_session_outlives_its_connection() {
     compare(async |port| {
         let mut seen = vec![];
         for level in LEVELS {
-            let for_a_while: &[u8] = b"\x11\0\0\0\x3C";
-            let connect = async |seen: &mut Vec<String>| {
-                Probe::open(port, level, 0, for_a_while, &text("sleeper"), seen).await
-            };
-            let mut sleeper = connect(&mut seen).await;
+            let connect = Connect { level, ..Connect::new("sleeper") }.persistent(60);
+            let mut sleeper = Probe::open(port, connect, &mut seen).await;
             sleeper.subscribe("while/away", 2, 1, &mut seen).await;
             sleeper.send(0xE0, &[]).await;
             assert_eq!(sleeper.packet().await, None);
@@ -145,13 +142,13 @@ async fn a_session_outlives_its_connection() {
             publisher.publish(0b010, "while/away", b"1", &mut seen).await;
             publisher.publish(0b010, "while/away", b"2", &mut seen).await;
 
-            let mut sleeper = connect(&mut seen).await;
+            let mut sleeper = Probe::open(port, connect, &mut seen).await;
             sleeper.until_pong(&mut seen).await;
             sleeper.send(0x40, &[0, 1]).await;
             sleeper.until_pong(&mut seen).await;
             drop(sleeper);
             // The unacknowledged message is resent with the DUP flag.
-            let mut sleeper = connect(&mut seen).await;
+            let mut sleeper = Probe::open(port, connect, &mut seen).await;
             sleeper.until_pong(&mut seen).await;
             let mut clean = Probe::connect(port, level, "sleeper", &mut seen).await;
             clean.until_pong(&mut seen).await;
@@ -169,7 +166,8 @@ async fn a_will_is_published_when_a_client_disappears() {
             let mut watcher = Probe::connect(port, level, "watcher", &mut seen).await;
             watcher.subscribe("gone/#", 1, 1, &mut seen).await;
             for leaves in [false, true] {
-                let mut client = Probe::connect_with_will(port, level, "gone/client", "bye", &mut seen).await;
+                let connect = Connect { level, will: Some("gone/client"), ..Connect::new("mortal") };
+                let mut client = Probe::open(port, connect, &mut seen).await;
                 if leaves {
                     client.send(0xE0, &[]).await;
                     assert_eq!(client.packet().await, None);

@@ -1,59 +1,161 @@
 //! A raw MQTT client that records packets as they appear on the wire.
 
+use macula_gateway::testing::TestGateway;
+use macula_http::Stream;
+use macula_testkit::in_time;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-/// A raw MQTT connection. Its methods append the packets that they receive to `seen`.
-pub(crate) struct Probe {
-    stream: TcpStream,
-    /// Protocol level: 3, 4 or 5.
-    level: u8,
-}
+use crate::support::Gateway;
 
 const PING: &[u8] = &[0xC0, 0];
 const PONG: &[u8] = &[0xD0, 0];
 
+/// A server that a [`Probe`] can connect to: a port on loopback, or a gateway.
+pub(crate) trait Server {
+    async fn dial(self) -> Box<dyn Stream>;
+}
+
+impl Server for u16 {
+    async fn dial(self) -> Box<dyn Stream> {
+        Box::new(TcpStream::connect(("127.0.0.1", self)).await.unwrap())
+    }
+}
+
+impl Server for &Gateway {
+    async fn dial(self) -> Box<dyn Stream> {
+        self.port().dial().await
+    }
+}
+
+impl Server for &TestGateway {
+    async fn dial(self) -> Box<dyn Stream> {
+        Box::new(self.connect())
+    }
+}
+
+/// The contents of a CONNECT. Properties are omitted if they are zero, and before MQTT 5.
+#[derive(Clone, Copy)]
+pub(crate) struct Connect<'a> {
+    /// Protocol level: 4 or 5.
+    pub(crate) level: u8,
+    pub(crate) id: &'a str,
+    pub(crate) user: Option<&'a str>,
+    pub(crate) password: &'a str,
+    pub(crate) keep_alive_secs: u16,
+    pub(crate) clean_start: bool,
+    pub(crate) session_expiry_secs: u32,
+    pub(crate) packet_bytes_max: u32,
+    /// The topic of a will, which has QoS 1 and the payload `bye`.
+    pub(crate) will: Option<&'a str>,
+    pub(crate) will_retain: bool,
+    pub(crate) will_delay_secs: u32,
+    pub(crate) will_expiry_secs: u32,
+}
+
+impl<'a> Connect<'a> {
+    /// Returns the CONNECT of an anonymous MQTT 5 client whose session ends with its connection.
+    pub(crate) fn new(id: &'a str) -> Self {
+        Self {
+            level: 5,
+            id,
+            user: None,
+            password: "secret",
+            keep_alive_secs: 60,
+            clean_start: true,
+            session_expiry_secs: 0,
+            packet_bytes_max: 0,
+            will: None,
+            will_retain: false,
+            will_delay_secs: 0,
+            will_expiry_secs: 0,
+        }
+    }
+
+    /// Resumes the client's session, and keeps it for `session_expiry_secs` after the connection ends.
+    pub(crate) fn persistent(self, session_expiry_secs: u32) -> Self {
+        Self { clean_start: false, session_expiry_secs, ..self }
+    }
+
+    /// Connects and waits for the CONNACK.
+    pub(crate) async fn to(self, server: impl Server) -> Probe {
+        let mut probe = Probe { stream: server.dial().await, level: self.level, connack: None };
+        probe.send(0x10, &self.encode()).await;
+        probe.connack = in_time("CONNACK", probe.bytes()).await;
+        probe
+    }
+
+    fn encode(self) -> Vec<u8> {
+        let properties = |properties: [(u8, u32); 2]| {
+            let present = properties.into_iter().filter(|(_, value)| *value != 0);
+            let encoded = present.flat_map(|(id, value)| [id].into_iter().chain(value.to_be_bytes()));
+            block(self.level, &encoded.collect::<Vec<_>>())
+        };
+        let mut flags = u8::from(self.clean_start) << 1;
+        let mut rest = properties([(0x11, self.session_expiry_secs), (0x27, self.packet_bytes_max)]);
+        rest.extend(text(self.id));
+        if let Some(topic) = self.will {
+            flags |= if self.will_retain { 0b10_1100 } else { 0b1100 };
+            rest.extend(properties([(0x18, self.will_delay_secs), (0x02, self.will_expiry_secs)]));
+            rest.extend([text(topic), text("bye")].concat());
+        }
+        if let Some(user) = self.user {
+            flags |= 0b1100_0000;
+            rest.extend([text(user), text(self.password)].concat());
+        }
+        [&text("MQTT")[..], &[self.level, flags], &self.keep_alive_secs.to_be_bytes(), &rest].concat()
+    }
+}
+
+/// A raw MQTT connection. Methods with a `seen` parameter append the packets that they receive to it.
+pub(crate) struct Probe {
+    pub(crate) stream: Box<dyn Stream>,
+    level: u8,
+    /// `None` if the server closed the connection instead of responding.
+    connack: Option<Vec<u8>>,
+}
+
 impl Probe {
     /// Connects with a clean session and records the CONNACK.
-    pub(crate) async fn connect(port: u16, level: u8, id: &str, seen: &mut Vec<String>) -> Self {
-        Self::open(port, level, 0b10, &[], &text(id), seen).await
+    pub(crate) async fn connect(server: impl Server, level: u8, id: &str, seen: &mut Vec<String>) -> Self {
+        Self::open(server, Connect { level, ..Connect::new(id) }, seen).await
     }
 
-    /// Connects with a will at QoS 1.
-    pub(crate) async fn connect_with_will(
-        port: u16,
-        level: u8,
-        topic: &str,
-        payload: &str,
-        seen: &mut Vec<String>,
-    ) -> Self {
-        let payload = [text("mortal"), block(level, &[]), text(topic), text(payload)].concat();
-        Self::open(port, level, 0b1110, &[], &payload, seen).await
-    }
-
-    /// Connects with the given flags, properties and payload, and records the CONNACK.
-    pub(crate) async fn open(
-        port: u16,
-        level: u8,
-        flags: u8,
-        properties: &[u8],
-        payload: &[u8],
-        seen: &mut Vec<String>,
-    ) -> Self {
-        let mut probe = Self::begin(port, level, flags, properties, payload).await;
-        probe.packets(1, seen).await;
+    /// Connects and records the CONNACK.
+    pub(crate) async fn open(server: impl Server, connect: Connect<'_>, seen: &mut Vec<String>) -> Self {
+        let probe = connect.to(server).await;
+        seen.push(probe.connack.as_ref().map_or("closed".into(), |packet| packet.escape_ascii().to_string()));
         probe
     }
 
-    /// Sends a CONNECT without reading the answer.
-    pub(crate) async fn begin(port: u16, level: u8, flags: u8, properties: &[u8], payload: &[u8]) -> Self {
-        let mut body = text("MQTT");
-        body.extend([level, flags, 0, 60]);
-        body.extend(block(level, properties));
-        body.extend(payload);
-        let mut probe = Self { stream: TcpStream::connect(("127.0.0.1", port)).await.unwrap(), level };
-        probe.send(0x10, &body).await;
-        probe
+    /// Returns the CONNACK's reason code.
+    pub(crate) fn code(&self) -> u8 {
+        self.connack.as_ref().expect("a CONNACK")[3]
+    }
+
+    /// Returns the CONNACK's Session Present flag.
+    pub(crate) fn has_session(&self) -> bool {
+        self.connack.as_ref().expect("a CONNACK")[2] == 1
+    }
+
+    /// Subscribes at QoS 1 and returns the reason code.
+    pub(crate) async fn try_subscribe(&mut self, filter: &str) -> u8 {
+        self.subscribe(filter, 1, 0, &mut vec![]).await;
+        let answer = self.next().await;
+        assert_eq!(answer[0], 0x90, "{}", answer.escape_ascii());
+        answer[answer.len() - 1]
+    }
+
+    /// Returns the topic of the next packet, which must be a PUBLISH of less than 128 bytes.
+    pub(crate) async fn topic(&mut self) -> String {
+        let packet = self.next().await;
+        assert_eq!(packet[0] >> 4, 3, "{}", packet.escape_ascii());
+        String::from_utf8(packet[4..4 + usize::from(packet[3])].to_vec()).unwrap()
+    }
+
+    /// Returns the next packet, and panics if none arrives.
+    pub(crate) async fn next(&mut self) -> Vec<u8> {
+        in_time("a packet", self.bytes()).await.expect("the connection is open")
     }
 
     pub(crate) async fn send(&mut self, first: u8, body: &[u8]) {
