@@ -12,17 +12,17 @@ use crate::logging::LogHandle;
 use crate::signals::{second_stop_signal, stop_requested};
 use crate::{log_buffer, output, process, stderr};
 
-/// Runs until a signal or `stop`, then shuts all nodes down gracefully. A second Ctrl-C or SIGTERM skips the
-/// rest of the shutdown. `ready` is called once the admin sockets accept requests.
+/// Runs until a signal arrives or `stop` has been sent to every node. `ready` is called once the admin
+/// sockets accept requests.
 pub(crate) async fn run(
     nodes: Vec<Node>,
     log: LogHandle,
     ready: impl AsyncFnOnce() -> Result<(), CliError>,
 ) -> Result<(), CliError> {
     process::raise_open_files();
-    let stop = CancellationToken::new();
+    let nodes: Vec<_> = nodes.into_iter().map(|node| (node, CancellationToken::new())).collect();
     let mut admins = Vec::new();
-    for node in &nodes {
+    for (node, stop) in &nodes {
         let log = log.clone();
         let control = Control::new(stop.clone(), move |level| log.set(level)).with_log(log_buffer::last);
         let socket = node.operator().admin_socket().to_owned();
@@ -39,30 +39,49 @@ pub(crate) async fn run(
     // Install the signal handlers first, since a signal may follow the announcement immediately.
     let signal = stop_requested();
     ready().await?;
-    tokio::select! {
-        outcome = signal => outcome?,
-        () = stop.cancelled() => {}
+    shut_down_on_request(nodes, signal).await?;
+    for socket in sockets {
+        // A task that panicked has nothing left to clean up.
+        let _ = socket.await;
     }
-    if let several @ 2.. = nodes.len() {
-        output::say(&format!("stopping {several} nodes"));
+    Ok(())
+}
+
+/// Shuts each node down gracefully when its token is cancelled, and all of them when `signal` completes. Once
+/// all nodes are stopping, Ctrl-C or SIGTERM skips the rest of the shutdown.
+async fn shut_down_on_request(
+    nodes: Vec<(Node, CancellationToken)>,
+    signal: impl Future<Output = Result<(), CliError>>,
+) -> Result<(), CliError> {
+    let mut stops = Vec::new();
+    let mut shutdowns = JoinSet::new();
+    for (node, stop) in nodes {
+        stops.push(stop.clone());
+        shutdowns.spawn(async move {
+            stop.cancelled().await;
+            node.shutdown().await;
+        });
     }
-    let shutdown = async {
-        let mut ends: JoinSet<()> = JoinSet::new();
-        for node in nodes {
-            ends.spawn(async move { node.shutdown().await });
+    let all_stopping = async {
+        for stop in &stops {
+            stop.cancelled().await;
         }
-        ends.join_all().await;
     };
     tokio::select! {
-        () = shutdown => {}
+        outcome = signal => outcome?,
+        () = all_stopping => {}
+    }
+    stops.retain(|stop| !stop.is_cancelled());
+    if let several @ 2.. = stops.len() {
+        output::say(&format!("stopping {several} nodes"));
+    }
+    stops.iter().for_each(CancellationToken::cancel);
+    tokio::select! {
+        _ = shutdowns.join_all() => {}
         outcome = second_stop_signal() => {
             outcome?;
             output::say("stopped immediately, without leaving the mesh gracefully");
         }
-    }
-    for socket in sockets {
-        // A task that panicked has nothing left to clean up.
-        let _ = socket.await;
     }
     Ok(())
 }
@@ -80,8 +99,8 @@ fn failed(error: &AdminError) -> CliError {
         format!("the admin socket could not be opened: {error}"),
         Some(match error {
             AdminError::InUse(_) => {
-                "another node runs under this name: `macula_ctl nodes` lists the running nodes, --name \
-                 sets another name"
+                "another node runs under this name: `macula_ctl nodes` lists the running nodes; choose \
+                 another name with `start --name`, or rerun `dev`, which picks free names"
                     .into()
             }
             AdminError::Io { cause, .. } => format!(
@@ -92,4 +111,27 @@ fn failed(error: &AdminError) -> CliError {
         }),
         matches!(error, AdminError::InUse(_)),
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::pending;
+
+    use macula_testkit::in_time;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn nodes_stop_one_at_a_time() {
+        let start = async || Node::builder().listen("127.0.0.1:0").start().await.unwrap();
+        let nodes =
+            vec![(start().await, CancellationToken::new()), (start().await, CancellationToken::new())];
+        let daemon = tokio::spawn(shut_down_on_request(nodes.clone(), pending()));
+        for (node, stop) in nodes.iter().rev() {
+            assert!(!daemon.is_finished() && !node.closed().is_cancelled());
+            stop.cancel();
+            in_time("the node stops", node.closed().cancelled()).await;
+        }
+        in_time("the daemon ends with its last node", daemon).await.unwrap().unwrap();
+    }
 }

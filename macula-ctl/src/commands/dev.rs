@@ -2,12 +2,13 @@
 
 use macula::Node;
 use macula::config::{LogFormat, RawConfig};
+use tokio::net::UnixStream;
 
 use crate::cli::Dev;
 use crate::client::Client;
 use crate::daemon;
 use crate::error::CliError;
-use crate::{logging, output};
+use crate::{logging, output, socket_discovery};
 
 pub(crate) async fn dev(args: Dev) -> Result<(), CliError> {
     let wanted = RawConfig::new().set("log.level", &args.log_level).build();
@@ -15,9 +16,9 @@ pub(crate) async fn dev(args: Dev) -> Result<(), CliError> {
     let log = logging::init(&wanted.log.level, LogFormat::Text, None)?;
     let progress = super::progress(&format!("starting {}", output::count(args.nodes, "node")));
     let mut nodes: Vec<Node> = Vec::new();
-    for n in 1..=args.nodes {
+    for name in free_names(args.nodes, is_running).await {
         let mut builder = Node::builder()
-            .name(&format!("dev{n}"))
+            .name(&name)
             .listen("127.0.0.1:0")
             .set("bootstrap.multicast", !args.alone)
             // These nodes have no persistent storage.
@@ -27,36 +28,56 @@ pub(crate) async fn dev(args: Dev) -> Result<(), CliError> {
             builder = builder.seed(&before.listen_addrs()[0].to_string());
         }
         let node = builder.start().await.map_err(|error| {
-            CliError::start(
-                format!("node {n} of {} could not start: {error}", args.nodes),
-                None,
-                error.is_in_use(),
-            )
+            CliError::start(format!("node `{name}` could not start: {error}"), None, error.is_in_use())
         })?;
         nodes.push(node);
     }
     progress.finish_and_clear();
     let rows: Vec<_> = nodes.iter().map(row).collect();
+    let first_name = nodes[0].name();
     let first_node = Client::new(nodes[0].operator().admin_socket().to_owned());
     daemon::run(nodes, log, async || {
         output::rows(&rows)?;
         if output::is_human_readable() {
-            print_console_link(&first_node).await;
+            print_console_link(&first_node, &first_name).await;
         }
-        output::say("`macula_ctl --node dev1 members` shows the mesh; press Ctrl-C to stop");
+        output::say(&format!(
+            "`macula_ctl --node {first_name} members` shows the mesh; press Ctrl-C to stop"
+        ));
         Ok(())
     })
     .await
 }
 
+/// Returns the first `count` names of the sequence `dev1`, `dev2`, … that are not taken.
+async fn free_names(count: u8, is_taken: impl AsyncFn(&str) -> bool) -> Vec<String> {
+    let mut names = Vec::new();
+    let mut number = 0;
+    while names.len() < usize::from(count) {
+        number += 1;
+        let name = format!("dev{number}");
+        if !is_taken(&name).await {
+            names.push(name);
+        }
+    }
+    names
+}
+
+/// Returns whether a process listens on the admin socket of the node `name`.
+async fn is_running(name: &str) -> bool {
+    let Some(socket) = socket_discovery::by_name(name).await else { return false };
+    UnixStream::connect(socket).await.is_ok()
+}
+
 /// Opens the node's web console on a loopback port and prints a sign-in link. The mesh keeps running if that fails.
-async fn print_console_link(client: &Client) {
+async fn print_console_link(client: &Client, name: &str) {
     match super::access::request_link(client, false).await {
         Ok(link) => {
             output::say(&format!("web console: {}", link.url));
-            output::say(
-                "the link works once and expires after a minute; `macula_ctl --node dev1 console` opens a new one",
-            );
+            output::say(&format!(
+                "the link works once and expires after a minute; `macula_ctl --node {name} console` opens a \
+                 new one"
+            ));
         }
         Err(error) => output::say(&format!("warning: could not open the web console: {error}")),
     }
@@ -70,5 +91,17 @@ fn row(node: &Node) -> super::inspect::RunningNode {
         listen: node.listen_addrs().iter().map(ToString::to_string).collect(),
         pid: Some(std::process::id()),
         socket: node.operator().admin_socket().display().to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn names_of_running_nodes_are_skipped() {
+        assert_eq!(free_names(2, async |_| false).await, ["dev1", "dev2"]);
+        let names = free_names(3, async |name| matches!(name, "dev1" | "dev3")).await;
+        assert_eq!(names, ["dev2", "dev4", "dev5"]);
     }
 }

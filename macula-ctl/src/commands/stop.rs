@@ -118,7 +118,7 @@ async fn end(client: &Client) -> Result<Option<HandoverFailure>, CliError> {
                 failure = failure.or(event.handover_failure);
             }
         }
-        // Stopping another node in the same process stops this one too, so it may already be shutting down.
+        // The node may already be shutting down.
         Err(error) => {
             let gone = async {
                 while client.listener().await.is_some() {

@@ -3,7 +3,7 @@
 use std::io::{Read, Write};
 use std::time::{Duration, Instant};
 
-use crate::support::User;
+use crate::support::{User, send_signal};
 use macula_testkit::blocking::wait_until;
 use rustix::io::ioctl_fionbio;
 use serde_json::{Value, json};
@@ -171,18 +171,24 @@ fn binary_results_are_written_unchanged() {
 }
 
 #[test]
-fn nodes_of_one_process_stop_together() {
+fn dev_nodes_stop_singly_or_together_on_a_signal() {
     let user = User::new();
     let mut dev = user.command(&["dev", "--nodes", "12", "-o", "ndjson"]).spawn().unwrap();
     wait_until("all nodes are running", || user.json(&["nodes"]).as_array().unwrap().len() == 12);
-    assert_eq!(user.ctl(&["--node", "dev1", "stop"]).code(), 0);
+    assert_eq!(user.ctl(&["--node", "dev2", "stop"]).code(), 0);
+    assert_eq!(user.json(&["nodes"]).as_array().unwrap().len(), 11, "the other nodes keep running");
+    let mut second = user.command(&["dev", "--nodes", "2", "--alone", "-o", "ndjson"]).spawn().unwrap();
+    wait_until("a second `dev` is running", || user.json(&["nodes"]).as_array().unwrap().len() == 13);
+    assert_eq!(user.ctl(&["stop", "dev2", "dev13"]).code(), 0);
+    assert!(second.wait().unwrap().success());
+    send_signal("TERM", dev.id());
     let ended = Instant::now();
     wait_until("the process has ended", || dev.try_wait().unwrap().is_some());
     assert!(ended.elapsed() < Duration::from_secs(30), "{:?}", ended.elapsed());
     let printed = dev.wait_with_output().unwrap();
     assert!(printed.status.success());
     let printed = String::from_utf8_lossy(&printed.stderr).into_owned();
-    assert!(printed.contains("stopping 12 nodes"), "{printed}");
+    assert!(printed.contains("stopping 11 nodes"), "{printed}");
 }
 
 #[test]

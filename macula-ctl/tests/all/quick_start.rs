@@ -172,7 +172,7 @@ fn dev_runs_a_mesh_and_prints_the_console_address() {
     write!(browser, "GET / HTTP/1.0\r\nHost: {addr}\r\n\r\n").unwrap();
     let mut status = String::new();
     BufReader::new(browser).read_line(&mut status).unwrap();
-    assert_eq!(user.ctl(&["--node", "dev1", "stop"]).code(), 0);
+    assert_eq!(user.ctl(&["stop", "--all"]).code(), 0);
     assert!(dev.wait().unwrap().success());
     assert!(status.contains(" 200 "), "{status}");
 }
