@@ -8,6 +8,8 @@ use std::fmt::Display;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use der::asn1::ObjectIdentifier;
+use rustls::SignatureAlgorithm;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::{CertifiedKey, SigningKey};
 use webpki::{EndEntityCert, anchor_from_trusted_cert};
@@ -98,6 +100,16 @@ pub fn certified_key(chain_path: &Path, key_path: &Path) -> Result<CertifiedKey,
     };
     let own = if public_key.is_some() { chain.iter().position(has_key) } else { Some(0) };
     let Some(own) = own else {
+        if key.algorithm() == SignatureAlgorithm::ECDSA
+            && let Some(encoding) = chain.iter().find_map(|certificate| unsupported_ec_encoding(certificate))
+        {
+            let cause = format!(
+                "it holds a certificate whose EC key uses {encoding}, which is not supported: convert the \
+                 private key with `openssl ec -param_enc named_curve -conv_form uncompressed -in FILE -out \
+                 NEW`, and issue a new certificate for the converted key"
+            );
+            return Err(TlsFileError::new(chain_path, cause));
+        }
         let cause = format!(
             "its private key does not match any certificate in {}: use the key that the certificate was issued for",
             chain_path.display()
@@ -143,6 +155,23 @@ fn parse_key(path: &Path, content: &[u8]) -> Result<Arc<dyn SigningKey>, TlsFile
         );
         TlsFileError::new(path, cause)
     })
+}
+
+/// Describes the encoding of a certificate's EC key, unless it is a named curve with an uncompressed point
+/// (RFC 5480 §2.1.1, §2.2). Other encodings never equal the public key that is derived from a private key.
+fn unsupported_ec_encoding(certificate: &[u8]) -> Option<&'static str> {
+    const EC_PUBLIC_KEY: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.10045.2.1");
+    let (public_key, _) = asn1::split(Fields::of(certificate)?.public_key)?;
+    let mut parts = asn1::elements(public_key.content);
+    let mut algorithm = asn1::elements(parts.next()?.content);
+    algorithm.next().filter(|id| id.is_oid(EC_PUBLIC_KEY))?;
+    // The first byte of a BIT STRING counts its unused bits, so the second one gives the form of the point.
+    match (algorithm.next()?.tag, parts.next()?.content) {
+        (der::Tag::Sequence, _) => Some("explicit curve parameters"),
+        (_, [_, 2 | 3, ..]) => Some("a compressed point"),
+        (_, [_, 6 | 7, ..]) => Some("a hybrid point"),
+        _ => None,
+    }
 }
 
 /// Sorts the chain so that each certificate is followed by its issuer. TLS 1.2 requires this order (RFC 5246
@@ -227,6 +256,9 @@ mod tests {
             ("server.pem", "rsa.key", "rsa.key", "2048 to 8192 bits"),
             ("server.pem", "openssh.key", "openssh.key", "for OpenSSH"),
             ("server.pem", "ec.key", "ec.key", "does not match any certificate in"),
+            ("ec-explicit.pem", "ec-explicit.key", "ec-explicit.pem", "explicit curve parameters"),
+            ("ec-compressed.pem", "ec-compressed.key", "ec-compressed.pem", "a compressed point"),
+            ("ec-compressed.pem", "server.key", "server.key", "does not match any certificate in"),
             ("server.pem", "server.pem", "server.pem", "no private key"),
             ("server.pem", "missing.key", "missing.key", "No such file"),
             ("server.key", "server.pem", "server.key", "swapped"),

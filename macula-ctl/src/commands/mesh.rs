@@ -105,13 +105,7 @@ async fn import(
     };
     let pem = if is_encrypted(&pem) {
         let passphrase = passphrase::ask(passphrase, "Passphrase of the authority's key", false)?;
-        let backup = decrypt_backup(&pem, &passphrase);
-        backup.map_err(|error| {
-            CliError::usage(
-                format!("{}: {error}", file.display()),
-                "use the passphrase that was chosen when the file was exported",
-            )
-        })?
+        decrypt(file, &pem, &passphrase)?
     } else {
         pem
     };
@@ -125,6 +119,12 @@ async fn import(
             report_offline_change(&config, "holds the authority's key", macula::mesh::import(&config, &pem))
         }
     }
+}
+
+/// Decrypts the backup `pem`, which was read from `file`.
+fn decrypt(file: &Path, pem: &str, passphrase: &str) -> Result<String, CliError> {
+    decrypt_backup(pem, passphrase)
+        .map_err(|error| CliError::new(Kind::Usage, format!("{}: {error}", file.display())))
 }
 
 /// The node that `mesh create` or `mesh import` acts on.
@@ -501,4 +501,40 @@ async fn export(
     written.map_err(CliError::io(file.display()))?;
     let what = if key { "the authority's certificate and key are" } else { "the authority's certificate is" };
     output::done(&json!({ "file": file }), &format!("{what} in {}", file.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+    use std::process::Command;
+
+    use macula_transport::Authority;
+
+    use super::*;
+
+    #[test]
+    fn advice_for_an_unsupported_cipher_works_needs_openssl() {
+        let directory = tempfile::tempdir().unwrap();
+        let shell = |line: &str| {
+            let run = Command::new("sh").args(["-c", line]).current_dir(&directory).output().unwrap();
+            assert!(run.status.success(), "{line}: {}", String::from_utf8_lossy(&run.stderr));
+        };
+        let import = |name: &str, passphrase: &str| {
+            decrypt(Path::new(name), &fs::read_to_string(directory.path().join(name)).unwrap(), passphrase)
+        };
+        let authority = Authority::generate("home");
+        fs::write(directory.path().join("FILE"), authority.certificate_pem()).unwrap();
+        fs::write(directory.path().join("key"), authority.key_pem()).unwrap();
+        shell("openssl pkcs8 -topk8 -v2 aes-128-cbc -in key -passout pass:secret >> FILE");
+
+        let error = import("FILE", "secret").unwrap_err();
+        let message = error.to_string();
+        assert!(!message.contains("passphrase") && error.hint().is_none(), "{error:?}");
+        // The commands are the parts of the message between backticks.
+        for command in message.split('`').skip(1).step_by(2) {
+            shell(&command.replace("-topk8", "-topk8 -passin pass:secret -passout pass:secret"));
+        }
+        assert!(import("NEW", "secret").unwrap().contains(&authority.key_pem()));
+        assert!(import("NEW", "wrong").unwrap_err().to_string().contains("use the passphrase"));
+    }
 }

@@ -57,12 +57,16 @@ pub enum CredentialError {
     )]
     Encrypted,
     /// The passphrase does not decrypt the private key.
-    #[error("the passphrase is wrong, or the private key is damaged")]
+    #[error(
+        "the passphrase is wrong, or the private key is damaged: use the passphrase that the key was \
+         encrypted with"
+    )]
     Passphrase,
     /// The private key is encrypted with a scheme other than OpenSSL's default.
     #[error(
         "its private key is encrypted with an unsupported scheme: convert it with \
-         `openssl pkcs8 -topk8 -v2 aes-256-cbc -in FILE -out NEW`"
+         `openssl pkcs8 -topk8 -v2 aes-256-cbc -in FILE -out NEW`, then append the certificate with \
+         `openssl x509 -in FILE >> NEW`"
     )]
     Cipher,
     /// The private key is not an Ed25519 key.

@@ -90,6 +90,9 @@ pub(crate) fn flaw(cause: &webpki::Error) -> String {
             "it has version 1, but version 3 is required (pass extensions to `openssl x509 -req` with `-extfile`)"
                 .into()
         }
+        webpki::Error::BadDerTime => {
+            "a validity date in its chain is malformed or before 1970, which is not supported".into()
+        }
         other => other.to_string(),
     }
 }
@@ -97,7 +100,8 @@ pub(crate) fn flaw(cause: &webpki::Error) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Identity;
+    use crate::identity::{CertificateKey, certificate_params};
+    use crate::{Authority, ChainChecker, Identity, Trust};
     use proptest::prelude::*;
 
     #[test]
@@ -115,6 +119,17 @@ mod tests {
             [from, until].map(|date| date.to_string()),
             ["1970-01-01 00:00 UTC", "4096-01-01 00:00 UTC"]
         );
+    }
+
+    #[test]
+    fn a_date_before_1970_is_explained() {
+        let authority = Authority::generate("home");
+        let mut params = certificate_params(&authority.secret().node_id());
+        params.not_before = rcgen::date_time_ymd(1969, 12, 31);
+        let certificate = params.self_signed(&CertificateKey::new(authority.secret())).unwrap();
+        let trust = Trust::Authority { roots: vec![authority.certificate().clone()], crls: Vec::new() };
+        let refusal = ChainChecker::new(&trust).unwrap().check(&[certificate.der().clone()]).unwrap_err();
+        assert!(refusal.to_string().contains("before 1970"), "{refusal}");
     }
 
     proptest! {
