@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::str::FromStr;
 
 use crate::Resolver;
@@ -48,7 +48,7 @@ pub enum SeedError {
     #[error("`{0}` has no port from 1 to 65535")]
     Port(String),
     /// The host is neither an IP address nor a valid host name.
-    #[error("`{0}` is neither an IP address nor a host name (put an IPv6 address in brackets)")]
+    #[error("`{0}` is neither an IP address nor a host name ({advice})", advice = host_advice(.0))]
     Host(String),
     /// The text is a domain without a port, and the `dns` feature is disabled.
     #[error(
@@ -112,12 +112,32 @@ impl FromStr for Seed {
         };
         let bracketed = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
         let host = match (bracketed, host.parse::<IpAddr>()) {
-            (Some(v6), _) if v6.parse::<std::net::Ipv6Addr>().is_ok() => v6.to_ascii_lowercase(),
+            (Some(v6), _) if v6.parse::<Ipv6Addr>().is_ok() => v6.to_ascii_lowercase(),
             (None, Ok(IpAddr::V4(v4))) => v4.to_string(),
             (None, Err(_)) if is_host_name(host) => normalize(host),
             _ => return Err(SeedError::Host(quoted)),
         };
         Ok(Self { host, port })
+    }
+}
+
+/// Returns advice for a seed whose host is invalid.
+fn host_advice(seed: &str) -> &'static str {
+    let host = seed.rsplit_once(':').map_or(seed, |(host, _port)| host);
+    if seed.contains("://") {
+        "write host:port without a scheme"
+    } else if host.parse::<Ipv6Addr>().is_ok() || seed.parse::<Ipv6Addr>().is_ok() {
+        "put an IPv6 address in brackets, followed by the port"
+    } else if host.is_empty() {
+        "write the host before the colon"
+    } else if host.contains(':') && host.contains('%') {
+        "IPv6 zones are not supported: use an address without `%`"
+    } else if host.contains(['[', ']', ':']) {
+        "write host:port, or [address]:port with a valid IPv6 address"
+    } else if host.chars().all(|c| c.is_ascii_digit() || c == '.') {
+        "an IPv4 address has four numbers from 0 to 255, without leading zeros"
+    } else {
+        "each label of a host name has 1 to 63 ASCII letters, digits, `_` or `-`, and cannot start with `-`"
     }
 }
 
@@ -308,6 +328,23 @@ mod tests {
             "-a:1",
         ] {
             assert_eq!(bad.parse::<Seed>(), Err(SeedError::Host(bad.into())), "{bad}");
+        }
+    }
+
+    #[test]
+    fn advice_fits_the_invalid_host() {
+        for (bad, advice) in [
+            ("udp://127.0.0.1:4000", "without a scheme"),
+            ("127.0.0.256:1", "from 0 to 255"),
+            ("[::1%lo]:4000", "zones are not supported"),
+            ("2001:db8::1:4000", "in brackets"),
+            ("::1", "in brackets"),
+            ("[1.2.3.4]:1", "a valid IPv6 address"),
+            (":4000", "before the colon"),
+            ("a b:1", "each label"),
+        ] {
+            let message = bad.parse::<Seed>().unwrap_err().to_string();
+            assert!(message.contains(advice), "{message}");
         }
     }
 
