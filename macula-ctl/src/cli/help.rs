@@ -1,6 +1,7 @@
 //! Layout of `--help`: command groups, help topics and hidden options.
 
 use clap::builder::Styles;
+use clap::error::{ContextKind, ContextValue};
 use clap::{Arg, Command, CommandFactory as _};
 
 use super::Cli;
@@ -92,6 +93,15 @@ impl Topic {
     pub(super) fn requested_in(arguments: &[String]) -> Option<&'static Self> {
         let [.., help, name] = arguments else { return None };
         TOPICS.iter().find(|topic| help == "help" && topic.name == name)
+    }
+}
+
+/// Adds the list of help topics to the error for `help NAME` with an unknown name.
+pub(super) fn suggest_topics(error: &mut clap::Error, arguments: &[String]) {
+    if matches!(arguments, [.., help, _name] if help == "help") {
+        let names: Vec<_> = TOPICS.iter().map(|topic| topic.name).collect();
+        let tip = format!("the help topics are {}; `macula_ctl help` lists the commands", names.join(", "));
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
     }
 }
 
@@ -188,6 +198,18 @@ mod tests {
             assert_eq!(Topic::requested_in(&arguments).unwrap().text, topic.text);
         }
         assert!(Topic::requested_in(&["macula_ctl", "signals"].map(String::from)).is_none());
+    }
+
+    #[test]
+    fn unknown_help_topic_lists_the_topics() {
+        for (line, is_listed) in [("help exit-code", true), ("help signal", true), ("signal", false)] {
+            let arguments: Vec<_> =
+                ["macula_ctl"].into_iter().chain(line.split(' ')).map(String::from).collect();
+            let mut error = Cli::definition().try_get_matches_from(&arguments).unwrap_err();
+            assert_eq!(error.kind(), ErrorKind::InvalidSubcommand, "{line}");
+            suggest_topics(&mut error, &arguments);
+            assert_eq!(error.to_string().contains("exit-codes, signals"), is_listed, "{error}");
+        }
     }
 
     #[test]

@@ -4,7 +4,7 @@ use clap::ValueEnum as _;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use macula::mesh::Ticket;
 
-use super::help::Topic;
+use super::help::{Topic, suggest_topics};
 use super::{Format, values};
 use crate::error::CliError;
 use crate::output;
@@ -18,10 +18,11 @@ pub(super) fn refuse(mut error: clap::Error) -> ! {
     if error.use_stderr() {
         let arguments: Vec<_> = std::env::args_os().map(|text| text.to_string_lossy().into_owned()).collect();
         // To clap, a help topic is an unknown subcommand.
-        if error.kind() == ErrorKind::InvalidSubcommand
-            && let Some(topic) = Topic::requested_in(&arguments)
-        {
-            std::process::exit(output::print(topic.text).map_or(1, |()| 0));
+        if error.kind() == ErrorKind::InvalidSubcommand {
+            if let Some(topic) = Topic::requested_in(&arguments) {
+                std::process::exit(output::print(topic.text).map_or(1, |()| 0));
+            }
+            suggest_topics(&mut error, &arguments);
         }
         if error.kind() == ErrorKind::UnknownArgument
             && arguments.windows(2).any(|words| words == ["user", "add"])
