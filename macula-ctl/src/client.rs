@@ -162,7 +162,7 @@ impl Client {
 
     /// Builds the error for an unresponsive node. The request stays in the socket buffer, so the node may
     /// still execute it when it resumes.
-    async fn unresponsive(&self, may_change: bool) -> CliError {
+    pub(crate) async fn unresponsive(&self, may_change: bool) -> CliError {
         let later = if may_change { "; it may still carry out the request when it continues" } else { "" };
         let pid = self.listener().await;
         let shown = pid.map_or_else(|| "PID".into(), |pid| pid.to_string());

@@ -20,6 +20,8 @@ pub(crate) struct Health {
     #[arg(long, conflicts_with = "live")]
     pub(crate) ready: bool,
     /// Retry until the check passes, for at most this long, e.g. 30s
+    ///
+    /// The node has at least one second to answer the first request, even if TIME is shorter.
     #[arg(long, value_parser = duration, value_name = "TIME")]
     pub(crate) wait: Option<Duration>,
 }
