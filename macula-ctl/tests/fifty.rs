@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use macula_testkit::TIMEOUT;
 use macula_testkit::blocking::wait_until;
 
-use support::{Mesh, NodeProcess, alive};
+use support::{NodeProcess, ProcessMesh, alive};
 
 const NODES: usize = 50;
 const KILLED: usize = 10;
@@ -50,13 +50,13 @@ struct Sample {
 }
 
 /// Returns the address of the oldest running node, which all new nodes join through.
-fn seed(mesh: &Mesh) -> Option<String> {
+fn seed(mesh: &ProcessMesh) -> Option<String> {
     mesh.nodes.first().map(NodeProcess::addr)
 }
 
 /// Waits until every node sees exactly the running nodes. Returns the times at which the first and last
 /// did.
-fn converge(mesh: &Mesh, since: Instant) -> (Duration, Duration) {
+fn converge(mesh: &ProcessMesh, since: Instant) -> (Duration, Duration) {
     let expected = mesh.ids();
     let mut waiting: Vec<&NodeProcess> = mesh.nodes.iter().collect();
     let mut first = None;
@@ -71,7 +71,7 @@ fn converge(mesh: &Mesh, since: Instant) -> (Duration, Duration) {
     (first.unwrap_or_default(), since.elapsed())
 }
 
-fn sample(mesh: &Mesh) -> Sample {
+fn sample(mesh: &ProcessMesh) -> Sample {
     let mut dials = 0.0;
     let mut connections = Vec::new();
     for node in &mesh.nodes {
@@ -83,7 +83,9 @@ fn sample(mesh: &Mesh) -> Sample {
 }
 
 /// Measures the steady state and checks it against the budget.
-fn assert_within_budget(mesh: &Mesh, when: &str, pool: f64) {
+fn assert_within_budget(mesh: &ProcessMesh, when: &str, pool: f64) {
+    // tidy: allow(sleep): connections opened while joining must reach their idle timeout
+    std::thread::sleep(2 * IDLE);
     let before = sample(mesh);
     // tidy: allow(sleep): a rate is measured over an interval
     std::thread::sleep(WATCHED);
@@ -132,7 +134,7 @@ fn in_periods(time: Duration) -> f64 {
 /// Joins fifty nodes, kills and restarts ten, and checks the steady state before and after. Convergence times
 /// depend on the machine and are only printed; the simulator's `crash` and `restart` scenarios assert them.
 fn fifty_come_ten_die_and_return(pool: &'static str) {
-    let mut mesh = Mesh::new(&[&COMMON[..], &[("MACULA_QUIC_CONNECTIONS_MAX", pool)]].concat());
+    let mut mesh = ProcessMesh::new(&[&COMMON[..], &[("MACULA_QUIC_CONNECTIONS_MAX", pool)]].concat());
     let pool: f64 = pool.parse().unwrap();
     let begun = Instant::now();
     (0..NODES).for_each(|n| mesh.start(&format!("n{n}"), seed(&mesh)));
@@ -146,8 +148,6 @@ fn fifty_come_ten_die_and_return(pool: &'static str) {
          far, at most {most} connections"
     );
 
-    // tidy: allow(sleep): connections opened while joining must reach their idle timeout
-    std::thread::sleep(2 * IDLE);
     assert_within_budget(&mesh, "steady", pool);
 
     // The victims include the seed node.
@@ -176,8 +176,6 @@ fn fifty_come_ten_die_and_return(pool: &'static str) {
         in_periods(all)
     );
     assert!(ids.is_subset(&mesh.ids()), "restarted nodes keep their ids");
-    // tidy: allow(sleep): connections opened while joining must reach their idle timeout
-    std::thread::sleep(2 * IDLE);
     assert_within_budget(&mesh, "after the restarts", pool);
 }
 

@@ -2,6 +2,7 @@ use std::future::pending;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use macula_proto::{AllowAll, FrameKind};
+use macula_testkit::{wait_until_within, yield_until};
 use macula_transport::{StreamRx, StreamTx, Target};
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -270,9 +271,7 @@ async fn a_cancelled_token_ends_the_call_and_stops_the_handler() {
     cancel.cancel();
     let error = call.await.unwrap().unwrap_err();
     assert!(matches!(error, CallError::Cancelled { maybe_ran: true }), "{error}");
-    while provider.metrics().handlers_in_flight.get() > 0 {
-        tokio::task::yield_now().await;
-    }
+    yield_until("the handler stops", async || provider.metrics().handlers_in_flight.get() == 0).await;
     assert_eq!(provider.metrics().handlers_cancelled.get(), 1);
     assert_eq!(completed(&caller, "cancelled"), 1);
     assert_eq!(caller.metrics().calls_in_flight.get(), 0);
@@ -313,9 +312,10 @@ async fn a_dropped_registration_is_withdrawn_by_the_maintenance() {
     assert_eq!(caller.providers(Realm::default(), "id".parse().unwrap()).await.unwrap().len(), 1);
     drop(offered);
     assert!(provider.registrations().is_empty());
-    while !caller.providers(Realm::default(), "id".parse().unwrap()).await.unwrap().is_empty() {
-        tokio::task::yield_now().await;
-    }
+    yield_until("the provider is withdrawn", async || {
+        caller.providers(Realm::default(), "id".parse().unwrap()).await.unwrap().is_empty()
+    })
+    .await;
     assert_eq!(provider.metrics().registrations_removed.get(), 1);
 
     // Withdrawing a dropped registration must not remove a newer one.
@@ -394,9 +394,10 @@ async fn drain_refuses_new_calls_and_waits_for_running_ones() {
         let leaving = leaving.clone();
         async move { leaving.drain().await }
     });
-    while !caller.providers(Realm::default(), "wait".parse().unwrap()).await.unwrap().is_empty() {
-        tokio::task::yield_now().await;
-    }
+    yield_until("the provider is withdrawn", async || {
+        caller.providers(Realm::default(), "wait".parse().unwrap()).await.unwrap().is_empty()
+    })
+    .await;
     let leaving_id = leaving.inner.host.node;
     let error = caller.call(ask("wait").to(leaving_id)).await.unwrap_err();
     let CallError::NoProviderReachable { causes, .. } = &error else { panic!("{error}") };
@@ -491,9 +492,7 @@ async fn the_least_loaded_and_the_nearest_are_chosen() {
         );
     }
     let held: Vec<_> = (0..3).map(|_| spawn_call(&caller, ask("id").payload("x").to(busy_id))).collect();
-    while busy.metrics().handlers_in_flight.get() < 3 {
-        tokio::task::yield_now().await;
-    }
+    yield_until("three handlers run", async || busy.metrics().handlers_in_flight.get() >= 3).await;
     caller.call(ask("id").to(busy_id)).await.unwrap();
     for _ in 0..5 {
         let reply = caller.call(ask("id").strategy(Strategy::LeastLoaded)).await.unwrap();
@@ -526,20 +525,13 @@ async fn a_dropped_call_stops_its_handler_within_a_round_trip() {
     let _offer = offer(&provider, "hang", handler).await;
     let unary = spawn_call(&caller, ask("hang"));
     started.notified().await;
-    let dropped = Instant::now();
     unary.abort();
-    while provider.metrics().handlers_in_flight.get() > 0 {
-        sleep(Duration::from_millis(1)).await; // tidy: allow(sleep): paused time
-    }
-    assert!(dropped.elapsed() <= ONE_WAY * 2, "{:?}", dropped.elapsed());
+    let is_idle = || provider.metrics().handlers_in_flight.get() == 0;
+    wait_until_within(ONE_WAY * 2, "the unary handler stops", is_idle).await;
 
     let results = caller.call_stream(ask("hang")).await.unwrap();
-    let dropped = Instant::now();
     drop(results);
-    while provider.metrics().handlers_in_flight.get() > 0 {
-        sleep(Duration::from_millis(1)).await; // tidy: allow(sleep): paused time
-    }
-    assert!(dropped.elapsed() <= ONE_WAY * 2, "{:?}", dropped.elapsed());
+    wait_until_within(ONE_WAY * 2, "the streaming handler stops", is_idle).await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -2,13 +2,16 @@
 
 use std::io::{BufRead, BufReader};
 use std::path::PathBuf;
-use std::process::{Child, Stdio};
+use std::process::{Command, Stdio};
+
+use macula_testkit::TIMEOUT;
+use macula_testkit::process::Process;
 
 use crate::support::User;
 
 /// The `thermostat` example, which prints its socket path once it is running.
 struct Thermostat {
-    child: Child,
+    process: Process,
     socket: PathBuf,
 }
 
@@ -18,24 +21,14 @@ impl Thermostat {
         let binary = test.parent().and_then(std::path::Path::parent).unwrap().join("examples/thermostat");
         assert!(binary.exists(), "{} is not built: `cargo build --examples` first", binary.display());
         let home = user.home();
-        let mut child = std::process::Command::new(binary)
-            .env("HOME", home)
-            .env("XDG_RUNTIME_DIR", home.join("run"))
-            .stdout(Stdio::piped())
-            .spawn()
-            .unwrap();
+        let mut command = Command::new(binary);
+        command.env("HOME", home).env("XDG_RUNTIME_DIR", home.join("run")).stdout(Stdio::piped());
+        let mut process = Process::spawn(&mut command).unwrap();
         let mut printed = String::new();
-        BufReader::new(child.stdout.take().unwrap()).read_line(&mut printed).unwrap();
+        BufReader::new(process.take_stdout().unwrap()).read_line(&mut printed).unwrap();
         let socket =
             printed.trim_end().strip_prefix("admin socket: ").unwrap_or_else(|| panic!("{printed}")).into();
-        Self { child, socket }
-    }
-}
-
-impl Drop for Thermostat {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+        Self { process, socket }
     }
 }
 
@@ -46,7 +39,7 @@ fn application_is_reachable_by_name_until_it_exits() {
     let status = user.json(&["--node", "thermostat", "status"]);
     assert_eq!(status["name"], "thermostat");
     assert_eq!(status["health"], "healthy");
-    assert_eq!(status["pid"], first.child.id());
+    assert_eq!(status["pid"], first.process.id().unwrap());
     let set = user.ctl(&["--node", "thermostat", "call", "thermostat.set", "21.5"]);
     assert_eq!(set.stdout().trim(), "21.5", "{}", set.stderr());
     let refused = user.ctl(&["--node", "thermostat", "log", "debug"]);
@@ -63,13 +56,12 @@ fn application_is_reachable_by_name_until_it_exits() {
 
     // Start a second instance, and then a third after both were killed.
     let mut second = Thermostat::start(&user);
-    assert_eq!(user.json(&["--node", "thermostat-2", "status"])["pid"], second.child.id());
+    assert_eq!(user.json(&["--node", "thermostat-2", "status"])["pid"], second.process.id().unwrap());
     let nodes = user.json(&["nodes"]);
     let names: Vec<_> = nodes.as_array().unwrap().iter().map(|node| node["name"].as_str().unwrap()).collect();
     assert_eq!(names, ["thermostat", "thermostat-2"]);
     for killed in [&mut first, &mut second] {
-        killed.child.kill().unwrap();
-        killed.child.wait().unwrap();
+        killed.process.kill().unwrap();
         assert!(killed.socket.exists(), "a killed process leaves its socket behind");
     }
     let mut third = Thermostat::start(&user);
@@ -77,6 +69,6 @@ fn application_is_reachable_by_name_until_it_exits() {
 
     let stopped = user.ctl(&["--node", "thermostat", "stop"]);
     assert_eq!(stopped.code(), 0, "{}", stopped.stderr());
-    assert!(third.child.wait().unwrap().success());
+    assert!(third.process.wait(TIMEOUT).unwrap().success());
     assert!(!third.socket.exists());
 }

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::support::{Mesh, NodeProcess, alive};
+use crate::support::{NodeProcess, ProcessMesh, alive};
 
 const SHORT: &[(&str, &str)] = &[
     ("MACULA_MEMBERSHIP_PROTOCOL_PERIOD", "100ms"),
@@ -13,18 +13,18 @@ const SHORT: &[(&str, &str)] = &[
 ];
 
 /// Starts a node that joins through the most recently started one.
-fn join(mesh: &mut Mesh, name: &str) {
+fn join(mesh: &mut ProcessMesh, name: &str) {
     let seed = mesh.nodes.last().map(NodeProcess::addr);
     mesh.start(name, seed);
 }
 
 /// Waits until every node sees exactly the running nodes.
-fn converge(mesh: &Mesh) {
+fn converge(mesh: &ProcessMesh) {
     converge_without(mesh, "");
 }
 
 /// Like [`converge`], but expects the paused node `absent` to be missing from the membership.
-fn converge_without(mesh: &Mesh, absent: &str) {
+fn converge_without(mesh: &ProcessMesh, absent: &str) {
     let there = || mesh.nodes.iter().filter(|node| node.name != absent);
     let expected: BTreeSet<String> = there().map(NodeProcess::id).collect();
     for node in there() {
@@ -35,7 +35,7 @@ fn converge_without(mesh: &Mesh, absent: &str) {
 }
 
 /// Checks that a message published on `from` reaches a subscriber on each node in `to`.
-fn assert_delivery(mesh: &Mesh, from: &str, to: &[&str]) {
+fn assert_delivery(mesh: &ProcessMesh, from: &str, to: &[&str]) {
     let mut subs: Vec<_> = to
         .iter()
         .map(|node| mesh.user.stream(&["--node", node, "subscribe", "churn", "-o", "ndjson"], "subscribed"))
@@ -48,7 +48,7 @@ fn assert_delivery(mesh: &Mesh, from: &str, to: &[&str]) {
 
 #[test]
 fn membership_converges_under_churn() {
-    let mut mesh = Mesh::new(SHORT);
+    let mut mesh = ProcessMesh::new(SHORT);
     ["a", "b", "c", "d", "e"].iter().for_each(|name| join(&mut mesh, name));
     converge(&mesh);
     assert_delivery(&mesh, "a", &["b", "e"]);

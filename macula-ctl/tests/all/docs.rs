@@ -3,9 +3,9 @@
 use std::fs::{self, File};
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
-use std::process::Child;
 
 use macula_testkit::blocking::retry;
+use macula_testkit::process::Process;
 use macula_testkit::{TIMEOUT, reserve_port};
 
 use crate::support::User;
@@ -212,16 +212,8 @@ struct Terminals<'p> {
 
 struct Terminal<'p> {
     step: Step<'p>,
-    process: Child,
+    _process: Process,
     output: PathBuf,
-}
-
-impl Drop for Terminal<'_> {
-    fn drop(&mut self) {
-        // The process may already have exited.
-        let _ = self.process.kill();
-        let _ = self.process.wait();
-    }
 }
 
 impl<'p> Terminals<'p> {
@@ -266,8 +258,8 @@ impl<'p> Terminals<'p> {
         let output = self.user.log(&format!("terminal-{}", self.open.len()));
         let file = File::create(&output).unwrap();
         let mut command = self.user.shell(&format!("exec {}", self.typed(step.command)));
-        let process = command.stdout(file.try_clone().unwrap()).stderr(file).spawn().unwrap();
-        let terminal = Terminal { step, process, output };
+        let process = Process::spawn(command.stdout(file.try_clone().unwrap()).stderr(file)).unwrap();
+        let terminal = Terminal { step, _process: process, output };
         let first = terminal.step.shown.get(..1).unwrap_or_default();
         let mut printed = String::new();
         Self::until_shown(terminal.step.command, &[], || {

@@ -1,11 +1,11 @@
 //! Filters, queue groups, acknowledgements and retained values between real processes.
 
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use crate::support;
 use crate::support::{NodeProcess, User};
-use macula_testkit::blocking::wait_until;
+use macula_testkit::TIMEOUT;
+use macula_testkit::blocking::{retry, wait_until};
 use serde_json::{Value, json};
 
 /// Starts a mesh of nodes with these names.
@@ -167,7 +167,13 @@ fn acknowledged_publish_waits_for_the_join() {
 }
 
 /// Publishes increasing numbers with `--ack` until `stop`. Returns the next number and the acknowledged ones.
-fn publish_until(user: &User, node: &str, from: u64, stop: &AtomicBool) -> (u64, Vec<u64>) {
+fn publish_until(
+    user: &User,
+    node: &str,
+    from: u64,
+    count: &AtomicUsize,
+    stop: &AtomicBool,
+) -> (u64, Vec<u64>) {
     let mut next = from;
     let mut acknowledged = Vec::new();
     while !stop.load(Ordering::Relaxed) {
@@ -177,6 +183,7 @@ fn publish_until(user: &User, node: &str, from: u64, stop: &AtomicBool) -> (u64,
         let report: Option<Value> = serde_json::from_str(&outcome.stdout()).ok();
         if report.is_some_and(|report| report["complete"] == true && report["taken"] != json!([])) {
             acknowledged.push(next);
+            count.fetch_add(1, Ordering::Relaxed);
         }
         next += 1;
     }
@@ -194,23 +201,22 @@ fn acknowledged_messages_are_delivered_despite_crashes() {
     let seed = user.start("seed", &[]);
     let join = seed.addr();
     let mut numbers = 0;
-    let mut total = 0;
-    for (round, (after_ms, kills)) in
-        [(200, "b"), (700, "b"), (450, "a"), (1_100, "a")].into_iter().enumerate()
-    {
+    for (round, (after, kills)) in [(5, "b"), (25, "b"), (15, "a"), (40, "a")].into_iter().enumerate() {
         let a = user.start("a", &["--join", &join]);
         let b = user.start("b", &["--join", &join]);
         ["a", "b"].iter().for_each(|name| user.wait_for_members(name, 3));
         let mut stream = user.stream(&["--node", "b", "subscribe", "t", "-o", "ndjson"], "subscribed to t");
+        let count = AtomicUsize::new(0);
         let stop = AtomicBool::new(false);
         let (next, acknowledged) = std::thread::scope(|scope| {
-            let publishing = scope.spawn(|| publish_until(&user, "a", numbers, &stop));
-            // tidy: allow(sleep): varies the moment of the kill
-            std::thread::sleep(Duration::from_millis(after_ms));
+            let publishing = scope.spawn(|| publish_until(&user, "a", numbers, &count, &stop));
+            // A panic here would leave the publisher running, so a timeout is reported after the scope.
+            let _ = retry(TIMEOUT, || (count.load(Ordering::Relaxed) >= after).then_some(()).ok_or(()));
             if kills == "a" { &a } else { &b }.signal("KILL");
             stop.store(true, Ordering::Relaxed);
             publishing.join().unwrap()
         });
+        assert!(acknowledged.len() >= after, "round {round}: only {acknowledged:?} were acknowledged");
         numbers = next;
         if kills == "a" { b } else { a }.kill();
         let delivered = payloads(&stream.rest());
@@ -220,9 +226,7 @@ fn acknowledged_messages_are_delivered_despite_crashes() {
             lost.is_empty(),
             "round {round}: acknowledged and not delivered: {lost:?} of {acknowledged:?}"
         );
-        total += acknowledged.len();
     }
-    assert!(total > 20, "only {total} were acknowledged");
 }
 
 /// Publishes `count` large messages, numbered in a header, to a subscriber that does not read.

@@ -1,9 +1,11 @@
 //! Support for tests that run shell command lines and check their output.
 
 use std::io::{Read as _, Write as _};
-use std::process::{Child, Stdio};
+use std::process::{ChildStdin, ChildStdout, Stdio};
 
+use macula_testkit::TIMEOUT;
 use macula_testkit::blocking::wait_until;
+use macula_testkit::process::Process;
 
 use crate::support::User;
 
@@ -48,7 +50,9 @@ pub(crate) fn eventually_prints(user: &User, args: &str, code: i32, words: &[&st
 
 /// An interactive `macula_ctl` session in a pseudo-terminal.
 pub(crate) struct Dialogue {
-    child: Child,
+    process: Process,
+    stdin: ChildStdin,
+    stdout: ChildStdout,
     screen: Vec<u8>,
 }
 
@@ -56,37 +60,32 @@ impl Dialogue {
     pub(crate) fn begin(user: &User, args: &str) -> Self {
         let line =
             format!("exec env TERM=xterm script --quiet --return --command 'macula_ctl {args}' /dev/null");
-        Self { child: user.shell(&line).stdin(Stdio::piped()).spawn().unwrap(), screen: Vec::new() }
+        let mut process = Process::spawn(user.shell(&line).stdin(Stdio::piped())).unwrap();
+        let (stdin, stdout) = process.take_pipes().unwrap();
+        Self { process, stdin, stdout, screen: Vec::new() }
     }
 
     /// Waits for the prompt `question`, then types `keys`.
     pub(crate) fn answer(mut self, question: &str, keys: &str) -> Self {
         let asked = self.screen.len();
-        let shown = self.child.stdout.as_mut().unwrap();
         while !self.screen[asked..].ends_with(question.as_bytes()) {
             let mut byte = [0];
-            let read = shown.read(&mut byte).unwrap();
+            let read = self.stdout.read(&mut byte).unwrap();
             assert_eq!(read, 1, "no `{question}` in: {}", String::from_utf8_lossy(&self.screen));
             self.screen.extend(byte);
         }
-        self.child.stdin.as_mut().unwrap().write_all(keys.as_bytes()).unwrap();
+        self.stdin.write_all(keys.as_bytes()).unwrap();
         self
     }
 
     /// Asserts the exit code and the expected output. Returns everything shown on the terminal.
     #[track_caller]
     pub(crate) fn ends(mut self, code: i32, words: &str) -> String {
-        self.child.stdout.as_mut().unwrap().read_to_end(&mut self.screen).unwrap();
+        self.stdout.read_to_end(&mut self.screen).unwrap();
         let screen = String::from_utf8_lossy(&self.screen).into_owned();
-        assert_eq!(self.child.wait().unwrap().code(), Some(code), "{screen}");
+        drop(self.stdin);
+        assert_eq!(self.process.wait(TIMEOUT).unwrap().code(), Some(code), "{screen}");
         assert!(screen.contains(words), "no `{words}` in: {screen}");
         screen
-    }
-}
-
-impl Drop for Dialogue {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }

@@ -11,9 +11,10 @@ use std::fs::File;
 use std::io::{BufRead, BufReader, Read, Seek, Write};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::{Child, ChildStdout, Command, Output, Stdio};
+use std::process::{ChildStdout, Command, Output, Stdio};
 
-use macula_testkit::{blocking, reserve_addr};
+use macula_testkit::process::{self, Process};
+use macula_testkit::{TIMEOUT, blocking, reserve_addr};
 use serde_json::Value;
 
 const BINARY: &str = env!("CARGO_BIN_EXE_macula_ctl");
@@ -135,18 +136,18 @@ impl User {
         name: &str,
         mut command: Command,
     ) -> NodeProcess {
-        let mut child = command.stderr(log).spawn().unwrap();
-        let mut lines = BufReader::new(child.stdout.take().unwrap());
+        let mut process = Process::spawn(command.stderr(log)).unwrap();
+        let mut lines = BufReader::new(process.take_stdout().unwrap());
         let mut line = String::new();
         lines.read_line(&mut line).unwrap();
         let ready: Value = serde_json::from_str(&line).unwrap_or_else(|_| {
-            let status = child.wait();
+            let status = process.wait(TIMEOUT);
             panic!(
                 "{name} did not start: {status:?}: {}",
                 std::fs::read_to_string(self.log(name)).unwrap_or_default()
             )
         });
-        NodeProcess { name: name.into(), child, ready, _stdout: lines }
+        NodeProcess { name: name.into(), process, ready, _stdout: lines }
     }
 
     /// Returns the path of a node's log file.
@@ -195,8 +196,8 @@ impl User {
 
     /// Like [`stream`](Self::stream), for a prepared command.
     pub(crate) fn streamed(&self, mut command: Command, ready_message: &str) -> Stream {
-        let mut child = command.spawn().unwrap();
-        let mut printed = BufReader::new(child.stderr.take().unwrap());
+        let mut process = Process::spawn(&mut command).unwrap();
+        let mut printed = BufReader::new(process.take_stderr().unwrap());
         let mut line = String::new();
         while !line.contains(ready_message) {
             line.clear();
@@ -212,8 +213,8 @@ impl User {
             let _ = printed.read_to_string(&mut later);
             later
         });
-        let lines = BufReader::new(child.stdout.take().unwrap());
-        Stream { child, lines, later: Some(later) }
+        let lines = BufReader::new(process.take_stdout().unwrap());
+        Stream { process, lines, later: Some(later) }
     }
 
     /// Writes an executable script.
@@ -248,14 +249,14 @@ pub(crate) fn alive(members: &Value) -> Vec<String> {
 }
 
 /// A set of node processes that share one environment and can be restarted at their addresses.
-pub(crate) struct Mesh {
+pub(crate) struct ProcessMesh {
     /// Declared before `user`, so that the nodes are killed before their home is deleted.
     pub(crate) nodes: Vec<NodeProcess>,
     pub(crate) user: User,
     env: Vec<(&'static str, &'static str)>,
 }
 
-impl Mesh {
+impl ProcessMesh {
     pub(crate) fn new(env: &[(&'static str, &'static str)]) -> Self {
         Self { nodes: Vec::new(), user: User::new(), env: env.to_vec() }
     }
@@ -291,7 +292,7 @@ impl Mesh {
 /// A node process, which is killed on drop.
 pub(crate) struct NodeProcess {
     pub(crate) name: String,
-    child: Child,
+    process: Process,
     ready: Value,
     _stdout: BufReader<ChildStdout>,
 }
@@ -312,42 +313,28 @@ impl NodeProcess {
     }
 
     pub(crate) fn pid(&self) -> u32 {
-        self.child.id()
+        self.process.id().unwrap()
     }
 
     /// Kills the node with SIGKILL, so that it cannot leave the mesh.
     pub(crate) fn kill(mut self) {
-        self.child.kill().unwrap();
-        self.child.wait().unwrap();
+        self.process.kill().unwrap();
     }
 
     /// Sends the named signal.
     pub(crate) fn signal(&self, signal: &str) {
-        send_signal(signal, self.child.id());
+        send_signal(signal, self.process.id().unwrap());
     }
 
     /// Waits for the process to exit and returns its exit code.
     pub(crate) fn wait(mut self) -> Option<i32> {
-        wait_for_end(&mut self.child, &self.name)
+        self.process.wait(TIMEOUT).unwrap_or_else(|error| panic!("{}: {error}", self.name)).code()
     }
 }
 
 /// Sends the named signal to a process.
 pub(crate) fn send_signal(signal: &str, pid: u32) {
-    let sent = Command::new("kill").args(["-s", signal, &pid.to_string()]).status().unwrap();
-    assert!(sent.success());
-}
-
-fn wait_for_end(child: &mut Child, name: &str) -> Option<i32> {
-    blocking::wait_for(&format!("{name} exits"), || child.try_wait().unwrap().ok_or("still running")).code()
-}
-
-impl Drop for NodeProcess {
-    fn drop(&mut self) {
-        // The process may already have exited.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
+    process::send_signal(signal, pid).unwrap();
 }
 
 impl Drop for User {
@@ -368,7 +355,7 @@ impl Drop for User {
 
 /// A long-running client command, which is killed on drop.
 pub(crate) struct Stream {
-    child: Child,
+    process: Process,
     lines: BufReader<ChildStdout>,
     later: Option<std::thread::JoinHandle<String>>,
 }
@@ -389,17 +376,17 @@ impl Stream {
 
     /// Sends the named signal.
     pub(crate) fn signal(&self, signal: &str) {
-        send_signal(signal, self.child.id());
+        send_signal(signal, self.process.id().unwrap());
     }
 
     /// Waits for the process to exit and returns its exit code.
     pub(crate) fn wait(mut self) -> Option<i32> {
-        wait_for_end(&mut self.child, "the stream")
+        self.process.wait(TIMEOUT).unwrap().code()
     }
 
     /// Waits for the process to exit. Returns its exit code and its stderr since the ready message.
     pub(crate) fn end(mut self) -> (Option<i32>, String) {
-        let code = wait_for_end(&mut self.child, "the stream");
+        let code = self.process.wait(TIMEOUT).unwrap().code();
         (code, self.later.take().unwrap().join().unwrap())
     }
 
@@ -408,13 +395,6 @@ impl Stream {
         let mut rest = String::new();
         self.lines.read_to_string(&mut rest).unwrap();
         rest
-    }
-}
-
-impl Drop for Stream {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }
 

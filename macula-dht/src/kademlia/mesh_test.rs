@@ -60,7 +60,7 @@ enum Event {
     Unreachable { to: NodeId, id: RequestId },
 }
 
-pub(super) struct Mesh {
+pub(super) struct SimulatedMesh {
     pub(super) now: Duration,
     pub(super) nodes: BTreeMap<NodeId, Node>,
     pub(super) ids: Vec<NodeId>,
@@ -84,7 +84,7 @@ pub(super) struct Mesh {
     last: u64,
 }
 
-impl Mesh {
+impl SimulatedMesh {
     pub(super) fn new(seed: u64, faults: Faults, config: KademliaConfig) -> Self {
         Self {
             now: Duration::ZERO,

@@ -4,7 +4,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use macula_proto::{Key, NodeId, SecretKey, UnixMillis};
 
-use super::mesh_test::{Faults, Mesh, key};
+use super::mesh_test::{Faults, SimulatedMesh, key};
 use super::node::WATCHES_SCANNED;
 use super::*;
 use crate::{DirectoryError, Found};
@@ -15,7 +15,7 @@ fn seconds(seconds: u64) -> Duration {
 
 #[test]
 fn isolated_node_replicates_record_after_joining() {
-    let mut mesh = Mesh::joined(1, 30);
+    let mut mesh = SimulatedMesh::joined(1, 30);
     let lone = mesh.add();
     assert_eq!(mesh.find(lone, key(1), 1), Err(DirectoryError::NoPeers));
     assert_eq!(mesh.announce(lone, key(1), "early").unwrap().holders, 1);
@@ -32,7 +32,7 @@ fn isolated_node_replicates_record_after_joining() {
 
 #[test]
 fn lookups_find_closest_nodes_and_records_among_300_nodes() {
-    let mut mesh = Mesh::joined(2, 300);
+    let mut mesh = SimulatedMesh::joined(2, 300);
     let mut recall = 0;
     for n in 0..20 {
         let from = mesh.ids[(n as usize * 37) % 300];
@@ -57,7 +57,7 @@ fn lookups_find_closest_nodes_and_records_among_300_nodes() {
 #[test]
 fn records_survive_packet_loss_and_mass_failure() {
     let faults = Faults { loss: 2, latency_ms: (5, 80) };
-    let mut mesh = Mesh::new(3, faults, KademliaConfig::default());
+    let mut mesh = SimulatedMesh::new(3, faults, KademliaConfig::default());
     mesh.grow(300);
     for n in 0..20 {
         let announcer = mesh.ids[n as usize * 3 + 1];
@@ -88,7 +88,7 @@ fn records_survive_packet_loss_and_mass_failure() {
 
 #[test]
 fn record_is_handed_over_as_mesh_grows() {
-    let mut mesh = Mesh::joined(4, 10);
+    let mut mesh = SimulatedMesh::joined(4, 10);
     let announcer = mesh.ids[3];
     mesh.announce(announcer, key(1), "old").unwrap();
     // With the announcer dead, only the holders can hand the record over.
@@ -103,7 +103,7 @@ fn record_is_handed_over_as_mesh_grows() {
 
 #[test]
 fn changes_are_pushed_to_all_watchers() {
-    let mut mesh = Mesh::joined(5, 120);
+    let mut mesh = SimulatedMesh::joined(5, 120);
     let watchers: Vec<NodeId> = mesh.ids.iter().skip(10).step_by(10).copied().collect();
     for watcher in &watchers {
         mesh.watch(*watcher, key(1));
@@ -131,7 +131,7 @@ fn changes_are_pushed_to_all_watchers() {
 
 #[test]
 fn dead_announcers_records_are_hidden_until_it_returns() {
-    let mut mesh = Mesh::joined(15, 60);
+    let mut mesh = SimulatedMesh::joined(15, 60);
     let announcer = mesh.ids[7];
     let watcher = mesh.ids[8];
     mesh.announce(announcer, key(1), "value").unwrap();
@@ -152,7 +152,7 @@ fn dead_announcers_records_are_hidden_until_it_returns() {
 
 #[test]
 fn records_of_dead_announcers_are_not_handed_over() {
-    let mut mesh = Mesh::joined(17, 6);
+    let mut mesh = SimulatedMesh::joined(17, 6);
     let dead = mesh.ids[2];
     let other = mesh.ids[3];
     mesh.announce(dead, key(1), "of the dead").unwrap();
@@ -174,7 +174,7 @@ fn records_of_dead_announcers_are_not_handed_over() {
 #[test]
 fn watch_started_in_isolation_is_looked_up_on_first_contact() {
     // Run right after startup, while the monotonic clock is still near zero.
-    let mut mesh = Mesh::new(18, Faults { loss: 0, latency_ms: (1, 5) }, KademliaConfig::default());
+    let mut mesh = SimulatedMesh::new(18, Faults { loss: 0, latency_ms: (1, 5) }, KademliaConfig::default());
     let announcer = mesh.add();
     let newcomer = mesh.add();
     mesh.announce(announcer, key(1), "value").unwrap();
@@ -187,7 +187,7 @@ fn watch_started_in_isolation_is_looked_up_on_first_contact() {
 
 #[test]
 fn second_watch_after_first_contact_triggers_lookup() {
-    let mut mesh = Mesh::new(19, Faults { loss: 0, latency_ms: (1, 2) }, KademliaConfig::default());
+    let mut mesh = SimulatedMesh::new(19, Faults { loss: 0, latency_ms: (1, 2) }, KademliaConfig::default());
     let announcer = mesh.add();
     let newcomer = mesh.add();
     mesh.announce(announcer, key(1), "value").unwrap();
@@ -202,7 +202,7 @@ fn second_watch_after_first_contact_triggers_lookup() {
 
 #[test]
 fn watch_hides_dead_announcer_before_holders_do() {
-    let mut mesh = Mesh::joined(16, 8);
+    let mut mesh = SimulatedMesh::joined(16, 8);
     let announcer = mesh.ids[2];
     let other = mesh.ids[3];
     let watcher = mesh.ids[4];
@@ -234,7 +234,7 @@ fn watch_hides_dead_announcer_before_holders_do() {
 
 #[test]
 fn failed_watch_recovers_once_peer_is_reported_dead() {
-    let mut mesh = Mesh::joined(20, 2);
+    let mut mesh = SimulatedMesh::joined(20, 2);
     let watcher = mesh.ids[0];
     let other = mesh.ids[1];
     mesh.dead.insert(other);
@@ -248,7 +248,7 @@ fn failed_watch_recovers_once_peer_is_reported_dead() {
 
 #[test]
 fn watch_moves_to_new_holders() {
-    let mut mesh = Mesh::joined(6, 80);
+    let mut mesh = SimulatedMesh::joined(6, 80);
     let watcher = mesh.ids[5];
     let announcer = mesh.ids[40];
     mesh.watch(watcher, key(1));
@@ -270,7 +270,7 @@ fn watch_moves_to_new_holders() {
 
 #[test]
 fn pushes_stop_after_unwatch() {
-    let mut mesh = Mesh::joined(7, 40);
+    let mut mesh = SimulatedMesh::joined(7, 40);
     let watcher = mesh.ids[5];
     let announcer = mesh.ids[30];
     mesh.watch(watcher, key(1));
@@ -289,7 +289,7 @@ fn large_results_are_paged_then_sampled() {
         quotas: Quotas { answer_records: 150, ..Quotas::default() },
         ..KademliaConfig::default()
     };
-    let mut mesh = Mesh::new(8, Faults { loss: 0, latency_ms: (5, 10) }, config);
+    let mut mesh = SimulatedMesh::new(8, Faults { loss: 0, latency_ms: (5, 10) }, config);
     mesh.grow(240);
     let value: &'static str = Box::leak("x".repeat(1000).into_boxed_str());
     for n in 0..120 {
@@ -311,7 +311,7 @@ fn large_results_are_paged_then_sampled() {
 
 #[test]
 fn records_expire_unless_republished() {
-    let mut mesh = Mesh::joined(9, 40);
+    let mut mesh = SimulatedMesh::joined(9, 40);
     let living = mesh.ids[10];
     let dying = mesh.ids[20];
     mesh.announce(living, key(1), "living").unwrap();
@@ -334,12 +334,12 @@ fn records_expire_unless_republished() {
 
 #[test]
 fn records_from_previous_instance_are_ignored() {
-    let mut mesh = Mesh::joined(17, 30);
+    let mut mesh = SimulatedMesh::joined(17, 30);
     let announcer = mesh.ids[2];
     let watcher = mesh.ids[4];
     let finder = mesh.ids[6];
     let ids: Vec<NodeId> = mesh.ids.iter().copied().filter(|id| *id != announcer).collect();
-    let set_instance = |mesh: &mut Mesh, id: NodeId, life: u64| {
+    let set_instance = |mesh: &mut SimulatedMesh, id: NodeId, life: u64| {
         mesh.with(id, |node, now, out| node.set_peer_instance(now, &announcer, life, out));
     };
     ids.iter().for_each(|id| set_instance(&mut mesh, *id, 1));
@@ -373,7 +373,7 @@ fn records_from_previous_instance_are_ignored() {
 
 #[test]
 fn dead_peer_delays_small_mesh_lookup_briefly() {
-    let mut mesh = Mesh::joined(18, 5);
+    let mut mesh = SimulatedMesh::joined(18, 5);
     mesh.announce(mesh.ids[1], key(1), "value").unwrap();
     mesh.dead.insert(mesh.ids[2]);
     let before = mesh.now;
@@ -384,7 +384,7 @@ fn dead_peer_delays_small_mesh_lookup_briefly() {
 
 #[test]
 fn node_with_wrong_clock_can_announce_and_find() {
-    let mut mesh = Mesh::joined(20, 30);
+    let mut mesh = SimulatedMesh::joined(20, 30);
     let behind = mesh.ids[5];
     let other = mesh.ids[9];
     mesh.announce(behind, key(1), "before").unwrap();
@@ -404,7 +404,7 @@ fn node_with_wrong_clock_can_announce_and_find() {
 
 #[test]
 fn record_signed_with_fast_clock_stays_stored() {
-    let mut mesh = Mesh::joined(21, 4);
+    let mut mesh = SimulatedMesh::joined(21, 4);
     let announcer = mesh.ids[0];
     let holder = mesh.ids[1];
     mesh.announce(announcer, key(1), "value").unwrap();
@@ -420,7 +420,7 @@ fn record_signed_with_fast_clock_stays_stored() {
 
 #[test]
 fn only_peer_gets_full_request_timeout() {
-    let mut mesh = Mesh::joined(19, 2);
+    let mut mesh = SimulatedMesh::joined(19, 2);
     mesh.dead.insert(mesh.ids[0]);
     let before = mesh.now;
     assert!(mesh.find(mesh.ids[1], key(1), 1).is_err());
@@ -429,7 +429,7 @@ fn only_peer_gets_full_request_timeout() {
 
 #[test]
 fn withdrawal_supersedes_late_older_record() {
-    let mut mesh = Mesh::joined(10, 25);
+    let mut mesh = SimulatedMesh::joined(10, 25);
     let announcer = mesh.ids[3];
     let holder = mesh.closest(&key(1), 1)[0];
     let (announcer, holder) = if announcer == holder { (mesh.ids[4], holder) } else { (announcer, holder) };
@@ -444,7 +444,7 @@ fn withdrawal_supersedes_late_older_record() {
 
 #[test]
 fn forged_expired_and_foreign_records_are_refused() {
-    let mut mesh = Mesh::joined(11, 3);
+    let mut mesh = SimulatedMesh::joined(11, 3);
     let holder = mesh.ids[1];
     let secret = SecretKey::from_seed([99; 32]);
     let body = RecordBody {
@@ -477,7 +477,7 @@ fn forged_expired_and_foreign_records_are_refused() {
 
 #[test]
 fn node_with_clock_set_back_supersedes_its_old_record() {
-    let mut mesh = Mesh::joined(12, 30);
+    let mut mesh = SimulatedMesh::joined(12, 30);
     let announcer = mesh.ids[9];
     mesh.announce(announcer, key(1), "former").unwrap();
     // Set the clock back by less than the threshold for skew correction.
@@ -491,7 +491,7 @@ fn node_with_clock_set_back_supersedes_its_old_record() {
 
 #[test]
 fn slow_peer_does_not_stall_lookup() {
-    let mut mesh = Mesh::joined(13, 100);
+    let mut mesh = SimulatedMesh::joined(13, 100);
     let near: Vec<NodeId> = mesh.closest(&key(1), 3);
     let from = *mesh.ids.iter().find(|id| !near.contains(id)).unwrap();
     for id in &near {
@@ -506,7 +506,7 @@ fn slow_peer_does_not_stall_lookup() {
 
 #[test]
 fn disjoint_paths_find_same_records() {
-    let mut mesh = Mesh::joined(14, 100);
+    let mut mesh = SimulatedMesh::joined(14, 100);
     let announcer = mesh.ids[3];
     let finder = mesh.ids[60];
     mesh.announce(announcer, key(1), "value").unwrap();
@@ -518,7 +518,8 @@ fn disjoint_paths_find_same_records() {
 #[test]
 fn same_seed_is_deterministic() {
     let run = |seed| {
-        let mut mesh = Mesh::new(seed, Faults { loss: 5, latency_ms: (1, 90) }, KademliaConfig::default());
+        let mut mesh =
+            SimulatedMesh::new(seed, Faults { loss: 5, latency_ms: (1, 90) }, KademliaConfig::default());
         mesh.grow(40);
         mesh.announce(mesh.ids[7], key(1), "v").unwrap();
         mesh.watch(mesh.ids[9], key(1));
@@ -532,7 +533,7 @@ fn same_seed_is_deterministic() {
 
 #[test]
 fn idle_mesh_sends_few_requests() {
-    let mut mesh = Mesh::joined(15, 100);
+    let mut mesh = SimulatedMesh::joined(15, 100);
     for n in 0..10 {
         mesh.announce(mesh.ids[n as usize * 9], key(n), "v").unwrap();
     }
@@ -550,7 +551,7 @@ fn numbered(n: usize) -> Key {
 
 #[test]
 fn response_cost_is_independent_of_watch_count() {
-    let mut mesh = Mesh::joined(22, 3);
+    let mut mesh = SimulatedMesh::joined(22, 3);
     let watcher = mesh.ids[1];
     let lost = mesh.ids[2];
     (0..1_000).for_each(|n| mesh.watch(watcher, numbered(n)));
@@ -569,7 +570,7 @@ fn response_cost_is_independent_of_watch_count() {
 #[test]
 fn churn_costs_few_requests_with_many_records() {
     const RECORDS: usize = 640;
-    let mut mesh = Mesh::joined(24, 5);
+    let mut mesh = SimulatedMesh::joined(24, 5);
     let announcer = mesh.ids[1];
     for n in 0..RECORDS {
         let op = mesh.op();
@@ -600,7 +601,7 @@ fn churn_costs_few_requests_with_many_records() {
 fn announce_fails_when_all_other_holders_are_full() {
     let quotas = Quotas { per_announcer: 2, ..Quotas::default() };
     let config = KademliaConfig { quotas, ..KademliaConfig::default() };
-    let mut mesh = Mesh::new(25, Faults { loss: 0, latency_ms: (1, 5) }, config);
+    let mut mesh = SimulatedMesh::new(25, Faults { loss: 0, latency_ms: (1, 5) }, config);
     mesh.grow(3);
     for n in 0..2 {
         assert_eq!(mesh.announce(mesh.ids[0], key(n), "value").unwrap().holders, 3);
@@ -618,7 +619,7 @@ fn all_watches_are_renewed_under_backlog() {
     const WATCHES: usize = 450;
     // At ten sequential lookups per second, renewing all watches takes most of the registration time.
     let config = KademliaConfig { background_max: 1, ..KademliaConfig::default() };
-    let mut mesh = Mesh::new(23, Faults { loss: 0, latency_ms: (50, 50) }, config);
+    let mut mesh = SimulatedMesh::new(23, Faults { loss: 0, latency_ms: (50, 50) }, config);
     mesh.grow(2);
     let watcher = mesh.ids[0];
     let holder = mesh.ids[1];

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use macula_proto::{Key, NodeId};
 
-use super::mesh_test::{Faults, Mesh, key};
+use super::mesh_test::{Faults, SimulatedMesh, key};
 use super::{Effect, KademliaConfig, Node, Request, Response, StoreOutcome, Stored};
 
 const HOUR: Duration = Duration::from_hours(1);
@@ -15,14 +15,14 @@ const HOUR: Duration = Duration::from_hours(1);
 /// A mesh with infrequent maintenance, so that days can be simulated quickly. Every node knows the process
 /// instance id of each peer.
 struct LongRunningMesh {
-    mesh: Mesh,
+    mesh: SimulatedMesh,
     instances: BTreeMap<NodeId, u64>,
 }
 
 impl LongRunningMesh {
     fn new(seed: u64, count: usize) -> Self {
         let config = KademliaConfig { refresh_interval: 12 * HOUR, ..KademliaConfig::default() };
-        let mut mesh = Mesh::new(seed, Faults { loss: 0, latency_ms: (1, 5) }, config);
+        let mut mesh = SimulatedMesh::new(seed, Faults { loss: 0, latency_ms: (1, 5) }, config);
         mesh.grow(count);
         let instances = mesh.ids.iter().map(|id| (*id, 0)).collect();
         let mut days = Self { mesh, instances };
@@ -173,7 +173,7 @@ fn restarted_announcer_replaces_and_withdraws_old_record() {
 
 #[test]
 fn burst_of_new_nodes_all_receive_their_records() {
-    let mut mesh = Mesh::joined(6, 25);
+    let mut mesh = SimulatedMesh::joined(6, 25);
     let announcer = mesh.ids[0];
     let key = Key::from(announcer);
     assert_eq!(mesh.announce(announcer, key, "value").unwrap().holders, 20);

@@ -6,9 +6,10 @@ use bytes::Bytes;
 use macula_dht::kademlia::{LookupStep, StepOutcome};
 use macula_dht::{Directory, DirectoryError, KademliaConfig};
 use macula_proto::{Frame, FrameKind, Key, Realm, wire};
+use macula_testkit::{wait_for_within, wait_until_within};
 use macula_transport::memory::Faults;
 use macula_transport::{StreamError, StreamRx, StreamTx, Target, Transport};
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
 use crate::mesh::{Mesh, Node};
 
@@ -40,12 +41,8 @@ async fn watch_created_before_joining_catches_up() {
     second.kademlia.bootstrap(vec![target.clone()]).await.unwrap();
     first.kademlia.announce(key(1), Bytes::from_static(b"there")).await.unwrap();
     early.kademlia.bootstrap(vec![target]).await.unwrap();
-    let shown = timeout(Duration::from_secs(5), async {
-        while watch.current().records.is_empty() {
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
-    });
-    shown.await.expect("the watch catches up by itself");
+    let has_records = || !watch.current().records.is_empty();
+    wait_until_within(Duration::from_secs(5), "the watch catches up by itself", has_records).await;
 
     let announced = second.kademlia.announce(key(1), Bytes::from_static(b"new")).await.unwrap();
     assert_eq!((announced.watchers_told, announced.watchers_lapsed), (1, 0));
@@ -70,12 +67,8 @@ async fn hung_watcher_delays_announcement_only_briefly() {
     assert!(started.elapsed() < Duration::from_secs(8), "{:?}", started.elapsed());
     assert_eq!((announced.watchers_told, announced.watchers_lapsed), (0, 1));
     mesh.network.resume(nodes[4].id);
-    let shown = timeout(Duration::from_secs(60), async {
-        while watch.current().by(&nodes[0].id).is_none() {
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
-    });
-    shown.await.expect("its next refresh shows the record");
+    let has_record = || watch.current().by(&nodes[0].id).is_some();
+    wait_until_within(Duration::from_secs(60), "the next refresh shows the record", has_record).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -92,12 +85,11 @@ async fn saved_table_allows_rejoin_without_seeds() {
     let again = mesh.lone(7);
     assert_eq!(again.kademlia.import_table(saved), 6);
     assert_eq!(again.kademlia.import_table(Bytes::from_static(b"\xff\xff")), 0);
-    let joined = timeout(Duration::from_secs(10), async {
-        while again.kademlia.routing_table().await.unwrap().len() < 6 {
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
-    });
-    joined.await.expect("the saved contacts should respond");
+    wait_for_within(Duration::from_secs(10), "all saved contacts respond", async || {
+        let contacts = again.kademlia.routing_table().await.unwrap().len();
+        if contacts >= 6 { Ok(()) } else { Err(contacts) }
+    })
+    .await;
     again.kademlia.announce(key(1), Bytes::from_static(b"after")).await.unwrap();
     let found = again.kademlia.find(key(1)).await.unwrap();
     assert_eq!(found.by(&again.id).unwrap().value, "after", "the record from after the restart should win");
@@ -115,12 +107,8 @@ async fn partitioned_lookup_reports_unreachable() {
     let found = nodes[0].kademlia.find(key(9)).await;
     assert!(matches!(found, Err(DirectoryError::Unreachable { asked: 1.., .. })), "{found:?}");
     mesh.network.heal_all();
-    let healed = timeout(Duration::from_secs(60), async {
-        while nodes[0].kademlia.find(key(9)).await.is_err() {
-            tokio::time::sleep(Duration::from_millis(500)).await;
-        }
-    });
-    healed.await.expect("the partitioned node should reconnect");
+    let find = async || nodes[0].kademlia.find(key(9)).await;
+    wait_for_within(Duration::from_secs(60), "the partitioned node reconnects", find).await;
 }
 
 #[tokio::test(start_paused = true)]

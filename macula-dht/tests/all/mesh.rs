@@ -6,16 +6,16 @@ use std::time::Duration;
 
 use macula_dht::{Kademlia, KademliaConfig};
 use macula_proto::{AllowAll, Clock, Ed25519Verifier, Frame, NodeId};
+use macula_testkit::RunningNode;
 use macula_transport::memory::{Faults, MemoryConfig, MemoryNetwork, MemoryTransport};
 use macula_transport::{Inbound, LaneId, PeerEvent, Target, TokioClock, Transport};
 use parking_lot::Mutex;
-use tokio_util::sync::CancellationToken;
 
 pub(crate) struct Mesh {
     pub(crate) network: MemoryNetwork,
     config: KademliaConfig,
     clock: Arc<dyn Clock>,
-    nodes: Mutex<BTreeMap<NodeId, Node>>,
+    nodes: Mutex<BTreeMap<NodeId, RunningNode<Node>>>,
 }
 
 #[derive(Clone)]
@@ -23,7 +23,6 @@ pub(crate) struct Node {
     pub(crate) id: NodeId,
     pub(crate) kademlia: Kademlia<MemoryTransport>,
     pub(crate) transport: MemoryTransport,
-    stop: CancellationToken,
 }
 
 /// Routes a transport's inbound traffic to its directory.
@@ -78,20 +77,16 @@ impl Mesh {
             Arc::new(AllowAll),
             n.into(),
         );
-        let stop = CancellationToken::new();
-        tokio::spawn(driver.run(stop.clone()));
-        let serving = transport.clone();
         let wiring = Wiring(kademlia.clone());
-        let until = stop.clone();
-        tokio::spawn(async move { serving.serve(wiring, until).await });
-        let node = Node { id, kademlia, transport, stop };
-        self.nodes.lock().insert(id, node.clone());
+        let node = Node { id, kademlia, transport: transport.clone() };
+        let serve = |stop| async move { transport.serve(wiring, stop).await };
+        self.nodes.lock().insert(id, RunningNode::spawn(node.clone(), serve, |stop| driver.run(stop)));
         node
     }
 
     /// Starts a node and bootstraps it through the first node of the mesh.
     pub(crate) async fn node(&self, n: u8) -> Node {
-        let seed = self.nodes.lock().values().map(|node| node.transport.local()).find(is_first);
+        let seed = self.nodes.lock().values().map(|running| running.node.transport.local()).find(is_first);
         let node = self.lone(n);
         if let Some(seed) = seed {
             node.kademlia.bootstrap(vec![Target::Addr(seed.addrs[0])]).await.expect("the first node answers");
@@ -102,12 +97,8 @@ impl Mesh {
     /// Crashes a node and reports its death to the others, as membership would.
     pub(crate) async fn kill(&self, id: NodeId) {
         self.network.crash(id);
-        let node = self.nodes.lock().remove(&id).expect("the node should be running");
-        node.stop.cancel();
-        let others: Vec<Node> = self.nodes.lock().values().cloned().collect();
-        for other in others {
-            other.kademlia.peer_lost(id);
-        }
+        self.nodes.lock().remove(&id).expect("the node should be running").cancel();
+        self.nodes.lock().values().for_each(|other| other.node.kademlia.peer_lost(id));
         tokio::time::sleep(Duration::from_secs(5)).await; // tidy: allow(sleep): every user runs under paused time
     }
 }

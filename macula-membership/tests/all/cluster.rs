@@ -1,4 +1,4 @@
-//! A test cluster of [`Swim`] nodes on the in-memory network.
+//! A test cluster on the in-memory network, which runs [`Swim`] or another membership protocol.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -6,15 +6,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use macula_membership::conformance::{Faulty, Harness};
-use macula_membership::{Swim, SwimConfig};
+use macula_membership::{Membership, Swim, SwimConfig};
 use macula_proto::{Ed25519Verifier, Frame, NodeId};
+use macula_testkit::RunningNode;
 use macula_transport::memory::{MemoryConfig, MemoryNetwork, MemoryRx, MemoryTransport, MemoryTx};
 use macula_transport::{Inbound, LaneId, PeerEvent, Target, TokioClock, Transport};
 use parking_lot::Mutex;
-use tokio::task::JoinHandle;
-use tokio_util::sync::CancellationToken;
 
 pub(crate) type Node = Swim<MemoryTransport>;
+pub(crate) type SwimCluster = Cluster<SwimConfig>;
+pub(crate) type Running = RunningNode<MemoryTransport>;
 
 struct Route(Node);
 
@@ -34,63 +35,63 @@ impl Inbound<MemoryTransport> for Route {
     }
 }
 
-pub(crate) struct SwimCluster {
+/// The configuration of a membership protocol.
+pub(crate) trait Protocol: Default {
+    type Node: Membership;
+
+    /// Starts node `n` on `transport`.
+    fn spawn(&self, n: u8, transport: MemoryTransport, clock: TokioClock) -> (Self::Node, Running);
+}
+
+impl Protocol for SwimConfig {
+    type Node = Node;
+
+    fn spawn(&self, n: u8, transport: MemoryTransport, clock: TokioClock) -> (Node, Running) {
+        let key = Arc::new(MemoryConfig::from(n).key);
+        let verifier = Arc::new(Ed25519Verifier);
+        let (swim, driver) =
+            Swim::new(transport.clone(), self.clone(), key, verifier, Arc::new(clock), n.into());
+        let route = Route(swim.clone());
+        let serving = transport.clone();
+        let serve = |stop| async move { serving.serve(route, stop).await };
+        (swim, RunningNode::spawn(transport, serve, |stop| driver.run(stop)))
+    }
+}
+
+pub(crate) struct Cluster<P> {
     pub(crate) network: MemoryNetwork,
-    pub(crate) clock: TokioClock,
-    pub(crate) config: SwimConfig,
+    clock: TokioClock,
+    pub(crate) config: P,
     pub(crate) running: Mutex<BTreeMap<u8, Running>>,
 }
 
-pub(crate) struct Running {
-    id: NodeId,
-    pub(crate) transport: MemoryTransport,
-    stop: CancellationToken,
-    pub(crate) driver: JoinHandle<()>,
-}
-
-impl SwimCluster {
+impl<P: Protocol> Cluster<P> {
     pub(crate) fn new(seed: u64) -> Self {
         Self {
             network: MemoryNetwork::new(seed),
             clock: TokioClock::default(),
-            config: SwimConfig::default(),
+            config: P::default(),
             running: Mutex::default(),
         }
     }
 
-    pub(crate) fn node(&self, n: u8) -> Node {
-        let config = MemoryConfig::from(n);
-        let key = Arc::new(config.key.clone());
-        let transport = self.network.node(config);
-        let clock = Arc::new(self.clock);
-        let verifier = Arc::new(Ed25519Verifier);
-        let (swim, driver) =
-            Swim::new(transport.clone(), self.config.clone(), key, verifier, clock, n.into());
-        let stop = CancellationToken::new();
-        let id = transport.local().id;
-        let serving = transport.clone();
-        let route = Route(swim.clone());
-        tokio::spawn({
-            let stop = stop.clone();
-            async move { serving.serve(route, stop).await }
-        });
-        let driver = tokio::spawn(driver.run(stop.clone()));
-        self.running.lock().insert(n, Running { id, transport, stop, driver });
-        swim
+    pub(crate) fn node(&self, n: u8) -> P::Node {
+        let (node, running) = self.config.spawn(n, self.network.node(n), self.clock);
+        self.running.lock().insert(n, running);
+        node
     }
 
     pub(crate) fn kill(&self, n: u8) {
         let running = self.running.lock().remove(&n).expect("the node should be running");
-        self.network.crash(running.id);
-        running.driver.abort();
-        running.stop.cancel();
+        self.network.crash(running.node.local().id);
+        running.abort_layer();
     }
 }
 
-impl Harness for SwimCluster {
-    type Membership = Node;
+impl<P: Protocol> Harness for Cluster<P> {
+    type Membership = P::Node;
 
-    async fn start(&self, n: u8) -> Node {
+    async fn start(&self, n: u8) -> P::Node {
         self.node(n)
     }
 
@@ -105,7 +106,7 @@ impl Harness for SwimCluster {
     }
 }
 
-impl Faulty for SwimCluster {
+impl<P: Protocol> Faulty for Cluster<P> {
     fn partition(&self, one: &[NodeId], other: &[NodeId]) {
         self.network.partition_sides(one, other);
     }

@@ -120,7 +120,7 @@ async fn replacement_driver_resumes_with_same_state() {
         node.join(vec![seed(&nodes[0])]).await.expect("the seed should be reachable");
     }
     until("all three", &nodes, |members| members.len() == 3).await;
-    cluster.running.lock()[&1].driver.abort();
+    cluster.running.lock()[&1].abort_layer();
     tokio::time::sleep(Duration::from_secs(2)).await;
     let stop = CancellationToken::new();
     tokio::spawn(nodes[0].driver().run(stop.clone()));
@@ -136,7 +136,7 @@ async fn garbage_is_counted_and_dropped() {
     let one = cluster.node(1);
     let two = cluster.node(2);
     two.join(vec![seed(&one)]).await.expect("the seed should be reachable");
-    let transport = cluster.running.lock()[&2].transport.clone();
+    let transport = cluster.running.lock()[&2].node.clone();
     let header = wire::Hello::default();
     for kind in [FrameKind::SWIM_PING_REQ, FrameKind::SWIM_SYNC] {
         let frame = Frame::new(kind, &header, bytes::Bytes::new()).expect("small");

@@ -23,7 +23,7 @@ struct Node {
     ahead: u64,
 }
 
-struct Mesh {
+struct Replicas {
     nodes: Vec<Node>,
     day: u64,
     random: StdRng,
@@ -32,7 +32,7 @@ struct Mesh {
     names: BTreeSet<Actor>,
 }
 
-impl Mesh {
+impl Replicas {
     fn new(seed: u64) -> Self {
         let node = |number: u64| Node {
             run: Actor { node: number + 1, run: 1 << 16 },
@@ -99,27 +99,31 @@ impl Mesh {
 #[test]
 fn pruning_old_actors_preserves_values() {
     for seed in 0..2 {
-        let mut mesh = Mesh::new(seed);
+        let mut replicas = Replicas::new(seed);
         for _ in 0..180 {
-            mesh.day += 4;
-            (0..5).for_each(|node| mesh.live(node));
-            mesh.update_placement();
+            replicas.day += 4;
+            (0..5).for_each(|node| replicas.live(node));
+            replicas.update_placement();
         }
-        mesh.nodes.iter_mut().for_each(|node| node.back_on = 0);
-        mesh.update_placement();
-        mesh.update_placement();
-        assert!(mesh.names.len() > 120, "only {} actors were used", mesh.names.len());
-        for node in &mesh.nodes {
+        replicas.nodes.iter_mut().for_each(|node| node.back_on = 0);
+        replicas.update_placement();
+        replicas.update_placement();
+        assert!(replicas.names.len() > 120, "only {} actors were used", replicas.names.len());
+        for node in &replicas.nodes {
             assert_eq!(
                 node.objects.each_ref().map(Object::digest),
-                mesh.nodes[0].objects.each_ref().map(Object::digest)
+                replicas.nodes[0].objects.each_ref().map(Object::digest)
             );
             let [counter, set, map] = node.objects.each_ref().map(Object::content);
-            let now = UnixMillis(mesh.day * DAY);
-            assert_eq!(view(counter, Kind::Counter, &[], now), View::Counter(mesh.counted), "seed {seed}");
+            let now = UnixMillis(replicas.day * DAY);
+            assert_eq!(
+                view(counter, Kind::Counter, &[], now),
+                View::Counter(replicas.counted),
+                "seed {seed}"
+            );
             let visits = [("visits".to_owned(), Kind::Counter)];
-            assert_eq!(view(map, Kind::Map, &visits, now), View::Counter(mesh.counted), "seed {seed}");
-            assert_eq!(view(set, Kind::Set, &[], now), View::Set(mesh.elements.clone()), "seed {seed}");
+            assert_eq!(view(map, Kind::Map, &visits, now), View::Counter(replicas.counted), "seed {seed}");
+            assert_eq!(view(set, Kind::Set, &[], now), View::Set(replicas.elements.clone()), "seed {seed}");
             let (Content::Counter(counter), Content::Rows(map), Content::Rows(set)) = (counter, map, set)
             else {
                 panic!("unexpected content types")

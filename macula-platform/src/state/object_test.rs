@@ -21,7 +21,7 @@ fn actor(node: usize) -> Actor {
     Actor { node: node as u64 + 1, run: 7 << 16 }
 }
 
-struct Mesh {
+struct Replicas {
     kind: Kind,
     random: StdRng,
     objects: Vec<Object>,
@@ -30,7 +30,7 @@ struct Mesh {
     elements: BTreeSet<Bytes>,
 }
 
-impl Mesh {
+impl Replicas {
     fn new(kind: Kind, seed: u64) -> Self {
         let random = StdRng::seed_from_u64(seed);
         let objects = vec![Object::new(kind); 4];
@@ -143,20 +143,24 @@ impl Mesh {
 fn replicas_converge_under_unreliable_delivery() {
     for kind in Kind::ALL {
         for seed in 0..12 {
-            let mut mesh = Mesh::new(kind, seed);
-            (0..150).for_each(|_| mesh.step());
+            let mut replicas = Replicas::new(kind, seed);
+            (0..150).for_each(|_| replicas.step());
             // The deltas still in flight are lost.
             for (to, from) in [(0, 1), (0, 2), (0, 3), (1, 0), (2, 0), (3, 0)] {
-                mesh.take_over(to, from, false);
+                replicas.take_over(to, from, false);
             }
-            let counted = View::Counter(mesh.counted);
-            let elements = View::Set(mesh.elements.clone());
+            let counted = View::Counter(replicas.counted);
+            let elements = View::Set(replicas.elements.clone());
             for at in 0..4 {
-                assert_eq!(mesh.objects[at].whole(), mesh.objects[0].whole(), "{kind}, seed {seed}");
-                assert_eq!(mesh.objects[at].digest(), mesh.objects[0].digest(), "{kind}, seed {seed}");
-                match mesh.view(at) {
-                    View::Counter(count) => assert_eq!(count, mesh.counted, "seed {seed}"),
-                    View::Set(all) => assert_eq!(all, mesh.elements, "seed {seed}"),
+                assert_eq!(replicas.objects[at].whole(), replicas.objects[0].whole(), "{kind}, seed {seed}");
+                assert_eq!(
+                    replicas.objects[at].digest(),
+                    replicas.objects[0].digest(),
+                    "{kind}, seed {seed}"
+                );
+                match replicas.view(at) {
+                    View::Counter(count) => assert_eq!(count, replicas.counted, "seed {seed}"),
+                    View::Set(all) => assert_eq!(all, replicas.elements, "seed {seed}"),
                     View::Map(fields) => {
                         let get = |kind| fields.get(&("field".to_owned(), kind));
                         assert_eq!(
@@ -181,12 +185,12 @@ fn replicas_converge_under_unreliable_delivery() {
 fn coalesced_deltas_equal_individual_deltas() {
     for kind in Kind::ALL {
         for seed in 0..20 {
-            let mut mesh = Mesh::new(kind, seed);
-            (0..40).for_each(|_| mesh.step());
-            mesh.in_flight.clear();
-            (0..12).for_each(|_| mesh.edit(1));
-            let changes: Vec<_> = mesh.in_flight.drain(..).filter(|(to, _)| *to == 0).collect();
-            let mut one_by_one = mesh.objects[0].clone();
+            let mut replicas = Replicas::new(kind, seed);
+            (0..40).for_each(|_| replicas.step());
+            replicas.in_flight.clear();
+            (0..12).for_each(|_| replicas.edit(1));
+            let changes: Vec<_> = replicas.in_flight.drain(..).filter(|(to, _)| *to == 0).collect();
+            let mut one_by_one = replicas.objects[0].clone();
             changes.iter().for_each(|(_, change)| drop(one_by_one.join(kind, change).unwrap()));
             for is_reversed in [false, true] {
                 let mut changes: Vec<_> = changes.iter().map(|(_, change)| change).collect();
@@ -196,7 +200,7 @@ fn coalesced_deltas_equal_individual_deltas() {
                 let mut sum = changes[0].clone();
                 assert!(changes[1..].iter().all(|change| sum.add(change)));
                 assert!(sum.to_bytes().len() <= sum.bytes());
-                let mut at_once = mesh.objects[0].clone();
+                let mut at_once = replicas.objects[0].clone();
                 at_once.join(kind, &sum).unwrap();
                 assert_eq!(at_once.whole(), one_by_one.whole(), "{kind}, seed {seed}");
             }
@@ -207,26 +211,26 @@ fn coalesced_deltas_equal_individual_deltas() {
 #[test]
 fn deletion_wins_over_concurrent_updates() {
     for kind in Kind::ALL {
-        let mut mesh = Mesh::new(kind, 1);
-        (0..9).for_each(|_| mesh.edit(0));
-        let before = mesh.objects[0].whole();
-        mesh.deliver(1, &before);
-        let deleted = mesh.objects[1].delete(kind, NOW, actor(1));
-        mesh.edit(0);
-        let ignored = mesh.objects[0].whole();
-        let joined = mesh.objects[1].join(kind, &ignored).unwrap();
-        assert!(!joined.is_changed && mesh.objects[1].is_untouched());
-        assert!(mesh.objects[0].join(kind, &deleted).unwrap().is_new);
-        assert_eq!(mesh.objects[0].whole(), deleted);
+        let mut replicas = Replicas::new(kind, 1);
+        (0..9).for_each(|_| replicas.edit(0));
+        let before = replicas.objects[0].whole();
+        replicas.deliver(1, &before);
+        let deleted = replicas.objects[1].delete(kind, NOW, actor(1));
+        replicas.edit(0);
+        let ignored = replicas.objects[0].whole();
+        let joined = replicas.objects[1].join(kind, &ignored).unwrap();
+        assert!(!joined.is_changed && replicas.objects[1].is_untouched());
+        assert!(replicas.objects[0].join(kind, &deleted).unwrap().is_new);
+        assert_eq!(replicas.objects[0].whole(), deleted);
         assert_ne!(
-            mesh.objects[0].digest(),
+            replicas.objects[0].digest(),
             Object::new(kind).digest(),
             "a tombstone must change the digest"
         );
         let other = if kind == Kind::Counter { Kind::Set } else { Kind::Counter };
         let wrong = Object::new(other).delete(other, UnixMillis(NOW.0 + 5), actor(2));
-        assert!(mesh.objects[0].join(kind, &wrong).is_err());
-        assert_eq!(mesh.objects[0].whole(), deleted, "a rejected delta must have no effect");
+        assert!(replicas.objects[0].join(kind, &wrong).is_err());
+        assert_eq!(replicas.objects[0].whole(), deleted, "a rejected delta must have no effect");
     }
 }
 
@@ -247,11 +251,13 @@ fn emptied_set_expires_after_its_generation() {
 fn encoding_is_canonical_and_corrupt_input_is_safe() {
     for kind in Kind::ALL {
         for seed in 0..3 {
-            let mut mesh = Mesh::new(kind, seed);
-            (0..40).for_each(|_| mesh.step());
-            let change =
-                mesh.in_flight.last().map_or_else(|| mesh.objects[0].whole(), |(_, change)| change.clone());
-            for change in [change, mesh.objects[1].whole()] {
+            let mut replicas = Replicas::new(kind, seed);
+            (0..40).for_each(|_| replicas.step());
+            let change = replicas
+                .in_flight
+                .last()
+                .map_or_else(|| replicas.objects[0].whole(), |(_, change)| change.clone());
+            for change in [change, replicas.objects[1].whole()] {
                 let bytes = change.to_bytes();
                 assert!(
                     bytes.len() <= change.bytes(),
@@ -264,17 +270,19 @@ fn encoding_is_canonical_and_corrupt_input_is_safe() {
                 assert!(lengths.all(|length| Delta::from_bytes(bytes.slice(..length)).is_err()));
                 for _ in 0..100 {
                     let mut garbage = bytes.to_vec();
-                    for _ in 0..mesh.random.random_range(1..4) {
-                        let at = mesh.random.random_range(0..garbage.len());
-                        garbage[at] = [0, 1, 127, 255, mesh.random.random()][mesh.random.random_range(0..5)];
+                    for _ in 0..replicas.random.random_range(1..4) {
+                        let at = replicas.random.random_range(0..garbage.len());
+                        garbage[at] =
+                            [0, 1, 127, 255, replicas.random.random()][replicas.random.random_range(0..5)];
                     }
                     let garbage = Bytes::from(garbage);
                     if let Ok(read) = Delta::from_bytes(garbage.clone()) {
                         assert_eq!(read.to_bytes(), garbage, "{read:?}");
                         // Any delta that decodes must be safe to join, view and edit.
-                        let mut object = mesh.objects[2].clone();
+                        let mut object = replicas.objects[2].clone();
                         if object.join(kind, &read).is_ok() {
-                            let edit = mesh.random_edit(kind, Some(&view(object.content(), kind, &[], NOW)));
+                            let edit =
+                                replicas.random_edit(kind, Some(&view(object.content(), kind, &[], NOW)));
                             let _ = object.edit(kind, NOW, actor(2), edit);
                         }
                     }

@@ -1,16 +1,16 @@
 //! Tests of the service on the in-memory network, with paused time and failing disks.
 
 use std::path::PathBuf;
-use std::sync::OnceLock;
 
 use bytes::Bytes;
 use macula_proto::{AllowAll, Frame, UnixMillis};
+use macula_testkit::RunningNode;
 use macula_transport::memory::{Faults, MemoryNetwork, MemoryRx, MemoryTransport, MemoryTx};
 use macula_transport::{Inbound, LaneId, PeerEvent, TokioClock};
 use tokio::time::{Instant, sleep};
 
 use super::*;
-use crate::served::Served;
+use crate::served::serve;
 use crate::state::message::Message;
 use crate::state::sealed::Written;
 use crate::state::search::{Search, SearchScope};
@@ -22,27 +22,20 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 
 type Node = SharedState<MemoryTransport>;
 
-#[derive(Clone, Default)]
-struct Handler(Arc<OnceLock<Node>>);
+struct Handler(Node);
 
 impl Inbound<MemoryTransport> for Handler {
     fn on_peer(&self, event: PeerEvent) {
-        if let Some(node) = self.0.get() {
-            node.on_peer(&event);
-        }
+        self.0.on_peer(&event);
     }
     fn on_datagram(&self, _from: NodeId, _frame: Frame) {}
     async fn on_lane(&self, from: NodeId, _lane: LaneId, frame: Frame) {
-        if let Some(node) = self.0.get()
-            && node.on_frame_of_many(from, &frame)
-        {
+        if self.0.on_frame_of_many(from, &frame) {
             tokio::task::yield_now().await;
         }
     }
     fn on_lane_pause(&self, _from: NodeId, _lane: LaneId) {
-        if let Some(node) = self.0.get() {
-            node.on_pause();
-        }
+        self.0.on_pause();
     }
     async fn on_stream(&self, _from: NodeId, _first: Frame, _tx: MemoryTx, _rx: MemoryRx) {}
 }
@@ -86,7 +79,7 @@ struct TestNode {
     disk: Disk,
     /// A real file, which the node uses instead of `disk`.
     file: Option<PathBuf>,
-    running: Option<Served<Node>>,
+    running: Option<RunningNode<Node>>,
 }
 
 impl Mesh {
@@ -120,11 +113,10 @@ impl Mesh {
             seed: self.starts << 8,
         };
         let node = Node::new(environment, [Realm::default()], &StateConfig::default());
-        let handler = Handler::default();
-        assert!(handler.0.set(node.clone()).is_ok());
-        let runs = node.clone();
-        let running = Served::start(node, transport, handler, |stop| async move { runs.run(stop).await });
-        self.nodes[at].running = Some(running);
+        let handler = Handler(node.clone());
+        let layer = node.clone();
+        let run = |stop| async move { layer.run(stop).await };
+        self.nodes[at].running = Some(RunningNode::spawn(node, |stop| serve(transport, handler, stop), run));
     }
 
     /// Stops a node gracefully.
@@ -331,7 +323,7 @@ async fn task_restarts_lose_nothing() {
         let editing = author.edit(Edit::Count(1), 0);
         let running = mesh.nodes[0].running.as_mut().unwrap();
         let runs = running.node.clone();
-        running.run_again(|stop| async move { runs.run(stop).await });
+        running.restart_layer(|stop| async move { runs.run(stop).await });
         timeout(TIMEOUT, editing).await.unwrap().unwrap();
         until(&reader, View::Counter(count)).await;
     }
@@ -358,7 +350,7 @@ async fn shutdown_flushes_to_disk_and_peers() {
 async fn edit_after_shutdown_fails_immediately() {
     let mesh = Mesh::new(1).await;
     let visits = mesh.open(0, Kind::Counter).await;
-    mesh.nodes[0].running.as_ref().unwrap().stop.cancel();
+    mesh.nodes[0].running.as_ref().unwrap().cancel_layer();
     sleep(Duration::from_secs(1)).await;
     let begun = Instant::now();
     let refusal = visits.edit(Edit::Count(1), 0).await.unwrap_err();

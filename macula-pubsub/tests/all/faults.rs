@@ -5,6 +5,7 @@ use std::time::Duration;
 use macula_pubsub::{
     DropLabels, DropReason, Payload, PublishError, PublishOptions, Published, SilentNode, SubscribeError,
 };
+use macula_testkit::yield_until;
 use macula_transport::memory::Faults;
 use tokio::time::Instant;
 
@@ -240,9 +241,7 @@ async fn shutdown_ends_subscriptions_and_withdraws_records() {
     let mut subscription = subscribe(&bert, "t.*").await;
     let other = subscribe(&bert, "u").await;
     publish(&anna, "t.a", 1).await;
-    while bert.subscriptions()[0].queued == 0 {
-        tokio::task::yield_now().await;
-    }
+    yield_until("the message is queued", async || bert.subscriptions()[0].queued > 0).await;
     mesh.stop(2);
     assert_eq!(number(&mut subscription).await, 1, "queued messages are still received");
     assert!(subscription.recv().await.is_none());

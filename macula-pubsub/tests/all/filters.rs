@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use macula_proto::{Frame, FrameKind, NodeId, wire};
 use macula_pubsub::{FilterLabels, FilterPlace, Payload, Published, SubscribeOptions, Subscription};
+use macula_testkit::yield_until;
 
 use crate::mesh::{Mesh, Node, name, next, realm, subscribe};
 
@@ -104,9 +105,7 @@ async fn filters_too_large_for_a_record_are_evaluated_by_the_subscribers_node() 
     for (n, subscription) in subscriptions.iter_mut().enumerate() {
         assert_eq!(text(subscription).await, format!("{{\"n\": {n}}}"));
     }
-    while bert.metrics().received.get() < 6 {
-        tokio::task::yield_now().await;
-    }
+    yield_until("all messages arrive", async || bert.metrics().received.get() >= 6).await;
     assert!(subscriptions.iter_mut().all(|subscription| subscription.try_recv().is_none()));
     assert_eq!(filtered(&bert, FilterPlace::Subscriber), 25);
 }

@@ -8,6 +8,7 @@ use macula_proto::{Frame, FrameKind, NodeId, wire};
 use macula_pubsub::{
     GROUPS_MAX, LagPolicy, Payload, PublishOptions, Published, SubscribeError, SubscribeOptions, Subscription,
 };
+use macula_testkit::yield_until;
 
 use crate::mesh::{Mesh, Node, let_pass, name, number, publish, realm, subscribe};
 
@@ -107,9 +108,7 @@ async fn local_member_with_shortest_queue_is_chosen() {
     let mut tiny = join(&bert, "t", tiny).await;
     let mut large = join(&bert, "#", workers()).await;
     publish_all(&anna, 10).await;
-    while bert.metrics().received.get() < 10 {
-        tokio::task::yield_now().await;
-    }
+    yield_until("all messages arrive", async || bert.metrics().received.get() >= 10).await;
     let tiny = numbers(&mut tiny);
     let large = numbers(&mut large);
     assert_eq!((tiny.len(), large.len()), (2, 8));

@@ -14,9 +14,9 @@ use macula_pubsub::{
     LastValues, Message, Payload, PubSub, PubSubConfig, Published, StoredValueReader, SubscribeOptions,
     Subscription,
 };
+use macula_testkit::{RunningNode, in_time};
 use macula_transport::memory::{MemoryConfig, MemoryNetwork, MemoryRx, MemoryTransport, MemoryTx};
 use macula_transport::{Inbound, LaneId, LaneMemory, PeerEvent, TokioClock, Transport};
-use tokio_util::sync::CancellationToken;
 
 pub(crate) type Node = PubSub<MemoryTransport, MemoryDirectory>;
 
@@ -33,8 +33,7 @@ pub(crate) struct Mesh {
     /// Store for the retained values of nodes that are started from now on. Requires `has_trees`.
     pub(crate) values: Option<Arc<dyn LastValues>>,
     epoch: u64,
-    ids: BTreeMap<u8, NodeId>,
-    stops: BTreeMap<u8, CancellationToken>,
+    running: BTreeMap<u8, RunningNode<NodeId>>,
 }
 
 struct Handler(Node);
@@ -70,8 +69,7 @@ impl Mesh {
             has_trees: false,
             values: None,
             epoch: 0,
-            ids: BTreeMap::new(),
-            stops: BTreeMap::new(),
+            running: BTreeMap::new(),
         }
     }
 
@@ -103,20 +101,11 @@ impl Mesh {
             let reader = StoredValueReader::new(self.gate.clone(), Arc::new(Ed25519Verifier));
             node.set_retained_store(values.clone(), reader);
         }
-        let stop = CancellationToken::new();
-        tokio::spawn({
-            let handler = Handler(node.clone());
-            let stop = stop.clone();
-            let transport = transport.clone();
-            async move { transport.serve(handler, stop).await }
-        });
-        tokio::spawn({
-            let node = node.clone();
-            let stop = stop.clone();
-            async move { node.run(stop).await }
-        });
-        self.ids.insert(n, transport.local().id);
-        self.stops.insert(n, stop);
+        let id = transport.local().id;
+        let handler = Handler(node.clone());
+        let layer = node.clone();
+        let serve = |stop| async move { transport.serve(handler, stop).await };
+        self.running.insert(n, RunningNode::spawn(id, serve, |stop| async move { layer.run(stop).await }));
         node
     }
 
@@ -125,11 +114,11 @@ impl Mesh {
     }
 
     pub(crate) fn id(&self, n: u8) -> NodeId {
-        self.ids[&n]
+        self.running[&n].node
     }
 
     pub(crate) fn stop(&self, n: u8) {
-        self.stops[&n].cancel();
+        self.running[&n].cancel();
     }
 }
 
@@ -150,7 +139,7 @@ pub(crate) async fn publish(node: &Node, topic: &str, n: u32) -> Published {
 }
 
 pub(crate) async fn next(subscription: &mut Subscription) -> Message {
-    tokio::time::timeout(Duration::from_secs(60), subscription.recv()).await.expect("a message").unwrap()
+    in_time("a message", subscription.recv()).await.unwrap()
 }
 
 pub(crate) async fn number(subscription: &mut Subscription) -> u32 {

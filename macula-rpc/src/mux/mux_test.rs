@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use macula_proto::{AllowAll, Capabilities, NodeId, Realm};
+use macula_testkit::yield_until;
 use macula_transport::memory::{Faults, MemoryConfig};
 use macula_transport::{ResetCode, StreamError, StreamRx as _, Transport as _};
 use tokio::sync::Semaphore;
@@ -131,9 +132,7 @@ async fn calls_in_flight_are_lost_with_their_connection_and_their_handlers_stop(
         let caller = caller.clone();
         calls.spawn(async move { caller.call(ask("hang").timeout(Duration::from_secs(60))).await });
     }
-    while provider.metrics().handlers_in_flight.get() < 100 {
-        tokio::task::yield_now().await;
-    }
+    yield_until("all handlers run", async || provider.metrics().handlers_in_flight.get() >= 100).await;
     mesh.network.crash(id);
     while let Some(outcome) = calls.join_next().await {
         let error = outcome.unwrap().unwrap_err();

@@ -9,6 +9,7 @@ use macula_pubsub::{Payload, PublishOptions, Published, SubscribeOptions, Subscr
 use macula_rpc::{
     Call, CallError, CallRequest, HandlerError, Procedures, RegisterOptions, Registration, Reply, Strategy,
 };
+use macula_testkit::{wait_for_within, wait_until_within};
 use macula_transport::memory::{Faults, MemoryConfig, MemoryNetwork};
 use macula_transport::{Authority, Claims, Target, TokioClock, Trust};
 use macula_trust::gossip::{Notice, Statement, TrustAnchors};
@@ -97,17 +98,13 @@ impl Mesh {
     /// Waits until the given nodes see exactly each other as members.
     async fn settled(&self, among: &[usize]) {
         let expected: BTreeSet<NodeId> = self.ids(among).into_iter().collect();
-        let begun = Instant::now();
-        for at in among {
-            let sees = || {
-                let members = self.core(*at).membership.members();
-                members.iter().map(Member::id).collect::<BTreeSet<_>>()
-            };
-            while sees() != expected {
-                assert!(begun.elapsed() < TIMEOUT, "node {at} sees {} of {}", sees().len(), expected.len());
-                tokio::time::sleep(Duration::from_millis(50)).await;
-            }
-        }
+        wait_for_within(TIMEOUT, "the member lists converge", async || {
+            among.iter().try_for_each(|at| {
+                let seen: BTreeSet<_> = self.core(*at).membership.members().iter().map(Member::id).collect();
+                if seen == expected { Ok(()) } else { Err(format!("node {at} sees {seen:?}")) }
+            })
+        })
+        .await;
     }
 
     async fn subscribe(&self, at: usize, pattern: &str) -> Subscription {
@@ -123,14 +120,14 @@ impl Mesh {
 
     /// Publishes repeatedly until the subscription receives the message.
     async fn reaches(&self, from: usize, topic: &str, subscription: &mut Subscription, text: &str) {
-        let begun = Instant::now();
-        loop {
+        wait_for_within(TIMEOUT, &format!("{text} arrives"), async || {
             self.publish(from, topic, text).await;
             match timeout(Duration::from_millis(500), subscription.recv()).await {
-                Ok(Some(message)) if message.payload == text => return,
-                _ => assert!(begun.elapsed() < TIMEOUT, "{text} did not arrive"),
+                Ok(Some(message)) if message.payload == text => Ok(()),
+                other => Err(other),
             }
-        }
+        })
+        .await;
     }
 
     async fn offer(&self, at: usize, procedure: &str) -> Registration {
@@ -306,12 +303,9 @@ async fn revocation_reaches_partitioned_node() {
     mesh.network.partition_sides(&mesh.ids(&[4]), &mesh.ids(&[0, 1, 2, 3]));
     let statement = Statement::Revoked { node: mesh.id(1), is_lifted: false };
     let notice = Notice::statement(authority.secret(), TokioClock::default().unix(), &statement).unwrap();
-    let begun = Instant::now();
     mesh.core(0).gossip.store().announce(&notice).unwrap();
-    while [0, 2, 3].iter().any(|at| mesh.core(*at).membership.is_member(&mesh.id(1))) {
-        assert!(begun.elapsed() < Duration::from_secs(1), "the revocation should spread immediately");
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
+    let is_removed = || [0, 2, 3].iter().all(|at| !mesh.core(*at).membership.is_member(&mesh.id(1)));
+    wait_until_within(Duration::from_secs(1), "the revocation spreads", is_removed).await;
     mesh.network.heal_all();
     mesh.settled(&[0, 2, 3, 4]).await;
 }

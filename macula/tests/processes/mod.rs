@@ -2,11 +2,12 @@
 
 use std::io::{BufRead, BufReader, Write};
 use std::path::PathBuf;
-use std::process::{Child, ChildStdin, Command, Stdio};
+use std::process::{ChildStdin, Command, Stdio};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
 use std::time::Instant;
 
-use macula_testkit::{TIMEOUT, blocking};
+use macula_testkit::TIMEOUT;
+use macula_testkit::process::Process;
 
 /// Maximum number of unread output lines. The program blocks once the buffer is full.
 const LINES_MAX: usize = 10_000;
@@ -14,7 +15,7 @@ const LINES_MAX: usize = 10_000;
 /// A running example, which is killed on drop.
 pub(crate) struct Program {
     name: String,
-    child: Child,
+    process: Process,
     input: Option<ChildStdin>,
     lines: Receiver<String>,
     /// All output read so far, for failure messages.
@@ -33,25 +34,20 @@ fn binary(example: &str) -> PathBuf {
 impl Program {
     /// Starts an example on an ephemeral loopback port.
     pub(crate) fn start(example: &str, args: &[&str]) -> Self {
-        let mut child = Command::new(binary(example))
-            .args(args)
-            .args(["--listen", "127.0.0.1:0"])
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .spawn()
-            .unwrap();
+        let mut command = Command::new(binary(example));
+        command.args(args).args(["--listen", "127.0.0.1:0"]).stdin(Stdio::piped()).stdout(Stdio::piped());
+        let mut process = Process::spawn(&mut command).unwrap();
+        let (input, stdout) = process.take_pipes().unwrap();
         let (sender, lines) = sync_channel(LINES_MAX);
-        let stdout = BufReader::new(child.stdout.take().unwrap());
         std::thread::spawn(move || {
-            for line in stdout.lines().map_while(Result::ok) {
+            for line in BufReader::new(stdout).lines().map_while(Result::ok) {
                 if sender.send(line).is_err() {
                     break;
                 }
             }
         });
-        let input = child.stdin.take();
         let name = format!("{example} {}", args.join(" "));
-        Self { name, child, input, lines, output: Vec::new(), port: None }
+        Self { name, process, input: Some(input), lines, output: Vec::new(), port: None }
     }
 
     /// Returns the address that the program listens on, as printed at startup.
@@ -125,21 +121,11 @@ impl Program {
 
     /// Kills the process with SIGKILL.
     pub(crate) fn kill(&mut self) {
-        self.child.kill().unwrap();
-        self.child.wait().unwrap();
+        self.process.kill().unwrap();
     }
 
     /// Waits for the process to exit, and returns its exit code.
     pub(crate) fn wait(&mut self) -> Option<i32> {
-        let expected = format!("{} exits", self.name);
-        blocking::wait_for(&expected, || self.child.try_wait().unwrap().ok_or("still running")).code()
-    }
-}
-
-impl Drop for Program {
-    fn drop(&mut self) {
-        // Errors mean that the process has already exited.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+        self.process.wait(TIMEOUT).unwrap_or_else(|error| panic!("{}: {error}", self.name)).code()
     }
 }

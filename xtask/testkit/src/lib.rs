@@ -1,4 +1,4 @@
-//! Waiting, port reservation and child processes for the tests and tools of this workspace.
+//! Waiting, port reservation, test nodes and child processes for the tests and tools of this workspace.
 //!
 //! Prefer waiting for an event. Poll with [`blocking`] or the async functions only where there is none, as with
 //! another process or a metric.
@@ -8,14 +8,18 @@
 use std::time::Duration;
 
 pub mod blocking;
+#[cfg(feature = "tokio")]
+mod node;
 mod ports;
 pub mod process;
 #[cfg(feature = "tokio")]
 mod wait;
 
+#[cfg(feature = "tokio")]
+pub use node::RunningNode;
 pub use ports::{reserve_addr, reserve_port};
 #[cfg(feature = "tokio")]
-pub use wait::{in_time, wait_for, wait_until};
+pub use wait::{in_time, wait_for, wait_for_within, wait_until, wait_until_within, yield_until};
 
 /// Time after which a test counts as hung. It is generous because a passing test never waits for it.
 pub const TIMEOUT: Duration = Duration::from_secs(60);

@@ -3,7 +3,7 @@
 use std::fs::{self, File};
 use std::io;
 use std::path::PathBuf;
-use std::process::{Child, ChildStdin, ChildStdout, Command, ExitStatus};
+use std::process::{Child, ChildStderr, ChildStdin, ChildStdout, Command, ExitStatus};
 use std::time::Duration;
 
 use crate::blocking::retry;
@@ -50,6 +50,16 @@ impl Process {
         pipes.ok_or_else(|| io::Error::other("standard input and output are not piped"))
     }
 
+    /// Takes the child's standard output, which must be piped.
+    pub fn take_stdout(&mut self) -> io::Result<ChildStdout> {
+        self.child()?.stdout.take().ok_or_else(|| io::Error::other("standard output is not piped"))
+    }
+
+    /// Takes the child's standard error, which must be piped.
+    pub fn take_stderr(&mut self) -> io::Result<ChildStderr> {
+        self.child()?.stderr.take().ok_or_else(|| io::Error::other("standard error is not piped"))
+    }
+
     /// Returns the process id of the current run.
     pub fn id(&self) -> Option<u32> {
         self.child.as_ref().map(Child::id)
@@ -58,6 +68,14 @@ impl Process {
     /// Returns the exit status if the child has exited.
     pub fn try_wait(&mut self) -> io::Result<Option<ExitStatus>> {
         self.child()?.try_wait()
+    }
+
+    /// Waits for the child to exit and reaps it. Fails if it is still running after `timeout`.
+    pub fn wait(&mut self, timeout: Duration) -> io::Result<ExitStatus> {
+        let still_running = || io::Error::other(format!("still running after {timeout:?}"));
+        let status = retry(timeout, || self.try_wait()?.ok_or_else(still_running))?;
+        self.child = None;
+        Ok(status)
     }
 
     /// Sends SIGKILL and reaps the child. Returns its own exit status if it had already exited.
@@ -72,10 +90,7 @@ impl Process {
     /// Sends SIGTERM and reaps the child. Fails if it is still running after `timeout`.
     pub fn terminate(&mut self, timeout: Duration) -> io::Result<ExitStatus> {
         self.signal("TERM")?;
-        let still_running = || io::Error::other(format!("still running {timeout:?} after SIGTERM"));
-        let status = retry(timeout, || self.try_wait()?.ok_or_else(still_running))?;
-        self.child = None;
-        Ok(status)
+        self.wait(timeout)
     }
 
     /// Sends SIGSTOP.
@@ -98,10 +113,7 @@ impl Process {
             // The child is reaped, so its id may already belong to another process.
             return Err(io::Error::other(format!("cannot send SIG{name}: the process has exited")));
         }
-        // The standard library only sends SIGKILL. Unlike `/bin/kill`, the shell builtin is always installed.
-        let script = format!("kill -s {name} {}", self.child()?.id());
-        let status = Command::new("sh").args(["-c", &script]).status()?;
-        if status.success() { Ok(()) } else { Err(io::Error::other(format!("cannot send SIG{name}"))) }
+        send_signal(name, self.child()?.id())
     }
 
     fn child(&mut self) -> io::Result<&mut Child> {
@@ -114,6 +126,13 @@ impl Drop for Process {
         // Fails if the process is not running.
         let _ = self.kill();
     }
+}
+
+/// Sends a signal, named without its `SIG` prefix, to the process `pid`.
+pub fn send_signal(name: &str, pid: u32) -> io::Result<()> {
+    // The standard library only sends SIGKILL. Unlike `/bin/kill`, the shell builtin is always installed.
+    let status = Command::new("sh").args(["-c", &format!("kill -s {name} {pid}")]).status()?;
+    if status.success() { Ok(()) } else { Err(io::Error::other(format!("cannot send SIG{name}"))) }
 }
 
 /// Reads a size in KiB, such as `VmRSS:`, from `/proc/PID/status`.

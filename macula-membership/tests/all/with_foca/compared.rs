@@ -6,13 +6,13 @@ use std::time::Duration;
 use macula_membership::conformance::Harness;
 use macula_membership::{Event, EventError, EventReceiver, Membership};
 use macula_proto::NodeId;
-use macula_transport::memory::{Faults, MemoryNetwork};
+use macula_transport::memory::Faults;
 use macula_transport::{Target, TransportMetrics};
 use prometheus_client::registry::Registry;
 use tokio::time::Instant;
 
 use super::cluster::FocaCluster;
-use crate::cluster::SwimCluster;
+use crate::cluster::{Cluster, Protocol, SwimCluster};
 
 const NODES: u8 = 32;
 const KILLED: u8 = 5;
@@ -30,7 +30,7 @@ async fn compare_with_foca_on_same_network() {
     let ours = measure(&SwimCluster::new(7)).await;
     // Match our minimum suspicion timeout for 32 members, 4 s × log10(32).
     let mut foca = FocaCluster::new(7);
-    foca.suspect_timeout = Duration::from_millis(6_020);
+    foca.config.suspect_timeout = Duration::from_millis(6_020);
     let theirs = measure(&foca).await;
     println!("{}", table(&[("macula", &ours), ("foca", &theirs)]));
     assert_eq!(ours.wrongly_confirmed, 0);
@@ -44,30 +44,10 @@ async fn compare_with_foca_on_same_network() {
     assert!(ours.joined_after < Duration::from_secs(20), "{:?}", ours.joined_after);
 }
 
-/// A mesh that can be measured.
-trait Mesh: Harness {
-    fn network(&self) -> &MemoryNetwork;
+impl<P> Cluster<P> {
     /// Returns the transport metrics of all running nodes.
-    fn metrics(&self) -> Vec<TransportMetrics>;
-}
-
-impl Mesh for SwimCluster {
-    fn network(&self) -> &MemoryNetwork {
-        &self.network
-    }
-
     fn metrics(&self) -> Vec<TransportMetrics> {
-        self.running.lock().values().map(|running| running.transport.metrics().clone()).collect()
-    }
-}
-
-impl Mesh for FocaCluster {
-    fn network(&self) -> &MemoryNetwork {
-        &self.network
-    }
-
-    fn metrics(&self) -> Vec<TransportMetrics> {
-        self.running.lock().values().map(|running| running.transport.metrics().clone()).collect()
+        self.running.lock().values().map(|running| running.node.metrics().clone()).collect()
     }
 }
 
@@ -94,10 +74,10 @@ struct Counted {
     dials: f64,
 }
 
-async fn measure<M: Mesh>(mesh: &M) -> Figures {
+async fn measure<P: Protocol>(mesh: &Cluster<P>) -> Figures {
     let faults =
         Faults { latency: Duration::from_millis(5), jitter: Duration::from_millis(5), ..Faults::default() };
-    mesh.network().set_faults(Faults { loss: 0.05, ..faults });
+    mesh.network.set_faults(Faults { loss: 0.05, ..faults });
     let mut nodes = Vec::new();
     for n in 1..=NODES {
         nodes.push(mesh.start(n).await);
@@ -147,7 +127,7 @@ async fn join_all<N: Membership>(nodes: &[N]) -> Duration {
 }
 
 /// Crashes one node and waits until all `others` have detected it.
-async fn kill<M: Mesh>(mesh: &M, id: NodeId, n: u8, others: &[M::Membership]) -> [Duration; 3] {
+async fn kill<P: Protocol>(mesh: &Cluster<P>, id: NodeId, n: u8, others: &[P::Node]) -> [Duration; 3] {
     let begun = Instant::now();
     mesh.crash(n).await;
     let mut noticed = vec![None; others.len()];
@@ -178,7 +158,7 @@ fn wrongly_confirmed(events: &mut EventReceiver, killed: &BTreeSet<NodeId>) -> u
     }
 }
 
-fn counted(mesh: &impl Mesh) -> Counted {
+fn counted(mesh: &Cluster<impl Protocol>) -> Counted {
     let mut sum = Counted::default();
     for metrics in mesh.metrics() {
         let mut registry = Registry::default();

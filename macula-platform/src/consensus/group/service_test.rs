@@ -1,11 +1,12 @@
 //! Tests of complete nodes on the in-memory network, under paused time.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use macula_proto::{Clock, Frame, NodeId, Realm, Timestamp, UnixMillis};
+use macula_testkit::{RunningNode, wait_for_within};
 use macula_transport::memory::{Faults, MemoryNetwork, MemoryRx, MemoryTransport, MemoryTx};
 use macula_transport::{Inbound, LaneId, PeerEvent, TokioClock, Transport};
 use parking_lot::Mutex;
@@ -15,24 +16,21 @@ use super::*;
 use crate::consensus::MemoryStore;
 use crate::consensus::objects::limits::TTL_MIN;
 use crate::consensus::objects::{FencingToken, GrantStatus, LockMode, LogOffset};
-use crate::served::Served;
+use crate::served::serve;
 
 /// Timeout for each test step, in virtual time.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 type Node = Coordination<MemoryTransport, MemoryStore>;
 
-#[derive(Clone, Default)]
-struct Handler(Arc<OnceLock<Node>>);
+struct Handler(Node);
 
 impl Inbound<MemoryTransport> for Handler {
     fn on_peer(&self, _event: PeerEvent) {}
     fn on_datagram(&self, _from: NodeId, _frame: Frame) {}
     async fn on_lane(&self, _from: NodeId, _lane: LaneId, _frame: Frame) {}
     async fn on_stream(&self, from: NodeId, first: Frame, tx: MemoryTx, rx: MemoryRx) {
-        if let Some(node) = self.0.get() {
-            node.on_stream(from, first, tx, rx).await;
-        }
+        self.0.on_stream(from, first, tx, rx).await;
     }
 }
 
@@ -62,7 +60,7 @@ struct TestHost {
     number: u8,
     config: CoordinationConfig,
     disk: MemoryStore,
-    running: Option<Served<Node>>,
+    running: Option<RunningNode<Node>>,
 }
 
 struct Mesh {
@@ -135,11 +133,10 @@ impl Mesh {
             seed: self.draw,
         };
         let node = Node::new(environment, self.realms.clone(), &host.config);
-        let handler = Handler::default();
-        assert!(handler.0.set(node.clone()).is_ok());
-        let runs = node.clone();
-        host.running =
-            Some(Served::start(node, transport, handler, |stop| async move { runs.run(stop).await }));
+        let handler = Handler(node.clone());
+        let layer = node.clone();
+        let run = |stop| async move { layer.run(stop).await };
+        host.running = Some(RunningNode::spawn(node, |stop| serve(transport, handler, stop), run));
     }
 
     /// Crashes a node. The failure detector notices five seconds later.
@@ -162,19 +159,25 @@ impl Mesh {
         self.hosts[at].running.take().expect("the node should be running").stop().await;
     }
 
-    async fn until(&self, is_so: impl Fn(&Self) -> bool) {
-        let waiting = async {
-            while !is_so(self) {
-                tokio::time::sleep(Duration::from_millis(5)).await;
-            }
-        };
-        let states = || {
-            self.hosts
-                .iter()
-                .filter_map(|host| Some(host.running.as_ref()?.node.status()))
-                .collect::<Vec<_>>()
-        };
-        assert!(tokio::time::timeout(TIMEOUT, waiting).await.is_ok(), "{:#?}", states());
+    /// Waits for `condition`, and prints the status of all nodes if it times out.
+    async fn until(&self, condition: impl Fn(&Self) -> bool) {
+        let statuses =
+            || self.hosts.iter().flat_map(|host| &host.running).map(|running| running.node.status());
+        let check = async || if condition(self) { Ok(()) } else { Err(statuses().collect::<Vec<_>>()) };
+        wait_for_within(TIMEOUT, "the expected state of the mesh", check).await;
+    }
+
+    async fn until_three_vote(&self) {
+        self.until(|mesh| mesh.hosts.iter().all(|host| votes(host) && host.voters() == 3)).await;
+    }
+
+    /// Waits until node `at` sees at least `count` requests for the lock, including the holder's.
+    async fn until_requested(&self, at: usize, count: usize) {
+        wait_for_within(TIMEOUT, "the lock requests are queued", async || {
+            let requests = self.lock(at).requests().await.unwrap().len();
+            if requests >= count { Ok(()) } else { Err(requests) }
+        })
+        .await;
     }
 
     fn node(&self, at: usize) -> &Node {
@@ -335,9 +338,7 @@ async fn lock_is_fair_and_released_with_its_session() {
         })
         .collect();
     mesh.until(|mesh| mesh.node(0).status()[0].member.is_some()).await;
-    while mesh.lock(2).requests().await.unwrap().len() < 3 {
-        tokio::time::sleep(Duration::from_millis(10)).await; // Wait for the others to queue.
-    }
+    mesh.until_requested(2, 3).await;
     let token = guard.token();
     // When the holder dies, the lock passes to the waiters.
     let lock = mesh.lock(3);

@@ -227,7 +227,7 @@ async fn leader_steps_down_when_its_task_ends() {
     let mesh = Mesh::founded(34, 2).await;
     mesh.until(|mesh| mesh.hosts.iter().all(votes)).await;
     let leader = mesh.group_leader().unwrap();
-    mesh.hosts[leader].running.as_ref().unwrap().task.abort();
+    mesh.hosts[leader].running.as_ref().unwrap().abort_layer();
     let leads = |host: &TestHost| host.member().is_some_and(|member| member.is_leader());
     mesh.until(|mesh| (0..3).any(|at| at != leader && leads(&mesh.hosts[at]))).await;
     mesh.log((leader + 1) % 3).append("goes on").await.unwrap();

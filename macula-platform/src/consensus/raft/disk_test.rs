@@ -4,6 +4,8 @@ use std::pin::pin;
 
 use futures_util::FutureExt as _;
 
+use macula_testkit::wait_until_within;
+
 use super::*;
 use crate::consensus::objects::Refusal;
 use crate::consensus::store::Batch;
@@ -144,13 +146,7 @@ async fn full_disk_purges_the_log_behind_the_snapshot() {
     let [full, other] = [leader, (leader + 1) % 3].map(|at| mesh.members[at].disk.clone());
     let stored = |disk: &MemoryStore| disk.entries(GROUP, 0, u64::MAX, usize::MAX).unwrap().len();
     full.set_full(true);
-    let given_up = async {
-        while stored(&full) > 0 {
-            // tidy: allow(sleep): paused time; polling interval
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
-    };
-    tokio::time::timeout(TIMEOUT, given_up).await.unwrap();
+    wait_until_within(TIMEOUT, "the log on the full disk is purged", || stored(&full) == 0).await;
     assert!(stored(&other) >= 30);
     appender.append(&mesh).await;
     mesh.all_have(mesh.members[leader].group().status().applied.unwrap()).await;

@@ -1,21 +1,21 @@
 //! Tests of multi-member groups on the in-memory network, under paused time.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use macula_proto::{Frame, NodeId, UnixMillis};
+use macula_testkit::{RunningNode, wait_for_within};
 use macula_transport::memory::{Faults, MemoryConfig, MemoryNetwork, MemoryRx, MemoryTransport, MemoryTx};
 use macula_transport::{Inbound, LaneId, PeerEvent, Transport};
-use tokio::task::JoinHandle;
-use tokio_util::sync::CancellationToken;
 
 use super::{Group, GroupError, GroupStatus, Timing, VoterId};
 use crate::consensus::objects::{
     Answer, Command, LogName, LogOffset, Nonce, Request, WriterId, WriterSequence,
 };
 use crate::consensus::{GroupId, MemoryFaults, MemoryStore};
+use crate::served::serve;
 
 const GROUP: GroupId = GroupId(0xfeed);
 const LOG: &str = "orders";
@@ -23,18 +23,14 @@ const LOG: &str = "orders";
 /// Timeout for each test step, in virtual time.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Passes inbound streams to the group once it is open.
-#[derive(Clone, Default)]
-struct Handler(Arc<OnceLock<Group<MemoryStore>>>);
+struct Handler(Group<MemoryStore>);
 
 impl Inbound<MemoryTransport> for Handler {
     fn on_peer(&self, _event: PeerEvent) {}
     fn on_datagram(&self, _from: NodeId, _frame: Frame) {}
     async fn on_lane(&self, _from: NodeId, _lane: LaneId, _frame: Frame) {}
     async fn on_stream(&self, from: NodeId, first: Frame, tx: MemoryTx, rx: MemoryRx) {
-        if let Some(group) = self.0.get() {
-            group.serve(from, first, tx, rx).await;
-        }
+        self.0.serve(from, first, tx, rx).await;
     }
 }
 
@@ -43,13 +39,7 @@ struct Member {
     number: u8,
     storage: u64,
     disk: MemoryStore,
-    running: Option<Running>,
-}
-
-struct Running {
-    group: Group<MemoryStore>,
-    stop: CancellationToken,
-    served: JoinHandle<()>,
+    running: Option<RunningNode<Group<MemoryStore>>>,
 }
 
 struct Mesh {
@@ -59,7 +49,7 @@ struct Mesh {
 
 impl Member {
     fn group(&self) -> &Group<MemoryStore> {
-        &self.running.as_ref().expect("the member runs").group
+        &self.running.as_ref().expect("the member runs").node
     }
 
     fn node(&self) -> NodeId {
@@ -98,28 +88,20 @@ impl Mesh {
         let transport = self.network.node(config);
         let me = VoterId { node: transport.local().id, storage: member.storage };
         self.network.introduce_all();
-        let handler = Handler::default();
-        let stop = CancellationToken::new();
-        let served = tokio::spawn({
-            let transport = transport.clone();
-            let handler = handler.clone();
-            let stop = stop.clone();
-            async move { transport.serve(handler, stop).await }
-        });
         let store = Arc::new(member.disk.clone());
-        let group = Group::open(GROUP, me, transport, store, Timing::LAN).await.unwrap();
-        assert!(handler.0.set(group.clone()).is_ok());
-        member.running = Some(Running { group, stop, served });
+        let group = Group::open(GROUP, me, transport.clone(), store, Timing::LAN).await.unwrap();
+        let handler = Handler(group.clone());
+        // The group spawns its own tasks.
+        member.running =
+            Some(RunningNode::spawn(group, |stop| serve(transport, handler, stop), |_| async {}));
     }
 
     /// Crashes a member, losing its unsynced writes.
     async fn kill(&mut self, at: usize) {
         let member = &mut self.members[at];
         let running = member.running.take().expect("the member runs");
-        self.network.crash(running.group.me().node);
-        running.stop.cancel();
-        running.group.stop().await;
-        running.served.await.unwrap();
+        self.network.crash(running.node.me().node);
+        running.kill(async |group: &Group<MemoryStore>| group.stop().await).await;
         member.disk.power_cut();
     }
 
@@ -133,20 +115,16 @@ impl Mesh {
     }
 
     async fn leader_among(&self, among: &[usize]) -> usize {
-        let agreed = async {
-            loop {
-                for at in among {
-                    let group = self.members[*at].group();
-                    let status = group.status();
-                    if status.is_leader() && group.read_barrier().await.is_ok() {
-                        return *at;
-                    }
+        wait_for_within(TIMEOUT, "a leader is elected", async || {
+            for at in among {
+                let group = self.members[*at].group();
+                if group.status().is_leader() && group.read_barrier().await.is_ok() {
+                    return Ok(*at);
                 }
-                // tidy: allow(sleep): paused time; polling interval
-                tokio::time::sleep(Duration::from_millis(5)).await;
             }
-        };
-        tokio::time::timeout(TIMEOUT, agreed).await.expect("a leader should be elected")
+            Err("no leader has a quorum")
+        })
+        .await
     }
 
     async fn all_have(&self, applied: u64) {

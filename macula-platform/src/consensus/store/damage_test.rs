@@ -124,13 +124,8 @@ async fn writes_fail_after_files_are_deleted_or_replaced() {
             std::fs::rename(&backup, &live).unwrap();
         }
         // The store must notice this without any write.
-        let noticed = tokio::time::timeout(std::time::Duration::from_secs(10), async {
-            while store.failure().is_none() {
-                // tidy: allow(sleep): the writer thread polls in real time
-                tokio::time::sleep(std::time::Duration::from_millis(20)).await;
-            }
-        });
-        noticed.await.unwrap();
+        let limit = std::time::Duration::from_secs(10);
+        macula_testkit::wait_until_within(limit, "the store fails", || store.failure().is_some()).await;
         let rejected = write_durably(&store, GROUPS[0], vote("lost")).await;
         assert!(matches!(rejected, Err(StoreError::Displaced { .. })), "{rejected:?}");
         let again = store.begin(GROUPS[0]);

@@ -294,9 +294,7 @@ async fn slow_reopen_is_not_reported_as_damage() {
     let replaced = store.replace(Vec::new());
     assert!(matches!(replaced, Err(StoreError::Failed(_))), "the files may be intact: {replaced:?}");
     drop(opening);
-    while store.begin(GROUPS[0]).is_err() {
-        std::thread::yield_now();
-    }
+    macula_testkit::blocking::wait_until("the store reopens", || store.begin(GROUPS[0]).is_ok());
     assert_eq!(store.slot(GROUPS[0], Slot::Vote).unwrap(), Some(Bytes::from_static(b"kept")));
 }
 

@@ -20,13 +20,8 @@ async fn write(folder: &Path, store: &RedbStore, text: &'static str) {
     let stamp = || std::fs::read(folder.join(STAMP)).ok();
     let before = stamp();
     write_durably(store, GROUPS[0], part(text)).await.unwrap();
-    let stamped = tokio::time::timeout(Duration::from_secs(10), async {
-        while stamp().is_none_or(|stamp| Some(stamp) == before) {
-            // tidy: allow(sleep): the writer thread stamps in real time
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    });
-    stamped.await.unwrap();
+    let has_changed = || stamp().is_some_and(|stamp| Some(stamp) != before);
+    macula_testkit::wait_until_within(Duration::from_secs(10), "the stamp changes", has_changed).await;
 }
 
 /// Returns the directories of a store and of its backup. If `is_used_after` is set, the store is written to

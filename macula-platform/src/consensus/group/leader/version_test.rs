@@ -31,13 +31,7 @@ async fn fenced_appends_need_support_from_all_members() {
     mesh.stop(2).await;
     mesh.hosts[2].config = CoordinationConfig::default();
     mesh.start(2);
-    let updated = async {
-        while append_fenced(&mesh, 1, old).await.is_err() {
-            // tidy: allow(sleep): paused time; retry interval
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
-    };
-    tokio::time::timeout(TIMEOUT, updated).await.expect("the group should upgrade");
+    wait_for_within(TIMEOUT, "the group upgrades", async || append_fenced(&mesh, 1, old).await).await;
     // Let a new election leader append, then try again with the old leader's stale token.
     mesh.election(1).resign().await.unwrap();
     let grant_status = mesh.election(0).campaign("till 1".into()).await.unwrap();

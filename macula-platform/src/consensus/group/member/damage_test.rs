@@ -32,10 +32,6 @@ impl Mesh {
         let runs = |member: crate::consensus::GroupStatus| member.stopped.is_none();
         self.until(|mesh| votes(&mesh.hosts[at]) && mesh.hosts[at].member().is_some_and(runs)).await;
     }
-
-    async fn until_all_vote(&self) {
-        self.until(|mesh| mesh.hosts.iter().all(|host| votes(host) && host.voters() == 3)).await;
-    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -49,7 +45,7 @@ async fn damaged_voter_is_served_and_rejoins_with_a_new_id() {
         let begun = Instant::now();
         mesh.lock(at).acquire(TIMEOUT).await.unwrap().release().await.unwrap();
         assert!(begun.elapsed() <= Duration::from_secs(2), "seed {seed}: {:?}", begun.elapsed());
-        mesh.until_all_vote().await;
+        mesh.until_three_vote().await;
         let after = mesh.hosts[at].member().unwrap();
         assert!(after.me.node == before.node && !after.voters.contains(&before), "{after:?}");
         assert!(mesh.hosts[at].disk.has_aside());
@@ -69,7 +65,7 @@ async fn damaged_store_is_kept_without_a_quorum() {
     mesh.until(|mesh| mesh.trouble(0).contains("macula_ctl raft recover")).await;
     assert!(!mesh.hosts[0].disk.has_aside());
     mesh.start(1);
-    mesh.until_all_vote().await;
+    mesh.until_three_vote().await;
     assert_eq!(mesh.read_all(0).await, [Bytes::from("before")]);
 }
 
@@ -173,7 +169,7 @@ async fn panicked_engine_restarts_once_then_rejoins_with_a_new_id() {
     mesh.until_it_runs(1).await;
     mesh.panic(1).await;
     mesh.until(|mesh| votes(&mesh.hosts[1]) && mesh.me(1) != before).await;
-    mesh.until_all_vote().await;
+    mesh.until_three_vote().await;
     assert!(mesh.hosts[1].disk.has_aside());
     assert_eq!(mesh.trouble(1), "");
     assert_eq!(mesh.read_all(1).await, [Bytes::from("before")]);

@@ -31,13 +31,9 @@ impl Mesh {
         let node = self.node(new);
         node.manage(&realm, Manage::Add(node.me())).await.unwrap();
         self.until(|mesh| votes(&mesh.hosts[new])).await;
-        let removing = async {
-            // The removal is refused while another membership change is in progress.
-            while node.manage(&realm, Manage::Remove(old)).await.is_err() {
-                tokio::time::sleep(Duration::from_millis(50)).await;
-            }
-        };
-        tokio::time::timeout(TIMEOUT, removing).await.unwrap();
+        // The removal is refused while another membership change is in progress.
+        let remove = async || node.manage(&realm, Manage::Remove(old)).await;
+        wait_for_within(TIMEOUT, "the old voter is removed", remove).await;
     }
 
     fn isolate(&self, at: usize) {

@@ -22,10 +22,6 @@ impl Mesh {
         self.node(at).return_to_mesh();
     }
 
-    async fn until_three_vote(&self) {
-        self.until(|mesh| mesh.hosts.iter().all(|host| votes(host) && host.voters() == 3)).await;
-    }
-
     async fn entries(&self, at: usize) -> usize {
         self.log(at).read(LogOffset(0)).await.unwrap().entries.len()
     }

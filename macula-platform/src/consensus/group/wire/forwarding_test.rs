@@ -73,10 +73,7 @@ async fn node_cut_off_from_the_leader_receives_changes() {
         // tidy: allow(sleep): paused time; lets all nodes notice the broken link
         tokio::time::sleep(Duration::from_secs(3)).await;
         let waiting = tokio::spawn(async move { lock.acquire(TIMEOUT).await.map(|guard| guard.token()) });
-        while mesh.lock(leader).requests().await.unwrap().len() < 2 {
-            // tidy: allow(sleep): paused time; polls until the second request is queued
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
+        mesh.until_requested(leader, 2).await;
         let changed = Instant::now();
         held.release().await.unwrap();
         waiting.await.unwrap().unwrap();
@@ -173,10 +170,8 @@ async fn non_idempotent_requests_use_one_route_at_a_time() {
     for at in (0..4).filter(|at| ![leader, client].contains(at)) {
         mesh.kill(at).await;
         let transport = mesh.network.node(mesh.hosts[at].number);
-        let handler = silent.clone();
         mesh.network.introduce_all();
-        let serving = transport.clone();
-        tokio::spawn(async move { serving.serve(handler, CancellationToken::new()).await });
+        tokio::spawn(serve(transport.clone(), silent.clone(), CancellationToken::new()));
         // Connect explicitly, or the peer would keep using the dead connection for seconds.
         transport.connect(Target::Id(requester)).await.unwrap();
     }

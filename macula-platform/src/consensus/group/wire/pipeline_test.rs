@@ -12,6 +12,7 @@ use macula_transport::{Inbound, LaneId, PeerEvent};
 use tokio_util::sync::CancellationToken;
 
 use super::*;
+use crate::served::serve;
 
 /// Echoes requests and counts streams. Hangs on "silence" and resets the stream on "reset".
 #[derive(Clone, Default)]
@@ -57,9 +58,7 @@ impl Fixture {
         let echo = Echo::default();
         network.introduce_all();
         for node in [&here, &there] {
-            let node = node.clone();
-            let echo = echo.clone();
-            tokio::spawn(async move { node.serve(echo, CancellationToken::new()).await });
+            tokio::spawn(serve(node.clone(), echo.clone(), CancellationToken::new()));
         }
         Self { pipeline: RequestPipeline::default(), here, there: there.local().id, streams: echo.0, network }
     }
