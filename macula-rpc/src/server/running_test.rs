@@ -105,7 +105,7 @@ async fn one_caller_cannot_lock_out_others() {
     let other = start(2);
     assert!(other.is_ok());
     drop(greedy);
-    tokio::time::sleep(Duration::from_millis(1)).await; // tidy: allow(sleep): paused time
+    tokio::time::sleep(Duration::from_millis(1)).await;
     assert!(start(1).is_ok());
 }
 
@@ -120,15 +120,15 @@ async fn slots_are_shared_fairly_under_contention() {
     assert!(start(2).is_err());
     for slot in 0..slots / 2 {
         greedy.pop();
-        tokio::time::sleep(Duration::from_millis(1)).await; // tidy: allow(sleep): paused time
+        tokio::time::sleep(Duration::from_millis(1)).await;
         assert!(start(1).is_err(), "{slot}: the caller exceeds its share");
         others.push(start(2).expect("the freed slot goes to the other caller"));
     }
     greedy.pop();
-    tokio::time::sleep(Duration::from_millis(1)).await; // tidy: allow(sleep): paused time
+    tokio::time::sleep(Duration::from_millis(1)).await;
     greedy.push(start(1).expect("both callers have equal shares"));
     others.clear();
-    tokio::time::sleep(Duration::from_secs(6)).await; // tidy: allow(sleep): paused time
+    tokio::time::sleep(Duration::from_secs(6)).await;
     for _ in 0..slots / 2 {
         greedy.push(start(1).expect("the contention has expired"));
     }

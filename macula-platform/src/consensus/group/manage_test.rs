@@ -44,14 +44,14 @@ async fn removed_voter_stays_a_client_until_added_again() {
         );
         // The removal must survive a leader change.
         mesh.manage(0, Manage::Transfer(None)).await;
-        // tidy: allow(sleep): paused time; long enough for the removed node to offer itself several times
+        // Long enough for the removed node to offer itself several times.
         tokio::time::sleep(Duration::from_secs(30)).await;
         assert_eq!(voters(&mesh), 2);
         // The removal must also survive a restart of the removed node.
         mesh.stop(removed).await;
         mesh.manage((removed + 1) % 3, Manage::Transfer(None)).await;
         mesh.start(removed);
-        // tidy: allow(sleep): paused time; long enough for the restarted node to offer itself several times
+        // Long enough for the restarted node to offer itself several times.
         tokio::time::sleep(Duration::from_secs(30)).await;
         assert_eq!(voters(&mesh), 2);
         mesh.log(removed).append("by a client").await.unwrap();
@@ -87,7 +87,7 @@ async fn invitation_survives_a_leader_change() {
     // The old invitation must not undo a later removal.
     mesh.manage(client, Manage::Remove(mesh.id(client))).await;
     mesh.manage(client, Manage::Transfer(None)).await;
-    // tidy: allow(sleep): paused time; long enough for the removed node to offer itself several times
+    // Long enough for the removed node to offer itself several times.
     tokio::time::sleep(Duration::from_secs(30)).await;
     assert!(!votes(&mesh.hosts[client]));
 }
@@ -139,7 +139,7 @@ async fn unconfirmed_change_is_reported_as_pending() {
     mesh.until(|mesh| mesh.hosts.iter().all(votes)).await;
     let leader = mesh.group_leader().unwrap();
     let others = [(leader + 1) % 3, (leader + 2) % 3];
-    // tidy: allow(sleep): paused time; lets the promotion of the last voter finish
+    // Lets the promotion of the last voter finish.
     tokio::time::sleep(Duration::from_secs(1)).await;
     for other in others {
         mesh.hosts[other].disk.set_sync_time(Duration::from_secs(60));

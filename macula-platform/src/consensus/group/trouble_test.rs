@@ -38,7 +38,7 @@ async fn founder_survives_a_crash_at_any_point() {
         mesh.hosts.push(TestHost { number: 1, config, disk: MemoryStore::default(), running: None });
         mesh.hosts[0].disk.set_sync_time(Duration::from_millis(50));
         mesh.start(0);
-        // tidy: allow(sleep): paused time; the crash point varies across the founder's first writes
+        // The crash point varies across the founder's first writes.
         tokio::time::sleep(Duration::from_millis(25 * moment)).await;
         mesh.kill(0).await;
         mesh.start(0);
@@ -87,7 +87,7 @@ async fn appends_succeed_while_a_quorum_has_space() {
     let leader = mesh.group_leader().unwrap();
     for (full_one, is_refused) in [((leader + 1) % 3, false), ((leader + 2) % 3, true)] {
         mesh.hosts[full_one].disk.set_full(true);
-        // tidy: allow(sleep): paused time; lets the follower report its full disk
+        // Lets the follower report its full disk.
         tokio::time::sleep(Duration::from_secs(1)).await;
         for at in 0..3 {
             let appended = mesh.log(at).append("more").await;
@@ -97,7 +97,7 @@ async fn appends_succeed_while_a_quorum_has_space() {
     }
     mesh.log((leader + 1) % 3).delete().await.unwrap();
     mesh.hosts[(leader + 1) % 3].disk.set_full(false);
-    // tidy: allow(sleep): paused time; lets the follower report that its disk has space
+    // Lets the follower report that its disk has space.
     tokio::time::sleep(Duration::from_secs(1)).await;
     mesh.log(leader).append("more").await.unwrap();
 }
@@ -184,7 +184,7 @@ async fn leader_tracks_the_age_of_responses() {
     let dead = (leader + 1) % 3;
     let node = mesh.node(dead).me();
     mesh.kill(dead).await;
-    // tidy: allow(sleep): paused time; lets the dead member's last response age
+    // Lets the dead member's last response age.
     tokio::time::sleep(Duration::from_secs(4)).await;
     let leader = mesh.group_leader().unwrap();
     let heard = mesh.node(leader).members()[0].heard();
@@ -236,8 +236,7 @@ async fn leader_steps_down_when_its_task_ends() {
 #[tokio::test(start_paused = true)]
 async fn rival_group_is_noticed_and_forgotten_when_gone() {
     let mut mesh = Mesh::founded(12, 2).await;
-    // After startup, members scan for rivals only occasionally.
-    // tidy: allow(sleep): paused time; outlasts the frequent scans after startup
+    // Outlasts the frequent scans for rivals that follow startup.
     tokio::time::sleep(Duration::from_secs(30)).await;
     let members = [0, 1, 2].map(|at| mesh.node(at).me());
     let late = mesh.network.node(4).local().id;
@@ -261,7 +260,7 @@ async fn idle_node_learns_the_group_after_a_rolling_restart() {
         mesh.stop(at).await;
         mesh.start(at);
     }
-    // tidy: allow(sleep): paused time; outlasts the frequent scans after startup
+    // Outlasts the frequent scans after startup.
     tokio::time::sleep(Duration::from_secs(30)).await;
     let config = CoordinationConfig::default();
     let disk = MemoryStore::default();
@@ -370,11 +369,11 @@ async fn quick_restart_keeps_the_vote() {
             membership.gone.insert(id);
             membership.left.insert(id);
         }
-        // tidy: allow(sleep): paused time; simulates the time that a process takes to restart
+        // Simulates the time that a process takes to restart.
         tokio::time::sleep(Duration::from_secs(2)).await;
         mesh.start(at);
         mesh.until(|mesh| mesh.living_voters().len() == 3).await;
-        // tidy: allow(sleep): paused time; pause before the next restart
+        // Pause before the next restart.
         tokio::time::sleep(Duration::from_secs(5)).await;
     }
     let after = mesh.hosts[mesh.group_leader().unwrap()].member().unwrap();

@@ -165,7 +165,7 @@ async fn leader_survives_a_temporarily_unreadable_disk() {
     let disk = mesh.members[leader].disk.clone();
     disk.set_compacted(true);
     mesh.start(away).await;
-    // tidy: allow(sleep): paused time; duration of the simulated compaction
+    // Duration of the simulated compaction.
     tokio::time::sleep(Duration::from_secs(3)).await;
     let [led, lacks] = [leader, away].map(|at| mesh.members[at].group().status());
     assert!(

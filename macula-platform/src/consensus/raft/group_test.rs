@@ -337,7 +337,7 @@ async fn returning_member_catches_up_quickly() {
         let away = (leader + 1) % 3;
         mesh.kill(away).await;
         appender.append(&mesh).await;
-        // tidy: allow(sleep): paused time; the leader keeps retrying the absent member
+        // The leader keeps retrying the absent member.
         tokio::time::sleep(Duration::from_millis(30_000 + round * 300)).await;
         let applied = mesh.members[leader].group().status().applied;
         mesh.start(away).await;
@@ -356,10 +356,10 @@ async fn partitioned_follower_does_not_depose_the_leader() {
     for round in 0..5 {
         let others: Vec<_> = mesh.members.iter().map(Member::node).filter(|node| *node != cut).collect();
         mesh.network.partition_sides(&[cut], &others);
-        // tidy: allow(sleep): paused time; lasts many election timeouts
+        // Lasts many election timeouts.
         tokio::time::sleep(Duration::from_secs(3)).await;
         mesh.network.heal_all();
-        // tidy: allow(sleep): paused time; lets the follower reconnect
+        // Lets the follower reconnect.
         tokio::time::sleep(Duration::from_secs(2)).await;
         let after = mesh.members[leader].group().status();
         assert_eq!((after.term, after.leader), (before.term, before.leader), "round {round}");
@@ -448,7 +448,7 @@ async fn leader_survives_only_a_short_disk_stall() {
     let Member { disk, .. } = &mesh.members[leader];
     let term = mesh.members[leader].group().status().term;
     disk.set_faults(MemoryFaults { stalls: true, ..MemoryFaults::default() });
-    // tidy: allow(sleep): paused time; a short stall, as on a shared disk
+    // A short stall, as on a shared disk.
     tokio::time::sleep(Duration::from_secs(1)).await;
     disk.set_faults(MemoryFaults::default());
     appender.append(&mesh).await;
@@ -470,7 +470,7 @@ async fn write_takes_a_single_round_trip() {
     let drop = asked(group.me().node, Request::DropLog { log: "x".parse().unwrap() });
     group.propose(&drop).await.unwrap();
     for pause in [0, 2, 5, 10, 20, 30] {
-        // tidy: allow(sleep): paused time; the client's pause between writes
+        // The client's pause between writes.
         tokio::time::sleep(Duration::from_millis(pause)).await;
         let begun = tokio::time::Instant::now();
         group.propose(&drop).await.unwrap();

@@ -27,7 +27,7 @@ impl Mesh {
         for at in nodes {
             self.kill(*at).await;
         }
-        // tidy: allow(sleep): paused time; lets the failure detector notice
+        // Lets the failure detector notice.
         tokio::time::sleep(Duration::from_secs(6)).await;
     }
 
@@ -78,7 +78,7 @@ async fn fully_restored_group_resumes_with_larger_tokens() {
     mesh.start(0);
     mesh.start(1);
     // The two restored voters must wait, because the third voter may have newer entries.
-    // tidy: allow(sleep): paused time; long enough for the two voters to resume if they were going to
+    // Long enough for the two voters to resume if they were going to.
     tokio::time::sleep(Duration::from_secs(10)).await;
     assert!(!mesh.is_member(0) && !mesh.is_member(1));
     mesh.start(2);
@@ -100,7 +100,7 @@ async fn copies_missing_committed_entries_wait_for_an_operator() {
     let backups = [0, 1].map(|at| mesh.hosts[at].disk.copy());
     mesh.append_all(0, &["on all"]).await;
     mesh.until_caught_up().await;
-    // tidy: allow(sleep): paused time; lets the last voter learn that the entry is committed
+    // Lets the last voter learn that the entry is committed.
     tokio::time::sleep(Duration::from_secs(1)).await;
     mesh.append_all(0, &["on all, too"]).await;
     mesh.until_caught_up().await;
@@ -217,7 +217,7 @@ async fn peers_detect_a_rolled_back_machine_snapshot() {
     for (seed, is_started_again) in [(67, true), (68, false)] {
         let mut mesh = Mesh::three_voters(seed, 0).await;
         mesh.append_all(0, &["before"]).await;
-        // tidy: allow(sleep): paused time; lets the voters exchange their start markers
+        // Lets the voters exchange their start markers.
         tokio::time::sleep(Duration::from_secs(5)).await;
         mesh.until_caught_up().await;
         let leader = mesh.group_leader().unwrap();
@@ -293,7 +293,7 @@ async fn undetected_copy_does_not_elect_a_leader_missing_commits() {
     }
     mesh.until(|mesh| mesh.hosts.iter().all(|host| votes(host) && host.voters() == 5)).await;
     mesh.append_all(0, &["before"]).await;
-    // tidy: allow(sleep): paused time; lets the voters exchange their start markers
+    // Lets the voters exchange their start markers.
     tokio::time::sleep(Duration::from_secs(5)).await;
     mesh.until_caught_up().await;
     let leader = mesh.group_leader().unwrap();
@@ -303,7 +303,7 @@ async fn undetected_copy_does_not_elect_a_leader_missing_commits() {
         mesh.kill(at).await;
     }
     mesh.append_all(leader, &["acknowledged"]).await;
-    // tidy: allow(sleep): paused time; lets the followers learn that the entry is committed
+    // Lets the followers learn that the entry is committed.
     tokio::time::sleep(Duration::from_secs(1)).await;
     mesh.down(&[old, leader]).await;
     mesh.hosts[old].disk = snapshot;
@@ -314,7 +314,7 @@ async fn undetected_copy_does_not_elect_a_leader_missing_commits() {
         mesh.network.partition(mesh.node(other).me(), mesh.node(at).me());
     }
     mesh.start(old);
-    // tidy: allow(sleep): paused time; long enough for many elections
+    // Long enough for many elections.
     tokio::time::sleep(Duration::from_secs(5)).await;
     assert_eq!(mesh.group_leader(), None);
     mesh.network.heal_all();
@@ -328,7 +328,7 @@ async fn undetected_copy_does_not_elect_a_leader_missing_commits() {
 async fn contradicted_voter_rejoins_as_a_new_voter() {
     let mut mesh = Mesh::three_voters(76, 0).await;
     mesh.append_all(0, &["before"]).await;
-    // tidy: allow(sleep): paused time; lets the voters exchange their start markers
+    // Lets the voters exchange their start markers.
     tokio::time::sleep(Duration::from_secs(5)).await;
     mesh.until_caught_up().await;
     let first = mesh.group_leader().unwrap();
@@ -337,7 +337,7 @@ async fn contradicted_voter_rejoins_as_a_new_voter() {
     let snapshot = mesh.hosts[old].disk.snapshot();
     mesh.kill(behind).await;
     mesh.append_all(first, &["lost", "lost as well"]).await;
-    // tidy: allow(sleep): paused time; lets the commit position reach the disks
+    // Lets the commit position reach the disks.
     tokio::time::sleep(Duration::from_secs(1)).await;
     let before = mesh.hosts[first].member().unwrap().me;
     mesh.down(&[old, first]).await;

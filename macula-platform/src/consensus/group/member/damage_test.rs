@@ -6,7 +6,7 @@ impl Mesh {
     /// Kills a node, corrupts its disk and restarts it.
     async fn damage(&mut self, at: usize) {
         self.kill(at).await;
-        // tidy: allow(sleep): paused time; lets the failure detector notice
+        // Lets the failure detector notice.
         tokio::time::sleep(Duration::from_secs(6)).await;
         self.hosts[at].disk.spoil();
         self.start(at);
@@ -161,7 +161,7 @@ async fn panicked_engine_restarts_once_then_rejoins_with_a_new_id() {
         mesh.panic(at).await;
         mesh.until_it_runs(at).await;
         assert_eq!(mesh.me(at), before);
-        // tidy: allow(sleep): paused time; outlasts the period in which a second panic counts as repeated
+        // Outlasts the period in which a second panic counts as repeated.
         tokio::time::sleep(Duration::from_secs(61)).await;
     }
     let before = mesh.me(1);
@@ -183,7 +183,7 @@ async fn sole_voter_restarts_after_repeated_panics() {
     mesh.until_it_runs(0).await;
     mesh.panic(0).await;
     mesh.until(|mesh| mesh.trouble(0).contains("panicked")).await;
-    // tidy: allow(sleep): paused time; the engine must not restart during this time
+    // The engine must not restart during this time.
     tokio::time::sleep(Duration::from_secs(50)).await;
     assert!(mesh.trouble(0).contains("restarts after a minute"), "{}", mesh.trouble(0));
     mesh.until_it_runs(0).await;

@@ -98,7 +98,7 @@ async fn tail_detects_entries_lost_in_a_recovery() {
         log.append(format!("known {number}")).await.unwrap();
         tail.next().await.unwrap();
     }
-    // tidy: allow(sleep): paused time; lets the last entry reach the survivor
+    // Lets the last entry reach the survivor.
     tokio::time::sleep(Duration::from_secs(1)).await;
     let ids: Vec<_> = others.iter().map(|at| mesh.node(*at).me()).collect();
     mesh.network.partition_sides(&[mesh.node(survivor).me()], &ids);
@@ -131,7 +131,7 @@ async fn tail_detects_entries_lost_in_a_recovery() {
 async fn superseded_members_stop_serving_and_are_reported() {
     let mut mesh = Mesh::three_voters(42, 0).await;
     mesh.log(0).append("kept").await.unwrap();
-    // tidy: allow(sleep): paused time; lets the entry reach all voters
+    // Lets the entry reach all voters.
     tokio::time::sleep(Duration::from_secs(1)).await;
     mesh.lose(&[1, 2]).await;
     let recovered = mesh.node(0).recover(&Realm::default(), false).await.unwrap();
@@ -171,13 +171,13 @@ async fn live_group_is_recovered_only_by_force() {
     assert!(matches!(refused, Err(CoordinationError::Unwilling(_))), "it has a leader: {refused:?}");
     // Two voters are running but have lost their disks.
     mesh.log(0).append("kept").await.unwrap();
-    // tidy: allow(sleep): paused time; lets the entry reach all voters
+    // Lets the entry reach all voters.
     tokio::time::sleep(Duration::from_secs(1)).await;
     for at in [1, 2] {
         mesh.kill(at).await;
         mesh.hosts[at].disk = MemoryStore::default();
     }
-    // tidy: allow(sleep): paused time; lets the failure detector notice
+    // Lets the failure detector notice.
     tokio::time::sleep(Duration::from_secs(6)).await;
     mesh.start(1);
     mesh.start(2);
@@ -197,7 +197,7 @@ async fn live_group_is_recovered_only_by_force() {
 async fn recovery_undone_by_power_loss_leaves_the_old_group() {
     let mut mesh = Mesh::three_voters(44, 0).await;
     mesh.log(0).append("kept").await.unwrap();
-    // tidy: allow(sleep): paused time; lets the entry reach all voters
+    // Lets the entry reach all voters.
     tokio::time::sleep(Duration::from_secs(1)).await;
     let before = mesh.hosts[0].status().unwrap().group;
     mesh.lose(&[1, 2]).await;
@@ -230,7 +230,7 @@ async fn recovery_keeps_uncommitted_entries_and_fails_atomically() {
     let appending = tokio::spawn(async move { log.append("perhaps").await });
     let last = mesh.hosts[leader].member().unwrap().last;
     mesh.until(|mesh| mesh.hosts[leader].member().is_some_and(|member| member.last > last)).await;
-    // tidy: allow(sleep): paused time; lets the failure detector notice
+    // Lets the failure detector notice.
     tokio::time::sleep(Duration::from_secs(6)).await;
     let disk = mesh.hosts[leader].disk.clone();
     disk.set_faults(crate::consensus::MemoryFaults { fails: true, ..Default::default() });
@@ -287,7 +287,7 @@ async fn watch_streams_per_node_are_limited() {
     for (mut tx, _) in open.drain(..) {
         tx.finish().unwrap();
     }
-    // tidy: allow(sleep): paused time; lets the member notice that the streams have ended
+    // Lets the member notice that the streams have ended.
     tokio::time::sleep(Duration::from_secs(1)).await;
     let (_tx, mut again) = transport.stream(mesh.node(at).me(), first).await.unwrap();
     let reported = tokio::time::timeout(Duration::from_secs(1), again.recv()).await;

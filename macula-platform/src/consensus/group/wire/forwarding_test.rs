@@ -46,7 +46,7 @@ async fn node_cut_off_from_the_leader_is_served_through_a_voter() {
                 log.append("goes on").await.unwrap();
                 longest = longest.max(begun.elapsed());
                 assert!(election.is_leader(), "seed {seed}, node {cut_off}: the session must survive");
-                // tidy: allow(sleep): paused time; the link stays cut for ten seconds
+                // The link stays cut for ten seconds.
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
             assert!(longest <= Duration::from_millis(50), "seed {seed}, node {cut_off}: {longest:?}");
@@ -70,7 +70,7 @@ async fn node_cut_off_from_the_leader_receives_changes() {
         mesh.until(|_| elections[0].is_leader()).await;
         let mut tail = mesh.log(cut_off).tail(LogOffset(0));
         mesh.cut(leader, cut_off);
-        // tidy: allow(sleep): paused time; lets all nodes notice the broken link
+        // Lets all nodes notice the broken link.
         tokio::time::sleep(Duration::from_secs(3)).await;
         let waiting = tokio::spawn(async move { lock.acquire(TIMEOUT).await.map(|guard| guard.token()) });
         mesh.until_requested(leader, 2).await;
@@ -94,7 +94,7 @@ async fn voter_catches_up_after_the_link_heals() {
     mesh.cut(leader, voter);
     for _ in 0..100 {
         mesh.log(voter).append("meanwhile").await.unwrap();
-        // tidy: allow(sleep): paused time; the link stays cut for 20 s
+        // The link stays cut for 20 s.
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
     let status = mesh.hosts[voter].status().unwrap();

@@ -87,7 +87,6 @@ async fn requests_share_a_stream_and_get_their_own_replies() {
 async fn idle_stream_is_closed() {
     let fixture = Fixture::new();
     assert_eq!(fixture.call("one").await.unwrap(), "one");
-    // tidy: allow(sleep): paused time
     tokio::time::sleep(LINGER * 2).await;
     assert!(fixture.pipeline.open.lock().as_ref().is_some_and(|(_, requests)| requests.is_closed()));
     assert_eq!(fixture.call("two").await.unwrap(), "two");
