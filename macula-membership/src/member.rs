@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
-use macula_proto::{Contact, NodeId, Timestamp};
+use macula_proto::{Contact, NETWORK_TAG, NetworkInfo, NodeId, Timestamp};
 
 /// Maximum total size of a member's tag keys and values, in bytes.
 pub const TAGS_BYTES_MAX: usize = 512;
@@ -105,6 +105,11 @@ impl Member {
     /// Returns the member's id.
     pub fn id(&self) -> NodeId {
         self.contact.id
+    }
+
+    /// Returns the member's reachability, site and relays, or `None` if it runs a release without relays.
+    pub fn network(&self) -> Option<NetworkInfo> {
+        self.tags.get(NETWORK_TAG).map(|value| NetworkInfo::from_tag(value))
     }
 }
 

@@ -42,9 +42,7 @@ impl Contact {
 
     /// Converts to the wire form, omitting addresses beyond [`CONTACT_ADDRS_MAX`].
     pub fn to_wire(&self) -> wire::Contact {
-        let mut addrs = BytesMut::with_capacity(self.addrs.len().min(CONTACT_ADDRS_MAX) * ADDR_BYTES_MAX);
-        self.addrs.iter().take(CONTACT_ADDRS_MAX).for_each(|addr| put_addr(&mut addrs, addr));
-        wire::Contact { id: Bytes::copy_from_slice(self.id.as_bytes()), addrs: addrs.freeze() }
+        wire::Contact { id: Bytes::copy_from_slice(self.id.as_bytes()), addrs: encode_addrs(&self.addrs) }
     }
 
     /// Returns the size of the [wire form](Self::to_wire) in bytes.
@@ -62,16 +60,30 @@ impl Contact {
     pub fn from_wire(message: Option<&wire::Contact>) -> Result<Self, ContactError> {
         let message = message.ok_or(ContactError::Missing)?;
         let id = NodeId::try_from(message.id.as_ref())?;
-        let mut addrs = Vec::new();
-        let mut rest = message.addrs.as_ref();
-        while !rest.is_empty() {
-            if addrs.len() == CONTACT_ADDRS_MAX {
-                return Err(ContactError::TooManyAddrs);
-            }
-            addrs.push(take_addr(&mut rest).ok_or(ContactError::Addrs)?);
-        }
-        Ok(Self { id, addrs })
+        Ok(Self { id, addrs: decode_addrs(&message.addrs)? })
     }
+}
+
+/// Encodes a list of addresses, omitting those beyond [`CONTACT_ADDRS_MAX`].
+pub fn encode_addrs(addrs: &[SocketAddr]) -> Bytes {
+    let mut bytes = BytesMut::with_capacity(addrs.len().min(CONTACT_ADDRS_MAX) * ADDR_BYTES_MAX);
+    addrs.iter().take(CONTACT_ADDRS_MAX).for_each(|addr| put_addr(&mut bytes, addr));
+    bytes.freeze()
+}
+
+/// Decodes the output of [`encode_addrs`].
+///
+/// # Errors
+/// Fails if the list is malformed or too long.
+pub fn decode_addrs(mut bytes: &[u8]) -> Result<Vec<SocketAddr>, ContactError> {
+    let mut addrs = Vec::new();
+    while !bytes.is_empty() {
+        if addrs.len() == CONTACT_ADDRS_MAX {
+            return Err(ContactError::TooManyAddrs);
+        }
+        addrs.push(take_addr(&mut bytes).ok_or(ContactError::Addrs)?);
+    }
+    Ok(addrs)
 }
 
 /// Encoded size of an IPv6 address: version, address and port.

@@ -47,7 +47,7 @@ pub enum ProtoError {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 #[non_exhaustive]
 pub enum Service {
-    /// Kinds 0–7.
+    /// Kinds 0–7 and 72–79.
     Transport,
     /// Kinds 8–15.
     Membership,
@@ -190,13 +190,26 @@ kinds! {
     TRACE_ASK = 64;
     /// Response to [`TRACE_ASK`](Self::TRACE_ASK).
     TRACE_TOLD = 65;
+
+    /// Reports the address that the receiver's packets come from.
+    PATH_OBSERVED = 72;
+    /// Asks for a test packet from a new port, to find out whether the sender is reachable.
+    PATH_DIAL_BACK = 73;
+    /// Asks a relay to keep the connection open.
+    PATH_RESERVE = 74;
+    /// Exchanges candidate addresses for hole punching.
+    PATH_PUNCH = 75;
+    /// Arranges a relayed certificate request.
+    PATH_INTRODUCE = 76;
+    /// Response to a dial-back, a reservation or an introduction.
+    PATH_ANSWER = 77;
 }
 
 impl FrameKind {
     /// Returns the layer that handles this kind.
     pub const fn service(self) -> Service {
         match self.0 >> 3 {
-            0 => Service::Transport,
+            0 | 9 => Service::Transport,
             1 => Service::Membership,
             2 => Service::Directory,
             3 => Service::PubSub,

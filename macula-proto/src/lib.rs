@@ -37,6 +37,7 @@ pub mod limits;
 mod liveness;
 mod message;
 mod name;
+mod network;
 mod rate_limit;
 mod realm;
 mod series;
@@ -54,7 +55,7 @@ pub mod wire {
 }
 
 pub use clock::{Clock, SystemClock, Timestamp, UnixMillis};
-pub use contact::{Contact, ContactError};
+pub use contact::{Contact, ContactError, decode_addrs, encode_addrs};
 pub use event::{Events, LayerEvent, Severity};
 pub use frame::{Frame, FrameDecoder, FrameKind, ProtoError, Service};
 pub use gate::{Access, Action, AllowAll, Forbidden, Gate, Object, Permit, UNCOUNTED};
@@ -66,6 +67,7 @@ pub use keys::{
 pub use liveness::{Liveness, Unwatched};
 pub use message::{MessageError, decode};
 pub use name::{Name, NameError};
+pub use network::{IdPrefix, NETWORK_TAG, NetworkInfo, Reachability};
 pub use rate_limit::{RateLimit, RateLimiter};
 pub use realm::{Realm, RealmError};
 pub use series::{OpenSeries, Part, Series, SeriesBuilder, SeriesKinds, first_payload, next_payload};

@@ -70,14 +70,28 @@ impl Capabilities {
     /// The node gossips certificates and signed CA statements.
     pub const NOTICES: Self = Self(8);
 
+    /// The node can use relays, hole punching and tunnels.
+    pub const PATHS: Self = Self(16);
+    /// The node forwards packets between its peers.
+    pub const RELAY: Self = Self(32);
     /// All capabilities that this version supports.
-    pub const CURRENT: Self =
-        Self::DIRECTORY.with(Self::NUMBERED_CALLS).with(Self::NUMBERED_TOPICS).with(Self::NOTICES);
+    pub const CURRENT: Self = Self::DIRECTORY
+        .with(Self::NUMBERED_CALLS)
+        .with(Self::NUMBERED_TOPICS)
+        .with(Self::NOTICES)
+        .with(Self::PATHS)
+        .with(Self::RELAY);
 
     /// Returns the union of both sets.
     #[must_use]
     pub const fn with(self, other: Self) -> Self {
         Self(self.0 | other.0)
+    }
+
+    /// Returns the capabilities of `self` that are not in `other`.
+    #[must_use]
+    pub const fn without(self, other: Self) -> Self {
+        Self(self.0 & !other.0)
     }
 
     /// Returns whether `self` includes every capability in `other`.

@@ -9,7 +9,7 @@ use std::{env, fs};
 use prost_types::field_descriptor_proto::Label;
 use prost_types::{FieldDescriptorProto, FileDescriptorSet};
 
-const FILES: [&str; 11] = [
+const FILES: [&str; 12] = [
     "proto/common.proto",
     "proto/transport.proto",
     "proto/membership.proto",
@@ -21,6 +21,7 @@ const FILES: [&str; 11] = [
     "proto/raft.proto",
     "proto/group.proto",
     "proto/mesh.proto",
+    "proto/path.proto",
 ];
 
 const HEADER: &str = "// @generated from the files in `macula-proto/proto` by `cargo xtask wire`.\n";

@@ -104,6 +104,10 @@ pub enum TransportError {
     /// Every pooled connection is in use.
     #[error("all {0} connections of the pool are in use")]
     PoolFull(usize),
+
+    /// The peer is behind a NAT or a firewall, and did not answer through any relay.
+    #[error("node {} is private and does not answer through a relay", .0.short())]
+    NoRelay(NodeId),
 }
 
 /// The reason for refusing a peer. It is sent as a TLS alert, as a QUIC close code or in a WELCOME frame.

@@ -112,11 +112,12 @@ pub use metrics::{Dropped, TransportMetrics};
 #[doc(hidden)]
 pub use quic::fuzzing;
 pub use quic::{
-    Applicant, BindError, CertificateSummary, CertificateWarning, Certified, ChainChecker, Issuer,
-    QuicConfig, QuicRx, QuicTransport, QuicTx, Trust, TrustError, ask_issuer, certificate_key, dates_warning,
+    Applicant, BindError, CertificateSummary, CertificateWarning, Certified, ChainChecker, IndirectReason,
+    Issuer, NetworkStatus, PathKind, PeerPath, QuicConfig, QuicRx, QuicTransport, QuicTx, RelayConfig, Trust,
+    TrustError, Tunnel, TunnelConnector, ask_issuer, certificate_key, dates_warning,
 };
 #[cfg(feature = "testing")]
-pub use quic::{BareQuic, LineFaults, MemoryUdp};
+pub use quic::{BareQuic, LineFaults, MemoryUdp, Router};
 pub use realm_key::RealmKey;
 pub use rustls::pki_types::CertificateDer;
 pub use shared_task::{run_here, spawn_shared};

@@ -9,6 +9,7 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::{Registry, Unit};
 
+use crate::quic::PathMetrics;
 use crate::{CloseReason, Refusal};
 
 /// Number of frame kinds that have their own counter, which is looked up by index instead of by hash.
@@ -27,6 +28,7 @@ pub struct TransportMetrics {
     connections_opened: Counter,
     streams_opened: Counter,
     streams_closed: Counter,
+    pub(crate) paths: PathMetrics,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -75,6 +77,12 @@ pub enum Dropped {
     SilentStream,
     /// A connection attempt that exceeded the handshake limits.
     HalfOpen,
+    /// Relayed packets whose sender or destination is not connected to the relay.
+    RelayRoute,
+    /// Relayed packets that exceeded a rate limit.
+    RelayLimit,
+    /// A tunnelled or relayed packet that did not fit into its queue.
+    TunnelQueue,
 }
 
 impl Dropped {
@@ -85,6 +93,9 @@ impl Dropped {
             Self::DatagramBuffer => "datagram_buffer",
             Self::SilentStream => "silent_stream",
             Self::HalfOpen => "half_open",
+            Self::RelayRoute => "relay_route",
+            Self::RelayLimit => "relay_limit",
+            Self::TunnelQueue => "tunnel_queue",
         }
     }
 }
@@ -113,6 +124,7 @@ impl TransportMetrics {
             self.streams_opened.clone(),
         );
         r.register("streams_closed", "Streams that ended in both directions", self.streams_closed.clone());
+        self.paths.register(r);
     }
 
     /// Counts a sent frame of `bytes` bytes.

@@ -38,7 +38,7 @@ impl fmt::Display for Target {
 pub struct PeerInfo {
     /// The peer's id, authenticated by its certificate.
     pub id: NodeId,
-    /// The current source address of the peer's packets.
+    /// The current source address of the peer's packets. For a relayed peer, this is its first relay's address.
     pub remote: SocketAddr,
     /// The addresses that the peer advertises.
     pub contact: Contact,

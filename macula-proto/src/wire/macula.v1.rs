@@ -2385,3 +2385,69 @@ pub struct Certified {
     #[prost(uint64, tag = "8")]
     pub key_number: u64,
 }
+// Each request below opens a bidirectional stream. Addresses are encoded as in Contact.addrs.
+
+/// PATH_OBSERVED: reports that the receiver's packets now come from another address. There is no response.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PathObserved {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub addr: ::prost::bytes::Bytes,
+}
+/// PATH_DIAL_BACK: asks for test packets from a new port, sent to the IP address that this connection comes
+/// from. The PathAnswer follows the packets.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PathDialBack {
+    /// echoed in the test packets
+    #[prost(fixed64, tag = "1")]
+    pub nonce: u64,
+    /// the ports to test; at most 4
+    #[prost(fixed32, repeated, tag = "2")]
+    pub ports: ::prost::alloc::vec::Vec<u32>,
+}
+/// PATH_RESERVE: asks a relay to keep this connection open while it is idle. Answered by a PathAnswer.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PathReserve {
+}
+/// PATH_PUNCH: starts hole punching, on a relayed or tunnelled connection. The response is also a PathPunch.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PathPunch {
+    /// identifies the probes of this attempt; 0 in the response
+    #[prost(fixed64, tag = "1")]
+    pub nonce: u64,
+    /// the addresses of the sender's interfaces, and those that it advertises; at most 8
+    #[prost(bytes = "bytes", tag = "2")]
+    pub local_addrs: ::prost::bytes::Bytes,
+    /// the sender's addresses as its peers observe them; at most 8
+    #[prost(bytes = "bytes", tag = "3")]
+    pub seen_addrs: ::prost::bytes::Bytes,
+    /// 0 reachable, 1 firewall or NAT that preserves the port, 2 NAT that changes it, 3 no UDP
+    #[prost(uint32, tag = "4")]
+    pub nat: u32,
+    /// TTL of the responder's first probes, 2 to 4; 0 in the response
+    #[prost(uint32, tag = "5")]
+    pub hop_limit: u32,
+}
+/// PATH_INTRODUCE: from an applicant, asks a member to relay a certificate request to `issuer`. From that member,
+/// asks the issuer whether it would answer the owner of `chain`. Both are answered by a PathAnswer.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PathIntroduce {
+    /// 32 bytes
+    #[prost(bytes = "bytes", tag = "1")]
+    pub issuer: ::prost::bytes::Bytes,
+    /// the applicant's certificates (DER), set only towards the issuer; at most 4
+    #[prost(bytes = "bytes", repeated, tag = "2")]
+    pub chain: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+}
+/// PATH_ANSWER.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PathAnswer {
+    /// the address that the requester's packets come from
+    #[prost(bytes = "bytes", tag = "1")]
+    pub observed: ::prost::bytes::Bytes,
+    /// as in Welcome; 0 if the request was granted
+    #[prost(uint32, tag = "2")]
+    pub refusal: u32,
+    /// human-readable; at most 256 bytes
+    #[prost(string, tag = "3")]
+    pub reason: ::prost::alloc::string::String,
+}

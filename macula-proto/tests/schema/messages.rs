@@ -144,6 +144,12 @@ macro_rules! with_all_messages {
             Certify { (1, "signed", false, "TYPE_MESSAGE", "Signed") }
             CertifyBody { (1, "issuer", false, "TYPE_BYTES", ""), (2, "binding", false, "TYPE_BYTES", ""), (3, "name", false, "TYPE_STRING", "") }
             Certified { (1, "chain", true, "TYPE_BYTES", ""), (2, "authorities", true, "TYPE_BYTES", ""), (3, "is_closed", false, "TYPE_BOOL", ""), (4, "authority_key", false, "TYPE_BYTES", ""), (5, "refusal", false, "TYPE_UINT32", ""), (6, "reason", false, "TYPE_STRING", ""), (7, "realm_keys", true, "TYPE_BYTES", ""), (8, "key_number", false, "TYPE_UINT64", "") }
+            PathObserved { (1, "addr", false, "TYPE_BYTES", "") }
+            PathDialBack { (1, "nonce", false, "TYPE_FIXED64", ""), (2, "ports", true, "TYPE_FIXED32", "") }
+            PathReserve {  }
+            PathPunch { (1, "nonce", false, "TYPE_FIXED64", ""), (2, "local_addrs", false, "TYPE_BYTES", ""), (3, "seen_addrs", false, "TYPE_BYTES", ""), (4, "nat", false, "TYPE_UINT32", ""), (5, "hop_limit", false, "TYPE_UINT32", "") }
+            PathIntroduce { (1, "issuer", false, "TYPE_BYTES", ""), (2, "chain", true, "TYPE_BYTES", "") }
+            PathAnswer { (1, "observed", false, "TYPE_BYTES", ""), (2, "refusal", false, "TYPE_UINT32", ""), (3, "reason", false, "TYPE_STRING", "") }
         }
     };
 }

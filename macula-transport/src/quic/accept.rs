@@ -14,7 +14,7 @@ use tokio::time::timeout;
 
 use super::codes::refusal_of;
 use super::endpoint::canonical;
-use super::handshake::Handshake;
+use super::handshake::{Handshake, Purpose};
 use super::handshake_limit::{HandshakeLimiter, source};
 use super::hello::{HelloError, PeerHello, accept_hello};
 use super::link::Link;
@@ -100,11 +100,12 @@ impl Inner {
             self.metrics.refused(&Refusal::Full);
             return incoming.refuse();
         };
-        let Ok((handshake, tls)) = Handshake::begin(&self.credentials, from) else {
+        let Ok((handshake, tls)) = Handshake::begin(&self.credentials, self.paths.next_hop(from)) else {
             return incoming.refuse();
         };
         let mut server = self.server.clone();
         server.crypto = Arc::new(tls);
+        server.transport_config(self.transport_config_for(from));
         // Accept before spawning, so that this connection counts towards the limits for the next attempt.
         let connecting = incoming.accept_with(Arc::new(server));
         let inner = self.clone();
@@ -131,11 +132,12 @@ impl Inner {
 
     async fn accept(
         self: &Arc<Self>,
-        from: SocketAddr,
+        remote: SocketAddr,
         connecting: Result<Connecting, ConnectionError>,
         handshake: &Handshake,
         slot: Option<SourceSlot>,
     ) -> Result<(), ()> {
+        let from = self.paths.next_hop(remote);
         let refused = |error: String| {
             let events = &self.config.events;
             report!(
@@ -155,10 +157,16 @@ impl Inner {
             self.note_failed_handshake(&error);
             refused(error.to_string());
         })?;
-        if handshake.wants_certificate() {
-            return self.certify(&connection, from).await.map_err(refused);
+        match handshake.purpose() {
+            Purpose::Mesh => {}
+            Purpose::Certificate => return self.certify(&connection, from).await.map_err(refused),
+            Purpose::Introduction => return self.introduce(connection, slot).await.map_err(refused),
         }
         let peer = self.identify(&connection).map_err(|refusal| refused(refusal.to_string()))?;
+        if !self.paths.may_be_at(peer, remote) {
+            refused("the peer is not the node that its relay named".into());
+            return Err(());
+        }
         if peer == self.id() {
             self.receive_own_key(&connection, from).await;
             return Err(());
@@ -166,6 +174,7 @@ impl Inner {
         let mut unwelcome = CloseUnlessWelcome(None);
         let taken_in = &mut unwelcome.0;
         let connected = connection.clone();
+        let is_open = self.credentials.trust().is_open();
         let admit = |peer_hello: PeerHello| async move {
             self.refuse_duplicate(peer, &peer_hello, from).await?;
             let _guard = self.crossings.begin_accepting(peer).ok_or(Refusal::Crossed)?;
@@ -173,7 +182,9 @@ impl Inner {
                 TransportError::Closed => Refusal::Policy("this node is shutting down".into()),
                 _full => Refusal::Full,
             })?;
-            *taken_in = Some(self.add(reservation, peer, connected, peer_hello, None, slot));
+            self.book.learn(&peer_hello.contact);
+            *taken_in =
+                Some(self.add(reservation, peer, connected, peer_hello, None, slot.filter(|_| is_open)));
             Ok(())
         };
         let me = self.local_hello();

@@ -32,7 +32,8 @@ impl BareQuic {
         let credentials = Credentials::new(config)?;
         let transport = Arc::new(endpoint::transport(config)?);
         let server = endpoint::server(config, &credentials, transport.clone())?;
-        let endpoint = endpoint::open(config, server, endpoint::plain_port, Arc::new(TokioRuntime))?;
+        let socket = endpoint::bind(config, endpoint::plain_port)?;
+        let endpoint = endpoint::open(config, server, socket, Arc::new(TokioRuntime))?;
         Ok(Self { endpoint, credentials, transport })
     }
 
@@ -42,7 +43,7 @@ impl BareQuic {
     /// Returns a description of the failure.
     pub async fn connect(&self, addr: SocketAddr) -> Result<Connection, String> {
         let mut client =
-            self.credentials.client(None, Arc::new(Mutex::new(None))).map_err(|e| e.to_string())?;
+            self.credentials.client(None, None, Arc::new(Mutex::new(None))).map_err(|e| e.to_string())?;
         client.transport_config(self.transport.clone());
         let connecting = self.endpoint.connect_with(client, addr, SERVER_NAME).map_err(|e| e.to_string())?;
         connecting.await.map_err(|e| e.to_string())

@@ -15,20 +15,20 @@
 
 use std::fmt;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
 
-use macula_proto::{Frame, FrameDecoder, NodeId, ProtoError};
+use macula_proto::{Capabilities, Frame, FrameDecoder, NodeId, ProtoError};
 use quinn::{Connection, RecvStream, SendStream};
 use rustls::pki_types::{CertificateDer, UnixTime};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
 
+use super::attempt::{Attempt, Handshaken, failure};
 use super::certificate::{key_and_subject, peer_chain};
 use super::chain::Certified;
 use super::config::{BindError, QuicConfig};
-use super::dial::failure;
 use super::tls::{Credentials, provider};
 use super::transport::{Inner, QuicTransport};
 use super::trust::{Trust, TrustError, TrustStore};
@@ -47,6 +47,9 @@ const ANSWER_BYTES_MAX: usize = 256 * 1024;
 const CONCURRENT_REQUESTS_MAX: usize = 16;
 /// How long the issuer waits for the applicant to close the connection after receiving the response.
 const LINGER: Duration = Duration::from_millis(250);
+/// Head start of the direct attempts over an introduction.
+const INTRODUCTION_DELAY: Duration = Duration::from_millis(500);
+
 /// Socket buffer size for the applicant, which only needs one small exchange.
 const SOCKET_BUFFER_BYTES: usize = 64 * 1024;
 
@@ -182,7 +185,8 @@ impl Inner {
     }
 }
 
-/// Requests a certificate from the node `issuer`, using a temporary socket.
+/// Requests a certificate from the node `issuer`, using a temporary socket. `addrs` may also lead to other
+/// members, which then relay the request.
 ///
 /// `shown` is the identity to present: a valid or expired certificate, or a ticket's key. The issuer is
 /// authenticated by its id only, so its certificate need not chain to an authority. `request` receives the
@@ -204,7 +208,8 @@ pub async fn ask_issuer(
         .map_err(|error| TransportError::Connection { addr, cause: error.to_string() })?;
     let asked = async {
         let begun = Instant::now();
-        let (connection, addr) = transport.inner.race(addrs.to_vec(), Some(issuer)).await?;
+        let (connection, addr) = connect_to_issuer(&transport.inner, issuer, addrs).await?;
+        let addr = transport.inner.paths.next_hop(addr);
         let answer =
             exchange(&connection, request).await.map_err(|cause| match connection.close_reason() {
                 Some(error) => failure(error, addr, begun),
@@ -217,11 +222,29 @@ pub async fn ask_issuer(
     timeout(within, asked).await.unwrap_or_else(|_| Err(unreachable()))
 }
 
+/// Dials `addrs`. If they do not lead to the issuer, asks the nodes there for an introduction.
+async fn connect_to_issuer(inner: &Arc<Inner>, issuer: NodeId, addrs: &[SocketAddr]) -> Handshaken {
+    let mut direct = pin!(Attempt::new(inner, Some(issuer)).any_path(addrs.to_vec(), None));
+    let error = match timeout(INTRODUCTION_DELAY, &mut direct).await {
+        Ok(Ok(connected)) => return Ok(connected),
+        Ok(Err(error)) => error,
+        Err(_elapsed) => tokio::select! {
+            Some(introduced) = inner.connect_by_introduction(issuer, addrs) => return introduced,
+            direct = direct => match direct {
+                Ok(connected) => return Ok(connected),
+                Err(error) => error,
+            },
+        },
+    };
+    inner.connect_by_introduction(issuer, addrs).await.unwrap_or(Err(error))
+}
+
 fn applicant_transport(shown: &Identity, addrs: &[SocketAddr]) -> Result<QuicTransport, BindError> {
     let bind = |listen: SocketAddr| {
         let mut config = QuicConfig::new(shown.clone(), listen);
         config.alpn = vec![ALPN.into()];
         config.is_reachable = false;
+        config.capabilities = Capabilities::PATHS;
         config.socket_buffer_bytes = SOCKET_BUFFER_BYTES;
         QuicTransport::bind(config, Arc::new(AddressBook::new(1)))
     };
@@ -250,13 +273,13 @@ fn binding(connection: &Connection) -> Result<[u8; 32], String> {
 }
 
 /// Sends one frame and finishes the stream.
-async fn send(tx: &mut SendStream, frame: &Frame) -> Result<(), String> {
+pub(super) async fn send(tx: &mut SendStream, frame: &Frame) -> Result<(), String> {
     tx.write_all(&frame.to_bytes()).await.map_err(|error| error.to_string())?;
     tx.finish().map_err(|error| error.to_string())
 }
 
 /// Reads the stream to its end, which must contain exactly one frame.
-async fn receive(rx: &mut RecvStream, bytes_max: usize) -> Result<Frame, String> {
+pub(super) async fn receive(rx: &mut RecvStream, bytes_max: usize) -> Result<Frame, String> {
     let bytes = rx.read_to_end(bytes_max).await.map_err(|error| error.to_string())?;
     let mut decoder = FrameDecoder::default();
     decoder.feed(bytes.into());

@@ -144,7 +144,7 @@ async fn malformed_request_closes_connection() {
     let ticket = Identity::generate();
     let (node, asked) = issuer(&authority, Trust::Open, &[(&ticket, Ok(()))]);
     let transport = applicant_transport(&ticket, &[node.addr()]).unwrap();
-    let connect = || transport.inner.race(vec![node.addr()], Some(node.id()));
+    let connect = || Attempt::new(&transport.inner, Some(node.id())).race(vec![node.addr()]);
     let too_long = numbered(1, REQUEST_BYTES_MAX).to_bytes().to_vec();
     let two = [numbered(1, 0).to_bytes(), numbered(2, 0).to_bytes()].concat();
     for (drops, request) in (1..).zip([too_long, two, b"garbage".to_vec(), Vec::new()]) {
@@ -171,7 +171,8 @@ async fn silent_applicant_times_out() {
     let echo = EchoIssuer { authority, tickets: [(ticket.id(), Ok(()))].into(), asked: Arc::default() };
     node.transport.set_issuer(Some(Arc::new(echo))).unwrap();
     let transport = applicant_transport(&ticket, &[node.addr()]).unwrap();
-    let (connection, _) = transport.inner.race(vec![node.addr()], Some(node.id())).await.unwrap();
+    let (connection, _) =
+        Attempt::new(&transport.inner, Some(node.id())).race(vec![node.addr()]).await.unwrap();
     let ended = timeout(TIMEOUT, connection.closed()).await;
     assert!(ended.is_ok(), "the issuer did not time out");
 }

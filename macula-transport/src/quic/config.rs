@@ -9,6 +9,7 @@ use std::time::Duration;
 use macula_proto::limits::{CONTACT_ADDRS_MAX, REALMS_MAX};
 use macula_proto::{ALPN, Capabilities, Clock, Events, Realm, SystemClock, VersionRange};
 
+use super::path::{RelayConfig, TunnelConnector};
 use super::trust::{Trust, TrustError};
 use crate::{Identity, TransportMetrics};
 
@@ -26,8 +27,8 @@ pub struct QuicConfig {
     pub listen: SocketAddr,
     /// Up to 8 addresses to advertise instead of `listen`, for example behind NAT or in a container.
     ///
-    /// If empty, the listen address is advertised, or the machine's outgoing addresses for a wildcard
-    /// listener.
+    /// If empty, the listen address is advertised, or the machine's addresses for a wildcard listener,
+    /// together with any external address at which a peer's test packet has arrived.
     pub advertise: Vec<SocketAddr>,
     /// Whether to advertise any addresses. A short-lived client can disable this. Defaults to `true`.
     pub is_reachable: bool,
@@ -35,7 +36,8 @@ pub struct QuicConfig {
     pub trust: Trust,
     /// The realms to join, at least one. Peers must share a realm. Defaults to the default realm.
     pub realms: Vec<Realm>,
-    /// The optional features announced to peers. Defaults to none.
+    /// The optional features announced to peers. Relays, hole punching and tunnels need
+    /// [`Capabilities::PATHS`]. Defaults to none.
     pub capabilities: Capabilities,
     /// The supported protocol versions.
     pub versions: VersionRange,
@@ -87,7 +89,8 @@ pub struct QuicConfig {
     /// Defaults to 4 MiB.
     pub socket_buffer_bytes: usize,
 
-    /// Maximum number of incoming connections per IPv4 address or IPv6 /64. Defaults to 32.
+    /// Maximum number of incoming connections per IPv4 address or IPv6 /64. Certified peers and peers with a
+    /// reservation stop counting once they are admitted, since many may share a NAT. Defaults to 32.
     pub per_source_max: usize,
     /// Whether loopback and automatically detected local addresses are exempt from `per_source_max` and from
     /// the handshake rate limit. Defaults to `true`.
@@ -109,6 +112,10 @@ pub struct QuicConfig {
     /// Delay before a peer's next address is tried in parallel (RFC 8305 §5). Defaults to 250 ms.
     pub dial_stagger: Duration,
 
+    /// The settings for relaying. They apply if `capabilities` includes [`Capabilities::RELAY`].
+    pub relay: RelayConfig,
+    /// Opens tunnels to peers that do not answer over UDP. Defaults to none.
+    pub tunnel_connector: Option<Arc<dyn TunnelConnector>>,
     /// The time source. Defaults to the system clock.
     pub clock: Arc<dyn Clock>,
     /// The metrics to update. Defaults to a new set.
@@ -201,6 +208,8 @@ impl QuicConfig {
             backoff_min: Duration::from_millis(500),
             backoff_max: Duration::from_secs(60),
             dial_stagger: Duration::from_millis(250),
+            relay: RelayConfig::default(),
+            tunnel_connector: None,
             clock: Arc::new(SystemClock::default()),
             metrics: TransportMetrics::default(),
             events: Events::default(),
@@ -209,6 +218,10 @@ impl QuicConfig {
             #[cfg(feature = "testing")]
             memory_udp: None,
         }
+    }
+
+    pub(crate) fn is_relay(&self) -> bool {
+        self.relay.is_enabled && self.capabilities.contains(Capabilities::PATHS.with(Capabilities::RELAY))
     }
 
     pub(crate) fn validate(&self) -> Result<(), BindError> {

@@ -1,25 +1,22 @@
-//! Outgoing connections. A peer's addresses are raced with staggered starts, as in RFC 8305.
+//! Outgoing connections, from the first packet to the end of the hello.
 //!
 //! Callers share a pending dial, but a new address gets a separate dial. This way, a peer that restarted at
 //! another address is reached while the dial to its old address is still timing out. The first successful
 //! connection completes all dials to that peer.
 
+use macula_proto::{Contact, NodeId};
+use quinn::Connection;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
-
-use macula_proto::NodeId;
-use parking_lot::Mutex;
-use quinn::{ConnectError, Connection, ConnectionError};
 use tokio::sync::watch;
-use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
+use super::attempt::{Attempt, failure, since};
 use super::certificate::{key_and_subject, peer_chain};
-use super::codes::{ABANDONED, refusal_of};
+use super::codes::ABANDONED;
 use super::hello::{HelloError, initiate_hello};
 use super::link::Link;
-use super::tls::{SERVER_NAME, Verdict};
+use super::path::{PathKind, RelaySearch};
 use super::transport::{Inner, PoolReservation};
 use crate::{Refusal, TransportError};
 
@@ -32,6 +29,45 @@ pub(crate) enum DialTarget {
     Retry(NodeId),
     /// Any node at this address.
     Address(SocketAddr),
+    /// A peer that is needed on a direct or tunnelled path.
+    Leg(NodeId),
+    /// A peer for which another node has sent packets to this relay. This dial does not ask arbitrary peers
+    /// to relay in turn, so a dead node is not dialled by the whole mesh.
+    OnBehalf(NodeId),
+    /// A new connection to replace the one with the given stable id, at an address that has just answered.
+    Replace(NodeId, usize),
+}
+
+impl DialTarget {
+    pub(crate) fn replacing(link: &Link) -> Self {
+        Self::Replace(link.id, link.connection.stable_id())
+    }
+
+    const fn peer(&self) -> Option<NodeId> {
+        match self {
+            Self::Peer(id) | Self::Retry(id) | Self::Leg(id) | Self::OnBehalf(id) | Self::Replace(id, _) => {
+                Some(*id)
+            }
+            Self::Address(_) => None,
+        }
+    }
+
+    const fn relays(&self) -> Option<RelaySearch> {
+        match self {
+            Self::Peer(_) | Self::Retry(_) => Some(RelaySearch::Any),
+            Self::OnBehalf(_) => Some(RelaySearch::Advertised),
+            Self::Address(_) | Self::Leg(_) | Self::Replace(..) => None,
+        }
+    }
+
+    /// Returns whether `link` makes the dial unnecessary.
+    pub(crate) fn is_met_by(&self, link: &Link) -> bool {
+        match self {
+            Self::Leg(_) => link.path.kind != PathKind::Relayed,
+            Self::Replace(_, old) => link.connection.stable_id() != *old,
+            _ => true,
+        }
+    }
 }
 
 pub(crate) type Outcome = Result<Arc<Link>, TransportError>;
@@ -90,18 +126,14 @@ impl Inner {
 
     async fn dial_once(self: &Arc<Self>, target: &DialTarget, addrs: Vec<SocketAddr>) -> Outcome {
         self.may_connect()?;
-        let expected = match target {
-            DialTarget::Peer(id) | DialTarget::Retry(id) => Some(*id),
-            DialTarget::Address(_) => None,
-        };
-        if let Some(link) = expected.and_then(|id| self.pool.lock().current(&id)) {
+        if let Some(link) = target.peer().and_then(|id| self.link_meeting(target, id)) {
             return Ok(link);
         }
-        if let DialTarget::Peer(id) = target {
+        if let DialTarget::Peer(id) | DialTarget::OnBehalf(id) = target {
             self.may_dial(id, &addrs)?;
         }
         let dialled = tokio::select! {
-            dialled = self.attempt(addrs.clone(), expected) => dialled,
+            dialled = self.attempt(target, addrs.clone()) => dialled,
             () = self.stopping.cancelled() => Err(TransportError::Closed),
         };
         if let DialTarget::Peer(id) = target {
@@ -111,77 +143,59 @@ impl Inner {
         dialled
     }
 
-    async fn attempt(self: &Arc<Self>, addrs: Vec<SocketAddr>, expected: Option<NodeId>) -> Outcome {
-        let reservation = self.reserve(expected.as_ref())?;
+    async fn attempt(self: &Arc<Self>, target: &DialTarget, addrs: Vec<SocketAddr>) -> Outcome {
+        let reservation = self.reserve(target.peer().as_ref())?;
         let waited = self.config.handshake_timeout;
-        let unreachable = TransportError::Unreachable { addrs: addrs.clone(), waited };
-        timeout(waited, self.establish(reservation, addrs, expected)).await.unwrap_or(Err(unreachable))
+        let attempt = Attempt::new(self, target.peer());
+        let established =
+            timeout(waited, self.establish(reservation, target, attempt.clone(), addrs.clone()));
+        established.await.unwrap_or_else(|_| Err(attempt.timed_out(addrs, waited)))
     }
 
     async fn establish(
         self: &Arc<Self>,
         reservation: PoolReservation,
+        target: &DialTarget,
+        attempt: Attempt,
         addrs: Vec<SocketAddr>,
-        expected: Option<NodeId>,
     ) -> Outcome {
-        let (connection, addr) = tokio::select! {
-            raced = self.race(addrs, expected) => raced?,
+        let dialled_by_peer = async {
+            match target.peer() {
+                Some(id) => self.linked(target, id).await,
+                None => std::future::pending().await,
+            }
+        };
+        let (connection, dialled) = tokio::select! {
+            handshaken = attempt.any_path(addrs, target.relays()) => handshaken?,
             // The peer's own dial may succeed first. Abandoning this dial is then harmless, because it has
             // not sent a hello yet.
-            link = self.linked(expected) => return Ok(link),
+            link = dialled_by_peer => return Ok(link),
         };
+        let addr = self.paths.next_hop(dialled);
         let id = self.identify(&connection).map_err(|refusal| TransportError::Refused { addr, refusal })?;
         if id == self.id() {
             return Err(self.greet_own_key(&connection, addr).await);
         }
-        let Some(_guard) = self.crossings.begin_dialling(id, || self.pool.lock().current(&id).is_some())
+        let Some(_guard) = self.crossings.begin_dialling(id, || self.link_meeting(target, id).is_some())
         else {
             connection.close(ABANDONED.into(), b"");
-            return Ok(self.linked(Some(id)).await);
+            return Ok(self.linked(target, id).await);
         };
         let me = self.local_hello();
         let begun = Instant::now();
         match initiate_hello(&connection, &me, &self.credentials.identity(), id).await {
-            Ok(peer) => Ok(self.add(reservation, id, connection, peer, Some(addr), None)),
-            // The peer's own dial takes precedence, so wait for it.
-            Err(HelloError::Refused(Refusal::Crossed)) => Ok(self.linked(Some(id)).await),
-            Err(error) => Err(self.hello_failed(error, id, addr, begun)),
-        }
-    }
-
-    /// Returns the first connection whose TLS handshake succeeds.
-    ///
-    /// Each attempt starts when the previous one fails or after `dial_stagger`. The remaining attempts are
-    /// closed before their hello, so the peer never adds them to its pool.
-    pub(crate) async fn race(
-        self: &Arc<Self>,
-        addrs: Vec<SocketAddr>,
-        expected: Option<NodeId>,
-    ) -> Result<(Connection, SocketAddr), TransportError> {
-        let mut left = addrs.clone().into_iter();
-        let mut attempts = JoinSet::new();
-        let mut worst = None;
-        loop {
-            if let Some(addr) = left.next() {
-                attempts.spawn(attempt_one(self.clone(), addr, expected));
-            } else if attempts.is_empty() {
-                let waited = Duration::ZERO;
-                return Err(worst.unwrap_or(TransportError::Unreachable { addrs, waited }));
-            }
-            let head_start = async {
-                match left.len() {
-                    0 => std::future::pending().await,
-                    _ => sleep(self.config.dial_stagger).await,
+            Ok(peer) => {
+                // Record the address that worked, even if the peer does not advertise it. A punched hole is
+                // not worth recording, since it closes with the connection.
+                self.book.learn(&peer.contact);
+                if dialled == addr && !matches!(target, DialTarget::Replace(..)) {
+                    self.book.learn(&Contact::new(id, addr));
                 }
-            };
-            tokio::select! {
-                Some(done) = attempts.join_next() => match done {
-                    Ok(Ok(won)) => return Ok(won),
-                    Ok(Err(error)) => worst = Some(more_informative(worst, error)),
-                    Err(_panicked) => {}
-                },
-                () = head_start => {}
+                Ok(self.add(reservation, id, connection, peer, Some(dialled), None))
             }
+            // The peer's own dial takes precedence, so wait for it.
+            Err(HelloError::Refused(Refusal::Crossed)) => Ok(self.linked(target, id).await),
+            Err(error) => Err(self.hello_failed(error, id, addr, begun)),
         }
     }
 
@@ -216,75 +230,6 @@ impl Inner {
             HelloError::Protocol(cause) => TransportError::Hello { addr, cause },
             HelloError::Connection(error) => failure(error, addr, begun),
         }
-    }
-}
-
-async fn attempt_one(
-    inner: Arc<Inner>,
-    addr: SocketAddr,
-    expected: Option<NodeId>,
-) -> Result<(Connection, SocketAddr), TransportError> {
-    if let Ok(listen) = inner.endpoint.local_addr()
-        && !reaches(listen, addr)
-    {
-        return Err(TransportError::Family { addr, listen });
-    }
-    let verdict = Arc::new(Mutex::new(None));
-    let begun = Instant::now();
-    let connecting = inner
-        .client_config(expected, verdict.clone())
-        .map_err(|error| error.to_string())
-        .and_then(|config| {
-            inner
-                .endpoint
-                .connect_with(config, addr, SERVER_NAME)
-                .map_err(|error: ConnectError| error.to_string())
-        })
-        .map_err(|cause| TransportError::Connection { addr, cause })?;
-    match connecting.await {
-        Ok(connection) => Ok((connection, addr)),
-        Err(error) => Err(match (verdict.lock().take(), expected) {
-            (Some(Verdict::Refused(refusal)), _) => TransportError::Refused { addr, refusal },
-            (Some(Verdict::WrongPeer { found }), Some(expected)) => {
-                TransportError::WrongPeer { expected, found, addr }
-            }
-            _ => failure(error, addr, begun),
-        }),
-    }
-}
-
-/// Returns whether a socket bound to `listen` can send to `addr`. An IPv6 wildcard socket is dual-stack.
-fn reaches(listen: SocketAddr, addr: SocketAddr) -> bool {
-    listen.is_ipv4() == addr.is_ipv4() || listen.is_ipv6() && listen.ip().is_unspecified()
-}
-
-/// Returns the elapsed time, truncated to milliseconds for display.
-fn since(moment: Instant) -> Duration {
-    Duration::from_millis(u64::try_from(moment.elapsed().as_millis()).unwrap_or(u64::MAX))
-}
-
-/// Converts the error of a connection attempt that started at `begun`.
-pub(super) fn failure(error: ConnectionError, addr: SocketAddr, begun: Instant) -> TransportError {
-    match refusal_of(&error) {
-        Some(refusal) => TransportError::Refused { addr, refusal },
-        None if error == ConnectionError::TimedOut => {
-            TransportError::Unreachable { addrs: vec![addr], waited: since(begun) }
-        }
-        None => TransportError::Connection { addr, cause: error.to_string() },
-    }
-}
-
-/// Returns the more informative of two errors, preferring a response from a peer over a timeout.
-fn more_informative(known: Option<TransportError>, new: TransportError) -> TransportError {
-    let rank = |error: &TransportError| match error {
-        TransportError::Refused { .. } | TransportError::Hello { .. } => 3,
-        TransportError::WrongPeer { .. } => 2,
-        TransportError::Connection { .. } => 1,
-        _ => 0,
-    };
-    match known {
-        Some(known) if rank(&known) >= rank(&new) => known,
-        _ => new,
     }
 }
 

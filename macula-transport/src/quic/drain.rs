@@ -13,7 +13,9 @@
 //!
 //! During shutdown, a node does not wait for an unresponsive peer, which may have just crashed.
 
+use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -32,6 +34,10 @@ const ANSWERED_MAX: Duration = Duration::from_millis(200);
 /// wait is extended to [`SILENT_RTTS`] round trips.
 const SILENT_MIN: Duration = Duration::from_secs(1);
 const SILENT_RTTS: u32 = 8;
+
+/// Replaces [`SILENT_MIN`] for a connection on a detour, which resumes only when its retransmission timer
+/// fires.
+const DETOUR_SILENT_MIN: Duration = Duration::from_secs(8);
 
 impl Inner {
     /// Starts draining the links that have reached the idle timeout.
@@ -65,7 +71,8 @@ async fn drain(inner: Arc<Inner>, link: Arc<Link>, reason: CloseReason) {
 /// Completes once the peer stops answering pings.
 pub(super) async fn silence(link: &Link) {
     sleep(ANSWERED_MAX).await;
-    let max_wait = SILENT_MIN.max(link.connection.rtt() * SILENT_RTTS);
+    let min = if link.path.is_detoured() { DETOUR_SILENT_MIN } else { SILENT_MIN };
+    let max_wait = min.max(link.connection.rtt() * SILENT_RTTS);
     loop {
         let asked = Instant::now();
         if !link.answers(max_wait).await && asked.elapsed() >= max_wait {
@@ -102,7 +109,14 @@ async fn flush(inner: &Inner, link: &Link, reason: CloseReason) {
             let _ = go_away.stopped().await;
         }
     };
-    let _ = timeout(deadline, both_done).await;
+    let mut both_done = pin!(both_done);
+    while timeout(deadline, &mut both_done).await.is_err() {
+        // A change of path must not break a call, however long it takes.
+        let may_linger = link.path.is_replaced.load(Relaxed) && !link.is_closed();
+        if !may_linger || inner.stopping.is_cancelled() {
+            return;
+        }
+    }
 }
 
 async fn send_go_away(link: &Link, reason: CloseReason) -> Option<SendStream> {

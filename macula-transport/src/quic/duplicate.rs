@@ -24,11 +24,13 @@ use macula_proto::{NodeId, Timestamp, report};
 use quinn::{Connection, ConnectionError};
 use tokio::time::{sleep, timeout};
 
+use super::attempt::Attempt;
 use super::codes::ABANDONED;
+use super::dial::DialTarget;
 use super::hello::{HelloError, PeerHello, accept_hello, initiate_hello};
 use super::link::Link;
 use super::transport::Inner;
-use crate::{CloseReason, Refusal, TransportError};
+use crate::{CloseReason, PathKind, Refusal, TransportError};
 
 /// How long to wait for a response when probing another process with the same key.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -114,9 +116,9 @@ impl Inner {
         if !other.answers(PROBE_TIMEOUT).await {
             return Ok(());
         }
-        let at = other.remote();
+        let at = other.real_remote();
         tracing::info!(peer = %peer.short(), %from, %at, "refused a second process that uses this peer's key");
-        Err(Refusal::Duplicate(Some(at)))
+        Err(Refusal::Duplicate((other.path.kind == PathKind::Direct).then_some(at)))
     }
 
     /// Looks for another process with the key of `peer` by dialling the peer's other known addresses. Skips
@@ -135,7 +137,7 @@ impl Inner {
         if elsewhere.is_empty() {
             return None;
         }
-        timeout(PROBE_TIMEOUT, self.link_at(peer, elsewhere)).await.ok()?.ok()
+        timeout(PROBE_TIMEOUT, self.dial(DialTarget::Leg(peer), elsewhere)).await.ok()?.ok()
     }
 
     /// Probes `at` in the background. Called when a peer reports that a process at that address has this
@@ -160,7 +162,7 @@ impl Inner {
             return TransportError::Myself;
         }
         let met = async {
-            match self.race(addrs.clone(), Some(self.id())).await {
+            match Attempt::new(self, Some(self.id())).race(addrs.clone()).await {
                 Ok((connection, at)) => self.greet_own_key(&connection, at).await,
                 Err(error) => error,
             }

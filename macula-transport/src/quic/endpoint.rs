@@ -20,6 +20,7 @@ use tokio::runtime::Handle;
 use super::config::{BindError, QuicConfig};
 use super::congestion::ProbingConfig;
 use super::handshake::Handshake;
+use super::interfaces::unspecified_like;
 use super::tls::Credentials;
 use crate::hmac::MacKey;
 use crate::{Identity, LaneId, spawn_shared};
@@ -41,6 +42,9 @@ const INCOMING_BYTES_MAX: u64 = 4 * 1024 * 1024;
 pub(crate) struct NodeSocket {
     #[cfg(unix)]
     port: std::sync::OnceLock<Arc<super::socket::Port>>,
+    /// The in-memory network and the address on it, if the node uses one.
+    #[cfg(feature = "testing")]
+    pub(crate) memory: std::sync::OnceLock<(super::MemoryUdp, SocketAddr)>,
 }
 
 impl NodeSocket {
@@ -53,6 +57,20 @@ impl NodeSocket {
         }
         #[cfg(not(unix))]
         plain_port(socket)
+    }
+
+    /// Sends one packet that expires after `hop_limit` hops. Does nothing if the platform cannot do that.
+    pub(crate) fn send_with_hop_limit(&self, to: SocketAddr, packet: &[u8], hop_limit: u32) {
+        #[cfg(feature = "testing")]
+        if let Some((network, from)) = self.memory.get() {
+            network.send(*from, to, packet, hop_limit);
+        }
+        #[cfg(unix)]
+        if let Some(port) = self.port.get()
+            && let Err(error) = port.send_with_hop_limit(to, packet, hop_limit)
+        {
+            tracing::debug!(%to, %error, "could not send a probe");
+        }
     }
 
     pub(crate) fn close(&self) {
@@ -89,13 +107,14 @@ pub(crate) fn server(
 pub(crate) fn open(
     config: &QuicConfig,
     server: ServerConfig,
-    wrap: impl FnOnce(UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>>,
+    socket: Arc<dyn AsyncUdpSocket>,
     runtime: Arc<dyn Runtime>,
 ) -> Result<Endpoint, BindError> {
-    let socket = with_faults(config, port(config, wrap)?);
     let key = ResetKey::of(&config.identity);
     let connection_ids = key.connection_id_key();
     let mut endpoint = EndpointConfig::new(Arc::new(key));
+    // The first byte of a packet distinguishes QUIC from relayed packets and probes.
+    endpoint.grease_quic_bit(false);
     endpoint.cid_generator(move || Box::new(HashedConnectionIdGenerator::from_key(connection_ids)));
     endpoint
         .max_udp_payload_size(config.mtu_max.max(1_472))
@@ -105,16 +124,30 @@ pub(crate) fn open(
 }
 
 /// Binds a real socket, or one on the configured in-memory network.
-fn port(
+pub(crate) fn bind(
     config: &QuicConfig,
     wrap: impl FnOnce(UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>>,
 ) -> Result<Arc<dyn AsyncUdpSocket>, BindError> {
     let failed = |cause| BindError::of(config.listen, cause);
     #[cfg(feature = "testing")]
     if let Some(network) = &config.memory_udp {
-        return network.bind(config.listen).map_err(failed);
+        return Ok(with_faults(config, network.bind(config.listen).map_err(failed)?));
     }
-    wrap(socket(config).map_err(failed)?).map_err(failed)
+    Ok(with_faults(config, socket(config).and_then(wrap).map_err(failed)?))
+}
+
+/// Sends one packet from a port that this node has not used before.
+pub(crate) fn send_from_new_port(config: &QuicConfig, to: SocketAddr, packet: &[u8]) -> io::Result<()> {
+    let listen = config.listen.ip();
+    #[cfg(feature = "testing")]
+    if let Some(network) = &config.memory_udp {
+        network.send(SocketAddr::new(listen, rand::random_range(20_000..30_000)), to, packet, 64);
+        return Ok(());
+    }
+    let socket =
+        UdpSocket::bind((if listen.is_unspecified() { unspecified_like(to.ip()) } else { listen }, 0))?;
+    socket.set_nonblocking(true)?;
+    socket.send_to(packet, to).map(drop)
 }
 
 /// A tokio runtime for quinn that spawns connection drivers with [`spawn_shared`], so that applications can
@@ -229,6 +262,14 @@ pub(crate) fn transport_before_hello(config: &QuicConfig) -> Result<TransportCon
         .max_concurrent_uni_streams(VarInt::from_u32(0))
         .max_concurrent_bidi_streams(VarInt::from_u32(1))
         .receive_window(VarInt::from_u32(config.connection_window_bytes.min(PRE_HELLO_WINDOW_BYTES)));
+    Ok(transport)
+}
+
+/// Like [`transport_before_hello`], for relayed and tunnelled connections. They keep the minimum MTU, because
+/// their relay may change.
+pub(crate) fn indirect_transport(config: &QuicConfig) -> Result<TransportConfig, BindError> {
+    let mut transport = transport_before_hello(config)?;
+    transport.mtu_discovery_config(None);
     Ok(transport)
 }
 

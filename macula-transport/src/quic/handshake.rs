@@ -4,6 +4,7 @@
 //!   ALPN in the ClientHello          required client certificate
 //!     a mesh protocol ─────────────▶ accepted by the configured Trust
 //!     only macula-certify/1 ───────▶ CA-issued, even if expired, or for a key that the Issuer admits
+//!     only macula-introduce/1 ─────▶ any, because the issuer that the client names decides
 //! ```
 //!
 //! rustls passes the ClientHello only to the certificate resolver, but the client verifier needs the ALPN
@@ -11,8 +12,8 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
+use parking_lot::Mutex;
 use quinn::crypto::rustls::QuicServerConfig;
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::pki_types::{CertificateDer, UnixTime};
@@ -25,16 +26,25 @@ use rustls::{
 
 use super::certificate::key_and_subject;
 use super::certify;
+use super::path::INTRODUCTION_ALPN;
 use super::tls::{Credentials, no_initial_suite};
 use super::trust::Side;
 use crate::Refusal;
+
+/// The reason why a client connects. A connection must not be used for anything else.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    Mesh,
+    Certificate,
+    Introduction,
+}
 
 /// One incoming handshake.
 #[derive(Debug)]
 pub(crate) struct Handshake {
     credentials: Arc<Credentials>,
     from: SocketAddr,
-    wants_certificate: AtomicBool,
+    purpose: Mutex<Purpose>,
 }
 
 impl Handshake {
@@ -43,11 +53,8 @@ impl Handshake {
         credentials: &Arc<Credentials>,
         from: SocketAddr,
     ) -> Result<(Arc<Self>, QuicServerConfig), Error> {
-        let handshake = Arc::new(Self {
-            credentials: credentials.clone(),
-            from,
-            wants_certificate: AtomicBool::new(false),
-        });
+        let handshake =
+            Arc::new(Self { credentials: credentials.clone(), from, purpose: Mutex::new(Purpose::Mesh) });
         let mut tls = rustls::ServerConfig::builder_with_provider(credentials.provider.clone())
             .with_protocol_versions(&[&TLS13])?
             .with_client_cert_verifier(handshake.clone())
@@ -56,6 +63,9 @@ impl Handshake {
         if credentials.has_issuer() {
             tls.alpn_protocols.push(certify::ALPN.into());
         }
+        if credentials.is_relay {
+            tls.alpn_protocols.push(INTRODUCTION_ALPN.into());
+        }
         // Disable resumption, so that every connection proves possession of its key.
         tls.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
         tls.send_tls13_tickets = 0;
@@ -63,10 +73,8 @@ impl Handshake {
         Ok((handshake, quic))
     }
 
-    /// Returns whether the client connected to request a certificate. Such a connection must not be used for
-    /// anything else.
-    pub(crate) fn wants_certificate(&self) -> bool {
-        self.wants_certificate.load(Relaxed)
+    pub(crate) fn purpose(&self) -> Purpose {
+        *self.purpose.lock()
     }
 
     fn refuse(&self, leaf: &CertificateDer<'_>, refusal: &Refusal) -> Error {
@@ -80,7 +88,14 @@ impl ResolvesServerCert for Handshake {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let offered: Vec<&[u8]> = hello.alpn().into_iter().flatten().collect();
         let is_usual = self.credentials.alpn.iter().any(|own| offered.contains(&own.as_slice()));
-        self.wants_certificate.store(!is_usual && offered.contains(&certify::ALPN.as_bytes()), Relaxed);
+        // This must agree with rustls, which selects the first of the server's protocols that the client offers.
+        *self.purpose.lock() = match is_usual {
+            false if offered.contains(&certify::ALPN.as_bytes()) => Purpose::Certificate,
+            false if self.credentials.is_relay && offered.contains(&INTRODUCTION_ALPN.as_bytes()) => {
+                Purpose::Introduction
+            }
+            _ => Purpose::Mesh,
+        };
         let hints = hello.certificate_authorities().unwrap_or_default();
         Some(self.credentials.certificate_for(hints.iter().map(AsRef::as_ref)))
     }
@@ -97,11 +112,13 @@ impl ClientCertVerifier for Handshake {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let checked = if self.wants_certificate() {
-            let chain = [std::slice::from_ref(leaf), intermediates].concat();
-            self.credentials.applicant(&chain, now).map(drop)
-        } else {
-            self.credentials.check(leaf, intermediates, Side::Dialler, now).map(drop)
+        let checked = match self.purpose() {
+            Purpose::Mesh => self.credentials.check(leaf, intermediates, Side::Dialler, now).map(drop),
+            Purpose::Certificate => {
+                let chain = [std::slice::from_ref(leaf), intermediates].concat();
+                self.credentials.applicant(&chain, now).map(drop)
+            }
+            Purpose::Introduction => key_and_subject(leaf).map(drop),
         };
         checked.map(|()| ClientCertVerified::assertion()).map_err(|refusal| self.refuse(leaf, &refusal))
     }

@@ -28,6 +28,8 @@ use quinn::{Connection, ConnectionError, ReadError, RecvStream, SendStream, Writ
 
 use super::certificate::peer_chain;
 use super::codes::refusal_of;
+use super::endpoint::canonical;
+use super::path::is_virtual;
 use super::stream::FrameReader;
 use crate::{Claims, Identity, Refusal, StreamError};
 
@@ -222,8 +224,9 @@ pub(super) fn check(
 /// can be dialled because peers send from their listening port.
 fn reachable(mut contact: Contact, remote: SocketAddr) -> Contact {
     contact.addrs.retain(|addr| !addr.ip().is_unspecified() && !addr.ip().is_multicast() && addr.port() != 0);
-    if contact.addrs.is_empty() {
-        contact.addrs.push(super::endpoint::canonical(remote));
+    let remote = canonical(remote);
+    if contact.addrs.is_empty() && !is_virtual(remote) {
+        contact.addrs.push(remote);
     }
     contact
 }

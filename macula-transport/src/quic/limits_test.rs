@@ -26,7 +26,8 @@ impl Node {
     /// Completes a TLS handshake with `to` without sending a hello.
     async fn tls_only(&self, to: &Self) -> Connection {
         let inner = &self.transport.inner;
-        let config = inner.client_config(None, Arc::default()).unwrap();
+        let mut config = inner.credentials.client(None, None, Arc::default()).unwrap();
+        config.transport_config(inner.transport_config.clone());
         inner.endpoint.connect_with(config, to.addr(), "macula").unwrap().await.unwrap()
     }
 

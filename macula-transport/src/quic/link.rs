@@ -23,6 +23,7 @@ use super::endpoint::canonical;
 use super::hello::PeerHello;
 use super::lane;
 use super::order::{LanesRead, OlderLinks};
+use super::path::{LinkPath, is_virtual};
 use super::pool::Pooled;
 use super::stream::is_acknowledged;
 use crate::batch::Count;
@@ -50,6 +51,7 @@ pub(crate) struct Link {
     pub(crate) peer: PeerHello,
     /// The dialled address, or `None` for an incoming connection.
     pub(crate) dialled: Option<SocketAddr>,
+    pub(crate) path: LinkPath,
     pub(crate) metrics: TransportMetrics,
     /// Cancelled when the link starts draining: lanes flush, and no new lane or stream may open.
     pub(crate) draining: CancellationToken,
@@ -85,7 +87,7 @@ pub(crate) struct Link {
     reason: OnceLock<CloseReason>,
     clock: Arc<dyn Clock>,
     runtime: Handle,
-    _source: Option<SourceSlot>,
+    source: Mutex<Option<SourceSlot>>,
 }
 
 /// The arguments of [`Link::new`].
@@ -94,6 +96,7 @@ pub(crate) struct NewLink {
     pub(crate) connection: Connection,
     pub(crate) peer: PeerHello,
     pub(crate) dialled: Option<SocketAddr>,
+    pub(crate) path: LinkPath,
     pub(crate) metrics: TransportMetrics,
     pub(crate) lane_bytes: usize,
     pub(crate) clock: Arc<dyn Clock>,
@@ -113,6 +116,7 @@ impl Link {
             connection: new.connection,
             peer: new.peer,
             dialled: new.dialled,
+            path: new.path,
             metrics: new.metrics,
             draining: CancellationToken::new(),
             ends_soon: AtomicBool::new(false),
@@ -139,7 +143,7 @@ impl Link {
             reason: OnceLock::new(),
             clock: new.clock,
             runtime: new.runtime,
-            _source: new.source,
+            source: Mutex::new(new.source),
         })
     }
 
@@ -178,14 +182,26 @@ impl Link {
         first
     }
 
+    /// Returns the address at which QUIC sees the peer, which is virtual unless the path is direct.
     pub(crate) fn remote(&self) -> SocketAddr {
         canonical(self.connection.remote_address())
+    }
+
+    /// Returns the real address of the peer, or of its first relay.
+    pub(crate) fn real_remote(&self) -> SocketAddr {
+        let remote = self.remote();
+        if is_virtual(remote) { self.path.first_hop } else { remote }
+    }
+
+    /// Stops counting this connection towards the limit of its source address.
+    pub(crate) fn release_source(&self) {
+        self.source.lock().take();
     }
 
     pub(crate) fn info(&self) -> PeerInfo {
         PeerInfo {
             id: self.id,
-            remote: self.remote(),
+            remote: self.real_remote(),
             contact: self.peer.contact.clone(),
             realms: self.peer.realms.clone(),
             capabilities: self.peer.capabilities,
@@ -273,6 +289,19 @@ impl Link {
         }
     }
 
+    pub(crate) fn expect_answer_now(&self) {
+        self.expect_answer(self.clock.now());
+    }
+
+    /// Returns whether an acknowledgement is overdue for any kind of packet, including pings.
+    pub(crate) fn is_silent(&self) -> bool {
+        let pinged = *self.pinged.lock();
+        // The snapshot may precede the first unacknowledged packet by a whole tick.
+        let waited =
+            pinged.filter(|it| it.is_open(&self.connection)).map(|it| self.clock.now().since(it.since) / 2);
+        waited.is_some_and(|waited| is_overdue(waited, self.connection.rtt())) || self.silent_for().is_some()
+    }
+
     /// See [`Transport::silent_for`](crate::Transport::silent_for).
     pub(crate) fn silent_for(&self) -> Option<Duration> {
         let pending_ack = *self.pending_ack.lock();
@@ -348,7 +377,7 @@ impl Link {
     }
 
     /// Sends a datagram that the peer must acknowledge, and returns whether it was queued.
-    fn ping(&self) -> bool {
+    pub(crate) fn ping(&self) -> bool {
         let ping = Frame::new(FrameKind::PING, &wire::Ping {}, Bytes::new());
         ping.is_ok_and(|ping| self.connection.send_datagram(ping.to_bytes()).is_ok())
     }
@@ -378,6 +407,10 @@ impl Pooled for Arc<Link> {
 
     fn is_busy(&self, now: Timestamp) -> bool {
         self.halves_open.load(Relaxed) > 0 || self.has_unacknowledged(now)
+    }
+
+    fn is_pinned(&self) -> bool {
+        self.path.is_pinned()
     }
 
     fn is_same(&self, other: &Self) -> bool {

@@ -7,6 +7,7 @@ use std::time::Duration;
 use macula_proto::NodeId;
 use tokio::time::timeout;
 
+use super::attempt::Attempt;
 use super::codes::ABANDONED;
 use super::transport::Inner;
 use crate::CloseReason;
@@ -38,7 +39,7 @@ impl Inner {
     /// Returns whether a new TLS handshake succeeds. The connection is closed before its hello, so the peer
     /// never adds it to its pool.
     async fn is_reachable_by_handshake(self: &Arc<Self>, id: NodeId) -> bool {
-        let race = self.race(self.addresses_of(&id), Some(id));
+        let race = Attempt::new(self, Some(id)).race(self.addresses_of(&id));
         let raced = tokio::select! {
             raced = timeout(self.config.handshake_timeout, race) => raced,
             () = self.stopping.cancelled() => return false,

@@ -1,4 +1,4 @@
-//! Periodic maintenance of an endpoint's links and addresses.
+//! Periodic maintenance of an endpoint's links.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,7 +24,6 @@ impl Inner {
             self.recheck_expired(checked, now);
             checked = now;
             self.recheck_on_new_signer();
-            self.advertised_addrs.refresh();
             self.close_idle();
             self.ping_silent();
         }

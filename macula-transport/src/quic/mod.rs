@@ -10,10 +10,13 @@
 //!                  │
 //!                link ── lane writers (queue → stream)      drain: flush, go away, close
 //!                  └──── receive (streams, lanes, datagrams → Inbound)   order: lanes across reconnects
+//!
+//!     dial ── attempt (addresses, relays, tunnels) ── path (relaying, hole punching, fallback)
 //! ```
 
 mod accept;
 mod advertised_addrs;
+mod attempt;
 mod backoff;
 #[cfg(feature = "testing")]
 mod bare;
@@ -34,6 +37,7 @@ mod handshake;
 mod handshake_limit;
 mod hello;
 mod inspect;
+mod interfaces;
 #[cfg(feature = "aws-lc-rs")]
 mod key_exchange;
 mod lane;
@@ -45,6 +49,7 @@ mod maintenance;
 #[cfg(feature = "testing")]
 mod memory_udp;
 mod order;
+mod path;
 mod peer_refusals;
 mod pool;
 mod receive;
@@ -69,7 +74,9 @@ pub use inspect::CertificateSummary;
 #[cfg(feature = "testing")]
 pub use line_faults::LineFaults;
 #[cfg(feature = "testing")]
-pub use memory_udp::MemoryUdp;
+pub use memory_udp::{MemoryUdp, Router};
+pub(crate) use path::PathMetrics;
+pub use path::{IndirectReason, NetworkStatus, PathKind, PeerPath, RelayConfig, Tunnel, TunnelConnector};
 pub use stream::{QuicRx, QuicTx};
 pub(crate) use tls::provider;
 pub use transport::QuicTransport;

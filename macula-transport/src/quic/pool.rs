@@ -1,13 +1,13 @@
 //! Sans-IO bookkeeping for the connection pool.
 //!
 //! Only the newest connection to a peer is used. Simultaneous dials are resolved earlier, in the `crossing`
-//! module, so a second connection means that the peer has lost the first. The node with the smaller id then
+//! module, so a second connection means that the peer has lost the first or has found a better path. The node with the smaller id then
 //! drains the older connection, and the other node uses the newest one that is not draining. If the peer's
 //! instance number has changed, the peer has restarted, and its old connections are closed immediately.
 
 use std::collections::BTreeMap;
 
-use macula_proto::{NodeId, Timestamp};
+use macula_proto::{IdPrefix, NodeId, Timestamp};
 
 /// Maximum number of connections per peer, including draining ones. Beyond this limit, the oldest are closed.
 const LINKS_MAX: usize = 4;
@@ -22,6 +22,11 @@ pub(crate) trait Pooled: Clone {
     fn last_used(&self) -> Timestamp;
     /// Returns whether the connection has open streams or unacknowledged lane data.
     fn is_busy(&self, now: Timestamp) -> bool;
+    /// Returns whether the connection is exempt from the size limit, eviction and the idle timeout.
+    fn is_pinned(&self) -> bool {
+        false
+    }
+
     /// Returns whether both handles refer to the same connection.
     fn is_same(&self, other: &Self) -> bool;
 }
@@ -83,6 +88,11 @@ impl<L: Pooled> Pool<L> {
         slots.iter().rev().find(|slot| slot.is_usable()).map(|slot| slot.link.clone())
     }
 
+    /// Returns the connected peer whose id starts with `prefix`.
+    pub(crate) fn with_prefix(&self, prefix: IdPrefix) -> Option<NodeId> {
+        self.peers.keys().find(|id| IdPrefix::from(**id) == prefix).copied()
+    }
+
     /// Returns the current connection of each peer.
     pub(crate) fn all(&self) -> Vec<L> {
         self.peers.keys().filter_map(|id| self.current(id)).collect()
@@ -112,7 +122,7 @@ impl<L: Pooled> Pool<L> {
             self.reserved += 1;
             return Room::Yes;
         }
-        let in_use = self.peers.values().filter(|peer| peer.slots.iter().any(Slot::is_usable)).count();
+        let in_use = self.peers.values().filter(|peer| peer.slots.iter().any(Slot::is_counted)).count();
         if in_use + self.reserved < self.connections_max {
             self.reserved += 1;
             return Room::Yes;
@@ -178,7 +188,7 @@ impl<L: Pooled> Pool<L> {
     pub(crate) fn idle(&self, now: Timestamp, idle: std::time::Duration) -> Vec<L> {
         let slots = self.peers.values().flat_map(|peer| &peer.slots);
         let idle = slots.filter(|slot| {
-            slot.is_usable() && now.since(slot.link.last_used()) >= idle && !slot.link.is_busy(now)
+            slot.is_counted() && now.since(slot.link.last_used()) >= idle && !slot.link.is_busy(now)
         });
         idle.map(|slot| slot.link.clone()).collect()
     }
@@ -186,11 +196,11 @@ impl<L: Pooled> Pool<L> {
     /// Marks the least recently used connection that is not busy as draining, and returns it.
     fn evict(&mut self, now: Timestamp) -> Option<L> {
         let slots = || self.peers.values().flat_map(|peer| &peer.slots);
-        if slots().filter(|slot| slot.draining).count() >= DRAINING_MAX {
+        if slots().filter(|slot| slot.draining && !slot.link.is_pinned()).count() >= DRAINING_MAX {
             return None;
         }
         let idlest = slots()
-            .filter(|slot| slot.is_usable() && !slot.link.is_busy(now))
+            .filter(|slot| slot.is_counted() && !slot.link.is_busy(now))
             .min_by_key(|slot| slot.link.last_used())?;
         let link = idlest.link.clone();
         let slots = self.peers.values_mut().flat_map(|peer| &mut peer.slots);
@@ -202,6 +212,10 @@ impl<L: Pooled> Pool<L> {
 impl<L: Pooled> Slot<L> {
     fn is_usable(&self) -> bool {
         !self.draining && !self.link.is_closed()
+    }
+
+    fn is_counted(&self) -> bool {
+        !self.link.is_pinned() && self.is_usable()
     }
 }
 

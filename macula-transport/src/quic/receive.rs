@@ -82,6 +82,8 @@ fn on_datagram<H: Inbound<QuicTransport>>(handler: &H, link: &Link, bytes: Bytes
     let mut decoder = FrameDecoder::default();
     decoder.feed(bytes);
     match decoder.next_frame() {
+        // Pings keep NAT mappings alive, but must not keep an idle connection open.
+        Ok(Some(frame)) if frame.kind() == FrameKind::PING => link.count_received_untouched(&frame),
         Ok(Some(frame)) if decoder.pending_bytes() == 0 => {
             link.count_received(&frame);
             if is_deliverable(link, &frame) {
@@ -219,7 +221,8 @@ async fn read_bi<H: Inbound<QuicTransport>>(
     let Some(first) = first_frame(&inner, &link, rx.reader_mut()).await else { return };
     link.count_received(&first);
     match first.kind().service() {
-        Service::Unknown | Service::Transport => {
+        Service::Transport => Box::pin(inner.on_path_request(&link, first, tx, rx)).await,
+        Service::Unknown => {
             link.metrics.dropped(Dropped::UnknownKind);
             crate::StreamTx::reset(&mut tx, ResetCode::UNKNOWN);
             crate::StreamRx::stop(&mut rx, ResetCode::UNKNOWN);

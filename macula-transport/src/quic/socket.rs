@@ -14,6 +14,7 @@ use std::task::{Context, Poll, ready};
 use parking_lot::{MappedRwLockReadGuard, RwLock, RwLockReadGuard};
 use quinn::udp::{RecvMeta, Transmit, UdpSocketState};
 use quinn::{AsyncUdpSocket, UdpPoller};
+use socket2::SockRef;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
@@ -42,6 +43,25 @@ impl Port {
     /// Afterwards, outgoing packets are discarded and no packets are received.
     pub(super) fn close(&self) {
         self.socket.write().take();
+    }
+
+    /// Sends one packet with the given TTL. Other threads cannot send while the socket has that setting.
+    pub(super) fn send_with_hop_limit(
+        &self,
+        to: SocketAddr,
+        packet: &[u8],
+        hop_limit: u32,
+    ) -> io::Result<()> {
+        let exclusive = self.socket.write();
+        let Some(socket) = exclusive.as_ref().map(AsyncFd::get_ref) else { return Ok(()) };
+        let options = SockRef::from(socket);
+        let is_ipv4 = to.ip().to_canonical().is_ipv4();
+        let set = |hops| if is_ipv4 { options.set_ttl_v4(hops) } else { options.set_unicast_hops_v6(hops) };
+        let usual = if is_ipv4 { options.ttl_v4()? } else { options.unicast_hops_v6()? };
+        set(hop_limit)?;
+        let sent = socket.send_to(packet, to);
+        set(usual)?;
+        sent.map(drop)
     }
 
     fn socket(&self) -> Option<MappedRwLockReadGuard<'_, AsyncFd<UdpSocket>>> {

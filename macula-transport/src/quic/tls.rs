@@ -48,6 +48,8 @@ pub(crate) struct Credentials {
     pub(super) issuing: RwLock<Option<Arc<IssuerState>>>,
     pub(super) provider: Arc<CryptoProvider>,
     pub(super) alpn: Vec<Vec<u8>>,
+    /// Whether this node introduces applicants to issuers.
+    pub(super) is_relay: bool,
     /// The CA hints sent to peers.
     pub(super) hints: Vec<DistinguishedName>,
     pub(super) refusals: RefusalLog,
@@ -77,6 +79,7 @@ impl Credentials {
             issuing: RwLock::default(),
             provider,
             alpn: config.alpn.iter().map(|name| name.clone().into_bytes()).collect(),
+            is_relay: config.is_relay(),
             hints: vec![DistinguishedName::in_sequence(ANY_AUTHORITY)],
             refusals: RefusalLog::new(config.events.clone()),
             mismatches: watch::Sender::default(),
@@ -161,6 +164,7 @@ impl Credentials {
     pub(crate) fn client(
         self: &Arc<Self>,
         expected: Option<NodeId>,
+        alpn: Option<&str>,
         verdict: Arc<Mutex<Option<Verdict>>>,
     ) -> Result<quinn::ClientConfig, Error> {
         let check = ServerVerifier { credentials: self.clone(), expected, verdict };
@@ -169,7 +173,7 @@ impl Credentials {
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(check))
             .with_client_cert_resolver(Arc::new(ClientCertResolver(self.clone())));
-        tls.alpn_protocols = self.alpn.clone();
+        tls.alpn_protocols = alpn.map_or_else(|| self.alpn.clone(), |alpn| vec![alpn.into()]);
         tls.resumption = rustls::client::Resumption::disabled();
         tls.enable_sni = false;
         let quic = QuicClientConfig::try_from(tls).map_err(|_| no_initial_suite())?;

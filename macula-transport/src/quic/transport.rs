@@ -7,8 +7,8 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use macula_proto::{Contact, Frame, NodeId};
-use parking_lot::Mutex;
+use macula_proto::{Capabilities, Contact, Frame, NodeId};
+use parking_lot::{Mutex, RwLock};
 use quinn::{Connection, Endpoint, SendDatagramError, ServerConfig, TransportConfig};
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
@@ -30,11 +30,12 @@ use super::endpoint::{self, NodeRuntime, NodeSocket, canonical};
 use super::hello::{LocalHello, PeerHello};
 use super::link::{Link, NewLink};
 use super::order::OlderLinks;
+use super::path::{LinkPath, Paths, RelaySearch, is_virtual};
 use super::peer_refusals::PeerRefusals;
 use super::pool::{Pool, Room};
 use super::receive::{Handler, Receiver};
 use super::stream::{FrameReader, QuicRx, QuicTx, halves};
-use super::tls::{Credentials, Verdict};
+use super::tls::Credentials;
 use crate::metrics::Dropped;
 use crate::{
     AddressBook, CloseReason, HangUp, Inbound, LaneId, LaneSender, PeerEvent, PeerInfo, StreamError,
@@ -65,7 +66,8 @@ pub struct QuicTransport {
 /// The shared state of one endpoint.
 pub(crate) struct Inner {
     pub(crate) endpoint: Endpoint,
-    socket: NodeSocket,
+    pub(crate) socket: NodeSocket,
+    pub(crate) paths: Paths,
     pub(crate) server: ServerConfig,
     pub(crate) config: QuicConfig,
     pub(crate) credentials: Arc<Credentials>,
@@ -83,10 +85,10 @@ pub(crate) struct Inner {
     /// Cancelled when shutdown starts.
     pub(crate) stopping: CancellationToken,
     id: NodeId,
-    bound: SocketAddr,
-    pub(crate) advertised_addrs: AdvertisedAddrs,
+    pub(crate) bound: SocketAddr,
+    pub(crate) advertised_addrs: RwLock<AdvertisedAddrs>,
     transport_config: Arc<TransportConfig>,
-    book: Arc<AddressBook>,
+    pub(crate) book: Arc<AddressBook>,
     rng: Mutex<StdRng>,
     receiver: watch::Sender<Option<Arc<dyn Receiver>>>,
     /// Events awaiting delivery. They are queued under the pool's lock, so their order matches the pool's
@@ -109,15 +111,21 @@ impl QuicTransport {
         let transport_config = Arc::new(endpoint::transport_before_hello(&config)?);
         let server = endpoint::server(&config, &credentials, transport_config.clone())?;
         let socket = NodeSocket::default();
-        let wrap = |bound| socket.wrap(bound);
-        let endpoint = endpoint::open(&config, server.clone(), wrap, Arc::new(NodeRuntime::default()))?;
+        let paths = Paths::new(&config, endpoint::bind(&config, |bound| socket.wrap(bound))?)?;
+        let node_runtime = Arc::new(NodeRuntime::default());
+        let endpoint = endpoint::open(&config, server.clone(), paths.socket.clone(), node_runtime)?;
         let bound =
             endpoint.local_addr().map_err(|cause| BindError::Socket { addr: config.listen, cause })?;
-        let advertised_addrs = AdvertisedAddrs::new(&config, bound);
+        #[cfg(feature = "testing")]
+        if let Some(network) = &config.memory_udp {
+            socket.memory.get_or_init(|| (network.clone(), bound));
+        }
+        let advertised_addrs = RwLock::new(AdvertisedAddrs::new(&config, bound));
         let id = config.identity.id();
         let inner = Inner {
             endpoint,
             socket,
+            paths,
             server,
             credentials,
             metrics: config.metrics.clone(),
@@ -183,7 +191,7 @@ impl Transport for QuicTransport {
     async fn serve<H: Inbound<Self>>(&self, handler: H, stop: CancellationToken) {
         let mut serving = Serving { inner: &self.inner, ends_in_order: false };
         self.inner.begin(Arc::new(Handler(handler)));
-        let mut maintenance = pin!(self.inner.maintenance());
+        let mut maintenance = pin!(async { tokio::join!(self.inner.maintenance(), self.inner.keep_paths()) });
         loop {
             tokio::select! {
                 () = stop.cancelled() => break,
@@ -191,7 +199,7 @@ impl Transport for QuicTransport {
                     Some(incoming) => self.inner.on_incoming(incoming),
                     None => break,
                 },
-                () = &mut maintenance => {}
+                _ = &mut maintenance => {}
             }
         }
         self.inner.end().await;
@@ -331,14 +339,15 @@ impl Inner {
     }
 
     fn contact(&self) -> Contact {
-        Contact { id: self.id, addrs: self.advertised_addrs.addrs() }
+        Contact { id: self.id, addrs: self.advertised_addrs.read().addrs() }
     }
 
     pub(crate) fn local_hello(&self) -> LocalHello {
+        let switched_off = if self.config.is_relay() { Capabilities::default() } else { Capabilities::RELAY };
         LocalHello {
             contact: self.contact(),
             realms: self.config.realms.clone(),
-            capabilities: self.config.capabilities,
+            capabilities: self.config.capabilities.without(switched_off),
             versions: self.config.versions,
             agent: self.config.agent.clone(),
             instance: self.config.instance,
@@ -353,17 +362,17 @@ impl Inner {
 
     /// Returns whether `addr` is this node's bound address or one of its advertised addresses.
     pub(crate) fn is_own(&self, addr: &SocketAddr) -> bool {
-        *addr == self.bound || self.advertised_addrs.any(|own| own == addr)
+        *addr == self.bound || self.advertised_addrs.read().addrs().contains(addr)
     }
 
-    pub(crate) fn client_config(
-        &self,
-        expected: Option<NodeId>,
-        verdict: Arc<Mutex<Option<Verdict>>>,
-    ) -> Result<quinn::ClientConfig, rustls::Error> {
-        let mut config = self.credentials.client(expected, verdict)?;
-        config.transport_config(self.transport_config.clone());
-        Ok(config)
+    /// Returns whether the socket can send to the real address `addr`. An IPv6 wildcard socket is dual-stack.
+    pub(crate) fn can_send_to(&self, addr: SocketAddr) -> bool {
+        let is_dual_stack = self.bound.is_ipv6() && self.bound.ip().is_unspecified();
+        !is_virtual(canonical(addr)) && (self.bound.is_ipv4() == addr.is_ipv4() || is_dual_stack)
+    }
+
+    pub(crate) fn transport_config_for(&self, remote: SocketAddr) -> Arc<TransportConfig> {
+        if is_virtual(remote) { &self.paths.transport_config } else { &self.transport_config }.clone()
     }
 
     async fn link_to(self: &Arc<Self>, id: NodeId) -> Outcome {
@@ -390,11 +399,14 @@ impl Inner {
         if let Some(link) = self.pool.lock().current(&id) {
             return Ok(link);
         }
-        // An IPv4 socket cannot reach IPv6 addresses.
-        let addrs: Vec<SocketAddr> =
-            addrs.into_iter().filter(|addr| self.bound.is_ipv6() || addr.is_ipv4()).collect();
+        // An IPv4 socket cannot reach IPv6 addresses, but a relay may.
+        let is_known = !addrs.is_empty();
+        let is_usable =
+            |addr: &SocketAddr| !is_virtual(canonical(*addr)) && (self.bound.is_ipv6() || addr.is_ipv4());
+        let addrs: Vec<SocketAddr> = addrs.into_iter().filter(is_usable).collect();
         let target = target(id);
-        if addrs.is_empty() && !self.dials.lock().contains_key(&target) {
+        let is_relayable = || is_known && self.has_relays_for(id, RelaySearch::Any);
+        if addrs.is_empty() && !is_relayable() && !self.dials.lock().contains_key(&target) {
             return Err(TransportError::NoAddress(id));
         }
         self.dial(target, addrs).await
@@ -402,6 +414,9 @@ impl Inner {
 
     async fn link_to_addr(self: &Arc<Self>, addr: SocketAddr) -> Outcome {
         let addr = canonical(addr);
+        if is_virtual(addr) {
+            return Err(TransportError::Connection { addr, cause: "the address is reserved".into() });
+        }
         let links = self.pool.lock().all();
         let known = links.into_iter().find(|link| link.dialled == Some(addr) || link.remote() == addr);
         match known {
@@ -410,14 +425,18 @@ impl Inner {
         }
     }
 
-    /// Waits until a link to `id` exists, whichever side dialled. Never returns if `id` is `None`.
-    pub(crate) async fn linked(&self, id: Option<NodeId>) -> Arc<Link> {
-        let Some(id) = id else { return std::future::pending().await };
+    /// Returns the link to `id` if it makes a dial to `target` unnecessary.
+    pub(crate) fn link_meeting(&self, target: &DialTarget, id: NodeId) -> Option<Arc<Link>> {
+        self.pool.lock().current(&id).filter(|link| target.is_met_by(link))
+    }
+
+    /// Waits until a link to `id` meets `target`, whichever side dialled.
+    pub(crate) async fn linked(&self, target: &DialTarget, id: NodeId) -> Arc<Link> {
         loop {
             let added = self.added.notified();
             tokio::pin!(added);
             added.as_mut().enable();
-            if let Some(link) = self.pool.lock().current(&id) {
+            if let Some(link) = self.link_meeting(target, id) {
                 return link;
             }
             added.await;
@@ -470,15 +489,12 @@ impl Inner {
         dialled: Option<SocketAddr>,
         source: Option<SourceSlot>,
     ) -> Arc<Link> {
-        self.book.learn(&peer.contact);
-        if let Some(addr) = dialled {
-            // Record the address that worked, even if the peer does not advertise it.
-            self.book.learn(&Contact::new(id, addr));
-        }
         endpoint::raise_limits(&connection, &self.config);
         let instance = peer.instance;
+        let older = self.pool.lock().with(&id);
         let link = Link::new(NewLink {
             id,
+            path: LinkPath::new(&self.paths, &connection, peer.capabilities),
             connection,
             peer,
             dialled,
@@ -488,7 +504,7 @@ impl Inner {
             runtime: self.runtime.clone(),
             source,
             shown: self.credentials.identity(),
-            older: OlderLinks::new(&self.pool.lock().with(&id)),
+            older: OlderLinks::new(&older),
         });
         reservation.taken = true;
         let added = {
@@ -507,8 +523,9 @@ impl Inner {
         self.backoff.lock().succeeded(&id);
         self.sources.handshake_limit.lock().remember_peer(link.remote().ip());
         self.peer_refusals.accepted(&id, self.config.clock.now());
-        self.tasks.spawn_on(run(self.clone(), link.clone()), &self.runtime);
         added.dead.iter().for_each(|link| link.close(CloseReason::Lost));
+        self.on_path_added(&link, &older);
+        self.tasks.spawn_on(run(self.clone(), link.clone()), &self.runtime);
         added.superseded.iter().for_each(|link| self.begin_drain(link, CloseReason::Evicted));
         if self.stopping.is_cancelled() {
             self.begin_drain(&link, CloseReason::Shutdown);
@@ -553,7 +570,8 @@ impl Inner {
 
     /// Returns whether `ip` is an automatically detected address of this machine.
     pub(crate) fn is_own_address(&self, ip: IpAddr) -> bool {
-        self.config.advertise.is_empty() && self.advertised_addrs.any(|own| own.ip() == ip)
+        let own = self.advertised_addrs.read();
+        own.configured.is_empty() && own.interfaces.ips().any(|own| own == ip)
     }
 
     /// Closes all connections immediately and reports their peers as down.
@@ -605,6 +623,7 @@ async fn run(inner: Arc<Inner>, link: Arc<Link>) {
         inner.deliver_events();
         receiver.run(inner.clone(), link.clone()).await;
     }
+    inner.on_path_closed(&link);
     link.lanes_read.add_all();
     let reason = link.close_reason();
     inner.note_end(&link);

@@ -24,7 +24,7 @@ use macula_pubsub::{PubSub, PubSubConfig};
 use macula_rpc::{Rpc, RpcConfig};
 use macula_transport::{AddressBook, AnyRx, AnyTransport, AnyTx, HangUp as _, PeerEvent, Transport as _};
 use macula_trust::gossip::TrustStore;
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::Registry;
 use tokio_util::sync::CancellationToken;
@@ -34,6 +34,7 @@ use crate::layers::{self, AnyDirectory, AnyMembership, CustomLayers, LayerContex
 use crate::node::clock::DatedClock;
 use crate::node::router::Router;
 use crate::node::wiring::gossip::NodeGossip;
+use crate::node::wiring::network;
 use crate::supervisor::{SpawnError, Supervisor};
 
 /// The settings of the default layers.
@@ -70,6 +71,8 @@ pub(crate) struct Core {
     pub(crate) traces: TraceService<AnyTransport, AnyDirectory>,
     pub(crate) peer_view: Arc<PeerView>,
     pub(crate) names: Arc<Names>,
+    /// Serialises changes to this node's tags, which several tasks make.
+    pub(crate) tags_lock: Arc<Mutex<()>>,
     pub(crate) feed: EventLog,
     /// The source of events that belong to no particular layer.
     pub(crate) events: Events,
@@ -113,6 +116,8 @@ pub(crate) mod task {
     pub(crate) const BRIDGE: &str = "bridge";
     pub(crate) const BOOTSTRAP: &str = "bootstrap";
     pub(crate) const POLICY: &str = "policy";
+    /// Runs only on the QUIC transport.
+    pub(crate) const NETWORK: &str = "network";
     /// Runs only if `bootstrap.multicast` is enabled.
     pub(crate) const MULTICAST: &str = "multicast";
     pub(crate) const NOTICES: &str = "notices";
@@ -220,6 +225,7 @@ impl Core {
             traces,
             peer_view,
             names,
+            tags_lock: Arc::default(),
             feed,
             events,
             custom_layer,
@@ -345,6 +351,7 @@ impl Core {
         self.membership.record_snapshot(&members);
         for member in members.iter() {
             self.book.learn(&member.contact);
+            network::learn_member(self, member);
             self.names.learn(member);
             self.directory.on_known_member(member);
             self.gone.set_suspect(member.contact.id, member.state == MemberState::Suspect);
@@ -362,6 +369,7 @@ impl Core {
         if !matches!(event, Event::Confirmed(_) | Event::Left(_)) {
             self.book.learn(&member.contact);
         }
+        network::learn_member(self, member);
         if let Event::Joined(_) = event {
             self.transport.is_back(&member.contact.id);
         }

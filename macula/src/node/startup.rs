@@ -46,6 +46,7 @@ use crate::node::wiring::certificates::Certificates;
 use crate::node::wiring::discovery::Discovery;
 use crate::node::wiring::groups::Groups;
 use crate::node::wiring::multicast::MulticastNode;
+use crate::node::wiring::network;
 use crate::node::wiring::{enrolment, tags};
 use crate::supervisor::{RestartPolicy, SpawnError, Supervisor, SupervisorMetrics};
 use crate::{Node, StartError};
@@ -354,6 +355,7 @@ fn spawn_tasks(inner: &Inner) -> Result<(), SpawnError> {
     supervisor.spawn(task::BOOTSTRAP, move |stop| discovery.clone().run(stop))?;
     let authorization = inner.authorization.clone();
     supervisor.spawn(task::POLICY, move |stop| authorization.clone().follow(stop))?;
+    network::spawn(&inner.core, supervisor)?;
     let manager = inner.certificates.running().ok().cloned();
     // A node with a certificate manager may obtain a certificate later.
     let may_have_certificate = inner.credentials.are_certified() || manager.is_some();

@@ -8,6 +8,7 @@ pub(crate) mod gossip;
 #[cfg_attr(not(feature = "coordination"), path = "no_groups.rs")]
 pub(crate) mod groups;
 pub(crate) mod multicast;
+pub(crate) mod network;
 #[cfg(feature = "coordination")]
 mod retained;
 #[cfg(feature = "coordination")]

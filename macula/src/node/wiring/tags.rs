@@ -1,8 +1,9 @@
-//! Publishes the node's tags, including the reserved ones that carry its name and policy digest.
+//! Publishes the node's tags, including the reserved ones that carry its name, network and policy digest.
 
 use macula_config::check;
 use macula_membership::names::NAME_TAG;
 use macula_membership::{Membership, TAGS_BYTES_MAX, TAGS_MAX, Tags};
+use macula_proto::NETWORK_TAG;
 
 use crate::config::{Config, ConfigError, Origin, Tag};
 use crate::node::core::Core;
@@ -18,9 +19,12 @@ pub(crate) fn apply(core: &Core, config: &Config, replica_tag: Option<(&'static 
     if !core.membership.supports_tags() {
         return;
     }
+    let _changing = core.tags_lock.lock();
     let mut tags = published_tags(config, replica_tag);
-    if let Some(policy) = core.membership.local().tags.get(POLICY_TAG) {
-        add(&mut tags, POLICY_TAG, policy.clone());
+    let current = core.membership.local().tags;
+    let network = core.transport.as_quic().map(|quic| quic.watch_network().borrow().to_string());
+    for (name, value) in [(NETWORK_TAG, network), (POLICY_TAG, current.get(POLICY_TAG).cloned())] {
+        value.into_iter().for_each(|value| _ = add(&mut tags, name, value));
     }
     set(core, tags);
 }
@@ -31,17 +35,24 @@ pub(crate) fn follow_policy(core: &Core, authorization: &Authorization) {
         return;
     }
     let core = core.clone();
-    authorization.on_change(move |digest| publish_policy(&core, digest));
+    // If the policy tag does not fit, the node appears to have no policy.
+    authorization.on_change(move |digest| {
+        set_reserved(&core, POLICY_TAG, digest.map(|digest| format!("{:016x}", u64::from_be_bytes(digest))));
+    });
 }
 
-/// If the policy tag does not fit, the node appears to have no policy.
-fn publish_policy(core: &Core, digest: Option<[u8; 8]>) {
-    let mut tags = Tags::clone(&core.membership.local().tags);
-    tags.remove(POLICY_TAG);
-    if let Some(digest) = digest {
-        add(&mut tags, POLICY_TAG, format!("{:016x}", u64::from_be_bytes(digest)));
+/// Sets or removes one reserved tag. It is left out if it does not fit.
+pub(crate) fn set_reserved(core: &Core, name: &str, value: Option<String>) {
+    let _changing = core.tags_lock.lock();
+    let current = core.membership.local().tags;
+    let mut tags = Tags::clone(&current);
+    tags.remove(name);
+    if let Some(value) = value {
+        add(&mut tags, name, value);
     }
-    set(core, tags);
+    if tags != *current {
+        set(core, tags);
+    }
 }
 
 /// Sets tags that are within the limits, so that only a custom membership can reject them.

@@ -1,25 +1,42 @@
 //! An in-process UDP network, so that tests need no real ports.
 
+mod router;
+
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, IoSliceMut};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker};
 
 use parking_lot::Mutex;
 use quinn::udp::{EcnCodepoint, RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, UdpPoller};
 
+pub use self::router::Router;
+use self::router::RouterState;
+
 /// Maximum number of unread packets per socket. Further packets are dropped, as with a real socket.
 const UNREAD_MAX: usize = 4_096;
 /// Start of the dynamic port range (RFC 6335 §6).
 const FIRST_DYNAMIC_PORT: u16 = 49_152;
 
-/// An isolated in-memory UDP network. Clones refer to the same network.
+/// Number of hops that a packet survives by default.
+const HOP_LIMIT: u32 = 64;
+
+/// An isolated in-memory UDP network, or a site behind one of its routers. Clones refer to the same network.
 #[derive(Clone, Debug, Default)]
-pub struct MemoryUdp(Arc<Mutex<BTreeMap<SocketAddr, Arc<Inbox>>>>);
+pub struct MemoryUdp(Arc<Network>);
+
+#[derive(Debug, Default)]
+struct Network {
+    sockets: Mutex<BTreeMap<SocketAddr, Arc<Inbox>>>,
+    /// The sites whose routers are attached to this network.
+    sites: Mutex<Vec<Weak<Self>>>,
+    /// The outer network and the router that leads to it, if this network is a site.
+    uplink: Option<(MemoryUdp, Mutex<RouterState>)>,
+}
 
 #[derive(Debug, Default)]
 struct Inbox(Mutex<Unread>);
@@ -45,11 +62,67 @@ struct MemorySocket {
 }
 
 impl MemoryUdp {
+    /// Creates a site that is attached to this network through `router`.
+    pub fn site(&self, router: Router) -> Self {
+        let uplink = Some((self.clone(), Mutex::new(RouterState::new(router))));
+        let site = Arc::new(Network { uplink, ..Network::default() });
+        self.0.sites.lock().push(Arc::downgrade(&site));
+        Self(site)
+    }
+
+    /// Changes the settings of this site's router. Its mappings stay in place.
+    pub fn change_router(&self, change: impl FnOnce(&mut Router)) {
+        if let Some((_, state)) = &self.0.uplink {
+            change(&mut state.lock().router);
+        }
+    }
+
+    /// Makes this site's router forget its mappings.
+    pub fn flush_router(&self) {
+        self.0.uplink.iter().for_each(|(_, router)| router.lock().flush());
+    }
+
+    /// Sends a packet that expires after `hop_limit` hops.
+    pub(crate) fn send(&self, from: SocketAddr, to: SocketAddr, contents: &[u8], hop_limit: u32) {
+        self.route(
+            Packet { from: reachable(from), ecn: None, contents: contents.to_vec() },
+            reachable(to),
+            hop_limit,
+        );
+    }
+
+    /// Delivers a packet within this network, or passes it to a router. Each router is a hop, and so is the
+    /// outermost network.
+    fn route(&self, mut packet: Packet, to: SocketAddr, hop_limit: u32) {
+        let inbox = self.0.sockets.lock().get(&to).cloned();
+        if let Some(inbox) = inbox {
+            return inbox.push(packet);
+        }
+        let sites: Vec<_> = self.0.sites.lock().iter().filter_map(Weak::upgrade).collect();
+        let transit = u32::from(self.0.uplink.is_none());
+        for site in sites {
+            let Some((_, router)) = site.uplink.as_ref().filter(|(_, router)| router.lock().owns(to.ip()))
+            else {
+                continue;
+            };
+            let Some(left) = hop_limit.checked_sub(transit).filter(|left| *left > 0) else { return };
+            let inside = router.lock().inbound(packet.from, to, packet.contents.len());
+            if let Some(to) = inside.filter(|_| left > 1) {
+                Self(site).route(packet, to, left - 1);
+            }
+            return;
+        }
+        let Some((outer, router)) = self.0.uplink.as_ref().filter(|_| hop_limit > 1) else { return };
+        let Some(from) = router.lock().outbound(packet.from, to, packet.contents.len()) else { return };
+        packet.from = from;
+        outer.route(packet, to, hop_limit - 1);
+    }
+
     /// Binds a socket. Port 0 selects a free port.
     pub(crate) fn bind(&self, addr: SocketAddr) -> io::Result<Arc<dyn AsyncUdpSocket>> {
         let addr = reachable(addr);
         let ports = if addr.port() == 0 { FIRST_DYNAMIC_PORT..=u16::MAX } else { addr.port()..=addr.port() };
-        let mut sockets = self.0.lock();
+        let mut sockets = self.0.sockets.lock();
         for port in ports {
             let addr = SocketAddr::new(addr.ip(), port);
             if let Entry::Vacant(free) = sockets.entry(addr) {
@@ -58,6 +131,18 @@ impl MemoryUdp {
             }
         }
         Err(io::ErrorKind::AddrInUse.into())
+    }
+}
+
+impl Inbox {
+    fn push(&self, packet: Packet) {
+        let mut unread = self.0.lock();
+        if unread.packets.len() < UNREAD_MAX {
+            unread.packets.push_back(packet);
+            if let Some(reader) = unread.reader.take() {
+                reader.wake();
+            }
+        }
     }
 }
 
@@ -77,18 +162,8 @@ impl AsyncUdpSocket for MemorySocket {
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        let Some(inbox) = self.network.0.lock().get(&reachable(transmit.destination)).cloned() else {
-            return Ok(());
-        };
-        let mut unread = inbox.0.lock();
-        if unread.packets.len() < UNREAD_MAX {
-            let ecn = transmit.ecn;
-            let contents = transmit.contents.to_vec();
-            unread.packets.push_back(Packet { from: self.addr, ecn, contents });
-            if let Some(reader) = unread.reader.take() {
-                reader.wake();
-            }
-        }
+        let packet = Packet { from: self.addr, ecn: transmit.ecn, contents: transmit.contents.to_vec() };
+        self.network.route(packet, reachable(transmit.destination), HOP_LIMIT);
         Ok(())
     }
 
@@ -125,7 +200,7 @@ impl AsyncUdpSocket for MemorySocket {
 
 impl Drop for MemorySocket {
     fn drop(&mut self) {
-        self.network.0.lock().remove(&self.addr);
+        self.network.0.sockets.lock().remove(&self.addr);
     }
 }
 

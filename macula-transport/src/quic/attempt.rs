@@ -1,0 +1,261 @@
+//! The search for a path on which a TLS handshake with a peer succeeds.
+//!
+//! A peer's addresses are raced with staggered starts, as in RFC 8305. Relays and tunnels join the race later,
+//! or at once if the direct attempts are unlikely to succeed.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use macula_proto::NodeId;
+use parking_lot::Mutex;
+use quinn::{Connection, ConnectionError};
+use tokio::task::{JoinHandle, JoinSet};
+use tokio::time::{Instant, sleep, timeout};
+use tokio_util::sync::CancellationToken;
+
+use super::codes::refusal_of;
+use super::path::{RelaySearch, is_virtual};
+use super::tls::{SERVER_NAME, Verdict};
+use super::transport::Inner;
+use crate::TransportError;
+
+/// Head start of the direct attempts over relays, for a peer that is not known to be private.
+const RELAY_DELAY: Duration = Duration::from_millis(500);
+
+/// Time that relays have to reach such a peer after all of its addresses have led to other nodes.
+const RELAY_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Head start of UDP over tunnels, unless UDP is known to be blocked.
+const TUNNEL_DELAY: Duration = Duration::from_secs(2);
+
+/// Maximum number of addresses to which one dial opens a tunnel.
+const TUNNELS_MAX: usize = 3;
+
+/// A connection whose TLS handshake has succeeded, and the address that was dialled.
+pub(crate) type Handshaken = Result<(Connection, SocketAddr), TransportError>;
+
+/// The parameters that all handshakes of one dial share.
+#[derive(Clone)]
+pub(crate) struct Attempt {
+    inner: Arc<Inner>,
+    expected: Option<NodeId>,
+    alpn: Option<&'static str>,
+    /// A refusal from one address, which explains a timeout better than the silence of the others.
+    refusal: Arc<Mutex<Option<TransportError>>>,
+}
+
+impl Attempt {
+    pub(crate) fn new(inner: &Arc<Inner>, expected: Option<NodeId>) -> Self {
+        Self { inner: inner.clone(), expected, alpn: None, refusal: Arc::default() }
+    }
+
+    /// Offers `alpn` instead of the configured protocols.
+    pub(crate) fn with_alpn(self, alpn: &'static str) -> Self {
+        Self { alpn: Some(alpn), ..self }
+    }
+
+    /// Returns the error for a dial to `addrs` that timed out after `waited`.
+    pub(crate) fn timed_out(&self, addrs: Vec<SocketAddr>, waited: Duration) -> TransportError {
+        match self.expected.filter(|id| self.inner.is_private_member(*id)) {
+            Some(id) => TransportError::NoRelay(id),
+            None => self.refusal.lock().take().unwrap_or(TransportError::Unreachable { addrs, waited }),
+        }
+    }
+
+    /// Races `addrs`, tunnels to them, and the relays that `relays` allows.
+    pub(crate) async fn any_path(
+        self,
+        mut addrs: Vec<SocketAddr>,
+        relays: Option<RelaySearch>,
+    ) -> Handshaken {
+        let inner = self.inner.clone();
+        let is_private = self.expected.is_some_and(|id| inner.is_private_member(id));
+        let relayed = self.expected.zip(relays).filter(|(id, search)| inner.has_relays_for(*id, *search));
+        let is_udp_blocked = inner.is_udp_blocked();
+        let direct_failed = CancellationToken::new();
+        let mut indirect = JoinSet::new();
+        if let Some((id, search)) = relayed {
+            addrs.retain(|addr| !is_private || inner.may_lead_to_private(*addr));
+            let delay = if is_private || is_udp_blocked { Duration::ZERO } else { RELAY_DELAY };
+            indirect.spawn(self.clone().through_relay(id, search, delay, direct_failed.clone()));
+        }
+        let delay = if is_udp_blocked && relayed.is_none() { Duration::ZERO } else { TUNNEL_DELAY };
+        let interfaces = inner.advertised_addrs.read().interfaces.clone();
+        let outside = addrs.iter().filter(|addr| !is_private && !interfaces.is_on_link(addr.ip()));
+        for addr in outside.take(TUNNELS_MAX) {
+            indirect.spawn(self.clone().through_tunnel(*addr, delay));
+        }
+
+        let error = tokio::select! {
+            direct = self.race(addrs) => match direct {
+                Err(error) if relayed.is_some() => error,
+                Err(TransportError::WrongPeer { expected, .. }) if is_private => {
+                    return Err(TransportError::NoRelay(expected));
+                }
+                finished => return finished,
+            },
+            finished = first_result(&mut indirect) => return finished,
+        };
+        // Sites often use the same private range, so a private peer's address may lead to any node.
+        direct_failed.cancel();
+        match error {
+            _ if is_private => first_result(&mut indirect).await,
+            TransportError::Refused { .. } => Err(error),
+            _ => timeout(RELAY_TIMEOUT, first_result(&mut indirect)).await.unwrap_or(Err(error)),
+        }
+    }
+
+    async fn through_relay(
+        self,
+        id: NodeId,
+        search: RelaySearch,
+        delay: Duration,
+        direct_failed: CancellationToken,
+    ) -> Option<Handshaken> {
+        direct_failed.run_until_cancelled(sleep(delay)).await;
+        let addr = self.inner.find_route(id, search).await;
+        Some(self.at(addr).await)
+    }
+
+    /// Returns `None` if no tunnel is needed, or if none can be established.
+    async fn through_tunnel(self, addr: SocketAddr, delay: Duration) -> Option<Handshaken> {
+        let inner = self.inner.clone();
+        let connector = inner.config.tunnel_connector.as_ref().filter(|_| inner.paths.is_enabled)?;
+        sleep(delay).await;
+        if inner.has_udp_uplink() {
+            return None;
+        }
+        let tunnel = inner.paths.socket.open_tunnel(addr)?;
+        let virtual_addr = tunnel.addr;
+        let mut pump = AbortOnDrop(Some(inner.runtime.spawn(connector.run(addr, tunnel))));
+        tokio::select! {
+            handshaken = self.at(virtual_addr) => {
+                let (connection, _) = match handshaken {
+                    Ok(handshaken) => handshaken,
+                    Err(error) => return Some(Err(error)),
+                };
+                pump.0 = None;
+                Some(Ok((connection, addr)))
+            }
+            ended = pump.0.as_mut()? => {
+                tracing::debug!(%addr, outcome = ?ended, "could not open a tunnel");
+                None
+            }
+        }
+    }
+
+    /// Returns the first connection to one of `addrs` whose TLS handshake succeeds.
+    ///
+    /// Each attempt starts when the previous one fails or after `dial_stagger`. The remaining attempts are
+    /// closed before their hello, so the peer never adds them to its pool.
+    pub(crate) async fn race(self, addrs: Vec<SocketAddr>) -> Handshaken {
+        let mut left = addrs.clone().into_iter();
+        let mut attempts = JoinSet::new();
+        let mut worst = None;
+        loop {
+            if let Some(addr) = left.next() {
+                attempts.spawn(self.clone().at(addr));
+            } else if attempts.is_empty() {
+                return Err(worst.unwrap_or_else(|| self.timed_out(addrs, Duration::ZERO)));
+            }
+            let head_start = async {
+                match left.len() {
+                    0 => std::future::pending().await,
+                    _ => sleep(self.inner.config.dial_stagger).await,
+                }
+            };
+            tokio::select! {
+                Some(done) = attempts.join_next() => match done {
+                    Ok(Ok(won)) => return Ok(won),
+                    Ok(Err(error)) => worst = Some(more_informative(worst, error)),
+                    Err(_panicked) => {}
+                },
+                () = head_start => {}
+            }
+        }
+    }
+
+    /// Runs a TLS handshake with the real or virtual address `to`.
+    pub(crate) async fn at(self, to: SocketAddr) -> Handshaken {
+        let Self { inner, expected, alpn, .. } = &self;
+        let addr = inner.paths.next_hop(to);
+        if !is_virtual(to) && !inner.can_send_to(to) {
+            return Err(TransportError::Family { addr, listen: inner.bound });
+        }
+        let verdict = Arc::new(Mutex::new(None));
+        let begun = Instant::now();
+        let failed =
+            |cause: &dyn std::error::Error| TransportError::Connection { addr, cause: cause.to_string() };
+        let mut config =
+            inner.credentials.client(*expected, *alpn, verdict.clone()).map_err(|cause| failed(&cause))?;
+        config.transport_config(inner.transport_config_for(to));
+        let connecting =
+            inner.endpoint.connect_with(config, to, SERVER_NAME).map_err(|cause| failed(&cause))?;
+        let error = match connecting.await {
+            Ok(connection) => return Ok((connection, to)),
+            Err(error) => error,
+        };
+        let error = match (verdict.lock().take(), *expected) {
+            (Some(Verdict::Refused(refusal)), _) => TransportError::Refused { addr, refusal },
+            (Some(Verdict::WrongPeer { found }), Some(expected)) => {
+                TransportError::WrongPeer { expected, found, addr }
+            }
+            _ => failure(error, addr, begun),
+        };
+        if matches!(error, TransportError::Refused { .. }) {
+            *self.refusal.lock() = Some(error.clone());
+        }
+        Err(error)
+    }
+}
+
+/// Aborts a task unless its handle has been taken out.
+struct AbortOnDrop<T>(Option<JoinHandle<T>>);
+
+impl<T> Drop for AbortOnDrop<T> {
+    fn drop(&mut self) {
+        self.0.iter().for_each(JoinHandle::abort);
+    }
+}
+
+/// Waits for the first attempt that reaches a node. Never returns if there is none.
+async fn first_result(attempts: &mut JoinSet<Option<Handshaken>>) -> Handshaken {
+    loop {
+        match attempts.join_next().await {
+            Some(Ok(Some(finished))) => return finished,
+            Some(_) => {}
+            None => std::future::pending().await,
+        }
+    }
+}
+
+/// Returns the elapsed time, truncated to milliseconds for display.
+pub(super) fn since(moment: Instant) -> Duration {
+    Duration::from_millis(u64::try_from(moment.elapsed().as_millis()).unwrap_or(u64::MAX))
+}
+
+/// Converts the error of a connection attempt that started at `begun`.
+pub(super) fn failure(error: ConnectionError, addr: SocketAddr, begun: Instant) -> TransportError {
+    match refusal_of(&error) {
+        Some(refusal) => TransportError::Refused { addr, refusal },
+        None if error == ConnectionError::TimedOut => {
+            TransportError::Unreachable { addrs: vec![addr], waited: since(begun) }
+        }
+        None => TransportError::Connection { addr, cause: error.to_string() },
+    }
+}
+
+/// Returns the more informative of two errors, preferring a response from a peer over a timeout.
+fn more_informative(known: Option<TransportError>, new: TransportError) -> TransportError {
+    let rank = |error: &TransportError| match error {
+        TransportError::Refused { .. } | TransportError::Hello { .. } => 3,
+        TransportError::WrongPeer { .. } => 2,
+        TransportError::Connection { .. } => 1,
+        _ => 0,
+    };
+    match known {
+        Some(known) if rank(&known) >= rank(&new) => known,
+        _ => new,
+    }
+}

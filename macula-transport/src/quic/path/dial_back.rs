@@ -1,0 +1,156 @@
+//! Finds out how peers see this node, and whether it receives unsolicited packets.
+//!
+//! The tester sends its packets from a new port, because its usual one passes through the existing NAT mapping.
+//! It sends them only to the IP address that the request came from, so it cannot be aimed at a third party.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use macula_proto::{Frame, FrameKind, decode_addrs, encode_addrs, wire};
+use tokio::time::{sleep, timeout};
+
+use super::PathKind;
+use super::link_state::hop_of;
+use super::packet::Header;
+use super::probe::Prober;
+use super::request::{self, ask};
+use super::upkeep::Job;
+use super::verdicts::{Distance, Verdict};
+use crate::quic::advertised_addrs::first_distinct;
+use crate::quic::endpoint::send_from_new_port;
+use crate::quic::interfaces::is_global;
+use crate::quic::link::Link;
+use crate::quic::transport::Inner;
+use crate::{Refusal, StreamTx as _};
+
+/// Maximum number of ports in one test.
+const PORTS_MAX: usize = 4;
+
+/// Number of packets per port, and the interval between them. Several are sent in case some are lost.
+const ROUNDS: usize = 3;
+const ROUND_INTERVAL: Duration = Duration::from_millis(30);
+
+/// Time for which test packets are still expected after the answer that follows them.
+const REORDERING: Duration = Duration::from_millis(100);
+
+/// Pause after a test that got no answer.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+impl Inner {
+    pub(super) fn distance_to(&self, link: &Link) -> Distance {
+        Distance::to(link.real_remote().ip(), &self.advertised_addrs.read().interfaces)
+    }
+
+    /// Starts a test with the most distant of `legs` that would add information.
+    pub(super) fn test_reachability(self: &Arc<Self>, legs: &[Arc<Link>]) {
+        let now = self.config.clock.now();
+        // A peer that had to tunnel to this node cannot send it UDP packets.
+        let can_test = |link: &&Arc<Link>| link.path.kind == PathKind::Direct || link.dialled.is_some();
+        let useful = legs.iter().filter(can_test).filter_map(|link| {
+            let ip = link.real_remote().ip();
+            let distance = self.distance_to(link);
+            let is_wanted = !ip.is_loopback() && self.paths.verdicts.lock().wants(ip, distance, now);
+            (is_wanted && link.silent_for().is_none()).then_some((distance, link))
+        });
+        if let Some((distance, link)) = useful.max_by_key(|(distance, _)| *distance) {
+            let link = link.clone();
+            self.spawn_job(Job::DialBack, move |inner| async move {
+                match inner.dial_back(&link, distance).await {
+                    Some(verdict) => inner.paths.verdicts.lock().record(verdict, inner.config.clock.now()),
+                    None => sleep(RETRY_DELAY).await,
+                }
+                inner.paths.changed.notify_one();
+            });
+        }
+    }
+
+    async fn dial_back(&self, link: &Arc<Link>, distance: Distance) -> Option<Verdict> {
+        let is_direct = link.path.kind == PathKind::Direct;
+        let mut ports = if is_direct { self.advertised_addrs.read().ports() } else { Vec::new() };
+        ports.truncate(PORTS_MAX);
+        let mut prober = Prober::new(&self.paths.socket, link.id.into(), rand::random());
+        let request = wire::PathDialBack {
+            nonce: prober.nonce,
+            ports: ports.iter().map(|port| (*port).into()).collect(),
+        };
+        let answer = ask(link, FrameKind::PATH_DIAL_BACK, &request).await?;
+        // An answer that took a detour describes a path that no longer works.
+        if link.path.is_detoured() {
+            return None;
+        }
+        link.path.state.lock().observed = Some(answer.observed);
+        answer.result.ok()?;
+        sleep(REORDERING).await;
+        let seen = answer.observed.ip();
+        let arrived = std::iter::from_fn(|| prober.answers.try_recv().ok()).map(|addr| addr.port());
+        let mut confirmed =
+            first_distinct(arrived.filter(|port| ports.contains(port)).map(|port| (seen, port).into()));
+        let own = self.advertised_addrs.read();
+        // Behind a load balancer, packets leave from another address than they arrive at. That address cannot
+        // be tested, so the configuration is trusted.
+        if is_direct && confirmed.is_empty() && own.configured.iter().all(|addr| addr.ip() != seen) {
+            confirmed.extend(own.configured.iter().filter(|addr| is_global(addr.ip())));
+        }
+        let is_translated = own.interfaces.ips().all(|ip| ip != seen);
+        let tester = link.real_remote().ip();
+        Some(Verdict { tester, distance, seen, is_translated, confirmed, at: Some(self.config.clock.now()) })
+    }
+
+    pub(super) async fn on_dial_back(&self, link: &Link, request: &Frame) -> Result<(), Refusal> {
+        let request: wire::PathDialBack =
+            request.header().map_err(|error| Refusal::Policy(error.to_string()))?;
+        let hop = link.path.leg().and_then(|leg| self.paths.socket.table.lock().leg_hop(leg));
+        let Some(hop) = hop.filter(|_| link.path.kind == PathKind::Direct) else { return Ok(()) };
+        let ports = request.ports.iter().take(PORTS_MAX).filter_map(|port| u16::try_from(*port).ok());
+        let packet =
+            |port| (SocketAddr::new(hop.addr.ip(), port), Header::DialBack { nonce: request.nonce, port });
+        let packets: Vec<_> = ports.map(packet).collect();
+        for round in 0..ROUNDS {
+            if round > 0 {
+                sleep(ROUND_INTERVAL).await;
+            }
+            for (to, header) in &packets {
+                // A local failure must not be mistaken for a firewall at the requester.
+                send_from_new_port(&self.config, *to, &header.to_packet())
+                    .map_err(|error| Refusal::Policy(error.to_string()))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Moves a leg to the address that its connection has migrated to, and reports that address to the peer.
+    ///
+    /// The peer must first answer a probe there. QUIC reports a new address before it has validated it, so a
+    /// member could otherwise direct relayed traffic at a third party.
+    pub(super) fn follow_migration(self: &Arc<Self>, link: &Arc<Link>) {
+        let Some(leg) = link.path.leg().filter(|_| link.path.kind == PathKind::Direct) else { return };
+        let hop = hop_of(&link.connection);
+        let known = self.paths.socket.table.lock().leg_hop(leg);
+        if PathKind::of(hop.addr) != PathKind::Direct || known.is_none_or(|known| known.addr == hop.addr) {
+            return;
+        }
+        let link = link.clone();
+        self.spawn_job(Job::Migration(link.id), move |inner| async move {
+            let mut prober = Prober::new(&inner.paths.socket, link.id.into(), rand::random());
+            if timeout(request::TIMEOUT, prober.first_answer(|| vec![hop])).await.is_err() {
+                return;
+            }
+            inner.paths.socket.table.lock().move_leg(leg, hop);
+            let observed = wire::PathObserved { addr: encode_addrs(&[hop.addr]) };
+            if let Some((mut tx, _rx)) = request::open(&link, FrameKind::PATH_OBSERVED, &observed).await {
+                let _ = tx.finish();
+            }
+        });
+    }
+
+    pub(super) fn on_observed(&self, link: &Link, report: &Frame) {
+        let addrs = report.header::<wire::PathObserved>().ok().and_then(|it| decode_addrs(&it.addr).ok());
+        let Some(&addr) = addrs.as_ref().and_then(|addrs| addrs.first()) else { return };
+        let before = link.path.state.lock().observed.replace(addr);
+        // A new port is routine for some NATs, and does not affect the other connections.
+        if before.is_none_or(|before| before.ip() != addr.ip()) {
+            self.on_network_change();
+        }
+    }
+}

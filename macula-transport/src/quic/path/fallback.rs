@@ -1,0 +1,68 @@
+//! Replaces a connection whose path has failed, if the peer answers on another one.
+//!
+//! The failed connection is not closed. Its packets follow the new path as a detour, so that its calls
+//! finish and its lanes are delivered in order.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use macula_proto::report;
+use tokio::time::{sleep, timeout};
+
+use super::PathKind;
+use super::probe::Prober;
+use super::upkeep::Job;
+use crate::quic::dial::DialTarget;
+use crate::quic::link::Link;
+use crate::quic::transport::Inner;
+
+/// How long other paths are probed, and the pause before they are probed again.
+const PROBE_TIME: Duration = Duration::from_secs(2);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// Minimum time that the current path has to recover once the peer has answered elsewhere. After an outage or
+/// a pause, all paths work again at the same time.
+const GRACE_MIN: Duration = Duration::from_millis(300);
+const GRACE_RTTS: u32 = 3;
+
+impl Inner {
+    pub(super) fn fall_back_if_silent(self: &Arc<Self>, link: &Arc<Link>) {
+        if link.path.token.is_some() && link.is_silent() {
+            let link = link.clone();
+            self.spawn_job(Job::Fallback(link.id), move |inner| async move {
+                if inner.fall_back(&link).await.is_none() {
+                    sleep(RETRY_DELAY).await;
+                }
+            });
+        }
+    }
+
+    async fn fall_back(self: &Arc<Self>, link: &Arc<Link>) -> Option<()> {
+        let failed = link.remote();
+        let mut direct = self.addresses_of(&link.id);
+        direct.retain(|addr| *addr != failed && self.can_send_to(*addr) && self.may_lead_to_private(*addr));
+        let targets = || {
+            let relayed =
+                (link.path.kind != PathKind::Relayed).then(|| self.route_to(link.id, true)).flatten();
+            direct.iter().copied().chain(relayed).collect()
+        };
+        let mut prober = Prober::new(&self.paths.socket, link.id.into(), rand::random());
+        let addr = timeout(PROBE_TIME, prober.first_answer(targets)).await.ok()?;
+        let grace = GRACE_MIN.max(link.connection.rtt() * GRACE_RTTS);
+        if addr == failed || !link.is_silent() || link.answers(grace).await || link.is_closed() {
+            return None;
+        }
+        let new = self.dial(DialTarget::replacing(link), vec![addr]).await.ok()?;
+        self.metrics.paths.fallbacks.inc();
+        let events = &self.config.events;
+        report!(
+            events,
+            Info,
+            "path_failed",
+            "a path failed; using another",
+            peer = link.id,
+            path = new.path.kind
+        );
+        Some(())
+    }
+}

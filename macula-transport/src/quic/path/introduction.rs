@@ -1,0 +1,175 @@
+//! Relays certificate requests to an issuer that the applicant cannot reach.
+//!
+//! ```text
+//!   applicant                         member                              issuer
+//!      │── TLS, PATH_INTRODUCE ─────────▶│── PATH_INTRODUCE (chain) ────────▶│ would it answer this key?
+//!      │◀────────────────── PATH_ANSWER ─│◀───────────────────── PATH_ANSWER ─│
+//!      │┄┄┄┄┄┄┄┄┄┄┄┄┄┄┄┄┄┄┄┄┄┄┄┄┄ the usual request, relayed ┄┄┄┄┄┄┄┄┄┄┄┄┄┄┄┄▶│
+//! ```
+//!
+//! The applicant is not a member, so it becomes a *guest* of the relay: for a few seconds and at a low rate,
+//! it can exchange packets with that issuer only.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use macula_proto::{Frame, FrameKind, IdPrefix, NodeId, wire};
+use quinn::Connection;
+use rustls::pki_types::{CertificateDer, UnixTime};
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use super::PathKind;
+use super::link_state::{hop_of, token_of};
+use super::request::{self, Answer, ask};
+use crate::quic::accept::SourceSlot;
+use crate::quic::attempt::Attempt;
+use crate::quic::certificate::peer_chain;
+use crate::quic::certify;
+use crate::quic::dial::DialTarget;
+use crate::quic::transport::Inner;
+use crate::{CloseReason, Refusal, TransportError};
+
+/// The ALPN protocol (RFC 7301) for introductions.
+pub(crate) const ALPN: &str = "macula-introduce/1";
+
+/// Maximum size of a request or an answer, in bytes.
+const FRAME_BYTES_MAX: usize = 1_024;
+
+/// Maximum number of certificates in an applicant's chain.
+const CHAIN_MAX: usize = 4;
+
+/// Time after which a guest is disconnected.
+const GUEST_TIME_MAX: Duration = Duration::from_secs(15);
+
+impl Inner {
+    /// Serves an applicant that asks to be introduced.
+    pub(crate) async fn introduce(
+        self: &Arc<Self>,
+        connection: Connection,
+        slot: Option<SourceSlot>,
+    ) -> Result<(), String> {
+        let (mut tx, mut rx) = connection.accept_bi().await.map_err(|error| error.to_string())?;
+        let request = certify::receive(&mut rx, FRAME_BYTES_MAX).await?;
+        let request: wire::PathIntroduce = request.header().map_err(|error| error.to_string())?;
+        let issuer = NodeId::try_from(&request.issuer[..]).map_err(|error| error.to_string())?;
+        let token = token_of(&connection).ok_or("cannot export keying material from the TLS session")?;
+        let hop = hop_of(&connection);
+        if PathKind::of(hop.addr) == PathKind::Relayed {
+            return Err("an introduction cannot be relayed".into());
+        }
+        let result = self.ask_issuer_about(issuer, &peer_chain(&connection)).await;
+        let answer = Answer { observed: self.paths.next_hop(hop.addr), result };
+        let frame = answer.to_frame().ok_or("the answer is too large")?;
+        if let Err(refusal) = answer.result {
+            certify::send(&mut tx, &frame).await?;
+            let _ = tx.stopped().await;
+            return Err(refusal.to_string());
+        }
+        // A node that renews its certificate is also connected under its own id, so a guest gets an alias.
+        self.paths.socket.table.lock().add_leg(token, IdPrefix(token.0), hop, Some(issuer.into()));
+        let inner = self.clone();
+        let host = async move {
+            let stay = async {
+                let _ = certify::send(&mut tx, &frame).await;
+                connection.closed().await
+            };
+            inner.stopping.run_until_cancelled(timeout(GUEST_TIME_MAX, stay)).await;
+            inner.paths.socket.table.lock().remove_leg(token);
+            connection.close(CloseReason::Shutdown.code().into(), b"");
+            drop(slot);
+        };
+        self.tasks.spawn_on(host, &self.runtime);
+        Ok(())
+    }
+
+    async fn ask_issuer_about(
+        self: &Arc<Self>,
+        issuer: NodeId,
+        chain: &[CertificateDer<'_>],
+    ) -> Result<(), Refusal> {
+        let unreachable = || Refusal::Policy("this node cannot reach the issuer".into());
+        let current = self.pool.lock().current(&issuer);
+        let is_member = self.paths.members.lock().resolve(issuer.into()) == Some(issuer);
+        if current.is_none() && is_member {
+            // The applicant tries again. A stranger must not be able to make this node wait for a dial.
+            self.connect_in_background(DialTarget::OnBehalf(issuer), issuer);
+        }
+        let link = current.filter(|link| link.path.leg().is_some()).ok_or_else(unreachable)?;
+        let request = wire::PathIntroduce {
+            issuer: Bytes::copy_from_slice(issuer.as_bytes()),
+            chain: chain.iter().take(CHAIN_MAX).map(|der| Bytes::copy_from_slice(der)).collect(),
+        };
+        ask(&link, FrameKind::PATH_INTRODUCE, &request).await.ok_or_else(unreachable)?.result
+    }
+
+    /// Tells a relay whether this node would answer an applicant.
+    pub(super) fn on_introduce(&self, request: &Frame) -> Result<(), Refusal> {
+        let request: wire::PathIntroduce =
+            request.header().map_err(|error| Refusal::Policy(error.to_string()))?;
+        let chain: Vec<_> =
+            request.chain.iter().take(CHAIN_MAX).map(|der| CertificateDer::from(&der[..])).collect();
+        self.credentials.applicant(&chain, UnixTime::now()).map(drop)
+    }
+
+    /// Connects to `issuer` through whichever member at `addrs` introduces this node first. Returns `None` if
+    /// none does, and an error if the issuer refuses.
+    pub(crate) async fn connect_by_introduction(
+        self: &Arc<Self>,
+        issuer: NodeId,
+        addrs: &[SocketAddr],
+    ) -> Option<Result<(Connection, SocketAddr), TransportError>> {
+        let mut requests: JoinSet<_> =
+            addrs.iter().map(|addr| self.clone().request_introduction(issuer, *addr)).collect();
+        while let Some(finished) = requests.join_next().await {
+            let Ok(Some((relay, addr, result))) = finished else { continue };
+            match result {
+                Ok(()) => {
+                    let token = token_of(&relay)?;
+                    let alias = IdPrefix(token.0);
+                    let at = {
+                        let mut table = self.paths.socket.table.lock();
+                        table.add_leg(token, alias, hop_of(&relay), None);
+                        table.set_candidates(issuer.into(), vec![alias], self.config.clock.now())?
+                    };
+                    let connection = match Attempt::new(self, Some(issuer)).at(at).await {
+                        Ok((connection, _)) => connection,
+                        Err(error) => return Some(Err(error)),
+                    };
+                    // The relay forwards only while the connection to it is open.
+                    let relayed = connection.clone();
+                    let hold = async move {
+                        let _ = timeout(GUEST_TIME_MAX, relayed.closed()).await;
+                        drop(relay);
+                    };
+                    self.runtime.spawn(hold);
+                    return Some(Ok((connection, addr)));
+                }
+                Err(refusal) if refusal.is_of_certificate() => {
+                    return Some(Err(TransportError::Refused { addr, refusal }));
+                }
+                Err(refusal) => tracing::debug!(%addr, %refusal, "a member did not introduce this node"),
+            }
+        }
+        None
+    }
+
+    async fn request_introduction(
+        self: Arc<Self>,
+        issuer: NodeId,
+        addr: SocketAddr,
+    ) -> Option<(Connection, SocketAddr, Result<(), Refusal>)> {
+        let (relay, _) = Attempt::new(&self, None).with_alpn(ALPN).any_path(vec![addr], None).await.ok()?;
+        if self.identify(&relay).ok()? == issuer {
+            return None;
+        }
+        let request =
+            wire::PathIntroduce { issuer: Bytes::copy_from_slice(issuer.as_bytes()), chain: Vec::new() };
+        let (mut tx, mut rx) = relay.open_bi().await.ok()?;
+        certify::send(&mut tx, &request::frame(FrameKind::PATH_INTRODUCE, &request)?).await.ok()?;
+        let answer = Answer::from_frame(&certify::receive(&mut rx, FRAME_BYTES_MAX).await.ok()?)?;
+        Some((relay, addr, answer.result))
+    }
+}

@@ -1,0 +1,134 @@
+//! The path of one connection, and its registration with the socket.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+use macula_proto::{Capabilities, RateLimiter, Timestamp};
+use parking_lot::Mutex;
+use quinn::Connection;
+
+use super::packet::Token;
+use super::table::Hop;
+use super::{PathKind, Paths};
+use crate::CloseReason;
+use crate::quic::endpoint::canonical;
+use crate::quic::link::Link;
+use crate::quic::transport::Inner;
+
+/// TLS exporter label for a connection's [`Token`] (RFC 5705).
+const EXPORTER_LABEL: &[u8] = b"EXPORTER-macula-path";
+
+/// The path of a link.
+#[derive(Debug)]
+pub(crate) struct LinkPath {
+    pub(crate) kind: PathKind,
+    /// Set if both ends support relaying.
+    pub(super) token: Option<Token>,
+    /// The real address that the first packets went to: the peer's, or its relay's.
+    pub(crate) first_hop: SocketAddr,
+    /// Whether a connection on another path has taken over. Open streams may then take any time to finish.
+    pub(crate) is_replaced: AtomicBool,
+    /// Whether this node needs the connection even while it is idle.
+    pub(super) is_held: AtomicBool,
+    /// Whether the peer holds a reservation at this node.
+    pub(super) is_reserved: AtomicBool,
+    pub(super) state: Mutex<PathState>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct PathState {
+    /// This node's address as the peer sees it.
+    pub(super) observed: Option<SocketAddr>,
+    pub(super) reservation: Reservation,
+    pub(super) pinged_at: Timestamp,
+    /// Limits the peer's requests.
+    pub(super) requests: RateLimiter,
+}
+
+/// The state of this node's reservation at the peer.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Reservation {
+    #[default]
+    None,
+    Granted,
+    Refused {
+        until: Timestamp,
+    },
+}
+
+impl LinkPath {
+    pub(crate) fn new(paths: &Paths, connection: &Connection, peer: Capabilities) -> Self {
+        let remote = canonical(connection.remote_address());
+        Self {
+            kind: PathKind::of(remote),
+            token: token_of(connection).filter(|_| paths.is_enabled && peer.contains(Capabilities::PATHS)),
+            first_hop: paths.next_hop(remote),
+            is_replaced: AtomicBool::new(false),
+            is_held: AtomicBool::new(false),
+            is_reserved: AtomicBool::new(false),
+            state: Mutex::default(),
+        }
+    }
+
+    /// Returns the link's token if it can carry relayed packets.
+    pub(super) fn leg(&self) -> Option<Token> {
+        self.token.filter(|_| self.kind != PathKind::Relayed)
+    }
+
+    /// Returns whether the link's packets also follow the path of its successor.
+    pub(crate) fn is_detoured(&self) -> bool {
+        self.is_replaced.load(Relaxed) && self.leg().is_some()
+    }
+
+    /// Returns whether the link is exempt from the pool's size limit and idle timeout.
+    pub(crate) fn is_pinned(&self) -> bool {
+        self.is_held.load(Relaxed) || self.is_reserved.load(Relaxed) || self.is_replaced.load(Relaxed)
+    }
+}
+
+pub(super) fn token_of(connection: &Connection) -> Option<Token> {
+    let mut bytes = [0; 8];
+    connection.export_keying_material(&mut bytes, EXPORTER_LABEL, b"").ok()?;
+    Some(Token(u64::from_be_bytes(bytes)))
+}
+
+pub(super) fn hop_of(connection: &Connection) -> Hop {
+    Hop { addr: canonical(connection.remote_address()), local_ip: connection.local_ip() }
+}
+
+impl Inner {
+    /// Registers a link that has just joined the pool. `older` are the peer's other links.
+    pub(crate) fn on_path_added(self: &Arc<Self>, link: &Link, older: &[Arc<Link>]) {
+        if link.path.token.is_none() {
+            return;
+        }
+        let socket = &self.paths.socket;
+        let hop = hop_of(&link.connection);
+        if let Some(token) = link.path.leg() {
+            socket.table.lock().add_leg(token, link.id.into(), hop, None);
+        }
+        let is_on_other_path =
+            |older: &Link| older.remote() != hop.addr || older.path.is_replaced.load(Relaxed);
+        for older in older.iter().filter(|older| !older.is_closed() && is_on_other_path(older)) {
+            // The older path may have failed. A relayed one needs no detour, since it changes relays by itself.
+            if let Some(token) = older.path.leg() {
+                socket.change_detours(|detours| detours.insert(older.remote(), token, hop));
+            }
+            if older.path.kind == PathKind::Tunnelled && link.path.kind == PathKind::Direct {
+                self.paths.verdicts.lock().invalidate();
+            }
+            older.path.is_replaced.store(true, Relaxed);
+            self.begin_drain(older, CloseReason::Evicted);
+        }
+        self.paths.changed.notify_one();
+    }
+
+    /// Unregisters a link that has closed.
+    pub(crate) fn on_path_closed(&self, link: &Link) {
+        let Some(token) = link.path.leg() else { return };
+        self.paths.socket.table.lock().remove_leg(token);
+        self.paths.socket.change_detours(|detours| detours.remove_link(token));
+        self.paths.changed.notify_one();
+    }
+}

@@ -1,0 +1,130 @@
+//! Paths to peers that cannot be dialled: relays, hole punching and tunnels.
+//!
+//! ```text
+//!   private node ══ leg ══ relay ══ leg ══ private node        a leg is a direct or tunnelled connection
+//!        └┄┄┄┄┄┄┄┄┄┄ relayed connection ┄┄┄┄┄┄┄┄┄┄┘            TLS ends at the two nodes
+//!        └─────────── direct connection ───────────┘           replaces it after hole punching
+//! ```
+//!
+//! QUIC never sees a path change. Each path gets a connection of its own, with fresh congestion state, and the
+//! previous connection drains: `order` keeps the lanes in order, and open streams may finish.
+//!
+//! | files | job |
+//! |---|---|
+//! | `packet`, `socket`, `table`, `virtual_addr`, `tunnel`, `detour`, `probe` | packets, below QUIC |
+//! | `verdicts`, `dial_back` | finding out whether this node is reachable |
+//! | `members`, `reservation`, `introduction` | choosing relays, and serving as one |
+//! | `punch`, `fallback` | replacing a connection with a better one, or with one that works |
+//! | `link_state`, `request`, `upkeep`, `status` | state per connection, requests, the task, the public API |
+
+mod detour;
+mod dial_back;
+mod fallback;
+mod introduction;
+mod link_state;
+mod members;
+mod metrics;
+pub(super) mod packet;
+mod probe;
+mod punch;
+mod request;
+mod reservation;
+mod socket;
+mod status;
+mod table;
+mod tunnel;
+mod upkeep;
+mod verdicts;
+mod virtual_addr;
+
+use std::collections::{HashMap, HashSet};
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use macula_proto::{Capabilities, NetworkInfo, NodeId};
+use parking_lot::Mutex;
+use quinn::{AsyncUdpSocket, TransportConfig};
+use tokio::sync::{Notify, mpsc, watch};
+
+pub(super) use self::introduction::ALPN as INTRODUCTION_ALPN;
+pub(super) use self::link_state::LinkPath;
+use self::members::Members;
+pub(crate) use self::metrics::PathMetrics;
+pub use self::punch::IndirectReason;
+use self::punch::PunchHistory;
+pub use self::reservation::RelayConfig;
+pub(super) use self::reservation::RelaySearch;
+use self::socket::{PathSocket, Signal};
+pub use self::status::{NetworkStatus, PeerPath};
+pub use self::tunnel::{Tunnel, TunnelConnector};
+use self::upkeep::Job;
+use self::verdicts::Verdicts;
+pub use self::virtual_addr::PathKind;
+pub(super) use self::virtual_addr::is_virtual;
+use super::config::{BindError, QuicConfig};
+use super::endpoint;
+
+/// Capacity of the queue of [`Signal`]s.
+const SIGNALS_MAX: usize = 256;
+
+/// An endpoint's state for reaching peers indirectly.
+pub(crate) struct Paths {
+    pub(super) socket: Arc<PathSocket>,
+    /// Whether this node announces [`Capabilities::PATHS`]. Otherwise, it only dials directly.
+    pub(super) is_enabled: bool,
+    /// The settings of relayed and tunnelled connections.
+    pub(super) transport_config: Arc<TransportConfig>,
+    signals: tokio::sync::Mutex<mpsc::Receiver<Signal>>,
+    /// Wakes the upkeep task before its next tick.
+    changed: Notify,
+    /// The background jobs that are running.
+    jobs: Mutex<HashSet<Job>>,
+    verdicts: Mutex<Verdicts>,
+    members: Mutex<Members>,
+    /// The relays that this node advertises.
+    relays: Mutex<Vec<NodeId>>,
+    punches: Mutex<HashMap<NodeId, PunchHistory>>,
+    info: watch::Sender<NetworkInfo>,
+}
+
+impl Paths {
+    pub(super) fn new(config: &QuicConfig, udp: Arc<dyn AsyncUdpSocket>) -> Result<Self, BindError> {
+        let (sender, signals) = mpsc::channel(SIGNALS_MAX);
+        let me = config.identity.id().into();
+        let mut info = NetworkInfo::default();
+        info.is_relay = config.is_relay();
+        Ok(Self {
+            socket: Arc::new(PathSocket::new(udp, me, config.clock.clone(), config.metrics.clone(), sender)),
+            is_enabled: config.capabilities.contains(Capabilities::PATHS),
+            transport_config: Arc::new(endpoint::indirect_transport(config)?),
+            signals: signals.into(),
+            changed: Notify::new(),
+            jobs: Mutex::default(),
+            verdicts: Mutex::default(),
+            members: Mutex::default(),
+            relays: Mutex::default(),
+            punches: Mutex::default(),
+            info: watch::Sender::new(info),
+        })
+    }
+
+    /// Returns the real address that packets for `addr` are sent to, which is fit for logs and errors.
+    pub(super) fn next_hop(&self, addr: SocketAddr) -> SocketAddr {
+        let next = match PathKind::of(addr) {
+            PathKind::Direct => None,
+            PathKind::Relayed => self.socket.table.lock().via(addr).map(|(_, relay)| relay),
+            PathKind::Tunnelled => self.socket.tunnels.lock().remote(addr),
+        };
+        next.map_or(addr, |next| self.next_hop(next))
+    }
+
+    /// Returns whether a connection from `addr` may belong to `id`. A relayed peer must be the node that the
+    /// relay has named.
+    pub(super) fn may_be_at(&self, id: NodeId, addr: SocketAddr) -> bool {
+        PathKind::of(addr) != PathKind::Relayed || self.socket.table.lock().peer_at(addr) == Some(id.into())
+    }
+}
+
+#[cfg(test)]
+#[path = "path_test.rs"]
+mod tests;

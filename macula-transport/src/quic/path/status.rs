@@ -1,0 +1,189 @@
+//! The transport's public interface for paths.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use macula_proto::{NetworkInfo, NodeId, Reachability};
+use tokio::sync::watch;
+
+use super::{IndirectReason, PathKind, Tunnel, is_virtual};
+use crate::quic::advertised_addrs::first_distinct;
+use crate::quic::endpoint::canonical;
+use crate::quic::interfaces::is_global;
+use crate::quic::transport::{Inner, QuicTransport};
+
+/// The path to a connected peer.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct PeerPath {
+    /// The way in which packets travel.
+    pub kind: PathKind,
+    /// The member that forwards the packets, if the path is relayed.
+    pub relay: Option<NodeId>,
+    /// Smoothed round-trip time.
+    pub rtt: Duration,
+    /// The reason why the path is not direct, or `None` if it is.
+    pub reason: Option<IndirectReason>,
+}
+
+/// This node's position in the network.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct NetworkStatus {
+    /// The information that the node publishes.
+    pub info: NetworkInfo,
+    /// The relays through which the node can be reached.
+    pub relays: Vec<NodeId>,
+    /// The addresses that peers see the node's UDP packets come from.
+    pub observed: Vec<SocketAddr>,
+    /// Whether the node reaches the outside only through tunnels.
+    pub is_udp_blocked: bool,
+    /// Number of nodes that use this node as a relay.
+    pub reservations: usize,
+}
+
+impl QuicTransport {
+    /// Returns the path to `id`, or `None` if it is not connected.
+    pub fn path_to(&self, id: &NodeId) -> Option<PeerPath> {
+        let inner = &self.inner;
+        let link = inner.pool.lock().current(id)?;
+        let remote = link.remote();
+        let via = inner.paths.socket.table.lock().via(remote);
+        let reason = || inner.paths.punches.lock().get(id).map(|history| history.reason).unwrap_or_default();
+        Some(PeerPath {
+            kind: link.path.kind,
+            relay: via.and_then(|(relay, _)| inner.pool.lock().with_prefix(relay)),
+            rtt: link.connection.rtt(),
+            reason: (link.path.kind != PathKind::Direct).then(reason),
+        })
+    }
+
+    /// Returns this node's position in the network.
+    pub fn network(&self) -> NetworkStatus {
+        let inner = &self.inner;
+        let info = inner.paths.info.borrow().clone();
+        let relays = inner.paths.relays.lock().clone();
+        let reservations = inner.metrics.paths.reservations.get() as usize;
+        NetworkStatus {
+            info,
+            relays,
+            observed: inner.observed_addrs(),
+            is_udp_blocked: inner.is_udp_blocked(),
+            reservations,
+        }
+    }
+
+    /// Subscribes to the information that the membership should publish for this node.
+    pub fn watch_network(&self) -> watch::Receiver<NetworkInfo> {
+        self.inner.paths.info.subscribe()
+    }
+
+    /// Records a live member and the information that it publishes, or `None` if it runs a release without
+    /// relays. Call [`forget_member`](Self::forget_member) when it dies or leaves.
+    pub fn learn_member(&self, id: NodeId, info: Option<NetworkInfo>) {
+        let paths = &self.inner.paths;
+        if id == self.inner.id() {
+            return;
+        }
+        let place = |info: Option<&NetworkInfo>| info.map(|info| (info.reachability, info.site));
+        let has_moved =
+            place(paths.members.lock().info(id)).is_some_and(|old| Some(old) != place(info.as_ref()));
+        let has_relays = info.as_ref().is_some_and(|info| !info.relays.is_empty());
+        if !paths.members.lock().insert(id, info) {
+            return;
+        }
+        if has_moved && let Some(history) = paths.punches.lock().get_mut(&id) {
+            history.retry_at = self.inner.config.clock.now();
+        }
+        if has_moved || has_relays {
+            self.inner.backoff.lock().succeeded(&id);
+        }
+        paths.changed.notify_one();
+    }
+
+    /// Removes a member that [`learn_member`](Self::learn_member) has recorded.
+    pub fn forget_member(&self, id: NodeId) {
+        self.inner.paths.members.lock().remove(id);
+    }
+
+    /// Replaces [`QuicConfig::advertise`](crate::QuicConfig::advertise). Addresses beyond the eighth are
+    /// ignored.
+    pub fn set_advertised(&self, addrs: Vec<SocketAddr>) {
+        let addrs = first_distinct(addrs);
+        let before = std::mem::replace(&mut self.inner.advertised_addrs.write().configured, addrs.clone());
+        if before != addrs {
+            self.inner.on_network_change();
+        }
+    }
+
+    /// Sets the external port that the router forwards to this node. The resulting address is advertised once
+    /// a test packet has arrived there.
+    pub fn set_mapped_port(&self, port: Option<u16>) {
+        let before = std::mem::replace(&mut self.inner.advertised_addrs.write().mapped_port, port);
+        if before != port {
+            self.inner.on_network_change();
+        }
+    }
+
+    /// Returns the addresses to pass to [`ask_issuer`](crate::ask_issuer) for `issuer`, which may be this node:
+    /// its public addresses, then those of members that can relay to it, then its private ones.
+    pub fn issuer_addrs(&self, issuer: NodeId) -> Vec<SocketAddr> {
+        let inner = &self.inner;
+        let own = if issuer == inner.id() {
+            inner.advertised_addrs.read().addrs()
+        } else {
+            inner.addresses_of(&issuer)
+        };
+        let mut relays = inner.paths.members.lock().relays_of(issuer);
+        relays.extend(inner.paths.relays.lock().iter());
+        let addr_of = |relay: &NodeId| {
+            let dialled = inner.pool.lock().current(relay).and_then(|link| link.dialled);
+            dialled.filter(|addr| !is_virtual(*addr)).or_else(|| inner.addresses_of(relay).first().copied())
+        };
+        let (public, private): (Vec<_>, Vec<_>) = own.into_iter().partition(|addr| is_global(addr.ip()));
+        first_distinct(public.into_iter().chain(relays.iter().filter_map(addr_of)).chain(private))
+    }
+
+    /// Creates the transport's end of a tunnel that a node at `from` has opened. Returns `None` if there are
+    /// too many tunnels, or if the transport is shutting down.
+    pub fn accept_tunnel(&self, from: SocketAddr) -> Option<Tunnel> {
+        let paths = &self.inner.paths;
+        let is_accepting = paths.is_enabled && !self.inner.stopping.is_cancelled();
+        is_accepting.then(|| paths.socket.open_tunnel(canonical(from))).flatten()
+    }
+}
+
+impl Inner {
+    pub(super) fn observed_addrs(&self) -> Vec<SocketAddr> {
+        let links = self.pool.lock().all();
+        let working = links.iter().filter(|link| link.path.kind == PathKind::Direct && !link.is_silent());
+        first_distinct(working.filter_map(|link| link.path.state.lock().observed))
+    }
+
+    /// Returns whether a direct connection to a peer outside this node's LAN works.
+    pub(crate) fn has_udp_uplink(&self) -> bool {
+        let links = self.pool.lock().all();
+        let interfaces = self.advertised_addrs.read().interfaces.clone();
+        let mut direct = links.iter().filter(|link| link.path.kind == PathKind::Direct);
+        direct.any(|link| !interfaces.is_on_link(link.path.first_hop.ip()) && !link.is_silent())
+    }
+
+    pub(crate) fn is_udp_blocked(&self) -> bool {
+        let links = self.pool.lock().all();
+        links.iter().any(|link| link.path.kind == PathKind::Tunnelled && link.dialled.is_some())
+            && !self.has_udp_uplink()
+    }
+
+    pub(crate) fn is_private_member(&self, id: NodeId) -> bool {
+        self.paths.members.lock().is_private(id)
+    }
+
+    /// Returns whether it is worth sending to an address of a peer that may be private. A public node leaves
+    /// out foreign private ranges, since hosting providers treat packets for them as port scans.
+    pub(crate) fn may_lead_to_private(&self, addr: SocketAddr) -> bool {
+        let is_public = self.paths.info.borrow().reachability == Reachability::Public;
+        let own = self.advertised_addrs.read();
+        !own.local().contains(&addr)
+            && (!is_public || is_global(addr.ip()) || own.interfaces.is_nearby(addr.ip()))
+    }
+}

@@ -1,0 +1,222 @@
+//! The task that maintains an endpoint's paths, and the background jobs that it starts.
+
+use std::collections::HashSet;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use macula_proto::{NetworkInfo, NodeId, Timestamp, report};
+use tokio::time::{MissedTickBehavior, interval, sleep};
+
+use super::PathKind;
+use super::socket::Signal;
+use super::verdicts::Conclusion;
+use crate::CloseReason;
+use crate::quic::dial::DialTarget;
+use crate::quic::interfaces::Interfaces;
+use crate::quic::link::Link;
+use crate::quic::pool::Pooled as _;
+use crate::quic::transport::Inner;
+
+const TICK: Duration = Duration::from_secs(1);
+
+/// Delay between a change and the review that follows, so that a burst of changes causes one review.
+const COALESCE: Duration = Duration::from_millis(10);
+
+/// Interval between checks of the machine's addresses.
+const INTERFACES_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Longest silence on a connection through a NAT. Many NATs drop a mapping after 30 s, and some after 25 s.
+const NAT_KEEP_ALIVE: Duration = Duration::from_secs(20);
+
+/// A background job. At most one of each runs at a time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) enum Job {
+    DialBack,
+    FindRelay,
+    Connect(NodeId),
+    Reserve(NodeId),
+    Migration(NodeId),
+    Punch(NodeId),
+    PunchResponse(NodeId),
+    Fallback(NodeId),
+}
+
+/// A guard that unregisters a job when it ends, including by panic.
+struct RunningJob(Arc<Inner>, Job);
+
+impl Drop for RunningJob {
+    fn drop(&mut self) {
+        self.0.paths.jobs.lock().remove(&self.1);
+    }
+}
+
+impl Inner {
+    /// Starts `job` unless it is already running. It is cancelled at shutdown.
+    pub(super) fn spawn_job<F>(self: &Arc<Self>, job: Job, work: impl FnOnce(Arc<Self>) -> F)
+    where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        let is_new = self.paths.jobs.lock().insert(job);
+        if is_new {
+            let running = RunningJob(self.clone(), job);
+            let work: Pin<Box<dyn Future<Output = ()> + Send>> = Box::pin(work(self.clone()));
+            let task = async move {
+                running.0.stopping.run_until_cancelled(work).await;
+                drop(running);
+            };
+            self.tasks.spawn_on(task, &self.runtime);
+        }
+    }
+
+    /// Maintains the paths. Never returns.
+    pub(crate) async fn keep_paths(self: &Arc<Self>) {
+        let mut signals = self.paths.signals.lock().await;
+        let mut ticks = interval(TICK);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut interfaces_at = self.config.clock.now();
+        loop {
+            tokio::select! {
+                Some(signal) = signals.recv() => {
+                    self.on_signal(signal);
+                    continue;
+                }
+                () = self.paths.changed.notified() => sleep(COALESCE).await,
+                _ = ticks.tick() => {}
+            }
+            let now = self.config.clock.now();
+            if self.bound.ip().is_unspecified() && now.since(interfaces_at) >= INTERFACES_INTERVAL {
+                interfaces_at = now;
+                self.refresh_interfaces();
+            }
+            if self.paths.is_enabled {
+                self.review_paths(now);
+            }
+        }
+    }
+
+    fn on_signal(self: &Arc<Self>, signal: Signal) {
+        match signal {
+            Signal::CheckLeg(leg) => {
+                let links = self.pool.lock().every();
+                for link in links.iter().filter(|link| link.path.leg() == Some(leg)) {
+                    // The ping makes the connection migrate, or provokes a stateless reset.
+                    link.ping();
+                    self.follow_migration(link);
+                }
+            }
+            Signal::Dial(prefix) => {
+                let member = self.paths.members.lock().resolve(prefix);
+                member.into_iter().for_each(|id| self.connect_in_background(DialTarget::OnBehalf(id), id));
+            }
+            Signal::TunnelClosed(addr) => {
+                let links = self.pool.lock().every();
+                links
+                    .iter()
+                    .filter(|link| link.remote() == addr)
+                    .for_each(|link| link.close(CloseReason::Lost));
+            }
+        }
+    }
+
+    fn refresh_interfaces(&self) {
+        let found = Interfaces::of(self.bound);
+        if self.advertised_addrs.write().set_interfaces(found) {
+            let addrs = self.advertised_addrs.read().local();
+            tracing::info!(?addrs, "this machine's addresses changed");
+            self.on_network_change();
+        }
+    }
+
+    /// Repeats everything that depends on this node's addresses.
+    pub(super) fn on_network_change(&self) {
+        self.paths.verdicts.lock().invalidate();
+        self.paths.punches.lock().values_mut().for_each(|history| history.retry_at = Timestamp::ZERO);
+        self.backoff.lock().forget();
+        let links = self.pool.lock().every();
+        links.iter().for_each(|link| _ = link.ping());
+        self.paths.changed.notify_one();
+    }
+
+    fn review_paths(self: &Arc<Self>, now: Timestamp) {
+        let links = self.pool.lock().all();
+        let legs: Vec<_> = links.iter().filter(|link| link.path.leg().is_some()).cloned().collect();
+        let conclusion = self.paths.verdicts.lock().conclusion();
+        self.test_reachability(&legs);
+        self.choose_relays(&legs, conclusion.relays_at);
+        self.hold_legs(&links, conclusion.relays_at.is_some());
+        for link in &links {
+            self.follow_migration(link);
+            self.punch_if_due(link);
+            self.fall_back_if_silent(link);
+            if link.path.leg().is_some_and(|leg| self.paths.socket.table.lock().take_used(leg)) {
+                link.touch();
+            }
+        }
+        if conclusion.relays_at.is_some() {
+            links.iter().for_each(|link| keep_mapping_alive(link, now));
+        }
+        self.expire_paths(now);
+        self.publish_network(conclusion, &links);
+    }
+
+    fn expire_paths(&self, now: Timestamp) {
+        let mut indirect = self.pool.lock().every();
+        indirect.retain(|link| link.path.kind != PathKind::Direct);
+        let addrs: HashSet<_> = indirect.iter().map(|link| link.remote()).collect();
+        self.paths.socket.tunnels.lock().expire(now, |addr| addrs.contains(&addr));
+        let peers: HashSet<_> = indirect.iter().map(|link| link.id).collect();
+        self.paths.punches.lock().retain(|id, history| peers.contains(id) || !history.is_obsolete(now));
+        let is_open = self.credentials.trust().is_open();
+        let mut table = self.paths.socket.table.lock();
+        table.expire_routes(now, |addr| addrs.contains(&addr));
+        // A mesh can be closed while its nodes are running.
+        table.rates = self.config.is_relay().then(|| self.config.relay.rates(is_open));
+    }
+
+    fn publish_network(&self, conclusion: Conclusion, links: &[Arc<Link>]) {
+        let mut info = NetworkInfo::default();
+        info.reachability = conclusion.reachability;
+        info.is_relay = self.config.is_relay() && !info.is_private();
+        info.site = conclusion.site;
+        info.relays = self.paths.relays.lock().iter().map(|id| (*id).into()).collect();
+        self.advertised_addrs.write().confirmed = conclusion.confirmed;
+
+        let metrics = &self.metrics.paths;
+        for kind in [PathKind::Direct, PathKind::Relayed, PathKind::Tunnelled] {
+            metrics.set_peers(kind, links.iter().filter(|link| link.path.kind == kind).count());
+        }
+        metrics.is_private.set(info.is_private().into());
+        metrics.relays.set(info.relays.len() as i64);
+        metrics
+            .reservations
+            .set(links.iter().filter(|link| link.path.is_reserved.load(Relaxed)).count() as i64);
+
+        let before = self.paths.info.borrow().clone();
+        if info.reachability != before.reachability {
+            let events = &self.config.events;
+            report!(
+                events,
+                Info,
+                "reachability_changed",
+                "tested this node's reachability",
+                result = info.reachability
+            );
+        }
+        if info != before {
+            self.paths.info.send_replace(info);
+        }
+    }
+}
+
+fn keep_mapping_alive(link: &Arc<Link>, now: Timestamp) {
+    let mut state = link.path.state.lock();
+    // A relayed link has no mapping of its own.
+    if link.path.kind != PathKind::Relayed
+        && now.since(state.pinged_at.max(link.last_used())) >= NAT_KEEP_ALIVE
+    {
+        state.pinged_at = now;
+        link.ping();
+    }
+}

@@ -1,0 +1,173 @@
+//! Derives this node's reachability from the results of dial-back tests. Performs no I/O.
+//!
+//! A peer in the same LAN can reach a node that the internet cannot, so only the most distant testers count.
+//! Among them the majority decides, so that one faulty member cannot demote a relay.
+
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use macula_proto::{Reachability, Timestamp};
+
+use crate::quic::advertised_addrs::first_distinct;
+use crate::quic::handshake_limit::source;
+use crate::quic::interfaces::{Interfaces, is_global};
+
+/// Number of testers that are enough.
+const TESTERS: usize = 3;
+
+/// Age at which a test is repeated. Its result counts for as long again, unless a newer one replaces it.
+const REFRESH_AFTER: Duration = Duration::from_secs(600);
+
+/// How far away a peer is.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Distance {
+    #[default]
+    OnLink,
+    PrivateNetwork,
+    Internet,
+}
+
+impl Distance {
+    pub(super) fn to(ip: IpAddr, interfaces: &Interfaces) -> Self {
+        match ip {
+            _ if interfaces.is_on_link(ip) => Self::OnLink,
+            _ if is_global(ip) => Self::Internet,
+            _ => Self::PrivateNetwork,
+        }
+    }
+}
+
+/// The result of one test.
+#[derive(Clone, Debug)]
+pub(super) struct Verdict {
+    pub(super) tester: IpAddr,
+    pub(super) distance: Distance,
+    /// This node's IP address as the tester sees it.
+    pub(super) seen: IpAddr,
+    /// Whether `seen` belongs to a NAT.
+    pub(super) is_translated: bool,
+    /// The addresses at which a test packet arrived.
+    pub(super) confirmed: Vec<SocketAddr>,
+    /// When the test was made, or `None` if the network has changed since.
+    pub(super) at: Option<Timestamp>,
+}
+
+impl Verdict {
+    fn is_younger(&self, age: Duration, now: Timestamp) -> bool {
+        self.at.is_some_and(|at| now.since(at) < age)
+    }
+}
+
+/// The summary of all tests.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Conclusion {
+    pub(super) reachability: Reachability,
+    pub(super) site: Option<IpAddr>,
+    /// The external addresses to advertise.
+    pub(super) confirmed: Vec<SocketAddr>,
+    /// The minimum distance of this node's relays, or `None` if it needs none. A public node behind a NAT
+    /// also has relays, because some NATs admit a test packet only from a host that they already know.
+    pub(super) relays_at: Option<Distance>,
+}
+
+/// The recent test results, oldest first. They are retained through an outage.
+#[derive(Debug, Default)]
+pub(super) struct Verdicts(Vec<Verdict>);
+
+impl Verdicts {
+    /// Returns whether a test by this peer would add information.
+    pub(super) fn wants(&self, tester: IpAddr, distance: Distance, now: Timestamp) -> bool {
+        let fresh = || self.0.iter().filter(|verdict| verdict.is_younger(REFRESH_AFTER, now));
+        fresh().all(|verdict| source(verdict.tester) != source(tester))
+            && fresh().filter(|verdict| verdict.distance >= distance).count() < TESTERS
+    }
+
+    pub(super) fn record(&mut self, new: Verdict, now: Timestamp) {
+        self.0.retain(|old| {
+            let still_counts = old.distance > new.distance || old.is_younger(REFRESH_AFTER * 2, now);
+            still_counts && source(old.tester) != source(new.tester)
+        });
+        self.0.push(new);
+    }
+
+    /// Requests new tests. The previous results apply until then.
+    pub(super) fn invalidate(&mut self) {
+        self.0.iter_mut().for_each(|verdict| verdict.at = None);
+    }
+
+    pub(super) fn conclusion(&self) -> Conclusion {
+        let Some(distance) = self.0.iter().map(|verdict| verdict.distance).max() else {
+            return Conclusion::default();
+        };
+        let counted = || self.0.iter().rev().filter(|verdict| verdict.distance == distance);
+        let failed = counted().filter(|verdict| verdict.confirmed.is_empty()).count();
+        let reachability = if failed * 2 > counted().count() {
+            Reachability::Private
+        } else if counted().flat_map(|verdict| &verdict.confirmed).any(|addr| is_global(addr.ip())) {
+            Reachability::Public
+        } else {
+            Reachability::Local
+        };
+        let translated = || counted().filter(|verdict| verdict.is_translated);
+        // On a dual-stack network, all nodes must name their site by the same family. IPv4 is preferred.
+        let behind = counted().filter(|it| it.is_translated || reachability == Reachability::Private);
+        Conclusion {
+            reachability,
+            site: behind.map(|verdict| source(verdict.seen)).min_by_key(IpAddr::is_ipv6),
+            confirmed: first_distinct(translated().flat_map(|verdict| verdict.confirmed.iter().copied())),
+            relays_at: (failed > 0 || translated().next().is_some()).then_some(distance),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SEEN: [u8; 4] = [198, 51, 100, 20];
+
+    fn record(verdicts: &mut Verdicts, tester: u8, distance: Distance, passed: bool) -> Reachability {
+        let verdict = Verdict {
+            tester: [203, 0, 113, tester].into(),
+            distance,
+            seen: SEEN.into(),
+            is_translated: false,
+            confirmed: passed.then_some((SEEN, 4000).into()).into_iter().collect(),
+            at: Some(Timestamp::ZERO),
+        };
+        verdicts.record(verdict, Timestamp::ZERO);
+        verdicts.conclusion().reachability
+    }
+
+    #[test]
+    fn neighbours_cannot_outvote_a_distant_tester() {
+        let mut verdicts = Verdicts::default();
+        assert_eq!(record(&mut verdicts, 1, Distance::OnLink, true), Reachability::Public);
+        assert_eq!(record(&mut verdicts, 2, Distance::Internet, false), Reachability::Private);
+        verdicts.invalidate();
+        assert_eq!(record(&mut verdicts, 3, Distance::OnLink, true), Reachability::Private);
+        assert_eq!(verdicts.conclusion().site, Some(SEEN.into()));
+    }
+
+    #[test]
+    fn one_failure_does_not_demote_a_public_node() {
+        let mut verdicts = Verdicts::default();
+        record(&mut verdicts, 1, Distance::Internet, true);
+        assert_eq!(record(&mut verdicts, 2, Distance::Internet, false), Reachability::Public);
+        assert_eq!(verdicts.conclusion().relays_at, Some(Distance::Internet));
+        assert_eq!(record(&mut verdicts, 3, Distance::Internet, false), Reachability::Private);
+    }
+
+    #[test]
+    fn tests_are_repeated_only_when_old_or_invalid() {
+        let mut verdicts = Verdicts::default();
+        let wants =
+            |verdicts: &Verdicts, now| verdicts.wants([203, 0, 113, 9].into(), Distance::Internet, now);
+        (1..=3).for_each(|tester| _ = record(&mut verdicts, tester, Distance::Internet, true));
+        assert!(!wants(&verdicts, Timestamp::ZERO));
+        assert!(wants(&verdicts, Timestamp::from_start(REFRESH_AFTER)));
+        verdicts.invalidate();
+        assert!(wants(&verdicts, Timestamp::ZERO));
+        assert_eq!(record(&mut verdicts, 9, Distance::Internet, false), Reachability::Private);
+    }
+}
