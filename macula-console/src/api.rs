@@ -26,6 +26,7 @@ mod groups;
 mod health;
 mod live;
 mod mesh;
+mod network;
 mod state;
 mod survey;
 mod topics;
@@ -52,6 +53,7 @@ pub use health::{Health, HealthCheck, HealthCheckStatus, HealthStatus, Liveness,
 pub use live::*;
 pub use macula_http::{Encoding, ErrorBody, ErrorCode, ErrorInfo, JSON, Payload, PayloadError};
 pub use mesh::*;
+pub use network::{Network, NodePath, StatusWithNetwork, WithPath};
 pub use state::*;
 pub use survey::{NodeEntry, SurveyEntry, SurveyedNode};
 pub use topics::*;

@@ -46,6 +46,7 @@ mod live;
 mod members;
 mod mesh;
 mod messages;
+mod network;
 mod node;
 mod openapi;
 mod reconfigure;

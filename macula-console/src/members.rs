@@ -11,6 +11,7 @@ use crate::answer::{self, Document, LINES_MAX, LineSender, Stream, json};
 use crate::api::{self, MemberEvent, MemberLine};
 use crate::failure::Failure;
 use crate::input::{Body, Query};
+use crate::network::NodePaths;
 use crate::request::{Request, now_ms, texts};
 
 #[derive(Deserialize, JsonSchema)]
@@ -23,14 +24,16 @@ pub(crate) struct MembersQuery {
 pub(crate) async fn members(
     request: Request,
     Query(MembersQuery { all }): Query<MembersQuery>,
-) -> Document<Vec<api::Named<api::Member>>> {
+) -> Document<Vec<api::Named<api::WithPath<api::Member>>>> {
     let node = &request.node;
-    let mut rows = present(node);
+    let mut members = node.members().to_vec();
     if all {
-        rows.extend(node.operator().gone_members().iter().map(|member| to_api(node, member)));
+        members.extend(node.operator().gone_members());
     }
+    let paths = NodePaths::new(node);
+    let rows = members.iter().map(|member| paths.attach(&member.id(), to_api(node, member)));
     let mut names = names_of(node);
-    let named = rows.into_iter().map(|row| api::Named { name: names.remove(&row.id), row });
+    let named = rows.map(|row| api::Named { name: names.remove(&row.row.id), row });
     json(named.collect())
 }
 

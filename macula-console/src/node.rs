@@ -18,6 +18,7 @@ use crate::failure::Failure;
 use crate::input::{Body, Path, Query, Which};
 use crate::members::mesh;
 use crate::mesh::access;
+use crate::network::{NodePaths, own_network};
 use crate::reconfigure;
 use crate::request::{Request, micros, millis, now_ms, texts};
 use crate::state;
@@ -28,9 +29,10 @@ const TICKET: &str = "bootstrap.ticket";
 /// Configuration key of the seeds, which can also change at run time.
 const SEEDS: &str = "bootstrap.seeds";
 
-pub(crate) async fn status(request: Request) -> Document<api::Status> {
+pub(crate) async fn status(request: Request) -> Document<api::StatusWithNetwork> {
     let http = request.shared.http_server.url(&request.node);
-    json(api::Status { http, ..node_status(&request.node).await? })
+    let status = api::Status { http, ..node_status(&request.node).await? };
+    json(api::StatusWithNetwork { status, network: own_network(&request.node) })
 }
 
 /// Returns the node's status, with `http` unset.
@@ -75,8 +77,13 @@ pub(crate) async fn node_status(node: &Node) -> Result<api::Status, Failure> {
     })
 }
 
-pub(crate) async fn peers(request: Request) -> Document<Vec<api::Peer>> {
-    json(request.node.operator().peers().into_iter().map(api::Peer::from).collect())
+pub(crate) async fn peers(request: Request) -> Document<Vec<api::WithPath<api::Peer>>> {
+    let paths = NodePaths::new(&request.node);
+    let row = |peer: macula::membership::PeerInfo| {
+        let id = peer.id;
+        paths.attach(&id, api::Peer::from(peer))
+    };
+    json(request.node.operator().peers().into_iter().map(row).collect())
 }
 
 impl From<macula::membership::PeerInfo> for api::Peer {

@@ -121,6 +121,7 @@ pub mod gateway;
 pub mod layers;
 pub mod membership;
 pub mod mesh;
+pub mod network;
 mod node;
 pub mod payload;
 pub mod pubsub;

@@ -41,7 +41,7 @@ const LAYERS: [(&str, u8, Option<&[&str]>); 24] = [
 
 /// The modules of `macula/src` from the bottom up, each followed by the names that the crate root re-exports
 /// from it. A module may import only those before it.
-const FACADE: [&str; 23] = [
+const FACADE: [&str; 24] = [
     "data_dir",
     "descriptors",
     "directory",
@@ -57,6 +57,7 @@ const FACADE: [&str; 23] = [
     "node Answer Node NodeBuilder Operator WeakNode",
     "authorization",
     "membership Member",
+    "network",
     "mesh",
     "pubsub Message Publish Subscription",
     "rpc Call CallRequest HandlerError Registration Reply",

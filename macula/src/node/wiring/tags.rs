@@ -1,4 +1,4 @@
-//! Publishes the node's tags, including the reserved ones that carry its name, network and policy digest.
+//! Publishes the node's tags, including the reserved ones that carry its name, network, release and policy.
 
 use macula_config::check;
 use macula_membership::names::NAME_TAG;
@@ -14,6 +14,9 @@ pub(crate) const KEY: &str = "node.tags";
 /// The reserved tag that carries the digest of the node's policy, if it has one.
 const POLICY_TAG: &str = "@policy";
 
+/// The reserved tag that carries the node's release, for members that have no connection to it.
+const VERSION_TAG: &str = "@ver";
+
 /// Publishes the configured tags, the node's name and the tag that marks it as a replica of shared state.
 pub(crate) fn apply(core: &Core, config: &Config, replica_tag: Option<(&'static str, String)>) {
     if !core.membership.supports_tags() {
@@ -23,7 +26,9 @@ pub(crate) fn apply(core: &Core, config: &Config, replica_tag: Option<(&'static 
     let mut tags = published_tags(config, replica_tag);
     let current = core.membership.local().tags;
     let network = core.transport.as_quic().map(|quic| quic.watch_network().borrow().to_string());
-    for (name, value) in [(NETWORK_TAG, network), (POLICY_TAG, current.get(POLICY_TAG).cloned())] {
+    let policy = current.get(POLICY_TAG).cloned();
+    let version = core.transport.as_quic().map(|_| env!("CARGO_PKG_VERSION").to_owned());
+    for (name, value) in [(NETWORK_TAG, network), (POLICY_TAG, policy), (VERSION_TAG, version)] {
         value.into_iter().for_each(|value| _ = add(&mut tags, name, value));
     }
     set(core, tags);
@@ -73,6 +78,12 @@ pub(crate) fn check_supported(core: &Core, config: &Config) -> Result<(), Config
 /// Returns the policy digest in a member's raw tags.
 pub(crate) fn policy_of(tags: &Tags) -> Option<&str> {
     tags.get(POLICY_TAG).map(String::as_str)
+}
+
+/// Returns the release in a member's raw tags, if it is fit to be shown.
+pub(crate) fn version_of(tags: &Tags) -> Option<&str> {
+    let is_valid = |text: &&str| text.len() <= 32 && text.bytes().all(|byte| byte.is_ascii_graphic());
+    tags.get(VERSION_TAG).map(String::as_str).filter(is_valid)
 }
 
 /// Adds a tag if it fits within the membership limits, and returns whether it did.

@@ -1,0 +1,80 @@
+//! The position of members in the network, and the paths between them.
+//!
+//! Nodes find these out by themselves. [`Operator::network`], [`Operator::member_networks`] and
+//! [`Operator::path_to`] report the result. `docs/NETWORKS.md` explains relays, hole punching and tunnels.
+
+use std::collections::{BTreeMap, HashMap};
+use std::net::IpAddr;
+
+use macula_membership::{Member, Membership as _};
+use macula_proto::NodeId;
+pub use macula_proto::{IdPrefix, NetworkInfo, Reachability};
+use macula_transport::QuicTransport;
+pub use macula_transport::{IndirectReason, NetworkStatus, PathKind, PeerPath};
+
+use crate::Operator;
+use crate::node::wiring::tags::version_of;
+
+/// The [`NetworkInfo`] that a member publishes, with its relays resolved to node ids.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct MemberNetwork {
+    /// Whether the member accepts unsolicited packets.
+    pub reachability: Reachability,
+    /// Whether the member offers to relay for others.
+    pub is_relay: bool,
+    /// The external address of the member's NAT. Members with the same site share an uplink.
+    pub site: Option<IpAddr>,
+    /// The live members through which it can be reached.
+    pub relays: Vec<NodeId>,
+}
+
+/// Reachability and paths.
+impl Operator<'_> {
+    /// Returns this node's position in the network. A node with a custom transport is always
+    /// [`Reachability::Local`].
+    ///
+    /// ```
+    /// # #[tokio::main]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// use macula::network::Reachability;
+    ///
+    /// let node = macula::Node::builder().listen("127.0.0.1:0").start().await?;
+    /// assert_eq!(node.operator().network().info.reachability, Reachability::Local);
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn network(self) -> NetworkStatus {
+        self.node.inner.core.transport.as_quic().map(QuicTransport::network).unwrap_or_default()
+    }
+
+    /// Returns the path to a peer, or `None` if it is not connected or the node has a custom transport.
+    pub fn path_to(self, id: &NodeId) -> Option<PeerPath> {
+        self.node.inner.core.transport.as_quic()?.path_to(id)
+    }
+
+    /// Returns the position of each live member, including this node. Members whose release cannot use relays
+    /// publish none, and are left out.
+    pub fn member_networks(self) -> BTreeMap<NodeId, MemberNetwork> {
+        let members = self.node.inner.core.membership.members();
+        let by_prefix: HashMap<IdPrefix, NodeId> =
+            members.iter().map(|member| (member.id().into(), member.id())).collect();
+        let resolve = |member: &Member| {
+            let info = member.network()?;
+            let relays = info.relays.iter().filter_map(|prefix| by_prefix.get(prefix).copied()).collect();
+            let NetworkInfo { reachability, is_relay, site, .. } = info;
+            Some((member.id(), MemberNetwork { reachability, is_relay, site, relays }))
+        };
+        members.iter().filter_map(resolve).collect()
+    }
+
+    /// Returns the software identifiers of members and peers, such as `macula/0.2.0`. That of a member with
+    /// an older release is known only while it is connected.
+    pub fn member_versions(self) -> BTreeMap<NodeId, String> {
+        let members = self.node.inner.core.membership.members();
+        let published =
+            |member: &Member| Some((member.id(), format!("macula/{}", version_of(&member.tags)?)));
+        let connected = self.peers().into_iter().map(|peer| (peer.id, peer.agent));
+        members.iter().filter_map(published).chain(connected).collect()
+    }
+}
