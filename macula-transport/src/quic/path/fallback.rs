@@ -42,8 +42,7 @@ impl Inner {
         let mut direct = self.addresses_of(&link.id);
         direct.retain(|addr| *addr != failed && self.can_send_to(*addr) && self.may_lead_to_private(*addr));
         let targets = || {
-            let relayed =
-                (link.path.kind != PathKind::Relayed).then(|| self.route_to(link.id, true)).flatten();
+            let relayed = (link.path.kind != PathKind::Relayed).then(|| self.search_route(link.id)).flatten();
             direct.iter().copied().chain(relayed).collect()
         };
         let mut prober = Prober::new(&self.paths.socket, link.id.into(), rand::random());

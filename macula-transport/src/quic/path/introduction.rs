@@ -132,7 +132,7 @@ impl Inner {
                     let at = {
                         let mut table = self.paths.socket.table.lock();
                         table.add_leg(token, alias, hop_of(&relay), None);
-                        table.set_candidates(issuer.into(), vec![alias], self.config.clock.now())?
+                        table.set_candidates(issuer.into(), vec![alias], false, self.config.clock.now())?
                     };
                     let connection = match Attempt::new(self, Some(issuer)).at(at).await {
                         Ok((connection, _)) => connection,

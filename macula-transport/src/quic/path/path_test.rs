@@ -98,7 +98,7 @@ struct Internet {
     udp: MemoryUdp,
     tcp: Tcp,
     sites: u8,
-    members: Arc<Mutex<Vec<(QuicTransport, Arc<crate::AddressBook>)>>>,
+    members: Arc<Mutex<Vec<QuicTransport>>>,
 }
 
 impl Internet {
@@ -111,11 +111,11 @@ impl Internet {
             loop {
                 sleep(Duration::from_millis(50)).await;
                 let members = members.lock().clone();
-                for (about, _) in &members {
+                for about in &members {
                     let contact = about.local();
                     let info = about.watch_network().borrow().clone();
-                    for (transport, book) in &members {
-                        book.learn(&contact);
+                    for transport in &members {
+                        transport.inner.book.learn(&contact);
                         transport.learn_member(contact.id, Some(info.clone()));
                     }
                 }
@@ -173,7 +173,7 @@ impl Internet {
         config.tunnel_connector = Some(Arc::new(TcpFrom(self.tcp.clone(), external)));
         change(&mut config);
         let node = start(config);
-        self.members.lock().push((node.transport.clone(), node.book.clone()));
+        self.members.lock().push(node.transport.clone());
         Host { node, site }
     }
 
@@ -306,6 +306,9 @@ async fn fallback_breaks_no_stream_and_reorders_nothing() {
     assert!(survives(&a, &b, block).await < Duration::from_secs(6));
     let path = a.transport.path_to(&b.id()).unwrap();
     assert_eq!((path.relay, path.reason), (Some(relays[0].id()), Some(IndirectReason::NoAnswer)));
+    let [at_a, at_b, at_relay] = [&a, &b, &relays[0]].map(|host| &host.transport.metrics().paths);
+    assert!(at_a.fallbacks.get() + at_b.fallbacks.get() > 0 && at_relay.relayed_bytes.get() > 1_000_000);
+    assert_eq!((at_a.is_private.get(), at_a.relays.get(), at_relay.reservations.get()), (1, 1, 2));
 
     a.site.change_router(|router| router.blocks = |_| false);
     for _ in 0..7 {

@@ -20,6 +20,7 @@ use super::request::ask;
 use super::table::RelayRates;
 use super::upkeep::Job;
 use super::verdicts::Distance;
+use crate::quic::advertised_addrs::first_distinct;
 use crate::quic::dial::DialTarget;
 use crate::quic::handshake_limit::source;
 use crate::quic::interfaces::is_global;
@@ -163,7 +164,13 @@ impl Inner {
         let mut relays: BTreeSet<NodeId> = self.paths.relays.lock().iter().copied().collect();
         for link in links.iter().filter(|link| link.path.kind == PathKind::Relayed) {
             relays.extend(self.paths.members.lock().relays_of(link.id));
-            self.route_to(link.id, link.silent_for().is_some());
+            if link.is_silent() {
+                self.search_route(link.id);
+            } else {
+                // The peer may fail over to one of this node's relays.
+                let own = self.paths.relays.lock().clone();
+                self.set_route(link.id, own, false);
+            }
         }
         let legacy_max = if needs_relays { LEGACY_PEERS_MAX } else { 0 };
         let mut legacy: BTreeSet<NodeId> =
@@ -191,7 +198,7 @@ impl Inner {
         match self.dial(target, self.addresses_of(&id)).await {
             Ok(_) => {}
             Err(TransportError::Refused { .. } | TransportError::WrongPeer { .. }) => {
-                sleep(REFUSED_DELAY).await
+                sleep(REFUSED_DELAY).await;
             }
             Err(_) => sleep(RETRY_DELAY).await,
         }
@@ -249,20 +256,30 @@ impl Inner {
         let advertised = self.paths.members.lock().relays_of(id);
         advertised.iter().for_each(|relay| self.connect_in_background(DialTarget::Leg(*relay), *relay));
         let guess_at = Instant::now() + if advertised.is_empty() { Duration::ZERO } else { GUESS_AFTER };
-        let route = || self.route_to(id, search == RelaySearch::Any && Instant::now() >= guess_at);
+        let route = || match search {
+            RelaySearch::Any if Instant::now() >= guess_at => self.search_route(id),
+            _ => self.set_route(id, Vec::new(), false),
+        };
         let mut prober = Prober::new(&self.paths.socket, id.into(), rand::random());
         prober.first_answer(|| route().into_iter().collect()).await
     }
 
-    /// Updates the relays that are tried for `id`, and returns its virtual address.
-    pub(super) fn route_to(&self, id: NodeId, also_guess: bool) -> Option<SocketAddr> {
-        let mut relays = self.paths.members.lock().relays_of(id);
-        if also_guess {
-            let guesses = self.guess_relays(id).into_iter().filter(|guess| !relays.contains(guess));
-            relays.extend(guesses.collect::<Vec<_>>());
-        }
-        let relays = relays.into_iter().map(IdPrefix::from).collect();
-        self.paths.socket.table.lock().set_candidates(id.into(), relays, self.config.clock.now())
+    /// Sends the packets for `id` through every relay that might reach it, and returns its virtual address.
+    pub(super) fn search_route(&self, id: NodeId) -> Option<SocketAddr> {
+        self.set_route(id, self.guess_relays(id), true)
+    }
+
+    /// Makes the relays of `id` and `others` the candidates of its route.
+    fn set_route(&self, id: NodeId, others: Vec<NodeId>, is_searching: bool) -> Option<SocketAddr> {
+        let advertised = self.paths.members.lock().relays_of(id);
+        let relays = advertised.into_iter().chain(others).filter(|relay| *relay != id);
+        let relays = first_distinct(relays.map(IdPrefix::from));
+        self.paths.socket.table.lock().set_candidates(
+            id.into(),
+            relays,
+            is_searching,
+            self.config.clock.now(),
+        )
     }
 
     /// Returns this node's relays and a random choice of other peers that might reach `id`. Private peers

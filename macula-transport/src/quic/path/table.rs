@@ -83,6 +83,9 @@ struct Route {
     via: Option<IdPrefix>,
     /// The relays to try while `via` is unknown or silent.
     candidates: Vec<IdPrefix>,
+    /// Whether the route is not known to work. Otherwise, only a candidate may become `via`, since any
+    /// connected member can claim to deliver the peer's packets.
+    is_searching: bool,
     /// When a packet last arrived through `via`.
     heard_at: Timestamp,
     /// When the first packet was sent that no packet from the peer has followed.
@@ -204,11 +207,21 @@ impl Table {
         leg.is_used = true;
         let relay = leg.peer;
         let route = self.route_to(source, now).ok_or(Rejected::Limit)?;
-        if route.via.is_none_or(|via| via == relay) || now.since(route.heard_at) >= hysteresis {
+        let is_candidate = |relay| route.candidates.contains(&relay);
+        let is_adopted = match route.via {
+            Some(via) if via != relay && is_candidate(relay) && !is_candidate(via) => true,
+            Some(via) if via != relay => {
+                (is_candidate(relay) || route.is_searching) && now.since(route.heard_at) >= hysteresis
+            }
+            _ => true,
+        };
+        if is_adopted || is_candidate(relay) {
+            route.unanswered_since = None;
+        }
+        if is_adopted {
             route.via = Some(relay);
             route.heard_at = now;
         }
-        route.unanswered_since = None;
         Ok(route.addr)
     }
 
@@ -219,7 +232,8 @@ impl Table {
         route.used_at = now;
         let is_silent = now.since(*route.unanswered_since.get_or_insert(now)) >= SILENT_AFTER;
         let via = route.via.filter(|via| self.leg_to.contains_key(via));
-        let others = if is_silent || via.is_none() { &route.candidates[..] } else { &[] };
+        let others =
+            if is_silent || route.is_searching || via.is_none() { &route.candidates[..] } else { &[] };
         let relays = via.iter().chain(others.iter().filter(|relay| Some(**relay) != via));
         let hop = |relay| {
             let token = *self.leg_to.get(relay)?;
@@ -233,10 +247,12 @@ impl Table {
         &mut self,
         peer: IdPrefix,
         candidates: Vec<IdPrefix>,
+        is_searching: bool,
         now: Timestamp,
     ) -> Option<SocketAddr> {
         let route = self.route_to(peer, now)?;
         route.candidates = candidates;
+        route.is_searching = is_searching;
         Some(route.addr)
     }
 
@@ -266,9 +282,15 @@ impl Table {
         if !self.routes.contains_key(&peer) && self.routes.len() < ROUTES_MAX {
             let addr = self.addrs.next(|addr| self.route_at.contains_key(addr));
             self.route_at.insert(addr, peer);
-            let candidates = Vec::new();
-            let route =
-                Route { addr, via: None, candidates, heard_at: now, unanswered_since: None, used_at: now };
+            let route = Route {
+                addr,
+                via: None,
+                candidates: Vec::new(),
+                is_searching: true,
+                heard_at: now,
+                unanswered_since: None,
+                used_at: now,
+            };
             self.routes.insert(peer, route);
         }
         let route = self.routes.get_mut(&peer)?;

@@ -65,7 +65,7 @@ fn rates_are_limited_per_node_and_in_total() {
 fn silent_route_tries_all_relays_and_keeps_the_one_that_answers() {
     let mut table = table();
     let peer = IdPrefix(50);
-    let to = table.set_candidates(peer, vec![IdPrefix(1), IdPrefix(2)], at(0)).unwrap();
+    let to = table.set_candidates(peer, vec![IdPrefix(1), IdPrefix(2)], false, at(0)).unwrap();
     let relays = |table: &mut Table, now| -> Vec<SocketAddr> {
         table.hops(to, at(now)).iter().map(|(hop, _)| hop.addr).collect()
     };
@@ -76,6 +76,9 @@ fn silent_route_tries_all_relays_and_keeps_the_one_that_answers() {
     assert_eq!(relays(&mut table, 500), [addr(1), addr(2)]);
     table.deliver(Token(2), addr(2), peer, at(510)).unwrap();
     assert_eq!(relays(&mut table, 520), [addr(2)]);
+
+    table.deliver(Token(3), addr(3), peer, at(5_000)).unwrap();
+    assert_eq!(relays(&mut table, 5_000), [addr(2), addr(1)], "another member cannot attract the route");
 }
 
 #[test]
