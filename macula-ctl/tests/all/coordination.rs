@@ -153,7 +153,7 @@ fn leadership_is_transferred_and_a_member_replaced() {
 
 #[test]
 fn lock_serialises_programs_with_increasing_tokens() {
-    let user = User::new();
+    let user = User::with_relaxed_timing();
     let names = ["a", "b", "c"];
     let _nodes = voters(&user, &names);
     let file = user.home().join("tokens");

@@ -317,7 +317,7 @@ fn retained_value_outlives_its_publisher() {
     let large = "x".repeat(64 * 1_024 + 1);
     let refused = user.ctl(&["--node", "b", "publish", "home.hall", &large, "--retain"]);
     assert_eq!(refused.code(), 2);
-    assert!(refused.stderr().contains("a retained message has at most 65536 bytes"), "{}", refused.stderr());
+    assert!(refused.stderr().contains("exceeds the limit of 65536 bytes"), "{}", refused.stderr());
     let refused = user.ctl(&["--node", "b", "retained", "home.**"]);
     assert_eq!(refused.code(), 2, "{}", refused.stderr());
 }

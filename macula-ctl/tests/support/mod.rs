@@ -25,11 +25,21 @@ const LINES_SHOWN: usize = 40;
 /// A simulated user with a private home directory, which isolates a test's nodes from other tests.
 pub(crate) struct User {
     home: tempfile::TempDir,
+    /// Environment variables for every command.
+    env: &'static [(&'static str, &'static str)],
 }
 
 impl User {
     pub(crate) fn new() -> Self {
-        Self { home: tempfile::Builder::new().prefix("macula").tempdir().unwrap() }
+        Self { home: tempfile::Builder::new().prefix("macula").tempdir().unwrap(), env: &[] }
+    }
+
+    /// Creates a user whose nodes keep their leader and their locks through a stall of the machine. The
+    /// defaults treat a stall of one second as a failure.
+    pub(crate) fn with_relaxed_timing() -> Self {
+        let mut user = Self::new();
+        user.env = &[("MACULA_PLATFORM_TIMING", "wan"), ("MACULA_PLATFORM_SESSION_TTL", "10s")];
+        user
     }
 
     pub(crate) fn home(&self) -> &Path {
@@ -56,6 +66,7 @@ impl User {
             .env_clear()
             // Needed by `cargo xtask coverage`.
             .envs(std::env::vars_os().filter(|(name, _)| name == "LLVM_PROFILE_FILE"))
+            .envs(self.env.iter().copied())
             .env("HOME", self.home.path())
             .env("TMPDIR", self.home.path())
             .env("XDG_RUNTIME_DIR", self.home.path().join("run"))

@@ -33,7 +33,12 @@ const SIZES: [Size; 7] = [
     Size { name: "members (simulated)", usual: 200, job_growth: 100.0, job: jobs::members },
     Size { name: "topics", usual: 1_000, job_growth: 10.0, job: jobs::topics },
     Size { name: "subscriptions", usual: 500, job_growth: 10.0, job: jobs::subscriptions },
-    Size { name: "lasting subscriptions", usual: 300, job_growth: 10.0, job: jobs::persistent_subscriptions },
+    Size {
+        name: "persistent subscriptions",
+        usual: 300,
+        job_growth: 10.0,
+        job: jobs::persistent_subscriptions,
+    },
     Size { name: "log entries", usual: 5_000, job_growth: 10.0, job: jobs::log_entries },
     Size { name: "MQTT clients", usual: 500, job_growth: 10.0, job: jobs::clients },
     Size { name: "payload bytes", usual: 20_000, job_growth: 10.0, job: jobs::payload },

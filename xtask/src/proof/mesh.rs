@@ -30,6 +30,8 @@ impl Mesh {
         let network = Network::between(&addrs).map_err(|error| format!("cannot start the relay: {error}"))?;
         for (node, front) in mesh.nodes.iter_mut().zip(&network.fronts) {
             node.advertise = Some(front.to_string());
+            // Hole punching would find the nodes' real addresses, and so bypass the injected faults.
+            node.env.push(("MACULA_RELAY_ENABLED", "false".into()));
         }
         Ok((mesh.join()?, network))
     }
