@@ -65,6 +65,7 @@ pages! {
     guide_concepts: "docs/guide/2-concepts.md";
     guide_deployment: "docs/guide/3-deployment.md";
     guide_operations_needs_curl: "docs/guide/4-operations.md";
+    guide_sites: "docs/guide/6-sites.md";
 }
 
 #[test]
@@ -223,7 +224,7 @@ impl<'p> Terminals<'p> {
         let open = Vec::new();
         let nodes = Vec::new();
         let disk = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-        let mut terminals = Self { open, nodes, free, user: User::new(), disk };
+        let mut terminals = Self { open, nodes, free, user: User::with_relaxed_timing(), disk };
         symlink(terminals.disk.path(), terminals.user.home().join(".local")).unwrap();
         for (name, content) in files(page) {
             fs::write(terminals.user.home().join(name), terminals.with_free_ports(content)).unwrap();
