@@ -104,6 +104,25 @@ async fn node_view_omits_ages() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn views_report_position_and_certificate() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = Node::builder().listen("127.0.0.1:0").data_dir(dir.path()).start().await.unwrap();
+    let mesh = node.operator().mesh();
+    mesh.create("home", Vec::new()).await.unwrap();
+    let own = mesh.certificate().unwrap();
+    let id = node.node_id().to_string();
+    let mut tab = Tab::open(&served(&node), "/v1/live?view=node&view=members&view=certificates").await;
+
+    assert_eq!(tab.next("node").await.unwrap()["changed"]["node"]["reachability"], "local");
+    let members = tab.next("members").await.unwrap();
+    assert_eq!(members["changed"][&id]["reachability"], "local");
+    assert_eq!(members["changed"][&id].get("rtt_ms"), None, "it would change on every poll");
+    let certificates = tab.next("certificates").await.unwrap();
+    assert_eq!(certificates["changed"][&id], json!({ "roles": own.roles, "expires_ms": own.expires.0 }));
+    node.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn slow_view_does_not_block_others() {
     // The seed never responds, so the node keeps waiting to learn about a group.
     let silent = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();

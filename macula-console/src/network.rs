@@ -33,6 +33,12 @@ impl<'a> NodePaths<'a> {
         Self { node, networks: operator.member_networks(), versions: operator.member_versions() }
     }
 
+    /// Adds the last known positions of dead members.
+    pub(crate) fn with_dead(mut self) -> Self {
+        self.networks.extend(self.node.operator().dead_member_networks());
+        self
+    }
+
     /// Returns the position of a node and the path to it.
     pub(crate) fn of(&self, id: &NodeId) -> api::NodePath {
         let network = self.networks.get(id);

@@ -68,7 +68,11 @@ export interface Status {
   realms: string[];
   health: string;
   mesh: 'joined' | 'alone' | 'left';
-  access?: any;
+  access?: Access;
+  reachability?: Reachability;
+  relays?: string[];
+  observed?: string[];
+  reservations?: number;
   join_failure?: string;
   members: number;
   connections: number;
@@ -77,6 +81,37 @@ export interface Status {
   registrations: number;
   state?: any;
   tasks: Task[];
+}
+
+export type Reachability = 'local' | 'public' | 'private';
+
+export type Path = 'direct' | 'relayed' | 'tunnelled';
+
+/** The mesh's admission settings. */
+export interface Access {
+  closed: boolean;
+  name?: string;
+  holds_key: boolean;
+  key_locked: boolean;
+  /** Ids of the other nodes that hold the authority's key. */
+  holders: string[];
+}
+
+/** Response of `POST /v1/mesh/tickets`. */
+export interface NewTicket {
+  ticket: string;
+  id: string;
+  addrs: string[];
+  /** The elements of `addrs` that belong to relays. */
+  relay_addrs?: string[];
+  /** Whether the ticket has no address that works from the internet. */
+  private?: boolean;
+}
+
+/** A row of the live view `certificates`. */
+export interface Certificate {
+  roles: string[];
+  expires_ms: number;
 }
 
 /** A gateway listener. */
@@ -123,6 +158,16 @@ export interface Member {
   tags: Record<string, string>;
   is_self: boolean;
   certificate?: 'revoked' | 'missing';
+  /** Null if the member runs a release without relays. */
+  reachability?: Reachability | null;
+  site?: string | null;
+  relays?: string[];
+  is_relay?: boolean;
+  /** Null if the member is not connected. */
+  path?: Path | null;
+  via?: string | null;
+  path_reason?: string | null;
+  version?: string | null;
 }
 
 /** A row of the live view `peers`. */

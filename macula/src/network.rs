@@ -57,15 +57,13 @@ impl Operator<'_> {
     /// publish none, and are left out.
     pub fn member_networks(self) -> BTreeMap<NodeId, MemberNetwork> {
         let members = self.node.inner.core.membership.members();
-        let by_prefix: HashMap<IdPrefix, NodeId> =
-            members.iter().map(|member| (member.id().into(), member.id())).collect();
-        let resolve = |member: &Member| {
-            let info = member.network()?;
-            let relays = info.relays.iter().filter_map(|prefix| by_prefix.get(prefix).copied()).collect();
-            let NetworkInfo { reachability, is_relay, site, .. } = info;
-            Some((member.id(), MemberNetwork { reachability, is_relay, site, relays }))
-        };
-        members.iter().filter_map(resolve).collect()
+        networks_of(&members, &members)
+    }
+
+    /// Returns the last known position of each dead member, until this node forgets the member.
+    pub fn dead_member_networks(self) -> BTreeMap<NodeId, MemberNetwork> {
+        let membership = &self.node.inner.core.membership;
+        networks_of(&membership.gone_members(), &membership.members())
     }
 
     /// Returns the software identifiers of members and peers, such as `macula/0.2.0`. That of a member with
@@ -77,4 +75,17 @@ impl Operator<'_> {
         let connected = self.peers().into_iter().map(|peer| (peer.id, peer.agent));
         members.iter().filter_map(published).chain(connected).collect()
     }
+}
+
+/// Returns the positions that `members` publish, leaving out relays that are not among `live`.
+fn networks_of(members: &[Member], live: &[Member]) -> BTreeMap<NodeId, MemberNetwork> {
+    let by_prefix: HashMap<IdPrefix, NodeId> =
+        live.iter().map(|member| (member.id().into(), member.id())).collect();
+    let resolve = |member: &Member| {
+        let info = member.network()?;
+        let relays = info.relays.iter().filter_map(|prefix| by_prefix.get(prefix).copied()).collect();
+        let NetworkInfo { reachability, is_relay, site, .. } = info;
+        Some((member.id(), MemberNetwork { reachability, is_relay, site, relays }))
+    };
+    members.iter().filter_map(resolve).collect()
 }

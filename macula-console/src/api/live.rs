@@ -13,7 +13,7 @@ use super::ErrorInfo;
 #[derive(Clone, Debug, JsonSchema)]
 pub struct LiveViews {
     /// The views to stream, one per `view` parameter. They include `node`, `names`, `members`, `peers`,
-    /// `directory`, `subscriptions`, `registrations`, `events`, `health` and `metrics`.
+    /// `certificates`, `directory`, `subscriptions`, `registrations`, `events`, `health` and `metrics`.
     pub view: Vec<String>,
 }
 
@@ -68,6 +68,9 @@ pub struct LiveName {
 }
 
 /// A row of the live view `members`, which lists current and recent members by id.
+///
+/// Each row also has the fields of a [`NodePath`](super::NodePath), except `rtt_ms`. A dead member has its
+/// last known position.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct LiveMember {
     /// Node id.
@@ -90,6 +93,16 @@ pub struct LiveMember {
     /// In a mesh with an authority: `revoked`, or `missing` if the node has no certificate.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub certificate: Option<String>,
+}
+
+/// A row of the live view `certificates`, which lists the certificates of current and recent members by id.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct LiveCertificate {
+    /// The member's roles in authorization policies.
+    pub roles: Vec<String>,
+    /// Expiry time in Unix milliseconds.
+    pub expires_ms: u64,
 }
 
 /// A row of the live view `directory`: a bucket of the routing table.

@@ -14,11 +14,12 @@ use serde_json::{Value, json};
 use super::history::{History, Range};
 use super::realm;
 use super::source::Rows;
-use crate::api::{self, LiveBucket, LiveContact, LiveMember, LiveName};
+use crate::api::{self, LiveBucket, LiveCertificate, LiveContact, LiveMember, LiveName};
 use crate::clients;
 use crate::failure::Failure;
 use crate::groups::group;
 use crate::members::certificate;
+use crate::network::{NodePaths, own_network};
 use crate::node::node_status;
 use crate::request::{micros, millis, now_ms, texts};
 
@@ -75,14 +76,16 @@ pub(super) fn named(asked: &str, history: &Arc<History>) -> Result<View, Failure
                 let status = node_status(&node).await?;
                 // Omit the seeds, because they contain ages.
                 let status = api::Status { started_ms: start_ms, seeds: Vec::new(), ..status };
+                let status = api::StatusWithNetwork { status, network: own_network(&node) };
                 rows([("node", without("uptime_s", status))])
             }
         }),
         "names" => view(|node| async move { rows(all_members(&node).map(|member| name_of(&node, &member))) }),
         "members" => view(move |node| {
             let start_ms = times.start_ms(&node);
-            async move { rows(all_members(&node).map(|member| member_of(&node, start_ms, &member))) }
+            async move { members(&node, start_ms) }
         }),
+        "certificates" => view(|node| async move { certificates(&node) }),
         "clients" => view(|node| async move {
             let clients = clients::of(&node).into_iter();
             rows(clients.enumerate().map(|(at, client)| (key_of(&client, at), client)))
@@ -145,11 +148,11 @@ pub(super) fn named(asked: &str, history: &Arc<History>) -> Result<View, Failure
     Ok(view)
 }
 
-/// Serializes `document` without the field `age`, which would change every second.
-fn without(age: &str, document: impl Serialize) -> Value {
+/// Serializes `document` without a field that would change every second.
+fn without(field: &str, document: impl Serialize) -> Value {
     let mut row = json!(document);
     if let Some(row) = row.as_object_mut() {
-        row.remove(age);
+        row.remove(field);
     }
     row
 }
@@ -193,6 +196,23 @@ fn all_members(node: &Node) -> impl Iterator<Item = Member> + use<> {
 fn name_of(node: &Node, member: &Member) -> (String, LiveName) {
     let name = node.operator().name_of(&member.id()).map(|name| name.to_string());
     (member.id().to_string(), LiveName { name, state: member.state.to_string() })
+}
+
+/// Returns the members with their positions and paths. Dead members keep their position, so that the map
+/// shows which site is down.
+fn members(node: &Node, start_ms: u64) -> Result<Rows, Failure> {
+    let paths = NodePaths::new(node).with_dead();
+    rows(all_members(node).map(|member| {
+        let (id, row) = member_of(node, start_ms, &member);
+        // Round-trip times are in the view `peers`, so that an idle mesh causes no updates here.
+        (id, without("rtt_ms", paths.attach(&member.id(), row)))
+    }))
+}
+
+fn certificates(node: &Node) -> Result<Rows, Failure> {
+    let mesh = node.operator().mesh();
+    let known = all_members(node).filter_map(|member| mesh.certificate_of(&member.id()));
+    rows(known.map(|known| (known.id, LiveCertificate { roles: known.roles, expires_ms: known.expires.0 })))
 }
 
 fn member_of(node: &Node, start_ms: u64, member: &Member) -> (String, LiveMember) {

@@ -92,10 +92,25 @@ const since = (ms) => {
 export const ago = (ms) =>
   h('time', { datetime: new Date(ms).toISOString(), title: whole(new Date(ms)), 'data-ago': ms }, since(ms));
 
+/** @param {number} ms */
+const left = (ms) => {
+  const rest = ms - Date.now() - ahead;
+  const unit = [86_400_000, 3_600_000, 60_000, 1000].find((unit) => rest >= unit);
+  return unit ? `${duration(rest - (rest % unit))} left` : 'expired';
+};
+
+/**
+ * Renders the time left until an expiry, in its largest unit, and updates it every second.
+ * @param {number} ms milliseconds since the Unix epoch, by the node's clock
+ */
+export const remaining = (ms) =>
+  h('time', { datetime: new Date(ms).toISOString(), title: whole(new Date(ms)), 'data-until': ms }, left(ms));
+
 window.setInterval(() => {
   if (document.hidden) return;
-  for (const element of document.querySelectorAll('time[data-ago]')) {
-    const text = since(Number(/** @type {HTMLElement} */ (element).dataset.ago));
+  for (const element of document.querySelectorAll('time[data-ago], time[data-until]')) {
+    const { ago, until } = /** @type {HTMLElement} */ (element).dataset;
+    const text = until ? left(Number(until)) : since(Number(ago));
     if (element.textContent !== text) element.textContent = text;
   }
 }, 1000);

@@ -16,7 +16,7 @@ import { here, note } from './route.js';
  * @property {(row: R) => string | number} [by] sort key, also searched if it is a string; defaults to the cell's text
  * @property {'number' | 'mono' | 'wrap'} [kind]
  * @property {string} [width] CSS width; columns without one share the remaining space
- * @property {boolean} [wide] hidden on narrow screens
+ * @property {boolean | 'wider' | 'widest'} [wide] hidden on phones; `wider` also on tablets, and `widest` on laptops
  */
 
 /**
@@ -81,7 +81,7 @@ export class Table {
     this.head = h('thead');
     this.body = h('tbody', { onkeydown: (/** @type {KeyboardEvent} */ event) => this.press(event), onclick: follow });
     this.none = h('div', {}, h('div', { class: 'empty late' }, 'Waiting for the node …'));
-    const widths = columns.map(({ width, wide }) => h('col', { class: wide && 'wide', style: width ? { width } : {} }));
+    const widths = columns.map(({ width, wide }) => h('col', { class: classes(undefined, wide), style: width ? { width } : {} }));
     this.element = h('div', { class: 'table' },
       (filter || tools) && h('div', { class: 'bar' }, filter && this.field, tools, this.count),
       h('table', { 'aria-label': label }, h('colgroup', {}, widths), this.head, this.body), this.none);
@@ -310,9 +310,9 @@ function follow(event) {
 
 /**
  * @param {string} [kind]
- * @param {boolean} [wide]
+ * @param {boolean | string} [wide]
  */
-const classes = (kind, wide) => [kind, wide && 'wide'].filter(Boolean).join(' ') || undefined;
+const classes = (kind, wide) => [kind, wide === true ? 'wide' : wide].filter(Boolean).join(' ') || undefined;
 
 /** @param {Child} child @returns {string} */
 function plain(child) {

@@ -109,7 +109,11 @@ const toasts = h('div', { class: 'toasts', role: 'status' });
  * @param {string} text
  */
 export function toast(text) {
-  if (!toasts.isConnected) document.body.append(toasts);
+  // A modal dialog covers the rest of the page, and hides it from screen readers.
+  const dialog = document.querySelector('dialog[open]');
+  dialog?.addEventListener('close', () => document.body.append(toasts), { once: true });
+  const parent = dialog ?? document.body;
+  if (toasts.parentNode !== parent) parent.append(toasts);
   draw(toasts, h('p', {}, text));
   clearTimeout(fading);
   fading = window.setTimeout(() => draw(toasts), 2500);

@@ -1,20 +1,19 @@
-// Overview page: health, key figures, members and recent events.
+// Overview page: health, key figures, the map and recent events.
 
+import { inviteButton, mayAdmit } from '../lib/admission.js';
 import { draw, h } from '../lib/dom.js';
-import { ago, compact, number } from '../lib/format.js';
+import { ago, compact, count, number } from '../lib/format.js';
 import { rows } from '../lib/live.js';
-import { nodeLabel } from '../lib/names.js';
-import { sortable, sorted } from '../lib/order.js';
+import { map } from '../lib/map.js';
+import { node as nodeLink, nodeLabel } from '../lib/names.js';
 import { to } from '../lib/route.js';
+import { isPlaced } from '../lib/sites.js';
 import { badge, card, copy, facts, prose } from '../lib/ui.js';
 import { latest } from './events.js';
 import { CHARTS, charts } from './metrics.js';
 
 /** @typedef {import('../types.d.ts').Status} Status */
 /** @typedef {import('../types.d.ts').Member} Member */
-
-/** Maximum number of live members listed by name. Larger meshes get a link to the members page. */
-const LISTED_NODES_MAX = 200;
 
 /** Maximum number of unreachable members listed. The members page shows all of them. */
 const LOST_MAX = 20;
@@ -32,8 +31,8 @@ export default {
   name: 'overview',
   title: 'Overview',
   open(root, { signal }) {
-    const [health, figures, mesh, node, events] = [h('div', { class: 'notices' }), h('div', { class: 'figures' }), h('div'), h('div'), h('div')];
-    root.append(health, figures, charts(CHARTS.filter(([title]) => SHOWN.includes(title)), 'short', signal), h('div', { class: 'cards' }, mesh, h('div', { class: 'stack' }, events, node)));
+    const [health, figures, node, events] = [h('div', { class: 'notices' }), h('div', { class: 'figures' }), h('div'), h('div')];
+    root.append(health, figures, meshCard(signal), charts(CHARTS.filter(([title]) => SHOWN.includes(title)), 'short', signal), h('div', { class: 'cards' }, events, node));
     rows('health', (all) => draw(health, [...all.values()].filter(({ status }) => status !== 'ok').map(notice)), signal);
     rows('node', (all) => {
       const status = all.get('node');
@@ -42,7 +41,6 @@ export default {
       draw(node, nodeCard(status));
     }, signal);
     rows(`events ${EVENTS_READ}`, (all) => draw(events, eventsCard([...all.values()].filter(matters).slice(-EVENTS_MAX))), signal);
-    rows('members', (all) => draw(mesh, meshCard([...all.values()])), signal);
   },
 };
 
@@ -70,18 +68,37 @@ function figuresOf(status) {
   ];
 }
 
-/** @param {Member[]} members */
-function meshCard(members) {
+/** Renders the map, and keeps it up to date until `signal` is aborted. @param {AbortSignal} signal */
+function meshCard(signal) {
+  const picture = map(signal);
+  const notes = h('div', { class: 'notes' });
+  /** @type {Member[]} */
+  let members = [];
+  /** @type {import('../types.d.ts').Access | undefined} */
+  let access;
+  const drawNotes = () => {
+    if (members.length !== 1) return draw(notes, lostMembers(members));
+    if (!access?.closed) return draw(notes, joinHint(members[0]));
+    draw(notes, h('p', {}, 'This node is the only member. Another node needs a ticket to join.'), mayAdmit(access) && h('p', {}, inviteButton(access, signal)));
+  };
+  rows('members', (all) => {
+    members = [...all.values()].filter(isPlaced);
+    picture.update(members);
+    drawNotes();
+  }, signal);
+  rows('node', (all) => {
+    access = all.get('node')?.access;
+    drawNotes();
+  }, signal);
+  return card('Mesh', picture.element, notes);
+}
+
+/** Lists the members that do not respond, since the map of a large mesh only counts them. @param {Member[]} members */
+function lostMembers(members) {
   const lost = members.filter(({ state }) => state === 'suspect' || state === 'dead');
-  const there = members.filter(({ state }) => state === 'alive');
-  if (there.length === 1 && !lost.length) return card('Mesh', ...joinHint(there[0]));
-  const shown = there.length > LISTED_NODES_MAX ? [] : sorted(there, ({ name }) => (name ? sortable(name) : '~'));
-  const link = (/** @type {Member} */ { id, is_self }) =>
-    h('li', { 'data-key': id }, h('a', { href: to('members', [id]) }, nodeLabel(id)), is_self && h('small', {}, ' this node'));
-  return card('Mesh',
-    lost.length > 0 && [h('p', {}, 'Not responding:'), h('ul', { class: 'faces' }, lost.slice(0, LOST_MAX).map(link)),
-      lost.length > LOST_MAX && h('p', {}, h('a', { href: to('members') }, `and ${number(lost.length - LOST_MAX)} others`))],
-    shown.length > 0 ? h('ul', { class: 'faces' }, shown.map(link)) : h('p', {}, h('a', { href: to('members') }, 'All members')));
+  const link = (/** @type {Member} */ { id }) => h('li', { 'data-key': id }, h('a', { href: to('members', [id]) }, nodeLabel(id)));
+  return lost.length > 0 && [h('p', {}, 'Not responding:'), h('ul', { class: 'faces' }, lost.slice(0, LOST_MAX).map(link)),
+    lost.length > LOST_MAX && h('p', {}, h('a', { href: to('members') }, `and ${number(lost.length - LOST_MAX)} others`))];
 }
 
 /** Explains how to add a second node. @param {Member} member the only member */
@@ -103,6 +120,10 @@ function nodeCard(status) {
     ['Id', h('span', { class: 'mono wrap' }, status.id, copy(status.id, 'the id'))],
     ['Listens on', mono(status.listen)],
     ['Advertised addresses', String(status.advertise) !== String(status.listen) && mono(status.advertise)],
+    ['Reachability', status.reachability],
+    ['Seen by peers as', Boolean(status.observed?.length) && mono(status.observed ?? [])],
+    ['Relays', Boolean(status.relays?.length) && status.relays?.map((id) => h('div', {}, nodeLink(id)))],
+    ['Relay for', Boolean(status.reservations) && count(status.reservations ?? 0, 'node')],
     ['Realms', mono(status.realms)],
     ['Admits', access && (access.closed ? `nodes with a certificate from ${access.name ? `“${access.name}”` : 'its authority'}` : 'any node')],
     ['Uptime', [ago(status.started_ms), `, version ${status.version}, process ${status.pid}`]],

@@ -96,7 +96,7 @@ export async function reach(tab, name) {
     const at = await tab.evaluate(() => {
       const element = /** @type {HTMLElement & {labels?: NodeListOf<HTMLElement>}} */ (document.activeElement);
       const seen = element.getBoundingClientRect();
-      const label = element.getAttribute('aria-label') ?? element.labels?.[0]?.innerText ?? element.innerText;
+      const label = element.getAttribute('aria-label') ?? element.labels?.[0]?.innerText ?? element.innerText ?? element.querySelector('title')?.textContent;
       return { label: label.trim(), isSeen: seen.width > 0 && seen.height > 0 };
     });
     if (at.label.startsWith(name) && at.isSeen) return;

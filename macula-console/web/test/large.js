@@ -1,6 +1,10 @@
-// Simulates a large mesh by serving a real node's console with generated member and topic tables.
+// Simulates large meshes and meshes with NATs, by serving a real node's console with generated tables.
 
 import { createServer, request } from 'node:http';
+
+import { fleet, id } from './networks.js';
+
+/** @typedef {import('../types.d.ts').Member} Member */
 
 export const MEMBERS = 1_000;
 export const TOPICS = 10_000;
@@ -11,15 +15,6 @@ export const CHANGING = 2_000;
 /** Maximum number of rows per event, matching the node. */
 const PART_MAX = 500;
 
-/** @param {number} number */
-const id = (number) => `${number}`.padStart(52, 'macula');
-
-/** @param {number} number */
-const member = (number) => ({
-  id: id(number), name: `node-${number}`, addrs: [`192.0.2.${number % 256}:4433`], state: 'alive', since_ms: Date.now(), incarnation: 0,
-  tags: { zone: `zone-${number % 5}` }, is_self: number === 0,
-});
-
 /**
  * @param {number} number
  * @param {number} messages
@@ -29,10 +24,10 @@ const topic = (number, messages) => ({
   payload: { encoding: 'json', payload: { celsius: messages + number / 10, battery: 97 } }, headers: {},
 });
 
-/** @type {Record<string, () => [string, any][]>} initial rows of each view */
+/** @type {Record<string, (members: Member[]) => [string, any][]>} initial rows of each view */
 const VIEWS = {
-  members: () => Array.from({ length: MEMBERS }, (_, number) => [id(number), member(number)]),
-  names: () => Array.from({ length: MEMBERS }, (_, number) => [id(number), { name: `node-${number}`, state: 'alive' }]),
+  members: (members) => members.map((member) => [member.id, member]),
+  names: (members) => members.map(({ id, name, state }) => [id, { name, state }]),
   topics: () => [['', { messages: TOPICS, lost: 0, forgotten: 0 }], ...changed(0)],
 };
 
@@ -50,11 +45,12 @@ function changed(second) {
 }
 
 /**
- * Streams the tables in the format of `GET /v1/live`.
+ * Streams the tables in the format of `GET /v1/live`. Returns a function that replaces the members.
  * @param {string[]} views
+ * @param {Member[]} members
  * @param {import('node:http').ServerResponse} response
  */
-function live(views, response) {
+function live(views, members, response) {
   const send = (/** @type {any} */ event) => response.write(`data: ${JSON.stringify(event)}\n\n`);
   const sendRows = (/** @type {string} */ view, /** @type {[string, any][]} */ rows, /** @type {boolean} */ all) => {
     for (let at = 0; at === 0 || at < rows.length; at += PART_MAX) {
@@ -63,21 +59,30 @@ function live(views, response) {
   };
   response.writeHead(200, { 'content-type': 'text/event-stream' });
   send({ event: 'hello', node: id(0), web: 'large', at_ms: Date.now() });
-  for (const view of views) sendRows(view, VIEWS[view.split(' ')[0]]?.() ?? [], true);
+  for (const view of views) sendRows(view, VIEWS[view.split(' ')[0]]?.(members) ?? [], true);
   const topics = views.find((view) => view.startsWith('topics'));
   let second = 0;
   const timer = setInterval(() => topics && sendRows(topics, changed((second += 1)), false), 1000);
   response.on('close', () => clearInterval(timer));
+  return (/** @type {Member[]} */ members) => ['names', 'members'].forEach((view) => sendRows(view, VIEWS[view](members), true));
 }
 
 /**
  * Starts a proxy for a node's console that substitutes the generated tables, and returns its address.
  * @param {import('./mesh.js').Node} node
+ * @param {Member[]} [members]
  */
-export async function serveLarge(node) {
+export async function serveLarge(node, members = fleet(MEMBERS)) {
+  /** @type {Set<(members: Member[]) => void>} */
+  const streams = new Set();
   const server = createServer((asked, response) => {
     const url = new URL(asked.url ?? '', 'http://localhost');
-    if (url.pathname === '/v1/live') return live(url.searchParams.getAll('view'), response);
+    if (url.pathname === '/v1/live') {
+      const stream = live(url.searchParams.getAll('view'), members, response);
+      streams.add(stream);
+      response.on('close', () => streams.delete(stream));
+      return;
+    }
     const passed = request({ socketPath: node.socket, method: asked.method, path: asked.url, headers: { connection: 'close' } }, (answer) => {
       response.writeHead(answer.statusCode ?? 502, answer.headers);
       answer.pipe(response);
@@ -87,5 +92,9 @@ export async function serveLarge(node) {
   });
   await new Promise((listening) => server.listen(0, '127.0.0.1', () => listening(null)));
   const { port } = /** @type {import('node:net').AddressInfo} */ (server.address());
-  return { address: `http://127.0.0.1:${port}/`, close: () => server.closeAllConnections() ?? server.close() };
+  const update = (/** @type {Member[]} */ changed) => {
+    members = changed;
+    streams.forEach((stream) => stream(members));
+  };
+  return { address: `http://127.0.0.1:${port}/`, update, close: () => server.closeAllConnections() ?? server.close() };
 }

@@ -4,7 +4,9 @@ import assert from 'node:assert/strict';
 import { after, before, test } from 'node:test';
 
 import { checkAccessibility, openBrowser, openTab, PHONE, reach, saveScreenshot } from './browser.js';
+import { serveLarge } from './large.js';
 import { Mesh, until } from './mesh.js';
+import { fleet, homes, lan } from './networks.js';
 import { CONTROLS, fill, injectFaults, MARKUP, NODES } from './scene.js';
 
 /** @typedef {import('playwright-core').Page} Page */
@@ -55,6 +57,17 @@ async function openConsole(options, node = mesh.nodes[0]) {
   return opened;
 }
 
+/** Opens the console and signs in with a viewer token. @param {import('./mesh.js').Node} node */
+async function openAsViewer(node) {
+  const opened = await openTab(browser);
+  const { tab } = opened;
+  await tab.goto(/^http[^#\s]+/m.exec(await node.run('console', '--print'))?.[0] ?? '');
+  await tab.getByLabel('Token').fill(await node.run('token', 'create', 'anna', '--role', 'viewer'));
+  await tab.getByRole('button', { name: 'Sign in' }).click();
+  await tab.locator('nav').waitFor();
+  return opened;
+}
+
 /**
  * @param {Page} tab
  * @param {string} page
@@ -66,9 +79,11 @@ async function show(tab, page, text = PAGES[page]) {
   await (text ? content.getByText(text) : content.locator('section, table, svg')).first().waitFor();
 }
 
-for (const [name, options] of Object.entries({ 'on a wide screen': { colorScheme: 'light' }, 'in dark mode on a phone': { colorScheme: 'dark', viewport: PHONE } })) {
+const SCREENS = /** @type {const} */ ({ 'on a wide screen': { colorScheme: 'light' }, 'in dark mode on a phone': { colorScheme: 'dark', viewport: PHONE } });
+
+for (const [name, options] of Object.entries(SCREENS)) {
   test(`every page is accessible ${name}`, async () => {
-    const { tab, faults, close } = await openConsole(/** @type {any} */ (options));
+    const { tab, faults, close } = await openConsole(options);
     const listed = await tab.locator('nav ul a').evaluateAll((links) => links.map((link) => link.getAttribute('href')?.slice(2) ?? ''));
     assert.ok(listed.length >= 8, `too few menu entries: ${listed}`);
     for (const page of new Set([...listed, ...Object.keys(PAGES)])) {
@@ -185,6 +200,196 @@ test('a banner appears when the node stops', async () => {
   await close();
 });
 
+/**
+ * Opens the overview of a generated mesh.
+ * @param {import('node:test').TestContext} context
+ * @param {import('../types.d.ts').Member[]} members
+ * @param {Parameters<typeof openTab>[1]} [options]
+ */
+async function openMap(context, members, options) {
+  const served = await serveLarge(mesh.nodes[0], members);
+  const { tab, faults, close } = await openTab(browser, options);
+  context.after(() => close().then(served.close));
+  await tab.goto(served.address);
+  const map = tab.getByRole('group', { name: 'Map of sites' });
+  await map.waitFor();
+  return { tab, faults, map, update: served.update };
+}
+
+/** Returns the labels on the map that extend beyond their box or overlap. @param {Page} tab */
+const misplacedLabels = (tab) => tab.locator('.site').evaluateAll((sites) => sites.flatMap((site) => {
+  const frame = /** @type {Element} */ (site.querySelector('.frame')).getBoundingClientRect();
+  return [...site.querySelectorAll('text:not(.note)')].filter((label) => {
+    const note = /** @type {Element} */ (label.nextElementSibling);
+    return label.getBoundingClientRect().right > (note.textContent ? note.getBoundingClientRect().left : frame.right);
+  }).map((label) => label.textContent);
+}));
+
+test('the map shows a LAN mesh as one site', async () => {
+  const { tab, faults, close } = await openConsole();
+  const map = tab.getByRole('group', { name: 'Map of sites' });
+  await map.getByRole('link', { name: 'kitchen, this node' }).waitFor();
+  assert.equal(await map.locator('.site').count(), 1);
+  await map.getByRole('link', { name: 'cellar, direct' }).click();
+  await tab.getByRole('heading', { name: 'Members › cellar' }).waitFor();
+  await tab.locator('.facts').getByText('direct', { exact: true }).waitFor();
+  assert.deepEqual(faults, []);
+  await close();
+});
+
+test('a dead member keeps its position', async (context) => {
+  const pair = await Mesh.start({ server: [], shed: [] });
+  context.after(() => pair.stop());
+  const [server, shed] = pair.nodes;
+  await shed.kill();
+  await until('the node is declared dead', async () => (await server.get('/v1/members')).length === 1);
+  const { tab, close } = await openConsole({}, server);
+  await tab.getByRole('group', { name: 'Map of sites' }).getByRole('link', { name: 'shed, dead' }).click();
+  await tab.locator('.facts').getByText('local', { exact: true }).waitFor();
+  await close();
+});
+
+test('the map shows sites, relays and each kind of path', async (context) => {
+  const { tab, faults, map } = await openMap(context, homes());
+  await tab.getByText('11 members: 2 public and 9 in 5 sites. From this node: 5 direct, 2 relayed, 1 tunnelled, 1 not connected, 1 not responding.').waitFor();
+  for (const name of ['cloud-1, relay, direct', 'van, relayed through cloud-1', 'printer, tunnelled', 'shed, dead', 'cabin, 2 members, reachable through cloud-1']) {
+    assert.equal(await map.getByRole('link', { name }).count(), 1, name);
+  }
+  const lines = await map.locator('.route').evaluateAll((all) => all.map((line) => line.getAttribute('data-kind')));
+  const drawn = ['direct', 'relayed', 'tunnelled', 'relay'].map((kind) => lines.filter((line) => line === kind).length);
+  assert.deepEqual(drawn, [5, 2, 1, 6]);
+  await reach(tab, 'cabin, 2 members');
+  await tab.keyboard.press('Enter');
+  await tab.getByRole('heading', { name: 'Members › cabin' }).waitFor();
+  assert.equal(await tab.locator('tbody tr').count(), 2);
+  await show(tab, 'members?q=relayed', 'via cloud-1');
+  await tab.getByRole('link', { name: 'van' }).click();
+  await tab.getByText('203.0.113.77').waitFor();
+  assert.deepEqual(faults, []);
+});
+
+test('the map keeps its layout and focus when a path changes', async (context) => {
+  const { tab, map, update } = await openMap(context, homes());
+  const places = () => map.locator('.row').evaluateAll((rows) => rows.map((row) => `${row.getAttribute('data-key')} ${JSON.stringify(row.querySelector('.target')?.getBoundingClientRect())}`));
+  await map.getByRole('link', { name: 'van, relayed' }).focus();
+  const before = await places();
+  update(homes().reverse().map((member) => (member.name === 'van' ? { ...member, path: 'direct', via: null } : member)));
+  await map.getByRole('link', { name: 'van, direct' }).waitFor();
+  assert.deepEqual(await places(), before);
+  assert.equal(await tab.locator(':focus > title').textContent(), 'van, direct');
+});
+
+test('the map displays names and tags as text', async (context) => {
+  const members = homes().map((member) => ({ ...member, name: MARKUP + CONTROLS, tags: { site: MARKUP + CONTROLS } }));
+  const { tab, faults, map } = await openMap(context, members);
+  assert.equal(await tab.locator('img, #injected').count(), 0);
+  assert.doesNotMatch((await map.textContent()) ?? '', /[\p{Cc}\u202e]/u);
+  assert.deepEqual(await misplacedLabels(tab), []);
+  assert.deepEqual(faults, []);
+});
+
+for (const [name, options] of Object.entries(SCREENS)) {
+  test(`the map is readable and small for any mesh ${name}`, async (context) => {
+    const { tab, faults, map, update } = await openMap(context, lan(2), options);
+    const meshes = {
+      '1 member in 1 site': lan(1), '5 members in 1 site': lan(5), '1,000 members in 1 site': lan(1000),
+      '11 members: 2 public': homes(), '1,000 members: 3 public': fleet(1000),
+    };
+    for (const [summary, members] of Object.entries(meshes)) {
+      update(members);
+      await tab.getByText(summary).waitFor();
+      assert.ok((await map.locator('*').count()) < 600, summary);
+      assert.deepEqual(await misplacedLabels(tab), [], summary);
+      await checkAccessibility(tab, `map-${summary.replace(/\W+/g, '-')}-${options.colorScheme}`);
+    }
+    assert.deepEqual(faults, []);
+  });
+}
+
+test('an open mesh offers neither invitations nor revocation', async () => {
+  const { tab, close } = await openConsole();
+  await show(tab, 'members', 'leader');
+  assert.equal(await tab.getByRole('button', { name: 'Invite' }).count(), 0);
+  await show(tab, `members/${mesh.nodes[1].id}`, 'Round trip');
+  assert.equal(await tab.getByRole('button', { name: 'Revoke' }).count(), 0);
+  await close();
+});
+
+/** Starts a closed mesh of one node. @param {import('node:test').TestContext} context */
+async function closedMesh(context) {
+  const closed = await Mesh.start({ server: [] });
+  context.after(() => closed.stop());
+  await closed.nodes[0].post('/v1/mesh', { name: 'home' });
+  return closed;
+}
+
+test('an operator invites a node and revokes it', async (context) => {
+  const closed = await closedMesh(context);
+  const [server] = closed.nodes;
+  const { tab, faults, close } = await openConsole({}, server);
+  await tab.context().grantPermissions(['clipboard-read', 'clipboard-write']);
+  const dialog = tab.getByRole('dialog');
+  await show(tab, 'members', 'authority');
+  await tab.getByRole('button', { name: 'Invite' }).click();
+  await dialog.getByLabel('Number of nodes').fill('2');
+  await dialog.getByLabel('Expires after').selectOption('1 day');
+  await dialog.getByLabel('Roles').fill('no/role');
+  await dialog.getByRole('button', { name: 'Create ticket' }).click();
+  await dialog.getByRole('alert').getByText('no/role').waitFor();
+  await checkAccessibility(tab, 'invite-form');
+  await dialog.getByLabel('Roles').fill('sensor, garden');
+  await dialog.getByRole('button', { name: 'Create ticket' }).click();
+  const ticket = await dialog.locator('.ticket code').innerText();
+  await dialog.getByText(server.address).waitFor();
+  await checkAccessibility(tab, 'invite-ticket');
+  await dialog.getByRole('button', { name: 'Copy the command' }).click();
+  await dialog.getByText('Copied').waitFor();
+  assert.equal(await tab.evaluate(() => navigator.clipboard.readText()), `macula_ctl start --join ${ticket}`);
+  const [{ count, roles, expires_ms }] = await server.get('/v1/mesh/tickets');
+  assert.deepEqual([count, roles.sort(), Math.round((expires_ms - Date.now()) / 3_600_000)], [2, ['garden', 'sensor'], 24]);
+  await tab.keyboard.press('Escape');
+  await tab.getByText(ticket).first().waitFor({ state: 'detached' });
+
+  const shed = await closed.add('shed', ticket);
+  const row = tab.getByRole('row', { name: 'shed' });
+  for (const text of ['direct', 'sensor', /\d d left/, (await shed.get('/v1/status')).version]) await row.getByText(text).waitFor();
+  await checkAccessibility(tab, 'members-closed');
+  await row.getByRole('link', { name: 'shed' }).click();
+  await tab.getByRole('button', { name: 'Revoke' }).click();
+  await checkAccessibility(tab, 'revoke');
+  // The focus starts on the button that closes the dialog.
+  await tab.keyboard.press('Enter');
+  await dialog.waitFor({ state: 'detached' });
+  assert.deepEqual((await server.get('/v1/mesh')).revoked, []);
+  await tab.getByRole('button', { name: 'Revoke' }).click();
+  await dialog.getByRole('button', { name: 'Revoke' }).click();
+  await tab.locator('.facts').getByText('revoked').waitFor();
+  assert.deepEqual((await server.get('/v1/mesh')).revoked, [shed.id]);
+  assert.equal(await tab.getByRole('button', { name: 'Revoke' }).count(), 0);
+  // The invalid role was rejected with a client error.
+  assert.deepEqual(faults.filter((fault) => !/status of 4.*\/v1\/mesh\/tickets/.test(fault)), []);
+  await close();
+});
+
+test('viewers and nodes without the key cannot invite or revoke', async (context) => {
+  const closed = await closedMesh(context);
+  const [server] = closed.nodes;
+  const shed = await closed.add('shed', (await server.post('/v1/mesh/tickets', {})).ticket);
+  const viewer = await openAsViewer(server);
+  await show(viewer.tab, 'members', 'shed');
+  assert.equal(await viewer.tab.getByRole('button', { name: 'Invite' }).count(), 0);
+  await show(viewer.tab, `members/${shed.id}`, 'Round trip');
+  assert.equal(await viewer.tab.getByRole('button', { name: 'Revoke' }).count(), 0);
+  await viewer.close();
+
+  const { tab, close } = await openConsole({}, shed);
+  await show(tab, 'members', 'authority');
+  await tab.getByRole('button', { name: 'Invite' }).click();
+  await tab.getByRole('dialog').getByRole('link', { name: 'server' }).click();
+  await tab.getByRole('dialog').waitFor({ state: 'detached' });
+  await close();
+});
+
 /** Test case for each cause of a lost message: topic, payload and expected explanation. */
 const REASONS = /** @type {Record<string, [string, string, RegExp]>} */ ({
   'Name mismatch': ['home.kitchen.temperature', '21.5', /home\.kitchen\.temp\b/],
@@ -215,13 +420,7 @@ async function traceMessage(tab, cause) {
 }
 
 test('viewers can trace a message but not publish it', async () => {
-  const [kitchen] = mesh.nodes;
-  const { tab, faults, close } = await openTab(browser);
-  const address = /^http[^#\s]+/m.exec(await kitchen.run('console', '--print'))?.[0] ?? '';
-  await tab.goto(address);
-  await tab.getByLabel('Token').fill(await kitchen.run('token', 'create', 'anna', '--role', 'viewer'));
-  await tab.getByRole('button', { name: 'Sign in' }).click();
-  await tab.locator('nav').waitFor();
+  const { tab, faults, close } = await openAsViewer(mesh.nodes[0]);
   await show(tab, 'trace/publish?name=home.kitchen.temperature', 'home.kitchen.temp');
   assert.equal(await tab.getByLabel('Publish a real message').count(), 0);
   // Requests made before signing in fail with status 401.

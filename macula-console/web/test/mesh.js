@@ -225,11 +225,15 @@ export class Mesh {
     return mesh;
   }
 
-  /** Adds a node to the mesh. @param {string} name */
-  async add(name) {
+  /**
+   * Adds a node to the mesh.
+   * @param {string} name
+   * @param {string} [seed] an address or a ticket
+   */
+  async add(name, seed = this.nodes[0].address) {
     const node = new Node(this.home, name);
     this.nodes.push(node);
-    await node.start('--join', this.nodes[0].address);
+    await node.start('--join', seed);
     return node;
   }
 

@@ -174,6 +174,11 @@ impl TrustStore {
         self.shared.table.read().issued(id)
     }
 
+    /// Returns the expiry date of a node's newest known certificate.
+    pub fn expires(&self, id: &NodeId) -> Option<UnixMillis> {
+        self.shared.table.read().expires(id)
+    }
+
     /// Returns a node's newest known certificate, with the claims that a renewal may carry over.
     pub(crate) fn renewable(&self, id: &NodeId) -> Option<Certified> {
         self.shared.table.read().renewable(id)

@@ -217,6 +217,10 @@ impl Table {
         self.certificates.get(id).map(|known| known.issued)
     }
 
+    pub(crate) fn expires(&self, id: &NodeId) -> Option<UnixMillis> {
+        self.certificates.get(id).map(|known| known.expires)
+    }
+
     pub(crate) fn members(&self) -> Vec<(NodeId, Arc<Claims>)> {
         let claims = |id: &NodeId| match self.status(id) {
             NodeStatus::Member(claims) => Some((*id, claims)),

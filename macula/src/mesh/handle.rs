@@ -79,7 +79,7 @@ pub struct CertificateInfo {
     pub expires: UnixMillis,
 }
 
-/// A node whose certificate the mesh currently accepts.
+/// A node with a certificate from an authority of the mesh.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct CertifiedNode {
@@ -87,6 +87,8 @@ pub struct CertifiedNode {
     pub id: NodeId,
     /// The node's roles, for use in policies.
     pub roles: Vec<String>,
+    /// The expiry date of its certificate.
+    pub expires: UnixMillis,
 }
 
 impl Node {
@@ -360,7 +362,14 @@ impl Mesh {
     pub fn certified(&self, chain: &[&[u8]]) -> Option<CertifiedNode> {
         let chain: Vec<CertificateDer<'_>> = chain.iter().map(|certificate| (*certificate).into()).collect();
         let certified = self.store().certified(&chain)?;
-        Some(CertifiedNode { id: certified.id, roles: certified.claims.roles })
+        Some(CertifiedNode { id: certified.id, roles: certified.claims.roles, expires: certified.expires })
+    }
+
+    /// Returns the roles and expiry of a node's newest known certificate, which may have expired. Returns
+    /// `None` if the node is revoked or no certificate is known.
+    pub fn certificate_of(&self, node: &NodeId) -> Option<CertifiedNode> {
+        let NodeStatus::Member(claims) = self.store().status(node) else { return None };
+        Some(CertifiedNode { id: *node, roles: claims.roles.clone(), expires: self.store().expires(node)? })
     }
 
     /// Returns the DER certificates of the trusted authorities. Empty if the mesh has no authority.
