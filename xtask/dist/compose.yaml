@@ -5,6 +5,8 @@ x-node: &node
   image: macula/macula:${MACULA_VERSION:-0.2.0}
   restart: unless-stopped
   read_only: true
+  # TCP carries the tunnels of nodes that cannot use UDP.
+  expose: [4000/udp, 4000/tcp]
   stop_grace_period: 60s
   healthcheck:
     test: [CMD, /macula_ctl, health, --ready]

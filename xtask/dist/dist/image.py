@@ -38,7 +38,7 @@ def build(release: Release) -> tuple[str, bytes]:
                 "Entrypoint": ["/macula_ctl"],
                 "Cmd": ["start"],
                 "WorkingDir": "/data",
-                "ExposedPorts": {"4000/udp": {}},
+                "ExposedPorts": {"4000/tcp": {}, "4000/udp": {}},
                 "Volumes": {"/data": {}},
                 "StopSignal": "SIGTERM",
                 "Labels": {

@@ -12,6 +12,7 @@ from .system import Manifest, run
 
 # Fields that are either emulated or irrelevant without Docker.
 FIELDS = {"command", "environment", "volumes", "healthcheck", "stop_grace_period", "read_only", "image", "restart"}
+FIELDS |= {"expose"}
 
 
 def run_container(machine: Machine, name: str, service: Manifest, search: str = "") -> Pod:

@@ -55,6 +55,9 @@ spec:
             - name: macula
               containerPort: {{ .Values.service.port }}
               protocol: UDP
+            - name: tunnel
+              containerPort: {{ .Values.service.port }}
+              protocol: TCP
           startupProbe:
             exec:
               command: [/macula_ctl, health, --live]

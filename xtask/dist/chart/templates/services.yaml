@@ -13,6 +13,9 @@ spec:
     - name: macula
       port: {{ .Values.service.port }}
       protocol: UDP
+    - name: tunnel
+      port: {{ .Values.service.port }}
+      protocol: TCP
 ---
 apiVersion: v1
 kind: Service
@@ -30,3 +33,6 @@ spec:
     - name: macula
       port: {{ .Values.service.port }}
       protocol: UDP
+    - name: tunnel
+      port: {{ .Values.service.port }}
+      protocol: TCP
