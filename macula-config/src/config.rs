@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 use std::ops::Deref;
 
+use macula_discovery::AdvertisedAddr;
 use macula_proto::{NodeId, Realm};
 use macula_trust::Ticket;
 
@@ -89,6 +90,18 @@ impl Config {
     /// Returns all keys with their values and sources, in the order of [`KEYS`].
     pub fn entries(&self) -> Vec<Entry> {
         (0..KEYS.len()).map(|at| self.entry_at(at)).collect()
+    }
+
+    /// Returns all entries of `node.advertise`, including host names and addresses without a port.
+    ///
+    /// ```
+    /// let config = macula_config::RawConfig::new().set("node.advertise", "home.example.org").build()?;
+    /// assert_eq!(config.advertised()[0].host(), "home.example.org");
+    /// # Ok::<(), macula_config::ConfigErrors>(())
+    /// ```
+    pub fn advertised(&self) -> Vec<AdvertisedAddr> {
+        let Ok(Value::List(items)) = self.get("node.advertise") else { return Vec::new() };
+        items.iter().filter_map(|item| item.parse().ok()).collect()
     }
 
     /// Changes a key at run time. The caller is responsible for applying the new value.

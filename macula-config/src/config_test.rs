@@ -348,3 +348,18 @@ proptest! {
         prop_assert_eq!(text.parse::<Seed>() == Err(SeedError::Ticket), is_redacted);
     }
 }
+
+#[test]
+fn advertised_entries_may_be_names_and_change_at_run_time() {
+    let mut config = Config::default();
+    config.set("node.advertise", "home.example.org, 192.0.2.1:4000, 192.0.2.2").unwrap();
+    assert_eq!(config.node.advertise, ["192.0.2.1:4000".parse::<std::net::SocketAddr>().unwrap()]);
+    let ports: Vec<_> = config.advertised().iter().map(macula_discovery::AdvertisedAddr::port).collect();
+    assert_eq!(ports, [None, Some(4000), None]);
+}
+
+#[test]
+fn relay_rates_are_optional_sizes() {
+    let config = RawConfig::new().set("relay.rate_bytes_max", "2MiB").build().unwrap();
+    assert_eq!((config.relay.rate_bytes_max, config.relay.rate_total_bytes_max), (Some(2 << 20), None));
+}

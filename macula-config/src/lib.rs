@@ -54,8 +54,8 @@ pub use schema::key::{Change, Key};
 pub use schema::reference::reference_page;
 pub use schema::{
     AdminSection, BootstrapSection, GatewaySection, KEYS, LogSection, MembershipSection, NodeSection,
-    PlatformSection, PubsubSection, QuicSection, RoutingSection, RpcSection, Sections, SecuritySection,
-    StateSection, SupervisionSection,
+    PlatformSection, PubsubSection, QuicSection, RelaySection, RoutingSection, RpcSection, Sections,
+    SecuritySection, StateSection, SupervisionSection,
 };
 pub use source::RawConfig;
 pub use source::encoding::{TextError, decoded, first_line};

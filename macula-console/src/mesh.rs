@@ -154,7 +154,7 @@ pub(crate) async fn unlock(
     show(request).await
 }
 
-pub(crate) async fn invite(request: Request, Body(asked): Body<api::Invite>) -> Document<api::NewTicket> {
+pub(crate) async fn invite(request: Request, Body(asked): Body<api::Invite>) -> Document<api::IssuedTicket> {
     let mut invite = Invite::new().count(asked.count.unwrap_or(1));
     invite = read_realms(&asked.realms)?.into_iter().fold(invite, Invite::realm);
     invite = asked.roles.iter().fold(invite, |invite, role| invite.role(role));
@@ -167,7 +167,10 @@ pub(crate) async fn invite(request: Request, Body(asked): Body<api::Invite>) -> 
     let ticket = request.node.operator().mesh().invite(invite).await?;
     let id = ticket.id().to_string();
     let addrs = texts(&ticket.issuer().addrs);
-    json(api::NewTicket { ticket: ticket.to_string(), id, addrs })
+    let own = texts(&request.node.operator().contact().addrs);
+    let relay_addrs = addrs.iter().filter(|addr| !own.contains(addr)).cloned().collect();
+    let new = api::NewTicket { ticket: ticket.to_string(), id, addrs };
+    json(api::IssuedTicket { new, relay_addrs, private: !ticket.has_public_addr() })
 }
 
 pub(crate) async fn tickets(request: Request) -> Document<Vec<api::Ticket>> {

@@ -14,6 +14,8 @@
 //!
 //! These sources only provide addresses to try. Peers are authenticated by the transport's handshake.
 //!
+//! For the opposite direction, [`Advertiser`] resolves the host names under which peers find this node.
+//!
 //! # Example
 //! ```
 //! use macula_discovery::{BootstrapPlan, BootstrapTarget, MeshState, PlanConfig, Seed};
@@ -44,6 +46,7 @@
 //! - `dns`: seeds that are domains with SRV records.
 //! - `testing`: fuzzing entry points and, with `dns`, a mock DNS server.
 
+mod advertised;
 mod deprecated;
 mod dial;
 #[cfg(feature = "dns")]
@@ -57,6 +60,7 @@ mod resolver;
 mod saved;
 mod seed;
 
+pub use advertised::{AdvertisedAddr, Advertiser};
 #[allow(deprecated)]
 pub use deprecated::Mood;
 pub use dial::first_to_answer;

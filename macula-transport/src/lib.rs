@@ -114,7 +114,7 @@ pub use quic::fuzzing;
 pub use quic::{
     Applicant, BindError, CertificateSummary, CertificateWarning, Certified, ChainChecker, IndirectReason,
     Issuer, NetworkStatus, PathKind, PeerPath, QuicConfig, QuicRx, QuicTransport, QuicTx, RelayConfig, Trust,
-    TrustError, Tunnel, TunnelConnector, ask_issuer, certificate_key, dates_warning,
+    TrustError, Tunnel, TunnelConnector, ask_issuer, certificate_key, dates_warning, is_global,
 };
 #[cfg(feature = "testing")]
 pub use quic::{BareQuic, LineFaults, MemoryUdp, Router};

@@ -17,7 +17,7 @@ use data_encoding::BASE32_NOPAD;
 use macula_proto::{Contact, NodeId, SecretKey};
 use sha2::{Digest as _, Sha256};
 
-use macula_transport::find_ticket;
+use macula_transport::{find_ticket, is_global};
 
 /// Replacement for a ticket in messages.
 const REDACTED: &str = "[ticket]";
@@ -73,16 +73,10 @@ pub enum TicketTextError {
 }
 
 impl Ticket {
-    /// Generates a random ticket for `issuer`, with as many of its addresses as fit.
-    pub(crate) fn new(issuer: &Contact) -> Self {
-        let mut room = ADDRS_BYTES_MAX;
-        let has_room = |addr: &&SocketAddr| {
-            let rest = room.checked_sub(encode_addr(addr).len());
-            room = rest.unwrap_or(room);
-            rest.is_some()
-        };
-        let addrs = issuer.addrs.iter().filter(has_room).copied().collect();
-        Self { secret: rand::random(), issuer: Contact { id: issuer.id, addrs } }
+    /// Generates a random ticket for `issuer`, with as many of `addrs` as fit. `relays` are those among them
+    /// that belong to other members.
+    pub(crate) fn new(issuer: NodeId, addrs: &[SocketAddr], relays: &[SocketAddr]) -> Self {
+        Self { secret: rand::random(), issuer: Contact { id: issuer, addrs: select_addrs(addrs, relays) } }
     }
 
     /// Returns a copy with the issuer's addresses replaced by `addrs`. The size limit on addresses does not
@@ -118,9 +112,15 @@ impl Ticket {
         if redacted.is_empty() { text.into() } else { (redacted + rest).into() }
     }
 
-    /// Returns the id and addresses of the node that issued the ticket.
+    /// Returns the id of the node that issued the ticket, and addresses that lead to it. If that node is
+    /// behind a NAT, some of the addresses belong to its relays.
     pub const fn issuer(&self) -> &Contact {
         &self.issuer
+    }
+
+    /// Returns whether any of the ticket's addresses can be routed on the internet.
+    pub fn has_public_addr(&self) -> bool {
+        self.issuer.addrs.iter().any(|addr| is_global(addr.ip()))
     }
 
     /// Returns the id under which the issuer records the ticket.
@@ -174,6 +174,32 @@ impl FromStr for Ticket {
     }
 }
 
+/// Selects the addresses that fit in a ticket, and keeps their order.
+///
+/// Two relays, one public and one private address come before all others, since each works in a different
+/// situation. IPv4 is preferred, because it is shorter and more networks have it.
+fn select_addrs(addrs: &[SocketAddr], relays: &[SocketAddr]) -> Vec<SocketAddr> {
+    let mut sorted = addrs.to_vec();
+    sorted.sort_by_key(SocketAddr::is_ipv6);
+    let (relays, own): (Vec<SocketAddr>, Vec<_>) = sorted.iter().partition(|addr| relays.contains(addr));
+    let (public, private): (Vec<SocketAddr>, Vec<_>) = own.iter().partition(|addr| is_global(addr.ip()));
+    let mut essential: Vec<_> =
+        [relays.first(), public.first(), private.first(), relays.get(1)].into_iter().flatten().collect();
+    // The first is the most likely to work from anywhere. Of the others, as many as possible should fit.
+    if let Some((_, others)) = essential.split_first_mut() {
+        others.sort_by_key(|addr| addr.is_ipv6());
+    }
+    let mut room = ADDRS_BYTES_MAX;
+    let mut selected = Vec::new();
+    for addr in essential.into_iter().chain(addrs) {
+        if let Some(rest) = room.checked_sub(encode_addr(addr).len()).filter(|_| !selected.contains(addr)) {
+            room = rest;
+            selected.push(*addr);
+        }
+    }
+    addrs.iter().filter(|addr| selected.contains(addr)).copied().collect()
+}
+
 fn normalize(text: &str) -> String {
     text.chars().filter(char::is_ascii_alphanumeric).map(|c| c.to_ascii_lowercase()).collect()
 }
@@ -222,8 +248,25 @@ mod tests {
     use super::*;
 
     fn ticket(addrs: &[&str]) -> Ticket {
-        let addrs = addrs.iter().map(|addr| addr.parse().unwrap()).collect();
-        Ticket::new(&Contact { id: NodeId::from_bytes([7; 32]), addrs })
+        Ticket::new(NodeId::from_bytes([7; 32]), &parsed(addrs), &[])
+    }
+
+    fn parsed(addrs: &[&str]) -> Vec<SocketAddr> {
+        addrs.iter().map(|addr| addr.parse().unwrap()).collect()
+    }
+
+    #[test]
+    fn each_kind_of_address_gets_room() {
+        let public = ["[2001:db8::1]:1", "[2001:db8::2]:1"];
+        let private = ["[fd00::1]:1", "192.168.1.10:1", "172.17.0.1:1"];
+        let select = |relays: [&str; 2]| {
+            select_addrs(&parsed(&[&public[..], &relays, &private].concat()), &parsed(&relays))
+        };
+        let v4 = ["198.51.100.1:1", "198.51.100.2:1"];
+        let v6 = ["[2001:db8:1::1]:1", "[2001:db8:1::2]:1"];
+        assert_eq!(select(v4), parsed(&[public[0], v4[0], v4[1], private[1]]));
+        assert_eq!(select(v6), parsed(&[v6[0], private[1], private[2]]));
+        assert!(ticket(&v4).has_public_addr() && !ticket(&private).has_public_addr());
     }
 
     #[test]

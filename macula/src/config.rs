@@ -8,10 +8,11 @@ pub use macula_config::{
     AdminSection, Anonymous, BootstrapSection, Change, Config, ConfigError, ConfigErrors, Entry,
     ForwardedHeader, GatewaySection, GroupTiming, IpRange, IpRangeError, KEYS, Key, Kind, LogFormat,
     LogSection, MembershipSection, NodeIdSetting, NodeSection, Origin, PlatformSection, PubsubSection,
-    QuicSection, Raw, RawConfig, RoutingSection, RoutingStrategy, RpcSection, Rule, Sections,
+    QuicSection, Raw, RawConfig, RelaySection, RoutingSection, RoutingStrategy, RpcSection, Rule, Sections,
     SecuritySection, StateSection, SupervisionSection, Tag, TagError, TextError, Value, decoded, expanded,
     first_line, reference_page,
 };
+pub use macula_discovery::AdvertisedAddr;
 pub use macula_transport::tls_files;
 
 /// A change made by [`Operator::set_configs`](crate::Operator::set_configs), which

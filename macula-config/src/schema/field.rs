@@ -239,7 +239,16 @@ macro_rules! counts {
     )+};
 }
 
-counts!(u16 u32 usize);
+counts!(u16 u32 u64 usize);
+
+impl Field for Option<u64> {
+    fn from_value(value: &Value) -> Option<Self> {
+        match value {
+            Value::Unset => Some(None),
+            value => u64::from_value(value).map(Some),
+        }
+    }
+}
 
 macro_rules! lists {
     ($($Type:ty)+) => {$(
@@ -254,7 +263,17 @@ macro_rules! lists {
     )+};
 }
 
-lists!(String SocketAddr Realm Seed Tag NodeId IpRange);
+lists!(String Realm Seed Tag NodeId IpRange);
+
+/// Skips the entries of `node.advertise` that have a host name or no port.
+impl Field for Vec<SocketAddr> {
+    fn from_value(value: &Value) -> Option<Self> {
+        match value {
+            Value::List(items) => Some(items.iter().filter_map(|item| item.parse().ok()).collect()),
+            _ => None,
+        }
+    }
+}
 
 fn text(value: &Value) -> Option<&str> {
     match value {

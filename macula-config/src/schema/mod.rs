@@ -130,10 +130,12 @@ schema! {
         /// following ports and reuses it on later starts. Port 0 picks any free port.
         address: SocketAddr = Kind::Text(rule::LISTEN), Some("[::]:4000"), SOCKET;
 
-        /// Addresses at which peers can reach this node. Set them if they differ from the listen address, for
-        /// example behind a NAT or in a container. If empty, the node advertises the addresses that this
-        /// machine uses to reach other networks, and updates them when they change.
-        advertise: Vec<SocketAddr> = list(rule::ADVERTISED, 0, 8), Some(""), SOCKET;
+        /// Host names or IP addresses at which peers can reach this node, for example through a forwarded
+        /// port. An entry without a port uses the port that the node listens on. Names are resolved in the
+        /// background every minute, and keep their addresses while DNS fails. If empty, the node advertises
+        /// this machine's addresses and those at which other members have reached it. In Rust, the field has
+        /// only the entries of the form `IP:port`, and `Config::advertised` returns all of them.
+        advertise: Vec<SocketAddr> = list(rule::ADVERTISED, 0, 8), Some(""), Change::Live;
 
         /// Directory for the node's key, saved peers and coordination data. If unset, it is
         /// `$XDG_STATE_HOME/macula/NAME`, or else `~/.local/state/macula/NAME`. Two running nodes cannot
@@ -196,6 +198,25 @@ schema! {
         /// byte on networks that carry them. Above 6552 bytes, the kernel's segmentation offload could no
         /// longer send ten packets at once.
         mtu_max: u16 = size(1_200, 6_552), Some("6500"), STARTUP;
+    }
+
+    /// Forwarding of encrypted packets for members that cannot reach each other directly. See
+    /// docs/NETWORKS.md.
+    relay: RelaySection {
+        /// Whether this node relays for other members. It can use other relays regardless.
+        enabled: bool = Kind::Flag, Some("true"), STARTUP;
+
+        /// Maximum number of nodes that keep a connection open to use this node as their relay. These
+        /// connections do not count towards `quic.connections_max`.
+        reservations_max: usize = count(1, 100_000, "nodes"), Some("2000"), STARTUP;
+
+        /// Maximum number of bytes per second that are forwarded for one node. Excess packets are dropped,
+        /// which slows the sender down. If unset, it is 128 MiB in a closed mesh and 1 MiB in an open one.
+        rate_bytes_max: Option<u64> = size(1 << 14, 1 << 40), None, STARTUP;
+
+        /// Maximum number of bytes per second that are forwarded for all nodes together. If unset, it is
+        /// 256 MiB in a closed mesh and 8 MiB in an open one.
+        rate_total_bytes_max: Option<u64> = size(1 << 14, 1 << 40), None, STARTUP;
     }
 
     /// Membership and failure detection (SWIM).
@@ -390,8 +411,8 @@ schema! {
         multicast: bool = Kind::Flag, Some("false"), SOCKET;
 
         /// Ticket from `macula_ctl invite` for joining a closed mesh. On its first start with the ticket, the
-        /// node obtains a certificate from the node that issued the ticket, and then uses that node as a
-        /// seed. See docs/MESH.md.
+        /// node obtains a certificate from the node that issued the ticket, and then uses the ticket's
+        /// addresses as seeds. See docs/MESH.md.
         ticket: Option<Ticket> = Kind::Text(rule::TICKET), None, Change::Restart("it is used when the node starts");
     }
 

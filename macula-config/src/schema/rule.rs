@@ -2,7 +2,7 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 
-use macula_discovery::Seed;
+use macula_discovery::{AdvertisedAddr, Seed, SeedError};
 use macula_proto::{NodeId, Realm};
 use macula_trust::Ticket;
 
@@ -35,11 +35,13 @@ pub(crate) const LISTEN: Rule = Rule {
 };
 
 pub(crate) const ADVERTISED: Rule = Rule {
-    expects: "an IP address and a port at which others can reach this node, as in `192.0.2.1:4000`",
-    check: |text| match text.parse::<SocketAddr>() {
-        Err(_) => Err(format!("`{text}` is not valid")),
-        Ok(addr) if addr.ip().is_unspecified() => Err(format!("`{text}` is a wildcard address")),
-        Ok(addr) if addr.port() == 0 => Err(format!("`{text}` has no port")),
+    expects: "a host name or IP address with an optional port, as in `home.example.org` or `192.0.2.1:4000`",
+    check: |text| match text.parse::<AdvertisedAddr>() {
+        Err(SeedError::Form(_)) => Err(format!("`{text}` is not valid")),
+        Err(error) => Err(error.to_string()),
+        Ok(addr) if addr.ip().is_some_and(|ip| ip.is_unspecified()) => {
+            Err(format!("`{text}` is a wildcard address"))
+        }
         Ok(_) => Ok(()),
     },
 };
@@ -195,7 +197,11 @@ mod tests {
         assert_eq!(error(LISTEN, "localhost:4000"), Some("`localhost:4000` is not valid".into()));
         assert_eq!(error(ADVERTISED, "192.0.2.1:4000"), None);
         assert_eq!(error(ADVERTISED, "[::]:4000"), Some("`[::]:4000` is a wildcard address".into()));
-        assert_eq!(error(ADVERTISED, "192.0.2.1:0"), Some("`192.0.2.1:0` has no port".into()));
+        assert_eq!(
+            error(ADVERTISED, "192.0.2.1:0"),
+            Some("`192.0.2.1:0` has no port from 1 to 65535".into())
+        );
+        assert_eq!(error(ADVERTISED, "0.0.0.0"), Some("`0.0.0.0` is a wildcard address".into()));
     }
 
     #[test]

@@ -126,7 +126,7 @@ pub struct Passphrase {
     pub passphrase: Option<String>,
 }
 
-/// Body of `POST /v1/mesh/tickets`, which returns a [`NewTicket`].
+/// Body of `POST /v1/mesh/tickets`, which returns an [`IssuedTicket`].
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Invite {
@@ -154,8 +154,23 @@ pub struct NewTicket {
     pub ticket: String,
     /// Ticket id.
     pub id: String,
-    /// This node's addresses, as embedded in the ticket.
+    /// The addresses in the ticket, which belong to this node or to its relays.
     pub addrs: Vec<String>,
+}
+
+/// A newly created ticket, and where it can be used.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct IssuedTicket {
+    /// The ticket.
+    #[serde(flatten)]
+    pub new: NewTicket,
+    /// The elements of `addrs` that belong to relays.
+    #[serde(default)]
+    pub relay_addrs: Vec<String>,
+    /// Whether all addresses are private, so that the ticket does not work from the internet.
+    #[serde(default)]
+    pub private: bool,
 }
 
 /// One element of `GET /v1/mesh/tickets`, and the response to `DELETE /v1/mesh/tickets`.

@@ -18,7 +18,7 @@ pub(crate) struct Start {
     /// UDP address to listen on [default: the first free port from 4000]
     #[arg(long, value_name = "ADDR")]
     pub(crate) listen: Option<String>,
-    /// Address that other nodes use to reach this one, if different from --listen; may be repeated
+    /// Host name or address, with an optional port, at which other nodes reach this one; may be repeated
     #[arg(long, value_name = "ADDR")]
     pub(crate) advertise: Vec<String>,
     /// Realm to join; may be repeated

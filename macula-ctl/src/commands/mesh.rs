@@ -11,7 +11,7 @@ use macula::config::{Config, RawConfig, decoded};
 use macula::mesh::{decrypt_backup, encrypt_backup, is_encrypted};
 use macula::{Realm, StartError};
 use macula_console::api::{
-    self, Access, AuthorityText, Certificate, CloseMesh, CreateMesh, Invite, NewTicket, Revoke, Revoked,
+    self, Access, AuthorityText, Certificate, CloseMesh, CreateMesh, Invite, IssuedTicket, Revoke, Revoked,
     Status, Ticket, TicketText,
 };
 use serde_json::{Value, json};
@@ -309,23 +309,35 @@ pub(crate) async fn invite(client: &Client, args: cli::Invite) -> Result<(), Cli
                 count: Some(args.count),
                 authority: args.authority,
             };
-            let made: NewTicket = post(client, "/v1/mesh/tickets", &body).await?;
-            output::one(&made, || made.ticket.clone())?;
+            let made: IssuedTicket = post(client, "/v1/mesh/tickets", &body).await?;
+            output::one(&made, || made.new.ticket.clone())?;
             if output::is_human_readable() {
                 let nodes = count(args.count, "node");
                 let time = span(args.expires.as_secs());
                 output::say(&format!(
                     "valid for {nodes} and {time}: run `macula_ctl start --join TICKET` on another machine"
                 ));
+                output::say(&ticket_addrs(&made.new.addrs, &made.relay_addrs));
             }
-            if made.addrs.iter().all(|addr| is_loopback(addr)) {
+            if made.new.addrs.iter().all(|addr| is_loopback(addr)) {
                 output::say(
                     "note: this node listens on the loopback only, so the ticket only works on this machine",
+                );
+            } else if made.private && output::is_human_readable() {
+                output::say(
+                    "note: these addresses are private. For nodes on other networks, set `node.advertise` to \
+                     a public address or name of this machine, and invite again",
                 );
             }
             Ok(())
         }
     }
+}
+
+/// Lists the addresses in a ticket, and marks those of relays.
+fn ticket_addrs(addrs: &[String], relays: &[String]) -> String {
+    let marked = |addr: &String| if relays.contains(addr) { format!("{addr} (relay)") } else { addr.clone() };
+    format!("addresses in the ticket: {}", addrs.iter().map(marked).collect::<Vec<_>>().join(", "))
 }
 
 fn is_loopback(addr: &str) -> bool {

@@ -200,3 +200,20 @@ fn nodes_joining_by_ticket_found_no_second_group() {
         assert_eq!(user.json(&["--node", name, "log", "append", "orders", name])["first"], number);
     }
 }
+
+#[test]
+fn invite_shows_the_advertised_addresses() {
+    let user = User::new();
+    let _node = user.start("node", &["--advertise", "192.168.7.7:4100"]);
+    assert_eq!(user.ctl(&["mesh", "create", "home"]).code(), 0);
+    let made = user.ctl(&["invite"]);
+    assert_eq!(made.stdout().split_whitespace().count(), 1);
+    let said = made.stderr();
+    assert!(said.contains("192.168.7.7:4100") && said.contains("`node.advertise`"), "{said}");
+
+    assert_eq!(user.ctl(&["config", "set", "node.advertise", "192.0.2.7:4100"]).code(), 0);
+    let made = user.json(&["invite"]);
+    assert_eq!(made["addrs"], serde_json::json!(["192.0.2.7:4100"]));
+    assert_eq!(made["relay_addrs"], serde_json::json!([]));
+    assert_eq!(made["private"], false);
+}

@@ -1,6 +1,6 @@
 //! Tests of the join loop on an in-memory network.
 
-use macula_proto::{Contact, Frame};
+use macula_proto::Frame;
 use macula_transport::memory::{MemoryNetwork, MemoryRx, MemoryTransport, MemoryTx};
 use macula_transport::{AddressBook, Inbound, LaneId, PeerEvent, TokioClock};
 
@@ -31,6 +31,11 @@ impl Mesh for FakeMesh {
 
     fn peers(&self) -> Vec<Contact> {
         self.peers.lock().iter().map(|id| Contact { id: *id, addrs: self.address_book().addrs(id) }).collect()
+    }
+
+    fn public_peers(&self) -> Vec<Contact> {
+        let is_public = |peer: &Contact| peer.addrs.iter().any(|addr| macula_transport::is_global(addr.ip()));
+        self.peers().into_iter().filter(is_public).collect()
     }
 
     fn subscribe(&self) {}
@@ -146,4 +151,34 @@ async fn restarted_node_joins_through_saved_peers() {
     settle(&after).await;
     let [status] = &after.targets()[..] else { panic!("expected one target") };
     assert!(status.has_joined && status.origin == SeedOrigin::LastRun, "{status:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn public_peers_are_saved_first_and_outlast_an_outage() {
+    let dir = tempfile::tempdir().unwrap();
+    let files = SavedFiles {
+        peers: PeersFile::new(dir.path().join("peers.json")),
+        table: TableFile::new(dir.path().join("routing.table")),
+    };
+    let network = MemoryNetwork::new(1);
+    let add = |node: &Joiner<FakeMesh>, contact: &Contact| {
+        node.mesh().address_book().learn(contact);
+        node.mesh().peers.lock().insert(contact.id);
+    };
+    let neighbour = |n| Contact::new(NodeId::from_bytes([n; 32]), ([192, 168, 1, n], 4000).into());
+    let server = Contact::new(NodeId::from_bytes([255; 32]), ([198, 51, 100, 1], 4000).into());
+
+    let before = joiner(network.node(1), &[], Some(files.clone()));
+    (1..100).for_each(|n| add(&before, &neighbour(n)));
+    add(&before, &server);
+    before.save().await;
+    assert_eq!(files.peers.load()[0].contact, server);
+
+    let cut_off = joiner(network.node(2), &[], Some(files.clone()));
+    cut_off.load_saved(&mut BootstrapPlan::new(PlanConfig::default(), 1));
+    add(&cut_off, &neighbour(1));
+    cut_off.save().await;
+    assert_eq!(cut_off.saved_public_addrs(), server.addrs);
+    let saved: Vec<_> = files.peers.load().into_iter().map(|peer| peer.contact).collect();
+    assert_eq!(saved, [server, neighbour(1)]);
 }

@@ -31,6 +31,12 @@ pub trait Mesh: Send + Sync + 'static {
         Vec::new()
     }
 
+    /// Returns the live members that are reachable from the internet. They are saved in preference to other
+    /// peers, since a node behind a NAT may be unable to reach any others after a restart.
+    fn public_peers(&self) -> Vec<Contact> {
+        Vec::new()
+    }
+
     /// Subscribes to membership changes.
     fn subscribe(&self) -> Self::Subscription;
 

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use macula_proto::{Clock, Events, NodeId, report};
+use macula_proto::{Clock, Contact, Events, NodeId, report};
 use macula_transport::{Target, Transport as _, TransportError};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
@@ -113,6 +113,8 @@ struct Shared<M> {
     is_own_seed: AtomicBool,
     /// Files whose last save failed.
     unsaved: Mutex<BTreeSet<PathBuf>>,
+    /// The public members as of the last time that any was alive.
+    public_peers: Mutex<Vec<Contact>>,
 }
 
 /// Progress of the initial join.
@@ -163,6 +165,7 @@ impl<M: Mesh> Joiner<M> {
             logged_peers: AtomicUsize::new(0),
             is_own_seed: AtomicBool::new(false),
             unsaved: Mutex::default(),
+            public_peers: Mutex::default(),
         };
         Self { sources, shared: Arc::new(shared) }
     }

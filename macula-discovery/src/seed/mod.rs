@@ -142,7 +142,7 @@ fn host_advice(seed: &str) -> &'static str {
 }
 
 /// Normalizes a host name for comparison.
-fn normalize(name: &str) -> String {
+pub(crate) fn normalize(name: &str) -> String {
     name.trim_end_matches('.').to_ascii_lowercase()
 }
 
@@ -157,7 +157,7 @@ fn port_is_plain(text: &str) -> bool {
     text.ends_with(|c: char| c.is_ascii_digit()) && !text.contains(":+")
 }
 
-fn is_host_name(host: &str) -> bool {
+pub(crate) fn is_host_name(host: &str) -> bool {
     let host = host.strip_suffix('.').unwrap_or(host);
     let is_valid_label = |label: &str| {
         let alphabet = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_');

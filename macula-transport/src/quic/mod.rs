@@ -71,6 +71,7 @@ pub use certify::{Applicant, Issuer, ask_issuer};
 pub use chain::{Certified, ChainChecker};
 pub use config::{BindError, QuicConfig};
 pub use inspect::CertificateSummary;
+pub use interfaces::is_global;
 #[cfg(feature = "testing")]
 pub use line_faults::LineFaults;
 #[cfg(feature = "testing")]

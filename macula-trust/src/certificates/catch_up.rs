@@ -11,7 +11,7 @@ use macula_proto::{Contact, Timestamp};
 use tokio::task::JoinSet;
 
 use super::CertificateManager;
-use super::enrolment::request_certificate;
+use super::enrolment::request_renewal;
 use super::files::Enrolled;
 use crate::MeshError;
 
@@ -97,6 +97,7 @@ impl CertificateManager {
         };
         let mut outcome = self.catch_up_with(absent).await;
         // An issuer's address may have changed while this node was offline, so try the discovered addresses.
+        // They may also belong to members that can relay the request.
         if is_alone && plan.has_hint && is_unanswered(&outcome) && !self.holders().is_empty() {
             let addrs = self.hooks.discovered_addrs().await;
             let moved = self.holders().into_iter().map(|id| Contact { id, addrs: addrs.clone() });
@@ -117,7 +118,8 @@ impl CertificateManager {
         for issuer in issuers {
             let own = self.transport.identity();
             let name = self.name.clone();
-            requests.spawn(async move { (issuer.id, request_certificate(&own, &own, &issuer, &name).await) });
+            let known = self.hooks.addrs(&issuer.id);
+            requests.spawn(async move { (issuer.id, request_renewal(&own, &issuer, &known, &name).await) });
         }
         let mut outcome = Err(MeshError::NoIssuer);
         while let Some(joined) = requests.join_next().await {

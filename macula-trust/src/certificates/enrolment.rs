@@ -26,23 +26,27 @@ const STARTUP_TIMEOUT: Duration = Duration::from_secs(30);
 /// Delay between attempts.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Requests a certificate for `own` from `issuer`. `presented` authenticates the request, and is either a
-/// ticket's key or the node's current identity.
-pub(super) async fn request_certificate(
+/// Requests a new certificate for `own`, authenticated by its current one. `known` are those of `issuer`'s
+/// addresses that do not belong to other members.
+pub(super) async fn request_renewal(
     own: &Identity,
-    presented: &Identity,
     issuer: &Contact,
+    known: &[SocketAddr],
     name: &str,
 ) -> Result<Enrolled, MeshError> {
-    request_certificate_if(own, presented, issuer, name, |_| true).await
+    request_certificate(own, own, issuer, known, name, |_| true).await
 }
 
-/// Like [`request_certificate`], but first passes the name of the issuer's mesh to `accepts_mesh`, and sends
-/// no request if it returns false. This avoids using up a ticket for the wrong mesh.
-async fn request_certificate_if(
+/// Requests a certificate for `own`. `presented` authenticates the request, and is either a ticket's key or
+/// the node's current identity.
+///
+/// No request is sent unless `accepts_mesh` accepts the name of the issuer's mesh. This avoids using up a
+/// ticket for the wrong mesh.
+async fn request_certificate(
     own: &Identity,
     presented: &Identity,
     issuer: &Contact,
+    known: &[SocketAddr],
     name: &str,
     accepts_mesh: impl FnOnce(String) -> bool,
 ) -> Result<Enrolled, MeshError> {
@@ -61,6 +65,7 @@ async fn request_certificate_if(
     };
     let is_ticket = presented.id() != own.id();
     let answer = ask_issuer(presented, issuer.id, &issuer.addrs, request, REQUEST_TIMEOUT).await;
+    let answer = answer.map_err(|cause| excuse_relays(cause, issuer, known));
     let answer = answer.map_err(|cause| match &cause {
         TransportError::Refused { refusal, .. } => match refused(refusal, is_ticket) {
             Some(refused) => refused.into(),
@@ -72,6 +77,23 @@ async fn request_certificate_if(
     match Refused::from_wire(&answer) {
         Some(refused) => Err(refused.into()),
         None => enrolled(own, &answer).map_err(|cause| unusable(issuer, &cause)),
+    }
+}
+
+/// Replaces the error that a relay causes while it cannot reach the issuer. Such an error is temporary, and
+/// says nothing about the issuer.
+///
+/// A sole address is taken to be the issuer's, because a relay is always listed in addition to the issuer.
+fn excuse_relays(error: TransportError, issuer: &Contact, known: &[SocketAddr]) -> TransportError {
+    match error {
+        TransportError::Refused { addr, refusal: Refusal::Version }
+        | TransportError::WrongPeer { addr, .. }
+            if issuer.addrs.len() > 1 && !known.contains(&addr) =>
+        {
+            let cause = "the node there neither issues this certificate nor reaches the issuer".into();
+            TransportError::Connection { addr, cause }
+        }
+        error => error,
     }
 }
 
@@ -132,7 +154,7 @@ pub(super) async fn enrol(
         other = Some(theirs).filter(|theirs| ours.as_ref().is_some_and(|ours| ours != theirs));
         other.is_none()
     };
-    let enrolled = request_certificate_if(own, &presented, ticket.issuer(), name, is_ours).await;
+    let enrolled = request_certificate(own, &presented, ticket.issuer(), &[], name, is_ours).await;
     if let (Some(theirs), Some(ours)) = (other, ours) {
         return Err(MeshError::OtherMesh { theirs, ours, directory: files.directory().to_owned() });
     }
@@ -153,9 +175,9 @@ fn roles(own: &Identity) -> String {
     claims.map(|claims| claims.roles.join(", ")).unwrap_or_default()
 }
 
-/// Returns whether a retry may succeed. A different node answering at the issuer's address is a permanent
-/// failure.
-fn is_transient(error: &MeshError) -> bool {
+/// Returns whether a retry may succeed. A different node answering at the issuer's only address is a
+/// permanent failure.
+pub(super) fn is_transient(error: &MeshError) -> bool {
     match error {
         MeshError::Refused(refused) => *refused == Refused::KeyPending,
         MeshError::Unreachable { cause, .. } => {

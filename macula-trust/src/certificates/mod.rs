@@ -32,7 +32,7 @@ use tokio::sync::{Mutex, Notify};
 use tokio_util::sync::CancellationToken;
 
 use self::catch_up::CatchUpPlan;
-use self::enrolment::request_certificate;
+use self::enrolment::request_renewal;
 use self::files::{Enrolled, Keys};
 use self::issuer::CertificateIssuer;
 use self::metrics::MeshMetrics;
@@ -91,8 +91,14 @@ pub trait NodeHooks: Send + Sync + 'static {
         Vec::new()
     }
 
-    /// Returns the addresses currently found by discovery. They are tried when an issuer's address has
-    /// changed.
+    /// Returns the addresses of nodes that might relay a certificate request to `issuer`, besides the
+    /// relays that the transport knows. This node's own address may be among them.
+    fn introducers(&self, _issuer: &NodeId) -> Vec<SocketAddr> {
+        Vec::new()
+    }
+
+    /// Returns the addresses currently found by discovery. They are tried when an issuer does not answer at
+    /// its known addresses.
     fn discovered_addrs(&self) -> Pin<Box<dyn Future<Output = Vec<SocketAddr>> + Send + '_>> {
         Box::pin(async { Vec::new() })
     }
@@ -423,8 +429,8 @@ impl CertificateManager {
         let mut failure = if self.is_revoked() { Refused::Revoked.into() } else { MeshError::NoIssuer };
         let mut second_best = None;
         for issuer in self.issuers() {
-            match self.validate_response(issuer.id, request_certificate(own, own, &issuer, &self.name).await)
-            {
+            let answer = request_renewal(own, &issuer, &self.hooks.addrs(&issuer.id), &self.name).await;
+            match self.validate_response(issuer.id, answer) {
                 Ok(enrolled) => {
                     let current =
                         enrolled.authorities.last().and_then(|last| self.checker(slice::from_ref(last)));
@@ -491,23 +497,36 @@ impl CertificateManager {
     /// Returns the unrevoked issuers with known addresses, in random order except that live members come
     /// first.
     fn issuers(&self) -> Vec<Contact> {
-        let holders = self.holders().into_iter();
-        let mut issuers: Vec<Contact> =
-            holders.map(|id| Contact { id, addrs: self.hooks.addrs(&id) }).collect();
-        if let Some(issuer) = &self.ticket_issuer {
+        let mut ids = self.holders();
+        ids.extend(self.ticket_issuer.as_ref().map(|issuer| issuer.id).filter(|id| !ids.contains(id)));
+        let route = |id| {
             // The address book may have evicted the ticket's issuer, so fall back to the addresses in the
-            // ticket.
-            match issuers.iter_mut().find(|known| known.id == issuer.id) {
-                Some(known) if known.addrs.is_empty() => known.addrs.clone_from(&issuer.addrs),
-                Some(_) => {}
-                None => issuers.push(issuer.clone()),
-            }
-        }
+            // ticket. They also name its relays, which a node without peers cannot look up.
+            let needs_ticket = self.hooks.addrs(&id).is_empty() || self.hooks.is_alone();
+            let ticket = self.ticket_issuer.as_ref().filter(|issuer| issuer.id == id && needs_ticket);
+            self.route_to(id, ticket.map_or(&[][..], |issuer| &issuer.addrs))
+        };
+        let mut issuers: Vec<Contact> = ids.into_iter().map(route).collect();
         // Skip revoked issuers: an attacker with such a node's key could introduce other authorities.
         let is_revoked = |issuer: &Contact| self.store.status(&issuer.id) == NodeStatus::Revoked;
         issuers.retain(|issuer| !issuer.addrs.is_empty() && !is_revoked(issuer));
         issuers.sort_by_cached_key(|issuer| (!self.hooks.is_member(&issuer.id), rand::random::<u32>()));
         issuers
+    }
+
+    /// Returns the addresses of `issuer`, of the members that may relay to it, and `more`.
+    fn route_to(&self, issuer: NodeId, more: &[SocketAddr]) -> Contact {
+        if issuer == self.transport.local().id {
+            return Contact { id: issuer, addrs: more.to_vec() };
+        }
+        let known = [self.transport.issuer_addrs(issuer), self.hooks.addrs(&issuer)].concat();
+        let mut addrs = Vec::new();
+        for addr in known.into_iter().chain(more.iter().copied()).chain(self.hooks.introducers(&issuer)) {
+            if !addrs.contains(&addr) {
+                addrs.push(addr);
+            }
+        }
+        Contact { id: issuer, addrs }
     }
 
     /// Saves an enrolment and applies it to the running node.
@@ -635,3 +654,7 @@ impl CertificateManager {
         announced.map_err(|refused| MeshError::Unsaid(refused.to_string()))
     }
 }
+
+#[cfg(test)]
+#[path = "introduction_test.rs"]
+mod introduction_tests;

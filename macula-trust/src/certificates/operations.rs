@@ -81,10 +81,8 @@ impl CertificateManager {
         // Ask the issuers, because this node may have been revoked or readmitted while it was offline.
         let mut issuers = self.issuers();
         issuers.retain(|known| known.id != issuer.id);
-        let mut addrs = self.hooks.addrs(&issuer.id);
-        addrs.extend(issuer.addrs.iter().filter(|addr| !addrs.contains(addr)).collect::<Vec<_>>());
         if self.store.status(&issuer.id) != NodeStatus::Revoked {
-            issuers.push(Contact { id: issuer.id, addrs });
+            issuers.push(self.route_to(issuer.id, &issuer.addrs));
         }
         match self.catch_up_with(issuers).await {
             Ok(_) => Ok(()),
@@ -117,7 +115,10 @@ impl CertificateManager {
             claims.roles.push(AUTHORITY_ROLE.into());
         }
         claims.check()?;
-        let ticket = Ticket::new(&self.transport.local());
+        let local = self.transport.local();
+        let addrs = self.transport.issuer_addrs(local.id);
+        let relays: Vec<_> = addrs.iter().filter(|addr| !local.addrs.contains(addr)).copied().collect();
+        let ticket = Ticket::new(local.id, &addrs, &relays);
         let now = self.clock.unix();
         let millis = u64::try_from(invite.expires.as_millis()).unwrap_or(u64::MAX);
         let dated = |node| Some((node, self.store.revoked_until(&node).filter(|until| *until >= now)?));

@@ -93,7 +93,7 @@ impl NodeBuilder {
     }
 
     /// Adds an address to advertise instead of the listen address, for example behind a NAT. A node can
-    /// advertise up to 8 addresses.
+    /// advertise up to 8 addresses. For host names, [`set`](Self::set) `node.advertise` instead.
     pub fn advertise(mut self, addr: SocketAddr) -> Self {
         self.advertise.push(addr.to_string());
         self

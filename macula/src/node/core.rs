@@ -118,6 +118,8 @@ pub(crate) mod task {
     pub(crate) const POLICY: &str = "policy";
     /// Runs only on the QUIC transport.
     pub(crate) const NETWORK: &str = "network";
+    /// Runs only on the built-in transport.
+    pub(crate) const ADVERTISE: &str = "advertise";
     /// Runs only if `bootstrap.multicast` is enabled.
     pub(crate) const MULTICAST: &str = "multicast";
     pub(crate) const NOTICES: &str = "notices";

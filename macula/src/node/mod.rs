@@ -115,6 +115,8 @@ pub(crate) struct Inner {
     /// Serialises changes of `config`.
     pub(crate) config_lock: Mutex<()>,
     pub(crate) discovery: Arc<Discovery>,
+    /// `None` with a custom transport.
+    pub(crate) advertiser: Option<Arc<macula_discovery::Advertiser>>,
     pub(crate) authorization: Arc<Authorization>,
     pub(crate) registry: Registry,
     /// The application's metrics, by name prefix.

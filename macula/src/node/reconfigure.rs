@@ -38,6 +38,10 @@ impl Node {
         let is_changed = |key: &str| changed.iter().any(|entry| entry.key.name == key);
         // Run the fallible steps first, so that an error leaves the node unchanged.
         tags::check_supported(&self.inner.core, &config)?;
+        if is_changed("node.advertise") && self.inner.advertiser.is_none() {
+            let why = "a custom transport reads it when the node starts";
+            return Err(ConfigError::Fixed { key: "node.advertise", why });
+        }
         let own_file = OWN_FILES.into_iter().find(|key| is_changed(key));
         let identity = own_file
             .map(|key| check::replacement_identity(&self.operator().config(), &config, self.node_id(), key))
@@ -53,6 +57,10 @@ impl Node {
         }
         if is_changed("bootstrap.seeds") {
             self.inner.discovery.set_configured_seeds(&config.bootstrap.seeds);
+        }
+        if let Some(advertiser) = self.inner.advertiser.as_ref().filter(|_| is_changed("node.advertise")) {
+            let _runtime = self.inner.runtime.enter();
+            advertiser.set(config.advertised());
         }
         if is_changed("node.tags") {
             tags::apply(&self.inner.core, &config, self.inner.groups.replica_tag(&config));

@@ -17,7 +17,7 @@ use macula_diagnostics::probe::runtime::RuntimeProbes;
 use macula_discovery::multicast::NearbyNodes;
 use macula_discovery::{Resolver, SavedFiles};
 use macula_membership::SwimConfig;
-use macula_proto::{AllowAll, Capabilities, Clock, Gate, Signer, report};
+use macula_proto::{AllowAll, Capabilities, Clock, Contact, Gate, Signer, report};
 use macula_pubsub::PubSubConfig;
 use macula_rpc::RpcConfig;
 use macula_transport::{
@@ -244,6 +244,7 @@ fn open(
     let runtime_probes = RuntimeProbes::of(Handle::current(), handlers_on.clone());
     let core = Core::new(transport, book, core_config(&config, seed, handlers_on)?, env, custom)?;
     tags::check_supported(&core, &config)?;
+    let advertiser = network::advertiser(&core, &config);
     core.feed.follow(Layer::Node, credentials.events());
     let groups = Groups::new(&core, &config, &mut start_options, data.as_ref(), seed.wrapping_add(5))?;
     tags::apply(&core, &config, groups.replica_tag(&config));
@@ -265,6 +266,7 @@ fn open(
         core,
         groups,
         discovery,
+        advertiser,
         authorization,
         supervisor,
         runtime_probes,
@@ -337,7 +339,8 @@ fn discovery(
     seed: u64,
 ) -> Arc<Discovery> {
     let files = data.map(saved_files);
-    let mut discovery = Discovery::new(core.clone(), groups.clone(), clock, seeds(config), files, seed);
+    let seeds = seeds(config, &core.transport.local());
+    let mut discovery = Discovery::new(core.clone(), groups.clone(), clock, seeds, files, seed);
     discovery.resolver = Resolver::new(&config.bootstrap.dns_servers);
     discovery.nearby = NearbyNodes::new(config.bootstrap.multicast);
     Arc::new(discovery)
@@ -356,6 +359,9 @@ fn spawn_tasks(inner: &Inner) -> Result<(), SpawnError> {
     let authorization = inner.authorization.clone();
     supervisor.spawn(task::POLICY, move |stop| authorization.clone().follow(stop))?;
     network::spawn(&inner.core, supervisor)?;
+    if let Some(advertiser) = inner.advertiser.clone() {
+        supervisor.spawn(task::ADVERTISE, move |stop| advertiser.clone().run(stop))?;
+    }
     let manager = inner.certificates.running().ok().cloned();
     // A node with a certificate manager may obtain a certificate later.
     let may_have_certificate = inner.credentials.are_certified() || manager.is_some();
@@ -384,6 +390,7 @@ fn bind(
     let mut quic = QuicConfig::new(identity, config.node.address);
     quic.events = feed.events(Layer::Transport);
     quic.advertise.clone_from(&config.node.advertise);
+    quic.relay = network::relay_config(config);
     quic.realms.clone_from(&config.node.realms);
     quic.capabilities = Capabilities::CURRENT;
     quic.trust = trust;
@@ -498,14 +505,13 @@ fn core_config(config: &Config, seed: u64, handlers_on: Option<Handle>) -> Resul
     Ok(CoreConfig { swim, directory, pubsub, rpc })
 }
 
-fn seeds(config: &Config) -> SeedList {
+fn seeds(config: &Config, local: &Contact) -> SeedList {
     let origin = match config.entry("bootstrap.seeds").map(|entry| entry.origin) {
         Ok(Origin::Env(_)) => SeedOrigin::Environment,
         _ => SeedOrigin::Config,
     };
     let mut list = SeedList::new();
-    let issuer = config.bootstrap.ticket.iter().flat_map(|ticket| &ticket.issuer().addrs);
-    for addr in issuer {
+    for addr in config.bootstrap.ticket.iter().flat_map(|ticket| enrolment::ticket_seeds(ticket, local)) {
         // A socket address always parses, and addresses beyond the list's capacity can be skipped.
         let _ = addr.to_string().parse().map(|seed| list.add(seed, origin));
     }

@@ -1,12 +1,13 @@
 //! Builds a node's [`CertificateManager`] from its configuration and layers.
 
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::pin::Pin;
 use std::sync::Arc;
 
 use macula_config::credentials::read_passphrase;
-use macula_membership::Membership as _;
+use macula_membership::{Member, Membership as _};
 use macula_proto::{NodeId, SystemClock};
+use macula_transport::PathKind;
 use macula_trust::policy::NodeGate;
 use macula_trust::{
     CertificateManager, CertificateSettings, CredentialFiles, MeshError, MeshFiles, NodeHooks, NodeParts,
@@ -16,6 +17,9 @@ use crate::config::Config;
 use crate::data_dir::DataDir;
 use crate::node::core::Core;
 use crate::node::wiring::discovery::Discovery;
+
+/// Maximum number of saved addresses that a node without peers asks for an introduction to an issuer.
+const INTRODUCERS_MAX: usize = 8;
 
 /// A node's certificate manager, or the reason why the node cannot have one.
 pub(crate) enum Certificates {
@@ -98,6 +102,27 @@ impl NodeHooks for Hooks {
 
     fn addrs(&self, id: &NodeId) -> Vec<SocketAddr> {
         self.core.book.addrs(id)
+    }
+
+    fn introducers(&self, issuer: &NodeId) -> Vec<SocketAddr> {
+        // Without a valid certificate, a node cannot join to learn the issuer's relays.
+        if self.discovery.is_alone() {
+            return self.discovery.saved_public_addrs().into_iter().take(INTRODUCERS_MAX).collect();
+        }
+        // A request uses a socket of its own, which cannot share this node's hole in a NAT or its tunnel. The
+        // node therefore relays its own request. It may even be the issuer's only relay.
+        let Some(quic) = self.core.transport.as_quic() else { return Vec::new() };
+        let members = self.core.membership.members();
+        let network = members.iter().find(|member| member.id() == *issuer).and_then(Member::network);
+        let is_tunnelled = quic.path_to(issuer).is_some_and(|path| path.kind == PathKind::Tunnelled);
+        if !is_tunnelled && !network.is_some_and(|info| info.is_private()) {
+            return Vec::new();
+        }
+        let mut own = quic.local_addr();
+        if own.ip().is_unspecified() {
+            own.set_ip(Ipv4Addr::LOCALHOST.into());
+        }
+        vec![own]
     }
 
     fn discovered_addrs(&self) -> Pin<Box<dyn Future<Output = Vec<SocketAddr>> + Send + '_>> {

@@ -1,5 +1,6 @@
 //! Connects the join loop of `macula-discovery` to a node's layers, and leaves the mesh on request.
 
+use std::net::SocketAddr;
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,7 +10,7 @@ use macula_discovery::{
     Joined, Joiner, Mesh, PeerSources, SavedFiles, Seed, SeedList, SeedOrigin, TargetStatus,
 };
 use macula_membership::{Event, EventReceiver, Membership, MembershipError};
-use macula_proto::{Clock, Contact, NodeId, report};
+use macula_proto::{Clock, Contact, NodeId, Reachability, report};
 use macula_transport::{AddressBook, AnyTransport, Target, Transport as _};
 use macula_trust::Ticket;
 use parking_lot::Mutex;
@@ -66,6 +67,10 @@ impl Discovery {
 
     pub(crate) async fn join_peer(&self, id: NodeId) {
         self.joiner.join_peer(id).await;
+    }
+
+    pub(crate) fn saved_public_addrs(&self) -> Vec<SocketAddr> {
+        self.joiner.saved_public_addrs()
     }
 
     pub(crate) fn targets(&self) -> Vec<TargetStatus> {
@@ -195,6 +200,16 @@ impl Mesh for Layers {
     /// A node that restarts with an expired certificate can only connect to holders of the authority's key.
     fn essential_peers(&self) -> Vec<NodeId> {
         self.core.peer_view.trust_store.key_holders().into_iter().collect()
+    }
+
+    fn public_peers(&self) -> Vec<Contact> {
+        let local = self.core.transport.local().id;
+        let members = self.core.membership.members();
+        let public = members.iter().filter(|member| {
+            let is_public = member.network().is_some_and(|info| info.reachability == Reachability::Public);
+            is_public && member.state.is_present() && member.contact.id != local
+        });
+        public.map(|member| Contact::clone(&member.contact)).collect()
     }
 
     fn subscribe(&self) -> EventReceiver {

@@ -1,13 +1,37 @@
-//! Connects the transport's relays and reachability to the membership.
+//! Connects the transport's addresses, relays and reachability to the configuration and the membership.
 
+use std::sync::Arc;
+
+use macula_discovery::Advertiser;
 use macula_membership::Member;
 use macula_proto::NETWORK_TAG;
-use macula_transport::QuicTransport;
+use macula_transport::{QuicTransport, RelayConfig};
 use tokio_util::sync::CancellationToken;
 
+use crate::config::Config;
 use crate::node::core::{Core, task};
 use crate::node::wiring::tags;
 use crate::supervisor::{SpawnError, Supervisor};
+
+/// Returns the transport's settings for relaying.
+pub(crate) fn relay_config(config: &Config) -> RelayConfig {
+    let mut relay = RelayConfig::default();
+    relay.is_enabled = config.relay.enabled;
+    relay.reservations_max = config.relay.reservations_max;
+    relay.node_bytes_per_second = config.relay.rate_bytes_max;
+    relay.total_bytes_per_second = config.relay.rate_total_bytes_max;
+    relay
+}
+
+/// Applies `node.advertise` to the transport. Returns `None` for a custom transport, which has to read the
+/// key itself.
+pub(crate) fn advertiser(core: &Core, config: &Config) -> Option<Arc<Advertiser>> {
+    let quic = core.transport.as_quic().filter(|_| core.custom_layer != Some("transport"))?.clone();
+    let listen = quic.local_addr();
+    let advertiser = Advertiser::new(listen, core.events.clone(), move |addrs| quic.set_advertised(addrs));
+    advertiser.set(config.advertised());
+    Some(Arc::new(advertiser))
+}
 
 /// Passes a member's current state to the transport.
 pub(crate) fn learn_member(core: &Core, member: &Member) {
