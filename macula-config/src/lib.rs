@@ -55,7 +55,7 @@ pub use schema::reference::reference_page;
 pub use schema::{
     AdminSection, BootstrapSection, GatewaySection, KEYS, LogSection, MembershipSection, NodeSection,
     PlatformSection, PubsubSection, QuicSection, RelaySection, RoutingSection, RpcSection, Sections,
-    SecuritySection, StateSection, SupervisionSection,
+    SecuritySection, StateSection, SupervisionSection, TunnelSection,
 };
 pub use source::RawConfig;
 pub use source::encoding::{TextError, decoded, first_line};

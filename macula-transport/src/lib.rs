@@ -90,6 +90,8 @@ mod shared_task;
 mod ticket_search;
 pub mod tls_files;
 mod transport;
+#[cfg(feature = "tunnel")]
+pub mod websocket;
 
 pub use address_book::AddressBook;
 pub use any::{AnyRx, AnyTransport, AnyTx};

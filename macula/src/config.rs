@@ -9,8 +9,8 @@ pub use macula_config::{
     ForwardedHeader, GatewaySection, GroupTiming, IpRange, IpRangeError, KEYS, Key, Kind, LogFormat,
     LogSection, MembershipSection, NodeIdSetting, NodeSection, Origin, PlatformSection, PubsubSection,
     QuicSection, Raw, RawConfig, RelaySection, RoutingSection, RoutingStrategy, RpcSection, Rule, Sections,
-    SecuritySection, StateSection, SupervisionSection, Tag, TagError, TextError, Value, decoded, expanded,
-    first_line, reference_page,
+    SecuritySection, StateSection, SupervisionSection, Tag, TagError, TextError, TunnelSection, Value,
+    decoded, expanded, first_line, reference_page,
 };
 pub use macula_discovery::AdvertisedAddr;
 pub use macula_transport::tls_files;

@@ -158,6 +158,18 @@ pub mod directory {
     pub use macula_proto::Key;
 }
 
+/// Tunnels over WebSocket, which a node opens and accepts by itself where UDP is blocked.
+///
+/// An HTTP server can accept them for the node with [`Operator::accept_tunnel`] and
+/// [`serve_upgraded`](tunnel::serve_upgraded).
+#[cfg(feature = "tunnel")]
+pub mod tunnel {
+    pub use macula_transport::Tunnel;
+    pub use macula_transport::websocket::{Proxy, ProxyError, TUNNEL_PATH, serve_upgraded};
+
+    pub use crate::node::wiring::tunnel::TunnelRefusal;
+}
+
 #[doc(inline)]
 pub use config::Config;
 #[cfg(feature = "coordination")]

@@ -9,7 +9,7 @@ use macula_discovery::Seed;
 use macula_proto::{NodeId, Realm};
 use macula_trust::Ticket;
 
-use crate::schema::rule::http_addr;
+use crate::schema::rule::{http_addr, listen_addr};
 use crate::value::Value;
 use crate::value::ip_range::IpRange;
 use crate::value::tag::Tag;
@@ -199,6 +199,17 @@ impl Field for Option<SocketAddr> {
     }
 }
 
+/// Skips the entries of `node.advertise` that have a host name or no port.
+/// `tunnel.listen` also admits `:PORT`.
+impl Field for Vec<SocketAddr> {
+    fn from_value(value: &Value) -> Option<Self> {
+        match value {
+            Value::List(items) => Some(items.iter().filter_map(|item| listen_addr(item)).collect()),
+            _ => None,
+        }
+    }
+}
+
 impl Field for Option<PathBuf> {
     fn from_value(value: &Value) -> Option<Self> {
         match value {
@@ -264,16 +275,6 @@ macro_rules! lists {
 }
 
 lists!(String Realm Seed Tag NodeId IpRange);
-
-/// Skips the entries of `node.advertise` that have a host name or no port.
-impl Field for Vec<SocketAddr> {
-    fn from_value(value: &Value) -> Option<Self> {
-        match value {
-            Value::List(items) => Some(items.iter().filter_map(|item| item.parse().ok()).collect()),
-            _ => None,
-        }
-    }
-}
 
 fn text(value: &Value) -> Option<&str> {
     match value {

@@ -416,6 +416,20 @@ schema! {
         ticket: Option<Ticket> = Kind::Text(rule::TICKET), None, Change::Restart("it is used when the node starts");
     }
 
+    /// Tunnels over TCP, for nodes whose network blocks UDP. See docs/NETWORKS.md.
+    tunnel: TunnelSection {
+        /// Whether this node accepts tunnels, and opens them to peers that do not answer over UDP. It accepts
+        /// them on the TCP port with the address and number of its UDP port, unless that is a loopback
+        /// address. In a closed mesh, the gateway's HTTP listeners also accept them. Outgoing tunnels use the
+        /// proxy in `HTTPS_PROXY`. A certificate request may use a tunnel even if this is off.
+        enabled: bool = Kind::Flag, Some("true"), SOCKET;
+
+        /// Further TCP addresses on which to accept tunnels, with or without TLS. Peers try port 443, which
+        /// most firewalls and proxies allow, so `:443` is the usual value. An address that cannot be bound
+        /// causes a warning.
+        listen: Vec<SocketAddr> = list(rule::TCP_LISTEN, 0, 8), Some(""), SOCKET;
+    }
+
     /// Restart policy for the node's internal tasks.
     supervision: SupervisionSection {
         /// Maximum number of times that a failed task is restarted within `restart_window`. After one more

@@ -59,6 +59,17 @@ pub(crate) fn http_addr(text: &str) -> Option<SocketAddr> {
     }
 }
 
+pub(crate) const TCP_LISTEN: Rule = Rule {
+    expects: "an IP address and a port, as in `192.0.2.1:443`, or `:443` for all addresses",
+    check: |text| listen_addr(text).map(drop).ok_or_else(|| format!("`{text}` is not valid")),
+};
+
+/// Parses a socket address. `:PORT` refers to all interfaces.
+pub(crate) fn listen_addr(text: &str) -> Option<SocketAddr> {
+    let wildcard = || format!("[::]:{}", text.strip_prefix(':')?).parse().ok();
+    text.parse().ok().or_else(wildcard)
+}
+
 pub(crate) const ORIGIN: Rule = Rule {
     expects: "a web origin, as in `https://home.example.org` or `http://192.0.2.7:8123`, or `*`",
     check: |text| if text == "*" { Ok(()) } else { web_origin::normalised(text).map(drop) },

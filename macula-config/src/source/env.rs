@@ -111,7 +111,7 @@ fn suggestion(written: &str) -> Option<String> {
     let words = || written.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| !word.is_empty());
     let spelled = words().collect::<Vec<_>>().join("_");
     let key = KEYS.iter().find(|key| key.field() == spelled || key.name.replace('.', "_") == spelled);
-    let other = || ALIASES.iter().find(|(name, _)| *name == spelled).map(|(_, key)| *key);
+    let alias = ALIASES.iter().find(|(name, _)| *name == spelled).map(|(_, key)| *key);
     let about_security =
         || SECURITY_WORDS.iter().find(|(word, _)| words().any(|one| one == *word)).map(|(_, key)| *key);
     let mistyped = || {
@@ -122,7 +122,7 @@ fn suggestion(written: &str) -> Option<String> {
             KEYS.iter().find(|key| key.field() == field).map(|key| key.name)
         })
     };
-    key.map(|key| key.name).or_else(other).or_else(mistyped).or_else(about_security).map(env_of)
+    alias.or(key.map(|key| key.name)).or_else(mistyped).or_else(about_security).map(env_of)
 }
 
 fn env_of(key: &str) -> String {
@@ -170,7 +170,8 @@ mod tests {
         let is_first = |key: &&Key| {
             KEYS.iter().find(|other| other.field() == key.field()).is_some_and(|first| first.name == key.name)
         };
-        for key in KEYS.iter().filter(is_first).filter(|key| key.name != "bootstrap.seeds") {
+        let has_no_alias = |key: &&Key| !["bootstrap.seeds", "tunnel.listen"].contains(&key.name);
+        for key in KEYS.iter().filter(is_first).filter(has_no_alias) {
             let alone = format!("MACULA_{}", key.field().to_ascii_uppercase());
             assert_eq!(classify(&alone, "x"), Variable::Misspelled(key.env()), "{alone}");
         }

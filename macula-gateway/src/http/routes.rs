@@ -5,6 +5,7 @@ use std::sync::{Arc, OnceLock};
 use axum::Router;
 use axum::extract::{DefaultBodyLimit, Request as HttpRequest};
 use axum::middleware::from_fn_with_state;
+use macula::tunnel::TUNNEL_PATH;
 use macula_http::answer::{Document, json as document};
 use macula_http::openapi::{About, description};
 use macula_http::route::{delete, get, post};
@@ -59,6 +60,7 @@ fn sections() -> Vec<Section> {
             "Opens a WebSocket for publishing, subscribing, and calling and serving procedures.",
         ),
         get("/v1/link", Users::Anybody, socket::open_link, "Accepts a link from another mesh."),
+        get(TUNNEL_PATH, Users::Anybody, socket::open_tunnel, "Accepts a tunnel from a node without UDP."),
         get("/mqtt", Users::Anybody, socket::open_mqtt, "Opens a WebSocket for MQTT."),
         get("/openapi.json", Users::Anybody, describe, "Returns the OpenAPI description of this API."),
     ];

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use data_encoding::BASE64;
+use macula::tunnel::{Proxy, ProxyError};
 use macula_http::{ErrorBody, Stream};
 use macula_proto::report;
 use rustls::pki_types::ServerName;
@@ -30,6 +31,9 @@ use crate::progress::Progress;
 
 /// Timeout for connecting and exchanging hellos.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Timeout for connecting through a proxy, and for the direct attempt that follows its failure.
+const PROXY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long the first dial waits for the node to join its own mesh.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -105,9 +109,9 @@ async fn dial(link: &Link, permit: &Permit, hello: Hello) -> Result<(Wire, u64),
 async fn connect(link: &Link) -> Result<Wire, String> {
     let host = link.host.as_str();
     let port = link.port;
-    let unreachable = |error: std::io::Error| format!("{host}:{port} cannot be reached: {error}");
-    let stream = TcpStream::connect((host, port)).await.map_err(unreachable)?;
-    stream.set_nodelay(true).map_err(unreachable)?;
+    let unreachable = |why: String| format!("{host}:{port} cannot be reached: {why}");
+    let stream = connect_tcp(host, port, Proxy::from_env(host)).await.map_err(unreachable)?;
+    stream.set_nodelay(true).map_err(|error| unreachable(error.to_string()))?;
     // The kernel keeps sending buffered data after a link is removed or restricted, so keep that buffer
     // small.
     #[cfg(target_os = "linux")]
@@ -133,6 +137,27 @@ async fn connect(link: &Link) -> Result<Wire, String> {
     Ok(Wire::new(socket, progress))
 }
 
+/// Connects through the proxy if there is one, and directly if that fails. Proxies often forbid the gateway's
+/// port or cannot reach the LAN, and the variable may have been set for other programs.
+async fn connect_tcp(
+    host: &str,
+    port: u16,
+    proxy: Result<Option<Proxy>, ProxyError>,
+) -> Result<TcpStream, String> {
+    let direct = TcpStream::connect((host, port));
+    let proxy_error = match proxy {
+        Ok(None) => return direct.await.map_err(|error| error.to_string()),
+        Ok(Some(proxy)) => match timeout(PROXY_TIMEOUT, proxy.connect(host, port)).await {
+            Ok(Ok(stream)) => return Ok(stream),
+            Ok(Err(error)) => error.to_string(),
+            Err(_elapsed) => format!("the proxy did not connect within {PROXY_TIMEOUT:?}"),
+        },
+        Err(error) => error.to_string(),
+    };
+    let connected = timeout(PROXY_TIMEOUT, direct).await.unwrap_or_else(|elapsed| Err(elapsed.into()));
+    connected.map_err(|error| format!("{proxy_error}; without the proxy: {error}"))
+}
+
 /// Describes a failed WebSocket handshake, using the remote gateway's error message if there is one.
 fn refusal(error: &SocketError) -> String {
     let SocketError::Http(answer) = error else { return format!("WebSocket handshake failed: {error}") };
@@ -140,5 +165,37 @@ fn refusal(error: &SocketError) -> String {
     match body {
         Some(body) => format!("refused: {}", body.error.message),
         None => format!("refused: the remote gateway responded with status {}", answer.status()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn link_uses_the_proxy_and_connects_directly_if_it_refuses() {
+        let gateway = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let gateway_addr = gateway.local_addr().unwrap();
+        let proxy = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let proxy_addr = proxy.local_addr().unwrap();
+        for (status, expected) in [(200, proxy_addr), (403, gateway_addr)] {
+            let answer = async {
+                let (mut client, _) = proxy.accept().await.unwrap();
+                let mut head = String::new();
+                while !head.ends_with("\r\n\r\n") {
+                    head.push(client.read_u8().await.unwrap().into());
+                }
+                assert!(head.starts_with(&format!("CONNECT {gateway_addr} ")), "{head}");
+                client.write_all(format!("HTTP/1.1 {status} \r\n\r\n").as_bytes()).await.unwrap();
+                client
+            };
+            let setting = Proxy::parse(&proxy_addr.to_string()).map(Some);
+            let (stream, _client) =
+                tokio::join!(connect_tcp("127.0.0.1", gateway_addr.port(), setting), answer);
+            assert_eq!(stream.unwrap().peer_addr().unwrap(), expected);
+        }
     }
 }

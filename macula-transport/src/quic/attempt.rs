@@ -121,7 +121,7 @@ impl Attempt {
     /// Returns `None` if no tunnel is needed, or if none can be established.
     async fn through_tunnel(self, addr: SocketAddr, delay: Duration) -> Option<Handshaken> {
         let inner = self.inner.clone();
-        let connector = inner.config.tunnel_connector.as_ref().filter(|_| inner.paths.is_enabled)?;
+        let connector = inner.config.connector().filter(|_| inner.paths.is_enabled)?;
         sleep(delay).await;
         if inner.has_udp_uplink() {
             return None;

@@ -240,20 +240,22 @@ async fn connect_to_issuer(inner: &Arc<Inner>, issuer: NodeId, addrs: &[SocketAd
 }
 
 fn applicant_transport(shown: &Identity, addrs: &[SocketAddr]) -> Result<QuicTransport, BindError> {
-    let bind = |listen: SocketAddr| {
-        let mut config = QuicConfig::new(shown.clone(), listen);
-        config.alpn = vec![ALPN.into()];
-        config.is_reachable = false;
-        config.capabilities = Capabilities::PATHS;
-        config.socket_buffer_bytes = SOCKET_BUFFER_BYTES;
-        QuicTransport::bind(config, Arc::new(AddressBook::new(1)))
-    };
+    let bind = |listen| QuicTransport::bind(applicant_config(shown, listen), Arc::new(AddressBook::new(1)));
     let any_v4 = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
     if addrs.iter().all(SocketAddr::is_ipv4) {
         return bind(any_v4);
     }
     // A machine without IPv6 may still reach the issuer's other addresses.
     bind(SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0))).or_else(|_| bind(any_v4))
+}
+
+fn applicant_config(shown: &Identity, listen: SocketAddr) -> QuicConfig {
+    let mut config = QuicConfig::new(shown.clone(), listen);
+    config.alpn = vec![ALPN.into()];
+    config.is_reachable = false;
+    config.capabilities = Capabilities::PATHS;
+    config.socket_buffer_bytes = SOCKET_BUFFER_BYTES;
+    config
 }
 
 async fn exchange(

@@ -176,3 +176,28 @@ async fn silent_applicant_times_out() {
     let ended = timeout(TIMEOUT, connection.closed()).await;
     assert!(ended.is_ok(), "the issuer did not time out");
 }
+
+#[cfg(feature = "tunnel")]
+#[tokio::test]
+async fn applicant_without_udp_reaches_the_issuer_through_a_proxy() {
+    use crate::websocket::testing::{MockProxy, SERVER, listen, without_udp};
+
+    let authority = Authority::generate("home");
+    let ticket = Identity::generate();
+    let node = start(without_udp());
+    let tickets = HashMap::from([(ticket.id(), Ok(()))]);
+    node.transport
+        .set_issuer(Some(Arc::new(EchoIssuer { authority, tickets, asked: Arc::default() })))
+        .unwrap();
+    let proxy = MockProxy::start(listen(&node.transport)).await;
+
+    let mut config = applicant_config(&ticket, "10.0.0.3:0".parse().unwrap());
+    config.memory_udp = Some(crate::MemoryUdp::default());
+    config.tunnel_connector = Some(proxy.connector());
+    let applicant = QuicTransport::bind(config, Arc::new(AddressBook::new(1))).unwrap();
+    let addrs = [SERVER];
+    let connected = timeout(TIMEOUT, connect_to_issuer(&applicant.inner, node.id(), &addrs)).await;
+    let (connection, _) = connected.unwrap().unwrap();
+    let answer = exchange(&connection, |_, _| Some(numbered(7, 5_000))).await.unwrap();
+    assert_eq!(number_of(&answer), 7);
+}

@@ -114,7 +114,8 @@ pub struct QuicConfig {
 
     /// The settings for relaying. They apply if `capabilities` includes [`Capabilities::RELAY`].
     pub relay: RelayConfig,
-    /// Opens tunnels to peers that do not answer over UDP. Defaults to none.
+    /// Opens tunnels to peers that do not answer over UDP. With the `tunnel` feature, it defaults to a
+    /// `WebSocketConnector`, which an in-memory network does not use. Otherwise, it defaults to none.
     pub tunnel_connector: Option<Arc<dyn TunnelConnector>>,
     /// The time source. Defaults to the system clock.
     pub clock: Arc<dyn Clock>,
@@ -209,6 +210,9 @@ impl QuicConfig {
             backoff_max: Duration::from_secs(60),
             dial_stagger: Duration::from_millis(250),
             relay: RelayConfig::default(),
+            #[cfg(feature = "tunnel")]
+            tunnel_connector: Some(crate::websocket::default_connector()),
+            #[cfg(not(feature = "tunnel"))]
             tunnel_connector: None,
             clock: Arc::new(SystemClock::default()),
             metrics: TransportMetrics::default(),
@@ -218,6 +222,24 @@ impl QuicConfig {
             #[cfg(feature = "testing")]
             memory_udp: None,
         }
+    }
+
+    /// Returns the tunnel connector. The default one would leave an in-memory network through real sockets.
+    pub(crate) fn connector(&self) -> Option<&Arc<dyn TunnelConnector>> {
+        let connector = self.tunnel_connector.as_ref();
+        #[cfg(feature = "tunnel")]
+        if self.is_in_memory() {
+            return connector.filter(|it| !Arc::ptr_eq(it, &crate::websocket::default_connector()));
+        }
+        connector
+    }
+
+    #[cfg(feature = "tunnel")]
+    pub(crate) fn is_in_memory(&self) -> bool {
+        #[cfg(feature = "testing")]
+        return self.memory_udp.is_some();
+        #[cfg(not(feature = "testing"))]
+        false
     }
 
     pub(crate) fn is_relay(&self) -> bool {

@@ -70,6 +70,8 @@ pub use certificate::certificate_key;
 pub use certify::{Applicant, Issuer, ask_issuer};
 pub use chain::{Certified, ChainChecker};
 pub use config::{BindError, QuicConfig};
+#[cfg(feature = "tunnel")]
+pub(crate) use handshake_limit::source;
 pub use inspect::CertificateSummary;
 pub use interfaces::is_global;
 #[cfg(feature = "testing")]
@@ -79,10 +81,12 @@ pub use memory_udp::{MemoryUdp, Router};
 pub(crate) use path::PathMetrics;
 pub use path::{IndirectReason, NetworkStatus, PathKind, PeerPath, RelayConfig, Tunnel, TunnelConnector};
 pub use stream::{QuicRx, QuicTx};
+#[cfg(feature = "tunnel")]
+pub(crate) use tls::certified;
 pub(crate) use tls::provider;
 pub use transport::QuicTransport;
 pub use trust::{Trust, TrustError};
 pub use warning::{CertificateWarning, dates_warning};
 
 #[cfg(test)]
-mod testing;
+pub(crate) mod testing;

@@ -214,7 +214,7 @@ pub(super) fn no_initial_suite() -> Error {
     Error::General("the TLS provider has no AES-128-GCM, which QUIC requires for Initial packets".into())
 }
 
-fn certified(identity: &Identity) -> CertifiedKey {
+pub(crate) fn certified(identity: &Identity) -> CertifiedKey {
     CertifiedKey::new(identity.chain().to_vec(), Arc::new(TlsKey::new(identity.secret().clone())))
 }
 

@@ -122,6 +122,9 @@ pub(crate) mod task {
     pub(crate) const ADVERTISE: &str = "advertise";
     /// Runs only if `bootstrap.multicast` is enabled.
     pub(crate) const MULTICAST: &str = "multicast";
+    /// Runs only if the node listens for tunnels.
+    #[cfg(feature = "tunnel")]
+    pub(crate) const TUNNEL: &str = "tunnel";
     pub(crate) const NOTICES: &str = "notices";
     /// Runs only if the node can store a certificate in its data directory.
     pub(crate) const RENEWAL: &str = "renewal";

@@ -362,6 +362,8 @@ fn spawn_tasks(inner: &Inner) -> Result<(), SpawnError> {
     if let Some(advertiser) = inner.advertiser.clone() {
         supervisor.spawn(task::ADVERTISE, move |stop| advertiser.clone().run(stop))?;
     }
+    #[cfg(feature = "tunnel")]
+    super::wiring::tunnel::spawn(inner)?;
     let manager = inner.certificates.running().ok().cloned();
     // A node with a certificate manager may obtain a certificate later.
     let may_have_certificate = inner.credentials.are_certified() || manager.is_some();
@@ -394,6 +396,7 @@ fn bind(
     quic.realms.clone_from(&config.node.realms);
     quic.capabilities = Capabilities::CURRENT;
     quic.trust = trust;
+    quic.tunnel_connector.take_if(|_| !config.tunnel.enabled);
     quic.alpn.clone_from(&config.quic.alpn);
     quic.connections_max = config.quic.connections_max;
     quic.idle = config.quic.idle_timeout;

@@ -41,7 +41,7 @@ const LAYERS: [(&str, u8, Option<&[&str]>); 24] = [
 
 /// The modules of `macula/src` from the bottom up, each followed by the names that the crate root re-exports
 /// from it. A module may import only those before it.
-const FACADE: [&str; 24] = [
+const FACADE: [&str; 25] = [
     "data_dir",
     "descriptors",
     "directory",
@@ -55,6 +55,7 @@ const FACADE: [&str; 24] = [
     "layers",
     "error Error StartError",
     "node Answer Node NodeBuilder Operator WeakNode",
+    "tunnel",
     "authorization",
     "membership Member",
     "network",

@@ -65,12 +65,9 @@ impl Handshake {
     where
         F: Future<Output = ()> + Send + 'static,
     {
-        let Self { on_upgrade, response, .. } = self;
-        tokio::spawn(async move {
-            // The upgrade fails only if the client has disconnected.
-            let Ok(upgraded) = on_upgrade.await else { return };
+        self.on_raw_upgrade(move |stream| async move {
             let progress = Progress::default();
-            let stream = progress.watch(Box::new(TokioIo::new(upgraded)));
+            let stream = progress.watch(stream);
             let config = WebSocketConfig::default()
                 .max_message_size(Some(MESSAGE_BYTES_MAX))
                 .max_frame_size(Some(MESSAGE_BYTES_MAX))
@@ -79,6 +76,22 @@ impl Handshake {
                 .max_write_buffer_size(UNSENT_BYTES_MAX);
             let socket = WebSocket::from_raw_socket(stream, Role::Server, Some(config)).await;
             serve(socket, progress).await;
+        })
+    }
+
+    /// Like [`Self::on_upgrade`], but leaves the WebSocket framing to `serve`.
+    pub(super) fn on_raw_upgrade<F>(
+        self,
+        serve: impl FnOnce(Box<dyn Stream>) -> F + Send + 'static,
+    ) -> Response
+    where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        let Self { on_upgrade, response, .. } = self;
+        tokio::spawn(async move {
+            // The upgrade fails only if the client has disconnected.
+            let Ok(upgraded) = on_upgrade.await else { return };
+            serve(Box::new(TokioIo::new(upgraded))).await;
         });
         response.map(|()| Body::empty())
     }

@@ -1,5 +1,5 @@
 //! WebSocket endpoints: `GET /v1/socket` for the JSON protocol, `GET /v1/link` for links from other meshes,
-//! and `GET /mqtt` for MQTT.
+//! `GET /v1/tunnel` for nodes without UDP, and `GET /mqtt` for MQTT.
 //!
 //! ```text
 //!   client ── text ──► command ──► connection ──┬─► publish, subscribe, call ─► responses ─┐
@@ -18,9 +18,11 @@ mod requests;
 mod served;
 mod writer;
 
+use axum::http::header::ORIGIN;
 use macula::Error;
+use macula::tunnel::{TunnelRefusal, serve_upgraded};
 use macula_http::input::Query;
-use macula_http::{ConnectionInfo, Failure};
+use macula_http::{ConnectionInfo, ErrorCode, Failure};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
@@ -68,6 +70,27 @@ pub(super) async fn open_link(mut request: Request) -> Result<UpgradeResponse, F
     let client = sign_in(&hub, &line, &Credentials::of(headers)?, Protocol::WebSocket).await?;
     let serve = move |socket, progress| upgraded.run(links::accept(hub, client, socket, progress));
     Ok(UpgradeResponse(upgrade.on_upgrade(serve)))
+}
+
+/// Accepts a tunnel. It needs no credentials, because the QUIC connection inside it authenticates the node.
+pub(super) async fn open_tunnel(mut request: Request) -> Result<UpgradeResponse, Failure> {
+    let (upgrade, upgraded, line) = upgrade(&mut request)?;
+    if request.head.headers.contains_key(ORIGIN) {
+        return Err(Failure::new(ErrorCode::Forbidden, "web pages cannot open tunnels"));
+    }
+    // The client's port is unknown behind a reverse proxy, and limits apply only to its address.
+    let accepted = request.hub.node.operator().accept_tunnel((line.from, 0).into());
+    let tunnel = accepted.map_err(|refusal| match refusal {
+        TunnelRefusal::Unavailable => Failure::new(ErrorCode::Overloaded, refusal),
+        _ => Failure::new(ErrorCode::Forbidden, refusal),
+    })?;
+    let stop = request.hub.stop.clone();
+    let serve = move |stream: Box<dyn macula_http::Stream>| {
+        upgraded.run(async move {
+            stop.run_until_cancelled(serve_upgraded(stream, tunnel)).await;
+        })
+    };
+    Ok(UpgradeResponse(upgrade.on_raw_upgrade(serve)))
 }
 
 pub(super) async fn open_mqtt(mut request: Request) -> Result<UpgradeResponse, Failure> {

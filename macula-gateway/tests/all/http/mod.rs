@@ -8,3 +8,4 @@ mod requests;
 mod resume;
 mod socket;
 mod strict;
+mod tunnel;

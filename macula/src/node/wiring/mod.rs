@@ -14,3 +14,5 @@ mod retained;
 #[cfg(feature = "coordination")]
 pub(crate) mod state;
 pub(crate) mod tags;
+#[cfg(feature = "tunnel")]
+pub(crate) mod tunnel;

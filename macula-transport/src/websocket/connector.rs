@@ -1,0 +1,132 @@
+//! Opens tunnels to other nodes.
+
+use std::net::SocketAddr;
+use std::pin::{Pin, pin};
+use std::sync::{Arc, LazyLock, Once};
+use std::time::Duration;
+
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+use tokio_tungstenite::client_async_with_config;
+
+use super::proxy::{Proxy, ProxyError};
+use super::pump::{self, ByteStream, Socket};
+use super::{TUNNEL_PATH, tls};
+use crate::{Tunnel, TunnelConnector};
+
+const HTTPS_PORT: u16 = 443;
+
+/// Head start of the node's own port over the HTTPS port, which may belong to another node on its machine.
+const STAGGER: Duration = Duration::from_millis(250);
+
+/// Timeout for opening a tunnel, including the exchange with a proxy.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A connector that races a plain WebSocket to the TCP port with the number of the node's UDP port, and a
+/// WebSocket in TLS to port 443.
+///
+/// By default, it uses the proxy from [`Proxy::from_env`].
+#[derive(Clone, Debug)]
+pub struct WebSocketConnector {
+    proxy: Option<Proxy>,
+    pub(super) https_port: u16,
+}
+
+impl Default for WebSocketConnector {
+    fn default() -> Self {
+        Self { proxy: None, https_port: HTTPS_PORT }
+    }
+}
+
+impl WebSocketConnector {
+    /// Creates a connector that uses `proxy` for all nodes, regardless of the environment.
+    pub fn with_proxy(proxy: Proxy) -> Self {
+        Self { proxy: Some(proxy), ..Self::default() }
+    }
+
+    async fn race(&self, to: SocketAddr) -> Result<Socket, String> {
+        let https = SocketAddr::new(to.ip(), self.https_port);
+        let mut plain = pin!(self.open(to, Scheme::Plain));
+        let mut encrypted = pin!(self.open(https, Scheme::Tls));
+        let (first_error, second) = match timeout(STAGGER, &mut plain).await {
+            Ok(Ok(socket)) => return Ok(socket),
+            Ok(Err(error)) => (error, encrypted.await),
+            Err(_elapsed) => tokio::select! {
+                opened = &mut plain => match opened {
+                    Ok(socket) => return Ok(socket),
+                    Err(error) => (error, encrypted.await),
+                },
+                opened = &mut encrypted => match opened {
+                    Ok(socket) => return Ok(socket),
+                    Err(error) => (error, plain.await),
+                },
+            },
+        };
+        second.map_err(|second_error| format!("{first_error}; {second_error}"))
+    }
+
+    async fn open(&self, addr: SocketAddr, scheme: Scheme) -> Result<Socket, String> {
+        let failed = |error: &dyn std::error::Error| format!("{addr}: {error}");
+        let stream = match self.connect_by_proxy(addr).await.inspect_err(warn_once) {
+            Ok(Some(stream)) => stream,
+            Ok(None) => TcpStream::connect(addr).await.map_err(|error| failed(&error))?,
+            Err(error) => return Err(error.to_string()),
+        };
+        pump::tune(&stream);
+        let stream: Box<dyn ByteStream> = match scheme {
+            Scheme::Plain => Box::new(stream),
+            Scheme::Tls => {
+                let connector = tls::connector().map_err(|error| failed(&error))?;
+                Box::new(connector.connect(addr.ip().into(), stream).await.map_err(|error| failed(&error))?)
+            }
+        };
+        // The scheme does not appear in the request.
+        let url = format!("ws://{}{TUNNEL_PATH}", SocketAddr::new(addr.ip(), addr.port()));
+        let upgraded = client_async_with_config(url, stream, Some(pump::socket_config())).await;
+        upgraded.map(|(socket, _)| socket).map_err(|error| failed(&error))
+    }
+
+    /// Returns `None` if no proxy applies to `addr`.
+    async fn connect_by_proxy(&self, addr: SocketAddr) -> Result<Option<TcpStream>, ProxyError> {
+        let host = addr.ip().to_string();
+        let proxy = if self.proxy.is_some() { self.proxy.clone() } else { Proxy::from_env(&host)? };
+        let Some(proxy) = proxy else { return Ok(None) };
+        proxy.connect(&host, addr.port()).await.map(Some)
+    }
+}
+
+impl TunnelConnector for WebSocketConnector {
+    fn run(
+        &self,
+        to: SocketAddr,
+        tunnel: Tunnel,
+    ) -> Pin<Box<dyn Future<Output = Result<(), String>> + Send>> {
+        let connector = self.clone();
+        Box::pin(async move {
+            // Boxed so that the state of both handshakes is freed once the tunnel is open.
+            let opened = timeout(OPEN_TIMEOUT, Box::pin(connector.race(to))).await;
+            let socket = opened.map_err(|_| format!("no answer within {OPEN_TIMEOUT:?}"))??;
+            pump::run(socket, tunnel).await
+        })
+    }
+}
+
+#[derive(Clone, Copy)]
+enum Scheme {
+    Plain,
+    Tls,
+}
+
+/// Returns the default of `QuicConfig::tunnel_connector`. All calls return the same allocation.
+pub(crate) fn default_connector() -> Arc<dyn TunnelConnector> {
+    static DEFAULT: LazyLock<Arc<WebSocketConnector>> = LazyLock::new(Arc::default);
+    DEFAULT.clone()
+}
+
+/// Logs a fault in the proxy settings. A refusal is routine, because most proxies allow only port 443.
+fn warn_once(error: &ProxyError) {
+    static WARNED: Once = Once::new();
+    if !matches!(error, ProxyError::Refused { .. }) {
+        WARNED.call_once(|| tracing::warn!(%error, "cannot tunnel to a node that does not answer over UDP"));
+    }
+}
