@@ -80,6 +80,8 @@ keyword_enum! {
         Lan = "lan",
         /// Long timeouts, for geographically distributed nodes.
         Wan = "wan",
+        /// Timeouts that grow from those of `Lan` with the round-trip time between the members.
+        Auto = "auto",
     }
 }
 

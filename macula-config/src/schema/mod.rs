@@ -338,9 +338,10 @@ schema! {
         session_ttl: Duration = duration(ms(100), secs(60)), Some("1s"), STARTUP;
 
         /// Timing profile for detecting the failure of the group's leader. `lan` takes about a third of a
-        /// second and expects round trips of a few milliseconds. `wan` takes two seconds. All nodes of a
-        /// realm must use the same value.
-        timing: GroupTiming = Kind::Choice(GroupTiming::WORDS), Some("lan"), STARTUP;
+        /// second and expects round trips of a few milliseconds. `wan` takes two seconds. `auto` equals `lan`
+        /// on a local network, and approaches `wan` as the round trips between the members grow. Either all
+        /// nodes of a realm use `wan`, or none.
+        timing: GroupTiming = Kind::Choice(GroupTiming::WORDS), Some("auto"), STARTUP;
     }
 
     /// Shared state: replicated registers, counters, sets and maps that any node can update at any time.

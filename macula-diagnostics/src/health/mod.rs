@@ -9,6 +9,7 @@
 mod checks;
 mod facts;
 pub mod group;
+pub mod placement;
 mod state;
 
 pub use checks::disk;

@@ -171,6 +171,13 @@ impl MemoryNetwork {
         self.shared.change(|state| state.paused.remove(&node));
     }
 
+    /// Starts draining a node's connections, as a change of path does. New streams use new connections.
+    pub fn drain(&self, node: NodeId) {
+        let endpoints = self.shared.endpoints();
+        let of_node = endpoints.iter().filter(|endpoint| endpoint.contact.id == node);
+        of_node.flat_map(|endpoint| endpoint.ends()).for_each(|end| end.drain());
+    }
+
     /// Terminates a node, like SIGKILL, and frees its address.
     ///
     /// Its `serve` returns immediately and its undelivered frames are lost. Peers are not notified, and see

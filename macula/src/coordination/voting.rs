@@ -4,9 +4,12 @@ use std::sync::atomic::Ordering;
 
 use macula_diagnostics::health::HealthFinding;
 use macula_diagnostics::health::group::{self, DATA_DIR_ADVICE, GroupFacts};
-use macula_platform::{CoordinationError, RealmStatus};
+use macula_diagnostics::health::placement::PlacementFacts;
+use macula_platform::{CoordinationError, Peers as _, RealmStatus};
+use macula_proto::NodeId;
 
 use crate::bootstrap::REJOIN_ADVICE;
+use crate::config::GroupTiming;
 use crate::{Node, Operator};
 
 impl Node {
@@ -15,9 +18,28 @@ impl Node {
         let data_dir = self.operator().data_dir();
         let is_disk_full = self.inner.groups.layer.is_disk_full();
         let disk = if is_disk_full { group::disk_full(data_dir) } else { self.check_disk_space() };
-        let facts: Vec<_> = self.operator().groups().iter().map(|status| self.group_facts(status)).collect();
-        let [store, groups] = group::evaluate(&facts, data_dir.is_some());
+        let statuses = self.operator().groups();
+        let facts: Vec<_> = statuses.iter().map(|status| self.group_facts(status)).collect();
+        let [store, mut groups] = group::evaluate(&facts, data_dir.is_some());
+        if !groups.is_problem() {
+            groups =
+                statuses.iter().find_map(|status| self.placement_facts(status).problem()).unwrap_or(groups);
+        }
         vec![disk, store, groups, self.state_check()]
+    }
+
+    fn placement_facts(&self, status: &RealmStatus) -> PlacementFacts {
+        let peers = &self.inner.core.peer_view;
+        let networks = peers.networks();
+        let network = |node: NodeId| networks.get(&node).cloned().unwrap_or_default();
+        let nodes = peers.others(&status.realm).into_iter().chain([self.node_id()]);
+        let others = nodes.filter(|node| status.voters.iter().all(|voter| voter.node != *node));
+        PlacementFacts {
+            realm: status.realm.clone(),
+            voters: status.voters.iter().map(|voter| network(voter.node)).collect(),
+            others: others.map(network).collect(),
+            has_lan_timing: self.operator().config().platform.timing == GroupTiming::Lan,
+        }
     }
 
     fn group_facts(&self, status: &RealmStatus) -> GroupFacts {

@@ -32,7 +32,8 @@ pub struct CoordinationConfig {
     /// the lowest id founds the group once it sees this many nodes, including itself, that have never been in
     /// a group. Defaults to 0, which disables this way of founding.
     pub founders_expected: usize,
-    /// Heartbeat and election timeouts. Must be the same on all members.
+    /// Heartbeat and election timeouts. Must be the same on all members. The timeouts grow with
+    /// [`Peers::round_trip`](super::Peers::round_trip).
     pub timing: Timing,
     /// Target number of voters: 1, 3, 5 or 7. Defaults to 3, which tolerates one failure.
     pub voters: usize,

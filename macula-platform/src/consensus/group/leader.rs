@@ -1,6 +1,8 @@
 //! The leader's responsibilities: sessions, membership and version upgrades.
 
+mod location;
 pub(crate) mod manage;
+mod placement;
 pub(crate) mod planner;
 pub(crate) mod silence;
 pub(crate) mod task;

@@ -1,9 +1,10 @@
 //! A fake membership layer and gate, controlled by the test.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
-use macula_proto::{Access, Action, Forbidden, Gate, Liveness, NodeId, Realm};
+use macula_proto::{Access, Action, Forbidden, Gate, Liveness, NetworkInfo, NodeId, Realm};
 use parking_lot::Mutex;
 
 use crate::consensus::group::Peers;
@@ -17,6 +18,9 @@ pub(super) struct Roster {
     pub(super) gone: Nodes,
     /// The nodes among `gone` that left gracefully.
     pub(super) left: Nodes,
+    pub(super) networks: BTreeMap<NodeId, NetworkInfo>,
+    /// The round-trip time between any two nodes.
+    pub(super) round_trip: Option<Duration>,
 }
 
 /// Membership information and access policy, shared by all nodes of a test.
@@ -65,6 +69,14 @@ impl Liveness for FakePeers {
 }
 
 impl Peers for FakePeers {
+    fn networks(&self) -> BTreeMap<NodeId, NetworkInfo> {
+        self.membership.roster.lock().networks.clone()
+    }
+
+    fn round_trip(&self, _id: &NodeId) -> Option<Duration> {
+        self.membership.roster.lock().round_trip
+    }
+
     fn others(&self, _realm: &Realm) -> Vec<NodeId> {
         let membership = self.membership.roster.lock();
         membership

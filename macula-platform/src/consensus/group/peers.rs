@@ -1,11 +1,27 @@
 //! The membership information that coordination needs.
 
-use macula_proto::{Liveness, NodeId, Realm};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use macula_proto::{Liveness, NetworkInfo, NodeId, Realm};
 
 /// A source of peers and their liveness. Methods are called from async tasks and must not block.
 pub trait Peers: Liveness {
     /// Returns the other live nodes of the realm, connected ones first.
     fn others(&self, realm: &Realm) -> Vec<NodeId>;
+
+    /// Returns the position of each live node that is known to be public or private, including this one. The
+    /// leader uses it to spread the voters over sites. It is empty by default and in a mesh on one LAN.
+    fn networks(&self) -> BTreeMap<NodeId, NetworkInfo> {
+        BTreeMap::new()
+    }
+
+    /// Returns the round-trip time to a node, or zero if it has not been measured. The group's timeouts grow
+    /// with it. The default, `None`, keeps the configured timing at any distance.
+    fn round_trip(&self, id: &NodeId) -> Option<Duration> {
+        let _ = id;
+        None
+    }
 
     /// Requests an immediate connection attempt, skipping the backoff, to a node that is considered alive but
     /// is unreachable from this node.

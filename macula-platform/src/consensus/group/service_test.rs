@@ -559,3 +559,6 @@ mod founding;
 
 #[path = "member/former_test.rs"]
 mod former;
+
+#[path = "sites_test.rs"]
+mod sites;

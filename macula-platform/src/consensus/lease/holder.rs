@@ -157,6 +157,11 @@ impl Holder {
         self.session
     }
 
+    /// Returns the time to live that the leader granted.
+    pub const fn ttl(&self) -> Duration {
+        self.ttl
+    }
+
     /// Returns the current lease.
     pub const fn lease(&self) -> Lease {
         self.lease

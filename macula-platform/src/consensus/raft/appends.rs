@@ -14,8 +14,9 @@ use macula_transport::{StreamRx, StreamTx, Transport};
 use openraft::network::RPCTypes;
 use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
 use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
 
-use super::network::{APPEND_TIMEOUT, Link, Rpc, broken, over};
+use super::network::{Link, Rpc, broken, over};
 use super::pace::DEFER_DELAY;
 use super::types::Types;
 use crate::consensus::LogStore;
@@ -62,17 +63,28 @@ impl<'l, T: Transport, S: LogStore, I: Stream<Item = Request> + Send + Unpin + '
 
     /// Sends due requests until a response arrives.
     async fn next(&mut self) -> Option<Answer> {
+        let limit = self.link.append_timeout();
         loop {
             let count = self.unanswered.len();
+            // Leave a draining connection once its responses are in, so that the appends stay in order. The
+            // next append opens a stream on the new connection.
+            let draining = self.stream.as_ref().map(|(tx, _)| tx.draining());
+            let is_draining = draining.as_ref().is_some_and(CancellationToken::is_cancelled);
+            if is_draining && count == 0 {
+                if let Some((mut tx, _)) = self.stream.take() {
+                    let _ = tx.finish();
+                }
+                continue;
+            }
             if self.is_over && count == 0 {
                 // Keep the stream for reuse, since each heartbeat is a separate call.
                 *self.link.appends.get_mut() = self.stream.take();
                 return None;
             }
-            let may_send = !self.is_over && count < UNANSWERED_MAX;
+            let may_send = !self.is_over && !is_draining && count < UNANSWERED_MAX;
             tokio::select! {
                 biased;
-                answer = timeout(APPEND_TIMEOUT, received(&mut self.stream)), if count > 0 => {
+                answer = timeout(limit, received(&mut self.stream)), if count > 0 => {
                     let answer = answer.unwrap_or_else(|_| self.late()).and_then(|frame| self.link.appended(&frame));
                     if is_exact(&mut self.unanswered) || !matches!(answer, Ok(Ok(_))) {
                         return Some(answer);
@@ -81,7 +93,7 @@ impl<'l, T: Transport, S: LogStore, I: Stream<Item = Request> + Send + Unpin + '
                 request = due(self.link, &mut self.requests, self.sent, count == 0), if may_send => {
                     match request {
                         Some(request) => {
-                            let sent = timeout(APPEND_TIMEOUT, self.send(&request)).await;
+                            let sent = timeout(limit, self.send(&request)).await;
                             if let Err(cause) = sent.unwrap_or_else(|_| self.late()) {
                                 return Some(Err(cause));
                             }
@@ -89,6 +101,7 @@ impl<'l, T: Transport, S: LogStore, I: Stream<Item = Request> + Send + Unpin + '
                         None => self.is_over = true,
                     }
                 }
+                () = cancelled(draining), if count == 0 => {}
             }
         }
     }
@@ -113,7 +126,7 @@ impl<'l, T: Transport, S: LogStore, I: Stream<Item = Request> + Send + Unpin + '
     }
 
     fn late<R>(&self) -> Rpc<R> {
-        Err(self.link.timed_out(RPCTypes::AppendEntries, APPEND_TIMEOUT))
+        Err(self.link.timed_out(RPCTypes::AppendEntries, self.link.append_timeout()))
     }
 }
 
@@ -136,6 +149,14 @@ async fn due<T: Transport, S: LogStore>(
         }
     }
     requests.next().await
+}
+
+/// Completes when `token` is cancelled, or never if there is none.
+async fn cancelled(token: Option<CancellationToken>) {
+    match token {
+        Some(token) => token.cancelled().await,
+        None => std::future::pending().await,
+    }
 }
 
 /// Receives the next frame. Cancel-safe.

@@ -26,6 +26,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::codec::NO_NODE;
+use super::group::Timing;
 use super::server::ServeError;
 use super::ticker::Raft;
 use super::types::{Ballot, Position, Types, VoterId};
@@ -62,13 +63,12 @@ impl Claim {
 pub(crate) struct ElectionState {
     /// Time at which the member started.
     since: Instant,
-    /// Time for which a leader is trusted after each contact.
-    lease: Duration,
     state: Arc<Mutex<State>>,
 }
 
 #[derive(Debug, Default)]
 struct State {
+    timing: Timing,
     /// Last contact with the leader, and the end of its lease.
     leader: Option<(Instant, Instant)>,
     /// Time of each voter's last vote response. A member without a leader sends pre-votes continuously.
@@ -92,8 +92,16 @@ pub(super) struct Writing<'a>(&'a ElectionState, Instant);
 
 /// Observations of other members.
 impl ElectionState {
-    pub(super) fn new(lease: Duration) -> Self {
-        Self { since: Instant::now(), lease, state: Arc::default() }
+    pub(super) fn new(timing: Timing) -> Self {
+        Self { since: Instant::now(), state: Arc::new(Mutex::new(State { timing, ..State::default() })) }
+    }
+
+    pub(super) fn timing(&self) -> Timing {
+        self.state.lock().timing
+    }
+
+    pub(super) fn set_timing(&self, timing: Timing) {
+        self.state.lock().timing = timing;
     }
 
     /// Records contact from a leader, unless its ballot is stale. `continues` is `false` if the leader is
@@ -101,7 +109,8 @@ impl ElectionState {
     pub(super) fn note<S: LogStore>(&self, raft: &Raft<S>, ballot: &Ballot, continues: bool) {
         if *ballot >= raft.server_metrics().borrow_watched().vote {
             let now = Instant::now();
-            self.state.lock().leader = Some((now, if continues { now + self.lease } else { now }));
+            let mut state = self.state.lock();
+            state.leader = Some((now, if continues { now + state.timing.lease() } else { now }));
         }
     }
 
@@ -147,7 +156,7 @@ impl ElectionState {
         let metrics = raft.metrics();
         let metrics = metrics.borrow_watched();
         if metrics.current_leader == Some(metrics.id) {
-            return metrics.last_quorum_acked.is_some_and(|acked| acked.elapsed() < self.lease);
+            return metrics.last_quorum_acked.is_some_and(|acked| acked.elapsed() < self.timing().lease());
         }
         self.state.lock().leader.is_some_and(|(_, until)| Instant::now() < until)
     }
@@ -245,7 +254,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn commit_claims_block_shorter_logs_until_they_expire() {
         let position = |index| position_in(wire::RaftPosition { term: 3, index });
-        let heard = ElectionState::new(Duration::ZERO);
+        let heard = ElectionState::new(Timing::LAN);
         assert!(heard.may_lead(None));
         let of_dead = Claim::new(position(20));
         heard.note_claims(vec![of_dead]);

@@ -47,6 +47,24 @@ impl Timing {
     pub(crate) fn lease(self) -> Duration {
         self.election_timeout * 2
     }
+
+    /// Returns how long a member may be silent before it is suspected to be unreachable.
+    pub(crate) fn silence_max(self) -> Duration {
+        (self.heartbeat * MISSED_HEARTBEATS_MAX).max(self.election_timeout)
+    }
+
+    /// Returns the shortest session that can be renewed in time at the distance that this timing was
+    /// [stretched](Self::stretched) for. A renewal takes up to four round trips.
+    pub(crate) fn session_ttl_min(self) -> Duration {
+        self.lease() * 2
+    }
+
+    /// Extends the election timeout for a round-trip time, up to that of [`WAN`](Self::WAN). The heartbeat
+    /// interval is unchanged, so members need not agree on the result.
+    pub(crate) fn stretched(self, round_trip: Duration) -> Self {
+        let needed = round_trip.saturating_mul(ROUND_TRIPS_PER_TIMEOUT).min(Self::WAN.election_timeout);
+        Self { election_timeout: self.election_timeout.max(needed), ..self }
+    }
 }
 
 impl Default for Timing {
@@ -54,6 +72,12 @@ impl Default for Timing {
         Self::LAN
     }
 }
+
+/// Number of missed heartbeats after which a member is suspected to be unreachable.
+const MISSED_HEARTBEATS_MAX: u32 = 3;
+
+/// Number of round trips in an election timeout: one each for the pre-vote, the vote and the first heartbeat.
+const ROUND_TRIPS_PER_TIMEOUT: u32 = 3;
 
 /// Number of Raft log entries between snapshots.
 const ENTRIES_PER_SNAPSHOT: u64 = 10_000;
@@ -172,8 +196,9 @@ fn stop_reason(cause: &Fatal<Types>) -> String {
 fn config(id: GroupId, timing: Timing) -> Result<openraft::Config, GroupError> {
     let config = openraft::Config {
         cluster_name: id.to_string(),
-        // Used only as the timeout for heartbeat responses. Heartbeats are sent by `ticker`.
-        heartbeat_interval: millis(timing.election_timeout) - 1,
+        // Used only as an upper bound on the timeout for heartbeat responses, which `appends` applies.
+        // Heartbeats are sent by `ticker`.
+        heartbeat_interval: millis(timing.stretched(Duration::MAX).election_timeout),
         // Used only as the timeout for votes. Elections are started by `candidacy`.
         election_timeout_min: millis(VOTE_TIMEOUT),
         election_timeout_max: millis(VOTE_TIMEOUT) + 1,
@@ -220,7 +245,7 @@ impl<S: LogStore> Group<S> {
         store: Arc<S>,
         timing: Timing,
     ) -> Result<Self, GroupError> {
-        let heard = ElectionState::new(timing.lease());
+        let heard = ElectionState::new(timing);
         let log = RaftLog::open(key, store.clone())?.noting(heard.clone());
         let state = State::restore(key, store, &log).await?;
         let view = state.view.clone();
@@ -241,7 +266,7 @@ impl<S: LogStore> Group<S> {
         let _ = local.metrics.set(raft.metrics());
         let hearing = heard.clone();
         let entries = log_entries.clone();
-        let ticker = Ticker { raft: raft.clone(), heard: hearing, log_entries: entries, timing };
+        let ticker = Ticker { raft: raft.clone(), heard: hearing, log_entries: entries };
         let panicked = PanicCell::default();
         let ended = panicked.clone();
         let running = raft.clone();
@@ -267,6 +292,16 @@ impl<S: LogStore> Group<S> {
     /// Returns this member's id.
     pub const fn me(&self) -> VoterId {
         self.me
+    }
+
+    /// Returns the timing in effect.
+    pub(crate) fn timing(&self) -> Timing {
+        self.heard.timing()
+    }
+
+    /// Replaces the timing with a [stretched](Timing::stretched) form of the initial one.
+    pub(crate) fn set_timing(&self, timing: Timing) {
+        self.heard.set_timing(timing);
     }
 
     /// Initializes the group with `voters`.

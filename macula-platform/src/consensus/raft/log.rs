@@ -8,7 +8,6 @@ use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{Stream, TryStreamExt as _, stream};
@@ -144,7 +143,7 @@ impl<S: LogStore> RaftLog<S> {
         let end = watch::Sender::new(last.map_or(0, |last: Position| last.index + 1));
         let shared = Shared { ballot, committed, purged, last, recent };
         let shared = Arc::new(Mutex::new(shared));
-        let heard = ElectionState::new(Duration::ZERO);
+        let heard = ElectionState::new(super::Timing::default());
         Ok(Self { group, store, shared, end, heard })
     }
 

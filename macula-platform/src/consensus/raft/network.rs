@@ -74,6 +74,8 @@ pub(crate) struct Links<T, S>(pub(crate) Arc<LocalMember<T, S>>);
 pub(crate) struct Link<T: Transport, S> {
     pub(super) local: Arc<LocalMember<T, S>>,
     pub(super) to: VoterId,
+    /// Whether the link carries only heartbeats.
+    is_heartbeat: bool,
     /// The append stream, kept for reuse. The mutex is never locked and only makes the link `Sync` for
     /// openraft.
     pub(super) appends: Mutex<Option<(T::Tx, T::Rx)>>,
@@ -83,7 +85,11 @@ impl<T: Transport, S: LogStore> RaftNetworkFactory<Types> for Links<T, S> {
     type Network = Link<T, S>;
 
     async fn new_client(&mut self, target: VoterId, _node: &openraft::EmptyNode) -> Link<T, S> {
-        Link { local: self.0.clone(), to: target, appends: Mutex::default() }
+        Link { local: self.0.clone(), to: target, is_heartbeat: false, appends: Mutex::default() }
+    }
+
+    async fn new_heartbeat_client(&mut self, target: VoterId, node: &openraft::EmptyNode) -> Link<T, S> {
+        Link { is_heartbeat: true, ..self.new_client(target, node).await }
     }
 }
 
@@ -107,6 +113,12 @@ fn frame(kind: FrameKind, header: &impl prost::Message) -> Rpc<Frame> {
 impl<T: Transport, S: LogStore> Link<T, S> {
     pub(super) fn timed_out(&self, action: RPCTypes, timeout: Duration) -> RPCError<Types> {
         Timeout { action, id: self.local.me, target: self.to, timeout }.into()
+    }
+
+    /// Returns the timeout for an append. A heartbeat gives up early, because the next one waits for it and
+    /// must arrive before the follower campaigns.
+    pub(super) fn append_timeout(&self) -> Duration {
+        if self.is_heartbeat { self.local.heard.timing().election_timeout } else { APPEND_TIMEOUT }
     }
 
     pub(super) async fn open(&self, first: Frame) -> Rpc<(T::Tx, T::Rx)> {

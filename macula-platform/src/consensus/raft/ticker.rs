@@ -12,7 +12,6 @@ use openraft::metrics::RaftServerMetrics;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 
 use super::candidacy::{self, ElectionState};
-use super::group::Timing;
 use super::state::{LogEntries, State};
 use super::types::Types;
 use crate::consensus::LogStore;
@@ -27,7 +26,6 @@ pub(super) struct Ticker<S: LogStore> {
     pub(super) raft: Raft<S>,
     pub(super) heard: ElectionState,
     pub(super) log_entries: LogEntries<S>,
-    pub(super) timing: Timing,
 }
 
 impl<S: LogStore> Ticker<S> {
@@ -54,7 +52,7 @@ impl<S: LogStore> Ticker<S> {
 
     /// Sends heartbeats. Pauses them while the disk is stalled, so that another voter can take over.
     async fn send_heartbeats(&self) {
-        let mut beats = interval(self.timing.heartbeat);
+        let mut beats = interval(self.heard.timing().heartbeat);
         beats.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut full_since = None;
         loop {
@@ -72,11 +70,10 @@ impl<S: LogStore> Ticker<S> {
 
     /// Campaigns whenever the leader's lease and a random delay pass without a heartbeat.
     async fn follow(&self) {
-        let timeout = self.timing.election_timeout;
         loop {
-            let drawn = timeout + timeout.mul_f64(random_fraction());
+            let factor = 1.0 + random_fraction();
             loop {
-                let due = self.heard.due(drawn);
+                let due = self.heard.due(self.heard.timing().election_timeout.mul_f64(factor));
                 if due <= Instant::now() {
                     break;
                 }

@@ -1,8 +1,9 @@
 //! Connects consensus and shared state to the rest of a node.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::time::Duration;
 
 use macula_diagnostics::events::Layer;
 use macula_membership::{Member, Membership as _};
@@ -11,7 +12,7 @@ use macula_platform::{
     CoordinationConfig, CoordinationEnvironment, Founding, HandoverError, Peers, RedbStore, StoreMetrics,
     StoreOptions, Timing,
 };
-use macula_proto::{Clock, Liveness as _, NodeId, Realm};
+use macula_proto::{Clock, Liveness, NetworkInfo, NodeId, Reachability, Realm};
 use macula_transport::{HangUp as _, TokioClock, Transport as _};
 use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
@@ -58,7 +59,10 @@ impl Groups {
         let environment = CoordinationEnvironment {
             transport: core.transport.clone(),
             store: Arc::new(NodeStore::new(store.clone(), core.transport.is_in_process())),
-            peers: core.peer_view.clone(),
+            peers: Arc::new(GroupPeers {
+                view: core.peer_view.clone(),
+                adapts_timing: config.platform.timing == GroupTiming::Auto,
+            }),
             clock: boot_clock(core, start_options),
             gate: start_options.gate.clone(),
             seed,
@@ -185,6 +189,12 @@ impl Peers for PeerView {
         others
     }
 
+    fn networks(&self) -> BTreeMap<NodeId, NetworkInfo> {
+        let members = self.membership.members();
+        let networks = members.iter().filter_map(|member| Some((member.id(), member.network()?)));
+        networks.filter(|(_, info)| info.reachability != Reachability::Local).collect()
+    }
+
     fn insist(&self, id: &NodeId) {
         if !self.is_gone(id) && !self.transport.is_connected(id) {
             self.transport.is_back(id);
@@ -194,6 +204,53 @@ impl Peers for PeerView {
     fn reconnect(&self, id: &NodeId) {
         self.transport.hang_up_if_dead(id);
         self.insist(id);
+    }
+}
+
+/// The node's view of its peers, with round-trip times if `platform.timing` is `auto`.
+struct GroupPeers {
+    view: Arc<PeerView>,
+    adapts_timing: bool,
+}
+
+impl Liveness for GroupPeers {
+    fn is_gone(&self, id: &NodeId) -> bool {
+        self.view.is_gone(id)
+    }
+
+    fn has_left(&self, id: &NodeId) -> bool {
+        self.view.has_left(id)
+    }
+
+    fn is_present(&self, id: &NodeId) -> bool {
+        self.view.is_present(id)
+    }
+
+    fn is_suspect(&self, id: &NodeId) -> bool {
+        self.view.is_suspect(id)
+    }
+}
+
+impl Peers for GroupPeers {
+    fn others(&self, realm: &Realm) -> Vec<NodeId> {
+        self.view.others(realm)
+    }
+
+    fn networks(&self) -> BTreeMap<NodeId, NetworkInfo> {
+        self.view.networks()
+    }
+
+    fn round_trip(&self, id: &NodeId) -> Option<Duration> {
+        let quic = self.view.transport.as_quic().filter(|_| self.adapts_timing)?;
+        Some(quic.path_to(id).map_or(Duration::ZERO, |path| path.rtt))
+    }
+
+    fn insist(&self, id: &NodeId) {
+        self.view.insist(id);
+    }
+
+    fn reconnect(&self, id: &NodeId) {
+        self.view.reconnect(id);
     }
 }
 

@@ -16,10 +16,7 @@ use crate::consensus::raft::{Group, GroupError, GroupStatus};
 use crate::consensus::{LogStore, VoterId};
 
 /// Timeout for a leadership transfer.
-const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// Number of missed heartbeats after which a voter is suspected to be dead.
-const MISSED_HEARTBEATS_MAX: u32 = 3;
+pub(super) const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Maximum number of nodes prompted at once to replace a departing voter.
 const PROMPTED_MAX: usize = 3;
@@ -95,7 +92,10 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
                         step => step.map(|step| Some((node, step))).map_err(ManageError::from),
                     }
                 }
-                Manage::Transfer(Some(to)) if to == status.me.node => Ok(None),
+                Manage::Transfer(Some(to)) if to == status.me.node => {
+                    self.planner.pin_leader(status.term);
+                    Ok(None)
+                }
                 Manage::Transfer(to) => return self.transfer(to, &status, answer, Ok(())),
             }
         } else {
@@ -140,7 +140,7 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
         self.stepping = true;
         let group = self.group.clone();
         let agent = self.agent.clone();
-        let timeout = self.agent.config.timing.heartbeat * MISSED_HEARTBEATS_MAX;
+        let timeout = self.group.timing().silence_max();
         self.work.spawn(async move {
             if let Step::SetVoters(rest) = &step
                 && !has_quorum_of(&group, rest, timeout).await
@@ -196,22 +196,35 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
             return;
         };
         let group = self.group.clone();
+        let agent = self.agent.clone();
         self.work.spawn(async move {
-            Done::Step(Some(answer), group.transfer(successor, TRANSFER_TIMEOUT).await.and(then))
+            let transferred = group.transfer(successor, TRANSFER_TIMEOUT).await;
+            if let Some(to) = to.filter(|_| transferred.is_ok()) {
+                // Repeat the request to the new leader, so that it knows that an operator chose it.
+                call(agent, to, RequestBody::Manage(Manage::Transfer(Some(to))));
+            }
+            Done::Step(Some(answer), transferred.and(then))
         });
         self.stepping = true;
     }
 
-    /// Picks the transfer target: `to` if given, otherwise the responsive voter with the longest log.
+    /// Picks the transfer target: `to` if given, otherwise the responsive voter with the longest log,
+    /// preferring those that are not private.
     fn successor(&self, to: Option<NodeId>, status: &GroupStatus) -> Option<VoterId> {
         let peers = &self.agent.env.peers;
         let heard = self.group.heard();
-        let timeout = self.agent.config.timing.heartbeat * MISSED_HEARTBEATS_MAX;
+        let timeout = self.group.timing().silence_max();
         let answers = |voter: &VoterId| heard.get(voter).copied().flatten().is_some_and(|age| age <= timeout);
         let others = status.voters.iter().filter(|voter| **voter != status.me && !peers.is_gone(&voter.node));
         others
             .filter(|voter| to.is_none_or(|to| voter.node == to))
-            .max_by_key(|voter| (answers(voter), status.matched.get(voter).copied().flatten()))
+            .max_by_key(|voter| {
+                (
+                    answers(voter),
+                    !self.planner.is_private(voter),
+                    status.matched.get(voter).copied().flatten(),
+                )
+            })
             .copied()
     }
 }

@@ -14,12 +14,18 @@
 //!
 //! A dead voter is replaced within seconds, since a second failure could cost the quorum. It is demoted to a
 //! learner, so that it can replace another voter if it returns.
+//!
+//! Once a node is known to be public or private, [`sites`] chooses the voters instead. It may also demote
+//! voters without a replacement, if the group would otherwise depend on a private site.
+
+mod sites;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use macula_proto::{NodeId, Timestamp};
 
+use self::sites::Sites;
 use crate::consensus::group::peers::Peers;
 use crate::consensus::raft::{GroupStatus, VoterId};
 
@@ -106,6 +112,8 @@ pub(crate) enum Step {
     ReplaceVoters(BTreeSet<VoterId>),
     /// Removes learners.
     RemoveLearners(BTreeSet<VoterId>),
+    /// Transfers leadership.
+    Transfer(VoterId),
 }
 
 /// The reason for declining an operator's change.
@@ -148,6 +156,7 @@ pub(crate) struct Planner {
     invited: BTreeSet<NodeId>,
     /// Nodes that an operator removed, according to the replicated state. Their offers are ignored.
     dismissed: BTreeSet<NodeId>,
+    sites: Sites,
 }
 
 impl Planner {
@@ -166,6 +175,7 @@ impl Planner {
             unresponsive,
             invited,
             dismissed,
+            sites: Sites::default(),
         }
     }
 
@@ -226,6 +236,7 @@ impl Planner {
         is_there: bool,
     ) -> Result<(), Unwilling> {
         if status.voters.iter().any(|voter| voter.node == node) {
+            self.sites.pinned.insert(node);
             return Ok(());
         }
         if status.voters.len() >= VOTERS_MAX {
@@ -235,6 +246,7 @@ impl Planner {
             return Err(Unwilling::Absent(node));
         }
         self.invited.insert(node);
+        self.sites.pinned.insert(node);
         Ok(())
     }
 
@@ -313,11 +325,16 @@ impl Planner {
         self.note(now, status, &presence);
         let mut ready: Vec<VoterId> =
             status.learners.iter().filter(|learner| self.is_ready(learner, status)).copied().collect();
-        ready.sort_by_key(|learner| self.present.get(learner));
-        self.replacement(now, status, &ready)
-            .or_else(|| self.growth(status, &ready))
-            .or_else(|| self.newcomer(status))
-            .or_else(|| self.remove_stale_learners(now, status, is_gone))
+        self.note_sites(now, status, &presence);
+        ready.sort_by_key(|learner| (self.is_private(learner), self.present.get(learner)));
+        let step = if self.places_by_site(status) {
+            self.invitation(status, &ready).or_else(|| self.plan_by_site(now, status, &presence))
+        } else {
+            self.replacement(now, status, &ready)
+                .or_else(|| self.invitation(status, &ready))
+                .or_else(|| self.growth(status, &ready))
+        };
+        step.or_else(|| self.newcomer(status)).or_else(|| self.remove_stale_learners(now, status, is_gone))
     }
 
     /// Updates the liveness of all members.
@@ -365,16 +382,17 @@ impl Planner {
         has_log && self.present.contains_key(learner) && !self.gone.contains_key(learner)
     }
 
+    /// Returns whether an absent voter's grace period is over.
+    fn is_due(&self, now: Timestamp, voter: &VoterId) -> bool {
+        let Some(gone) = self.gone.get(voter) else { return false };
+        let timeout = if gone.presence == Presence::Left { LEFT_REPLACE_DELAY } else { DEAD_MAX };
+        let is_over = now.since(gone.since) >= timeout.min(self.replace_after);
+        is_over || self.departing.contains_key(&voter.node) || self.has_other_store(voter)
+    }
+
     /// Replaces an absent voter with a learner that has caught up.
     fn replacement(&self, now: Timestamp, status: &GroupStatus, ready: &[VoterId]) -> Option<Step> {
-        let is_due = |voter: &VoterId| {
-            let gone = self.gone.get(voter)?;
-            let timeout = if gone.presence == Presence::Left { LEFT_REPLACE_DELAY } else { DEAD_MAX };
-            let is_over = now.since(gone.since) >= timeout.min(self.replace_after);
-            let is_departing = self.departing.contains_key(&voter.node);
-            (is_over || is_departing || self.has_other_store(voter)).then_some(*voter)
-        };
-        let gone = status.voters.iter().find_map(is_due)?;
+        let gone = *status.voters.iter().find(|voter| self.is_due(now, voter))?;
         // Prefer a learner on the same node.
         let new = ready.iter().find(|learner| learner.node == gone.node).or_else(|| ready.first())?;
         let mut voters = status.voters.clone();
@@ -385,12 +403,15 @@ impl Planner {
         Some(if is_lost { Step::SetVoters(voters) } else { Step::ReplaceVoters(voters) })
     }
 
+    /// Promotes a learner that an operator asked for.
+    fn invitation(&self, status: &GroupStatus, ready: &[VoterId]) -> Option<Step> {
+        let invited = ready.iter().find(|learner| self.invited.contains(&learner.node))?;
+        Some(Step::SetVoters(status.voters.iter().chain([invited]).copied().collect()))
+    }
+
     /// Promotes learners to reach the next odd number of voters. An even number adds no fault tolerance.
     fn growth(&self, status: &GroupStatus, ready: &[VoterId]) -> Option<Step> {
         let have = status.voters.len();
-        if let Some(invited) = ready.iter().find(|learner| self.invited.contains(&learner.node)) {
-            return Some(Step::SetVoters(status.voters.iter().chain([invited]).copied().collect()));
-        }
         let more = if have.is_multiple_of(2) { 1 } else { 2 };
         if have + more > self.wanted || ready.len() < more {
             return None;

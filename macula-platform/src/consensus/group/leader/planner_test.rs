@@ -390,3 +390,6 @@ fn needed_voter_departs_only_after_its_replacement() {
     assert_eq!(planner.plan(at(0), &learning, all_here), Some(Step::ReplaceVoters(set(&[1, 2, 4]))));
     assert_eq!(planner.plan(at(3), &learning, all_here), None, "the departure request has expired");
 }
+
+#[path = "planner/sites_test.rs"]
+mod by_site;

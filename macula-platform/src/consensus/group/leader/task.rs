@@ -3,10 +3,11 @@
 //! On the leader, it renews and expires sessions, manages the membership, trims old log entries, and resumes
 //! granting locks and elections after a recovery.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use macula_proto::{NodeId, Timestamp, report};
+use macula_proto::{NetworkInfo, NodeId, Timestamp, report};
 use macula_transport::Transport;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{mpsc, oneshot};
@@ -14,7 +15,8 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::consensus::group::leader::manage::{ManageError, ReplySender};
+use crate::consensus::group::config::Founding;
+use crate::consensus::group::leader::manage::{ManageError, ReplySender, TRANSFER_TIMEOUT};
 use crate::consensus::group::leader::planner::{Planner, Presence, Step};
 use crate::consensus::group::leader::silence::{ReachabilityChange, Silence};
 use crate::consensus::group::member::agent::{Agent, Member};
@@ -49,6 +51,10 @@ const SHORT_TTL_HEARTBEATS: u32 = 4;
 /// For this many heartbeats after a failover, keep-alives trigger an immediate quorum round, since leases are
 /// close to expiry.
 const FAILOVER_HEARTBEATS: u32 = 2;
+
+/// Round-trip time assumed at least between a private site and any other, since the queues of home and mobile
+/// uplinks add sudden delays.
+const UPLINK_ROUND_TRIP_MIN: Duration = Duration::from_millis(80);
 
 /// A request to the [`LeaderTask`].
 pub(crate) enum LeaderRequest {
@@ -89,7 +95,7 @@ pub(crate) struct LeaderTask<T: Transport, S: LogStore> {
     pub(super) planner: Planner,
     silence: Silence,
     /// Reply channels of pending keep-alives.
-    waiting: std::collections::BTreeMap<Ticket, oneshot::Sender<KeptAlive>>,
+    waiting: BTreeMap<Ticket, oneshot::Sender<KeptAlive>>,
     tickets: u64,
     pub(super) work: JoinSet<Done>,
     /// The term in which this member is the leader, if any. It is set when the read barrier for the term
@@ -113,7 +119,10 @@ pub(crate) struct LeaderTask<T: Transport, S: LogStore> {
 impl<T: Transport, S: LogStore> LeaderTask<T, S> {
     pub(crate) fn new(agent: Arc<Agent<T, S>>, group: Group<S>) -> Self {
         let config = &agent.config;
-        let planner = Planner::new(config.voters, config.replace_after);
+        let mut planner = Planner::new(config.voters, config.replace_after);
+        if let Founding::With(founders) = &config.founding {
+            planner.pin_founders(founders.clone());
+        }
         Self {
             agent,
             group,
@@ -405,9 +414,34 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
         }
     }
 
+    /// Adapts the timeouts to the most distant member that this one exchanges heartbeats or votes with.
+    fn adapt_timing(&self, networks: &BTreeMap<NodeId, NetworkInfo>) {
+        let site = |node: &NodeId| networks.get(node).and_then(|info| info.site);
+        let own_site = site(&self.agent.me());
+        let round_trip = |member: VoterId| {
+            let measured = self.agent.env.peers.round_trip(&member.node)?;
+            let crosses_uplink = site(&member.node) != own_site;
+            Some(if crosses_uplink { measured.max(UPLINK_ROUND_TRIP_MIN) } else { measured })
+        };
+        let longest = self.group.heard().into_keys().filter_map(round_trip).max();
+        self.group.set_timing(self.agent.config.timing.stretched(longest.unwrap_or_default()));
+    }
+
+    /// Prompts nodes that would be better voters to offer themselves. Otherwise a node that does not use the
+    /// group would never do so.
+    fn prompt_candidates(&mut self) {
+        let env = &self.agent.env;
+        let others = || env.peers.others(&self.agent.realm);
+        for node in self.planner.nodes_to_prompt(env.clock.now(), others) {
+            call(self.agent.clone(), node, RequestBody::Discover);
+        }
+    }
+
     /// Plans the next membership change and proposes time-driven commands.
     pub(super) fn manage_members(&mut self) {
         self.probe_silent_members();
+        let networks = self.agent.env.peers.networks();
+        self.adapt_timing(&networks);
         if self.leading.is_none() {
             return;
         }
@@ -415,6 +449,7 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
         self.update_dismissed();
         let env = &self.agent.env;
         let status = self.group.status();
+        self.planner.update_networks(networks);
         if !self.stepping && self.failed_at.is_none_or(|failed| failed.elapsed() >= STEP_RETRY_DELAY) {
             let peers = env.peers.clone();
             let heard = self.group.heard();
@@ -427,6 +462,7 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
             if let Some(step) = self.planner.plan(env.clock.now(), &status, presence) {
                 self.step(step);
             }
+            self.prompt_candidates();
         }
         self.upgrade();
         if let Some(command) = self.due().filter(|_| !self.deciding) {
@@ -527,6 +563,7 @@ pub(super) async fn apply_step<S: LogStore>(group: &Group<S>, step: Step) -> Res
         Step::SetVoters(voters) => group.set_voters(voters).await,
         Step::ReplaceVoters(voters) => group.replace_voters(voters).await,
         Step::RemoveLearners(learners) => group.remove_learners(learners).await,
+        Step::Transfer(to) => group.transfer(to, TRANSFER_TIMEOUT).await,
     }
 }
 

@@ -71,6 +71,14 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
                 return Ok(refusal.into());
             }
         }
+        if let Request::OpenSession { ttl, .. } = &mut request {
+            // Renewals that cross the internet would arrive too late for a short lease.
+            let round_trip = self.env.peers.round_trip(&from).unwrap_or_default();
+            let timing = member.group.timing().stretched(round_trip);
+            if timing != self.config.timing {
+                *ttl = timing.session_ttl_min().max(*ttl);
+            }
+        }
         let stamp = self.env.clock.unix();
         self.propose(member, &Command::Asked { by: from, stamp, request }).await
     }

@@ -228,7 +228,7 @@ impl<T: Transport, S: LogStore> Client<T, S> {
                 match effect {
                     HolderEffect::Send(keep_alive) => {
                         let agent = self.agent.clone();
-                        let ttl = self.agent.config.session_ttl;
+                        let ttl = holder.ttl();
                         answers.spawn(async move {
                             let reply = agent.call(RequestBody::KeepAlive(keep_alive), ttl).await.ok()?;
                             KeptAlive::decode(reply.answer).ok()

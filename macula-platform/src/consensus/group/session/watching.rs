@@ -27,6 +27,9 @@ const CONTACT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Interval at which a member that has lost contact checks whether contact is restored.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(100);
 
+/// Time for which a watch on a draining connection stays open beside its successor.
+const OVERLAP: Duration = Duration::from_secs(1);
+
 /// Maximum number of watch streams per node. A node needs one, or briefly two while it reconnects.
 const STREAMS_OF_NODE_MAX: usize = 4;
 
@@ -252,15 +255,38 @@ impl<T: Transport, S: LogStore> Client<T, S> {
         }
     }
 
+    /// Watches through `node`, and moves to the new connection whenever the old one starts draining.
     async fn watch_at(&self, node: NodeId, group: GroupId) {
+        let mut stream = self.watch_stream(node, group).await;
+        while let Some((tx, mut rx)) = stream {
+            // A new stream starts with the state of elections and logs, but does not repeat lock grants.
+            let overlap = tokio::time::timeout(OVERLAP, async move {
+                // The member ends the watch when this half is dropped.
+                let _tx = tx;
+                while let Ok(Some(frame)) = rx.recv().await {
+                    if let Ok(change @ Change::Lock { .. }) = change_in(&frame) {
+                        self.apply_change(&change);
+                    }
+                }
+            });
+            let mut next = std::pin::pin!(self.watch_stream(node, group));
+            stream = tokio::select! {
+                ended = &mut next => ended,
+                _ = overlap => next.await,
+            };
+        }
+    }
+
+    /// Receives changes on one stream. Returns the stream if it is still open but its connection is draining.
+    async fn watch_stream(&self, node: NodeId, group: GroupId) -> Option<(T::Tx, T::Rx)> {
         let mut fresh = self.watched.fresh();
-        let Ok(frames) = self.interest().to_frames(&self.agent.realm, group) else { return };
-        let mut frames = frames.into_iter();
-        let Some(first) = frames.next() else { return };
+        let mut frames = self.interest().to_frames(&self.agent.realm, group).ok()?.into_iter();
+        let first = frames.next()?;
         let Ok((mut tx, mut rx)) = self.agent.env.transport.stream(node, first).await else {
             self.agent.state.lock().participation.forget_leader();
-            return;
+            return None;
         };
+        let draining = tx.draining();
         self.watched.begin(group);
         let sending_changes = async {
             loop {
@@ -290,9 +316,11 @@ impl<T: Transport, S: LogStore> Client<T, S> {
             self.agent.state.lock().participation.forget_leader();
         };
         tokio::select! {
-            () = sending_changes => {}
-            () = listening => {}
-            () = self.agent.until_lost(node) => {}
+            () = sending_changes => return None,
+            () = listening => return None,
+            () = self.agent.until_lost(node) => return None,
+            () = draining.cancelled() => {}
         }
+        Some((tx, rx))
     }
 }

@@ -44,9 +44,6 @@ const STALE_ANSWER: Duration = Duration::from_secs(2);
 /// Maximum number of cached probe results.
 const PROBE_RESULTS_MAX: usize = 32;
 
-/// Number of missed heartbeats after which a member has lost contact with its leader.
-const BEATS_MISSED: u32 = 3;
-
 /// Delay before trying an additional forwarder.
 const NEXT_ROUTE_DELAY: Duration = Duration::from_millis(25);
 
@@ -148,10 +145,9 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
 
     /// Returns whether `node` is this member's leader and its heartbeats have stopped.
     pub(crate) fn has_lost_leader(&self, node: &NodeId) -> bool {
-        let bound = self.config.timing.heartbeat * BEATS_MISSED;
         self.member().is_some_and(|member| {
             member.group.leader().is_some_and(|leader| leader.node == *node)
-                && member.group.time_since_contact() >= bound
+                && member.group.time_since_contact() >= member.group.timing().silence_max()
         })
     }
 
@@ -175,7 +171,8 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     pub(crate) async fn probe(&self, node: NodeId) -> bool {
         let reach = &self.pipeline.reach;
         let is_stale = self.pipeline.reach.is_stale(&node);
-        let brief = self.config.timing.lease().min(REPLY_TIMEOUT / 2);
+        let round_trip = self.env.peers.round_trip(&node).unwrap_or_default();
+        let brief = self.config.timing.stretched(round_trip).lease().min(REPLY_TIMEOUT / 2);
         let timeout = if is_stale { STALE_ANSWER } else { brief };
         let body = self.envelope(RequestBody::Discover);
         let is_reached =

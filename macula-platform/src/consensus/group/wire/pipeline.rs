@@ -153,8 +153,9 @@ async fn send_all(
     loop {
         tokio::select! {
             biased;
+            // Checked first, since a steady flow of requests would keep the stream on the old connection.
+            () = draining.cancelled(), if !asked.is_closed() => asked.close(),
             count = asked.recv_many(&mut together, BATCH_MAX) => if count == 0 { break },
-            () = draining.cancelled() => asked.close(),
             () = tokio::time::sleep(LINGER) => asked.close(),
         }
         let mut batch = FrameBatch::default();

@@ -1,0 +1,209 @@
+//! Chooses the voters of a group whose members are in several sites.
+//!
+//! Nodes behind one NAT share an uplink and fail together. A set of voters is therefore rated first by the
+//! harm that one site's outage does, and only then by its size and by its number of private nodes:
+//!
+//! | Nodes | Voters |
+//! |---|---|
+//! | three servers, any homes | the servers |
+//! | two servers, any homes | the servers and one private node |
+//! | one server, two or more homes | the server and one node each of two homes |
+//! | one server, one home | the server alone |
+//!
+//! Votes move only if the rating strictly improves, so the moves come to an end.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+use crate::consensus::VoterId;
+use crate::consensus::group::leader::location::Location;
+use crate::consensus::group::leader::planner::Step;
+
+/// A candidate's relation to the group. Among equals, the earliest variant is chosen.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Seat {
+    Leader,
+    Voter,
+    /// A voter that does not respond, but is not yet due for replacement.
+    SilentVoter,
+    /// A learner that has caught up.
+    Ready,
+    /// A learner that is catching up.
+    Learning,
+    /// A node outside the group.
+    Outside,
+    /// A voter that is due for replacement.
+    LostVoter,
+}
+
+/// A node that has a vote or could get one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Candidate {
+    pub(super) id: VoterId,
+    pub(super) location: Location,
+    pub(super) seat: Seat,
+    /// Whether an operator chose this node, so that it keeps its vote while it is alive.
+    pub(super) is_pinned: bool,
+}
+
+impl Candidate {
+    fn votes(&self) -> bool {
+        matches!(self.seat, Seat::Leader | Seat::Voter | Seat::SilentVoter | Seat::LostVoter)
+    }
+
+    fn is_lost(&self) -> bool {
+        self.seat == Seat::LostVoter
+    }
+
+    fn must_vote(&self) -> bool {
+        self.is_pinned && self.votes() && !self.is_lost()
+    }
+
+    fn shares_site(&self, other: &Self) -> bool {
+        self.id == other.id || self.location.site.is_some() && self.location.site == other.location.site
+    }
+}
+
+/// The worst effect of one site's outage, from best to worst.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Exposure {
+    /// The group survives the outage of any site.
+    None,
+    /// The group stops without a site that has a public voter.
+    PublicSite,
+    /// The group stops without a private site.
+    PrivateSite,
+    /// A private site holds the majority although a public node could vote.
+    PrivateMajority,
+}
+
+/// The rating of a set of voters. Fields are in order of importance, and lower is better.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Rating {
+    exposure: Exposure,
+    size: Reverse<usize>,
+    lost: usize,
+    private: usize,
+    /// Number of ordered pairs of voters that share a site.
+    crowding: usize,
+}
+
+/// All voters and all nodes that could replace them.
+#[derive(Clone, Debug)]
+pub(super) struct Placement {
+    pub(super) candidates: Vec<Candidate>,
+    /// Maximum number of voters.
+    pub(super) wanted: usize,
+}
+
+impl Placement {
+    /// Returns the next change towards the best voters among the members that have caught up.
+    pub(super) fn next_move(&self) -> Option<Step> {
+        let voters = self.voters();
+        let target = self.best(|candidate| candidate.votes() || candidate.seat == Seat::Ready)?;
+        let incoming: Vec<_> = target.iter().filter(|candidate| !candidate.votes()).copied().collect();
+        let outgoing = voters.iter().filter(|voter| !target.contains(voter) && voter.seat != Seat::Leader);
+        let swaps = outgoing.flat_map(|old| incoming.iter().map(move |new| (old, new)));
+        let swap = swaps.map(|(old, new)| -> Vec<_> {
+            voters.iter().filter(|voter| *voter != old).chain([new]).copied().collect()
+        });
+        let next = if target.len() > voters.len() {
+            let more = if voters.len().is_multiple_of(2) { 1 } else { 2 };
+            voters.iter().chain(incoming.iter().take(more)).copied().collect()
+        } else if let Some(swapped) = swap.min_by_key(|swapped| self.rate(swapped)) {
+            swapped
+        } else if target.iter().any(|voter| voter.seat == Seat::Leader) {
+            target
+        } else if let Some(successor) = target.iter().find(|voter| voter.seat == Seat::Voter) {
+            // A leader cannot demote itself, so its successor completes the move.
+            return Some(Step::Transfer(successor.id));
+        } else {
+            // The successor needs a vote before it can lead.
+            voters.iter().chain([incoming.first()?]).copied().collect()
+        };
+        // A change that the new voters cannot commit would stall the group.
+        let responsive = next.iter().filter(|voter| !voter.is_lost() && voter.seat != Seat::SilentVoter);
+        (responsive.count() * 2 > next.len()).then(|| Step::ReplaceVoters(ids(&next)))
+    }
+
+    /// Returns the best voters among all candidates, or nothing if the present ones are as good.
+    pub(super) fn goal(&self) -> BTreeSet<VoterId> {
+        ids(&self.best(|_| true).unwrap_or_default())
+    }
+
+    fn voters(&self) -> Vec<Candidate> {
+        self.candidates.iter().filter(|candidate| candidate.votes()).copied().collect()
+    }
+
+    /// Returns the best set of available candidates, if it is better than the present voters.
+    fn best(&self, is_available: impl Fn(&Candidate) -> bool) -> Option<Vec<Candidate>> {
+        let voters = self.voters();
+        let present = self.rate(&voters);
+        let available: Vec<_> = self.candidates.iter().copied().filter(is_available).collect();
+        let pinned = voters.iter().filter(|voter| voter.must_vote()).count();
+        // Fewer voters mean fewer copies of each write, which only independence from a private site is worth.
+        let may_shrink = present.exposure >= Exposure::PrivateSite;
+        let sizes = (1..=self.wanted.min(available.len())).step_by(2);
+        sizes
+            .filter(|size| *size >= pinned && (may_shrink || *size >= voters.len()))
+            .map(|size| choose(available.clone(), size))
+            .min_by_key(|chosen| self.rate(chosen))
+            .filter(|chosen| self.rate(chosen) < present)
+    }
+
+    fn rate(&self, voters: &[Candidate]) -> Rating {
+        let live: Vec<_> = voters.iter().filter(|voter| !voter.is_lost()).collect();
+        let has_public = self.candidates.iter().any(|node| !node.location.is_private && !node.is_lost());
+        let mut exposure = Exposure::None;
+        let mut crowding = 0;
+        for voter in &live {
+            let site: Vec<_> = live.iter().filter(|other| other.shares_site(voter)).collect();
+            let of_site = if (live.len() - site.len()) * 2 > voters.len() {
+                Exposure::None
+            } else if site.iter().any(|other| !other.location.is_private) {
+                Exposure::PublicSite
+            } else if has_public && site.len() * 2 > voters.len() {
+                Exposure::PrivateMajority
+            } else {
+                Exposure::PrivateSite
+            };
+            exposure = exposure.max(of_site);
+            crowding += site.len() - 1;
+        }
+        Rating {
+            exposure,
+            size: Reverse(voters.len()),
+            lost: voters.len() - live.len(),
+            private: live.iter().filter(|voter| voter.location.is_private).count(),
+            crowding,
+        }
+    }
+}
+
+/// Picks `size` candidates, one at a time. No site gets a majority while another site has a candidate left.
+fn choose(mut available: Vec<Candidate>, size: usize) -> Vec<Candidate> {
+    let mut chosen: Vec<Candidate> = Vec::new();
+    for _ in 0..size {
+        let order = |candidate: &&Candidate| {
+            let neighbours = chosen.iter().filter(|other| other.shares_site(candidate)).count();
+            let makes_majority = (neighbours + 1) * 2 > size;
+            let is_private = candidate.location.is_private;
+            (
+                !candidate.must_vote(),
+                candidate.is_lost(),
+                makes_majority,
+                is_private,
+                neighbours,
+                candidate.seat,
+            )
+        };
+        let Some(next) = available.iter().min_by_key(order).copied() else { break };
+        available.retain(|candidate| candidate.id != next.id);
+        chosen.push(next);
+    }
+    chosen
+}
+
+fn ids(candidates: &[Candidate]) -> BTreeSet<VoterId> {
+    candidates.iter().map(|candidate| candidate.id).collect()
+}
