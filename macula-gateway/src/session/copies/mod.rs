@@ -14,6 +14,7 @@ mod find;
 mod fuzzing;
 mod note;
 mod peer;
+mod ranking;
 mod snapshot;
 mod trust;
 
@@ -24,7 +25,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use bytes::Bytes;
-use macula::gateway::SESSIONS_PROCEDURE;
+use macula::gateway::{SESSIONS_PROCEDURE, member_networks};
 use macula::rpc::RegisterOptions;
 use macula::{Call, HandlerError, Node, NodeId, Reply};
 use parking_lot::Mutex;
@@ -37,6 +38,7 @@ pub(crate) use snapshot::Snapshot;
 
 use self::note::Request;
 use self::peer::{Peer, Written};
+use self::ranking::Ranking;
 use self::trust::Gateway;
 use crate::session::Sessions;
 
@@ -80,8 +82,9 @@ pub(crate) struct Copies(Arc<Inner>);
 
 struct Inner {
     node: Node,
-    /// All other gateways, the nearest first.
+    /// All other gateways, in order of preference for this one's sessions.
     gateways: watch::Sender<Vec<NodeId>>,
+    ranking: Mutex<Ranking>,
     /// Those that have copies of this one's sessions.
     peers: Mutex<BTreeMap<NodeId, Arc<Peer>>>,
     has_peers: AtomicBool,
@@ -100,6 +103,7 @@ impl Copies {
         Self(Arc::new(Inner {
             node,
             gateways: watch::Sender::default(),
+            ranking: Mutex::default(),
             peers: Mutex::default(),
             has_peers: AtomicBool::new(false),
             rest: Mutex::default(),
@@ -175,8 +179,13 @@ impl Copies {
         listed.retain(|id, instance| instances.get(id) == Some(instance));
         let named = providers.into_iter().flatten().map(|provider| provider.contact.id);
         listed.extend(named.filter_map(|id| instances.get(&id).map(|instance| (id, *instance))));
-        let mut gateways: Vec<NodeId> = listed.keys().copied().filter(|id| *id != node.node_id()).collect();
-        gateways.sort_by_key(|id| distance(&node.node_id(), id));
+        let networks = member_networks(node);
+        let live = listed.keys().copied().chain([node.node_id()]);
+        let gateways = {
+            let mut ranking = self.0.ranking.lock();
+            ranking.update(live.map(|id| (id, networks.get(&id).cloned())));
+            ranking.replicas_for(&node.node_id())
+        };
         let (chosen, rest) = gateways.split_at(COPIES.min(gateways.len()));
         self.0.gateways.send_replace(gateways.clone());
         self.choose(chosen, &instances, sessions);
@@ -231,12 +240,10 @@ impl Copies {
         (has_lost_some, new)
     }
 
-    /// How many other gateways are nearer to one than this is: the nearest have copies of its sessions, and the first of them goes on with
-    /// them when it is gone.
+    /// Returns this gateway's rank for the sessions of `home`. The first [`COPIES`] gateways replicate them, and
+    /// the very first takes them over when `home` is gone.
     fn rank(&self, home: &NodeId) -> usize {
-        let own = distance(home, &self.0.node.node_id());
-        let gateways = self.0.gateways.borrow();
-        gateways.iter().filter(|id| *id != home && distance(home, id) < own).count()
+        self.0.ranking.lock().rank(home, &self.0.node.node_id())
     }
 
     /// Tells those that have copies. `note` is made if there is one.
@@ -278,11 +285,6 @@ impl Copies {
             }
         }
     }
-}
-
-/// How near two nodes are, in an order that differs from node to node.
-fn distance(one: &NodeId, other: &NodeId) -> [u8; 32] {
-    std::array::from_fn(|at| one.as_bytes()[at] ^ other.as_bytes()[at])
 }
 
 /// Answers another gateway.
