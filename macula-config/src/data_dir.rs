@@ -18,6 +18,7 @@
 //!  ├── groups.redb.stamp      records their version, so that a restored backup is detected
 //!  ├── groups.redb.reserve    empty space that is released when the disk is full
 //!  ├── state.redb             shared state, including replicas held for other nodes
+//!  ├── state.role             whether a node behind a NAT is a replica of shared state
 //!  ├── gateway.redb           sessions of gateway clients
 //!  └── *.redb.damaged*        unreadable databases that were replaced
 //!
@@ -283,6 +284,11 @@ impl DataDir {
     /// Returns the path of the database for shared state.
     pub fn state_file(&self) -> PathBuf {
         self.path.join("state.redb")
+    }
+
+    /// Returns the path of the file that records the role in shared state of a node behind a NAT.
+    pub fn state_role_file(&self) -> PathBuf {
+        self.path.join("state.role")
     }
 }
 

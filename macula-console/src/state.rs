@@ -1,13 +1,15 @@
 //! Handlers for shared state. The logic shared with the gateway is in [`macula_http::state`].
 
+use axum::Json;
 use macula::Node;
-use macula::state::ObjectInfo;
+use macula::state::{ObjectInfo, ObjectList};
 use macula_http::state::{self, content, size};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-use crate::answer::{Document, LINES_MAX, Stream, json, send};
+use crate::answer::{Document, LINES_MAX, Lines, Replicated, json, send};
 use crate::api;
+use crate::failure::Failure;
 use crate::input::{Body, Query};
 use crate::request::Request;
 
@@ -32,15 +34,16 @@ pub(crate) struct ListQuery {
 pub(crate) async fn list(
     request: Request,
     Query(ListQuery { prefix, realm }): Query<ListQuery>,
-) -> Stream<api::StateObject> {
+) -> Result<Replicated<Lines<api::StateObject>>, Failure> {
     let state = request.node.state_in(request.realm(realm.as_deref())?);
-    let objects = state.objects(&prefix, LISTED_MEMORY_MAX).await?;
-    request.stream(LINES_MAX, |lines| async move {
+    let ObjectList { objects, is_complete, .. } = state.list(&prefix, LISTED_MEMORY_MAX).await?;
+    let answer = request.stream(LINES_MAX, |lines| async move {
         for object in objects {
             send(&lines, &listed(object)).await?;
         }
         Some(())
-    })
+    })?;
+    Ok(Replicated { answer, is_complete })
 }
 
 fn listed(ObjectInfo { id, bytes, view, .. }: ObjectInfo) -> api::StateObject {
@@ -51,8 +54,11 @@ fn listed(ObjectInfo { id, bytes, view, .. }: ObjectInfo) -> api::StateObject {
     api::StateObject { name, kind, bytes, content: shown.and_then(content) }
 }
 
-pub(crate) async fn get(request: Request, asked: api::StateLocation) -> Document<api::StateObject> {
-    json(state::get(&request.node, asked).await?)
+pub(crate) async fn get(
+    request: Request,
+    asked: api::StateLocation,
+) -> Result<Replicated<Json<api::StateObject>>, Failure> {
+    state::read(&request.node, asked).await
 }
 
 pub(crate) async fn change(

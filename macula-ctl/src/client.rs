@@ -13,7 +13,7 @@ use hyper::header::{CONTENT_TYPE, HeaderValue};
 use hyper::{Method, Request, Response};
 use hyper_util::rt::TokioIo;
 use macula::data_dir::SOCKET_PATH_BYTES_MAX;
-use macula_console::api::{ErrorBody, Group};
+use macula_console::api::{ErrorBody, Group, INCOMPLETE_HEADER};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::net::UnixStream;
@@ -34,6 +34,10 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Route used for liveness probes, chosen because it is cheap to serve.
 const PROBE_ROUTE: &str = "/v1/config/node.name";
+
+/// The warning for a read of shared state or retained values that could not consult all replicas.
+pub(crate) const INCOMPLETE_WARNING: &str =
+    "warning: some replicas could not be reached, so values may be missing or out of date";
 
 /// Environment variables that carry the parent process's trace context, with the matching HTTP headers.
 pub(crate) const TRACE_VARIABLES: [(&str, &str); 2] =
@@ -151,6 +155,9 @@ impl Client {
         let response = sender.send_request(request).await.map_err(broken)?;
         let status = response.status();
         if status.is_success() {
+            if response.headers().contains_key(INCOMPLETE_HEADER) {
+                output::say(INCOMPLETE_WARNING);
+            }
             return Ok(response);
         }
         let body = collect(response).await?;

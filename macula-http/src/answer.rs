@@ -60,6 +60,31 @@ impl Answer for Response {
     fn describe(_: &mut Operation<'_>) {}
 }
 
+/// The response header that marks a read as possibly incomplete. Its value is `true`.
+pub const INCOMPLETE_HEADER: &str = "x-macula-incomplete";
+
+/// The response to a read of replicated data, which has the [`INCOMPLETE_HEADER`] unless it is complete.
+pub struct Replicated<A> {
+    /// The data that was found.
+    pub answer: A,
+    /// Whether the replicas of all the data were consulted.
+    pub is_complete: bool,
+}
+
+impl<A: Answer> Answer for Replicated<A> {
+    fn respond(self) -> Response {
+        let mut response = self.answer.respond();
+        if !self.is_complete {
+            response.headers_mut().insert(INCOMPLETE_HEADER, HeaderValue::from_static("true"));
+        }
+        response
+    }
+
+    fn describe(operation: &mut Operation<'_>) {
+        A::describe(operation);
+    }
+}
+
 /// A streaming response with one JSON document of type `T` per line.
 pub struct Lines<T> {
     response: Response,

@@ -5,11 +5,13 @@
 
 use std::time::Duration;
 
+use axum::Json;
 use bytes::Bytes;
 use macula::state::{Edit, Kind, ObjectId, Shared, View};
 use macula::{Error, Name, Node, Realm, State};
 use tokio::task::JoinSet;
 
+use crate::answer::Replicated;
 use crate::failure::{ErrorCode, Failure};
 use crate::input::Input;
 use crate::openapi::Operation;
@@ -24,6 +26,10 @@ pub use documents::{
 
 /// Maximum number of other replicas that a change can wait for.
 const REPLICAS_MAX: usize = 4;
+
+/// The hint for a value that was not found by an incomplete read.
+pub const UNCONFIRMED_HINT: &str =
+    "it may exist on replicas that this node cannot reach; try again when the node is connected";
 
 /// Parses a realm name, or returns the node's first realm if `name` is `None`.
 ///
@@ -41,14 +47,27 @@ pub fn realm(node: &Node, name: Option<&str>) -> Result<Realm, Failure> {
 /// # Errors
 /// The target does not exist or is ambiguous.
 pub async fn get(node: &Node, asked: StateLocation) -> Result<StateObject, Failure> {
+    Ok(read(node, asked).await?.answer.0)
+}
+
+/// Like [`get`], but also reports whether the result may be incomplete.
+///
+/// # Errors
+/// See [`get`].
+pub async fn read(node: &Node, asked: StateLocation) -> Result<Replicated<Json<StateObject>>, Failure> {
     let target = Target::find(node, &asked, &Kind::ALL).await?;
+    let is_complete = target.shared.is_complete();
     let view = target.shared.view_in(&target.fields);
     let bytes = size(&view);
     // The value may have expired since the lookup.
-    let content = Some(view).filter(|_| target.exists).and_then(content).ok_or_else(|| missing(&asked))?;
+    let content = Some(view).filter(|_| target.exists).and_then(content);
+    let content = content.ok_or_else(|| match is_complete {
+        true => missing(&asked),
+        false => missing(&asked).hint(Some(UNCONFIRMED_HINT)),
+    })?;
     let name = asked.name;
     let kind = target.kind().to_string();
-    Ok(StateObject { name, kind, bytes, content: Some(content) })
+    Ok(Replicated { answer: Json(StateObject { name, kind, bytes, content: Some(content) }), is_complete })
 }
 
 /// Changes an object or a field of a map, creating it if necessary.

@@ -15,6 +15,7 @@ mod actor;
 mod anti_entropy;
 mod author;
 mod buckets;
+mod cache;
 mod codec;
 mod context;
 mod counter;
@@ -56,7 +57,7 @@ mod write_acks;
 pub use deprecated::{KEEPERS, Keeper};
 pub use edit::{DEPTH_MAX, ELEMENT_BYTES_MAX, Edit, EditError, FIELD_BYTES_MAX, VALUE_BYTES_MAX, View};
 pub use handover::{HandoverCause, HandoverError};
-pub use listing::ObjectInfo;
+pub use listing::{ObjectInfo, ObjectList};
 #[cfg(any(test, feature = "testing"))]
 pub use machine::{StateDisk, StateMachine};
 pub use metrics::StateMetrics;

@@ -1,5 +1,6 @@
 //! Shared state.
 
+pub use macula_http::answer::INCOMPLETE_HEADER;
 pub use macula_http::state::{
     ChangeState, StateChanged, StateContent, StateEdit, StateField, StateLocation, StateObject,
 };

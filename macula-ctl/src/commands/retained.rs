@@ -7,7 +7,7 @@ use serde_json::Value;
 use super::messages::{in_a_line, query};
 use super::names::{self, short};
 use crate::cli::{self, Format};
-use crate::client::Client;
+use crate::client::{Client, INCOMPLETE_WARNING};
 use crate::error::CliError;
 use crate::output::{self, Cell, Row};
 
@@ -43,8 +43,7 @@ pub(crate) async fn retained(client: &Client, args: &cli::Retained) -> Result<()
         Format::Table | Format::Ndjson => output::rows(&found.values)?,
     }
     if found.failed > 0 {
-        let failed = output::count(found.failed, "look-up");
-        output::say(&format!("there may be more: {failed} did not complete"));
+        output::say(INCOMPLETE_WARNING);
     }
     Ok(())
 }

@@ -1,7 +1,8 @@
 //! HTTP access to shared state.
 
+use axum::Json;
 use macula::authorization::Right;
-use macula_http::answer::{Document, json};
+use macula_http::answer::{Document, Replicated, json};
 use macula_http::input::{Path, Query};
 use macula_http::state::{self, StateChanged, StateLocation, StateObject, StateUpdate};
 use macula_http::{Failure, whole_if_any};
@@ -57,9 +58,9 @@ pub(super) async fn read(
     request: Request,
     Path(name): Path<String>,
     Query(which): Query<WhichKind>,
-) -> Document<StateObject> {
+) -> Result<Replicated<Json<StateObject>>, Failure> {
     let place = place(&request, name, which.kind)?;
-    json(state::get(&request.hub.node, place).await?)
+    state::read(&request.hub.node, place).await
 }
 
 pub(super) async fn change(

@@ -5,10 +5,11 @@ use std::time::Duration;
 use axum::http::HeaderValue;
 use axum::response::{IntoResponse as _, Response};
 use macula::authorization::Right;
-use macula::pubsub::Payload;
-use macula_http::answer::{Answer, Document, Events, json};
+use macula::pubsub::{Payload, RetainedFound};
+use macula_http::answer::{Answer, Document, Events, Replicated, json};
 use macula_http::input::{Path, Query};
 use macula_http::messaging::{check_lifetime, name};
+use macula_http::state::UNCONFIRMED_HINT;
 use macula_http::{Failure, Operation, whole_if_any};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -114,12 +115,13 @@ pub(super) async fn read(
     request: Request,
     Path(topic): Path<String>,
     subscribe: Subscribe,
-) -> Result<Read, Failure> {
+) -> Result<Replicated<Read>, Failure> {
     let names_events = |types: &HeaderValue| {
         types.to_str().is_ok_and(|types| types.to_ascii_lowercase().contains("text/event-stream"))
     };
     if request.head.headers.get_all("accept").iter().any(names_events) {
-        return events::subscribe(request, &topic, subscribe).await.map(Read::Messages);
+        let answer = Read::Messages(events::subscribe(request, &topic, subscribe).await?);
+        return Ok(Replicated { answer, is_complete: true });
     }
     if subscribe != Subscribe::default() {
         return Err(Failure::invalid("`also` and `retained` apply only to event streams")
@@ -128,16 +130,20 @@ pub(super) async fn read(
     let pattern = pattern(&topic)?;
     request.client()?.may(Right::Subscribe, pattern.as_str())?;
     let node = &request.hub.node;
-    let mut values = node.retained(node.realm(), pattern.as_str()).await?.values;
+    let RetainedFound { mut values, failed } = node.retained(node.realm(), pattern.as_str()).await?;
+    let is_complete = failed == 0;
     if name(&topic).is_err() {
         let shown = |value: macula::pubsub::RetainedMessage| TopicValue {
             topic: value.topic.to_string(),
             content: JsonPayload::of(&visible(value.payload)),
         };
-        return Ok(Read::All(values.into_iter().map(shown).collect()));
+        return Ok(Replicated { answer: Read::All(values.into_iter().map(shown).collect()), is_complete });
     }
-    let value = values.pop().ok_or_else(|| Failure::not_found(format!("`{topic}` has no retained value")))?;
-    Ok(Read::One(Content(visible(value.payload))))
+    let value = values.pop().ok_or_else(|| {
+        let hint = (!is_complete).then_some(UNCONFIRMED_HINT);
+        Failure::not_found(format!("`{topic}` has no retained value")).hint(hint)
+    })?;
+    Ok(Replicated { answer: Read::One(Content(visible(value.payload))), is_complete })
 }
 
 /// Removes internal headers.

@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::state::{
-    self, Edit, HandoverError, Kind, ObjectId, ObjectInfo, Proofs, SealedValue, StateConfig,
+    self, Edit, HandoverError, Kind, ObjectId, ObjectInfo, ObjectList, Proofs, SealedValue, StateConfig,
     StateEnvironment, StateError, StateMetrics, StateStatus, View, Written,
 };
 
@@ -35,6 +35,8 @@ impl SharedState {
     }
 
     forward! {
+        cache_sealed(realm: &Realm, name: &Name, bytes: usize) -> ();
+        is_cut_off(realm: &Realm) -> bool;
         events() -> &Events;
         end_handover() -> ();
         is_sealed_ahead(at: UnixMillis) -> bool;
@@ -55,6 +57,7 @@ impl SharedState {
         all_sealed(realm: &'a Realm, prefix: &'a str, with_over: bool) -> Result<(Vec<SealedValue>, usize), StateError>;
         close_store() -> ();
         hand_over(within: Duration) -> Result<(), HandoverError>;
+        object_list(realm: &'a Realm, prefix: &'a str, content_max: usize) -> Result<ObjectList, StateError>;
         objects(realm: &'a Realm, prefix: &'a str, content_max: usize) -> Result<Vec<ObjectInfo>, StateError>;
         run(stop: CancellationToken) -> ();
         seal(realm: &'a Realm, name: &'a Name, value: Bytes, written: Written) -> Result<usize, StateError>;
@@ -72,6 +75,7 @@ impl SharedObject {
         contains(path: &[(String, Kind)], element: &[u8]) -> bool;
         exists(path: &[(String, Kind)]) -> bool;
         id() -> &ObjectId;
+        is_complete() -> bool;
         view(path: &[(String, Kind)]) -> View;
     }
 

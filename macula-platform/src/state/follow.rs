@@ -8,7 +8,8 @@
 //!
 //! Each request synchronizes the object in both directions, including local updates that were made while
 //! disconnected. Rotating through the replicas prevents a follower from depending on one that has lost data
-//! or is dishonest. An unused object is evicted once two replicas have persisted the same state.
+//! or is dishonest. An unused object is evicted once two replicas have persisted the same state,
+//! unless it is in the offline cache (`cache.rs`).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -66,6 +67,10 @@ pub(crate) struct Following {
     is_partial: bool,
     /// Whether a replica with a complete copy of the shard has responded, or all replicas have been tried.
     is_caught_up: bool,
+    /// Whether a replica with a complete copy of the shard has responded.
+    has_complete_answer: bool,
+    /// Number of requests that got no response, since such a replica last responded.
+    failures: usize,
     /// Number of replicas tried so far.
     tried: usize,
     /// Number of responses since the last local update.
@@ -89,6 +94,8 @@ impl Following {
             is_answered: false,
             is_partial: false,
             is_caught_up: false,
+            has_complete_answer: false,
+            failures: 0,
             tried: 0,
             answers: 0,
             used: now,
@@ -135,6 +142,7 @@ impl Replica {
 
     /// Marks an object as used, and follows it unless this node is one of its replicas.
     pub(super) fn follow(&mut self, now: Now, id: &ObjectId) {
+        self.mark_used(now.clock, id);
         self.keep_track(now, id);
         if let Some(following) = self.following[id.shard().index()].get_mut(id) {
             following.used = now.clock;
@@ -214,6 +222,7 @@ impl Replica {
 
     pub(crate) fn close(&mut self, id: &ObjectId) {
         self.table.close(id);
+        self.mark_used(self.now.clock, id);
         self.note_expiry(id);
         if let Some(following) = self.following[id.shard().index()].get_mut(id) {
             following.used = self.now.clock;
@@ -230,6 +239,16 @@ impl Replica {
         let is_caught_up =
             |following: &Following| following.is_caught_up && following.at.is_none_or(has_come);
         self.placement.others(shard).is_empty() || self.following(id).is_some_and(is_caught_up)
+    }
+
+    /// Returns whether the replicas have confirmed this node's copy. Unlike
+    /// [`is_caught_up`](Self::is_caught_up), this is false if the requests to them timed out.
+    pub(crate) fn is_confirmed(&self, id: &ObjectId) -> bool {
+        let others = self.placement.others(id.shard()).len();
+        let is_answered = |following: &Following| {
+            following.failures == 0 || following.has_complete_answer && following.failures < others
+        };
+        self.is_caught_up(id) && (others == 0 || self.following(id).is_none_or(is_answered))
     }
 
     /// Returns whether this node is a replica of the shard and has all its objects.
@@ -280,7 +299,7 @@ impl Replica {
 
     pub(super) fn on_followed(&mut self, now: Now, from: NodeId, objects: Vec<(ObjectId, FollowStatus)>) {
         for (id, FollowStatus { is_complete, is_same }) in objects {
-            let is_used = self.is_used(&id);
+            let is_used = self.is_needed(&id);
             let digest = self.digest_of(&id);
             let following = self.following[id.shard().index()].get_mut(&id);
             let Some(following) =
@@ -289,7 +308,11 @@ impl Replica {
                 continue;
             };
             following.is_answered = true;
-            following.is_caught_up |= is_complete;
+            if is_complete {
+                following.is_caught_up = true;
+                following.has_complete_answer = true;
+                following.failures = 0;
+            }
             following.answers = following.answers.saturating_add(1);
             let tried = following.tried + 1;
             if !following.is_caught_up {
@@ -314,6 +337,11 @@ impl Replica {
         self.table.get(id).is_some_and(|entry| entry.opened > 0) || self.followers.contains_key(id)
     }
 
+    /// Returns whether a followed object must not be evicted.
+    fn is_needed(&self, id: &ObjectId) -> bool {
+        self.is_used(id) || self.cache.holds(id) && self.digest_of(id) != 0
+    }
+
     /// Resynchronizes with a peer that had to drop updates destined for this node.
     pub(super) fn on_missed(&mut self, now: Now, from: NodeId) {
         self.shard_sync.iter_mut().for_each(|shard_sync| shard_sync.lost(now.clock, &from));
@@ -335,6 +363,9 @@ impl Replica {
             (now.clock.since(following.asked) >= timeout).then(|| (id.clone(), following.tried + 1))
         };
         for (id, tried) in self.unanswered.iter().filter_map(late).collect::<Vec<_>>() {
+            if let Some(following) = self.following[id.shard().index()].get_mut(&id) {
+                following.failures += 1;
+            }
             self.request_follow(now, &id, tried);
         }
     }
@@ -345,6 +376,7 @@ impl Replica {
             let Some(following) = self.following[id.shard().index()].get_mut(id) else { continue };
             if following.at == Some(*node) {
                 following.at = None;
+                following.failures += 1;
                 let tried = following.tried + 1;
                 self.request_follow(now, id, tried);
             }
@@ -391,6 +423,7 @@ impl Replica {
         if shard.0 == 0 {
             let is_heard = |peer: &super::replica::Peer| now.clock.since(peer.last_heard) < PEER_IDLE_MAX;
             self.peers.retain(|_, peer| !peer.is_idle() || is_heard(peer));
+            self.trim_cache();
         }
         self.correct_stamps(now, shard);
         let mut forgotten = Vec::new();
@@ -420,8 +453,8 @@ impl Replica {
         }
         let ids: Vec<_> = self.following[shard.index()].keys().cloned().collect();
         for id in ids {
-            let is_used = self.is_used(&id);
             let digest = self.digest_of(&id);
+            let is_used = self.is_needed(&id);
             let Some(following) = self.following[shard.index()].get_mut(&id) else { continue };
             let (Some(at), true) = (following.at, following.is_answered) else { continue };
             if is_used || now.clock.since(following.used) < IDLE_MAX {

@@ -48,6 +48,16 @@ pub struct ObjectInfo {
     pub view: Option<View>,
 }
 
+/// A listing of shared objects.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ObjectList {
+    /// The objects, sorted by name.
+    pub objects: Vec<ObjectInfo>,
+    /// Whether the replicas of every shard were consulted. If not, objects may be missing or stale.
+    pub is_complete: bool,
+}
+
 /// Outstanding search requests, keyed by request number.
 #[derive(Default)]
 pub(super) struct SearchRequests(Mutex<PendingRequests>);
@@ -60,8 +70,15 @@ struct PendingRequests {
     heard: BTreeMap<NodeId, Instant>,
 }
 
-/// Nodes that did not respond during this listing.
-type UnresponsiveNodes = Mutex<BTreeSet<NodeId>>;
+/// The responsiveness of the nodes that one listing has queried.
+#[derive(Default)]
+struct QueriedNodes {
+    /// Nodes that did not respond within [`HEDGE_DELAY`].
+    slow: BTreeSet<NodeId>,
+    /// Whether each node has completed any query. Nodes whose queries have all failed are skipped, so that an
+    /// outage does not cost a timeout for every shard.
+    has_answered: BTreeMap<NodeId, bool>,
+}
 
 /// A guard that unregisters a request when dropped.
 struct RequestGuard<'a> {
@@ -158,9 +175,9 @@ impl MergedEntry {
 }
 
 /// Removes and returns the next node to query, preferring responsive ones.
-fn next(nodes: &mut Vec<NodeId>, silent: &UnresponsiveNodes) -> Option<NodeId> {
-    let silent = silent.lock();
-    let at = nodes.iter().position(|node| !silent.contains(node)).unwrap_or(0);
+fn next(nodes: &mut Vec<NodeId>, queried: &Mutex<QueriedNodes>) -> Option<NodeId> {
+    let queried = queried.lock();
+    let at = nodes.iter().position(|node| !queried.slow.contains(node)).unwrap_or(0);
     (at < nodes.len()).then(|| nodes.remove(at))
 }
 
@@ -174,7 +191,16 @@ impl<T: Transport> SharedState<T> {
     /// # Errors
     /// [`StateError::NotInRealm`](super::StateError::NotInRealm).
     pub async fn objects(&self, realm: &Realm, prefix: &str, content_max: usize) -> Result<Vec<ObjectInfo>> {
+        Ok(self.object_list(realm, prefix, content_max).await?.objects)
+    }
+
+    /// Like [`objects`](Self::objects), but also reports whether the listing is complete.
+    ///
+    /// # Errors
+    /// [`StateError::NotInRealm`](super::StateError::NotInRealm).
+    pub async fn object_list(&self, realm: &Realm, prefix: &str, content_max: usize) -> Result<ObjectList> {
         let found = self.list(realm, prefix, content_max, SearchScope::Open).await?;
+        let is_complete = found.iter().all(|shard| shard.is_complete) && !self.is_cut_off(realm);
         let unix = self.inner.now().unix;
         let shown = |(id, MergedEntry { bytes, object, .. }): (ObjectId, MergedEntry)| {
             let object = object.filter(|object| object.bytes() <= content_max);
@@ -186,7 +212,7 @@ impl<T: Transport> SharedState<T> {
         let mut objects: Vec<_> =
             seen.filter(|(id, _)| self.may_share(me, realm, id).is_ok()).map(shown).collect();
         objects.sort_unstable_by(|one, other| one.id.cmp(&other.id));
-        Ok(objects)
+        Ok(ObjectList { objects, is_complete })
     }
 
     /// Searches all shards of a realm.
@@ -200,11 +226,11 @@ impl<T: Transport> SharedState<T> {
         let realm_state = self.realm_state(realm)?;
         self.update_placement(realm, realm_state);
         let permits = &Semaphore::new(SHARDS_AT_ONCE);
-        let silent = &UnresponsiveNodes::default();
+        let queried = &Mutex::default();
         let shards = Shard::all().map(|shard| async move {
             let _permit = permits.acquire().await;
             let search = Search { shard, prefix: prefix.into(), after: None, content_max, scope };
-            self.list_shard(realm_state, search, silent).await
+            self.list_shard(realm_state, search, queried).await
         });
         Ok(futures_util::future::join_all(shards).await)
     }
@@ -213,7 +239,7 @@ impl<T: Transport> SharedState<T> {
         &self,
         realm_state: &RealmState,
         search: Search,
-        silent: &UnresponsiveNodes,
+        queried: &Mutex<QueriedNodes>,
     ) -> Listing {
         let me = self.inner.transport.local().id;
         let (search_targets, is_replica) = {
@@ -231,7 +257,7 @@ impl<T: Transport> SharedState<T> {
             wanted.content_max = search.content_max.max(COMPARED_BYTES_MAX);
             listing.add(self.list_at(realm_state, me, wanted.clone()).await.0, false);
         }
-        self.list_at_any(realm_state, search_targets, &wanted, silent, |(listed, is_everything)| {
+        self.list_at_any(realm_state, search_targets, &wanted, queried, |(listed, is_everything)| {
             let has_all = is_everything == Some(true);
             listing.add(listed, has_all && !is_catching_up);
             listing.is_complete = has_all || listing.is_complete && is_everything.is_some();
@@ -250,12 +276,20 @@ impl<T: Transport> SharedState<T> {
         realm_state: &RealmState,
         mut nodes: Vec<NodeId>,
         search: &Search,
-        silent: &UnresponsiveNodes,
+        queried: &Mutex<QueriedNodes>,
         mut add: impl FnMut((Vec<SearchEntry>, Option<bool>)) -> bool,
     ) {
         let mut pending = FuturesUnordered::new();
-        while let Some(node) = next(&mut nodes, silent) {
-            pending.push(self.list_at(realm_state, node, search.clone()));
+        while let Some(node) = next(&mut nodes, queried) {
+            pending.push(async move {
+                if queried.lock().has_answered.get(&node) == Some(&false) {
+                    return (Vec::new(), None);
+                }
+                let (listed, is_complete) = self.list_at(realm_state, node, search.clone()).await;
+                let has_answered = is_complete.is_some() || !listed.is_empty();
+                *queried.lock().has_answered.entry(node).or_default() |= has_answered;
+                (listed, is_complete)
+            });
             loop {
                 match timeout(HEDGE_DELAY, pending.next()).await {
                     Ok(answer) => {
@@ -267,7 +301,7 @@ impl<T: Transport> SharedState<T> {
                     // The node is alive, but busy with other requests.
                     Err(_) if self.inner.requests.is_responsive(&node) => {}
                     Err(_) => {
-                        silent.lock().insert(node);
+                        queried.lock().slow.insert(node);
                         break;
                     }
                 }

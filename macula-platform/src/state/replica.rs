@@ -20,6 +20,7 @@ use rand::{RngExt as _, SeedableRng as _};
 
 use super::anti_entropy::ShardSync;
 use super::author::Author;
+use super::cache::OfflineCache;
 use super::edit::{Edit, EditError};
 use super::expiries::Expiries;
 use super::follow::Following;
@@ -99,6 +100,7 @@ pub(crate) struct Replica {
     pub(super) following: Vec<BTreeMap<ObjectId, Following>>,
     /// Followed objects with an outstanding request.
     pub(super) unanswered: BTreeSet<ObjectId>,
+    pub(super) cache: OfflineCache,
     pub(super) pulls: BTreeMap<(ObjectId, NodeId), Pull>,
     pub(super) copies: WriteAcks,
     pub(super) sealed: Sealed,
@@ -160,6 +162,7 @@ impl Replica {
             followers: BTreeMap::new(),
             following: Shard::all().map(|_| BTreeMap::new()).collect(),
             unanswered: BTreeSet::new(),
+            cache: OfflineCache::default(),
             pulls: BTreeMap::new(),
             copies: WriteAcks::default(),
             sealed: Sealed::default(),
@@ -184,6 +187,7 @@ impl Replica {
         self.wall_clock.has_old_data = true;
         self.wall_clock.note_stamp(object.stamp().unwrap_or(object.epoch()));
         self.table.restore(id.clone(), object);
+        self.mark_restored(&id);
         if !self.placement.of(id.shard()).is_empty() {
             self.mark_unreplicated(&id);
             self.keep_track(self.now, &id);

@@ -14,6 +14,8 @@ use crate::state::edit::{View, view};
 use crate::state::machine::{StateDisk, StateMachine};
 use crate::state::object::Kind;
 
+#[path = "cache_test.rs"]
+mod cache;
 #[path = "faults_test.rs"]
 mod faults;
 #[path = "handover_test.rs"]

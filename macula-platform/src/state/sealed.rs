@@ -129,6 +129,21 @@ impl<T: Transport> SharedState<T> {
         replica.placement.others(id(name).shard()).iter().any(|node| replica.placement.is_live(node))
     }
 
+    /// Adds a register whose value has about `bytes` to the offline cache, if this node
+    /// [has one](super::StatePeers::is_behind_nat) and it has room. Does not wait for the value.
+    pub fn cache_sealed(&self, realm: &Realm, name: &Name, bytes: usize) {
+        if let Ok(realm_state) = self.realm_state(realm)
+            && self.inner.peers.is_behind_nat()
+        {
+            let mut replica = realm_state.replica.lock();
+            // The next tick may be up to a second away.
+            replica.cache.is_enabled = true;
+            replica.prefetch(self.inner.now(), &id(name), bytes);
+            drop(replica);
+            self.inner.to_send.notify_one();
+        }
+    }
+
     /// Returns `false` if the message carries a sealed value without a valid proof.
     pub(super) fn is_proven(&self, realm: &Realm, message: &Message) -> bool {
         let (Message::Changed { id, change, .. }
@@ -191,8 +206,7 @@ impl<T: Transport> SharedState<T> {
         }
     }
 
-    /// Returns a register's value, even if it has expired, and whether this node has caught up with its
-    /// replicas.
+    /// Returns a register's value, even if it has expired, and whether its replicas have confirmed it.
     ///
     /// # Errors
     /// [`StateError::NotInRealm`].
@@ -204,10 +218,10 @@ impl<T: Transport> SharedState<T> {
             Some(Content::Register(register)) => register.raw().cloned(),
             _ => None,
         };
-        let is_caught_up = replica.is_caught_up(&id);
+        let is_confirmed = replica.is_confirmed(&id);
         drop((replica, object));
         let found = |value| SealedValue { name: name.clone(), value, is_proven: true };
-        Ok((value.map(found), is_caught_up))
+        Ok((value.map(found), is_confirmed))
     }
 
     /// Returns the values of all registers whose names start with `prefix`, and the number of shards with

@@ -41,6 +41,18 @@ pub trait StatePeers: Send + Sync + 'static {
     fn failed_keepers(&self, _realm: &Realm) -> Vec<NodeId> {
         Vec::new()
     }
+
+    /// Returns whether this node depends on an uplink to reach the replicas. It then caches the objects that
+    /// it uses, so that they stay readable during an outage.
+    fn is_behind_nat(&self) -> bool {
+        false
+    }
+
+    /// Returns whether this node is separated from the main part of its mesh. The replicas that it can reach
+    /// are then substitutes, which may lack objects.
+    fn is_cut_off(&self) -> bool {
+        false
+    }
 }
 
 /// The dependencies of [`SharedState`].
@@ -273,6 +285,12 @@ impl<T: Transport> SharedState<T> {
         Ok(object)
     }
 
+    /// Returns whether a realm's regular replicas are out of reach, so that any read may be incomplete.
+    pub fn is_cut_off(&self, realm: &Realm) -> bool {
+        let has_replicas = |realm_state: &RealmState| realm_state.replica.lock().placement.count() > 0;
+        !self.realm_state(realm).is_ok_and(has_replicas) || self.inner.peers.is_cut_off()
+    }
+
     /// Reports that a node is gone, or that messages sent to it may have been lost.
     pub fn lost(&self, node: &NodeId) {
         for realm_state in self.inner.realms.values() {
@@ -350,6 +368,8 @@ impl<T: Transport> SharedState<T> {
             let failed =
                 if replica_nodes.len() < REPLICATION_FACTOR { self.failed_replicas(realm) } else { 0 };
             realm_state.failed_replicas.store(failed, Relaxed);
+            let is_behind_nat = self.inner.peers.is_behind_nat();
+            realm_state.replica.lock().cache.is_enabled = is_behind_nat;
             realm_state.replica.lock().tick(self.inner.now(), &replica_nodes);
             realm_state.notify_watchers();
             realm_state.activity.send_modify(|activity| *activity += 1);
@@ -521,6 +541,12 @@ impl<T: Transport> SharedObject<T> {
         let replica = self.realm_state().replica.lock();
         let object = replica.get(&self.id).map(|entry| &entry.object);
         object.is_some_and(|object| object.expired_for(unix).is_none() && exists(object.content(), path))
+    }
+
+    /// Returns whether the object's replicas have confirmed the local content. If not, it may lack changes
+    /// that were made on other nodes.
+    pub fn is_complete(&self) -> bool {
+        !self.state.is_cut_off(&self.realm) && self.realm_state().replica.lock().is_confirmed(&self.id)
     }
 
     /// Returns a receiver that is notified of each local or remote change.

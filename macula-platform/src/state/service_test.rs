@@ -186,6 +186,20 @@ async fn update_propagates_quickly_and_survives_full_restart() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn listing_during_an_outage_is_quick_and_marked_incomplete() {
+    let mesh = Mesh::new(7).await;
+    mesh.open(0, Kind::Counter).await.edit(Edit::Count(1), 0).await.unwrap();
+    let realm = Realm::default();
+    assert!(mesh.node(0).object_list(&realm, "", 0).await.unwrap().is_complete);
+    let others: Vec<_> = (1..7).map(|at| mesh.id(at)).collect();
+    mesh.network.partition_sides(&[mesh.id(0)], &others);
+    let begun = Instant::now();
+    let list = mesh.node(0).object_list(&realm, "", 0).await.unwrap();
+    assert_eq!((list.objects.len(), list.is_complete), (1, false));
+    assert!(begun.elapsed() < Duration::from_secs(7), "{:?}", begun.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
 async fn acknowledged_update_survives_power_loss() {
     let mut mesh = Mesh::new(1).await;
     for count in 1..=10 {

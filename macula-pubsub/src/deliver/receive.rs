@@ -187,6 +187,12 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         let delivery = self.dedup.offer(audience, offering);
         self.count_delivery(&Delivery::default(), &delivery);
         self.notify_observer(content);
+        if content.retained_as > 0
+            && !delivery.has_no_recipients()
+            && let Some(shared) = self.shared.get()
+        {
+            shared.values.mark_used(&content.realm, &content.topic, content.payload.bytes.len());
+        }
         let groups_missed = scope.groups.len().saturating_sub(delivery.groups);
         self.metrics.group_missed.inc_by(groups_missed as u64);
         delivery

@@ -34,7 +34,7 @@ const INLINE_VERIFY_MAX: usize = 64;
 
 /// The store for retained values, with the means to sign and verify them.
 pub(crate) struct Shared {
-    pub(super) values: Arc<dyn LastValues>,
+    pub(crate) values: Arc<dyn LastValues>,
     pub(super) reader: StoredValueReader,
     signer: Arc<dyn Signer>,
     /// Whether legacy members were seen and their records have not been migrated yet.
@@ -185,6 +185,10 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             Err(_) => shared.values.find(realm, pattern.literal_prefix(usize::MAX), uses_directory).await,
         };
         values.retain(|value| pattern.matches(&value.topic));
+        failed = failed.max(usize::from(shared.values.is_cut_off(realm)));
+        for value in &values {
+            shared.values.mark_used(realm, &value.topic, value.bytes.len());
+        }
         let claims = self.open_values(shared, realm, values).await;
         if uses_directory {
             let mut all = self.claims_of(realm, pattern, &mut failed).await;

@@ -83,6 +83,16 @@ pub trait LastValues: Send + Sync + 'static {
         true
     }
 
+    /// Returns whether the nodes that normally store a realm's values are out of reach, so that the result of
+    /// any query may be incomplete.
+    fn is_cut_off(&self, _realm: &Realm) -> bool {
+        false
+    }
+
+    /// Reports that a local reader or subscriber has received a topic's value of about `bytes`. The store
+    /// may cache it. Must not block.
+    fn mark_used(&self, _realm: &Realm, _topic: &Name, _bytes: usize) {}
+
     /// Sets whether any member still depends on the directory records of departed publishers. If none does,
     /// the directory may drop those records after a few days.
     fn rely_on_directory(&self, _is_so: bool) {}

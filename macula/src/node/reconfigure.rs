@@ -63,7 +63,7 @@ impl Node {
             advertiser.set(config.advertised());
         }
         if is_changed("node.tags") {
-            tags::apply(&self.inner.core, &config, self.inner.groups.replica_tag(&config));
+            tags::apply(&self.inner.core, &config, self.inner.groups.replica_tag());
         }
         self.inner.config.store(Arc::new(config));
         Ok(())

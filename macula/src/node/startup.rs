@@ -247,7 +247,7 @@ fn open(
     let advertiser = network::advertiser(&core, &config);
     core.feed.follow(Layer::Node, credentials.events());
     let groups = Groups::new(&core, &config, &mut start_options, data.as_ref(), seed.wrapping_add(5))?;
-    tags::apply(&core, &config, groups.replica_tag(&config));
+    tags::apply(&core, &config, groups.replica_tag());
     tags::follow_policy(&core, &authorization);
     let discovery = discovery(&config, &core, &groups, clock.clone(), data.as_ref(), seed.wrapping_add(2));
     let certificates =

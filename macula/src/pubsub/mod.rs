@@ -19,12 +19,25 @@ pub use macula_pubsub::{
 };
 
 pub use self::message::{Publish, Publisher};
+use crate::node::Inner;
 use crate::payload::IntoPayload;
 use crate::pubsub::message::typed;
 use crate::{Answer, Error, Node, Operator};
 
 /// Maximum time that operations on retained values wait for the node to join.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Time after startup at which a node behind a NAT stops waiting to join, and uses its own copies.
+const OFFLINE_AFTER: Duration = Duration::from_secs(2);
+
+/// Waits until the node can serve retained values. Reads ignore the error, and report a failed lookup.
+async fn wait_for_join(inner: &Inner) -> Result<(), Error> {
+    if inner.groups.works_offline() {
+        inner.discovery.arrived_or_timeout(OFFLINE_AFTER.saturating_sub(inner.started.elapsed())).await;
+        return Ok(());
+    }
+    inner.discovery.arrived_within(JOIN_TIMEOUT).await.map(drop)
+}
 
 /// Publish and subscribe.
 impl Node {
@@ -102,7 +115,7 @@ impl Node {
     ) -> Answer<Subscription> {
         let inner = self.inner.clone();
         self.on_node_with(pattern.parse::<Pattern>(), |pattern| async move {
-            inner.discovery.arrived_or_timeout(JOIN_TIMEOUT).await;
+            let _ = wait_for_join(&inner).await;
             Ok(inner.core.pubsub.subscribe_with_retained(&realm, pattern, options).await?)
         })
     }
@@ -276,7 +289,7 @@ impl Node {
     /// to the topic's key keep it in memory.
     ///
     /// A node with seeds first waits until it has joined, so that the new value counts as later than an
-    /// existing one.
+    /// existing one. A node behind a NAT does not wait, since its uplink may be down.
     ///
     /// ```no_run
     /// # async fn example(node: macula::Node) -> Result<(), macula::Error> {
@@ -299,7 +312,7 @@ impl Node {
         let inner = self.inner.clone();
         let Publish { topic, payload, options, lifetime, .. } = message;
         self.on_node(async move {
-            inner.discovery.arrived_within(JOIN_TIMEOUT).await?;
+            wait_for_join(&inner).await?;
             let pubsub = &inner.core.pubsub;
             Ok(match lifetime {
                 Some(lifetime) => {
@@ -320,7 +333,7 @@ impl Node {
         let inner = self.inner.clone();
         let Publish { topic, payload, options, lifetime, all_or_none, .. } = message;
         self.on_node(async move {
-            inner.discovery.arrived_within(JOIN_TIMEOUT).await?;
+            wait_for_join(&inner).await?;
             let pubsub = &inner.core.pubsub;
             let realm = &realm;
             let topic = &topic;
@@ -342,7 +355,7 @@ impl Node {
         let inner = self.inner.clone();
         let peer = self.node_id();
         self.on_node_with(topic.parse::<Name>(), move |topic| async move {
-            inner.discovery.arrived_within(JOIN_TIMEOUT).await?;
+            wait_for_join(&inner).await?;
             let was_cleared = inner.core.pubsub.clear_retained(&realm, &topic).await?;
             // Checked afterwards, because a node may always withdraw a value that only it holds.
             if !was_cleared {
@@ -375,7 +388,7 @@ impl Node {
     pub fn retained(&self, realm: Realm, pattern: &str) -> Answer<RetainedFound> {
         let inner = self.inner.clone();
         self.on_node_with(pattern.parse::<Pattern>(), |pattern| async move {
-            inner.discovery.arrived_or_timeout(JOIN_TIMEOUT).await;
+            let _ = wait_for_join(&inner).await;
             Ok(inner.core.pubsub.retained(&realm, &pattern).await?)
         })
     }
@@ -397,7 +410,7 @@ impl Node {
         let inner = self.inner.clone();
         let feed = feed.clone();
         self.on_node_with(pattern.parse::<Pattern>(), |pattern| async move {
-            inner.discovery.arrived_or_timeout(JOIN_TIMEOUT).await;
+            let _ = wait_for_join(&inner).await;
             Ok(inner.core.pubsub.retained_for(&feed, &realm, &pattern).await?)
         })
     }

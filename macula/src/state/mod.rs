@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use macula_platform::node;
 pub use macula_platform::{
-    Edit, EditError, HandoverCause, HandoverError, Kind, KindError, ObjectId, ObjectInfo, StateError,
-    StateStatus, View,
+    Edit, EditError, HandoverCause, HandoverError, Kind, KindError, ObjectId, ObjectInfo, ObjectList,
+    StateError, StateStatus, View,
 };
 use macula_proto::{Name, Realm};
 use tokio::sync::watch;
@@ -124,7 +124,8 @@ impl State {
     /// Opens an object of any kind, which is empty if it does not exist yet. This node receives its changes
     /// until the last clone of the handle is dropped.
     ///
-    /// Waits up to 2 s for the replicas to send their state, and then continues with the local state.
+    /// Waits up to 2 s for the replicas to send their state, and then continues with the local state. See
+    /// [`Shared::is_complete`].
     ///
     /// # Errors
     /// [`Error::State`] if the node is not in the realm, the policy forbids it, or the kind is
@@ -155,6 +156,17 @@ impl State {
         let prefix = prefix.to_owned();
         let layer = node.inner.groups.state.clone();
         node.on_node(async move { Ok(layer.objects(&realm, &prefix, content_max).await?) })
+    }
+
+    /// Like [`objects`](Self::objects), but also reports whether the replicas of all objects were consulted.
+    ///
+    /// # Errors
+    /// [`Error::State`] if the node is not in the realm.
+    pub fn list(&self, prefix: &str, content_max: usize) -> Answer<ObjectList> {
+        let Self { node, realm } = self.clone();
+        let prefix = prefix.to_owned();
+        let layer = node.inner.groups.state.clone();
+        node.on_node(async move { Ok(layer.object_list(&realm, &prefix, content_max).await?) })
     }
 
     /// Returns statistics about this node's share of the realm's state.
@@ -213,6 +225,12 @@ impl Shared {
     /// Returns the local copy of the object's content.
     pub fn view(&self) -> View {
         self.inner.view(&[])
+    }
+
+    /// Returns whether the object's replicas have confirmed the local copy. If not, for example because this
+    /// node is cut off, the copy may lack changes that were made on other nodes.
+    pub fn is_complete(&self) -> bool {
+        self.inner.is_complete()
     }
 
     /// Returns the content of a nested map field. `fields` is the path to it, as names and kinds.

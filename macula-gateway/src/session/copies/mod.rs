@@ -240,8 +240,8 @@ impl Copies {
         (has_lost_some, new)
     }
 
-    /// Returns this gateway's rank for the sessions of `home`. The first [`COPIES`] gateways replicate them, and
-    /// the very first takes them over when `home` is gone.
+    /// Returns this gateway's rank for the sessions of `home`. The first [`COPIES`] gateways replicate them,
+    /// and the very first takes them over when `home` is gone.
     fn rank(&self, home: &NodeId) -> usize {
         self.0.ranking.lock().rank(home, &self.0.node.node_id())
     }

@@ -9,8 +9,8 @@ use macula_diagnostics::events::Layer;
 use macula_membership::{Member, Membership as _};
 use macula_platform::node::{Coordination, NodeStore, SharedState};
 use macula_platform::{
-    CoordinationConfig, CoordinationEnvironment, Founding, HandoverError, Peers, RedbStore, StoreMetrics,
-    StoreOptions, Timing,
+    CoordinationConfig, CoordinationEnvironment, Founding, HandoverError, Peers, RedbStore, StatePeers as _,
+    StoreMetrics, StoreOptions, Timing,
 };
 use macula_proto::{Clock, Liveness, NetworkInfo, NodeId, Reachability, Realm};
 use macula_transport::{HangUp as _, TokioClock, Transport as _};
@@ -24,6 +24,7 @@ use crate::node::clock::{BootClock, DatedClock};
 use crate::node::core::{Core, PeerView, Platform, Streams, task};
 use crate::node::startup::StartOptions;
 use crate::node::wiring::discovery::Discovery;
+use crate::node::wiring::state::ReplicaRole;
 use crate::node::wiring::{retained, state};
 use crate::supervisor::{SpawnError, Supervisor};
 
@@ -33,7 +34,7 @@ pub(crate) struct Groups {
     pub(crate) layer: Coordination,
     pub(crate) state: SharedState,
     store: Arc<RedbStore>,
-    is_durable: bool,
+    role: Arc<ReplicaRole>,
     /// The failure of the last handover of shared state.
     pub(crate) handover_failure: Arc<Mutex<Option<HandoverError>>>,
     /// See [`StartOptions::emulates_first_release`].
@@ -69,13 +70,13 @@ impl Groups {
         };
         let settings = settings(config, start_options, core.transport.local().id, data.is_some());
         let layer = Coordination::new(environment, config.node.realms.clone(), &settings);
-        let state = state::layer(core, config, start_options, data, seed);
+        let role = Arc::new(ReplicaRole::new(core, config, start_options.gate.clone(), data));
+        let state = state::layer(core, config, start_options, data, role.clone(), seed);
         if !start_options.emulates_first_release {
             retained::share_retained(core, &state, start_options.gate.clone());
         }
         core.feed.follow(Layer::Coordination, layer.events());
         core.feed.follow(Layer::State, state.events());
-        let is_durable = data.is_some();
         let emulates_first_release = start_options.emulates_first_release;
         let founded_early =
             if settings.founders_expected > 0 { config.node.realms.clone() } else { Vec::new() };
@@ -83,7 +84,7 @@ impl Groups {
             layer,
             state,
             store,
-            is_durable,
+            role,
             handover_failure: Arc::default(),
             emulates_first_release,
             has_warned: Arc::default(),
@@ -98,11 +99,11 @@ impl Groups {
         discovery: &Arc<Discovery>,
     ) -> Result<(), SpawnError> {
         let layer = self.layer.clone();
-        let discovery = discovery.clone();
+        let multicast = discovery.clone();
         let realms = self.founded_early.clone();
         supervisor.spawn(task::COORDINATION, move |stop| {
             let layer = layer.clone();
-            let discovery = discovery.clone();
+            let discovery = multicast.clone();
             let realms = realms.clone();
             async move {
                 // Wait for multicast discovery first, because separately founded groups never merge.
@@ -117,9 +118,20 @@ impl Groups {
             }
         })?;
         let state = self.state.clone();
+        let role = Some(self.role.clone()).filter(|_| !self.emulates_first_release);
+        let discovery = discovery.clone();
         supervisor.spawn(task::STATE, move |stop| {
             let state = state.clone();
-            async move { state.run(stop).await }
+            let role = role.clone();
+            let discovery = discovery.clone();
+            async move {
+                let review = async {
+                    if let Some(role) = role {
+                        stop.run_until_cancelled(role.run(&discovery)).await;
+                    }
+                };
+                tokio::join!(state.run(stop.clone()), review);
+            }
         })
     }
 
@@ -142,9 +154,13 @@ impl Groups {
     }
 
     /// Returns the tag that advertises support for shared state, and whether this node stores replicas.
-    pub(crate) fn replica_tag(&self, config: &Config) -> Option<(&'static str, String)> {
-        (!self.emulates_first_release)
-            .then(|| (state::REPLICA_TAG, state::replica_tag(config, self.is_durable)))
+    pub(crate) fn replica_tag(&self) -> Option<(&'static str, String)> {
+        (!self.emulates_first_release).then(|| (state::REPLICA_TAG, self.role.replica_tag()))
+    }
+
+    /// Returns whether this node serves retained values from its own copies while it cannot join its mesh.
+    pub(crate) fn works_offline(&self) -> bool {
+        self.role.is_behind_nat()
     }
 
     pub(crate) fn register_metrics(&self, registry: &mut Registry) {

@@ -44,8 +44,12 @@ impl Groups {
         None
     }
 
-    pub(crate) const fn replica_tag(&self, _config: &Config) -> Option<(&'static str, String)> {
+    pub(crate) const fn replica_tag(&self) -> Option<(&'static str, String)> {
         None
+    }
+
+    pub(crate) const fn works_offline(&self) -> bool {
+        false
     }
 
     pub(crate) const fn register_metrics(&self, _registry: &mut Registry) {}

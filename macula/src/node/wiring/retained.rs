@@ -117,6 +117,14 @@ impl LastValues for RetainedValues {
         self.state.has_other_sealed_replicas(realm, topic)
     }
 
+    fn is_cut_off(&self, realm: &Realm) -> bool {
+        self.state.is_cut_off(realm)
+    }
+
+    fn mark_used(&self, realm: &Realm, topic: &Name, bytes: usize) {
+        self.state.cache_sealed(realm, topic, bytes);
+    }
+
     fn rely_on_directory(&self, is_so: bool) {
         if let Some(kademlia) = self.directory.as_kademlia() {
             kademlia.keep_abandoned(is_so);

@@ -1,5 +1,8 @@
 //! Creates the shared state layer, and advertises which nodes store replicas.
 
+mod role;
+mod selection;
+
 use std::sync::Arc;
 
 use macula_membership::{Member, MemberState, Membership as _, Tags};
@@ -8,6 +11,7 @@ use macula_platform::{ReplicaNode, StateConfig, StateEnvironment, StatePeers, St
 use macula_proto::{Frame, Key, NodeId, Realm};
 use macula_transport::{PeerEvent, TokioClock, Transport as _};
 
+pub(crate) use self::role::ReplicaRole;
 use crate::config::Config;
 use crate::data_dir::DataDir;
 use crate::node::clock::DatedClock;
@@ -32,13 +36,14 @@ pub(crate) fn layer(
     config: &Config,
     start_options: &StartOptions,
     data: Option<&DataDir>,
+    role: Arc<ReplicaRole>,
     seed: u64,
 ) -> SharedState {
     let store = data.map_or_else(StateStore::in_memory, |data| StateStore::at(&data.state_file()));
     let environment = StateEnvironment {
         transport: core.transport.clone(),
         store,
-        peers: core.peer_view.clone(),
+        peers: role,
         clock: Arc::new(DatedClock(Arc::new(TokioClock::default()))),
         gate: start_options.gate.clone(),
         seed: seed.wrapping_add(1 << 32),
@@ -48,14 +53,11 @@ pub(crate) fn layer(
     SharedState::new(environment, config.node.realms.clone(), &limits)
 }
 
-/// Returns the value of this node's tag.
-pub(crate) fn replica_tag(config: &Config, is_durable: bool) -> String {
-    if !config.state.keep {
-        return NO_REPLICAS.into();
-    }
+/// Returns the value of the tag of a node that offers to store these realms.
+fn offer<'a>(realms: impl IntoIterator<Item = &'a Realm>, is_durable: bool) -> String {
+    let realms: String = realms.into_iter().map(realm_hash).collect();
     let kind = if is_durable { ON_DISK } else { IN_MEMORY };
-    let realms = config.node.realms.iter().map(realm_hash);
-    std::iter::once(kind.to_string()).chain(realms).collect()
+    if realms.is_empty() { NO_REPLICAS.into() } else { format!("{kind}{realms}") }
 }
 
 /// Returns a short hash of a realm's name. A collision only makes a node appear to store an additional realm.
@@ -67,7 +69,11 @@ fn realm_hash(realm: &Realm) -> String {
 
 /// Returns whether a node's replicas of a realm are durable, or `None` if it stores none.
 fn replica_durability(tags: &Tags, realm: &str) -> Option<bool> {
-    let value = tags.get(REPLICA_TAG)?;
+    offered_durability(tags.get(REPLICA_TAG)?, realm)
+}
+
+/// Like [`replica_durability`], for a value that [`offer`] returned.
+fn offered_durability(value: &str, realm: &str) -> Option<bool> {
     let (kind, realms) = value.split_at_checked(1)?;
     let is_named = realms.as_bytes().chunks(REALM_CHARS).any(|one| one == realm.as_bytes());
     is_named.then_some(kind.starts_with(ON_DISK))
@@ -125,7 +131,7 @@ mod tests {
     #[test]
     fn tag_lists_the_replicated_realms() {
         let config = RawConfig::new().set_list("node.realms", ["default", "acme"]).build().unwrap();
-        let tags: Tags = [(REPLICA_TAG.to_owned(), replica_tag(&config, true))].into();
+        let tags: Tags = [(REPLICA_TAG.to_owned(), offer(&config.node.realms, true))].into();
         let kept = |realm: &str| replica_durability(&tags, &realm_hash(&realm.parse().unwrap()));
         assert_eq!((kept("default"), kept("acme"), kept("other")), (Some(true), Some(true), None));
         let garbage =
@@ -134,8 +140,7 @@ mod tests {
             (garbage(""), garbage("dabc"), garbage("é"), garbage("mabcd")),
             (None, None, None, Some(false))
         );
-        let disabled = RawConfig::new().set("state.keep", "false").build().unwrap();
-        let tags: Tags = [(REPLICA_TAG.to_owned(), replica_tag(&disabled, true))].into();
+        let tags: Tags = [(REPLICA_TAG.to_owned(), offer([], true))].into();
         assert_eq!(replica_durability(&tags, &realm_hash(&Realm::default())), None);
     }
 }

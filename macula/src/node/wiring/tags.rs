@@ -17,6 +17,9 @@ const POLICY_TAG: &str = "@policy";
 /// The reserved tag that carries the node's release, for members that have no connection to it.
 const VERSION_TAG: &str = "@ver";
 
+/// The reserved tag with which a node behind a NAT says that it could be a replica of shared state.
+pub(crate) const STANDBY_TAG: &str = "@standby";
+
 /// Publishes the configured tags, the node's name and the tag that marks it as a replica of shared state.
 pub(crate) fn apply(core: &Core, config: &Config, replica_tag: Option<(&'static str, String)>) {
     if !core.membership.supports_tags() {
@@ -28,7 +31,10 @@ pub(crate) fn apply(core: &Core, config: &Config, replica_tag: Option<(&'static 
     let network = core.transport.as_quic().map(|quic| quic.watch_network().borrow().to_string());
     let policy = current.get(POLICY_TAG).cloned();
     let version = core.transport.as_quic().map(|_| env!("CARGO_PKG_VERSION").to_owned());
-    for (name, value) in [(NETWORK_TAG, network), (POLICY_TAG, policy), (VERSION_TAG, version)] {
+    let standby = current.get(STANDBY_TAG).cloned();
+    let reserved =
+        [(NETWORK_TAG, network), (POLICY_TAG, policy), (STANDBY_TAG, standby), (VERSION_TAG, version)];
+    for (name, value) in reserved {
         value.into_iter().for_each(|value| _ = add(&mut tags, name, value));
     }
     set(core, tags);
@@ -48,12 +54,19 @@ pub(crate) fn follow_policy(core: &Core, authorization: &Authorization) {
 
 /// Sets or removes one reserved tag. It is left out if it does not fit.
 pub(crate) fn set_reserved(core: &Core, name: &str, value: Option<String>) {
+    set_all_reserved(core, [(name, value)]);
+}
+
+/// Like [`set_reserved`], for tags that other members must see change together.
+pub(crate) fn set_all_reserved<const N: usize>(core: &Core, values: [(&str, Option<String>); N]) {
     let _changing = core.tags_lock.lock();
     let current = core.membership.local().tags;
     let mut tags = Tags::clone(&current);
-    tags.remove(name);
-    if let Some(value) = value {
-        add(&mut tags, name, value);
+    tags.retain(|name, _| values.iter().all(|(changed, _)| changed != name));
+    for (name, value) in values {
+        if let Some(value) = value {
+            add(&mut tags, name, value);
+        }
     }
     if tags != *current {
         set(core, tags);

@@ -1,0 +1,280 @@
+//! Decides for which realms this node offers to be a replica, and publishes the decision.
+//!
+//! All releases place replicas by the `@state` tag, which lists those realms. A node behind a NAT also
+//! publishes `@standby`, with all the realms that it could store, so that `selection.rs` can consider it.
+//!
+//! A node starts without knowing its reachability. It therefore saves its role, and resumes it at the next
+//! start instead of displacing a public replica for a moment.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
+
+use macula_membership::{Member, Membership as _};
+use macula_platform::{REPLICATION_FACTOR, ReplicaNode, StatePeers};
+use macula_proto::{Access, Action, Gate, NetworkInfo, NodeId, Reachability, Realm};
+use macula_transport::Transport as _;
+use parking_lot::Mutex;
+use tokio::time::{Instant, sleep};
+
+use super::selection::{CHANGE_DELAY, Candidate, Change, Status, change_for};
+use super::{REPLICA_TAG, offer, offered_durability, realm_hash, replica_durability};
+use crate::config::Config;
+use crate::data_dir::DataDir;
+use crate::node::core::{Core, PeerView};
+use crate::node::wiring::discovery::Discovery;
+use crate::node::wiring::tags::{self, STANDBY_TAG};
+
+/// The first character of the `@standby` tag. The rest has the format of the `@state` tag.
+const ESTABLISHED: char = 'e';
+const PROVISIONAL: char = 'p';
+
+/// Interval between reviews of the role.
+const REVIEW_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How long a starting node waits to join before it treats its site as cut off.
+const JOIN_GRACE: Duration = Duration::from_secs(5);
+
+/// How long a node that was behind a NAT must be in contact with a LAN mesh before it drops its saved role.
+const MOVED_AFTER: Duration = Duration::from_secs(30);
+
+/// This node's role in shared state.
+pub(crate) struct ReplicaRole {
+    peers: Arc<PeerView>,
+    gate: Arc<dyn Gate>,
+    /// The realms that this node is configured to store.
+    realms: Vec<Realm>,
+    is_durable: bool,
+    /// The file that lists the standby realms, one per line. It exists only on a node behind a NAT.
+    file: Option<PathBuf>,
+    /// Weak, because the discovery owns the shared state layer.
+    discovery: OnceLock<Weak<Discovery>>,
+    role: Mutex<Role>,
+    /// Whether enough replicas have failed to take a whole shard with them, and fewer remain.
+    is_in_minority: AtomicBool,
+}
+
+#[derive(Clone, Debug, Default)]
+struct Role {
+    /// The realms for which this node does not offer to be a replica, or `None` unless it is behind a NAT.
+    standby: Option<BTreeSet<Realm>>,
+    /// Since when the node has been private and in contact with a public node.
+    connected_since: Option<Instant>,
+    is_established: bool,
+    /// When a delayed change became due, for each realm that has one.
+    due_since: BTreeMap<Realm, Instant>,
+    /// Since when the node has appeared to be in a LAN mesh, contrary to its saved role.
+    local_since: Option<Instant>,
+}
+
+impl ReplicaRole {
+    pub(crate) fn new(core: &Core, config: &Config, gate: Arc<dyn Gate>, data: Option<&DataDir>) -> Self {
+        let has_reachability = core.transport.as_quic().is_some() && core.membership.supports_tags();
+        let file = data.filter(|_| has_reachability).map(DataDir::state_role_file);
+        let saved = file.as_ref().and_then(|file| std::fs::read_to_string(file).ok());
+        let standby = saved.map(|text| text.lines().filter_map(|realm| realm.parse().ok()).collect());
+        Self {
+            peers: core.peer_view.clone(),
+            gate,
+            realms: if config.state.keep { config.node.realms.clone() } else { Vec::new() },
+            is_durable: data.is_some(),
+            file,
+            discovery: OnceLock::new(),
+            role: Mutex::new(Role { standby, ..Role::default() }),
+            is_in_minority: AtomicBool::new(false),
+        }
+    }
+
+    /// Returns the value of the `@state` tag.
+    pub(crate) fn replica_tag(&self) -> String {
+        let role = self.role.lock();
+        let is_offered = |realm: &&Realm| !role.standby.as_ref().is_some_and(|all| all.contains(*realm));
+        offer(self.realms.iter().filter(is_offered), self.is_durable)
+    }
+
+    fn standby_tag(&self) -> Option<String> {
+        let role = self.role.lock();
+        let standby = role.standby.as_ref()?;
+        // The status of a node that stores nothing is irrelevant, so avoid gossiping its changes.
+        let is_volunteer = self.realms.iter().any(|realm| !standby.contains(realm));
+        let status = if is_volunteer && role.is_established { ESTABLISHED } else { PROVISIONAL };
+        Some(format!("{status}{}", offer(&self.realms, self.is_durable)))
+    }
+
+    /// Reviews the role periodically, and publishes and saves its changes. Never returns.
+    pub(crate) async fn run(&self, discovery: &Arc<Discovery>) {
+        self.discovery.get_or_init(|| Arc::downgrade(discovery));
+        let core = discovery.core();
+        if !core.membership.supports_tags() {
+            return std::future::pending().await;
+        }
+        let started = Instant::now();
+        let mut saved = self.role.lock().standby.clone();
+        loop {
+            let is_joining = !discovery.has_arrived() || discovery.is_alone();
+            if !is_joining || started.elapsed() >= JOIN_GRACE {
+                self.review(Instant::now());
+            }
+            let standby = self.role.lock().standby.clone();
+            if standby.is_some() || core.membership.local().tags.contains_key(STANDBY_TAG) {
+                let values = [(REPLICA_TAG, Some(self.replica_tag())), (STANDBY_TAG, self.standby_tag())];
+                tags::set_all_reserved(core, values);
+            }
+            if saved != standby {
+                saved.clone_from(&standby);
+                self.save(standby).await;
+            }
+            sleep(REVIEW_INTERVAL).await;
+        }
+    }
+
+    fn review(&self, now: Instant) {
+        let members = self.peers.membership.members();
+        let network = self.own_network();
+        let mut role = self.role.lock().clone();
+        let is_in_lan = role.standby.is_some()
+            && network.reachability == Reachability::Local
+            && self.others(&members).any(|member| !is_behind_nat(member));
+        role.local_since = is_in_lan.then(|| role.local_since.unwrap_or(now));
+        let has_moved = role.local_since.is_some_and(|since| now - since >= MOVED_AFTER);
+        if network.is_private() {
+            role.standby.get_or_insert_default();
+        } else if network.reachability == Reachability::Public || has_moved {
+            role = Role::default();
+        }
+        if role.standby.is_some() {
+            let is_connected = network.is_private() && self.others(&members).any(is_public);
+            role.connected_since = is_connected.then(|| role.connected_since.unwrap_or(now));
+            // After an outage, the member list needs time to show the node that replaced this one.
+            role.is_established = role.connected_since.is_some_and(|since| now - since >= CHANGE_DELAY);
+            for realm in &self.realms {
+                self.review_realm(&mut role, now, realm, &members, &network);
+            }
+        }
+        *self.role.lock() = role;
+
+        let is_in_minority = |realm: &Realm| {
+            let failed = self.peers.failed_keepers(realm).len();
+            failed >= REPLICATION_FACTOR && failed > self.peers.keepers(realm).len()
+        };
+        let is_local = network.reachability == Reachability::Local;
+        self.is_in_minority.store(is_local && self.realms.iter().any(is_in_minority), Relaxed);
+    }
+
+    fn review_realm(
+        &self,
+        role: &mut Role,
+        now: Instant,
+        realm: &Realm,
+        members: &[Member],
+        network: &NetworkInfo,
+    ) {
+        let Some(standby) = &mut role.standby else { return };
+        let status = match (standby.contains(realm), role.is_established) {
+            (true, _) => Status::Standby,
+            (false, true) => Status::Established,
+            (false, false) => Status::Provisional,
+        };
+        let id = self.peers.transport.local().id;
+        let me = Candidate { id, status, is_durable: self.is_durable, site: network.site };
+        let hash = realm_hash(realm);
+        let may_store = |candidate: &Candidate| {
+            self.gate.check_further(Access { peer: candidate.id, realm, action: Action::Keep }).is_ok()
+        };
+        let others = self.others(members).filter_map(|member| candidate(member, &hash)).filter(may_store);
+        let candidates: Vec<_> = others.chain([me]).collect();
+
+        let due_since = role.due_since.remove(realm).unwrap_or(now);
+        match change_for(&me, &candidates) {
+            Change::None => {}
+            Change::Delayed if now - due_since < CHANGE_DELAY => {
+                role.due_since.insert(realm.clone(), due_since);
+            }
+            _ if status == Status::Standby => {
+                standby.remove(realm);
+                tracing::info!(%realm, "serving as a replica of shared state, since too few others are reachable");
+            }
+            _ => {
+                standby.insert(realm.clone());
+                tracing::info!(%realm, "no longer a replica of shared state, since enough others are reachable");
+            }
+        }
+    }
+
+    async fn save(&self, standby: Option<BTreeSet<Realm>>) {
+        let Some(file) = self.file.clone() else { return };
+        let saved = tokio::task::spawn_blocking(move || write(&file, standby)).await;
+        if let Ok(Err(error)) = saved {
+            tracing::warn!(%error, "failed to save this node's role in shared state");
+        }
+    }
+
+    fn own_network(&self) -> NetworkInfo {
+        let quic = self.peers.transport.as_quic();
+        quic.map(|quic| NetworkInfo::clone(&quic.watch_network().borrow())).unwrap_or_default()
+    }
+
+    fn others<'a>(&self, members: &'a [Member]) -> impl Iterator<Item = &'a Member> + use<'a> {
+        let me = self.peers.transport.local().id;
+        members.iter().filter(move |member| member.id() != me && member.state.is_present())
+    }
+}
+
+impl StatePeers for ReplicaRole {
+    fn keepers(&self, realm: &Realm) -> Vec<(ReplicaNode, u64)> {
+        self.peers.keepers(realm)
+    }
+
+    fn failed_keepers(&self, realm: &Realm) -> Vec<NodeId> {
+        self.peers.failed_keepers(realm)
+    }
+
+    /// Also true after a restart without an uplink, when the transport cannot tell.
+    fn is_behind_nat(&self) -> bool {
+        self.role.lock().standby.is_some()
+    }
+
+    fn is_cut_off(&self) -> bool {
+        if self.is_behind_nat() {
+            return !self.others(&self.peers.membership.members()).any(is_public);
+        }
+        let discovery = self.discovery.get().and_then(Weak::upgrade);
+        let is_joining = discovery.is_some_and(|discovery| !discovery.has_arrived() && discovery.is_alone());
+        is_joining || self.is_in_minority.load(Relaxed)
+    }
+}
+
+/// Writes or removes the role file. A torn write is harmless, since the next review corrects the role.
+fn write(file: &Path, standby: Option<BTreeSet<Realm>>) -> io::Result<()> {
+    let Some(standby) = standby else { return std::fs::remove_file(file) };
+    let lines: Vec<_> = standby.iter().map(ToString::to_string).collect();
+    std::fs::write(file, lines.join("\n"))
+}
+
+fn is_public(member: &Member) -> bool {
+    member.network().is_some_and(|network| network.reachability == Reachability::Public)
+}
+
+fn is_behind_nat(member: &Member) -> bool {
+    member.tags.contains_key(STANDBY_TAG) || member.network().is_some_and(|network| network.is_private())
+}
+
+/// Describes a member as a candidate for the realm with this hash, or returns `None` if it is not one.
+fn candidate(member: &Member, realm: &str) -> Option<Candidate> {
+    let standby_tag = member.tags.get(STANDBY_TAG);
+    let (status, is_durable) = match replica_durability(&member.tags, realm) {
+        // In-memory nodes rank last in the placement, and are often short-lived programs.
+        Some(false) if !is_behind_nat(member) && !is_public(member) => return None,
+        Some(is_durable) if !is_behind_nat(member) => (Status::Permanent, is_durable),
+        Some(is_durable) if standby_tag.is_some_and(|tag| tag.starts_with(ESTABLISHED)) => {
+            (Status::Established, is_durable)
+        }
+        Some(is_durable) => (Status::Provisional, is_durable),
+        None => (Status::Standby, offered_durability(standby_tag?.get(1..)?, realm)?),
+    };
+    let site = member.network().and_then(|network| network.site);
+    Some(Candidate { id: member.id(), status, is_durable, site })
+}
