@@ -25,6 +25,8 @@ mod group;
 mod keys;
 #[path = "vectors/mesh.rs"]
 mod mesh;
+#[path = "vectors/path.rs"]
+mod path;
 #[path = "vectors/raft.rs"]
 mod raft;
 #[path = "vectors/state.rs"]

@@ -109,6 +109,10 @@ fn put_field(out: &mut Vec<u8>, field: &Field, rng: &mut StdRng) {
         "TYPE_BOOL" => put_varint_field(out, field.number, rng.random_range(0..2)),
         "TYPE_UINT32" | "TYPE_ENUM" => put_varint_field(out, field.number, random_integer(rng) >> 32),
         "TYPE_UINT64" => put_varint_field(out, field.number, random_integer(rng)),
+        "TYPE_FIXED32" => {
+            put_varint(out, u64::from(field.number) << 3 | 5);
+            out.extend_from_slice(&random_integer(rng).to_le_bytes()[..4]);
+        }
         "TYPE_FIXED64" => {
             put_varint(out, u64::from(field.number) << 3 | 1);
             out.extend_from_slice(&random_integer(rng).to_le_bytes());

@@ -8,6 +8,7 @@ use macula_proto::limits::REALMS_MAX;
 use macula_proto::{Capabilities, Contact, Frame, NodeId, Realm, VersionRange};
 
 use super::hello::{LocalHello, check, welcomed};
+pub use super::path::fuzzing::{packet_header, packets, path_frame};
 
 /// Validates a hello from `peer` in a TLS session with the given `binding`.
 pub fn hello(frame: &Frame, peer: NodeId, binding: &[u8]) -> bool {

@@ -17,6 +17,7 @@ mod credentials;
 mod files;
 mod inputs;
 mod layers;
+mod paths;
 mod proto;
 #[path = "../../../macula-proto/tests/schema/mod.rs"]
 mod schema;
@@ -48,6 +49,7 @@ pub fn targets() -> impl Iterator<Item = &'static Target> {
     let all = [
         proto::TARGETS,
         layers::TARGETS,
+        paths::TARGETS,
         credentials::TARGETS,
         settings::TARGETS,
         files::TARGETS,

@@ -20,6 +20,8 @@
 mod detour;
 mod dial_back;
 mod fallback;
+#[cfg(feature = "testing")]
+pub(super) mod fuzzing;
 mod introduction;
 mod link_state;
 mod members;

@@ -100,14 +100,14 @@ enum Nat {
 
 /// One side's addresses.
 #[derive(Debug)]
-struct Offer {
+pub(super) struct Offer {
     local: Vec<SocketAddr>,
     seen: Vec<SocketAddr>,
     nat: Nat,
 }
 
 impl Offer {
-    fn to_wire(&self, nonce: u64, hop_limit: u32) -> wire::PathPunch {
+    pub(super) fn to_wire(&self, nonce: u64, hop_limit: u32) -> wire::PathPunch {
         let local_addrs = encode_addrs(&self.local);
         wire::PathPunch {
             nonce,
@@ -118,7 +118,7 @@ impl Offer {
         }
     }
 
-    fn from_wire(punch: &wire::PathPunch) -> Option<Self> {
+    pub(super) fn from_wire(punch: &wire::PathPunch) -> Option<Self> {
         let nat = match punch.nat {
             0 => Nat::None,
             1 => Nat::PortPreserved,
