@@ -91,6 +91,11 @@ impl Admin {
 }
 
 impl Lines {
+    /// Reads and ignores the stream until it ends or times out.
+    pub(crate) fn discard(mut self) {
+        let _ = std::io::copy(&mut self.reader, &mut std::io::sink());
+    }
+
     /// Reads the next document. Returns `Ok(None)` on a timeout and `Err` at the end of the stream.
     ///
     /// `line` holds a partially read line between calls.

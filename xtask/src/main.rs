@@ -11,6 +11,7 @@
 //!      ├───► clients ► web                 JavaScript and Python client libraries
 //!      ├───► house ──► clients             smart home simulation with node failures
 //!      ├───► proof ──► chaos, mesh         fault, load and scaling scenarios with targets
+//!      ├───► nat ────► mesh, admin         nodes behind NATs and firewalls, in network namespaces
 //!      ├───► coverage, fuzz                line coverage; libFuzzer on the decoders
 //!      ├───► dist, bare, pods              release artifacts, tested on Debian and as pods
 //!      ├───► film                          animation for the guide
@@ -27,11 +28,13 @@ mod command;
 mod compat;
 mod coverage;
 mod dist;
+mod figure;
 mod film;
 mod fuzz;
 mod house;
 mod installed;
 mod mesh;
+mod nat;
 mod pods;
 mod proof;
 mod tally;
@@ -70,6 +73,8 @@ enum Task {
     Coverage(coverage::Options),
     /// Run the fault, load and scaling scenarios and compare the results with their targets
     Proof(proof::Options),
+    /// Run nodes behind NATs and firewalls in Linux namespaces, and print the path of each pair
+    Nat(nat::Options),
     /// Run deterministic simulations of meshes with thousands of nodes
     #[command(disable_help_flag = true)]
     Sim {
@@ -126,6 +131,7 @@ fn main() -> ExitCode {
         Some(Task::Fuzz(options)) => fuzz::run(&root, options),
         Some(Task::Coverage(options)) => coverage::run(&root, options),
         Some(Task::Proof(options)) => proof::run(&root, options),
+        Some(Task::Nat(options)) => nat::run(&root, options),
         Some(Task::Sim { arguments }) => tools::run(&root, "release", "macula-sim", &arguments),
         Some(Task::Bench { arguments }) => tools::run(&root, "dist", "macula-bench", &arguments),
         Some(Task::Chaos(options)) => chaos::run(&root, options),

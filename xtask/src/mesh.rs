@@ -1,4 +1,4 @@
-//! A mesh of `macula_ctl` processes on the loopback interface, shared by `chaos`, `proof` and `compat`.
+//! A mesh of `macula_ctl` processes, shared by `chaos`, `proof`, `compat` and `nat`.
 
 mod node;
 pub(crate) mod traffic;

@@ -12,7 +12,6 @@
 
 mod application;
 mod crashes;
-mod figure;
 mod growth;
 mod load;
 mod loss;
@@ -28,7 +27,7 @@ use std::path::{Path, PathBuf};
 use clap::ValueEnum;
 
 use crate::command::target;
-use figure::Figure;
+use crate::figure::Figure;
 use rig::Rig;
 
 #[derive(clap::Args)]

@@ -51,6 +51,8 @@ pub(crate) struct NodeProcess {
     pub(crate) binary: PathBuf,
     /// Address to advertise instead of `addr` when the node is behind a relay.
     pub(crate) advertise: Option<String>,
+    /// Network namespace to run in. The node then listens on its default address instead of `addr`.
+    pub(crate) namespace: Option<String>,
     /// Environment variables that configure the node.
     pub(crate) env: Vec<(&'static str, String)>,
     home: PathBuf,
@@ -70,6 +72,7 @@ impl NodeProcess {
             last_probe: Arc::default(),
             binary: binary.to_owned(),
             advertise: None,
+            namespace: None,
             env: settings.iter().map(|(name, value)| (*name, (*value).to_owned())).collect(),
             home: home.to_owned(),
         }
@@ -94,9 +97,9 @@ impl NodeProcess {
     /// Starts the node and waits until its admin socket answers.
     pub(crate) fn start(&mut self, seed: Option<&str>) -> Result<(), String> {
         let admin = self.admin();
-        let mut command = Command::new(&self.binary);
+        let mut command = self.start_command();
         command
-            .args(["start", "--name", &self.name, "--listen", &self.addr.to_string()])
+            .args(["--name", &self.name])
             .args(["-o", "ndjson", "--data-dir"])
             .arg(self.data_dir())
             .envs(self.env.iter().cloned())
@@ -168,6 +171,17 @@ impl NodeProcess {
     pub(crate) fn footprint(&self) -> Option<(u64, usize)> {
         let pid = self.pid()?;
         Some((status_kib(pid, "VmRSS:")?, fs::read_dir(format!("/proc/{pid}/fd")).ok()?.count()))
+    }
+
+    fn start_command(&self) -> Command {
+        if let Some(namespace) = &self.namespace {
+            let mut command = Command::new("ip");
+            command.args(["netns", "exec", namespace]).arg(&self.binary).arg("start");
+            return command;
+        }
+        let mut command = Command::new(&self.binary);
+        command.args(["start", "--listen", &self.addr.to_string()]);
+        command
     }
 
     fn transition(

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use super::figure::Figure;
 use super::rig::Rig;
 use crate::chaos::{self, BOUND};
+use crate::figure::Figure;
 
 const NODES: u8 = 7;
 const TIME: Duration = Duration::from_secs(45);

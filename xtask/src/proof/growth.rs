@@ -9,9 +9,9 @@ mod mqtt;
 use std::path::Path;
 use std::time::Duration;
 
-use super::figure::Figure;
 use super::rig::Rig;
 use super::usage::Usage;
+use crate::figure::Figure;
 
 /// Maximum ratio of cost growth to workload growth. A quadratic cost has a ratio of ten.
 const EXCESS_MAX: f64 = 2.0;

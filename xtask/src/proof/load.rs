@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use super::figure::Figure;
 use super::rig::Rig;
+use crate::figure::Figure;
 
 const MESSAGES: usize = 1_000_000;
 const CALLS: usize = 200_000;

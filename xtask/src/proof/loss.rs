@@ -4,11 +4,11 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use super::application::{self, Received};
-use super::figure::Figure;
 use super::mesh::wait;
 use super::network::Conditions;
 use super::rig::Rig;
 use crate::admin::Admin;
+use crate::figure::Figure;
 use crate::mesh::Mesh;
 use crate::mesh::traffic::lock;
 

@@ -7,10 +7,10 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use super::application::append;
-use super::figure::Figure;
 use super::mesh::{TIMEOUT, wait};
 use super::network::Conditions;
 use super::rig::Rig;
+use crate::figure::Figure;
 use crate::mesh::traffic::{each, lock};
 use crate::mesh::{Mesh, Settings};
 

@@ -3,9 +3,9 @@
 use std::time::{Duration, Instant};
 
 use super::application::{self, call, publish};
-use super::figure::{Figure, seconds};
 use super::network::Conditions;
 use super::rig::Rig;
+use crate::figure::{Figure, seconds};
 use crate::mesh::Mesh;
 
 /// The delay in each direction.
