@@ -79,6 +79,10 @@
 //! # }
 //! ```
 //!
+//! # Private nodes
+//! Report members with [`Kademlia::set_member`] to keep nodes behind NAT out of the routing tables. They then
+//! store their records at the reachable members, and at two nodes of their own site.
+//!
 //! # Malicious nodes
 //! Records are signed and cannot be forged, but malicious nodes can withhold records, return only other
 //! malicious nodes as contacts, or invent contacts. The following measures limit such attacks:
@@ -108,11 +112,13 @@ mod deprecated;
 mod driver;
 mod instances;
 mod lookup;
+mod member_queue;
 mod message;
 mod metrics;
 mod node;
 mod record;
 mod reputation;
+mod roles;
 mod service;
 mod skew;
 mod store;
@@ -141,3 +147,5 @@ mod mesh_test;
 mod node_test;
 #[cfg(test)]
 mod replication_test;
+#[cfg(test)]
+mod roles_test;

@@ -28,6 +28,13 @@ pub trait Liveness: Send + Sync + 'static {
         let _ = id;
         false
     }
+
+    /// Returns whether `id` is behind a NAT or a firewall. Its uplink may be slow or metered, so callers should
+    /// prefer other nodes for forwarding.
+    fn is_private(&self, id: &NodeId) -> bool {
+        let _ = id;
+        false
+    }
 }
 
 /// A [`Liveness`] for setups without a failure detector. It never reports a node as gone.

@@ -159,12 +159,12 @@ pub struct Quotas {
     /// more, a random sample is returned. Defaults to 1,000, equal to `per_key`, so that a publisher sees
     /// every subscriber.
     pub answer_records: usize,
-    /// Maximum number of watchers per key. Defaults to 512.
+    /// Maximum number of watchers per key, extended by one per private member. Defaults to 512.
     pub watchers_per_key: usize,
     /// Maximum number of keys watched by one peer. Defaults to 32,768, since a publisher caches 10,000 topics
     /// and watches about three keys for each.
     pub watches_per_peer: usize,
-    /// Maximum total number of watches. Defaults to 100,000.
+    /// Maximum total number of watches, extended by 256 per private member. Defaults to 100,000.
     pub watches: usize,
 }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use macula_proto::{Clock, Contact, Key, NodeId, wire};
+use macula_proto::{Capabilities, Clock, Contact, Key, NodeId, wire};
 use macula_transport::{StreamRx, StreamTx, Target, Transport};
 use tokio::sync::{Mutex, mpsc, oneshot};
 use tokio::task::JoinSet;
@@ -13,14 +13,17 @@ use tokio::time::{MissedTickBehavior, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::lookup::LookupTrace;
+use super::member_queue::{MemberQueue, MemberReport};
 use super::message::{Request, Response};
 use super::node::{Done, Effect, Failure, Node, Now, Op, ReplyTo, RequestId};
+use super::service::contact_of;
 use super::table::TableSnapshot;
 use super::watch_registry::WatchRegistry;
 use crate::{Announced, DirectoryError, Found};
 
-/// Maximum number of outbound requests in flight. Further requests fail immediately.
-const REQUESTS_MAX: usize = 1_024;
+/// Maximum number of outbound requests in flight. Further requests fail immediately. A server needs one
+/// per client to push a change that all of them watch.
+const REQUESTS_MAX: usize = 4_096;
 
 /// Maximum number of user operations in progress. Further commands wait in the queue.
 const OPERATIONS_MAX: usize = 4_096;
@@ -106,6 +109,7 @@ pub(super) struct State<T> {
     clock: Arc<dyn Clock>,
     commands: mpsc::Receiver<Command>,
     registry: Arc<WatchRegistry>,
+    members: Arc<MemberQueue>,
     waiting: BTreeMap<Op, PendingOp>,
     replies: BTreeMap<ReplyTo, ReplySender<Response>>,
     requests: JoinSet<(RequestId, Option<Response>)>,
@@ -120,6 +124,7 @@ impl<T: Transport> State<T> {
         clock: Arc<dyn Clock>,
         commands: mpsc::Receiver<Command>,
         registry: Arc<WatchRegistry>,
+        members: Arc<MemberQueue>,
     ) -> Self {
         Self {
             transport,
@@ -127,6 +132,7 @@ impl<T: Transport> State<T> {
             clock,
             commands,
             registry,
+            members,
             waiting: BTreeMap::new(),
             replies: BTreeMap::new(),
             requests: JoinSet::new(),
@@ -137,6 +143,7 @@ impl<T: Transport> State<T> {
 
     async fn run(&mut self, stop: CancellationToken) {
         let registry = self.registry.clone();
+        let members = self.members.clone();
         let mut sweep = tokio::time::interval(SWEEP_INTERVAL);
         sweep.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
@@ -154,6 +161,7 @@ impl<T: Transport> State<T> {
                         self.answered(id, response);
                     }
                 }
+                reports = members.take() => self.apply_reports(reports),
                 keys = registry.wanted() => {
                     for key in &keys {
                         let now = self.now();
@@ -246,6 +254,32 @@ impl<T: Transport> State<T> {
         }
     }
 
+    fn apply_reports(&mut self, reports: BTreeMap<NodeId, MemberReport>) {
+        let now = self.now();
+        for (id, report) in reports {
+            match report {
+                MemberReport::Live(contact, network) => {
+                    self.node.set_member(now, contact, network.as_ref(), &mut self.effects);
+                }
+                MemberReport::Gone => self.node.remove_member(now, &id),
+            }
+        }
+    }
+
+    /// Publishes the number of servers. When the roles end, offers the connected peers to the routing table,
+    /// which ignored them while they were clients.
+    fn follow_roles(&mut self, now: Now) {
+        let count = self.node.server_count();
+        let before = std::mem::replace(&mut *self.members.server_count.lock(), count);
+        if before.is_some() && count.is_none() {
+            for peer in self.transport.peers() {
+                if peer.capabilities.contains(Capabilities::DIRECTORY) {
+                    self.node.peer_up(now, contact_of(&peer), &mut self.effects);
+                }
+            }
+        }
+    }
+
     /// Returns the current time, corrected for clock skew.
     fn now(&self) -> Now {
         self.node.correct(now(&*self.clock))
@@ -320,6 +354,7 @@ impl<T: Transport> State<T> {
         let now = self.now();
         self.node.set_local(now, local);
         self.node.apply_gate_changes(now, &mut self.effects);
+        self.follow_roles(now);
     }
 
     fn wait(&mut self, waiting: PendingOp) -> Op {

@@ -5,6 +5,7 @@
 //! order before the next call.
 
 mod announcing;
+mod assigning;
 mod effect;
 mod finding;
 mod hedge;
@@ -29,6 +30,7 @@ use super::instances::PeerInstances;
 use super::message::{Find, Request, Response};
 use super::metrics::DhtMetrics;
 use super::record::SignedRecord;
+use super::roles::Roles;
 use super::skew::Skew;
 use super::store::Store;
 use super::table::{InsertOutcome, Table, TableSnapshot};
@@ -59,6 +61,7 @@ pub struct Node {
     events: Events,
     rng: StdRng,
     table: Table,
+    roles: Roles,
     store: Store,
     /// Whether to retain persistent records that their announcer has stopped renewing.
     keeps_abandoned: bool,
@@ -127,6 +130,8 @@ enum Timer {
     Neighbours,
     /// Stale buckets must be refreshed, and expired watches removed.
     Maintenance,
+    /// The roles must be assigned again.
+    Roles,
 }
 
 #[derive(Debug)]
@@ -191,6 +196,7 @@ impl Node {
             gate,
             metrics,
             events: Events::default(),
+            roles: Roles::default(),
             keeps_abandoned: true,
             instances: PeerInstances::default(),
             skew: Skew::default(),
@@ -288,7 +294,7 @@ impl Node {
             || contact.addrs.is_empty()
             || self.table.get(&contact.id).is_some()
             || self.probing.contains(&contact.id);
-        if is_known {
+        if is_known || !self.roles.admits(&contact.id) {
             return;
         }
         if self.probing.len() < PROBING_MAX {
@@ -348,6 +354,10 @@ impl Node {
             self.store.forget(id, |body| self.instances.is_past(body));
             self.forget_watched(id, now, out);
             self.forget_persistent_at(id);
+            if self.roles.private_members() > 0 {
+                // The peer may have been the only holder.
+                self.replace_holder(now, id);
+            }
             self.hand_over_again(now, id);
             self.gauge();
         }
@@ -390,7 +400,10 @@ impl Node {
     pub fn on_response(&mut self, now: Now, id: RequestId, response: Response, out: &mut Vec<Effect>) {
         let Some(sent) = self.take_request(id) else { return };
         let took = now.at - sent.at;
-        self.hedge_timer.sample(took);
+        // The round trips within a site would make every server appear slow.
+        if !self.roles.is_site_holder(&sent.to.id) {
+            self.hedge_timer.sample(took);
+        }
         self.observe(now, sent.to.clone(), Some(took), out);
         if let Response::Found(found) = &response {
             self.observe_time(now, sent.to.id, found.unix);
@@ -427,7 +440,10 @@ impl Node {
         match failure {
             Failure::Peer => {
                 self.metrics.requests_failed.inc();
-                self.table.failed(&sent.to.id, sent.at);
+                // An assigned holder has no replacement, so it stays until membership reports its death.
+                if !self.roles.is_holder(&sent.to.id) {
+                    self.table.failed(&sent.to.id, sent.at);
+                }
                 self.peer_suspected(&sent.to.id);
             }
             Failure::Local => {
@@ -457,9 +473,11 @@ impl Node {
     fn observe(&mut self, now: Now, contact: Contact, rtt: Option<Duration>, out: &mut Vec<Effect>) {
         self.note_time(now.unix);
         self.probing.remove(&contact.id);
-        self.silent.remove(&contact.id);
+        if self.silent.remove(&contact.id) && self.roles.is_holder(&contact.id) {
+            self.on_holder_recovered(now, &contact);
+        }
         self.peer_back(now, &contact.id, out);
-        if contact.addrs.is_empty() {
+        if contact.addrs.is_empty() || !self.roles.admits(&contact.id) {
             return;
         }
         let buckets = self.table.bucket_count();

@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use macula_proto::{Capabilities, Clock, Contact, Events, Frame, Gate, Key, NodeId, Signer, Verifier, wire};
+use macula_proto::{
+    Capabilities, Clock, Contact, Events, Frame, Gate, Key, NetworkInfo, NodeId, Signer, Verifier, wire,
+};
 use macula_transport::{PeerInfo, ResetCode, StreamTx, Target, Transport};
 use tokio::sync::{Mutex, mpsc, oneshot};
 use tokio::task::JoinSet;
@@ -11,6 +13,7 @@ use tokio::task::JoinSet;
 use super::config::KademliaConfig;
 use super::driver::{Command, KademliaDriver, State};
 use super::lookup::LookupTrace;
+use super::member_queue::{MemberQueue, MemberReport};
 use super::message::Request;
 use super::metrics::DhtMetrics;
 use super::table::{Table, TableSnapshot};
@@ -33,6 +36,7 @@ pub struct Kademlia<T> {
     transport: T,
     commands: mpsc::Sender<Command>,
     registry: Arc<WatchRegistry>,
+    members: Arc<MemberQueue>,
     metrics: DhtMetrics,
     events: Events,
     state: Arc<Mutex<State<T>>>,
@@ -50,6 +54,7 @@ impl<T: Clone> Clone for Kademlia<T> {
             transport: self.transport.clone(),
             commands: self.commands.clone(),
             registry: self.registry.clone(),
+            members: self.members.clone(),
             metrics: self.metrics.clone(),
             events: self.events.clone(),
             state: self.state.clone(),
@@ -78,9 +83,11 @@ impl<T: Transport> Kademlia<T> {
         let local = transport.local();
         let node = super::Node::new(now, local, config, signer, verifier, gate, metrics.clone(), seed);
         let events = node.events().clone();
-        let state = Arc::new(Mutex::new(State::new(transport.clone(), node, clock, inbox, registry.clone())));
+        let members = Arc::new(MemberQueue::default());
+        let state = State::new(transport.clone(), node, clock, inbox, registry.clone(), members.clone());
+        let state = Arc::new(Mutex::new(state));
         let driver = KademliaDriver::new(state.clone());
-        (Self { transport, commands, registry, metrics, events, state }, driver)
+        (Self { transport, commands, registry, members, metrics, events, state }, driver)
     }
 
     /// Creates a driver to replace one whose task has ended. Records, watches and announcements are
@@ -152,6 +159,7 @@ impl<T: Transport> Kademlia<T> {
     /// Reports that a node died or left. Its records are hidden until [`peer_back`](Self::peer_back) is
     /// called. Do not call this merely because a connection closed.
     pub fn peer_lost(&self, id: NodeId) {
+        self.remove_member(id);
         self.hint(Command::PeerLost(id));
     }
 
@@ -164,6 +172,24 @@ impl<T: Transport> Kademlia<T> {
     /// Reports that a node that died or left is alive again, with the given process instance id.
     pub fn peer_back(&self, id: NodeId, instance: u64) {
         self.hint(Command::PeerBack(id, instance));
+    }
+
+    /// Reports a live member, which may be this node. `network` is `None` if the member does not publish it.
+    ///
+    /// If any member is private, only the other members store records and enter routing tables.
+    pub fn set_member(&self, contact: Arc<Contact>, network: Option<NetworkInfo>) {
+        self.members.push(contact.id, MemberReport::Live(contact, network));
+    }
+
+    /// Reverts [`set_member`](Self::set_member). [`peer_lost`](Self::peer_lost) includes this call.
+    pub fn remove_member(&self, id: NodeId) {
+        self.members.push(id, MemberReport::Gone);
+    }
+
+    /// Returns the number of servers other than this node, or `None` if all members store records. It is
+    /// updated once per second.
+    pub fn server_count(&self) -> Option<usize> {
+        *self.members.server_count.lock()
     }
 
     /// Serves one request on an inbound stream. Returns once the response has been delivered or the stream
@@ -307,7 +333,7 @@ impl<T: Transport> Directory for Kademlia<T> {
 
 /// Returns a peer's advertised contact. If it has no addresses and this node dialled it, the dialled address
 /// is used.
-fn contact_of(peer: &PeerInfo) -> Contact {
+pub(super) fn contact_of(peer: &PeerInfo) -> Contact {
     let mut contact = peer.contact.clone();
     if contact.addrs.is_empty() && peer.dialled {
         contact.addrs.push(peer.remote);

@@ -10,11 +10,18 @@ use super::config::Quotas;
 /// Maximum time for which a watch stays registered without being renewed.
 const LAPSE_MAX: Duration = Duration::from_mins(10);
 
+/// Number of watches that each client adds to the total quota.
+const WATCHES_PER_CLIENT: usize = 256;
+
+/// Maximum number of clients that extend the quotas.
+const CLIENTS_MAX: usize = 2_000;
+
 /// Remote watches by key and peer. Entries must be small, because there can be many: peers do not cancel
 /// watches, so a publisher that keeps using new topics fills its whole quota.
 #[derive(Debug)]
 pub(super) struct Watchers {
     quotas: Quotas,
+    clients: usize,
     /// Expiry time of each watch.
     watches: BTreeMap<(Key, NodeId), Timestamp>,
     peers: BTreeMap<NodeId, Watcher>,
@@ -29,7 +36,12 @@ struct Watcher {
 
 impl Watchers {
     pub(super) fn new(quotas: Quotas) -> Self {
-        Self { quotas, watches: BTreeMap::new(), peers: BTreeMap::new() }
+        Self { quotas, clients: 0, watches: BTreeMap::new(), peers: BTreeMap::new() }
+    }
+
+    /// Extends the quotas for `clients` private members, which all register their watches at the same servers.
+    pub(super) fn set_clients(&mut self, clients: usize) {
+        self.clients = clients.min(CLIENTS_MAX);
     }
 
     pub(super) fn len(&self) -> usize {
@@ -42,8 +54,9 @@ impl Watchers {
         let mut watches = self.peers.get(&id).map_or(0, |peer| peer.watches);
         if !self.watches.contains_key(&(key, id)) {
             let is_full = watches >= self.quotas.watches_per_peer
-                || self.watches.len() >= self.quotas.watches
-                || self.at(&key).count() >= self.quotas.watchers_per_key;
+                || self.watches.len()
+                    >= self.quotas.watches.saturating_add(self.clients * WATCHES_PER_CLIENT)
+                || self.at(&key).count() >= self.quotas.watchers_per_key.saturating_add(self.clients);
             if is_full {
                 return false;
             }
@@ -139,5 +152,8 @@ mod tests {
         watchers.forget(&NodeId::from_bytes([1; 32]));
         assert_eq!(watchers.len(), 1);
         assert!(register(&mut watchers, 4, 3));
+        watchers.set_clients(2);
+        assert!((4..=6).all(|n| register(&mut watchers, 1, n)), "clients extend the quotas");
+        assert!(!register(&mut watchers, 1, 7));
     }
 }

@@ -104,6 +104,9 @@ impl AnyDirectory {
             Self::Custom(custom) => return custom.on_member(event),
         };
         let member = event.member();
+        if matches!(event, Event::Joined(_) | Event::Updated(_)) {
+            kademlia.set_member(member.contact.clone(), member.network());
+        }
         match event {
             Event::Suspected(_) => kademlia.peer_suspected(member.id()),
             Event::Confirmed(_) | Event::Left(_) => kademlia.peer_lost(member.id()),
@@ -117,6 +120,9 @@ impl AnyDirectory {
     pub(crate) fn on_known_member(&self, member: &Member) {
         if let Self::Kademlia(kademlia) = self {
             kademlia.set_peer_instance(member.id(), member.instance);
+            if member.state.is_present() {
+                kademlia.set_member(member.contact.clone(), member.network());
+            }
         }
     }
 

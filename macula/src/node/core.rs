@@ -18,7 +18,7 @@ use macula_diagnostics::events::{EventLog, Layer};
 use macula_diagnostics::spans;
 use macula_diagnostics::trace::TraceService;
 use macula_membership::names::Names;
-use macula_membership::{Event, EventError, MemberLog, MemberState, Membership, Swim, SwimConfig};
+use macula_membership::{Event, EventError, Member, MemberLog, MemberState, Membership, Swim, SwimConfig};
 use macula_proto::{Clock, Ed25519Verifier, Events, Frame, Gate, Liveness, NodeId, Signer};
 use macula_pubsub::{PubSub, PubSubConfig};
 use macula_rpc::{Rpc, RpcConfig};
@@ -360,8 +360,12 @@ impl Core {
             self.names.learn(member);
             self.directory.on_known_member(member);
             self.gone.set_suspect(member.contact.id, member.state == MemberState::Suspect);
+            self.gone.learn_reachability(member);
         }
         self.refresh_gone();
+        if let Some(kademlia) = self.directory.as_kademlia() {
+            self.gone.gone.load().keys().for_each(|id| kademlia.remove_member(*id));
+        }
     }
 
     /// Applies a membership event. Returns whether the set of gone members may have changed.
@@ -369,6 +373,7 @@ impl Core {
         let member = event.member();
         log.report(event, self.gone.is_gone(&member.contact.id));
         self.gone.set_suspect(member.contact.id, matches!(event, Event::Suspected(_)));
+        self.gone.learn_reachability(member);
         self.names.learn(member);
         self.membership.record(event);
         if !matches!(event, Event::Confirmed(_) | Event::Left(_)) {
@@ -424,16 +429,30 @@ impl Liveness for PeerView {
     fn has_left(&self, id: &NodeId) -> bool {
         self.gone.has_left(id)
     }
+
+    fn is_private(&self, id: &NodeId) -> bool {
+        self.gone.private.read().contains(id)
+    }
 }
 
-/// A cache of gone and suspected members, so that messages and calls never wait for the membership's lock.
+/// A cache of gone, suspected and private members, so that messages and calls never wait for the membership's
+/// lock.
 #[derive(Default)]
 struct LivenessCache {
     gone: ArcSwap<BTreeMap<NodeId, MemberState>>,
     suspects: RwLock<BTreeSet<NodeId>>,
+    private: RwLock<BTreeSet<NodeId>>,
 }
 
 impl LivenessCache {
+    fn learn_reachability(&self, member: &Member) {
+        if member.state.is_present() && member.network().is_some_and(|info| info.is_private()) {
+            self.private.write().insert(member.id());
+        } else {
+            self.private.write().remove(&member.id());
+        }
+    }
+
     fn set_suspect(&self, id: NodeId, is_suspect: bool) {
         let mut suspects = self.suspects.write();
         if is_suspect {

@@ -97,6 +97,8 @@ pub(super) struct StoreOp {
     refusal: Option<Refusal>,
     /// Number of nodes that rejected the record because of a quota.
     without_room: usize,
+    /// Number of site holders among `holders`.
+    site_holders: usize,
     /// The highest sequence number that a holder reported when rejecting the record as outdated.
     newer: Option<u64>,
     supersede_attempts: u32,
@@ -178,7 +180,8 @@ impl Node {
     pub(super) fn own_for(&self, newcomer: &Contact, from: Bound<Key>) -> Vec<Arc<SignedRecord>> {
         let is_small = self.is_small();
         let is_missing = |(key, own): &(&Key, &OwnRecord)| {
-            own.is_placed(is_small) && is_wanted(key, newcomer, &own.holders, own.reach)
+            let reach = own.reach.filter(|_| !self.roles.is_site_holder(&newcomer.id));
+            own.is_placed(is_small) && is_wanted(key, newcomer, &own.holders, reach)
         };
         let missing = self.own.range((from, Unbounded)).filter(is_missing);
         missing.take(BATCH_RECORDS_MAX).map(|(_, own)| own.record.clone()).collect()
@@ -254,6 +257,11 @@ impl Node {
         let closer = holders.len() - holders.iter().filter(farther).count();
         storing.is_holder = closer < self.config.k;
         holders.truncate(if storing.is_holder { self.config.k - 1 } else { self.config.k }.max(1));
+        for site_holder in self.roles.site_holders() {
+            if !self.silent.contains(&site_holder.id) && holders.iter().all(|it| it.id != site_holder.id) {
+                holders.push(site_holder.clone());
+            }
+        }
         storing.waiting = holders.len();
         storing.asked = holders.len();
         let request = Request::Store(vec![storing.record.envelope().clone()]);
@@ -289,6 +297,7 @@ impl Node {
                 storing.without_room += usize::from(outcome.refusal.is_some_and(Refusal::is_capacity_limit));
             }
             Some(_) => {
+                storing.site_holders += usize::from(self.roles.is_site_holder(&from.id));
                 storing.holders.insert(from.id, from);
             }
             None => storing.refusal = Some(Refusal::Other),
@@ -394,6 +403,7 @@ impl Node {
             lapsed: BTreeSet::new(),
             refusal: None,
             without_room: 0,
+            site_holders: 0,
             newer: None,
             supersede_attempts,
             unreachable: None,
@@ -531,9 +541,10 @@ impl OwnRecord {
 }
 
 impl StoreOp {
-    /// Returns whether more nodes rejected the record for quota reasons than stored it.
+    /// Returns whether more nodes rejected the record for quota reasons than stored it. Site holders do not
+    /// count, because other sites cannot find the record there.
     fn lacks_room(&self) -> bool {
-        self.without_room > self.holders.len()
+        self.without_room + self.site_holders > self.holders.len()
     }
 
     /// Returns the result for the caller. If this node has since announced a newer version of the record, the

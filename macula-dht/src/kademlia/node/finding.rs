@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use macula_proto::{Contact, Key, NodeId, Timestamp, UnixMillis, report};
 
-use super::super::lookup::{Answer, Lookup, LookupParams, Outcome};
+use super::super::lookup::{Answer, Lookup, LookupParams, LookupTrace, Outcome};
 use super::super::message::{Findings, Request};
 use super::super::record::SignedRecord;
 use super::{
@@ -85,14 +85,15 @@ impl Node {
     pub fn find(&mut self, now: Now, op: Op, key: Key, paths: Option<usize>, out: &mut Vec<Effect>) {
         if self.table.is_empty() {
             let found = to_found(self.local_records(&key).values(), now.unix, 0);
-            let outcome = if found.records.is_empty() { Err(DirectoryError::NoPeers) } else { Ok(found) };
+            let is_unknown = found.records.is_empty() && !self.is_only_server();
+            let outcome = if is_unknown { Err(DirectoryError::NoPeers) } else { Ok(found) };
             out.push(Effect::Done { op, outcome: Done::Found(outcome) });
             return;
         }
         let paths = paths.unwrap_or(self.config.paths).clamp(1, PATHS_MAX);
         // Multiple paths are used when holders are untrusted, so do not stop early just because several of
-        // them agree.
-        let agree = (paths == 1).then_some(self.config.agree.max(1));
+        // them agree. Site holders have only some of the records, so their agreement is not enough.
+        let agree = (paths == 1).then_some(self.config.agree.max(1) + self.roles.site_holders().count());
         let params = LookupParams { records: true, agree, paths, ..self.params(now, key, self.config.k) };
         self.start(now, params, Vec::new(), LookupPurpose::Find(op), out);
     }
@@ -110,6 +111,13 @@ impl Node {
     /// Looks up the records under `key` at all of the closest nodes and traces the requests. Completes with
     /// [`Done::Traced`].
     pub fn trace(&mut self, now: Now, op: Op, key: Key, out: &mut Vec<Effect>) {
+        if self.is_only_server() {
+            let trace =
+                LookupTrace { key, took: Duration::ZERO, steps: Vec::new(), closest: Vec::new(), hops: 0 };
+            let found = to_found(self.local_records(&key).values(), now.unix, 0);
+            out.push(Effect::Done { op, outcome: Done::Traced(Ok((trace, found))) });
+            return;
+        }
         if self.table.is_empty() {
             out.push(Effect::Done { op, outcome: Done::Traced(Err(DirectoryError::NoPeers)) });
             return;
@@ -124,7 +132,9 @@ impl Node {
     /// at least one contact. Completes with [`Done::Bootstrapped`].
     pub fn bootstrap(&mut self, now: Now, op: Op, out: &mut Vec<Effect>) {
         if self.table.is_empty() {
-            out.push(Effect::Done { op, outcome: Done::Bootstrapped(Err(DirectoryError::NoPeers)) });
+            // With roles, the seed may be a client, and the table is filled from the member list.
+            let outcome = if self.roles.is_assigned() { Ok(0) } else { Err(DirectoryError::NoPeers) };
+            out.push(Effect::Done { op, outcome: Done::Bootstrapped(outcome) });
             return;
         }
         self.start_bootstrap(now, out);
@@ -232,7 +242,8 @@ impl Node {
             // Include failed contacts, since the failures may have had a local cause.
             closest = self.table.closest(&params.target, count, true);
         }
-        closest.extend(hints);
+        closest.extend(hints.into_iter().filter(|hint| self.roles.admits(&hint.id)));
+        closest.extend(self.roles.site_holders().cloned());
         let mut starts = vec![closest];
         for path in 1..params.paths {
             let start = if path == 1 {
@@ -287,7 +298,8 @@ impl Node {
         let Some(running) = self.running.get(&id) else { return };
         let key = running.lookup.params().target;
         let records = self.checked(now, id, &key, &found);
-        let Findings { contacts, estimate, more, watching, .. } = found;
+        let Findings { mut contacts, estimate, more, watching, .. } = found;
+        contacts.retain(|contact| self.roles.admits(&contact.id));
         let answer = Answer { contacts, records, estimate, more, watching };
         if let Some(running) = self.running.get_mut(&id) {
             running.lookup.answered(now.at, from, answer);

@@ -10,12 +10,13 @@
 
 use std::collections::VecDeque;
 use std::ops::Bound::{self, Excluded, Unbounded};
+use std::sync::Arc;
 use std::time::Duration;
 
 use macula_proto::{Contact, Distance, Key, NodeId, Timestamp, UnixMillis, wire};
 
 use super::super::message::{BATCH_RECORDS_MAX, RECORDS_BYTES_MAX, Request, StoreOutcome};
-use super::super::record::WITHDRAWN_TTL;
+use super::super::record::{SignedRecord, WITHDRAWN_TTL};
 use super::serving::AfterPush;
 use super::{Effect, Node, Now, Purpose, Timer};
 
@@ -71,6 +72,27 @@ impl Node {
             handover.rest = Some(Unbounded);
         }
         self.timers.set_by(Timer::HandOver(contact.id), now.at + NEWCOMER_DELAY);
+    }
+
+    /// Schedules a handover of only those of this node's own records that `contact` lacks.
+    pub(super) fn hand_over_own(&mut self, now: Now, contact: &Contact) {
+        if let Some(handover) = self.handover(contact) {
+            handover.own = Some(Unbounded);
+        }
+        self.timers.set_by(Timer::HandOver(contact.id), now.at + NEWCOMER_DELAY);
+    }
+
+    /// Passes the records of legacy members on to the servers. Such a member does not know that this node is a
+    /// client, and may have stored them at clients only.
+    pub(super) fn forward_legacy(&mut self, now: Now, records: &[Arc<SignedRecord>], out: &mut Vec<Effect>) {
+        for body in records.iter().map(|record| record.body()) {
+            if self.roles.is_legacy(&body.announcer.id) {
+                let servers: Vec<Contact> = self.roles.servers().cloned().collect();
+                for server in &servers {
+                    self.hand_over(now, server, body.key, out);
+                }
+            }
+        }
     }
 
     /// Sends the next batch, or retries a handover that was deferred by the concurrency limit.

@@ -50,7 +50,9 @@ impl Node {
         to: ReplyTo,
         out: &mut Vec<Effect>,
     ) {
-        let wanted = |known: &TableEntry| known.failures == 0 && known.contact.id != from;
+        let wanted = |known: &TableEntry| {
+            known.failures == 0 && known.contact.id != from && self.roles.may_refer_to(&known.contact.id)
+        };
         let contacts = self.table.closest_where(&find.key, self.config.k, wanted);
         let mut findings = Findings { contacts, unix: now.unix, ..Findings::default() };
         if let (Some(lapse), Some(sender)) = (find.watch, sender) {
@@ -97,6 +99,9 @@ impl Node {
         }
         if let Some(next) = self.store.next_expiry() {
             self.timers.set(Timer::Expire, next);
+        }
+        if self.roles.is_client() {
+            self.forward_legacy(now, &changed, out);
         }
         self.notify_watchers(now, &changed, AfterPush::Reply(to, outcomes), out);
     }
@@ -306,7 +311,7 @@ impl Node {
         if self.instances.is_past(body) {
             return Err(Refusal::Outdated);
         }
-        if self.is_far(&body.key) {
+        if !self.roles.is_client() && self.is_far(&body.key) {
             return Err(Refusal::Far);
         }
         let put = self.store.put(now.at, now.unix, record.clone())?;

@@ -124,8 +124,12 @@ impl Node {
         });
     }
 
+    pub(super) fn retry_failed_watches(&mut self, now: Now) {
+        self.rewatch(now, |_, watched| watched.failures > 0);
+    }
+
     /// Schedules staggered renewals of the watches that match `concerns`.
-    fn rewatch(&mut self, now: Now, mut concerns: impl FnMut(&Key, &mut WatchedKey) -> bool) {
+    pub(super) fn rewatch(&mut self, now: Now, mut concerns: impl FnMut(&Key, &mut WatchedKey) -> bool) {
         let mut wait = Duration::ZERO;
         for (key, watched) in &mut self.watched {
             if concerns(key, watched) {
@@ -233,9 +237,17 @@ impl Node {
         watched.failures = 0;
         watched.is_ready = true;
         watched.unseen = outcome.unseen;
-        // Drop the records that the holders no longer return, except those pushed during the lookup.
+        // Drop the records that the holders no longer return, except those pushed during the lookup. In a mesh
+        // with private members, the only server may be unreachable or have just restarted, so a regular record
+        // stays until it expires or is withdrawn.
         let pushed = std::mem::take(&mut watched.pushed);
-        watched.records.retain(|announcer, _| pushed.contains(announcer));
+        let may_be_incomplete = self.roles.private_members() > 0
+            && outcome.unseen == 0
+            && watched.records.len() <= self.config.quotas.per_key;
+        watched.records.retain(|announcer, record| {
+            let is_valid = !record.body().lasting && !record.is_expired(now.unix);
+            pushed.contains(announcer) || (may_be_incomplete && is_valid)
+        });
         merge(&mut watched.records, outcome.records);
         merge(&mut watched.records, local);
         watched.lost.retain(|announcer, _| watched.records.contains_key(announcer));
@@ -249,6 +261,7 @@ impl Node {
     fn look_up_watched(&mut self, now: Now, key: Key, out: &mut Vec<Effect>) {
         let local = self.local_records(&key);
         let is_alone = self.table.is_empty();
+        let is_only_server = self.is_only_server();
         let Some(watched) = self.watched.get_mut(&key) else { return };
         if watched.is_looking {
             return;
@@ -256,6 +269,12 @@ impl Node {
         if is_alone {
             // Without contacts, serve the local records. The lookup runs once a contact is added.
             merge(&mut watched.records, local);
+            if is_only_server {
+                // Republished records do not count as changes, so they must be read from the store regularly.
+                watched.records.retain(|_, record| !record.is_expired(now.unix));
+                watched.pushed.clear();
+                self.timers.set(Timer::Renew(key), now.at + self.config.cache_ttl);
+            }
             watched.is_ready = true;
             self.show(now, &key, out);
             return;

@@ -54,7 +54,7 @@ impl Node {
         if let Some(kademlia) = core.directory.as_kademlia()
             && let Ok(table) = kademlia.routing_table().await
         {
-            let others = core.membership.members_len() - 1;
+            let others = kademlia.server_count().unwrap_or(core.membership.members_len() - 1);
             findings.push(network::buckets(
                 table.len(),
                 table.buckets.len(),

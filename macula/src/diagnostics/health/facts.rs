@@ -45,8 +45,11 @@ impl Node {
             mesh: self.mesh_facts(),
             contacts: kademlia
                 .map_or(0, |kademlia| usize::try_from(kademlia.metrics().table_size.get()).unwrap_or(0)),
-            // A custom directory has no routing table in which members could be missing.
-            settled_members: kademlia.map_or(0, |_| self.settled_members()),
+            // A custom directory has no routing table in which members could be missing, and clients are
+            // never in one.
+            settled_members: kademlia.map_or(0, |kademlia| {
+                self.settled_members().min(kademlia.server_count().unwrap_or(usize::MAX))
+            }),
             bucket_size: config.routing.k,
             node_delay: probes.node.delay(),
             handler_delay: handlers.map(RuntimeProbe::delay),

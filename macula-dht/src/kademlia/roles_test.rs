@@ -1,0 +1,166 @@
+//! Tests of meshes with servers and private clients.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use macula_proto::{NetworkInfo, NodeId};
+
+use super::mesh_test::{SimulatedMesh, key};
+
+const SETTLE: Duration = Duration::from_secs(10);
+
+/// Tells every node, except `legacy`, that `member` publishes `tag`.
+fn publish(mesh: &mut SimulatedMesh, member: NodeId, tag: Option<&str>, legacy: Option<NodeId>) {
+    let contact = Arc::new(mesh.nodes[&member].local().clone());
+    let network = tag.map(NetworkInfo::from_tag);
+    for id in mesh.ids.clone().into_iter().filter(|id| Some(*id) != legacy) {
+        mesh.with(id, |node, now, out| {
+            node.set_peer_instance(now, &member, 0, out);
+            node.set_member(now, contact.clone(), network.as_ref(), out);
+        });
+    }
+}
+
+/// Makes the first `servers` nodes public, and puts the rest into sites of three.
+fn assign(mesh: &mut SimulatedMesh, servers: usize, legacy: Option<NodeId>) {
+    for (n, id) in mesh.ids.clone().into_iter().enumerate() {
+        let tag = match n.checked_sub(servers) {
+            None => "public relay".to_owned(),
+            Some(n) => format!("private site=198.51.100.{}", n / 3),
+        };
+        publish(mesh, id, (Some(id) != legacy).then_some(&*tag), legacy);
+    }
+    mesh.run_for(SETTLE);
+}
+
+fn star(servers: usize, sites: usize) -> (SimulatedMesh, Vec<NodeId>) {
+    let mut mesh = SimulatedMesh::joined(1, servers + 3 * sites);
+    assign(&mut mesh, servers, None);
+    let ids = mesh.ids.clone();
+    (mesh, ids)
+}
+
+fn holders(mesh: &SimulatedMesh, n: u8) -> BTreeSet<NodeId> {
+    let holding = mesh.nodes.iter().filter(|(_, node)| node.store().at(&key(n)).next().is_some());
+    holding.map(|(id, _)| *id).collect()
+}
+
+fn contacts(mesh: &SimulatedMesh, id: NodeId) -> BTreeSet<NodeId> {
+    mesh.nodes[&id].table().iter().map(|known| known.contact.id).collect()
+}
+
+fn found(mesh: &mut SimulatedMesh, id: NodeId, n: u8) -> usize {
+    mesh.find(id, key(n), 1).unwrap().records.len()
+}
+
+#[test]
+fn clients_use_only_the_servers_and_their_own_site() {
+    let (mut mesh, ids) = star(2, 10);
+    let servers_and_site: BTreeSet<NodeId> = ids[..5].iter().copied().collect();
+    mesh.watch(ids[30], key(1));
+    mesh.run_for(SETTLE);
+    mesh.announce(ids[2], key(1), "lamp").unwrap();
+    assert_eq!(mesh.values(ids[30], key(1)), ["lamp"]);
+    assert_eq!(found(&mut mesh, ids[20], 1), 1);
+    let holders = holders(&mesh, 1);
+    assert!(holders.contains(&ids[0]) && holders.contains(&ids[1]) && holders.is_subset(&servers_and_site));
+    assert!(contacts(&mesh, ids[2]).is_subset(&servers_and_site));
+    assert_eq!(contacts(&mesh, ids[0]), BTreeSet::from([ids[1]]));
+}
+
+#[test]
+fn records_move_to_the_server_when_roles_begin() {
+    let mut mesh = SimulatedMesh::joined(1, 46);
+    let ids = mesh.ids.clone();
+    for n in 1..20 {
+        mesh.announce(ids[usize::from(n)], key(n), "early").unwrap();
+    }
+    assign(&mut mesh, 1, None);
+    assert!((1..20).all(|n| holders(&mesh, n).contains(&ids[0])));
+    assert_eq!(found(&mut mesh, ids[0], 99), 0, "the only server knows that there is no record");
+}
+
+#[test]
+fn restarted_server_is_refilled_and_watches_keep_their_records() {
+    let (mut mesh, ids) = star(1, 3);
+    mesh.announce(ids[1], key(1), "lamp").unwrap();
+    mesh.watch(ids[9], key(1));
+    mesh.run_for(SETTLE);
+    mesh.restart(ids[0], 0);
+    assign(&mut mesh, 1, None);
+    // Renewals find an empty server, because the announcer has not heard of the restart yet.
+    mesh.run_for(Duration::from_secs(40));
+    assert_eq!(mesh.values(ids[9], key(1)), ["lamp"]);
+    for id in &ids[1..] {
+        mesh.with(*id, |node, now, out| node.set_peer_instance(now, &ids[0], 1, out));
+    }
+    mesh.run_for(Duration::from_secs(3));
+    assert_eq!(found(&mut mesh, ids[5], 1), 1);
+    mesh.withdraw(ids[1], key(1)).unwrap();
+    assert!(mesh.values(ids[9], key(1)).is_empty());
+}
+
+#[test]
+fn site_resolves_its_own_records_through_an_outage() {
+    let (mut mesh, ids) = star(2, 3);
+    let (site, outside) = (&ids[2..5], [&ids[..2], &ids[5..]].concat());
+    mesh.announce(site[0], key(1), "before").unwrap();
+    mesh.dead.extend(outside);
+    for (n, id) in (2..).zip(site) {
+        mesh.watch(*id, key(5));
+        mesh.announce(*id, key(n), "during").unwrap();
+    }
+    mesh.run_for(Duration::from_secs(60));
+    mesh.announce(site[2], key(5), "new").unwrap();
+    for id in site {
+        assert!((1..=5).all(|n| found(&mut mesh, *id, n) == 1));
+        assert_eq!(mesh.values(*id, key(5)), ["new"]);
+    }
+    mesh.dead.clear();
+    mesh.run_for(SETTLE);
+    assert!((1..=5).all(|n| holders(&mesh, n).is_superset(&ids[..2].iter().copied().collect())));
+}
+
+#[test]
+fn roles_end_with_the_last_server() {
+    let (mut mesh, ids) = star(1, 2);
+    mesh.announce(ids[1], key(1), "lamp").unwrap();
+    mesh.dead.insert(ids[0]);
+    for id in &ids[1..] {
+        mesh.lose(*id, ids[0]);
+        mesh.with(*id, |node, now, _| node.remove_member(now, &ids[0]));
+    }
+    mesh.run_for(SETTLE);
+    assert_eq!(mesh.nodes[&ids[1]].server_count(), None);
+    mesh.meet(ids[6], ids[1]);
+    mesh.run_for(SETTLE);
+    assert_eq!(found(&mut mesh, ids[6], 1), 1);
+}
+
+#[test]
+fn restarting_private_node_does_not_become_a_server_at_once() {
+    let (mut mesh, ids) = star(1, 2);
+    publish(&mut mesh, ids[6], Some("local relay"), None);
+    mesh.run_for(Duration::from_secs(1));
+    assert_eq!(mesh.nodes[&ids[1]].server_count(), Some(1));
+    mesh.run_for(SETTLE);
+    assert!(contacts(&mesh, ids[1]).contains(&ids[6]));
+}
+
+#[test]
+fn legacy_member_finds_everything_and_is_found() {
+    let mut mesh = SimulatedMesh::joined(1, 47);
+    let ids = mesh.ids.clone();
+    let legacy = ids[1];
+    assign(&mut mesh, 2, Some(legacy));
+    for n in 2..20 {
+        mesh.announce(ids[usize::from(n)], key(n), "client").unwrap();
+        mesh.announce(legacy, key(n), "legacy").unwrap();
+    }
+    mesh.run_for(SETTLE);
+    for n in 2..20 {
+        assert_eq!(found(&mut mesh, legacy, n), 2);
+        assert_eq!(mesh.nodes[&ids[0]].store().at(&key(n)).count(), 2);
+    }
+}
