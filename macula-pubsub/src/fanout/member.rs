@@ -394,6 +394,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             }
             return self.leave_tree(state, key);
         }
+        member.tree.mark_private(|peer| self.routes.is_private(peer));
         let links = member.tree.links();
         if member.senders.len() > links.len() {
             member.senders.retain(|peer, _| links.iter().any(|link| link.peer == *peer));

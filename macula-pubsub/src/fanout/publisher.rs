@@ -118,19 +118,26 @@ impl Publication {
         }
     }
 
-    /// Picks a new entry node at random, preferring connected ones.
-    fn draw(&self, but: Option<&NodeId>, rng: &mut impl Rng) -> Option<Arc<Link>> {
-        let free = || {
+    /// Picks a new entry node at random, preferring those that are not private, and then connected ones.
+    fn draw(
+        &self,
+        but: Option<&NodeId>,
+        is_private: impl Fn(&NodeId) -> bool,
+        rng: &mut impl Rng,
+    ) -> Option<Arc<Link>> {
+        let unused = || {
             let members = self.roster.members.iter();
             members.filter(|link| !self.entries.contains_key(&link.peer()) && Some(&link.peer()) != but)
         };
+        let all_private = unused().all(|link| is_private(&link.peer()));
+        let free = || unused().filter(|link| all_private || !is_private(&link.peer()));
         let connected = free().filter(|link| link.pending_bytes().is_some()).choose(rng);
         connected.or_else(|| free().choose(rng)).cloned()
     }
 
-    fn entries(&mut self, rng: &mut impl Rng) -> Vec<Arc<Link>> {
+    fn entries(&mut self, is_private: impl Fn(&NodeId) -> bool, rng: &mut impl Rng) -> Vec<Arc<Link>> {
         while self.entries.len() < ENTRIES
-            && let Some(link) = self.draw(None, rng)
+            && let Some(link) = self.draw(None, &is_private, rng)
         {
             self.entries.insert(link.peer(), link);
         }
@@ -237,7 +244,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
     ) -> usize {
         let State { publications, rng, .. } = state;
         let Some(publication) = publications.get_mut(tree) else { return 0 };
-        let entries = publication.entries(rng);
+        let entries = publication.entries(|peer| self.routes.is_private(peer), rng);
         let handed = entries.iter().filter(|link| self.send_to_entry(tree, link, gossip)).count();
         publication.note(self.clock.now(), gossip, handed > 0);
         self.metrics.tree.pushed.inc_by(handed as u64);
@@ -297,7 +304,9 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         if publication.entries.remove(failed).is_none() {
             return;
         }
-        let Some(link) = publication.draw(Some(failed), rng) else { return };
+        let Some(link) = publication.draw(Some(failed), |peer| self.routes.is_private(peer), rng) else {
+            return;
+        };
         publication.entries.insert(link.peer(), link.clone());
         let mut recent_messages: Vec<_> =
             publication.cache.recent_messages(self.clock.now(), REPLAY_WINDOW).collect();

@@ -263,6 +263,11 @@ impl<D: Directory> Routes<D> {
         self.liveness.is_gone(id)
     }
 
+    /// Returns whether a node is known to be behind a NAT or a firewall.
+    pub(crate) fn is_private(&self, id: &NodeId) -> bool {
+        self.liveness.is_private(id)
+    }
+
     /// Looks up the interest records at the key of a tree's pattern.
     pub(crate) async fn find(&self, tree: &TreeKey, gate: &Arc<dyn Gate>) -> Result<Found, DirectoryError> {
         let key = keys::announced_at(&tree.realm, &tree.pattern);

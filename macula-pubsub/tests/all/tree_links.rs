@@ -115,6 +115,18 @@ fn first_announcer_is_grafted() {
 }
 
 #[test]
+fn private_neighbour_is_grafted_only_if_no_other_has_the_message() {
+    let mut node = Node::new();
+    node.tree.mark_private(|peer| *peer != contact(THIRD).id);
+    node.hears(FIRST, ControlMessage::Have(vec![span(PUBLISHER, 1), span(OTHER, 1)]));
+    assert_eq!(node.wants(), []);
+    node.hears(THIRD, ControlMessage::Have(vec![span(PUBLISHER, 1)]));
+    assert_eq!(node.wants(), [(THIRD, vec![1], true)]);
+    node.waits(Duration::from_millis(200));
+    assert_eq!(node.wants(), [(FIRST, vec![1], true)]);
+}
+
+#[test]
 fn late_parent_is_replaced_and_pruned() {
     let mut node = Node::new();
     node.gets(FIRST, gossip(PUBLISHER, 1, false));

@@ -45,6 +45,8 @@ pub(super) struct Link {
     pub(super) pruned: Option<Timestamp>,
     /// Whether the link's send queue overflowed again after the link was switched to lazy push.
     pub(super) was_slow: bool,
+    /// See [`Tree::mark_private`].
+    pub(super) is_private: bool,
     waiting: Vec<Span>,
 }
 
@@ -72,6 +74,7 @@ impl Link {
             last_sent: now,
             pruned: None,
             was_slow: false,
+            is_private: false,
             waiting: Vec::new(),
         }
     }
@@ -144,6 +147,14 @@ impl<M: Body> Tree<M> {
         }
         if self.links.len() < self.config.links_wanted {
             self.timers.set_by(Timer::Seek, now);
+        }
+    }
+
+    /// Marks the current neighbours that are behind a NAT or a firewall. This node prefers the others as
+    /// parents, so that private nodes stay leaves where possible.
+    pub fn mark_private(&mut self, is_private: impl Fn(&NodeId) -> bool) {
+        for (peer, link) in &mut self.links {
+            link.is_private = is_private(peer);
         }
     }
 

@@ -33,6 +33,9 @@ const ANSWERS_MAX: usize = 256;
 /// Number of repeat intervals for which an idle stream is still announced.
 const IDLE_REPEATS: u32 = 3;
 
+/// Time to wait for the announcement of a neighbour that is not private, before grafting a private one.
+const PRIVATE_GRAFT_DELAY: Duration = Duration::from_millis(200);
+
 impl<M: Body> Tree<M> {
     /// Pushes or announces a message to every neighbour except those in `have`, which already have it.
     pub(super) fn spread(
@@ -125,6 +128,8 @@ impl<M: Body> Tree<M> {
 
     /// Handles a neighbour's announcement.
     pub(super) fn on_have(&mut self, now: Timestamp, from: NodeId, spans: &[Span], out: &mut Vec<Effect<M>>) {
+        let is_private = self.links.get(&from).is_some_and(|link| link.is_private);
+        let has_choice = self.links.values().any(|link| link.is_private != is_private);
         for span in spans.iter().take(SPANS_MAX).filter(|span| span.first <= span.last) {
             let origin = span.stream.origin;
             let is_known = self.streams.get(&origin).is_some_and(|known| known.run == span.stream.run);
@@ -147,11 +152,20 @@ impl<M: Body> Tree<M> {
                 stream.lose(&from);
             }
             let is_pushed = stream.parent.is_some_and(|parent| parent != from);
-            let due = if is_pushed { now + graft_timeout } else { now };
-            lacking.into_iter().for_each(|number| stream.missing_from(now, number, due, from));
+            let wait = match stream.parent {
+                _ if is_pushed => Some(graft_timeout),
+                None if is_private && has_choice => Some(PRIVATE_GRAFT_DELAY),
+                _ => None,
+            };
+            for number in lacking {
+                stream.missing_from(now, number, now + wait.unwrap_or_default(), from);
+                if let Some(missing) = stream.missing.get_mut(&number).filter(|_| has_choice && !is_private) {
+                    missing.prefer(&from);
+                }
+            }
             // Request early if the reorder buffer could overflow while waiting.
             let unasked = stream.missing.values().filter(|missing| !missing.was_asked_for()).count();
-            if is_pushed && unasked <= unasked_max {
+            if wait.is_some() && unasked <= unasked_max {
                 self.set_repair(origin);
             } else {
                 self.ask(now, origin, out);

@@ -85,6 +85,13 @@ impl Missing {
         }
     }
 
+    /// Moves `peer` to the front of the holders, so that it is asked first.
+    pub(super) fn prefer(&mut self, peer: &NodeId) {
+        if let Some(at) = self.holders.iter().position(|(holder, _)| holder == peer) {
+            self.holders[..=at].rotate_right(1);
+        }
+    }
+
     /// Returns the peers known to have the message.
     pub(super) fn holders(&self) -> Vec<NodeId> {
         self.holders.iter().map(|(holder, _)| *holder).collect()
