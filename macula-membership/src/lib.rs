@@ -139,6 +139,7 @@ pub mod names;
 mod overlay;
 mod partition;
 mod probe;
+mod public_members;
 mod queues;
 mod remote_list;
 mod roster;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use macula_proto::{Contact, NodeId, Signer, Timestamp, UnixMillis, Verifier};
+use macula_proto::{Contact, NodeId, Reachability, Signer, Timestamp, UnixMillis, Verifier};
 use rand::rngs::StdRng;
 use rand::{Rng as _, RngExt as _, SeedableRng as _};
 
@@ -18,6 +18,7 @@ use crate::message::{Doubt, Packet, PacketKind, Update};
 use crate::metrics::{KindCounters, SwimMetrics};
 use crate::overlay::{Overlay, positions};
 use crate::probe::{Probe, Relay};
+use crate::public_members::LostPublicMembers;
 use crate::roster::{Entry, Roster};
 use crate::statement::Presence;
 use crate::suspicion::{SuspicionTimer, Suspicions, TimeoutScale};
@@ -95,6 +96,7 @@ pub struct Machine {
     /// Contacts of some dead members whose tombstones expired, with the time of expiry. After a partition
     /// that outlasts the tombstones, these are the only way to reach the other side.
     pub(crate) lost_contacts: VecDeque<(Timestamp, Arc<Contact>)>,
+    pub(crate) lost_public: LostPublicMembers,
     /// Members [expelled](Self::set_expelled) from the mesh.
     pub(crate) expelled: BTreeSet<NodeId>,
     pub(crate) unvouched: UnvouchedMembers,
@@ -122,6 +124,8 @@ pub(crate) struct Timers {
     pub(crate) recontact: Timestamp,
     /// Next round of redialling dead members. `None` if there are none.
     pub(crate) redial: Option<Timestamp>,
+    /// Next round of redialling public members. `None` unless this node is private and has lost all of them.
+    pub(crate) redial_public: Option<Timestamp>,
 }
 
 impl Machine {
@@ -158,6 +162,7 @@ impl Machine {
             rtts: BTreeMap::new(),
             tombstones: VecDeque::new(),
             lost_contacts: VecDeque::new(),
+            lost_public: LostPublicMembers::default(),
             expelled: BTreeSet::new(),
             unvouched: UnvouchedMembers::default(),
             syncs: BTreeSet::new(),
@@ -254,7 +259,8 @@ impl Machine {
         let gossip = (!self.gossip_queue.is_empty() && !self.links.is_empty()).then_some(timers.gossip);
         let probes = self.probes.values().map(|probe| probe.deadline).min();
         let relays = self.relays.values().map(Relay::deadline).min();
-        let timers = [gossip, self.suspicions.deadline(), probes, relays, timers.redial];
+        let timers =
+            [gossip, self.suspicions.deadline(), probes, relays, timers.redial, timers.redial_public];
         let soonest = timers.into_iter().flatten().min();
         soonest.map_or(periodic, |at| at.min(periodic))
     }
@@ -294,6 +300,9 @@ impl Machine {
         }
         if now >= self.timers.recontact {
             self.recontact_next(now, out);
+        }
+        if self.timers.redial_public.is_some_and(|at| now >= at) {
+            self.redial_public(now, out);
         }
         if self.timers.redial.is_some_and(|at| now >= at) {
             self.redial_dead(now, out);
@@ -493,6 +502,11 @@ impl Machine {
         }
     }
 
+    /// Returns whether `id` reports that it is behind a NAT or a firewall.
+    pub(crate) fn is_private(&self, id: &NodeId) -> bool {
+        self.roster.get(id).is_some_and(|entry| entry.statement().reachability() == Reachability::Private)
+    }
+
     pub(crate) fn own(&self) -> &Entry {
         self.roster.get(&self.me).expect("the local node is always in the member list")
     }
@@ -517,6 +531,7 @@ pub(crate) fn first_timers(config: &SwimConfig, now: Timestamp, rng: &mut StdRng
         sync: within(config.protocol_period),
         recontact: within(config.recontact_interval),
         redial: None,
+        redial_public: None,
     }
 }
 

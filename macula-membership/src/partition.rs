@@ -49,7 +49,9 @@ impl Machine {
         let expected = share * targets.len().min(TARGETS_MAX) as f64;
         let dials = expected as usize + usize::from(self.rng.random_bool(expected.fract()));
         targets.shuffle(&mut self.rng);
-        for contact in targets.into_iter().take(dials.min(DIALS_MAX)) {
+        // Without a relay most of these dials fail, and they must leave room for the public members.
+        let dials_max = if self.timers.redial_public.is_some() { 1 } else { DIALS_MAX };
+        for contact in targets.into_iter().take(dials.min(dials_max)) {
             self.sync_at(contact, out);
         }
     }

@@ -32,6 +32,10 @@ pub(crate) const PROBES_MAX: usize = 16;
 /// the remainder covers the round trip.
 const INDIRECT_TIMEOUTS: f64 = 1.2;
 
+/// Maximum silence while a connection to or from a private member changes its path. Another relay takes over
+/// within 1.5 s, and a failed direct path falls back to a relay within 3 s.
+const PATH_CHANGE_MAX: Duration = Duration::from_secs(3);
+
 /// Maximum number of concurrent probes on behalf of other members.
 pub(crate) const RELAYS_MAX: usize = 128;
 
@@ -91,9 +95,8 @@ impl Machine {
         self.probe_round = self.probe_round.wrapping_add(1);
         let every = self.config.random_probe_every;
         let is_random = every > 0 && self.probe_round.is_multiple_of(every);
-        let target =
-            if is_random { self.random_member() } else { self.overlay.successor(self.probe_round as usize) };
-        if let Some(target) = target {
+        let random = if is_random { self.random_member() } else { None };
+        if let Some(target) = random.or_else(|| self.overlay.successor(self.probe_round as usize)) {
             self.start_probe(now, target, None, out);
         }
         while let Some((id, notice)) = self.checks.pop_front() {
@@ -377,13 +380,23 @@ impl Machine {
         let target = probe.target;
         let notice = probe.notice;
         self.metrics.probes_failed.inc();
-        let mut helpers: Vec<NodeId> = self.links.iter().copied().filter(|id| *id != target).collect();
-        helpers.retain(|id| self.state_of(id) == Some(MemberState::Alive));
+        let can_help = |id: &NodeId| *id != target && self.state_of(id) == Some(MemberState::Alive);
+        let helpers = self.links.iter().copied().filter(can_help);
+        // A private helper would need a new relayed connection, and may depend on the relay that has failed.
+        let (mut private, mut helpers): (Vec<NodeId>, Vec<NodeId>) =
+            helpers.partition(|id| self.is_private(id));
         sample(&mut helpers, self.config.indirect_count, &mut self.rng);
+        sample(&mut private, self.config.indirect_count - helpers.len(), &mut self.rng);
+        helpers.extend(private);
         let wait = self.indirect_timeout(&target) / 2;
+        let may_change_path = self.is_private(&target) || self.is_private(&self.me);
         if let Some(probe) = self.probes.get_mut(&sequence) {
             probe.phase = Phase::Indirect;
             probe.deadline = now + wait;
+            if may_change_path {
+                // Send the last ping only once a new path would be working.
+                probe.deadline = probe.deadline.max(probe.sent + PATH_CHANGE_MAX);
+            }
             probe.helpers = helpers;
         }
         self.send_ping_reqs(sequence, target, notice, out);
@@ -454,11 +467,14 @@ impl Machine {
         }
     }
 
-    /// Returns a random live or suspected peer, or `None` if eight attempts find none.
+    /// Returns a random live or suspected peer, or `None` if eight attempts find none. Private members are
+    /// skipped unless they are connected, because a relayed dial costs far more than the probe.
     pub(crate) fn random_member(&mut self) -> Option<NodeId> {
         (0..8).find_map(|_| {
             let entry = self.roster.at(self.rng.random_range(0..self.roster.len()));
-            (entry.state().is_present() && entry.id() != self.me).then(|| entry.id())
+            let id = entry.id();
+            let is_cheap = !self.is_private(&id) || self.links.contains(&id);
+            (entry.state().is_present() && id != self.me && is_cheap).then_some(id)
         })
     }
 }

@@ -8,8 +8,8 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use macula_proto::{
-    Contact, ContactError, Domain, KeyError, MessageError, NodeId, PublicKey, SignedError, Signer,
-    UnixMillis, Verifier, decode, open, seal, wire,
+    Contact, ContactError, Domain, KeyError, MessageError, NETWORK_TAG, NetworkInfo, NodeId, PublicKey,
+    Reachability, SignedError, Signer, UnixMillis, Verifier, decode, open, seal, wire,
 };
 use prost::Message as _;
 
@@ -27,6 +27,8 @@ pub struct Statement {
     id: NodeId,
     incarnation: Incarnation,
     content: Content,
+    /// Parsed from the tags. `Local` if the member does not publish it.
+    reachability: Reachability,
     signed: wire::Signed,
     verified: AtomicBool,
     positions: OnceLock<[u64; RINGS_MAX]>,
@@ -154,6 +156,10 @@ impl Statement {
         }
     }
 
+    pub(crate) const fn reachability(&self) -> Reachability {
+        self.reachability
+    }
+
     /// Returns the member's position on each overlay ring.
     pub(crate) fn positions(&self) -> &[u64; RINGS_MAX] {
         self.positions.get_or_init(|| overlay::positions(&self.id))
@@ -185,7 +191,12 @@ impl Statement {
     fn claimed(id: NodeId, incarnation: Incarnation, content: Content, signed: wire::Signed) -> Self {
         let verified = AtomicBool::new(false);
         let positions = OnceLock::new();
-        Self { id, incarnation, content, signed: compact(signed), verified, positions }
+        let network = match &content {
+            Content::Alive(presence) => presence.tags.get(NETWORK_TAG),
+            Content::Leave => None,
+        };
+        let reachability = network.map(|tag| NetworkInfo::from_tag(tag).reachability).unwrap_or_default();
+        Self { id, incarnation, content, reachability, signed: compact(signed), verified, positions }
     }
 }
 

@@ -340,6 +340,7 @@ impl Machine {
         self.roster.put(entry.statement().clone(), MemberState::Dead, now);
         self.stop_tracking(now, id);
         self.schedule_redial(now);
+        self.on_member_lost(now, &id);
         self.metrics.confirmed.inc();
         self.emit(&id, Event::Confirmed, out);
     }
@@ -417,6 +418,7 @@ impl Machine {
         }
         if !was.is_some_and(MemberState::is_present) {
             self.lost_contacts.retain(|(_, contact)| contact.id != id);
+            self.on_member_back(now, &id);
             self.metrics.joined.inc();
             out.push(Effect::Event(Event::Joined(after)));
         } else if known.is_some_and(|known| differs(&known, &after)) {
