@@ -9,12 +9,16 @@
 //!
 //! Each end keeps its own link state. A link is live while both ends have it.
 
+mod relays;
+
 use std::time::Duration;
 
 use macula_proto::Timestamp;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
+use self::relays::Relay;
+pub(crate) use self::relays::RelayTraffic;
 use crate::NodeIndex;
 use crate::faults::{Faults, Partition};
 
@@ -29,6 +33,8 @@ pub(crate) struct Network {
     faults: Faults,
     /// Link ends by node index, each list sorted by peer.
     ends: Vec<Vec<End>>,
+    /// Empty if all nodes reach each other directly.
+    relays: Vec<Relay>,
     rng: StdRng,
 }
 
@@ -60,7 +66,7 @@ pub(crate) enum Delivery {
 
 impl Network {
     pub(crate) fn new(faults: Faults, seed: u64) -> Self {
-        Self { faults, ends: Vec::new(), rng: StdRng::seed_from_u64(seed) }
+        Self { faults, ends: Vec::new(), relays: Vec::new(), rng: StdRng::seed_from_u64(seed) }
     }
 
     pub(crate) const fn faults(&self) -> &Faults {
@@ -169,9 +175,10 @@ impl Network {
         }
     }
 
-    /// Returns whether a partition currently blocks messages from `from` to `to`.
+    /// Returns whether a partition or the lack of a relay currently blocks messages from `from` to `to`.
     pub(crate) fn is_cut(&self, now: Timestamp, from: NodeIndex, to: NodeIndex) -> bool {
         self.faults.partitions.iter().any(|cut| cut.time.contains(&now) && cut.stops(from, to))
+            || self.is_relayed(from, to) && self.relay_between(now, from, to).is_none()
     }
 
     /// Returns whether both directions are unblocked, as a connection requires.
@@ -183,7 +190,7 @@ impl Network {
     pub(crate) fn datagram(&mut self, now: Timestamp, from: NodeIndex, to: NodeIndex) -> Delivery {
         let cut = self.is_cut(now, from, to);
         let lost = self.happens(self.faults.loss);
-        let delay = self.latency();
+        let delay = self.path_latency(from, to);
         let ordered = !self.happens(self.faults.reordering);
         let again = self.happens(self.faults.duplication).then(|| now + self.latency() * 2);
         let live = self.is_linked(to, from);
@@ -208,7 +215,7 @@ impl Network {
     /// Draws the delay of a stream message, including retransmissions.
     pub(crate) fn stream_delay(&mut self, now: Timestamp, from: NodeIndex, to: NodeIndex) -> Duration {
         self.touch(now, from, to);
-        let mut delay = self.latency();
+        let mut delay = self.path_latency(from, to);
         for _ in 0..RETRANSMITS_MAX {
             if !self.happens(self.faults.loss) {
                 break;
@@ -216,6 +223,11 @@ impl Network {
             delay += RETRANSMIT_DELAY;
         }
         delay
+    }
+
+    fn path_latency(&mut self, from: NodeIndex, to: NodeIndex) -> Duration {
+        let legs = if self.is_relayed(from, to) { 2 } else { 1 };
+        (0..legs).map(|_| self.latency()).sum()
     }
 
     /// Draws a latency from a triangular distribution. Integer nanoseconds keep the result

@@ -16,6 +16,7 @@ mod one_way;
 mod outcome;
 mod partition;
 mod pause;
+mod relays;
 mod restart;
 mod state;
 mod tags;
@@ -60,7 +61,7 @@ const fn scenario(name: &'static str, about: &'static str, act: fn(Setting) -> O
 }
 
 /// All scenarios.
-pub const ALL: [Scenario; 30] = [
+pub const ALL: [Scenario; 32] = [
     scenario("join", "all nodes join through three seeds", join::run),
     scenario("crash", "5 % of the nodes crash, and all others detect it", crash::run),
     scenario("crash-loss", "like `crash`, with 5 % message loss", crash::with_loss),
@@ -99,6 +100,12 @@ pub const ALL: [Scenario; 30] = [
         "membership traffic per node at growing mesh sizes, with and without loss",
         cost::run,
     ),
+    scenario(
+        "relays",
+        "private nodes on three relays, of which one is killed; meant for 1,000 nodes",
+        relays::failover,
+    ),
+    scenario("relay-outage", "the only relay of a mesh of private nodes is down for minutes", relays::outage),
     scenario("lookup", "DHT nodes join through one seed, then announce and look up records", lookup::run),
     scenario("dht-massacre", "30 % of the DHT nodes crash at once, and lookups recover", dht::massacre::run),
     scenario("dht-churn", "each minute 5 % of the DHT nodes are replaced", dht::churn::run),

@@ -116,6 +116,16 @@ fn membership_cost_is_measured() {
 }
 
 #[test]
+fn killed_relay_causes_no_false_deaths() {
+    holds("relays", 40, &[1]);
+}
+
+#[test]
+fn private_nodes_recover_from_an_outage_of_their_relay() {
+    holds("relay-outage", 12, &[1, 2]);
+}
+
+#[test]
 fn names_are_unique_and_known() {
     for scenario in ALL {
         assert_eq!(named(scenario.name).map(|found| found.about), Some(scenario.about));

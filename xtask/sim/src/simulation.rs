@@ -27,7 +27,7 @@ pub use liars::Lies;
 pub use options::{Layers, Options};
 
 use crate::invariant::{Invariant, Violation, World};
-use crate::network::Network;
+use crate::network::{Network, RelayTraffic};
 use crate::node::{Layer, SimNode};
 use crate::queue::EventQueue;
 use crate::trace::{Trace, digest};
@@ -79,7 +79,8 @@ impl Simulation {
     /// Creates an empty simulation with all invariants enabled.
     pub fn new(options: Options, seed: u64) -> Self {
         let mut simulation = Self {
-            network: Network::new(options.faults.clone(), seed ^ 0x6e65_7477_6f72_6b00),
+            network: Network::new(options.faults.clone(), seed ^ 0x6e65_7477_6f72_6b00)
+                .with_relays(options.relays),
             options,
             seed,
             now: Timestamp::ZERO,
@@ -136,6 +137,16 @@ impl Simulation {
     /// Returns the highest number of links that any node has had.
     pub const fn links_max(&self) -> usize {
         self.links_max
+    }
+
+    /// Returns the current number of links of `node`.
+    pub(crate) fn links_of(&self, node: NodeIndex) -> usize {
+        self.network.degree(node)
+    }
+
+    /// Returns the traffic at each relay since the previous call.
+    pub(crate) fn take_relay_traffic(&mut self) -> Vec<RelayTraffic> {
+        self.network.take_traffic()
     }
 
     /// Returns the peak queue length of any paused or starved node.

@@ -1,5 +1,7 @@
 //! Link lifecycle: dialling, eviction and timeouts.
 
+use macula_membership::MemberState;
+
 use super::event::{DialPurpose, Event};
 use super::{SWEEP_INTERVAL, Simulation};
 use crate::faults::Partition;
@@ -22,6 +24,19 @@ impl Simulation {
         self.queue.push(self.now + delay, Event::Dialled { from, generation, to, purpose });
     }
 
+    /// Connects every node to the relays that it considers alive, as the transport's reservations do.
+    pub(crate) fn link_to_relays(&mut self) {
+        for relay in NodeIndex::each(0..self.options.relays) {
+            let id = self.nodes[relay.as_usize()].id();
+            for node in self.living().into_iter().filter(|node| *node > relay) {
+                let state = self.nodes[node.as_usize()].membership().and_then(|swim| swim.state_of(&id));
+                if state.is_some_and(MemberState::is_present) && !self.network.is_linked(node, relay) {
+                    self.connect(node, relay, DialPurpose::Probe);
+                }
+            }
+        }
+    }
+
     pub(super) fn on_dialled(
         &mut self,
         from: NodeIndex,
@@ -32,7 +47,9 @@ impl Simulation {
         if self.nodes[from.as_usize()].generation != generation {
             return;
         }
+        let is_behind_nat = self.network.is_relay(from) && !self.network.is_relay(to);
         let answers = self.nodes[to.as_usize()].status == NodeStatus::Running
+            && (!is_behind_nat || self.network.is_live(from, to))
             && self.network.is_open(self.now, from, to);
         self.trace.fold(self.now, from, 3, u64::from(answers));
         if !answers {
@@ -90,6 +107,7 @@ impl Simulation {
     fn limit_links(&mut self, node: NodeIndex) {
         let degree = self.network.degree(node);
         if degree > self.options.links_max
+            && !self.network.is_relay(node)
             && let Some(peer) = self.network.least_used(node)
         {
             self.figures.links_evicted += 1;
@@ -145,12 +163,16 @@ impl Simulation {
 
     pub(super) fn on_sweep(&mut self) {
         self.queue.push(self.now + SWEEP_INTERVAL, Event::Sweep);
+        self.link_to_relays();
         if self.now.since_start() < self.options.link_idle {
             return;
         }
         let since = macula_proto::Timestamp::from_start(self.now.since_start() - self.options.link_idle);
         for (one, other) in self.network.idle(since) {
-            self.close(one, other);
+            // Reservations stay open. The relay has the lower index.
+            if !self.network.is_relay(one) {
+                self.close(one, other);
+            }
         }
     }
 

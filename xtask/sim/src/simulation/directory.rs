@@ -18,7 +18,7 @@ use crate::NodeIndex;
 use crate::node::Layer;
 
 /// Maximum number of outstanding requests per node. Further requests fail immediately.
-const REQUESTS_MAX: usize = 1_024;
+const REQUESTS_MAX: usize = 4_096;
 
 /// Misbehaviour of DHT nodes. The default has none.
 #[derive(Clone, Debug, Default)]
@@ -136,6 +136,7 @@ impl Simulation {
     ) {
         self.figures.requests += 1;
         self.figures.request_bytes += parcel.bytes;
+        self.network.count(self.now, from, to, parcel.bytes);
         if !self.network.is_live(from, to) {
             self.on_unknown_link(from, to);
         } else if self.network.is_open(self.now, from, to) {
@@ -179,6 +180,7 @@ impl Simulation {
         };
         let Some(parcel) = self.pack_response(response) else { return };
         self.figures.request_bytes += parcel.bytes;
+        self.network.count(self.now, node, requester, parcel.bytes);
         if self.network.is_live(node, requester) && self.network.is_open(self.now, node, requester) {
             let faults = &self.options.directory_faults;
             let delay = if faults.slow.contains(&node) { faults.slowness } else { Duration::ZERO };

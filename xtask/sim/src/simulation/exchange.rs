@@ -89,7 +89,9 @@ impl Simulation {
     /// Sends the messages of one step. If they are undeliverable, the exchange times out.
     fn send_step(&mut self, id: ExchangeId, from: NodeIndex, to: NodeIndex, messages: Vec<SyncMessage>) {
         let parcels: Vec<_> = messages.into_iter().filter_map(|message| self.pack_sync(message)).collect();
-        self.figures.exchange_bytes += parcels.iter().map(|parcel| parcel.bytes).sum::<u64>();
+        let bytes: u64 = parcels.iter().map(|parcel| parcel.bytes).sum();
+        self.figures.exchange_bytes += bytes;
+        self.network.count(self.now, from, to, bytes);
         if self.network.is_live(from, to) && self.network.is_open(self.now, from, to) {
             let at = self.now + self.network.stream_delay(self.now, from, to);
             self.queue.push(at, Event::Step { exchange: id, to, parcels });

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use macula_dht::kademlia::{Node as Directory, Op};
 use macula_membership::{Machine, MachineParts, SyncMessage, Tags, TagsError, Update};
-use macula_proto::{AllowAll, UnixMillis};
+use macula_proto::{AllowAll, NETWORK_TAG, UnixMillis};
 use rand::{Rng as _, RngExt as _};
 
 use super::Simulation;
@@ -91,6 +91,9 @@ impl Simulation {
             let directory = Directory::new(now, contact, config, signer, verifier, gate, metrics, seeds[1]);
             state.directory = Some(directory);
         }
+        if let Some(local) = self.nodes[node.as_usize()].swim.as_ref().map(Machine::local) {
+            self.report_member(node, &local);
+        }
         self.trace.fold(self.now, node, 10, seeds[0]);
         self.arm(node, Layer::Membership, self.now);
         self.arm(node, Layer::Directory, self.now);
@@ -99,10 +102,12 @@ impl Simulation {
     /// Builds the inputs for a node's membership state machine.
     pub(super) fn parts(&self, node: NodeIndex, unix: UnixMillis, seed: u64) -> MachineParts {
         let state = &self.nodes[node.as_usize()];
+        let network = if self.network.is_relay(node) { "public relay" } else { "private" };
+        let network = (self.options.relays > 0).then(|| (NETWORK_TAG.to_owned(), network.to_owned()));
         MachineParts {
             config: self.options.swim.clone(),
             contact: state.contact.clone(),
-            tags: Tags::new(),
+            tags: network.into_iter().collect(),
             incarnation_min: state.incarnation_min,
             signer: Arc::new(state.signer.clone()),
             verifier: Arc::new(CheapVerifier),
@@ -137,6 +142,7 @@ impl Simulation {
         state.status = NodeStatus::Down;
         state.disturbed = Some(self.now);
         self.trace.fold(self.now, node, 11, 0);
+        self.network.on_crash(self.now, node);
         self.lose_links(node, self.options.link_silence);
     }
 

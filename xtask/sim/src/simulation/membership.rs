@@ -1,6 +1,6 @@
 //! The simulated driver of the membership state machine.
 
-use macula_membership::{Effect, Effects, Event as Change, Machine, Packet};
+use macula_membership::{Effect, Effects, Event as Change, Machine, Member, Packet};
 use macula_proto::{NodeId, Timestamp};
 
 use super::Simulation;
@@ -81,6 +81,7 @@ impl Simulation {
         let Some(parcel) = parcel else { return };
         self.figures.datagrams += 1;
         self.figures.datagram_bytes += parcel.bytes;
+        self.network.count(self.now, from, to, parcel.bytes);
         let generation = self.nodes[from.as_usize()].generation;
         match self.network.datagram(self.now, from, to) {
             Delivery::Arrives { at, again } => {
@@ -100,6 +101,18 @@ impl Simulation {
                 self.on_unknown_link(from, to);
             }
         }
+    }
+
+    /// Passes a member's reachability to the observer's directory. Only meshes with relays publish it.
+    pub(super) fn report_member(&mut self, observer: NodeIndex, member: &Member) {
+        let Some(network) = member.network() else { return };
+        self.directory_turn(observer, |directory, now, out| {
+            if member.state.is_present() {
+                directory.set_member(now, member.contact.clone(), Some(&network), out);
+            } else {
+                directory.remove_member(now, &member.id());
+            }
+        });
     }
 
     fn on_change(&mut self, observer: NodeIndex, change: &Change) {
@@ -125,6 +138,7 @@ impl Simulation {
         }
         let id = member.id();
         let instance = member.instance;
+        self.report_member(observer, member);
         match kind {
             ObservationKind::Confirmed | ObservationKind::Left => {
                 self.directory_turn(observer, |directory, now, out| directory.peer_lost(now, &id, out));

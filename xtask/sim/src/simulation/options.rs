@@ -37,6 +37,9 @@ pub struct Options {
     /// Maximum number of links per node, beyond which the least recently used one is closed. Defaults to 100,
     /// the transport's `connections_max`.
     pub links_max: usize,
+    /// Number of public relays, which are the first nodes. All other nodes are then private. Defaults to 0,
+    /// where all nodes reach each other directly.
+    pub relays: u32,
 }
 
 impl Default for Options {
@@ -53,6 +56,7 @@ impl Default for Options {
             link_silence: Duration::from_secs(75),
             link_idle: Duration::from_secs(60),
             links_max: 100,
+            relays: 0,
         }
     }
 }
