@@ -18,7 +18,8 @@ use super::handshake::{Handshake, Purpose};
 use super::handshake_limit::{HandshakeLimiter, source};
 use super::hello::{HelloError, PeerHello, accept_hello};
 use super::link::Link;
-use super::transport::Inner;
+use super::path::PathKind;
+use super::transport::{Inner, Origin};
 use crate::metrics::Dropped;
 use crate::{CloseReason, Refusal, TransportError};
 
@@ -83,9 +84,11 @@ impl Inner {
             return incoming.ignore();
         }
         let from = canonical(incoming.remote_address());
+        // A virtual address costs nothing, so the limits apply to the tunnel's client or to the relay.
+        let real = self.paths.next_hop(from);
         let is_proven = incoming.remote_address_validated();
-        let has_time = self.is_exempt(from.ip())
-            || self.sources.handshake_limit.lock().take(from.ip(), is_proven, self.config.clock.now());
+        let has_time = self.is_exempt(real.ip())
+            || self.sources.handshake_limit.lock().take(real.ip(), is_proven, self.config.clock.now());
         if (half_open >= self.config.retry_above || !has_time) && !is_proven && incoming.may_retry() {
             if incoming.retry().is_err() {
                 self.metrics.dropped(Dropped::HalfOpen);
@@ -96,11 +99,11 @@ impl Inner {
             self.metrics.dropped(Dropped::HalfOpen);
             return incoming.ignore();
         }
-        let Some(slot) = self.take_source(from.ip()) else {
+        let Some(slot) = self.take_source(real.ip()) else {
             self.metrics.refused(&Refusal::Full);
             return incoming.refuse();
         };
-        let Ok((handshake, tls)) = Handshake::begin(&self.credentials, self.paths.next_hop(from)) else {
+        let Ok((handshake, tls)) = Handshake::begin(&self.credentials, real) else {
             return incoming.refuse();
         };
         let mut server = self.server.clone();
@@ -160,7 +163,7 @@ impl Inner {
         match handshake.purpose() {
             Purpose::Mesh => {}
             Purpose::Certificate => return self.certify(&connection, from).await.map_err(refused),
-            Purpose::Introduction => return self.introduce(connection, slot).await.map_err(refused),
+            Purpose::Introduction => return self.introduce(connection, remote, slot).await.map_err(refused),
         }
         let peer = self.identify(&connection).map_err(|refusal| refused(refusal.to_string()))?;
         if !self.paths.may_be_at(peer, remote) {
@@ -174,17 +177,21 @@ impl Inner {
         let mut unwelcome = CloseUnlessWelcome(None);
         let taken_in = &mut unwelcome.0;
         let connected = connection.clone();
-        let is_open = self.credentials.trust().is_open();
+        // Many certified peers may share a NAT, and many relayed ones a relay.
+        let is_counted = self.credentials.trust().is_open() && PathKind::of(remote) != PathKind::Relayed;
+        // Held until the peer has added the connection too, so that both sides see connections in one order.
+        let mut accepting = None;
+        let guard = &mut accepting;
         let admit = |peer_hello: PeerHello| async move {
             self.refuse_duplicate(peer, &peer_hello, from).await?;
-            let _guard = self.crossings.begin_accepting(peer).ok_or(Refusal::Crossed)?;
+            *guard = Some(self.crossings.begin_accepting(peer).ok_or(Refusal::Crossed)?);
             let reservation = self.reserve(Some(&peer)).map_err(|error| match error {
                 TransportError::Closed => Refusal::Policy("this node is shutting down".into()),
                 _full => Refusal::Full,
             })?;
             self.book.learn(&peer_hello.contact);
-            *taken_in =
-                Some(self.add(reservation, peer, connected, peer_hello, None, slot.filter(|_| is_open)));
+            let origin = Origin::Accepted { remote, source: slot.filter(|_| is_counted) };
+            *taken_in = Some(self.add(reservation, peer, connected, peer_hello, origin));
             Ok(())
         };
         let me = self.local_hello();

@@ -82,7 +82,8 @@ impl Attempt {
         }
         let delay = if is_udp_blocked && relayed.is_none() { Duration::ZERO } else { TUNNEL_DELAY };
         let interfaces = inner.advertised_addrs.read().interfaces.clone();
-        let outside = addrs.iter().filter(|addr| !is_private && !interfaces.is_on_link(addr.ip()));
+        let is_outside = |addr: &&SocketAddr| !is_virtual(**addr) && !interfaces.is_on_link(addr.ip());
+        let outside = addrs.iter().filter(|addr| !is_private && is_outside(addr));
         for addr in outside.take(TUNNELS_MAX) {
             indirect.spawn(self.clone().through_tunnel(*addr, delay));
         }

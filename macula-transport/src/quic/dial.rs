@@ -8,6 +8,7 @@ use macula_proto::{Contact, NodeId};
 use quinn::Connection;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
@@ -17,7 +18,7 @@ use super::codes::ABANDONED;
 use super::hello::{HelloError, initiate_hello};
 use super::link::Link;
 use super::path::{PathKind, RelaySearch};
-use super::transport::{Inner, PoolReservation};
+use super::transport::{Inner, Origin, PoolReservation};
 use crate::{Refusal, TransportError};
 
 /// The target of a dial. Callers with equal targets share a dial.
@@ -74,6 +75,9 @@ pub(crate) type Outcome = Result<Arc<Link>, TransportError>;
 
 /// Maximum number of concurrent dials to one peer.
 const DIALS_MAX: usize = 4;
+
+/// Interval at which a dial checks whether another hello exchange with its peer has ended.
+const CROSSING_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A dial in progress.
 #[derive(Debug)]
@@ -176,10 +180,16 @@ impl Inner {
         if id == self.id() {
             return Err(self.greet_own_key(&connection, addr).await);
         }
-        let Some(_guard) = self.crossings.begin_dialling(id, || self.link_meeting(target, id).is_some())
-        else {
-            connection.close(ABANDONED.into(), b"");
-            return Ok(self.linked(target, id).await);
+        let _guard = loop {
+            if let Some(guard) = self.crossings.begin_dialling(id, || self.link_meeting(target, id).is_some())
+            {
+                break guard;
+            }
+            // Another hello is in progress, and its connection may not meet the target.
+            if let Ok(link) = timeout(CROSSING_POLL_INTERVAL, self.linked(target, id)).await {
+                connection.close(ABANDONED.into(), b"");
+                return Ok(link);
+            }
         };
         let me = self.local_hello();
         let begun = Instant::now();
@@ -191,7 +201,7 @@ impl Inner {
                 if dialled == addr && !matches!(target, DialTarget::Replace(..)) {
                     self.book.learn(&Contact::new(id, addr));
                 }
-                Ok(self.add(reservation, id, connection, peer, Some(dialled), None))
+                Ok(self.add(reservation, id, connection, peer, Origin::Dialled(dialled)))
             }
             // The peer's own dial takes precedence, so wait for it.
             Err(HelloError::Refused(Refusal::Crossed)) => Ok(self.linked(target, id).await),

@@ -35,9 +35,9 @@ const ANSWERED_MAX: Duration = Duration::from_millis(200);
 const SILENT_MIN: Duration = Duration::from_secs(1);
 const SILENT_RTTS: u32 = 8;
 
-/// Replaces [`SILENT_MIN`] for a connection on a detour, which resumes only when its retransmission timer
-/// fires.
-const DETOUR_SILENT_MIN: Duration = Duration::from_secs(8);
+/// Replaces [`SILENT_MIN`] after a change of path. The old connection then depends on a detour or on another
+/// relay, and resumes only when its retransmission timer fires.
+const REPLACED_SILENT_MIN: Duration = Duration::from_secs(8);
 
 impl Inner {
     /// Starts draining the links that have reached the idle timeout.
@@ -71,7 +71,7 @@ async fn drain(inner: Arc<Inner>, link: Arc<Link>, reason: CloseReason) {
 /// Completes once the peer stops answering pings.
 pub(super) async fn silence(link: &Link) {
     sleep(ANSWERED_MAX).await;
-    let min = if link.path.is_detoured() { DETOUR_SILENT_MIN } else { SILENT_MIN };
+    let min = if link.path.is_replaced.load(Relaxed) { REPLACED_SILENT_MIN } else { SILENT_MIN };
     let max_wait = min.max(link.connection.rtt() * SILENT_RTTS);
     loop {
         let asked = Instant::now();

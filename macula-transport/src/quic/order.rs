@@ -18,7 +18,7 @@ use tokio::sync::watch;
 
 use super::drain::silence;
 use super::link::Link;
-use crate::LaneId;
+use crate::{CloseReason, LaneId};
 
 /// The earlier connections to the same peer.
 #[derive(Debug, Default)]
@@ -41,7 +41,7 @@ impl OlderLinks {
     }
 
     /// Waits until all older connections that are closed have delivered their frames on `lane`. If `follows`
-    /// is set, also waits for older connections that are still open, unless they stop responding.
+    /// is set, also waits for older connections that are still open, and closes those that stop responding.
     pub(crate) async fn are_read(&self, lane: LaneId, follows: bool) {
         for older in self.0.iter().filter_map(Weak::upgrade) {
             if !follows && !older.is_closed() {
@@ -49,7 +49,12 @@ impl OlderLinks {
             }
             tokio::select! {
                 () = older.lanes_read.wait_for(lane) => {}
-                () = silence(&older) => tracing::debug!(peer = %older.id.short(), "previous connection is unresponsive; not waiting for its frames"),
+                () = silence(&older) => {
+                    tracing::debug!(peer = %older.id.short(), "previous connection is unresponsive; closing it");
+                    // If it recovered, its frames would arrive after newer ones.
+                    older.close(CloseReason::Lost);
+                    older.lanes_read.wait_for(lane).await;
+                }
             }
         }
     }

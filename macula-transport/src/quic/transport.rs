@@ -304,6 +304,14 @@ impl Drop for Serving<'_> {
     }
 }
 
+/// The side that opened a connection.
+pub(crate) enum Origin {
+    /// This node dialled the address.
+    Dialled(SocketAddr),
+    /// The peer completed the TLS handshake from `remote`.
+    Accepted { remote: SocketAddr, source: Option<SourceSlot> },
+}
+
 /// Pool capacity reserved for a handshake in progress. Released on drop unless it was used.
 pub(crate) struct PoolReservation {
     inner: Arc<Inner>,
@@ -486,15 +494,18 @@ impl Inner {
         id: NodeId,
         connection: Connection,
         peer: PeerHello,
-        dialled: Option<SocketAddr>,
-        source: Option<SourceSlot>,
+        origin: Origin,
     ) -> Arc<Link> {
+        let (remote, dialled, source) = match origin {
+            Origin::Dialled(addr) => (canonical(connection.remote_address()), Some(addr), None),
+            Origin::Accepted { remote, source } => (remote, None, source),
+        };
         endpoint::raise_limits(&connection, &self.config);
         let instance = peer.instance;
         let older = self.pool.lock().with(&id);
         let link = Link::new(NewLink {
             id,
-            path: LinkPath::new(&self.paths, &connection, peer.capabilities),
+            path: LinkPath::new(&self.paths, &connection, remote, peer.capabilities),
             connection,
             peer,
             dialled,
@@ -521,10 +532,10 @@ impl Inner {
         };
         self.metrics.opened();
         self.backoff.lock().succeeded(&id);
-        self.sources.handshake_limit.lock().remember_peer(link.remote().ip());
+        self.sources.handshake_limit.lock().remember_peer(link.path.first_hop.ip());
         self.peer_refusals.accepted(&id, self.config.clock.now());
         added.dead.iter().for_each(|link| link.close(CloseReason::Lost));
-        self.on_path_added(&link, &older);
+        self.on_path_added(&link, remote, &older);
         self.tasks.spawn_on(run(self.clone(), link.clone()), &self.runtime);
         added.superseded.iter().for_each(|link| self.begin_drain(link, CloseReason::Evicted));
         if self.stopping.is_cancelled() {

@@ -5,13 +5,14 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use macula_proto::{Frame, FrameKind, decode_addrs, encode_addrs, wire};
 use tokio::time::{sleep, timeout};
 
 use super::PathKind;
-use super::link_state::hop_of;
+use super::link_state::hop_to;
 use super::packet::Header;
 use super::probe::Prober;
 use super::request::{self, ask};
@@ -76,7 +77,7 @@ impl Inner {
         };
         let answer = ask(link, FrameKind::PATH_DIAL_BACK, &request).await?;
         // An answer that took a detour describes a path that no longer works.
-        if link.path.is_detoured() {
+        if link.path.is_replaced.load(Relaxed) {
             return None;
         }
         link.path.state.lock().observed = Some(answer.observed);
@@ -125,7 +126,7 @@ impl Inner {
     /// member could otherwise direct relayed traffic at a third party.
     pub(super) fn follow_migration(self: &Arc<Self>, link: &Arc<Link>) {
         let Some(leg) = link.path.leg().filter(|_| link.path.kind == PathKind::Direct) else { return };
-        let hop = hop_of(&link.connection);
+        let hop = hop_to(link.remote(), &link.connection);
         let known = self.paths.socket.table.lock().leg_hop(leg);
         if PathKind::of(hop.addr) != PathKind::Direct || known.is_none_or(|known| known.addr == hop.addr) {
             return;

@@ -22,13 +22,14 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::PathKind;
-use super::link_state::{hop_of, token_of};
+use super::link_state::{hop_to, token_of};
 use super::request::{self, Answer, ask};
 use crate::quic::accept::SourceSlot;
 use crate::quic::attempt::Attempt;
 use crate::quic::certificate::peer_chain;
 use crate::quic::certify;
 use crate::quic::dial::DialTarget;
+use crate::quic::endpoint::canonical;
 use crate::quic::transport::Inner;
 use crate::{CloseReason, Refusal, TransportError};
 
@@ -49,6 +50,7 @@ impl Inner {
     pub(crate) async fn introduce(
         self: &Arc<Self>,
         connection: Connection,
+        remote: SocketAddr,
         slot: Option<SourceSlot>,
     ) -> Result<(), String> {
         let (mut tx, mut rx) = connection.accept_bi().await.map_err(|error| error.to_string())?;
@@ -56,7 +58,7 @@ impl Inner {
         let request: wire::PathIntroduce = request.header().map_err(|error| error.to_string())?;
         let issuer = NodeId::try_from(&request.issuer[..]).map_err(|error| error.to_string())?;
         let token = token_of(&connection).ok_or("cannot export keying material from the TLS session")?;
-        let hop = hop_of(&connection);
+        let hop = hop_to(remote, &connection);
         if PathKind::of(hop.addr) == PathKind::Relayed {
             return Err("an introduction cannot be relayed".into());
         }
@@ -129,9 +131,10 @@ impl Inner {
                 Ok(()) => {
                     let token = token_of(&relay)?;
                     let alias = IdPrefix(token.0);
+                    let hop = canonical(relay.remote_address()).into();
                     let at = {
                         let mut table = self.paths.socket.table.lock();
-                        table.add_leg(token, alias, hop_of(&relay), None);
+                        table.add_leg(token, alias, hop, None);
                         table.set_candidates(issuer.into(), vec![alias], false, self.config.clock.now())?
                     };
                     let connection = match Attempt::new(self, Some(issuer)).at(at).await {

@@ -12,7 +12,6 @@ use super::packet::Token;
 use super::table::Hop;
 use super::{PathKind, Paths};
 use crate::CloseReason;
-use crate::quic::endpoint::canonical;
 use crate::quic::link::Link;
 use crate::quic::transport::Inner;
 
@@ -58,8 +57,13 @@ pub(super) enum Reservation {
 }
 
 impl LinkPath {
-    pub(crate) fn new(paths: &Paths, connection: &Connection, peer: Capabilities) -> Self {
-        let remote = canonical(connection.remote_address());
+    /// `remote` is the peer's address in the TLS handshake.
+    pub(crate) fn new(
+        paths: &Paths,
+        connection: &Connection,
+        remote: SocketAddr,
+        peer: Capabilities,
+    ) -> Self {
         Self {
             kind: PathKind::of(remote),
             token: token_of(connection).filter(|_| paths.is_enabled && peer.contains(Capabilities::PATHS)),
@@ -76,11 +80,6 @@ impl LinkPath {
         self.token.filter(|_| self.kind != PathKind::Relayed)
     }
 
-    /// Returns whether the link's packets also follow the path of its successor.
-    pub(crate) fn is_detoured(&self) -> bool {
-        self.is_replaced.load(Relaxed) && self.leg().is_some()
-    }
-
     /// Returns whether the link is exempt from the pool's size limit and idle timeout.
     pub(crate) fn is_pinned(&self) -> bool {
         self.is_held.load(Relaxed) || self.is_reserved.load(Relaxed) || self.is_replaced.load(Relaxed)
@@ -93,18 +92,20 @@ pub(super) fn token_of(connection: &Connection) -> Option<Token> {
     Some(Token(u64::from_be_bytes(bytes)))
 }
 
-pub(super) fn hop_of(connection: &Connection) -> Hop {
-    Hop { addr: canonical(connection.remote_address()), local_ip: connection.local_ip() }
+pub(super) fn hop_to(addr: SocketAddr, connection: &Connection) -> Hop {
+    Hop { addr, local_ip: connection.local_ip() }
 }
 
 impl Inner {
     /// Registers a link that has just joined the pool. `older` are the peer's other links.
-    pub(crate) fn on_path_added(self: &Arc<Self>, link: &Link, older: &[Arc<Link>]) {
+    ///
+    /// `remote` is the address that the TLS handshake has validated. The connection may have migrated since.
+    pub(crate) fn on_path_added(self: &Arc<Self>, link: &Link, remote: SocketAddr, older: &[Arc<Link>]) {
         if link.path.token.is_none() {
             return;
         }
         let socket = &self.paths.socket;
-        let hop = hop_of(&link.connection);
+        let hop = hop_to(remote, &link.connection);
         if let Some(token) = link.path.leg() {
             socket.table.lock().add_leg(token, link.id.into(), hop, None);
         }
@@ -113,7 +114,8 @@ impl Inner {
         for older in older.iter().filter(|older| !older.is_closed() && is_on_other_path(older)) {
             // The older path may have failed. A relayed one needs no detour, since it changes relays by itself.
             if let Some(token) = older.path.leg() {
-                socket.change_detours(|detours| detours.insert(older.remote(), token, hop));
+                let failed = older.remote();
+                socket.change_detours(|detours| detours.insert(failed, token, hop));
             }
             if older.path.kind == PathKind::Tunnelled && link.path.kind == PathKind::Direct {
                 self.paths.verdicts.lock().invalidate();

@@ -242,8 +242,9 @@ impl Inner {
     async fn prepare_punch(&self, peer: NodeId) {
         let is_ready = || {
             let links = self.pool.lock().with(&peer);
-            let is_shared = |link: &Arc<Link>| self.paths.socket.change_detours(|it| it.share(link.remote()));
-            links.iter().all(is_shared) && !self.paths.jobs.lock().contains(&Job::DialBack)
+            let is_shared = |addr| self.paths.socket.change_detours(|detours| detours.share(addr));
+            links.iter().map(|link| link.remote()).all(is_shared)
+                && !self.paths.jobs.lock().contains(&Job::DialBack)
         };
         let deadline = Instant::now() + PREPARE_TIME_MAX;
         while !is_ready() && Instant::now() < deadline {

@@ -85,7 +85,10 @@ impl Inner {
         mut tx: QuicTx,
         mut rx: QuicRx,
     ) {
-        if !link.path.state.lock().requests.try_acquire(REQUESTS, self.config.clock.now()) {
+        // Strangers cause introductions, so those must not use up the peer's budget. The peer's own limit on
+        // handshakes bounds them.
+        let is_limited = first.kind() != FrameKind::PATH_INTRODUCE;
+        if is_limited && !link.path.state.lock().requests.try_acquire(REQUESTS, self.config.clock.now()) {
             return tx.reset(ResetCode::OVERLOADED);
         }
         let is_leg = link.path.leg().is_some();

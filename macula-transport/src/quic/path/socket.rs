@@ -30,7 +30,8 @@ use crate::quic::endpoint::canonical;
 /// Maximum number of unwrapped batches that wait for quinn. Further ones are dropped and counted.
 const INBOX_MAX: usize = 2_048;
 
-/// Rate of the resets and signals that dropped packets cause.
+/// Rate of the resets that dropped packets cause, and separately of the signals. Anyone can cause a reset,
+/// but only a peer can cause a signal.
 const REACTIONS: RateLimit = RateLimit::new(200, Duration::from_secs(5));
 
 /// A condition that the socket cannot handle by itself. Signals are dropped while their queue is full, and
@@ -64,7 +65,8 @@ pub(crate) struct PathSocket {
     detours: Mutex<Detours>,
     has_detours: AtomicBool,
     inbox: Mutex<Inbox>,
-    reactions: Mutex<RateLimiter>,
+    resets_sent: Mutex<RateLimiter>,
+    signals_sent: Mutex<RateLimiter>,
     pub(super) signals: mpsc::Sender<Signal>,
 }
 
@@ -88,12 +90,13 @@ impl PathSocket {
             detours: Mutex::default(),
             has_detours: AtomicBool::new(false),
             inbox: Mutex::default(),
-            reactions: Mutex::default(),
+            resets_sent: Mutex::default(),
+            signals_sent: Mutex::default(),
             signals,
         }
     }
 
-    /// Applies `change` to the detours.
+    /// Applies `change` to the detours. It must not call quinn, which holds a connection's lock while it sends.
     pub(super) fn change_detours<T>(&self, change: impl FnOnce(&mut Detours) -> T) -> T {
         let mut detours = self.detours.lock();
         let result = change(&mut detours);
@@ -214,19 +217,21 @@ impl PathSocket {
             self.signal(Signal::CheckLeg(leg));
         }
         // The reset is smaller than the packet that it answers, so it cannot amplify an attack.
-        if matches!(rejected, Rejected::UnknownLeg | Rejected::WrongAddress) && self.may_react() {
+        if matches!(rejected, Rejected::UnknownLeg | Rejected::WrongAddress)
+            && self.may_react(&self.resets_sent)
+        {
             self.send_header(from, Header::Reset { leg });
         }
     }
 
     fn signal(&self, signal: Signal) {
-        if self.may_react() {
+        if self.may_react(&self.signals_sent) {
             let _ = self.signals.try_send(signal);
         }
     }
 
-    fn may_react(&self) -> bool {
-        self.reactions.lock().try_acquire(REACTIONS, self.clock.now())
+    fn may_react(&self, limiter: &Mutex<RateLimiter>) -> bool {
+        limiter.lock().try_acquire(REACTIONS, self.clock.now())
     }
 
     fn enqueue(&self, from: SocketAddr, batch: BatchBuf) {
@@ -288,11 +293,18 @@ impl AsyncUdpSocket for PathSocket {
         buffers: &mut [IoSliceMut<'_>],
         metas: &mut [RecvMeta],
     ) -> Poll<io::Result<usize>> {
-        let queued = self.dequeue(cx, buffers, metas);
-        if queued > 0 {
-            return Poll::Ready(Ok(queued));
-        }
-        let count = std::task::ready!(self.inner.poll_recv(cx, buffers, metas))?;
+        // Half of the buffers are left to the socket, so that tunnels cannot starve it.
+        let share = buffers.len().div_ceil(2);
+        let queued = self.dequeue(cx, &mut buffers[..share], metas);
+        let buffers = &mut buffers[queued..];
+        let metas = &mut metas[queued..];
+        let polled =
+            if buffers.is_empty() { Poll::Pending } else { self.inner.poll_recv(cx, buffers, metas) };
+        let count = match polled {
+            Poll::Ready(Ok(count)) => count,
+            _ if queued > 0 => 0,
+            other => return other,
+        };
         for (meta, buffer) in metas.iter_mut().zip(buffers).take(count) {
             let from = Hop { addr: canonical(meta.addr), local_ip: meta.dst_ip };
             let batch = Batch::new(&buffer[..meta.len], Some(meta.stride));
@@ -304,7 +316,7 @@ impl AsyncUdpSocket for PathSocket {
                 meta.len = 0;
             }
         }
-        Poll::Ready(Ok(count))
+        Poll::Ready(Ok(queued + count))
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
