@@ -116,7 +116,7 @@ const DEFAULT: &str = "$default";
 
 /// Returns the name of the variable that holds a module's exports.
 fn variable(module: &str) -> String {
-    format!("${}", module.trim_end_matches(".js").replace('/', "_"))
+    format!("${}", module.trim_end_matches(".js").replace(['/', '-'], "_"))
 }
 
 /// Returns the name that `line` declares. `let` and `var` are unsupported, because importers would not see

@@ -127,7 +127,7 @@ impl Attempt {
         if inner.has_udp_uplink() {
             return None;
         }
-        let tunnel = inner.paths.socket.open_tunnel(addr)?;
+        let tunnel = inner.paths.socket.open_tunnel(addr);
         let virtual_addr = tunnel.addr;
         let mut pump = AbortOnDrop(Some(inner.runtime.spawn(connector.run(addr, tunnel))));
         tokio::select! {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use macula_proto::{Frame, FrameKind, decode_addrs, encode_addrs, wire};
+use macula_proto::{Frame, FrameKind, RateLimit, decode_addrs, encode_addrs, wire};
 use tokio::time::{sleep, timeout};
 
 use super::PathKind;
@@ -37,6 +37,9 @@ const REORDERING: Duration = Duration::from_millis(100);
 
 /// Pause after a test that got no answer.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// Rate at which one peer's reports of a new address make this node repeat its tests and dials.
+const REPORTED_MOVES: RateLimit = RateLimit::per(3, Duration::from_secs(60));
 
 impl Inner {
     pub(super) fn distance_to(&self, link: &Link) -> Distance {
@@ -150,7 +153,8 @@ impl Inner {
         let Some(&addr) = addrs.as_ref().and_then(|addrs| addrs.first()) else { return };
         let before = link.path.state.lock().observed.replace(addr);
         // A new port is routine for some NATs, and does not affect the other connections.
-        if before.is_none_or(|before| before.ip() != addr.ip()) {
+        let is_moved = before.is_none_or(|before| before.ip() != addr.ip());
+        if is_moved && link.path.state.lock().moves.try_acquire(REPORTED_MOVES, self.config.clock.now()) {
             self.on_network_change();
         }
     }

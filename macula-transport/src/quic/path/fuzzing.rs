@@ -141,7 +141,7 @@ impl TestNode {
         let (signals, _) = mpsc::channel(1);
         let metrics = TransportMetrics::default();
         let socket = Arc::new(PathSocket::new(udp.clone(), IdPrefix(ME), clock.clone(), metrics, signals));
-        let tunnel = socket.open_tunnel(real_addr(TUNNELLED)).expect("the first tunnel is within the limits");
+        let tunnel = socket.open_tunnel(real_addr(TUNNELLED));
 
         let mut table = socket.table.lock();
         table.rates = Some(RelayConfig::default().rates(true));

@@ -43,6 +43,8 @@ pub(super) struct PathState {
     pub(super) pinged_at: Timestamp,
     /// Limits the peer's requests.
     pub(super) requests: RateLimiter,
+    /// Limits the peer's reports that this node's address has changed.
+    pub(super) moves: RateLimiter,
 }
 
 /// The state of this node's reservation at the peer.

@@ -14,7 +14,7 @@
 //! filter would record it as a connection to itself, and then give its node another external port.
 
 use std::fmt;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -268,9 +268,9 @@ impl Inner {
     fn punch_targets(&self, peer: &Offer) -> Vec<SocketAddr> {
         let mut targets = peer.seen.clone();
         targets.extend(peer.local.iter().filter(|addr| !peer.seen.contains(addr)));
-        targets.retain(|addr| {
-            self.can_send_to(*addr) && !addr.ip().is_multicast() && self.may_lead_to_private(*addr)
-        });
+        let is_host = |ip: IpAddr| !ip.is_multicast() && (!ip.is_loopback() || self.bound.ip().is_loopback());
+        targets
+            .retain(|addr| self.can_send_to(*addr) && is_host(addr.ip()) && self.may_lead_to_private(*addr));
         targets
     }
 

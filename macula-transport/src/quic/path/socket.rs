@@ -35,15 +35,15 @@ const INBOX_MAX: usize = 2_048;
 const REACTIONS: RateLimit = RateLimit::new(200, Duration::from_secs(5));
 
 /// A condition that the socket cannot handle by itself. Signals are dropped while their queue is full, and
-/// recur with later packets.
+/// their conditions are then noticed with a later packet or tick.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Signal {
     /// One end of this leg has restarted or changed its address.
     CheckLeg(Token),
     /// A peer has sent packets for this node, to which there is no leg.
     Dial(IdPrefix),
-    /// The tunnel with this virtual address has ended.
-    TunnelClosed(SocketAddr),
+    /// A tunnel has ended.
+    TunnelClosed,
 }
 
 #[derive(Debug, Default)]

@@ -149,7 +149,7 @@ impl QuicTransport {
     pub fn accept_tunnel(&self, from: SocketAddr) -> Option<Tunnel> {
         let paths = &self.inner.paths;
         let is_accepting = paths.is_enabled && !self.inner.stopping.is_cancelled();
-        is_accepting.then(|| paths.socket.open_tunnel(canonical(from))).flatten()
+        is_accepting.then(|| paths.socket.accept_tunnel(canonical(from))).flatten()
     }
 }
 

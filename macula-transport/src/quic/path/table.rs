@@ -16,7 +16,8 @@ use super::virtual_addr::{PathKind, VirtualAddrs};
 /// Time without a reply after which a route's packets are sent through all of its relays.
 const SILENT_AFTER: Duration = Duration::from_millis(400);
 
-/// How long a route without a connection is retained after its last packet.
+/// How long a route is retained while no connection or local dial uses it. Packets do not extend this, since
+/// any peer can send them.
 const ROUTE_LINGER: Duration = Duration::from_secs(30);
 
 /// Maximum number of routes. Packets from further peers are dropped.
@@ -229,7 +230,6 @@ impl Table {
     pub(super) fn hops(&mut self, to: SocketAddr, now: Timestamp) -> Vec<(Hop, Header)> {
         let Some(peer) = self.route_at.get(&to).copied() else { return Vec::new() };
         let Some(route) = self.routes.get_mut(&peer) else { return Vec::new() };
-        route.used_at = now;
         let is_silent = now.since(*route.unanswered_since.get_or_insert(now)) >= SILENT_AFTER;
         let via = route.via.filter(|via| self.leg_to.contains_key(via));
         let others =
@@ -253,6 +253,7 @@ impl Table {
         let route = self.route_to(peer, now)?;
         route.candidates = candidates;
         route.is_searching = is_searching;
+        route.used_at = now;
         Some(route.addr)
     }
 
@@ -293,9 +294,7 @@ impl Table {
             };
             self.routes.insert(peer, route);
         }
-        let route = self.routes.get_mut(&peer)?;
-        route.used_at = now;
-        Some(route)
+        self.routes.get_mut(&peer)
     }
 }
 

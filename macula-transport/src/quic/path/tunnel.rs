@@ -79,7 +79,7 @@ impl Drop for Tunnel {
     fn drop(&mut self) {
         if let Some(socket) = self.socket.upgrade() {
             socket.tunnels.lock().open.remove(&self.addr);
-            let _ = socket.signals.try_send(Signal::TunnelClosed(self.addr));
+            let _ = socket.signals.try_send(Signal::TunnelClosed);
         }
     }
 }
@@ -138,16 +138,20 @@ impl Tunnels {
 }
 
 impl PathSocket {
-    /// Creates a tunnel whose other end is at `remote`. Returns `None` if a limit has been reached.
-    pub(crate) fn open_tunnel(self: &Arc<Self>, remote: SocketAddr) -> Option<Tunnel> {
+    /// Like [`open_tunnel`](Self::open_tunnel) for a tunnel that a peer has opened. Returns `None` if a limit
+    /// has been reached.
+    pub(super) fn accept_tunnel(self: &Arc<Self>, remote: SocketAddr) -> Option<Tunnel> {
+        let has_room = self.tunnels.lock().has_room_for(remote);
+        has_room.then(|| self.open_tunnel(remote))
+    }
+
+    /// Creates a tunnel whose other end is at `remote`.
+    pub(crate) fn open_tunnel(self: &Arc<Self>, remote: SocketAddr) -> Tunnel {
         let mut tunnels = self.tunnels.lock();
-        if !tunnels.has_room_for(remote) {
-            return None;
-        }
         let Tunnels { open, addrs } = &mut *tunnels;
         let addr = addrs.next(|addr| open.contains_key(addr));
         let (sender, outgoing) = mpsc::channel(QUEUE_PACKETS_MAX);
         open.insert(addr, Pipe { outgoing: sender, remote, used_at: self.clock.now(), is_used: false });
-        Some(Tunnel { addr, outgoing, socket: Arc::downgrade(self) })
+        Tunnel { addr, outgoing, socket: Arc::downgrade(self) }
     }
 }

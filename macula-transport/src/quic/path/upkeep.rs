@@ -110,13 +110,7 @@ impl Inner {
                 let member = self.paths.members.lock().resolve(prefix);
                 member.into_iter().for_each(|id| self.connect_in_background(DialTarget::OnBehalf(id), id));
             }
-            Signal::TunnelClosed(addr) => {
-                let links = self.pool.lock().every();
-                links
-                    .iter()
-                    .filter(|link| link.remote() == addr)
-                    .for_each(|link| link.close(CloseReason::Lost));
-            }
+            Signal::TunnelClosed => self.paths.changed.notify_one(),
         }
     }
 
@@ -164,6 +158,14 @@ impl Inner {
     fn expire_paths(&self, now: Timestamp) {
         let mut indirect = self.pool.lock().every();
         indirect.retain(|link| link.path.kind != PathKind::Direct);
+        for link in indirect.iter().filter(|link| link.path.kind == PathKind::Tunnelled) {
+            let addr = link.remote();
+            let is_open = self.paths.socket.tunnels.lock().remote(addr).is_some();
+            // A replaced connection continues on its detour.
+            if !is_open && !link.path.is_replaced.load(Relaxed) {
+                link.close(CloseReason::Lost);
+            }
+        }
         let addrs: HashSet<_> = indirect.iter().map(|link| link.remote()).collect();
         self.paths.socket.tunnels.lock().expire(now, |addr| addrs.contains(&addr));
         let peers: HashSet<_> = indirect.iter().map(|link| link.id).collect();
