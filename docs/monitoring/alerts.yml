@@ -99,6 +99,14 @@ groups:
           summary: "{{ $labels.instance }}: the task `{{ $labels.task }}` keeps failing"
           description: "The task is restarted after each failure, until it exceeds the restart limit. See the node's log for the cause."
 
+      - alert: MaculaNoRelay
+        expr: macula_transport_private == 1 and macula_transport_relays == 0
+        for: 5m
+        labels: { severity: page }
+        annotations:
+          summary: "{{ $labels.instance }} is private and has no relay"
+          description: "Members in other sites cannot reach it. Check its uplink, and that a public member is running and below its relay limits."
+
       - alert: MaculaClockWrong
         expr: abs(macula_dht_clock_behind_seconds) > 60
         for: 10m

@@ -70,3 +70,21 @@ tests:
             exp_annotations:
               summary: "More than 5 % of the calls from a are failing"
               description: "See the `outcome` label of macula_rpc_calls_completed_total for the cause."
+
+  - interval: 1m
+    input_series:
+      - { series: 'macula_transport_private{instance="cloud"}', values: "0x10" }
+      - { series: 'macula_transport_relays{instance="cloud"}', values: "0x10" }
+      - { series: 'macula_transport_private{instance="home"}', values: "1x10" }
+      - { series: 'macula_transport_relays{instance="home"}', values: "2x10" }
+      - { series: 'macula_transport_private{instance="van"}', values: "1x10" }
+      - { series: 'macula_transport_relays{instance="van"}', values: "1 0x9" }
+    alert_rule_test:
+      - { eval_time: 3m, alertname: MaculaNoRelay, exp_alerts: [] }
+      - eval_time: 8m
+        alertname: MaculaNoRelay
+        exp_alerts:
+          - exp_labels: { severity: page, instance: van }
+            exp_annotations:
+              summary: "van is private and has no relay"
+              description: "Members in other sites cannot reach it. Check its uplink, and that a public member is running and below its relay limits."

@@ -53,7 +53,7 @@ pub use health::{Health, HealthCheck, HealthCheckStatus, HealthStatus, Liveness,
 pub use live::*;
 pub use macula_http::{Encoding, ErrorBody, ErrorCode, ErrorInfo, JSON, Payload, PayloadError};
 pub use mesh::*;
-pub use network::{Network, NodePath, StatusWithNetwork, WithPath};
+pub use network::{Network, NodePath, StatusWithNetwork, TraceWithPaths, WithPath};
 pub use state::*;
 pub use survey::{NodeEntry, SurveyEntry, SurveyedNode};
 pub use topics::*;

@@ -44,12 +44,13 @@ pub(crate) async fn call_stream(request: Request, Body(asked): Body<api::Call>) 
     } else {
         (None, request.node.call_stream(call).await?)
     };
+    let node = request.node.clone();
     // Dropping `results` cancels the handler.
     request.stream(LINES_MAX, |lines| async move {
         if let Some(parts) = &parts {
             send(&lines, &CallEvent::Started { id: parts.id }).await?;
         }
-        forward(results, &lines, asked.exact, started).await
+        forward(&node, results, &lines, asked.exact, started).await
     })
 }
 
@@ -81,6 +82,7 @@ pub(crate) async fn parts(
 
 /// Streams the partial results, followed by the final result or error.
 async fn forward(
+    node: &macula::Node,
     mut results: ResultStream,
     lines: &LineSender<CallEvent>,
     exact: bool,
@@ -95,7 +97,7 @@ async fn forward(
     };
     let last = match end {
         Ok(reply) => CallEvent::Result(result(&reply, exact, started)),
-        Err(error) => CallEvent::Failed(Failure::from(error).into_info()),
+        Err(error) => CallEvent::Failed(Failure::from(error).with_names(node).into_info()),
     };
     send(lines, &last).await
 }

@@ -256,7 +256,8 @@ pub(crate) async fn campaign(
     let me = request.node.node_id();
     let down = request.node.closed();
     tokio::spawn(async move {
-        let error = election.campaign(value).await.err().map(|error| Failure::from(error).into_info());
+        let error = election.campaign(value).await.err();
+        let error = error.map(|error| Failure::from(error).with_names(&request.node).into_info());
         let is_candidate = error.is_none() || election.is_candidate();
         if let Some(error) = error {
             let event = if is_candidate { ElectionEvent::Waits(error) } else { ElectionEvent::Failed(error) };
@@ -346,7 +347,8 @@ pub(crate) async fn hold(request: Request, Query(asked): Query<LockQuery>) -> St
         match acquired {
             Ok(guard) => hold_lock(&request.node, guard, lines).await,
             Err(error) => {
-                let _ = send(&lines, &LockEvent::Failed(Failure::from(error).into_info())).await;
+                let failed = Failure::from(error).with_names(&request.node).into_info();
+                let _ = send(&lines, &LockEvent::Failed(failed)).await;
             }
         }
     });

@@ -9,9 +9,10 @@ use std::sync::Arc;
 
 use axum::Router;
 use axum::extract::{DefaultBodyLimit, Request as HttpRequest};
-use axum::middleware::from_fn;
+use axum::middleware::{from_fn, from_fn_with_state};
 use macula::authorization::AdminLevel;
 use macula::{Node, WeakNode};
+use macula_http::name_nodes;
 use macula_http::route::{delete, get, patch, post, put};
 
 use crate::access;
@@ -331,6 +332,7 @@ fn sessions_routes() -> Vec<Route> {
 /// Builds the router. A request without a [`Caller`] extension is treated as anonymous.
 pub(crate) fn router(shared: Arc<Shared>) -> Router {
     let routes = sections().into_iter().flat_map(|section| section.routes).chain(console_routes());
+    let node = shared.node.clone();
     let admit = move |request: HttpRequest, level: Option<AdminLevel>| {
         let shared = shared.clone();
         async move {
@@ -346,6 +348,7 @@ pub(crate) fn router(shared: Arc<Shared>) -> Router {
     };
     macula_http::router(routes, admit)
         .fallback(unknown)
+        .layer(from_fn_with_state(node, name_nodes))
         .layer(DefaultBodyLimit::max(REQUEST_BYTES_MAX))
         .layer(from_fn(restrict_reserve))
 }

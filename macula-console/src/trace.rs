@@ -15,6 +15,7 @@ use crate::calls::{call_request, result};
 use crate::failure::Failure;
 use crate::input::Body;
 use crate::messages::message;
+use crate::network::NodePaths;
 use crate::request::{Request, micros};
 
 /// The W3C Trace Context headers.
@@ -45,7 +46,10 @@ pub(crate) fn headers(request: &Request, asked: &BTreeMap<String, String>) -> BT
     headers
 }
 
-pub(crate) async fn publish(request: Request, Body(asked): Body<api::TracePublish>) -> Document<api::Trace> {
+pub(crate) async fn publish(
+    request: Request,
+    Body(asked): Body<api::TracePublish>,
+) -> Document<api::TraceWithPaths> {
     check(&request, asked.dry_run)?;
     let mut options = TraceOptions::default().dry_run(asked.dry_run);
     if let Some(within) = asked.within_ms {
@@ -56,7 +60,10 @@ pub(crate) async fn publish(request: Request, Body(asked): Body<api::TracePublis
     json(to_api(&request.node, trace, false, begun))
 }
 
-pub(crate) async fn call(request: Request, Body(asked): Body<api::TraceCall>) -> Document<api::Trace> {
+pub(crate) async fn call(
+    request: Request,
+    Body(asked): Body<api::TraceCall>,
+) -> Document<api::TraceWithPaths> {
     check(&request, asked.dry_run)?;
     if asked.call.leader_of.is_some() || asked.call.parts {
         return Err(Failure::invalid("a trace supports only plain calls: leave out `leader_of` and `parts`"));
@@ -73,13 +80,16 @@ fn check(request: &Request, is_dry_run: bool) -> Result<(), Failure> {
     if is_dry_run { Ok(()) } else { request.caller.check_operator() }
 }
 
-fn to_api(node: &Node, trace: Trace, exact: bool, begun: Instant) -> api::Trace {
+fn to_api(node: &Node, trace: Trace, exact: bool, begun: Instant) -> api::TraceWithPaths {
+    let known = NodePaths::new(node);
+    let ids = trace.nodes.iter().map(|node| node.id).chain(trace.steps.iter().filter_map(|step| step.node));
+    let paths = ids.map(|id| (id.to_string(), known.of(&id))).collect();
     let (reply, error) = match trace.reply {
         Some(Ok(reply)) => (Some(result(&reply, exact, begun)), None),
-        Some(Err(error)) => (None, Some(Failure::from(Error::Call(error)).into_info())),
+        Some(Err(error)) => (None, Some(Failure::from(Error::Call(error)).with_names(node).into_info())),
         None => (None, None),
     };
-    api::Trace {
+    let trace = api::Trace {
         name: trace.name.to_string(),
         realm: trace.realm.to_string(),
         dry_run: trace.is_dry_run,
@@ -93,7 +103,8 @@ fn to_api(node: &Node, trace: Trace, exact: bool, begun: Instant) -> api::Trace 
         reply,
         error,
         took_us: micros(trace.took),
-    }
+    };
+    api::TraceWithPaths { trace, paths }
 }
 
 const fn outcome(outcome: TraceOutcome) -> api::TraceOutcome {

@@ -90,7 +90,7 @@ async fn run(cli: Cli) -> Result<(), CliError> {
         Command::Check(args) => check::check(&args, global).await,
         Command::Trace(command) => commands::trace::trace(&node().await?, command).await,
         Command::Members(args) => members::members(&node().await?, &args).await,
-        Command::Peers => inspect::list::<api::Peer>(&node().await?, "/v1/peers").await,
+        Command::Peers => inspect::peers(&node().await?).await,
         Command::RoutingTable => inspect::list::<api::Bucket>(&node().await?, "/v1/routing-table").await,
         Command::Lookup(args) => inspect::lookup(&node().await?, &args).await,
         Command::Subscriptions => {

@@ -1,7 +1,13 @@
-//! Formatting of counts and lists in messages.
+//! Formatting of counts, lists and node names in messages.
+
+use macula_proto::NodeId;
 
 /// Maximum number of items that a list shows by name.
 const LISTED_MAX: usize = 3;
+
+/// Lengths of an abbreviated and of a whole node id as text.
+const SHORT_ID_BYTES: usize = 10;
+const ID_TEXT_BYTES: usize = 52;
 
 /// Formats a number with the singular or plural of its noun, as in `1 voter` and `3 voters`.
 pub fn count(number: impl TryInto<u64>, singular: &str, plural: &str) -> String {
@@ -11,10 +17,52 @@ pub fn count(number: impl TryInto<u64>, singular: &str, plural: &str) -> String 
 
 /// Joins the first few items with commas and counts the rest, as in `a, b, c and 2 more`.
 pub(crate) fn list(items: &[impl AsRef<str>]) -> String {
-    let shown = items.iter().take(LISTED_MAX).map(AsRef::as_ref);
+    list_up_to(items, LISTED_MAX)
+}
+
+/// Like [`list`], but shows up to `shown_max` items.
+pub(crate) fn list_up_to(items: &[impl AsRef<str>], shown_max: usize) -> String {
+    let shown = items.iter().take(shown_max).map(AsRef::as_ref);
     let mut list = shown.collect::<Vec<_>>().join(", ");
-    if items.len() > LISTED_MAX {
-        list.push_str(&format!(" and {} more", items.len() - LISTED_MAX));
+    if items.len() > shown_max {
+        list.push_str(&format!(" and {} more", items.len() - shown_max));
     }
     list
+}
+
+/// Adds the name after each [abbreviated id](NodeId::short) in `text`, as in `node abcdefgh23 (kitchen)`.
+///
+/// `first_from` returns the first named node whose id is at least the given one. Text in backticks is left
+/// alone, because it is a command or a user's input.
+pub fn with_names<N: AsRef<str>>(
+    text: &str,
+    mut first_from: impl FnMut(NodeId) -> Option<(NodeId, N)>,
+) -> String {
+    let is_separator = |c: char| !c.is_alphanumeric();
+    let mut named = String::with_capacity(text.len());
+    let mut is_quoted = false;
+    let mut rest = text;
+    for piece in text.split_inclusive(is_separator) {
+        let word = piece.trim_end_matches(is_separator);
+        let after = &rest[word.len()..];
+        rest = &rest[piece.len()..];
+        named.push_str(word);
+        if !is_quoted
+            && let Some((id, name)) = least_id_starting_with(word).and_then(&mut first_from)
+            && id.short() == word
+        {
+            let suffix = format!(" ({})", name.as_ref());
+            if !after.starts_with(&suffix) {
+                named.push_str(&suffix);
+            }
+        }
+        named.push_str(&piece[word.len()..]);
+        is_quoted ^= piece.ends_with('`');
+    }
+    named
+}
+
+/// Expands a word that could be an abbreviated id. In base32, `a` stands for zero.
+fn least_id_starting_with(word: &str) -> Option<NodeId> {
+    (word.len() == SHORT_ID_BYTES).then(|| format!("{word:a<ID_TEXT_BYTES$}").parse().ok())?
 }

@@ -6,7 +6,6 @@ use axum::Json;
 use axum::http::StatusCode;
 use axum::http::header::RETRY_AFTER;
 use axum::response::{IntoResponse, Response};
-use macula::Error;
 use macula::bootstrap::{REJOIN_ADVICE, Seed, SeedError};
 use macula::config::{ConfigError, Origin};
 use macula::coordination::{CoordinationError, FOUNDING_ADVICE, Refusal};
@@ -16,6 +15,7 @@ use macula::mesh::{MeshError, Refused, Ticket};
 use macula::pubsub::{PublishError, RetainError, SubscribeError};
 use macula::rpc::{CallError, RegisterError};
 use macula::state::{EditError, StateError};
+use macula::{Error, Node};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -42,6 +42,18 @@ pub struct ErrorInfo {
     /// Whether the handler of a failed call may have run.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub may_have_run: Option<bool>,
+}
+
+impl ErrorInfo {
+    /// Adds the names that `node` knows to the node ids in the message. The text of a procedure's handler is
+    /// left as it is.
+    #[must_use]
+    pub fn with_names(mut self, node: &Node) -> Self {
+        if self.call.as_deref() != Some("handler_error") {
+            self.message = node.operator().with_names(&self.message);
+        }
+        self
+    }
 }
 
 /// Error category. Each one maps to an exit code of `macula_ctl`.
@@ -113,6 +125,12 @@ impl Failure {
         self.info
     }
 
+    /// Applies [`ErrorInfo::with_names`], for a failure that is not sent as the response itself.
+    #[must_use]
+    pub fn with_names(self, node: &Node) -> Self {
+        Self { info: self.info.with_names(node), ..self }
+    }
+
     /// Sets the suggested next step.
     #[must_use]
     pub fn hint(mut self, hint: Option<&str>) -> Self {
@@ -148,7 +166,9 @@ impl IntoResponse for Failure {
             ErrorCode::Conflict => StatusCode::CONFLICT,
             ErrorCode::Internal => StatusCode::INTERNAL_SERVER_ERROR,
         });
-        let mut response = (status, Json(ErrorBody { error: self.info })).into_response();
+        let mut response = (status, Json(ErrorBody { error: self.info.clone() })).into_response();
+        // For `name_nodes`, which would otherwise have to parse the body.
+        response.extensions_mut().insert(self.info);
         if let Some(wait) = self.retry_after {
             // The header takes whole seconds (RFC 9110, section 10.2.3), so round up.
             let seconds = wait.as_secs() + u64::from(wait.subsec_nanos() > 0);

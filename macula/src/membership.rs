@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use macula_diagnostics::text;
 use macula_membership::Membership as _;
 pub use macula_membership::names::{EventReceiver, NAME_TAG, claimed_name, configured_tags};
 pub use macula_membership::{Event, EventError, Incarnation, Member, MemberState, Tags};
@@ -28,6 +29,29 @@ impl Operator<'_> {
     /// Returns the [name](Self::names) of one member.
     pub fn name_of(self, id: &NodeId) -> Option<Arc<str>> {
         self.node.inner.core.names.of(id)
+    }
+
+    /// Adds the [name](Self::names) after each abbreviated node id in a message.
+    ///
+    /// Errors identify nodes by id, because the layers that raise them know no names. Pass an error's text
+    /// through this method before showing it to a person, as the admin API and the gateway do.
+    ///
+    /// ```
+    /// # #[tokio::main]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// let node = macula::Node::builder().name("kitchen").listen("127.0.0.1:0").start().await?;
+    /// let id = node.node_id().short();
+    /// let message = node.operator().with_names(&format!("node {id} is busy"));
+    /// assert_eq!(message, format!("node {id} (kitchen) is busy"));
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn with_names(self, message: &str) -> String {
+        let mut names = None;
+        text::with_names(message, |least| {
+            let names = names.get_or_insert_with(|| self.names());
+            names.range(least..).next().map(|(id, name)| (*id, name.clone()))
+        })
     }
 }
 

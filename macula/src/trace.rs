@@ -88,7 +88,8 @@ impl Operator<'_> {
                 options: message.options,
             };
             node.inner.discovery.arrived_or_timeout(options.within).await;
-            Ok(node.inner.core.traces.trace_publish(&NodeView(&node), message, options).await?)
+            let trace = node.inner.core.traces.trace_publish(&NodeView(&node), message, options).await?;
+            Ok(with_names(&node, trace))
         })
     }
 
@@ -117,9 +118,20 @@ impl Operator<'_> {
         self.node.on_node(async move {
             let request = node.with_defaults(request);
             node.inner.discovery.arrived_or_timeout(request.timeout.unwrap_or(options.within)).await;
-            Ok(node.inner.core.traces.trace_call(&NodeView(&node), request, options).await)
+            let trace = node.inner.core.traces.trace_call(&NodeView(&node), request, options).await;
+            Ok(with_names(&node, trace))
         })
     }
+}
+
+/// Adds names to the node ids that a trace quotes from the layers' errors.
+fn with_names(node: &Node, mut trace: Trace) -> Trace {
+    let reasons = trace.reasons.iter_mut().map(|reason| &mut reason.text);
+    let failed_steps = trace.steps.iter_mut().filter(|step| !step.is_ok).map(|step| &mut step.text);
+    for text in reasons.chain(failed_steps).chain([&mut trace.summary]) {
+        *text = node.operator().with_names(text);
+    }
+    trace
 }
 
 /// Implements [`MeshView`] without adding the trait to the public API of [`Node`].

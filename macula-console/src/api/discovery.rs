@@ -27,10 +27,10 @@ pub struct Seed {
 /// the node at that address.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Check {
-    /// The subject of the check: `node`, `mesh`, `certificate`, `realm`, `dns`, `udp`, `mtu`, `clock`,
-    /// `multicast`, `buckets`, `quorum`, `versions`, `policy` or `configuration`. Production checks add
-    /// `access`, `rights`, `renewal`, `data`, `voters`, `machines`, `seeds`, `gateway`, `admin`, `files`,
-    /// `buffers` and `settings`. Later releases may add more.
+    /// The subject of the check: `node`, `mesh`, `certificate`, `realm`, `dns`, `udp`, `network`, `path`,
+    /// `mtu`, `clock`, `multicast`, `buckets`, `quorum`, `versions`, `policy` or `configuration`. Production
+    /// checks add `access`, `rights`, `renewal`, `data`, `voters`, `machines`, `seeds`, `gateway`, `admin`,
+    /// `files`, `buffers` and `settings`. Later releases may add more.
     pub check: String,
     /// The verdict.
     pub result: CheckResult,

@@ -52,8 +52,8 @@ pub enum HealthStatus {
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct HealthCheck {
     /// The subject of the check: `tasks`, `identity`, `listener`, `membership`, `routing_table`, `pubsub`,
-    /// `rpc`, `mesh`, `files`, `policy`, `disk`, `store`, `group`, `state` or `certificate`. Later releases
-    /// may add more.
+    /// `rpc`, `mesh`, `files`, `policy`, `network`, `relay`, `compatibility`, `disk`, `store`, `group`,
+    /// `state` or `certificate`. Later releases may add more.
     pub name: String,
     /// The verdict.
     pub status: HealthCheckStatus,

@@ -1,5 +1,7 @@
 //! Reachability of nodes and the paths to them.
 
+use std::collections::BTreeMap;
+
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -41,6 +43,17 @@ pub struct NodePath {
     pub path_reason: Option<String>,
     /// The node's software identifier, such as `macula/0.2.0`, if it is known.
     pub version: Option<String>,
+}
+
+/// Response to `POST /v1/trace/publish` and `POST /v1/trace/call`.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct TraceWithPaths {
+    /// The trace.
+    #[serde(flatten)]
+    pub trace: super::Trace,
+    /// The paths to the trace's nodes at the time when it ended, by node id.
+    #[serde(default)]
+    pub paths: BTreeMap<String, NodePath>,
 }
 
 /// Response to `GET /v1/status`: the node's status and its position in the network.

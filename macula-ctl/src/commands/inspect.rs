@@ -4,15 +4,15 @@ use std::borrow::Cow;
 
 use macula_console::api::{
     Access, Bucket, ConfigEntry, Lookup, LookupAnswer, LookupQuestion, LookupRecord, Mesh, Peer, Provider,
-    Registration, Seed, StateHeld, Status, Subscription, Task, Tree,
+    Registration, Seed, StateHeld, Status, StatusWithNetwork, Subscription, Task, Tree, WithPath,
 };
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::manage::last_attempt;
 use super::messages::query;
-use super::names;
 pub(crate) use super::names::short;
+use super::{names, paths};
 use crate::cli::{self, RealmArg};
 use crate::client::Client;
 use crate::context::{self, Running};
@@ -24,8 +24,22 @@ use crate::socket_discovery;
 const SEEDS_SHOWN: usize = 5;
 
 pub(crate) async fn status(client: &Client) -> Result<(), CliError> {
-    let status: Status = client.get("/v1/status").await?;
-    output::one(&status, || status_text(&status))
+    let status: StatusWithNetwork = client.get("/v1/status").await?;
+    let mut network = Vec::new();
+    if output::is_human_readable() {
+        let peers: Vec<WithPath<Peer>> = client.get("/v1/peers").await?;
+        names::refresh(client).await;
+        network = paths::status_facts(&status.network, &peers);
+    }
+    output::one(&status, || status_text(&status.status, network))
+}
+
+pub(crate) async fn peers(client: &Client) -> Result<(), CliError> {
+    let peers: Vec<WithPath<Peer>> = client.get("/v1/peers").await?;
+    names::refresh(client).await;
+    output::rows(&peers)?;
+    paths::explain(peers.iter().map(|peer| (&peer.row.id, &peer.network)));
+    Ok(())
 }
 
 pub(crate) async fn list<R>(client: &Client, path: &str) -> Result<(), CliError>
@@ -123,7 +137,7 @@ pub(crate) async fn nodes() -> Result<(), CliError> {
     output::rows(&rows)
 }
 
-fn status_text(status: &Status) -> String {
+fn status_text(status: &Status, network: Vec<(&'static str, String)>) -> String {
     let tasks = |task: &Task| match (&task.last_failure, task.restarts) {
         (Some(failure), restarts) => {
             let restarts = count(restarts, "restart");
@@ -147,6 +161,7 @@ fn status_text(status: &Status) -> String {
         ("listens on", status.listen.join(", ")),
         ("advertises", status.advertise.join(", ")),
     ]);
+    facts.extend(network);
     facts.extend(status.http.clone().map(|http| ("web console", http)));
     if !status.doors.is_empty() {
         let doors = status.doors.iter().map(|door| format!("{} at {}", door.key, door.addr));
@@ -231,16 +246,18 @@ pub(super) fn config_value(value: &Value) -> String {
     }
 }
 
-impl Row for Peer {
+impl Row for WithPath<Peer> {
     fn cells(&self) -> Vec<Cell> {
+        let peer = &self.row;
         vec![
-            ("id", short(&self.id)),
-            ("remote", self.remote.clone()),
-            ("dir", self.direction.clone()),
-            ("rtt", micros(self.rtt_us)),
-            ("sent", self.frames_sent.to_string()),
-            ("received", self.frames_received.to_string()),
-            ("agent", self.agent.clone()),
+            ("id", short(&peer.id)),
+            ("remote", peer.remote.clone()),
+            ("dir", peer.direction.clone()),
+            ("rtt", micros(peer.rtt_us)),
+            ("sent", peer.frames_sent.to_string()),
+            ("received", peer.frames_received.to_string()),
+            ("agent", peer.agent.clone()),
+            paths::path_cell(&self.network),
         ]
     }
 }

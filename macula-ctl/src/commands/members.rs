@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::pin::pin;
 
-use macula_console::api::{Member, MemberEvent, MemberLine, Named};
+use macula_console::api::{Member, MemberEvent, MemberLine, Named, WithPath};
 
-use super::names;
+use super::{names, paths};
 use crate::cli;
 use crate::client::Client;
 use crate::error::CliError;
@@ -21,8 +21,17 @@ pub(crate) async fn members(client: &Client, args: &cli::Members) -> Result<(), 
 }
 
 async fn rows(client: &Client, path: &str) -> Result<(), CliError> {
-    let members: Vec<Named<Member>> = client.get(path).await?;
-    output::rows(&members.into_iter().map(names::read).collect::<Vec<_>>())
+    let members: Vec<WithPath<Named<Member>>> = client.get(path).await?;
+    let members: Vec<_> =
+        members.into_iter().map(|member| WithPath { row: names::read(member.row), ..member }).collect();
+    let knows_paths = members.iter().any(|member| member.network.reachability.is_some());
+    if !knows_paths && output::is_human_readable() {
+        return output::rows(&members.into_iter().map(|member| member.row).collect::<Vec<_>>());
+    }
+    members.iter().for_each(|member| names::note(&member.row.row.id, member.row.name.as_deref()));
+    output::rows(&members)?;
+    paths::explain(members.iter().map(|member| (&member.row.row.id, &member.network)));
+    Ok(())
 }
 
 async fn watch(client: &Client) -> Result<(), CliError> {
@@ -93,6 +102,20 @@ fn state(member: &Member) -> String {
 pub(super) fn listed(tags: &BTreeMap<String, String>) -> String {
     let tags: Vec<_> = tags.iter().map(|(name, value)| format!("{name}={value}")).collect();
     tags.join(",")
+}
+
+impl Row for WithPath<Named<Member>> {
+    fn cells(&self) -> Vec<Cell> {
+        let is_present = matches!(&*self.row.row.state, "alive" | "suspect");
+        let network = self.network.reachability.as_deref().unwrap_or(if is_present { "older" } else { "-" });
+        let mut cells = self.row.cells();
+        cells.extend([
+            ("network", network.into()),
+            paths::path_cell(&self.network),
+            paths::rtt_cell(&self.network),
+        ]);
+        cells
+    }
 }
 
 impl Row for Named<Member> {

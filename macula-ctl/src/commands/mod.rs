@@ -23,6 +23,7 @@ pub(crate) mod members;
 pub(crate) mod mesh;
 pub(crate) mod messages;
 mod names;
+mod paths;
 mod program;
 mod program_output;
 pub(crate) mod remote;

@@ -44,10 +44,10 @@ async fn fetch(client: &Client) -> Result<BTreeMap<String, String>, CliError> {
     Ok(named.collect())
 }
 
-/// Moves the name out of a member's tags, where version 0.1.0 reports it.
+/// Moves the name out of a member's tags, where version 0.1.0 reports it, and removes other reserved tags.
 pub(super) fn read(mut member: Named<Member>) -> Named<Member> {
     let claimed = macula::membership::claimed_name(&member.row.tags).map(str::to_owned);
-    member.row.tags.remove(macula::membership::NAME_TAG);
+    member.row.tags = macula::membership::configured_tags(&member.row.tags);
     member.name = member.name.or(claimed);
     member
 }
@@ -71,6 +71,11 @@ pub(crate) fn short(id: &str) -> String {
         Some(name) => format!("{} {name}", id_prefix(id)),
         None => id_prefix(id),
     }
+}
+
+/// Formats a node as one word: its name if known, and otherwise its id prefix.
+pub(super) fn name_or_prefix(id: &str) -> String {
+    of(id).unwrap_or_else(|| id_prefix(id))
 }
 
 /// Returns the id prefix shown in tables.

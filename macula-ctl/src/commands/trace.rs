@@ -2,13 +2,13 @@
 
 use hyper::Method;
 use macula_console::api::{
-    Call, ErrorInfo, NodeEntry, Publish, Trace, TraceCall, TraceCause, TraceEntry, TraceNode, TraceOutcome,
-    TracePublish, TraceStep,
+    Call, ErrorInfo, NodeEntry, NodePath, Publish, TraceCall, TraceCause, TraceEntry, TraceNode,
+    TraceOutcome, TracePublish, TraceStep, TraceWithPaths,
 };
 use serde::Serialize;
 
 use super::messages::{input, millis, shown};
-use super::{ids, names};
+use super::{ids, names, paths};
 use crate::cli::{self, TraceCommand};
 use crate::client::Client;
 use crate::error::{CliError, Kind};
@@ -16,7 +16,7 @@ use crate::output::{self, Cell, Row, micros};
 
 pub(crate) async fn trace(client: &Client, command: TraceCommand) -> Result<(), CliError> {
     let progress = super::progress("tracing");
-    let trace: Trace = match command {
+    let trace: TraceWithPaths = match command {
         TraceCommand::Publish(args) => {
             client.send(Method::POST, "/v1/trace/publish", &message(&args)?).await?
         }
@@ -63,12 +63,13 @@ async fn call(client: &Client, args: &cli::TraceCall) -> Result<TraceCall, CliEr
     Ok(TraceCall { call, dry_run: args.dry_run })
 }
 
-fn print_result(trace: Trace) -> Result<(), CliError> {
+fn print_result(result: TraceWithPaths) -> Result<(), CliError> {
     if output::is_human_readable() {
-        explain(&trace)?;
+        explain(&result)?;
     } else {
-        output::one(&trace, String::new)?;
+        output::one(&result, String::new)?;
     }
+    let trace = result.trace;
     if trace.outcome == TraceOutcome::Arrived {
         return Ok(());
     }
@@ -85,12 +86,17 @@ fn print_result(trace: Trace) -> Result<(), CliError> {
 }
 
 /// Prints the matching subscriptions or providers, the steps of the trace, and the reasons for a failure.
-fn explain(trace: &Trace) -> Result<(), CliError> {
-    let found =
-        trace.nodes.iter().flat_map(|node| node.entries.iter().map(move |entry| Found { node, entry }));
-    let found: Vec<Found<'_>> = found.collect();
+fn explain(result: &TraceWithPaths) -> Result<(), CliError> {
+    let trace = &result.trace;
+    let unknown = NodePath::default();
+    let mut found = Vec::new();
+    for node in &trace.nodes {
+        let path = result.paths.get(&node.id).unwrap_or(&unknown);
+        found.extend(node.entries.iter().map(|entry| Found { node, entry, path }));
+    }
     if !found.is_empty() {
         output::rows(&found)?;
+        paths::explain(&result.paths);
         output::print("")?;
     }
     if !trace.steps.is_empty() {
@@ -117,11 +123,12 @@ fn explain(trace: &Trace) -> Result<(), CliError> {
 struct Found<'a> {
     node: &'a TraceNode,
     entry: &'a TraceEntry,
+    path: &'a NodePath,
 }
 
 impl Row for Found<'_> {
     fn cells(&self) -> Vec<Cell> {
-        let Found { node, entry: TraceEntry { entry, realm, cause } } = self;
+        let Found { node, entry: TraceEntry { entry, realm, cause }, path } = self;
         let NodeEntry { name, filter, waiting, lost, .. } = entry;
         let gets = match cause {
             None => "yes",
@@ -140,6 +147,8 @@ impl Row for Found<'_> {
             ("waiting", waiting.to_string()),
             ("lost", lost.to_string()),
             ("gets it", gets.into()),
+            paths::path_cell(path),
+            paths::rtt_cell(path),
         ]
     }
 }

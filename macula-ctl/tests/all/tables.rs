@@ -26,6 +26,9 @@ fn connections_subscriptions_and_providers() {
     let offer = ["--node", "b", "serve", "text.same", "--concurrency", "3", "--exec", "cat"];
     let _offered = user.stream(&offer, "Ctrl-C");
     eventually_prints(&user, "peers", 0, &["ID REMOTE DIR RTT", &format!("{b} {at}")]);
+    ctl_prints(&user, "peers", 0, &["AGENT PATH", " direct"]);
+    ctl_prints(&user, "members", 0, &["TAGS NETWORK PATH RTT", "local direct", "local - -"]);
+    ctl_prints(&user, "status", 0, &["network local", "paths 1 direct"]);
     eventually_prints(&user, "routing-table", 0, &["SHARED BITS CONTACTS", &format!("1 0 {b} {at} seen")]);
     ctl_prints(&user, "--node b subscriptions", 0, &["default home.temp all json.t > 10 0 0 0"]);
     eventually_prints(&user, "providers text.same", 0, &[&format!("{b} {at} 3 0 ready")]);
@@ -56,6 +59,7 @@ fn elections_locks_and_group_members() {
     assert_eq!((candidate.wait(), observer.line()), (Some(0), "nobody leads".into()));
 
     ctl_prints(&user, "raft members --realm other", 2, &["not in realm `other`"]);
+    ctl_prints(&user, "raft remove node", 2, &[&format!("node {} (node) is the only voter", &node[..10])]);
     eventually_prints(&user, "raft members", 0, &["node leader", &format!("{} b learner", nodes[1].id())]);
     eventually_prints(&user, "raft add b", 0, &["the node becomes a voter once it has caught up"]);
     eventually_prints(&user, "raft members", 0, &[&format!("{} b voter", nodes[1].id())]);

@@ -29,7 +29,7 @@ pub struct PeerReport {
 pub struct PeerFacts {
     /// Round-trip time.
     pub rtt: Duration,
-    /// Largest UDP payload known to reach the node, in bytes.
+    /// Largest UDP payload known to reach the node, in bytes. `None` unless the path is direct.
     pub mtu: Option<u16>,
     /// Offset of the node's clock from the local one, in milliseconds. `None` if it did not report its time.
     pub clock_ahead_ms: Option<i64>,
@@ -91,6 +91,10 @@ pub enum Subject {
     Buffers,
     /// Configuration changes that a restart would undo.
     Settings,
+    /// The node's reachability and relays, and its limits as a relay.
+    Network,
+    /// The way in which packets travel to other nodes.
+    Path,
 }
 
 impl Subject {
@@ -122,6 +126,8 @@ impl Subject {
             Self::Files => "files",
             Self::Buffers => "buffers",
             Self::Settings => "settings",
+            Self::Network => "network",
+            Self::Path => "path",
         }
     }
 }

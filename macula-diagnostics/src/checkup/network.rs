@@ -8,6 +8,7 @@ use std::time::Duration;
 use macula_transport::{CertificateWarning, Refusal, TransportError};
 
 use super::{CheckupFinding, PeerFacts, PeerReport, Subject};
+use crate::health::network::ConnectionFacts;
 use crate::health::{HealthFinding, MeshFacts, name};
 use crate::text::{count, list};
 use crate::{Finding, Severity, worst};
@@ -23,8 +24,18 @@ const CLOCK_SKEW_TOLERATED_MS: i64 = 2_000;
 const CLOCK_SKEW_FAILURE_MS: i64 = 60_000;
 
 /// Health checks that [`node`] ignores, because other checks in this module cover them in more detail.
-const COVERED_HEALTH_CHECKS: [&str; 7] =
-    [name::MESH, name::ROUTING_TABLE, name::CERTIFICATE, name::DISK, name::STORE, name::GROUP, name::STATE];
+const COVERED_HEALTH_CHECKS: [&str; 10] = [
+    name::MESH,
+    name::ROUTING_TABLE,
+    name::CERTIFICATE,
+    name::DISK,
+    name::STORE,
+    name::GROUP,
+    name::STATE,
+    name::NETWORK,
+    name::RELAY,
+    name::COMPATIBILITY,
+];
 
 pub(crate) const REJOIN_ADVICE: &str = "run `macula_ctl join ADDR` to rejoin";
 
@@ -132,7 +143,7 @@ pub fn udp(reports: &[PeerReport]) -> CheckupFinding {
     let errors = reports.iter().filter_map(|report| Some((&report.name, report.outcome.as_ref().err()?)));
     let errors: Vec<String> = errors.map(|(name, error)| format!("{name}: {error}")).collect();
     let advice = "start these nodes if they are down, and allow UDP to and from their ports in every \
-                  firewall. A node behind a NAT or in a container needs `node.advertise`";
+                  firewall. Nodes behind different NATs need a member at a public address as their relay";
     let rtts: Vec<Duration> = reachable(reports).map(|(_, facts)| facts.rtt).collect();
     let (Some(min), Some(max)) = (rtts.iter().min(), rtts.iter().max()) else {
         return Finding::failure(
@@ -149,6 +160,30 @@ pub fn udp(reports: &[PeerReport]) -> CheckupFinding {
     let nodes = count(rtts.len(), "node answers", "nodes answer");
     let range = if min == max { format!("{max:.1?}") } else { format!("{min:.1?} to {max:.1?}") };
     Finding::ok(Subject::Udp, format!("{nodes}, within {range}"))
+}
+
+/// Reports the node's reachability, and any problem of the other [network checks](crate::health::network).
+pub fn reachability(health: &[HealthFinding]) -> Vec<CheckupFinding> {
+    let convert = |finding: &HealthFinding| {
+        let subject = match finding.subject {
+            name::NETWORK => Subject::Network,
+            name::RELAY if finding.is_problem() => Subject::Network,
+            name::COMPATIBILITY if finding.is_problem() => Subject::Versions,
+            _ => return None,
+        };
+        Some(finding.clone().map_subject(|_| subject))
+    };
+    health.iter().filter_map(convert).collect()
+}
+
+/// Reports the path to each named node. An indirect path is normal behind a NAT, and causes no warning.
+pub fn paths<'a>(
+    connections: impl IntoIterator<Item = (&'a str, &'a ConnectionFacts)>,
+) -> Vec<CheckupFinding> {
+    let report = |(name, connection): (&str, &ConnectionFacts)| {
+        Finding::ok(Subject::Path, format!("{name} is {}", connection.describe()))
+    };
+    connections.into_iter().map(report).collect()
 }
 
 /// Replaces the advice of a failed `finding` if the certificate check failed too, since the certificate is
@@ -298,9 +333,10 @@ pub fn policies(members: &[MemberPolicy]) -> CheckupFinding {
 }
 
 /// Checks that the routing table holds at least `min(other_members, bucket_size) / 2` contacts.
+/// `other_members` counts only the members that can be dialled.
 pub fn buckets(contacts: usize, buckets: usize, other_members: usize, bucket_size: usize) -> CheckupFinding {
     let message = format!(
-        "{} in {}, of {}",
+        "{} in {}; {} can be dialled",
         count(contacts, "contact", "contacts"),
         count(buckets, "bucket", "buckets"),
         count(other_members, "other member", "other members")
@@ -386,7 +422,7 @@ pub fn advertised(listen: SocketAddr, advertised: &[SocketAddr]) -> Option<Check
         Finding::warning(
             Subject::Udp,
             message,
-            "set `node.advertise` to an address that other nodes can reach",
+            "connect this machine to a network, and remove any loopback address from `node.advertise`",
         )
     })
 }

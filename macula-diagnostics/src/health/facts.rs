@@ -29,7 +29,8 @@ pub struct HealthFacts {
     pub mesh: MeshFacts,
     /// Number of contacts in the routing table.
     pub contacts: usize,
-    /// Number of other members that have been alive for longer than [`Self::SETTLED_AFTER`].
+    /// Number of [routable](super::network::NetworkFacts::is_routable) members that have been alive for
+    /// longer than [`Self::SETTLED_AFTER`].
     pub settled_members: usize,
     /// Capacity of a routing table bucket (`routing.k`).
     pub bucket_size: usize,

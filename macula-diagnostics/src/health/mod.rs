@@ -9,6 +9,7 @@
 mod checks;
 mod facts;
 pub mod group;
+pub mod network;
 pub mod placement;
 mod state;
 
@@ -42,6 +43,12 @@ pub mod name {
     pub const RPC: &str = "rpc";
     /// Contact with other members.
     pub const MESH: &str = "mesh";
+    /// The node's reachability, its relays and its paths to members.
+    pub const NETWORK: &str = "network";
+    /// The limits within which the node relays for others.
+    pub const RELAY: &str = "relay";
+    /// Members whose release cannot use relays.
+    pub const COMPATIBILITY: &str = "compatibility";
     /// Availability of file descriptors.
     pub const FILES: &str = "files";
     /// The access policy file.

@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use macula_dht::kademlia::{Find, Request, Response};
 use macula_proto::{Capabilities, Clock as _, NodeId, SystemClock, UnixMillis};
-use macula_transport::{PeerInfo, QuicTransport, StreamRx as _, StreamTx as _, Target, Transport as _};
+use macula_transport::{
+    PathKind, PeerInfo, QuicTransport, StreamRx as _, StreamTx as _, Target, Transport as _,
+};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -56,7 +58,9 @@ pub async fn probe(transport: &QuicTransport, peer: &PeerInfo) -> PeerFacts {
             clock_ahead_ms = Some(difference_ms(peer_time, local_time).saturating_add(one_way_ms));
             fastest = elapsed;
         }
-        let mtu = transport.path_mtu(&peer.id);
+        // Relayed and tunnelled connections have a fixed packet size, which says nothing about the network.
+        let is_direct = transport.path_to(&peer.id).is_some_and(|path| path.kind == PathKind::Direct);
+        let mtu = transport.path_mtu(&peer.id).filter(|_| is_direct);
         if peer_time.is_none()
             || mtu.is_none_or(|mtu| mtu > MTU_MIN)
             || started.elapsed() >= MTU_DISCOVERY_TIMEOUT

@@ -9,7 +9,7 @@ use macula::tunnel::TUNNEL_PATH;
 use macula_http::answer::{Document, json as document};
 use macula_http::openapi::{About, description};
 use macula_http::route::{delete, get, post};
-use macula_http::{Failure, Operation, router as routed};
+use macula_http::{Failure, Operation, name_nodes, router as routed};
 use serde_json::{Value, json};
 
 use super::origin::guard;
@@ -78,6 +78,7 @@ pub(super) fn router(hub: &Arc<Hub>) -> Router {
     let admit = move |request: HttpRequest, users: Users| Request::receive(admitting.clone(), request, users);
     routed(routes, admit)
         .fallback(unknown)
+        .layer(from_fn_with_state(hub.node.downgrade(), name_nodes))
         .layer(DefaultBodyLimit::max(PAYLOAD_BYTES_MAX))
         .layer(from_fn_with_state(hub.clone(), guard))
 }

@@ -9,6 +9,8 @@ mod inspector;
 mod metrics;
 
 pub use macula_diagnostics::events::{Layer, NodeEvent, NodeEvents, UnknownLayer};
+use macula_membership::names::Names;
+use macula_proto::NodeId;
 pub use macula_proto::Severity;
 
 pub use self::checkup::{Check, Subject, Verdict};
@@ -39,4 +41,9 @@ impl Operator<'_> {
     pub fn events(self) -> NodeEvents {
         self.node.inner.core.feed.subscribe(self.node.closed())
     }
+}
+
+/// Returns a node's name, or its abbreviated id if the name is unknown.
+fn display_name(names: &Names, id: NodeId) -> String {
+    names.of(&id).map_or_else(|| id.short(), |name| name.to_string())
 }

@@ -15,6 +15,7 @@ mod hostile;
 mod leader_calls;
 #[cfg(feature = "coordination")]
 mod metrics;
+mod network_report;
 mod policy;
 mod retained;
 mod runtime;

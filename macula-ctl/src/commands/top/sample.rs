@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use macula_console::api::{Group, Member, Named, NodeEvent, Peer, Registration, Status, Subscription};
+use macula_console::api::{
+    Group, Member, Named, NodeEvent, Peer, Registration, Status, Subscription, WithPath,
+};
 use serde::de::DeserializeOwned;
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
@@ -84,8 +86,8 @@ impl Sample {
         let at = Instant::now();
         let metrics = client.text("/metrics").await?;
         let rows = match view {
-            View::Members => rows::<Named<Member>>(client, "/v1/members").await?,
-            View::Connections => rows::<Peer>(client, "/v1/peers").await?,
+            View::Members => rows::<WithPath<Named<Member>>>(client, "/v1/members").await?,
+            View::Connections => rows::<WithPath<Peer>>(client, "/v1/peers").await?,
             View::Subscriptions => rows::<Subscription>(client, "/v1/subscriptions").await?,
             View::Procedures => rows::<Registration>(client, "/v1/registrations").await?,
             View::Groups => rows::<Group>(client, "/v1/groups").await?,

@@ -273,8 +273,11 @@ impl Requests {
             return Err(Failure::new(ErrorCode::Overloaded, why));
         }
         let answers = self.answers.clone();
-        let mut request: BoxFuture<'static, ()> =
-            Box::pin(async move { answers.answer(id, request.await).await });
+        let hub = self.hub.clone();
+        let mut request: BoxFuture<'static, ()> = Box::pin(async move {
+            let outcome = request.await.map_err(|failure| failure.with_names(&hub.node));
+            answers.answer(id, outcome).await;
+        });
         let begun = poll_fn(|context| Poll::Ready(request.as_mut().poll(context))).await;
         Ok(begun.is_pending().then_some(request))
     }

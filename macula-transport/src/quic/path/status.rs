@@ -12,6 +12,9 @@ use crate::quic::endpoint::canonical;
 use crate::quic::interfaces::is_global;
 use crate::quic::transport::{Inner, QuicTransport};
 
+/// Time for which a dropped packet sets [`NetworkStatus::is_relay_throttled`].
+const THROTTLED_FOR: Duration = Duration::from_secs(60);
+
 /// The path to a connected peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -24,6 +27,13 @@ pub struct PeerPath {
     pub rtt: Duration,
     /// The reason why the path is not direct, or `None` if it is.
     pub reason: Option<IndirectReason>,
+}
+
+impl PeerPath {
+    /// Creates a direct path with the given round-trip time.
+    pub const fn direct(rtt: Duration) -> Self {
+        Self { kind: PathKind::Direct, relay: None, rtt, reason: None }
+    }
 }
 
 /// This node's position in the network.
@@ -40,6 +50,10 @@ pub struct NetworkStatus {
     pub is_udp_blocked: bool,
     /// Number of nodes that use this node as a relay.
     pub reservations: usize,
+    /// Maximum number of reservations that this node grants.
+    pub reservations_max: usize,
+    /// Whether this node has dropped relayed packets in the last minute because of its rate limits.
+    pub is_relay_throttled: bool,
 }
 
 impl QuicTransport {
@@ -64,12 +78,16 @@ impl QuicTransport {
         let info = inner.paths.info.borrow().clone();
         let relays = inner.paths.relays.lock().clone();
         let reservations = inner.metrics.paths.reservations.get() as usize;
+        let throttled_at = inner.paths.socket.table.lock().throttled_at;
+        let now = inner.config.clock.now();
         NetworkStatus {
             info,
             relays,
             observed: inner.observed_addrs(),
             is_udp_blocked: inner.is_udp_blocked(),
             reservations,
+            reservations_max: inner.config.relay.reservations_max,
+            is_relay_throttled: throttled_at.is_some_and(|at| now.since(at) < THROTTLED_FOR),
         }
     }
 

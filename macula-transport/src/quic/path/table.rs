@@ -101,6 +101,8 @@ pub(crate) struct Table {
     /// The limits for forwarding, or `None` if this node does not relay.
     pub(super) rates: Option<RelayRates>,
     forwarded: RateLimiter,
+    /// When a member's packet last exceeded one of the rates.
+    pub(super) throttled_at: Option<Timestamp>,
     legs: HashMap<Token, Leg>,
     /// The newest leg to each peer.
     leg_to: HashMap<IdPrefix, Token>,
@@ -115,6 +117,7 @@ impl Table {
             me,
             rates,
             forwarded: RateLimiter::default(),
+            throttled_at: None,
             legs: HashMap::new(),
             leg_to: HashMap::new(),
             routes: HashMap::new(),
@@ -178,6 +181,9 @@ impl Table {
         }
         let per_node = if only.is_some() { GUEST_RATE } else { rates.per_node };
         if inbound.forwarded.delay(per_node, now).or(self.forwarded.delay(rates.total, now)).is_some() {
+            if only.is_none() {
+                self.throttled_at = Some(now);
+            }
             return Err(Rejected::Limit);
         }
         inbound.forwarded.charge(per_node, bytes as u64, now);

@@ -55,7 +55,9 @@ fn guest_exchanges_packets_only_with_its_issuer() {
 fn rates_are_limited_per_node_and_in_total() {
     let mut table = table();
     assert!(forward(&mut table, 1, 2, 1_200).is_ok());
+    assert_eq!(table.throttled_at, None);
     assert_eq!(forward(&mut table, 1, 2, 10), Err(Rejected::Limit));
+    assert!(table.throttled_at.is_some());
     assert!(forward(&mut table, 2, 1, 900).is_ok(), "another node has its own budget");
     assert_eq!(forward(&mut table, 3, 1, 10), Err(Rejected::Limit), "the total is used up");
     assert!(table.forward(Token(1), addr(1), IdPrefix(2), 10, at(1_000)).is_ok());

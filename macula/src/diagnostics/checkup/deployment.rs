@@ -1,6 +1,6 @@
 //! Collects the facts for the production checklist.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use macula_diagnostics::checkup::production::{
@@ -36,7 +36,7 @@ impl Node {
             disk: self.operator().data_dir().map(host::data_disk),
             groups: self.voters(),
             voters_wanted: config.platform.voters,
-            machines: count_machines(members.iter().map(|member| member.contact.addrs.as_slice())),
+            machines: self.machines(&members),
             seeds: count_seed_nodes(&seed_addrs, &own_addrs),
             has_multicast: config.bootstrap.multicast,
             gateway: self.gateway_facts(&config),
@@ -46,6 +46,16 @@ impl Node {
             buffer_bytes: quic.and_then(|quic| host::udp_buffer_bytes(quic.local_addr()).ok()),
             unsaved_keys: self.unsaved_keys(),
         }
+    }
+
+    /// Counts the machines of each site separately, because sites often use the same private addresses.
+    fn machines(&self, members: &[Member]) -> usize {
+        let networks = self.operator().member_networks();
+        let mut by_site: BTreeMap<Option<IpAddr>, Vec<&Member>> = BTreeMap::new();
+        for member in members {
+            by_site.entry(networks.get(&member.id()).and_then(|it| it.site)).or_default().push(member);
+        }
+        by_site.values().map(|site| count_machines(site.iter().map(|it| it.contact.addrs.as_slice()))).sum()
     }
 
     fn gateway_facts(&self, config: &Config) -> GatewayFacts {

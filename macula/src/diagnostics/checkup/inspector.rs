@@ -7,9 +7,9 @@ use macula_diagnostics::probe::peer::probe_all;
 use macula_proto::Ed25519Verifier;
 use macula_transport::Target;
 
-use super::node::{LOCAL_BUILD, check_certificate, check_policies, display_name};
+use super::node::{LOCAL_BUILD, check_certificate, check_policies};
 use super::{Check, Subject, into_checks, resolve};
-use crate::diagnostics::MeshInspector;
+use crate::diagnostics::{MeshInspector, display_name};
 use crate::node::wiring::multicast::query_local_network;
 
 impl MeshInspector {
@@ -47,7 +47,10 @@ impl MeshInspector {
             .await
             .unwrap_or_default();
         members.iter().for_each(|member| self.names.learn(member));
-        let others = members.iter().filter(|member| member.id() != seed).map(|member| {
+        // Private members are reached through relays, so it is normal that they cannot be dialled.
+        let dialable =
+            members.iter().filter(|member| !member.network().is_some_and(|info| info.is_private()));
+        let others = dialable.filter(|member| member.id() != seed).map(|member| {
             (display_name(&self.names, member.id()), Target::Contact((*member.contact).clone()))
         });
         let mut reports = vec![seed_report];

@@ -8,10 +8,10 @@ use macula_diagnostics::probe::peer::{PROBED_MAX, probe_all};
 use macula_diagnostics::{Finding, health};
 use macula_membership::names::Names;
 use macula_membership::{Member, Membership as _};
-use macula_proto::NodeId;
 use macula_transport::{QuicTransport, Target, Transport as _};
 
 use super::{Check, into_checks, resolve};
+use crate::diagnostics::display_name;
 use crate::node::wiring::tags;
 use crate::{Answer, Node, Operator};
 
@@ -36,6 +36,7 @@ impl Node {
             }
             reports.extend(self.probe_members(quic).await);
             findings.push(network::defer_to_certificate(network::udp(&reports), &certificate));
+            findings.extend(self.check_paths(&reports));
             findings.extend(network::advertised(quic.local_addr(), &quic.local().addrs));
             findings.extend(network::mtu(&reports));
             findings.extend(network::clock(&reports));
@@ -54,7 +55,9 @@ impl Node {
         if let Some(kademlia) = core.directory.as_kademlia()
             && let Ok(table) = kademlia.routing_table().await
         {
-            let others = kademlia.server_count().unwrap_or(core.membership.members_len() - 1);
+            let facts = self.network_facts();
+            let routable = facts.members.iter().filter(|member| facts.is_routable(member)).count();
+            let others = routable.min(kademlia.server_count().unwrap_or(usize::MAX));
             findings.push(network::buckets(
                 table.len(),
                 table.buckets.len(),
@@ -66,6 +69,19 @@ impl Node {
         findings.extend(network::versions(&reports, LOCAL_BUILD));
         findings.push(check_policies(&core.membership.members(), &core.names));
         findings.insert(0, network::node(&health::evaluate(&self.health_facts()).findings));
+        findings.into_iter().map(|finding| self.name_nodes_in(finding)).collect()
+    }
+
+    /// Reports this node's reachability, and its paths to the members that were just probed.
+    fn check_paths(&self, reports: &[PeerReport]) -> Vec<CheckupFinding> {
+        if !self.has_paths() {
+            return Vec::new();
+        }
+        let facts = self.network_facts();
+        let probed = facts.members.iter().filter(|member| reports.iter().any(|it| it.name == member.name));
+        let connections = probed.filter_map(|member| Some((&*member.name, member.connection.as_ref()?)));
+        let mut findings = network::reachability(&health::network::all(&facts));
+        findings.extend(network::paths(connections.take(PROBED_MAX)));
         findings
     }
 
@@ -109,7 +125,7 @@ impl Node {
 impl Operator<'_> {
     /// Looks for problems that keep this node out of its mesh, or soon will.
     ///
-    /// The checks cover the certificate, seed names, UDP connectivity, clocks, versions, the directory and
+    /// The checks cover the certificate, seed names, connectivity, paths, clocks, versions, the directory and
     /// the Raft groups of the node's realms. If `addr` is given, as `host:port` or a domain, the connection
     /// to that node is checked too. Takes up to about ten seconds.
     ///
@@ -162,11 +178,6 @@ impl Operator<'_> {
             Ok(into_checks(findings))
         })
     }
-}
-
-/// Returns a node's name, or its abbreviated id if the name is unknown.
-pub(super) fn display_name(names: &Names, id: NodeId) -> String {
-    names.of(&id).map_or_else(|| id.short(), |name| name.to_string())
 }
 
 pub(super) fn check_policies(members: &[Member], names: &Names) -> CheckupFinding {

@@ -4,11 +4,10 @@ use macula_diagnostics::Finding;
 use macula_diagnostics::health::name::GATEWAY;
 use macula_diagnostics::health::{
     CertificateFacts, DuplicateIdentity, Health, HealthFacts, HealthFinding, LayerTasks, ListenerCertificate,
-    MeshFacts, TaskCondition,
+    MeshFacts, TaskCondition, network,
 };
 use macula_diagnostics::probe::runtime::RuntimeProbe;
 use macula_diagnostics::probe::{descriptors, host};
-use macula_membership::{Member, MemberState, Membership as _};
 use macula_transport::QuicTransport;
 
 use crate::Node;
@@ -25,7 +24,10 @@ impl Node {
         let failed_tasks = tasks.iter().filter(|task| task.state == TaskState::Failed);
         let listen_addr = core.transport.local_addr();
         let handlers = probes.handlers.as_ref().filter(|_| !self.operator().registrations().is_empty());
-        let components = self.platform_checks().into_iter().chain(self.gateway_checks());
+        let positions = self.network_facts();
+        let network_checks = self.has_paths().then(|| network::all(&positions)).into_iter().flatten();
+        let components = network_checks.chain(self.platform_checks()).chain(self.gateway_checks());
+        let settled = positions.members.iter().filter(|it| it.is_settled && positions.is_routable(it));
         let kademlia = core.directory.as_kademlia();
         HealthFacts {
             uptime: self.operator().uptime(),
@@ -47,9 +49,8 @@ impl Node {
                 .map_or(0, |kademlia| usize::try_from(kademlia.metrics().table_size.get()).unwrap_or(0)),
             // A custom directory has no routing table in which members could be missing, and clients are
             // never in one.
-            settled_members: kademlia.map_or(0, |kademlia| {
-                self.settled_members().min(kademlia.server_count().unwrap_or(usize::MAX))
-            }),
+            settled_members: kademlia
+                .map_or(0, |kademlia| settled.count().min(kademlia.server_count().unwrap_or(usize::MAX))),
             bucket_size: config.routing.k,
             node_delay: probes.node.delay(),
             handler_delay: handlers.map(RuntimeProbe::delay),
@@ -103,16 +104,6 @@ impl Node {
             .as_swim()?
             .rival()
             .map(|rival| DuplicateIdentity::Active { addrs: rival.addrs.clone() })
-    }
-
-    fn settled_members(&self) -> usize {
-        let local = self.node_id();
-        let is_settled = |member: &&Member| {
-            member.state == MemberState::Alive
-                && member.id() != local
-                && self.operator().since(member.since) > HealthFacts::SETTLED_AFTER
-        };
-        self.inner.core.membership.members().iter().filter(is_settled).count()
     }
 
     /// Loads each configured certificate that an open listener uses.

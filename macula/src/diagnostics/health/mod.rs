@@ -1,6 +1,7 @@
 //! Health reports of a node, evaluated by [`macula_diagnostics::health`].
 
 mod facts;
+mod network;
 
 use macula_diagnostics::Finding;
 pub use macula_diagnostics::health::Health;
@@ -15,8 +16,8 @@ use crate::diagnostics::Verdict;
 #[non_exhaustive]
 pub struct HealthCheck {
     /// Name of the check: `tasks`, `identity`, `listener`, `membership`, `routing_table`, `pubsub`, `rpc`,
-    /// `mesh`, `files`, `policy`, `disk`, `store`, `group`, `state`, `gateway`, `port_certificate` or
-    /// `certificate`. Future versions may add more.
+    /// `mesh`, `files`, `policy`, `network`, `relay`, `compatibility`, `disk`, `store`, `group`, `state`,
+    /// `gateway`, `port_certificate` or `certificate`. Future versions may add more.
     pub name: &'static str,
     /// Severity of the result.
     pub verdict: Verdict,
@@ -79,11 +80,16 @@ impl Node {
     /// Evaluates the node's health without waiting for the runtime probes.
     pub(crate) fn health_now(&self) -> HealthReport {
         let HealthEvaluation { findings, not_live, not_ready } = health::evaluate(&self.health_facts());
-        HealthReport {
-            checks: findings.into_iter().map(HealthCheck::from_finding).collect(),
-            not_live,
-            not_ready,
+        let named = findings.into_iter().map(|finding| self.name_nodes_in(finding));
+        HealthReport { checks: named.map(HealthCheck::from_finding).collect(), not_live, not_ready }
+    }
+
+    /// Adds names to the node ids that a problem's message quotes from the layers' errors.
+    pub(crate) fn name_nodes_in<S>(&self, mut finding: Finding<S>) -> Finding<S> {
+        if finding.is_problem() {
+            finding.message = self.operator().with_names(&finding.message);
         }
+        finding
     }
 }
 

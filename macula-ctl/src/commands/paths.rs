@@ -1,0 +1,104 @@
+//! Formatting of reachability and paths, shared by `status`, `members`, `peers` and `trace`.
+
+use std::collections::BTreeMap;
+
+use macula_console::api::{Network, NodePath, Peer, WithPath};
+
+use super::names;
+use crate::output::{self, Cell, micros};
+
+/// Maximum number of nodes that one note names.
+const NAMED_MAX: usize = 5;
+
+/// Returns the `path` cell. It is a single word, so that scripts can split rows at spaces.
+pub(super) fn path_cell(network: &NodePath) -> Cell {
+    let text = match (&network.via, &network.path) {
+        (Some(relay), _) => format!("via:{}", names::name_or_prefix(relay)),
+        (None, Some(path)) => path.clone(),
+        (None, None) => "-".into(),
+    };
+    ("path", text)
+}
+
+pub(super) fn rtt_cell(network: &NodePath) -> Cell {
+    ("rtt", network.rtt_ms.map_or_else(|| "-".into(), |ms| micros((ms * 1_000.0).round() as u64)))
+}
+
+/// Prints the reasons why paths are not direct, which would make a table too wide.
+pub(super) fn explain<'a>(paths: impl IntoIterator<Item = (&'a String, &'a NodePath)>) {
+    if output::is_human_readable() {
+        notes(paths).iter().for_each(|note| output::say(note));
+    }
+}
+
+/// Returns one line for each reason, with the nodes that it applies to.
+fn notes<'a>(paths: impl IntoIterator<Item = (&'a String, &'a NodePath)>) -> Vec<String> {
+    let mut by_reason: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+    for (id, network) in paths {
+        if let Some(reason) = &network.path_reason {
+            by_reason.entry(reason).or_default().push(names::name_or_prefix(id));
+        }
+    }
+    let note = |(reason, nodes): (&str, Vec<String>)| {
+        let more = nodes.len().saturating_sub(NAMED_MAX);
+        let named = nodes[..nodes.len() - more].join(", ");
+        let more = if more > 0 { format!(" and {more} more") } else { String::new() };
+        format!("no direct path to {named}{more}: {reason}")
+    };
+    by_reason.into_iter().map(note).collect()
+}
+
+/// Returns the lines that `status` shows about the network. An older node reports none.
+pub(super) fn status_facts(network: &Network, peers: &[WithPath<Peer>]) -> Vec<(&'static str, String)> {
+    let Some(mut position) = network.reachability.clone() else { return Vec::new() };
+    if !network.relays.is_empty() {
+        let relays: Vec<_> = network.relays.iter().map(|id| names::name_or_prefix(id)).collect();
+        position.push_str(&format!(", reachable through {}", relays.join(", ")));
+    }
+    if network.is_udp_blocked {
+        position.push_str(", without UDP");
+    }
+    if network.reservations > 0 {
+        position.push_str(&format!(", relays for {}", output::count(network.reservations, "node")));
+    }
+    let mut facts = vec![("network", position)];
+    if !network.observed.is_empty() {
+        facts.push(("seen as", network.observed.join(", ")));
+    }
+    let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
+    for path in peers.iter().filter_map(|peer| peer.network.path.as_deref()) {
+        *counts.entry(path).or_default() += 1;
+    }
+    if !counts.is_empty() {
+        let counts: Vec<_> = counts.iter().map(|(path, count)| format!("{count} {path}")).collect();
+        let mut lines = vec![counts.join(", ")];
+        lines.extend(notes(peers.iter().map(|peer| (&peer.row.id, &peer.network))));
+        facts.push(("paths", lines.join("\n                  ")));
+    }
+    facts
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::*;
+
+    #[test]
+    fn relayed_path_names_its_relay_and_reason() {
+        names::note("relay2345678", Some("cloud"));
+        let path = json!({ "path": "relayed", "via": "relay2345678", "rtt_ms": 31.25, "path_reason": "why" });
+        let path: NodePath = from_value(path).unwrap();
+        assert_eq!([path_cell(&path).1, rtt_cell(&path).1], ["via:cloud", "31.2 ms"]);
+        let ids = ["a", "b", "c", "d", "e", "f", "g"].map(String::from);
+        let notes = notes(ids.iter().map(|id| (id, &path)));
+        assert_eq!(notes, ["no direct path to a, b, c, d, e and 2 more: why"]);
+    }
+
+    #[test]
+    fn older_node_reports_no_paths() {
+        let path: NodePath = from_value(json!({})).unwrap();
+        assert_eq!([path_cell(&path).1, rtt_cell(&path).1], ["-", "-"]);
+        assert!(status_facts(&from_value(json!({})).unwrap(), &[]).is_empty());
+    }
+}
