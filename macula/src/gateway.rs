@@ -3,15 +3,13 @@
 //! The `macula-gateway` crate implements [`GatewayHooks`]. The node uses them to include the gateway in its
 //! health, metrics, admin API and shutdown.
 
-use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use macula_membership::Membership as _;
-use macula_proto::{NetworkInfo, NodeId, UnixMillis};
+use macula_proto::UnixMillis;
 use prometheus_client::registry::Registry;
 
-use crate::{BoxFuture, Node};
+use crate::BoxFuture;
 
 /// The procedure that gateways use to transfer client sessions.
 ///
@@ -19,14 +17,7 @@ use crate::{BoxFuture, Node};
 /// request itself. Clients may not.
 pub const SESSIONS_PROCEDURE: &str = "-_24gateway.sessions";
 
-/// Returns the reachability and site of each live member, by which gateways place the replicas of sessions.
-/// Members that run a release without relays are omitted.
-pub fn member_networks(node: &Node) -> BTreeMap<NodeId, NetworkInfo> {
-    let members = node.inner.core.membership.members();
-    members.iter().filter_map(|member| Some((member.id(), member.network()?))).collect()
-}
-
-/// The interface of a gateway that serves external clients next to a [`Node`].
+/// The interface of a gateway that serves external clients next to a [`Node`](crate::Node).
 pub trait GatewayHooks: Send + Sync + 'static {
     /// Returns the open listeners.
     fn open(&self) -> Vec<GatewayListener>;

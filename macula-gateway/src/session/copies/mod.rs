@@ -25,7 +25,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use bytes::Bytes;
-use macula::gateway::{SESSIONS_PROCEDURE, member_networks};
+use macula::gateway::SESSIONS_PROCEDURE;
 use macula::rpc::RegisterOptions;
 use macula::{Call, HandlerError, Node, NodeId, Reply};
 use parking_lot::Mutex;
@@ -179,7 +179,7 @@ impl Copies {
         listed.retain(|id, instance| instances.get(id) == Some(instance));
         let named = providers.into_iter().flatten().map(|provider| provider.contact.id);
         listed.extend(named.filter_map(|id| instances.get(&id).map(|instance| (id, *instance))));
-        let networks = member_networks(node);
+        let networks = node.operator().member_networks();
         let live = listed.keys().copied().chain([node.node_id()]);
         let gateways = {
             let mut ranking = self.0.ranking.lock();

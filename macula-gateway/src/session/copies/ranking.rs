@@ -9,7 +9,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use macula::NodeId;
-use macula_proto::{NetworkInfo, Reachability};
+use macula::network::{MemberNetwork, Reachability};
 use tokio::time::Instant;
 
 /// How long the location of a departed gateway is remembered, to determine the successor for its sessions.
@@ -33,7 +33,7 @@ struct Location {
 
 impl Ranking {
     /// Replaces the live gateways. Older releases publish no network information.
-    pub(super) fn update(&mut self, live: impl IntoIterator<Item = (NodeId, Option<NetworkInfo>)>) {
+    pub(super) fn update(&mut self, live: impl IntoIterator<Item = (NodeId, Option<MemberNetwork>)>) {
         let now = Instant::now();
         self.gateways.retain(|_, location| now - *location.departed.get_or_insert(now) < REMEMBERED_FOR);
         self.has_older = false;
@@ -84,6 +84,8 @@ fn distance(one: &NodeId, other: &NodeId) -> [u8; 32] {
 
 #[cfg(test)]
 mod tests {
+    use macula::network::NetworkInfo;
+
     use super::*;
 
     const HOME: Option<&str> = Some("private site=198.51.100.1");
@@ -93,9 +95,17 @@ mod tests {
         NodeId::from_bytes([number; 32])
     }
 
+    fn network(tag: &str) -> MemberNetwork {
+        let info = NetworkInfo::from_tag(tag);
+        let mut network = MemberNetwork::default();
+        network.reachability = info.reachability;
+        network.site = info.site;
+        network
+    }
+
     /// Numbers gateways from `first`, given their network tags. The distance to gateway 0 is the number.
-    fn gateways(first: u8, tags: &[Option<&str>]) -> Vec<(NodeId, Option<NetworkInfo>)> {
-        tags.iter().zip(first..).map(|(tag, number)| (id(number), tag.map(NetworkInfo::from_tag))).collect()
+    fn gateways(first: u8, tags: &[Option<&str>]) -> Vec<(NodeId, Option<MemberNetwork>)> {
+        tags.iter().zip(first..).map(|(tag, number)| (id(number), tag.map(network))).collect()
     }
 
     #[test]
