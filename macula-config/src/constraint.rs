@@ -23,6 +23,11 @@ pub(crate) const CONSTRAINTS: &[Constraint] = &[
         rule: "names and values must have at most 512 bytes in total",
     },
     Constraint {
+        keys: &["node.port_mapping"],
+        holds: |all| cfg!(feature = "port-mapping") || !all.node.port_mapping,
+        rule: "the program must be built with the feature `port-mapping` of the crate `macula`",
+    },
+    Constraint {
         keys: &["quic.cert_file", "quic.key_file"],
         holds: |all| all.quic.cert_file.is_none() || all.quic.key_file.is_some(),
         rule: "a certificate needs its private key: set `quic.key_file` too",

@@ -33,6 +33,7 @@
 //! # Features
 //! - `dns`: accepts `bootstrap.dns_servers`, and seeds that are domains with SRV records.
 //! - `otel`: accepts `log.traces`.
+//! - `port-mapping`: accepts `node.port_mapping`.
 
 pub mod check;
 mod config;

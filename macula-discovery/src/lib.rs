@@ -44,6 +44,7 @@
 //!
 //! # Features
 //! - `dns`: seeds that are domains with SRV records.
+//! - `port-mapping`: `PortMapper`, which asks the local router to forward a port by PCP, NAT-PMP or UPnP.
 //! - `testing`: fuzzing entry points and, with `dns`, a mock DNS server.
 
 mod advertised;
@@ -56,6 +57,8 @@ mod error;
 pub mod fuzzing;
 mod join;
 pub mod multicast;
+#[cfg(feature = "port-mapping")]
+mod port_mapping;
 mod resolver;
 mod saved;
 mod seed;
@@ -71,6 +74,8 @@ pub use join::{
     Attempt, BootstrapPlan, BootstrapTarget, Joined, Joiner, Mesh, MeshState, PeerSources, PlanConfig,
     TargetStatus,
 };
+#[cfg(feature = "port-mapping")]
+pub use port_mapping::PortMapper;
 pub use resolver::Resolver;
 pub use saved::{KnownPeer, PEERS_MAX, PeersFile, SavedFiles, SavedTable, TableFile};
 pub use seed::{SEEDS_MAX, Seed, SeedEntry, SeedError, SeedList, SeedOrigin};

@@ -137,6 +137,12 @@ schema! {
         /// only the entries of the form `IP:port`, and `Config::advertised` returns all of them.
         advertise: Vec<SocketAddr> = list(rule::ADVERTISED, 0, 8), Some(""), Change::Live;
 
+        /// Whether to ask the local IPv4 router to forward the node's UDP port, by PCP, NAT-PMP or UPnP. This
+        /// exposes the node to the internet, so close the mesh first. The mapped address is advertised once
+        /// another member has reached it, and the mapping is removed at shutdown. Requires the
+        /// `port-mapping` feature. See docs/NETWORKS.md.
+        port_mapping: bool = Kind::Flag, Some("false"), STARTUP;
+
         /// Directory for the node's key, saved peers and coordination data. If unset, it is
         /// `$XDG_STATE_HOME/macula/NAME`, or else `~/.local/state/macula/NAME`. Two running nodes cannot
         /// share a directory.

@@ -120,6 +120,9 @@ pub(crate) mod task {
     pub(crate) const NETWORK: &str = "network";
     /// Runs only on the built-in transport.
     pub(crate) const ADVERTISE: &str = "advertise";
+    /// Runs only if `node.port_mapping` is enabled.
+    #[cfg(feature = "port-mapping")]
+    pub(crate) const PORT_MAPPING: &str = "port_mapping";
     /// Runs only if `bootstrap.multicast` is enabled.
     pub(crate) const MULTICAST: &str = "multicast";
     /// Runs only if the node listens for tunnels.

@@ -359,6 +359,8 @@ fn spawn_tasks(inner: &Inner) -> Result<(), SpawnError> {
     let authorization = inner.authorization.clone();
     supervisor.spawn(task::POLICY, move |stop| authorization.clone().follow(stop))?;
     network::spawn(&inner.core, supervisor)?;
+    #[cfg(feature = "port-mapping")]
+    network::spawn_port_mapping(&inner.core, &inner.config.load(), supervisor)?;
     if let Some(advertiser) = inner.advertiser.clone() {
         supervisor.spawn(task::ADVERTISE, move |stop| advertiser.clone().run(stop))?;
     }

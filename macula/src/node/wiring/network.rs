@@ -52,6 +52,22 @@ pub(crate) fn spawn(core: &Core, supervisor: &Supervisor) -> Result<(), SpawnErr
     supervisor.spawn(task::NETWORK, move |stop| publish(core.clone(), quic.clone(), stop))
 }
 
+/// Starts the task that maps the node's port on the local router, if `node.port_mapping` is enabled.
+#[cfg(feature = "port-mapping")]
+pub(crate) fn spawn_port_mapping(
+    core: &Core,
+    config: &Config,
+    supervisor: &Supervisor,
+) -> Result<(), SpawnError> {
+    let Some(quic) = core.transport.as_quic().filter(|_| config.node.port_mapping).cloned() else {
+        return Ok(());
+    };
+    let listen = quic.local_addr();
+    let apply = move |port| quic.set_mapped_port(port);
+    let mapper = Arc::new(macula_discovery::PortMapper::new(listen, core.events.clone(), apply));
+    supervisor.spawn(task::PORT_MAPPING, move |stop| mapper.clone().run(stop))
+}
+
 async fn publish(core: Core, quic: QuicTransport, stop: CancellationToken) {
     let mut network = quic.watch_network();
     loop {

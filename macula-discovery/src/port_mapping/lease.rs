@@ -1,0 +1,176 @@
+//! One mapping on a router, in any of the three protocols.
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::num::NonZeroU16;
+use std::time::Duration;
+
+use crab_nat::{
+    InternetProtocol, PortMapping, PortMappingOptions, PortMappingType, TimeoutConfig, natpmp, pcp,
+};
+use igd_next::aio::Gateway;
+use igd_next::aio::tokio::{Tokio, search_gateway};
+use igd_next::{AddPortError, PortMappingProtocol, SearchOptions};
+use tokio::time::Instant;
+
+use super::router::Router;
+
+/// The lifetime that is requested. It limits how long a mapping outlives a node that crashes.
+const LIFETIME_SECONDS: u32 = 3_600;
+
+/// Bounds of the interval between renewals. The upper one restores a mapping that the router lost in a
+/// reboot.
+const RENEW_MIN: Duration = Duration::from_secs(1);
+const RENEW_MAX: Duration = Duration::from_secs(120);
+
+/// Retransmission of PCP and NAT-PMP requests. The router is one hop away, and many ignore these protocols.
+const RETRANSMISSION: TimeoutConfig =
+    TimeoutConfig { initial_timeout: Duration::from_millis(250), max_retries: 2, max_retry_timeout: None };
+
+/// Time allowed for finding a UPnP router, which may delay its answer by up to 3 s.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The name of the mapping in the router's user interface.
+const DESCRIPTION: &str = "macula";
+
+/// A mapping that a router has granted.
+pub(super) struct Lease {
+    pub(super) router: Router,
+    mapping: Mapping,
+    renewed_at: Instant,
+}
+
+enum Mapping {
+    PcpOrNatPmp(PortMapping),
+    Upnp {
+        gateway: Box<Gateway<Tokio>>,
+        port: u16,
+        /// The lifetime in seconds, or 0 if the router supports only permanent mappings.
+        seconds: u32,
+    },
+}
+
+impl Lease {
+    /// Tries PCP, NAT-PMP and UPnP in turn. The error lists the failure of each.
+    pub(super) async fn acquire(router: Router) -> Result<Self, String> {
+        let direct = match router.gateway {
+            Some(gateway) => map_by_pcp_or_nat_pmp(gateway, router).await,
+            None => Err("PCP and NAT-PMP: no default gateway is known".into()),
+        };
+        let mapping = match direct {
+            Ok(mapping) => Mapping::PcpOrNatPmp(mapping),
+            Err(earlier) => map_by_upnp(router).await.map_err(|error| format!("{earlier}; UPnP: {error}"))?,
+        };
+        Self { router, mapping, renewed_at: Instant::now() }.checked()
+    }
+
+    fn checked(self) -> Result<Self, String> {
+        if self.external_port() == 0 || self.lifetime().is_zero() {
+            return Err(format!("{}: the router granted no port or no lifetime", self.protocol()));
+        }
+        Ok(self)
+    }
+
+    /// Extends the lease. The router may assign another external port.
+    pub(super) async fn renew(&mut self) -> Result<(), String> {
+        match &mut self.mapping {
+            Mapping::PcpOrNatPmp(mapping) => mapping.renew().await.map_err(|error| error.to_string())?,
+            Mapping::Upnp { gateway, port, seconds } => {
+                let local = self.router.local.into();
+                let added = gateway.add_port(PortMappingProtocol::UDP, *port, local, *seconds, DESCRIPTION);
+                added.await.map_err(|error| error.to_string())?;
+            }
+        }
+        self.renewed_at = Instant::now();
+        Ok(())
+    }
+
+    pub(super) async fn remove(self) -> Result<(), String> {
+        match self.mapping {
+            Mapping::PcpOrNatPmp(mapping) => mapping.try_drop().await.map_err(|(error, _)| error.to_string()),
+            Mapping::Upnp { gateway, port, .. } => {
+                gateway.remove_port(PortMappingProtocol::UDP, port).await.map_err(|error| error.to_string())
+            }
+        }
+    }
+
+    pub(super) fn external_port(&self) -> u16 {
+        match &self.mapping {
+            Mapping::PcpOrNatPmp(mapping) => mapping.external_port().get(),
+            Mapping::Upnp { port, .. } => *port,
+        }
+    }
+
+    pub(super) fn protocol(&self) -> &'static str {
+        match &self.mapping {
+            Mapping::PcpOrNatPmp(mapping) => match mapping.mapping_type() {
+                PortMappingType::Pcp { .. } => "PCP",
+                PortMappingType::NatPmp => "NAT-PMP",
+            },
+            Mapping::Upnp { .. } => "UPnP",
+        }
+    }
+
+    /// Returns the time from one renewal to the next, at most half the lifetime (RFC 6886 §3.3).
+    pub(super) fn renew_after(&self) -> Duration {
+        (self.lifetime() / 2).clamp(RENEW_MIN, RENEW_MAX)
+    }
+
+    pub(super) fn has_expired(&self) -> bool {
+        self.renewed_at.elapsed() >= self.lifetime()
+    }
+
+    fn lifetime(&self) -> Duration {
+        let seconds = match &self.mapping {
+            Mapping::PcpOrNatPmp(mapping) => mapping.lifetime(),
+            Mapping::Upnp { .. } => LIFETIME_SECONDS,
+        };
+        Duration::from_secs(seconds.into())
+    }
+}
+
+async fn map_by_pcp_or_nat_pmp(gateway: Ipv4Addr, router: Router) -> Result<PortMapping, String> {
+    let port = NonZeroU16::new(router.local.port()).ok_or("the node has no port")?;
+    let options = PortMappingOptions {
+        external_port: Some(port),
+        lifetime_seconds: Some(LIFETIME_SECONDS),
+        timeout_config: Some(RETRANSMISSION),
+    };
+    let client = (*router.local.ip()).into();
+    let request = pcp::BaseMapRequest::new(gateway.into(), client, InternetProtocol::Udp, port);
+    let earlier = match pcp::port_mapping(request, None, None, options).await {
+        Ok(mapping) => return Ok(mapping),
+        Err(error) => error.to_string(),
+    };
+    // Some NAT-PMP routers ignore a PCP request instead of reporting their version.
+    let mapped = natpmp::port_mapping(gateway.into(), InternetProtocol::Udp, port, options).await;
+    mapped.map_err(|error| format!("PCP: {earlier}; NAT-PMP: {error}"))
+}
+
+async fn map_by_upnp(router: Router) -> Result<Mapping, String> {
+    let mut options = SearchOptions::default();
+    options.bind_addr = (*router.local.ip(), 0).into();
+    options.broadcast_address = router.ssdp.into();
+    options.timeout = Some(SEARCH_TIMEOUT);
+    // A router with several addresses may answer from one and serve its description at the gateway's.
+    options.allowed_gateway_ips = router.gateway.into_iter().map(Into::into).collect();
+    let gateway = Box::new(search_gateway(options).await.map_err(|error| error.to_string())?);
+
+    let udp = PortMappingProtocol::UDP;
+    let local = SocketAddr::from(router.local);
+    let mut seconds = LIFETIME_SECONDS;
+    loop {
+        // The node's own port is tried first, so that its external address survives a restart.
+        let port = match gateway.add_port(udp, local.port(), local, seconds, DESCRIPTION).await {
+            Ok(()) => local.port(),
+            Err(AddPortError::OnlyPermanentLeasesSupported) if seconds != 0 => {
+                seconds = 0;
+                continue;
+            }
+            Err(_) => {
+                let added = gateway.add_any_port(udp, local, seconds, DESCRIPTION).await;
+                added.map_err(|error| error.to_string())?
+            }
+        };
+        return Ok(Mapping::Upnp { gateway, port, seconds });
+    }
+}

@@ -1,0 +1,145 @@
+//! Port mapping: asks the local router to forward a UDP port to this node, by PCP (RFC 6887), NAT-PMP
+//! (RFC 6886) or UPnP IGD.
+//!
+//! A mapping does not prove that the node is reachable, since the router may be behind another NAT. The
+//! transport therefore tests the mapped port before it advertises it.
+
+mod lease;
+#[cfg(test)]
+mod mock;
+mod router;
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+use std::{fmt, io};
+
+use macula_proto::{Events, report};
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+
+use self::lease::Lease;
+use self::router::Router;
+
+/// Bounds of the delay after a failure, which doubles each time.
+const RETRY_MIN: Duration = Duration::from_secs(1);
+const RETRY_MAX: Duration = Duration::from_secs(300);
+
+/// Time allowed for removing the mapping. A mapping that remains expires with its lease.
+const REMOVE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Maintains a mapping for a node's UDP port on the IPv4 router of its network.
+pub struct PortMapper {
+    listen: SocketAddr,
+    apply: Box<dyn Fn(Option<u16>) + Send + Sync>,
+    events: Events,
+}
+
+impl PortMapper {
+    /// Creates a mapper for a node that is bound to `listen`. `apply` receives the external port whenever it
+    /// changes, or `None` when the mapping is gone.
+    pub fn new(
+        listen: SocketAddr,
+        events: Events,
+        apply: impl Fn(Option<u16>) + Send + Sync + 'static,
+    ) -> Self {
+        Self { listen, apply: Box::new(apply), events }
+    }
+
+    /// Creates and renews the mapping until `stop` is cancelled, and then removes it.
+    pub async fn run(self: Arc<Self>, stop: CancellationToken) {
+        self.run_with(|| Router::find(self.listen), stop).await;
+    }
+
+    async fn run_with(&self, find_router: impl Fn() -> io::Result<Router>, stop: CancellationToken) {
+        let mut lease = None;
+        stop.run_until_cancelled(self.maintain(&mut lease, find_router)).await;
+        let Some(lease) = lease else { return };
+        (self.apply)(None);
+        let port = lease.external_port();
+        match timeout(REMOVE_TIMEOUT, lease.remove()).await.unwrap_or_else(|late| Err(late.to_string())) {
+            Ok(()) => report!(self.events, Info, "port_unmapped", "removed the port mapping", port = port),
+            Err(error) => tracing::warn!(port, %error, "could not remove the port mapping"),
+        }
+    }
+
+    async fn maintain(&self, lease: &mut Option<Lease>, find_router: impl Fn() -> io::Result<Router>) {
+        let mut applied = None;
+        let mut retry: Option<Duration> = None;
+        loop {
+            // The machine may have moved to another network.
+            let outcome = match find_router() {
+                Ok(router) => refresh(lease, router).await,
+                Err(error) => Err(error.to_string()),
+            };
+            lease.take_if(|lease| outcome.is_err() && lease.has_expired());
+            let port = lease.as_ref().map(Lease::external_port);
+            let has_changed = std::mem::replace(&mut applied, port) != port;
+            if has_changed {
+                (self.apply)(port);
+            }
+            let delay = match outcome {
+                Ok(renew_after) => {
+                    let has_recovered = retry.take().is_some();
+                    if let Some(lease) = lease.as_ref().filter(|_| has_changed || has_recovered) {
+                        self.report_mapped(lease);
+                    }
+                    renew_after
+                }
+                Err(error) => {
+                    if retry.is_none() {
+                        self.report_failed(&error);
+                    }
+                    *retry.insert(retry.map_or(RETRY_MIN, |last| (last * 2).min(RETRY_MAX)))
+                }
+            };
+            sleep(delay).await;
+        }
+    }
+
+    fn report_mapped(&self, lease: &Lease) {
+        report!(
+            self.events,
+            Info,
+            "port_mapped",
+            "the router forwards a port to this node",
+            port = lease.external_port(),
+            protocol = lease.protocol()
+        );
+    }
+
+    fn report_failed(&self, error: &str) {
+        report!(
+            self.events,
+            Warn,
+            "port_mapping_failed",
+            "could not map a port; retrying. Check that the router has PCP, NAT-PMP or UPnP enabled",
+            error = error
+        );
+    }
+}
+
+impl fmt::Debug for PortMapper {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("PortMapper").field("listen", &self.listen).finish_non_exhaustive()
+    }
+}
+
+/// Renews the lease or else acquires a new one, and returns the time until the next renewal.
+///
+/// After a failure the old lease remains, because its mapping may still work, and a PCP server refuses a
+/// second mapping for the same port.
+async fn refresh(lease: &mut Option<Lease>, router: Router) -> Result<Duration, String> {
+    lease.take_if(|lease| lease.router != router);
+    if let Some(lease) = lease {
+        match lease.renew().await {
+            Ok(()) => return Ok(lease.renew_after()),
+            Err(error) => tracing::debug!(%error, "could not renew the port mapping"),
+        }
+    }
+    Ok(lease.insert(Lease::acquire(router).await?).renew_after())
+}
+
+#[cfg(test)]
+#[path = "port_mapping_test.rs"]
+mod tests;
