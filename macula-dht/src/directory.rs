@@ -117,7 +117,7 @@ pub struct Announced {
 #[non_exhaustive]
 pub enum DirectoryError {
     /// The value exceeds the size limit.
-    #[error("a record's value has at most {bytes_max} bytes, not {bytes}")]
+    #[error("record value is too long: {bytes} bytes (maximum {bytes_max})")]
     ValueTooLarge {
         /// Size of the value in bytes.
         bytes: usize,

@@ -1,4 +1,4 @@
-//! The addresses that an operator chooses to advertise, and the resolution of the host names among them.
+//! Operator-configured advertised addresses, and resolution of their host names.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
@@ -87,7 +87,7 @@ impl FromStr for AdvertisedAddr {
     }
 }
 
-/// Keeps a node's advertised socket addresses in step with a list of [`AdvertisedAddr`]s.
+/// Keeps a node's advertised socket addresses in sync with a list of [`AdvertisedAddr`]s.
 ///
 /// IP addresses take effect at once. Host names are resolved by [`run`](Self::run), and keep their last good
 /// answer while lookups fail.
@@ -199,7 +199,7 @@ impl Advertiser {
         let ips: BTreeSet<IpAddr> = addrs.iter().map(SocketAddr::ip).filter(is_usable).collect();
         if ips.is_empty() {
             let found = listed(addrs.iter().map(SocketAddr::ip));
-            let message = format!("it resolves to {found}, where peers cannot reach a node on {listen}");
+            let message = format!("it resolves to {found}, which peers cannot use to reach {listen}");
             return Err(io::Error::other(message));
         }
         Ok(ips)
@@ -235,7 +235,7 @@ impl Advertiser {
         }
     }
 
-    /// Passes the current addresses on. The caller's lock keeps concurrent updates in order.
+    /// Passes the current addresses to `apply`. The caller holds the lock, which orders concurrent updates.
     fn publish(&self, state: &State) {
         let mut addrs = Vec::new();
         for entry in &state.entries {

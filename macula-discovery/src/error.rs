@@ -9,7 +9,7 @@ use macula_transport::{Refusal, TransportError};
 #[non_exhaustive]
 pub enum JoinError {
     /// The address is malformed, or its name does not resolve.
-    #[error("`{addr}` is not an address that can be joined: {cause}")]
+    #[error("cannot use `{addr}` as a join address: {cause}")]
     Address {
         /// The address as given.
         addr: String,

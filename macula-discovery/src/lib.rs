@@ -14,7 +14,7 @@
 //!
 //! These sources only provide addresses to try. Peers are authenticated by the transport's handshake.
 //!
-//! For the opposite direction, [`Advertiser`] resolves the host names under which peers find this node.
+//! For inbound discovery, [`Advertiser`] resolves the host names that this node advertises to its peers.
 //!
 //! # Example
 //! ```

@@ -63,11 +63,11 @@ impl Answer for Response {
 /// The response header that marks a read as possibly incomplete. Its value is `true`.
 pub const INCOMPLETE_HEADER: &str = "x-macula-incomplete";
 
-/// The response to a read of replicated data, which has the [`INCOMPLETE_HEADER`] unless it is complete.
+/// The response to a read of replicated data. Sets [`INCOMPLETE_HEADER`] if the result may be incomplete.
 pub struct Replicated<A> {
     /// The data that was found.
     pub answer: A,
-    /// Whether the replicas of all the data were consulted.
+    /// Whether the read reached replicas for all of the requested data.
     pub is_complete: bool,
 }
 

@@ -337,7 +337,8 @@ fn state(error: &StateError) -> CodeAndHint {
         StateError::Copies { .. } => (
             ErrorCode::Unreachable,
             Some(
-                "the other replicas get the change when they are back; `macula_ctl members` lists the live members",
+                "the other replicas will receive the change when they reconnect; \
+                 `macula_ctl members` lists the live members",
             ),
         ),
         _ => (ErrorCode::Internal, Some(DISK_HINT)),

@@ -118,10 +118,10 @@ impl Member {
 #[non_exhaustive]
 pub enum TagsError {
     /// The total size exceeds [`TAGS_BYTES_MAX`].
-    #[error("tags have at most {TAGS_BYTES_MAX} bytes (all keys and values together), not {0}")]
+    #[error("tags are too long: {0} bytes of keys and values (maximum {TAGS_BYTES_MAX})")]
     Bytes(usize),
     /// The number of tags exceeds [`TAGS_MAX`].
-    #[error("a member has at most {TAGS_MAX} tags, not {0}")]
+    #[error("too many tags: {0} (maximum {TAGS_MAX})")]
     Count(usize),
 }
 

@@ -27,7 +27,7 @@ pub enum ContactError {
     #[error("contact: {0}")]
     Id(#[from] IdError),
     /// The contact has too many addresses.
-    #[error("a contact has at most {CONTACT_ADDRS_MAX} addresses")]
+    #[error("contact has too many addresses (maximum {CONTACT_ADDRS_MAX})")]
     TooManyAddrs,
     /// The address list is malformed.
     #[error("a contact's address is truncated or has an unknown IP version")]

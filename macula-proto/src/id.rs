@@ -19,7 +19,7 @@ const TEXT_BYTES: usize = 52;
 #[non_exhaustive]
 pub enum IdError {
     /// The binary form is not 32 bytes long.
-    #[error("an id has 32 bytes, not {0}")]
+    #[error("invalid id length: {0} bytes (expected 32)")]
     Length(usize),
     /// The text form is not 52 base32 characters.
     #[error("`{0}` is not an id: an id is written as 52 characters a-z, 2-7 (base32)")]

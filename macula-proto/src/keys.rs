@@ -38,7 +38,7 @@ pub enum SignedError {
     #[error("signed envelope: {0}")]
     Key(#[from] KeyError),
     /// The signature is not 64 bytes long.
-    #[error("a signature has 64 bytes, not {0}")]
+    #[error("invalid signature length: {0} bytes (expected 64)")]
     Length(usize),
     /// The signature is not valid for this body, key and domain.
     #[error("the signature does not match")]

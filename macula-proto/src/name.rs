@@ -24,7 +24,7 @@ pub struct Name(Arc<str>);
 #[non_exhaustive]
 pub enum NameError {
     /// Empty, or longer than 255 bytes.
-    #[error("a name has 1 to {NAME_BYTES_MAX} bytes, not {0}")]
+    #[error("invalid name length: {0} bytes (expected 1 to {NAME_BYTES_MAX})")]
     Length(usize),
     /// More than 16 segments.
     #[error("`{name}` has {segments} segments: at most {NAME_SEGMENTS_MAX} are allowed")]

@@ -21,7 +21,7 @@ pub struct Realm(Arc<str>);
 #[non_exhaustive]
 pub enum RealmError {
     /// Empty, or longer than 63 bytes.
-    #[error("a realm name has 1 to {REALM_BYTES_MAX} bytes, not {0}")]
+    #[error("invalid realm name length: {0} bytes (expected 1 to {REALM_BYTES_MAX})")]
     Length(usize),
     /// The name contains an invalid character.
     #[error(

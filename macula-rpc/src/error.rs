@@ -312,7 +312,7 @@ pub enum RegisterError {
     #[error(transparent)]
     Forbidden(#[from] Forbidden),
     /// The description is longer than 256 bytes.
-    #[error("a procedure's description has at most 256 bytes, not {0}")]
+    #[error("procedure description is too long: {0} bytes (maximum 256)")]
     DescriptionTooLong(usize),
     /// The directory did not accept the announcement.
     #[error("the registration could not be announced: {0}")]

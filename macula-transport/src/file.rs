@@ -47,9 +47,9 @@ pub fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
 
 /// Like [`replace`], but for a file that only this program maintains.
 ///
-/// If the file belongs to another user and is not writable, this process takes ownership of it, so that a
-/// node can still save its state after the file was restored with `sudo cp`. The file's group may also
-/// change, if it has the same permissions as other users and keeping it would require overwriting in place.
+/// If the file belongs to another user and is not writable, this process takes ownership, so that a node can
+/// still save its state after a restore with `sudo cp`. The file's group may also change to avoid overwriting
+/// in place, but only if the group's permissions equal those of other users.
 ///
 /// # Errors
 /// Returns any I/O error.
@@ -156,7 +156,11 @@ pub fn load_or_quarantine<T, E: Display>(
     match File::open(path).and_then(|file| file.take(bytes_max + 1).read_to_end(&mut bytes)) {
         Err(error) if error.kind() == ErrorKind::NotFound => return None,
         Err(error) => {
-            tracing::warn!(path = %path.display(), %error, "cannot read the file with {description}; starting without it");
+            tracing::warn!(
+                path = %path.display(),
+                %error,
+                "cannot read the file containing {description}; starting without it"
+            );
             return None;
         }
         Ok(_) => {}
@@ -173,7 +177,7 @@ pub fn load_or_quarantine<T, E: Display>(
             let moved = fs::rename(path, &aside).is_ok();
             tracing::warn!(
                 path = %path.display(), %error, aside = %aside.display(), moved,
-                "the file with {description} is damaged; starting without it"
+                "the file containing {description} is damaged; starting without it"
             );
         })
         .ok()

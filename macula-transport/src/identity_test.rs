@@ -81,8 +81,8 @@ fn two_files_may_be_in_any_order_and_the_one_at_fault_is_named() {
     );
     assert_eq!(joined.chain().len(), 2);
     for (chain, key, guilty, why) in [
-        ("ed25519.key", "node.pem", "node.pem", "no private key"),
-        ("ed25519.key", "ed25519.key", "ed25519.key", "no certificate"),
+        ("ed25519.key", "node.pem", "node.pem", "expected a private key"),
+        ("ed25519.key", "ed25519.key", "ed25519.key", "expected a certificate"),
         ("version-1.pem", "ed25519.key", "version-1.pem", "version 1"),
         ("authority.pem", "ed25519.key", "authority.pem", "none of its certificates"),
         ("node.pem", "none.key", "none.key", "No such file"),

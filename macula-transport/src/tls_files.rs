@@ -259,7 +259,7 @@ mod tests {
             ("ec-explicit.pem", "ec-explicit.key", "ec-explicit.pem", "explicit curve parameters"),
             ("ec-compressed.pem", "ec-compressed.key", "ec-compressed.pem", "a compressed point"),
             ("ec-compressed.pem", "server.key", "server.key", "does not match any certificate in"),
-            ("server.pem", "server.pem", "server.pem", "no private key"),
+            ("server.pem", "server.pem", "server.pem", "expected a private key"),
             ("server.pem", "missing.key", "missing.key", "No such file"),
             ("server.key", "server.pem", "server.key", "swapped"),
             ("request.csr", "server.key", "request.csr", "a certificate request"),

@@ -210,7 +210,7 @@ mod tests {
         assert_eq!(error(ADVERTISED, "[::]:4000"), Some("`[::]:4000` is a wildcard address".into()));
         assert_eq!(
             error(ADVERTISED, "192.0.2.1:0"),
-            Some("`192.0.2.1:0` has no port from 1 to 65535".into())
+            Some("invalid port in `192.0.2.1:0`: expected 1 to 65535".into())
         );
         assert_eq!(error(ADVERTISED, "0.0.0.0"), Some("`0.0.0.0` is a wildcard address".into()));
     }

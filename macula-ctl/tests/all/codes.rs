@@ -105,7 +105,7 @@ fn unreachable_nodes_differ_from_disk_failures() {
     is(RetainError::Earlier(silent()), Unreachable, "are not responding");
     is(CoordinationError::Unreachable("no answer".into()), Unreachable, "raft status");
     is(StateError::TooFewKeepers { possible: 0, wanted: 1 }, Unreachable, "members");
-    is(StateError::Copies { copies: 0, wanted: 1, waited: WAITED }, Unreachable, "when they are back");
+    is(StateError::Copies { copies: 0, wanted: 1, waited: WAITED }, Unreachable, "when they reconnect");
     is(MeshError::NoIssuer, Unreachable, "holds the authority's key");
     is(CoordinationError::NoLeader { election: "boss".parse().unwrap() }, NotFound, "election list");
 

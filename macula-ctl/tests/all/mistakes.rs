@@ -56,7 +56,7 @@ fn invalid_setting_is_reported_with_its_source() {
         prints(&user, &line, code, &["environment variable MACULA_NODE_REALMS", "docs/CONFIGURATION.md"]);
     }
     ctl_prints(&user, "check 'no address'", 1, &["dns failure", "give an address as host:port"]);
-    ctl_prints(&user, "start --advertise 127.0.0.1:0", 2, &["--advertise \"127.0.0.1:0\"", "has no port"]);
+    ctl_prints(&user, "start --advertise 127.0.0.1:0", 2, &["--advertise \"127.0.0.1:0\"", "invalid port"]);
     let file = "[quic]\nca_file = \"junk.pem\"\ncert_file = \"junk.pem\"\nkey_file = \"junk.pem\"\n";
     fs::write(user.home().join("node.toml"), file).unwrap();
     let errors = ["node.toml:2: `quic.ca_file`", "neither PEM nor DER", "node.toml:4: `quic.key_file`"];

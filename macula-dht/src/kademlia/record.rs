@@ -75,7 +75,7 @@ pub enum RecordError {
     #[error("the record is not signed by its announcer")]
     NotTheAnnouncer,
     /// The value is too large.
-    #[error("a record's value has at most {VALUE_BYTES_MAX} bytes, not {0}")]
+    #[error("record value is too long: {0} bytes (maximum {VALUE_BYTES_MAX})")]
     Value(usize),
     /// The time to live is zero or too long.
     #[error("a record's time to live must be between 1 ms and {TTL_MAX:?}, not {0:?}")]

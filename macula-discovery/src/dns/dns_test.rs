@@ -24,7 +24,7 @@ async fn targets_are_sorted_by_priority_and_not_cached() {
     assert_eq!(ports("mesh.example").await, Ok(vec![4]));
     assert_eq!(ports(SERVICE).await, Ok(vec![4]));
     *records.lock() = vec![SrvRecord { target: ".".into(), ..record(0, 0) }];
-    assert!(ports("mesh.example").await.unwrap_err().contains("name no host"));
+    assert!(ports("mesh.example").await.unwrap_err().contains("no SRV target"));
     let none = ports("_other._udp.mesh.example").await.unwrap_err();
     assert!(none.contains("_other._udp.mesh.example has no SRV records"), "{none}");
 }

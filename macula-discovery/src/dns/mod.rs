@@ -67,7 +67,10 @@ pub(crate) async fn targets(domain: &str, servers: &[SocketAddr]) -> io::Result<
     match (records, as_host) {
         (Ok(records), _) => addresses_of_targets(records, own_servers.clone(), &service).await,
         (Err(_), Ok(addrs)) => Ok(addrs),
-        (Err(srv), Err(host)) => Err(io::Error::new(srv.kind(), format!("{srv}, and as a host: {host}"))),
+        (Err(srv), Err(host)) => Err(io::Error::new(
+            srv.kind(),
+            format!("SRV lookup failed: {srv}; A/AAAA fallback failed: {host}"),
+        )),
     }
 }
 
@@ -102,7 +105,7 @@ async fn addresses_of_targets(
         }
     }
     if addrs.is_empty() {
-        let message = format!("the SRV records of {service} name no host that has an address");
+        let message = format!("no SRV target of {service} resolves to an address");
         return Err(io::Error::new(io::ErrorKind::NotFound, message));
     }
     Ok(addrs)

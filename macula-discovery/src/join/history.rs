@@ -19,8 +19,8 @@ pub struct TargetStatus {
     pub origin: SeedOrigin,
     /// The last finished attempt, if any.
     pub last: Option<Attempt>,
-    /// Whether the node joined its mesh through this target. This is false for all targets if the other nodes
-    /// joined through this node instead.
+    /// Whether the node joined its mesh through this target. False for all targets if this node was the one
+    /// being joined.
     pub has_joined: bool,
 }
 

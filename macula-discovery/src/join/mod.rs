@@ -109,11 +109,11 @@ struct Shared<M> {
     /// Number of peers reported by the last `mesh_joined` event. Used to log concurrent successful attempts
     /// only once.
     logged_peers: AtomicUsize,
-    /// Whether a seed has turned out to be the local node.
+    /// Whether a seed resolved to the local node.
     is_own_seed: AtomicBool,
     /// Files whose last save failed.
     unsaved: Mutex<BTreeSet<PathBuf>>,
-    /// The public members as of the last time that any was alive.
+    /// The most recent non-empty list of live public members.
     public_peers: Mutex<Vec<Contact>>,
 }
 
@@ -241,7 +241,7 @@ impl<M: Mesh> Joiner<M> {
         let cancel = self.shared.cancel_attempts.lock().clone();
         let was_alone = self.is_alone();
         let Some(result) = until_cancelled(&cancel, timeout(JOIN_TIMEOUT, self.join_seed(seed))).await else {
-            let cause = "the node was told to leave meanwhile".into();
+            let cause = "the node left the mesh during the attempt".into();
             return Err(JoinError::Sync { addr: addr.into(), cause });
         };
         let Ok(result) = result else {
@@ -481,7 +481,7 @@ impl<M: Mesh> Joiner<M> {
                 progress.failure.take_if(|(failed, _)| failed == target).is_some()
             });
             if !is_own_seed.swap(true, Ordering::Relaxed) {
-                tracing::info!(through = %target, "this node is its own seed: it waits for others to join");
+                tracing::info!(through = %target, "this node is its own seed; waiting for others to join");
             }
         } else {
             report!(events, Warn, "mesh_join_failed", "could not join; retrying", error = error);

@@ -43,7 +43,7 @@ impl<M: Mesh> Joiner<M> {
         }
         if let Some(table) = table {
             let contacts = self.mesh().import_table(table.bytes);
-            tracing::info!(contacts, "trying the contacts of the last run");
+            tracing::info!(contacts, "trying contacts saved by the previous run");
         }
     }
 
@@ -78,8 +78,8 @@ impl<M: Mesh> Joiner<M> {
         self.write(file.path().to_owned(), move || file.save(peers)).await;
     }
 
-    /// Returns the public members to save. If none is alive, the previous ones remain, because a site that is
-    /// cut off needs them to rejoin after a restart.
+    /// Returns the public members to save. Keeps the previous list if none is alive, because a partitioned
+    /// site needs it to rejoin after a restart.
     fn update_public_peers(&self) -> Vec<Contact> {
         let mut live = self.mesh().public_peers();
         live.truncate(PUBLIC_PEERS_MAX);
@@ -100,8 +100,7 @@ impl<M: Mesh> Joiner<M> {
         }
     }
 
-    /// Runs `save` on a blocking thread. Logs the first of a series of failures, and the next success after
-    /// it.
+    /// Runs `save` on a blocking thread. Logs only the first of consecutive failures, and the recovery.
     async fn write(&self, path: PathBuf, save: impl FnOnce() -> io::Result<()> + Send + 'static) {
         let error = match tokio::task::spawn_blocking(save).await {
             Ok(result) => result.err().map(|error| error.to_string()),

@@ -33,13 +33,12 @@ pub struct PlanConfig {
     pub backoff_max: Duration,
     /// Delay before a reachable seed is retried while the node is still alone. Defaults to 5 s.
     pub alone_interval: Duration,
-    /// Interval between attempts to join through a reachable seed after the mesh has shrunk. Defaults to 30
-    /// s.
+    /// Retry interval for a reachable seed after the mesh has shrunk. Defaults to 30 s.
     pub shrunk_interval: Duration,
     /// Interval between attempts to reach each seed once the node has joined. This is also the maximum
     /// backoff after joining. Defaults to 10 min.
     pub joined_interval: Duration,
-    /// Time after which a mesh that has shrunk is considered normal at its new size. Defaults to 15 min.
+    /// Time after which the reduced member count becomes the new baseline. Defaults to 15 min.
     pub shrunk_for: Duration,
     /// Maximum number of concurrent attempts. Defaults to 4.
     pub attempts_max: usize,

@@ -39,7 +39,7 @@ const REOPEN_INTERVAL: Duration = Duration::from_secs(300);
 /// Delay before the sockets are reopened after an error.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Limit on the datagrams that are read. The kernel drops the excess once its buffer is full.
+/// Rate limit for reading datagrams. The kernel drops the excess once its buffer is full.
 const RECEIVE_RATE: RateLimit = RateLimit::per(100, Duration::from_secs(1));
 
 /// Maximum time between checks of whether the node still has peers.
@@ -50,9 +50,9 @@ const POLL_INTERVAL_MAX: Duration = Duration::from_secs(5);
 pub struct MulticastConfig {
     /// The IP address that the node listens on. It determines which interfaces are used for multicast.
     pub listen: IpAddr,
-    /// The node's ALPN protocols. Nodes must share at least one.
+    /// The node's ALPN protocols. Two nodes discover each other only if they have a protocol in common.
     pub alpn: Vec<String>,
-    /// The node's realms. Nodes without a certificate authority must share at least one.
+    /// The node's realms. In an open mesh, two nodes discover each other only if they have a realm in common.
     pub realms: Vec<Realm>,
 }
 

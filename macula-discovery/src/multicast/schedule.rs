@@ -1,9 +1,9 @@
 //! The sans-IO state machine that decides when to send beacons and which senders to dial.
 //!
-//! A node that is alone sends beacons with exponential backoff and dials every node from which it receives
-//! one. A member of a mesh replies to nodes that are alone, and otherwise sends a beacon only if no other
-//! member has done so recently. A mesh of any size therefore sends about two beacons per minute, and a new
-//! node gets one or two replies.
+//! An isolated node sends beacons with exponential backoff and dials the sender of every beacon it receives.
+//! A mesh member replies to isolated nodes, and otherwise sends a beacon only if no other member has done so
+//! recently. A mesh of any size therefore sends about two beacons per minute, and a new node gets one or two
+//! replies.
 //!
 //! Two meshes merge when they receive each other's beacons. Each member waits for a random delay, and dials
 //! the beacon's sender only if that sender is still not a member.
@@ -19,7 +19,7 @@ use rand::{RngExt, SeedableRng};
 /// Maximum number of non-members tracked for dialing. Further senders are ignored until an entry is removed.
 const CANDIDATES_MAX: usize = 32;
 
-/// Initial interval between the beacons of a node that is alone. It doubles after each beacon.
+/// Initial beacon interval of an isolated node. Doubles after each beacon.
 const ALONE_INTERVAL_MIN: Duration = Duration::from_secs(1);
 const ALONE_INTERVAL_MAX: Duration = Duration::from_secs(30);
 

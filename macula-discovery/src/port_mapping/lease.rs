@@ -1,4 +1,4 @@
-//! One mapping on a router, in any of the three protocols.
+//! A port mapping lease, obtained through PCP, NAT-PMP or UPnP.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::num::NonZeroU16;
@@ -14,19 +14,20 @@ use tokio::time::Instant;
 
 use super::router::Router;
 
-/// The lifetime that is requested. It limits how long a mapping outlives a node that crashes.
+/// Requested lease lifetime. Limits how long a mapping remains after the node crashes.
 const LIFETIME_SECONDS: u32 = 3_600;
 
-/// Bounds of the interval between renewals. The upper one restores a mapping that the router lost in a
+/// Minimum and maximum renewal interval. The maximum limits how long a mapping stays lost after a router
 /// reboot.
 const RENEW_MIN: Duration = Duration::from_secs(1);
 const RENEW_MAX: Duration = Duration::from_secs(120);
 
-/// Retransmission of PCP and NAT-PMP requests. The router is one hop away, and many ignore these protocols.
+/// Retransmission settings for PCP and NAT-PMP. Timeouts are short, because the router is one hop away and
+/// many routers ignore these protocols.
 const RETRANSMISSION: TimeoutConfig =
     TimeoutConfig { initial_timeout: Duration::from_millis(250), max_retries: 2, max_retry_timeout: None };
 
-/// Time allowed for finding a UPnP router, which may delay its answer by up to 3 s.
+/// Timeout for UPnP discovery. A router may delay its response by up to 3 s.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The name of the mapping in the router's user interface.
@@ -65,12 +66,12 @@ impl Lease {
 
     fn checked(self) -> Result<Self, String> {
         if self.external_port() == 0 || self.lifetime().is_zero() {
-            return Err(format!("{}: the router granted no port or no lifetime", self.protocol()));
+            return Err(format!("{}: the router returned a zero port or lifetime", self.protocol()));
         }
         Ok(self)
     }
 
-    /// Extends the lease. The router may assign another external port.
+    /// Renews the lease. The router may assign a different external port.
     pub(super) async fn renew(&mut self) -> Result<(), String> {
         match &mut self.mapping {
             Mapping::PcpOrNatPmp(mapping) => mapping.renew().await.map_err(|error| error.to_string())?,
@@ -110,7 +111,7 @@ impl Lease {
         }
     }
 
-    /// Returns the time from one renewal to the next, at most half the lifetime (RFC 6886 §3.3).
+    /// Returns the renewal interval, which is at most half the lifetime (RFC 6886 §3.3).
     pub(super) fn renew_after(&self) -> Duration {
         (self.lifetime() / 2).clamp(RENEW_MIN, RENEW_MAX)
     }
@@ -151,7 +152,8 @@ async fn map_by_upnp(router: Router) -> Result<Mapping, String> {
     options.bind_addr = (*router.local.ip(), 0).into();
     options.broadcast_address = router.ssdp.into();
     options.timeout = Some(SEARCH_TIMEOUT);
-    // A router with several addresses may answer from one and serve its description at the gateway's.
+    // A multihomed router may respond from one address but serve its device description at the gateway
+    // address.
     options.allowed_gateway_ips = router.gateway.into_iter().map(Into::into).collect();
     let gateway = Box::new(search_gateway(options).await.map_err(|error| error.to_string())?);
 
@@ -159,7 +161,7 @@ async fn map_by_upnp(router: Router) -> Result<Mapping, String> {
     let local = SocketAddr::from(router.local);
     let mut seconds = LIFETIME_SECONDS;
     loop {
-        // The node's own port is tried first, so that its external address survives a restart.
+        // Try the local port number first, so that the external address is stable across restarts.
         let port = match gateway.add_port(udp, local.port(), local, seconds, DESCRIPTION).await {
             Ok(()) => local.port(),
             Err(AddPortError::OnlyPermanentLeasesSupported) if seconds != 0 => {

@@ -9,7 +9,7 @@ use tokio::net::{TcpListener, TcpStream, UdpSocket};
 
 use super::router::Router;
 
-/// The port of the node that asks for a mapping.
+/// The local port of the node under test.
 pub(super) const LOCAL_PORT: u16 = 4000;
 
 const SERVICE: &str = "urn:schemas-upnp-org:service:WANIPConnection:1";
@@ -23,11 +23,11 @@ pub(super) enum Protocol {
 
 #[derive(Debug, Default)]
 pub(super) struct State {
-    /// The protocol that the router grants mappings by. It refuses all others.
+    /// The only protocol that the router supports. Requests in other protocols are refused.
     pub(super) protocol: Option<Protocol>,
     /// The external port that PCP and NAT-PMP assign.
     pub(super) offered_port: u16,
-    /// Whether UPnP refuses leases that expire, and the node's own port.
+    /// Whether UPnP rejects finite leases, and rejects an external port equal to [`LOCAL_PORT`].
     pub(super) is_restrictive: bool,
     pub(super) mapped_port: Option<u16>,
 }
@@ -36,7 +36,7 @@ pub(super) type Shared = Arc<Mutex<State>>;
 
 pub(super) async fn start(state: State) -> (Router, Shared) {
     let state = Arc::new(Mutex::new(state));
-    // PCP has a fixed port, so each router needs an address of its own.
+    // PCP uses a fixed port, so each mock router needs a separate IP address.
     let ip = Ipv4Addr::new(127, rand::random_range(1..255), rand::random(), rand::random_range(1..255));
     let pcp = UdpSocket::bind((ip, crab_nat::GATEWAY_PORT)).await.unwrap();
     let ssdp = UdpSocket::bind((ip, 0)).await.unwrap();

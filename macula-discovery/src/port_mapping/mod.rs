@@ -21,11 +21,11 @@ use tokio_util::sync::CancellationToken;
 use self::lease::Lease;
 use self::router::Router;
 
-/// Bounds of the delay after a failure, which doubles each time.
+/// Minimum and maximum retry delay. The delay doubles after each failure.
 const RETRY_MIN: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(300);
 
-/// Time allowed for removing the mapping. A mapping that remains expires with its lease.
+/// Timeout for removing the mapping. If removal fails, the mapping expires with its lease.
 const REMOVE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Maintains a mapping for a node's UDP port on the IPv4 router of its network.
@@ -36,8 +36,8 @@ pub struct PortMapper {
 }
 
 impl PortMapper {
-    /// Creates a mapper for a node that is bound to `listen`. `apply` receives the external port whenever it
-    /// changes, or `None` when the mapping is gone.
+    /// Creates a mapper for a node bound to `listen`. `apply` is called with the external port whenever the
+    /// port changes, or with `None` when the mapping is lost.
     pub fn new(
         listen: SocketAddr,
         events: Events,

@@ -1,4 +1,4 @@
-//! Finds the router that port mapping requests go to.
+//! Router discovery for port mapping.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4, UdpSocket};
@@ -6,10 +6,10 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4, UdpSocket};
 /// The multicast group on which UPnP devices answer searches.
 const SSDP_GROUP: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(239, 255, 255, 250), 1900);
 
-/// The addresses that a mapping involves.
+/// The addresses needed to request a port mapping.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Router {
-    /// The default gateway, which PCP and NAT-PMP need. It is only known on Linux.
+    /// The default gateway, required for PCP and NAT-PMP. Only detected on Linux.
     pub(super) gateway: Option<Ipv4Addr>,
     /// The destination of UPnP searches.
     pub(super) ssdp: SocketAddrV4,
@@ -29,7 +29,9 @@ impl Router {
             IpAddr::V4(ip) if listen.ip().is_unspecified() || listen.ip() == ip => {
                 Ok(Self { gateway, ssdp: SSDP_GROUP, local: SocketAddrV4::new(ip, listen.port()) })
             }
-            ip => Err(io::Error::other(format!("the node listens on {listen}, but the router reaches {ip}"))),
+            ip => Err(io::Error::other(format!(
+                "the node listens on {listen}, but the route to the router uses {ip}"
+            ))),
         }
     }
 }

@@ -103,7 +103,7 @@ impl PeersFile {
 pub(crate) fn read(json: &[u8]) -> Result<Vec<KnownPeer>, String> {
     let content: Content = serde_json::from_slice(json).map_err(|error| error.to_string())?;
     if content.version != VERSION {
-        return Err(format!("it has version {}, not {VERSION}", content.version));
+        return Err(format!("unsupported version {} (expected {VERSION})", content.version));
     }
     let peers = content.peers.into_iter().map(|entry| {
         let id = entry.id.parse().map_err(|error: macula_proto::IdError| error.to_string())?;

@@ -45,18 +45,16 @@ pub enum SeedError {
     #[error("`{0}` is not of the form host:port")]
     Form(String),
     /// The port is not a number from 1 to 65535.
-    #[error("`{0}` has no port from 1 to 65535")]
+    #[error("invalid port in `{0}`: expected 1 to 65535")]
     Port(String),
     /// The host is neither an IP address nor a valid host name.
     #[error("`{0}` is neither an IP address nor a host name ({advice})", advice = host_advice(.0))]
     Host(String),
     /// The text is a domain without a port, and the `dns` feature is disabled.
-    #[error(
-        "`{0}` has no port. To find the port by SRV records, the program must be built with the feature `dns` of the crate `macula`"
-    )]
+    #[error("`{0}` has no port. SRV lookups require the `dns` feature of the `macula` crate")]
     NoDns(String),
     /// The list already holds [`SEEDS_MAX`] seeds.
-    #[error("a node keeps at most {SEEDS_MAX} seeds: remove one first")]
+    #[error("too many seeds (maximum {SEEDS_MAX}): remove one first")]
     Full,
     /// The text contains a ticket. Tickets are secret, so the error does not include the text.
     #[error(
@@ -129,7 +127,7 @@ fn host_advice(seed: &str) -> &'static str {
     } else if host.parse::<Ipv6Addr>().is_ok() || seed.parse::<Ipv6Addr>().is_ok() {
         "put an IPv6 address in brackets, followed by the port"
     } else if host.is_empty() {
-        "write the host before the colon"
+        "missing host before the colon"
     } else if host.contains(':') && host.contains('%') {
         "IPv6 zones are not supported: use an address without `%`"
     } else if host.contains(['[', ']', ':']) {

@@ -195,7 +195,7 @@ fn retained_values_come_first_without_duplicates() {
     let mailbox = mailbox(10, 1000, LagPolicy::DropOldest);
     mailbox.offer(in_envelope(message(9, 1), |envelope| envelope.topic = "b".parse().unwrap()), false);
     assert_eq!(mailbox.put_first(vec![retained(4, 1), retained(3, 2)]), (2, 0));
-    // The first three messages are redundant given the retained value; the last two are newer than it.
+    // Messages 2, 4 and 5 are dropped because the retained value covers them. 7 and 8 are newer.
     for late in [message(2, 1), message(4, 1), also_retained(5, 4), also_retained(7, 6), message(8, 1)] {
         assert!(matches!(mailbox.offer(late, false), Offer::Taken { evicted: 0 }));
     }

@@ -57,8 +57,8 @@ pub(super) fn open_record(
 }
 
 impl<T: Transport, D: Directory> Inner<T, D> {
-    /// Mirrors a topic's new value, which supersedes the claims in `before`, to the directory. If legacy
-    /// members cannot represent the new value, the topic appears to them to have no value.
+    /// Writes a topic's new value to the directory for legacy members, superseding the claims in `before`. If
+    /// the legacy format cannot represent the value, those members see no retained value.
     pub(super) async fn mirror_to_legacy(
         &self,
         shared: &Shared,

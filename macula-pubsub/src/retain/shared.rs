@@ -1,5 +1,5 @@
-//! Retained values in a [`LastValues`] store, which offers the same guarantees as the directory but holds
-//! more and larger values.
+//! Retained values backed by a [`LastValues`] store. The store has the same guarantees as the directory, with
+//! higher limits on the number and size of values.
 //!
 //! ```text
 //!   publish_retained ─▶ sign with a later timestamp ─▶ store on all replicas ─▶ publish as usual

@@ -236,13 +236,13 @@ pub enum HeadersError {
     #[error("{0} bytes of headers: at most {HEADERS_BYTES_MAX} are allowed")]
     Bytes(usize),
     /// A name that is empty or too long.
-    #[error("a header's name has 1 to {HEADER_NAME_BYTES_MAX} bytes, not {0}")]
+    #[error("invalid header name length: {0} bytes (expected 1 to {HEADER_NAME_BYTES_MAX})")]
     Name(usize),
     /// A value that is too long.
-    #[error("a header's value has at most {HEADER_VALUE_BYTES_MAX} bytes, not {0}")]
+    #[error("header value is too long: {0} bytes (maximum {HEADER_VALUE_BYTES_MAX})")]
     Value(usize),
     /// A content type that is too long.
-    #[error("a content type has at most {CONTENT_TYPE_BYTES_MAX} bytes, not {0}")]
+    #[error("content type is too long: {0} bytes (maximum {CONTENT_TYPE_BYTES_MAX})")]
     ContentType(usize),
 }
 

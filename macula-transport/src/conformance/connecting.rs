@@ -33,7 +33,8 @@ pub async fn a_known_id_can_be_connected_to<H: Harness>(harness: &H) {
     let (a, b) = connected_pair(harness).await;
     let info = within("connect by id", a.transport.connect(Target::Id(b.id()))).await.expect("connected");
     assert_eq!(info.id, b.id());
-    let back = within("connect back", b.transport.connect(Target::Id(a.id()))).await.expect("connected");
+    let back =
+        within("connecting in reverse", b.transport.connect(Target::Id(a.id()))).await.expect("connected");
     assert!(!back.dialled, "the existing connection is reused");
     assert_eq!((a.log(|log| log.ups(b.id())), b.log(|log| log.ups(a.id()))), (1, 1));
 }
@@ -46,7 +47,7 @@ pub async fn an_address_alone_is_enough<H: Harness>(harness: &H) {
     let info =
         within("connect by address", a.transport.connect(Target::Addr(addr))).await.expect("connected");
     assert_eq!(info.id, b.id());
-    within("a lane by id", a.transport.lane(b.id(), LaneId::DATA)).await.expect("connected");
+    within("opening a lane by id", a.transport.lane(b.id(), LaneId::DATA)).await.expect("connected");
 }
 
 /// Checks that a dial fails if a different node answers, and that the error contains both ids.
@@ -55,7 +56,7 @@ pub async fn a_wrong_id_is_an_error<H: Harness>(harness: &H) {
     let b = start(harness, 2).await;
     let stranger = NodeId::from_bytes([9; 32]);
     let target = Target::Contact(Contact { id: stranger, addrs: b.contact().addrs });
-    match within("connect to a stranger", a.transport.connect(target)).await {
+    match within("connecting with the wrong id", a.transport.connect(target)).await {
         Err(TransportError::WrongPeer { expected, found, .. }) => {
             assert_eq!((expected, found), (stranger, b.id()));
         }
@@ -72,9 +73,9 @@ pub async fn an_unknown_node_has_no_address<H: Harness>(harness: &H) {
     let stranger = NodeId::from_bytes([9; 32]);
     let connect = within("connect", a.transport.connect(Target::Id(stranger))).await.map(|info| info.id);
     assert!(matches!(connect, Err(TransportError::NoAddress(id)) if id == stranger), "{connect:?}");
-    let lane = within("a lane", a.transport.lane(stranger, LaneId::DATA)).await.map(drop);
+    let lane = within("opening a lane", a.transport.lane(stranger, LaneId::DATA)).await.map(drop);
     assert!(matches!(lane, Err(TransportError::NoAddress(id)) if id == stranger), "{lane:?}");
-    let stream = within("a stream", a.transport.stream(stranger, frame(1, 0))).await.map(drop);
+    let stream = within("opening a stream", a.transport.stream(stranger, frame(1, 0))).await.map(drop);
     assert!(matches!(stream, Err(TransportError::NoAddress(id)) if id == stranger), "{stream:?}");
 }
 
@@ -188,7 +189,7 @@ pub async fn a_full_pool_evicts_the_least_recently_used<H: Harness>(harness: &H)
     a.connect(&b).await;
     a.connect(&c).await;
     // Make b the more recently used peer.
-    let lane = within("a lane", a.transport.lane(b.id(), LaneId::DATA)).await.expect("connected");
+    let lane = within("opening a lane", a.transport.lane(b.id(), LaneId::DATA)).await.expect("connected");
     within("send", lane.send(frame(1, 10))).await.expect("the lane is open");
     b.until("the frame", |log| log.numbers(LaneId::DATA) == [1]).await;
     acknowledged(&a, &b).await;
@@ -209,11 +210,12 @@ pub async fn a_full_pool_keeps_busy_connections<H: Harness>(harness: &H) {
     let mut b = start(harness, 2).await;
     let c = start(harness, 3).await;
     a.connect(&b).await;
-    let stream = within("a stream", a.transport.stream(b.id(), frame(1, 10))).await.expect("connected");
+    let stream =
+        within("opening a stream", a.transport.stream(b.id(), frame(1, 10))).await.expect("connected");
     let opened = b.next_stream().await;
     let full = within("connect", a.transport.connect(Target::Contact(c.contact()))).await.map(|info| info.id);
     assert!(matches!(full, Err(TransportError::PoolFull(1))), "{full:?}");
-    let full = within("be connected to", c.transport.connect(Target::Contact(a.contact()))).await;
+    let full = within("connecting to a full pool", c.transport.connect(Target::Contact(a.contact()))).await;
     let refused = matches!(full, Err(TransportError::Refused { refusal: Refusal::Full, .. }));
     assert!(refused, "{:?}", full.map(|info| info.id));
     assert!(a.log(|log| log.downs(b.id()).is_empty()));
@@ -222,9 +224,10 @@ pub async fn a_full_pool_keeps_busy_connections<H: Harness>(harness: &H) {
 
 /// Completes a round trip, so that earlier frames have been acknowledged.
 async fn acknowledged<T: Transport>(a: &Node<T>, b: &Node<T>) {
-    let lane = within("a lane back", b.transport.lane(a.id(), LaneId::CONTROL)).await.expect("connected");
+    let lane =
+        within("opening a reverse lane", b.transport.lane(a.id(), LaneId::CONTROL)).await.expect("connected");
     within("send", lane.send(frame(1, 10))).await.expect("the lane is open");
-    a.until("the answer", |log| log.numbers(LaneId::CONTROL) == [1]).await;
+    a.until("the response arrives", |log| log.numbers(LaneId::CONTROL) == [1]).await;
 }
 
 /// Checks that `peers` lists the live connections with their frame counts.
@@ -232,7 +235,7 @@ pub async fn peers_lists_live_connections<H: Harness>(harness: &H) {
     let (a, b) = connected_pair(harness).await;
     let c = start(harness, 3).await;
     c.connect(&a).await;
-    let lane = within("a lane", a.transport.lane(b.id(), LaneId::DATA)).await.expect("connected");
+    let lane = within("opening a lane", a.transport.lane(b.id(), LaneId::DATA)).await.expect("connected");
     for n in 0..5 {
         within("send", lane.send(frame(n, 10))).await.expect("the lane is open");
     }

@@ -9,7 +9,7 @@ pub async fn loss_delays_lanes_and_loses_datagrams<H: Faulty>(harness: &H) {
     const FRAMES: u32 = 500;
     let (a, b) = connected_pair(harness).await;
     harness.lose(0.2);
-    let lane = within("a lane", a.transport.lane(b.id(), LaneId::DATA)).await.expect("connected");
+    let lane = within("opening a lane", a.transport.lane(b.id(), LaneId::DATA)).await.expect("connected");
     for n in 0..FRAMES {
         a.transport.datagram(b.id(), frame(n, 10)).expect("connected");
         within("send", lane.send(frame(n, 10))).await.expect("the lane is open");
@@ -23,7 +23,7 @@ pub async fn loss_delays_lanes_and_loses_datagrams<H: Faulty>(harness: &H) {
 /// Checks that lanes stall and then resume across a partition shorter than the peer timeout.
 pub async fn a_short_partition_loses_nothing_on_lanes<H: Faulty>(harness: &H) {
     let (a, b) = connected_pair(harness).await;
-    let lane = within("a lane", a.transport.lane(b.id(), LaneId::DATA)).await.expect("connected");
+    let lane = within("opening a lane", a.transport.lane(b.id(), LaneId::DATA)).await.expect("connected");
     harness.partition(a.id(), b.id());
     for n in 0..10 {
         within("send", lane.send(frame(n, 10))).await.expect("the lane is open");
@@ -38,7 +38,7 @@ pub async fn a_short_partition_loses_nothing_on_lanes<H: Faulty>(harness: &H) {
 /// Checks that `silent_for` reports an unresponsive peer until it acknowledges again.
 pub async fn a_peer_that_is_cut_off_is_silent<H: Faulty>(harness: &H) {
     let (a, b) = connected_pair(harness).await;
-    let lane = within("a lane", a.transport.lane(b.id(), LaneId::DATA)).await.expect("connected");
+    let lane = within("opening a lane", a.transport.lane(b.id(), LaneId::DATA)).await.expect("connected");
     harness.partition(a.id(), b.id());
     within("send", lane.send(frame(0, 10))).await.expect("the lane is open");
     assert_eq!(a.transport.silent_for(&b.id()), None, "the acknowledgement is not overdue yet");
@@ -54,8 +54,8 @@ pub async fn a_peer_that_is_cut_off_is_silent<H: Faulty>(harness: &H) {
 pub async fn a_long_partition_times_out_on_both_sides<H: Faulty>(harness: &H) {
     let (a, b) = connected_pair(harness).await;
     harness.partition(a.id(), b.id());
-    a.until("a gives up", |log| log.downs(b.id()) == [harness.silent_reason()]).await;
-    b.until("b gives up", |log| log.downs(a.id()) == [harness.silent_reason()]).await;
+    a.until("a times out", |log| log.downs(b.id()) == [harness.silent_reason()]).await;
+    b.until("b times out", |log| log.downs(a.id()) == [harness.silent_reason()]).await;
     assert!(a.transport.peers().is_empty() && b.transport.peers().is_empty());
     harness.heal();
     let again = within("connect", a.transport.connect(Target::Id(b.id()))).await.expect("connected");
@@ -66,8 +66,8 @@ pub async fn a_long_partition_times_out_on_both_sides<H: Faulty>(harness: &H) {
 pub async fn a_one_way_partition_times_out_as_well<H: Faulty>(harness: &H) {
     let (a, b) = connected_pair(harness).await;
     harness.partition_one_way(a.id(), b.id());
-    a.until("a gives up", |log| log.downs(b.id()) == [harness.silent_reason()]).await;
-    b.until("b gives up", |log| log.downs(a.id()) == [harness.silent_reason()]).await;
+    a.until("a times out", |log| log.downs(b.id()) == [harness.silent_reason()]).await;
+    b.until("b times out", |log| log.downs(a.id()) == [harness.silent_reason()]).await;
 }
 
 /// Checks that dialling across a partition fails as unreachable.
@@ -84,7 +84,7 @@ pub async fn a_dial_into_a_partition_fails_in_time<H: Faulty>(harness: &H) {
 /// Checks that a paused node receives nothing, and receives all lane frames if it resumes before the timeout.
 pub async fn a_paused_node_catches_up<H: Faulty>(harness: &H) {
     let (a, b) = connected_pair(harness).await;
-    let lane = within("a lane", a.transport.lane(b.id(), LaneId::DATA)).await.expect("connected");
+    let lane = within("opening a lane", a.transport.lane(b.id(), LaneId::DATA)).await.expect("connected");
     harness.pause(b.id());
     for n in 0..10 {
         within("send", lane.send(frame(n, 10))).await.expect("the lane is open");
@@ -95,8 +95,8 @@ pub async fn a_paused_node_catches_up<H: Faulty>(harness: &H) {
     b.until("all frames", |log| log.numbers(LaneId::DATA) == (0..10).collect::<Vec<_>>()).await;
 
     harness.pause(b.id());
-    a.until("a gives up", |log| log.downs(b.id()) == [harness.silent_reason()]).await;
+    a.until("a times out", |log| log.downs(b.id()) == [harness.silent_reason()]).await;
     assert!(b.log(|log| log.downs(a.id()).is_empty()), "a paused node reports no events");
     harness.resume(b.id());
-    b.until("b finds out", |log| log.downs(a.id()).len() == 1).await;
+    b.until("b detects the disconnect", |log| log.downs(a.id()).len() == 1).await;
 }

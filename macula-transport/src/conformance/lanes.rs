@@ -16,7 +16,7 @@ pub async fn lane_frames_arrive_in_order<H: Harness>(harness: &H) {
     const SENDERS: u32 = 4;
     const FRAMES: u32 = 500;
     let (a, b) = connected_pair(harness).await;
-    let lane = within("a lane", a.transport.lane(b.id(), LaneId::DATA)).await.expect("connected");
+    let lane = within("opening a lane", a.transport.lane(b.id(), LaneId::DATA)).await.expect("connected");
     let senders: Vec<_> = (0..SENDERS)
         .map(|sender| {
             let lane = lane.clone();
@@ -28,9 +28,9 @@ pub async fn lane_frames_arrive_in_order<H: Harness>(harness: &H) {
         })
         .collect();
     for sender in senders {
-        within("all sent", sender).await.expect("no panic");
+        within("all frames are sent", sender).await.expect("no panic");
     }
-    b.until("all arrive", |log| log.lanes.len() >= (SENDERS * FRAMES) as usize).await;
+    b.until("all frames arrive", |log| log.lanes.len() >= (SENDERS * FRAMES) as usize).await;
     b.until("the handler is notified of the pause", |log| {
         log.frames_at_last_pause == (SENDERS * FRAMES) as usize
     })
@@ -47,7 +47,7 @@ pub async fn lane_frames_arrive_in_order<H: Harness>(harness: &H) {
 pub async fn lanes_work_from_the_accepting_side<H: Harness>(harness: &H) {
     let (a, b) = connected_pair(harness).await;
     for lane in [LaneId::CONTROL, LaneId::DATA, LaneId(2)] {
-        let sender = within("a lane", b.transport.lane(a.id(), lane)).await.expect("connected");
+        let sender = within("opening a lane", b.transport.lane(a.id(), lane)).await.expect("connected");
         within("send", sender.send(frame(u32::from(lane.0), 10))).await.expect("the lane is open");
         a.until("the frame", |log| log.numbers(lane) == [u32::from(lane.0)]).await;
         let from = a.log(|log| log.lanes.last().map(|(from, ..)| *from));
@@ -59,11 +59,11 @@ pub async fn lanes_work_from_the_accepting_side<H: Harness>(harness: &H) {
 pub async fn a_lane_past_the_last_is_an_error<H: Harness>(harness: &H) {
     let (a, b) = connected_pair(harness).await;
     let last = LaneId(LaneId::COUNT as u8 - 1);
-    let sender = within("the last lane", a.transport.lane(b.id(), last)).await.expect("connected");
+    let sender = within("opening the last lane", a.transport.lane(b.id(), last)).await.expect("connected");
     within("send", sender.send(frame(1, 10))).await.expect("the lane is open");
     b.until("the frame", |log| log.numbers(last) == [1]).await;
     let past = LaneId(LaneId::COUNT as u8);
-    let none = within("a lane past it", a.transport.lane(b.id(), past)).await.map(drop);
+    let none = within("opening an out-of-range lane", a.transport.lane(b.id(), past)).await.map(drop);
     assert!(matches!(none, Err(TransportError::NoSuchLane(lane)) if lane == past), "{none:?}");
 }
 
@@ -72,15 +72,15 @@ pub async fn a_lane_past_the_last_is_an_error<H: Harness>(harness: &H) {
 pub async fn a_blocked_lane_fills_up_and_loses_nothing<H: Harness>(harness: &H) {
     let (a, b) = connected_pair(harness).await;
     b.block(LaneId::DATA);
-    let lane = within("a lane", a.transport.lane(b.id(), LaneId::DATA)).await.expect("connected");
+    let lane = within("opening a lane", a.transport.lane(b.id(), LaneId::DATA)).await.expect("connected");
     let accepted = fill(&lane).await;
     assert!(b.log(|log| log.lanes.is_empty()));
     b.unblock(LaneId::DATA);
-    b.until("all that was accepted", |log| log.lanes.len() as u32 >= accepted).await;
+    b.until("all accepted frames arrive", |log| log.lanes.len() as u32 >= accepted).await;
     assert_eq!(b.log(|log| log.numbers(LaneId::DATA)), (0..accepted).collect::<Vec<_>>());
     // The lane accepts frames again.
     within("send", lane.send(frame(accepted, 10))).await.expect("the lane is open");
-    b.until("one more", |log| log.numbers(LaneId::DATA).last() == Some(&accepted)).await;
+    b.until("one more frame arrives", |log| log.numbers(LaneId::DATA).last() == Some(&accepted)).await;
 }
 
 /// Sends until the lane stays full, and returns the number of accepted frames.
@@ -109,15 +109,16 @@ async fn fill(lane: &LaneSender) -> u32 {
 pub async fn a_blocked_lane_blocks_no_other<H: Harness>(harness: &H) {
     let (a, mut b) = connected_pair(harness).await;
     b.block(LaneId::DATA);
-    let blocked = within("a lane", a.transport.lane(b.id(), LaneId::DATA)).await.expect("connected");
+    let blocked = within("opening a lane", a.transport.lane(b.id(), LaneId::DATA)).await.expect("connected");
     fill(&blocked).await;
-    let other = within("a lane", a.transport.lane(b.id(), LaneId::CONTROL)).await.expect("connected");
+    let other = within("opening a lane", a.transport.lane(b.id(), LaneId::CONTROL)).await.expect("connected");
     within("send", other.send(frame(7, 10))).await.expect("the lane is open");
     b.until("the other lane's frame", |log| log.numbers(LaneId::CONTROL) == [7]).await;
-    let back = within("a lane", b.transport.lane(a.id(), LaneId::DATA)).await.expect("connected");
+    let back = within("opening a lane", b.transport.lane(a.id(), LaneId::DATA)).await.expect("connected");
     within("send", back.send(frame(8, 10))).await.expect("the lane is open");
-    a.until("the frame back", |log| log.numbers(LaneId::DATA) == [8]).await;
-    let _stream = within("a stream", a.transport.stream(b.id(), frame(9, 10))).await.expect("connected");
+    a.until("the reverse frame", |log| log.numbers(LaneId::DATA) == [8]).await;
+    let _stream =
+        within("opening a stream", a.transport.stream(b.id(), frame(9, 10))).await.expect("connected");
     assert_eq!(number(&b.next_stream().await.first), 9);
     b.unblock(LaneId::DATA);
 }
@@ -129,11 +130,12 @@ pub async fn the_largest_frames_pass<H: Harness>(harness: &H) {
     // Leave room for the header's field tags and lengths.
     let header = wire::Welcome { refusal: 1, reason: "h".repeat(HEADER_BYTES_MAX - 16) };
     let largest = Frame::new(FrameKind::PUBLISH, &header, payload).expect("within the limits");
-    let lane = within("a lane", a.transport.lane(b.id(), LaneId::DATA)).await.expect("connected");
+    let lane = within("opening a lane", a.transport.lane(b.id(), LaneId::DATA)).await.expect("connected");
     within("send", lane.send(largest.clone())).await.expect("the lane is open");
-    b.until("it arrives on the lane", |log| !log.lanes.is_empty()).await;
+    b.until("the lane frame arrives", |log| !log.lanes.is_empty()).await;
     assert!(b.log(|log| log.lanes[0].2 == largest));
-    let _stream = within("a stream", a.transport.stream(b.id(), largest.clone())).await.expect("connected");
+    let _stream =
+        within("opening a stream", a.transport.stream(b.id(), largest.clone())).await.expect("connected");
     assert!(b.next_stream().await.first == largest);
 }
 
@@ -142,7 +144,7 @@ pub async fn unknown_kinds_do_no_harm<H: Harness>(harness: &H) {
     let (a, b) = connected_pair(harness).await;
     let unknown = Frame::new(FrameKind(1_000_000), &wire::LaneOpen { lane: 1 }, Bytes::from_static(b"?"));
     let unknown = unknown.expect("within the limits");
-    let lane = within("a lane", a.transport.lane(b.id(), LaneId::DATA)).await.expect("connected");
+    let lane = within("opening a lane", a.transport.lane(b.id(), LaneId::DATA)).await.expect("connected");
     within("send", lane.send(unknown.clone())).await.expect("the lane is open");
     a.transport.datagram(b.id(), unknown).expect("connected");
     within("send", lane.send(frame(2, 10))).await.expect("the lane is open");

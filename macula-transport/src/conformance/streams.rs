@@ -16,15 +16,15 @@ const CODE: ResetCode = ResetCode(4711);
 pub async fn a_stream_carries_a_request_and_its_answer<H: Harness>(harness: &H) {
     let (a, mut b) = connected_pair(harness).await;
     let (mut tx, mut rx) =
-        within("a stream", a.transport.stream(b.id(), frame(1, 100))).await.expect("connected");
+        within("opening a stream", a.transport.stream(b.id(), frame(1, 100))).await.expect("connected");
     tx.finish().expect("the stream is open");
     let mut opened = b.next_stream().await;
     assert_eq!((opened.from, opened.first), (a.id(), frame(1, 100)));
-    assert_eq!(within("the end of the request", opened.rx.recv()).await, Ok(None));
-    within("answer", opened.tx.send(frame(2, 200))).await.expect("the stream is open");
+    assert_eq!(within("the request ends", opened.rx.recv()).await, Ok(None));
+    within("sending the response", opened.tx.send(frame(2, 200))).await.expect("the stream is open");
     opened.tx.finish().expect("the stream is open");
-    assert_eq!(within("the answer", rx.recv()).await, Ok(Some(frame(2, 200))));
-    assert_eq!(within("the end of the answer", rx.recv()).await, Ok(None));
+    assert_eq!(within("the response arrives", rx.recv()).await, Ok(Some(frame(2, 200))));
+    assert_eq!(within("the response ends", rx.recv()).await, Ok(None));
     assert_eq!(opened.tx.finish(), Err(StreamError::Finished), "finishing twice is an error");
 }
 
@@ -32,7 +32,8 @@ pub async fn a_stream_carries_a_request_and_its_answer<H: Harness>(harness: &H) 
 pub async fn a_stream_carries_bulk_data_both_ways<H: Harness>(harness: &H) {
     const FRAMES: u32 = 200;
     let (a, mut b) = connected_pair(harness).await;
-    let (tx, rx) = within("a stream", a.transport.stream(b.id(), frame(0, 0))).await.expect("connected");
+    let (tx, rx) =
+        within("opening a stream", a.transport.stream(b.id(), frame(0, 0))).await.expect("connected");
     let opened = b.next_stream().await;
     let all = async {
         tokio::join!(
@@ -42,7 +43,7 @@ pub async fn a_stream_carries_bulk_data_both_ways<H: Harness>(harness: &H) {
             receive_all::<H::Transport>(rx, FRAMES),
         )
     };
-    within("everything passes", all).await;
+    within("the transfer completes", all).await;
 }
 
 async fn send_all<T: Transport>(mut tx: T::Tx, frames: u32) {
@@ -66,7 +67,8 @@ pub async fn a_slow_reader_holds_the_sender_back<H: Harness>(harness: &H) {
     const FRAMES: u32 = 1024;
     const FRAME_BYTES: usize = 64 * 1024;
     let (a, mut b) = connected_pair(harness).await;
-    let (mut tx, _rx) = within("a stream", a.transport.stream(b.id(), frame(0, 0))).await.expect("connected");
+    let (mut tx, _rx) =
+        within("opening a stream", a.transport.stream(b.id(), frame(0, 0))).await.expect("connected");
     let mut opened = b.next_stream().await;
     let sent = Arc::new(AtomicU32::new(0));
     let progress = Arc::new(Notify::new());
@@ -89,7 +91,7 @@ pub async fn a_slow_reader_holds_the_sender_back<H: Harness>(harness: &H) {
         let received = within("the next frame", opened.rx.recv()).await.expect("the stream is open");
         assert_eq!(received.as_ref().map(number), Some(n));
     }
-    assert_eq!(within("the end", opened.rx.recv()).await, Ok(None));
+    assert_eq!(within("the stream ends", opened.rx.recv()).await, Ok(None));
     within("the sender ends", sender).await.expect("no panic");
 }
 
@@ -97,57 +99,59 @@ pub async fn a_slow_reader_holds_the_sender_back<H: Harness>(harness: &H) {
 pub async fn a_reset_is_seen_with_its_code<H: Harness>(harness: &H) {
     let (a, mut b) = connected_pair(harness).await;
     let (mut tx, mut rx) =
-        within("a stream", a.transport.stream(b.id(), frame(1, 10))).await.expect("connected");
+        within("opening a stream", a.transport.stream(b.id(), frame(1, 10))).await.expect("connected");
     let mut opened = b.next_stream().await;
     tx.reset(CODE);
     assert_eq!(within("the reset", opened.rx.recv()).await, Err(StreamError::Reset(CODE)));
     assert_eq!(within("send after reset", tx.send(frame(2, 10))).await, Err(StreamError::Finished));
-    within("answer", opened.tx.send(frame(3, 10))).await.expect("this direction is open");
-    assert_eq!(within("the answer", rx.recv()).await, Ok(Some(frame(3, 10))));
+    within("sending the response", opened.tx.send(frame(3, 10))).await.expect("this direction is open");
+    assert_eq!(within("the response arrives", rx.recv()).await, Ok(Some(frame(3, 10))));
 }
 
 /// Checks that `stop` delivers its code to the sender and leaves the other direction open.
 pub async fn a_stop_is_seen_with_its_code<H: Harness>(harness: &H) {
     let (a, mut b) = connected_pair(harness).await;
     let (mut tx, mut rx) =
-        within("a stream", a.transport.stream(b.id(), frame(1, 10))).await.expect("connected");
+        within("opening a stream", a.transport.stream(b.id(), frame(1, 10))).await.expect("connected");
     let mut opened = b.next_stream().await;
     opened.rx.stop(CODE);
-    assert_eq!(within("the stop", tx.closed()).await, Err(StreamError::Stopped(CODE)));
+    assert_eq!(within("the stop signal", tx.closed()).await, Err(StreamError::Stopped(CODE)));
     assert_eq!(within("send", tx.send(frame(2, 10))).await, Err(StreamError::Stopped(CODE)));
-    within("answer", opened.tx.send(frame(3, 10))).await.expect("this direction is open");
-    assert_eq!(within("the answer", rx.recv()).await, Ok(Some(frame(3, 10))));
+    within("sending the response", opened.tx.send(frame(3, 10))).await.expect("this direction is open");
+    assert_eq!(within("the response arrives", rx.recv()).await, Ok(Some(frame(3, 10))));
 }
 
 /// Checks that dropping an unfinished sending half resets the stream, and that dropping a receiving half
 /// stops the sender.
 pub async fn dropping_a_half_cancels<H: Harness>(harness: &H) {
     let (a, mut b) = connected_pair(harness).await;
-    let (tx, mut rx) = within("a stream", a.transport.stream(b.id(), frame(1, 10))).await.expect("connected");
+    let (tx, mut rx) =
+        within("opening a stream", a.transport.stream(b.id(), frame(1, 10))).await.expect("connected");
     let mut opened = b.next_stream().await;
     drop(tx);
     let cancelled = Err(StreamError::Reset(ResetCode::CANCELLED));
     assert_eq!(within("the reset", opened.rx.recv()).await, cancelled);
     drop(opened.tx);
-    assert_eq!(within("the reset back", rx.recv()).await, cancelled);
+    assert_eq!(within("the reverse reset", rx.recv()).await, cancelled);
 
-    let (mut tx, rx) = within("a stream", a.transport.stream(b.id(), frame(1, 10))).await.expect("connected");
+    let (mut tx, rx) =
+        within("opening a stream", a.transport.stream(b.id(), frame(1, 10))).await.expect("connected");
     let mut opened = b.next_stream().await;
     drop(rx);
     let cancelled = Err(StreamError::Stopped(ResetCode::CANCELLED));
-    assert_eq!(within("the stop", opened.tx.closed()).await, cancelled);
+    assert_eq!(within("the stop signal", opened.tx.closed()).await, cancelled);
     drop(opened.rx);
-    assert_eq!(within("the stop back", tx.closed()).await, cancelled);
+    assert_eq!(within("the reverse stop", tx.closed()).await, cancelled);
 }
 
 /// Checks that `closed` returns once a finished stream has been acknowledged.
 pub async fn a_finished_stream_is_acknowledged<H: Harness>(harness: &H) {
     let (a, mut b) = connected_pair(harness).await;
     let (mut tx, _rx) =
-        within("a stream", a.transport.stream(b.id(), frame(1, 10))).await.expect("connected");
+        within("opening a stream", a.transport.stream(b.id(), frame(1, 10))).await.expect("connected");
     let mut opened = b.next_stream().await;
     tx.finish().expect("the stream is open");
-    assert_eq!(within("the end", opened.rx.recv()).await, Ok(None));
+    assert_eq!(within("the stream ends", opened.rx.recv()).await, Ok(None));
     assert_eq!(within("the acknowledgement", tx.closed()).await, Ok(()));
 }
 
@@ -166,7 +170,7 @@ pub async fn many_streams_at_once<H: Harness>(harness: &H) {
         answer(&mut b).await;
     }
     for caller in callers {
-        within("the answer", caller).await.expect("each gets its own answer");
+        within("the response arrives", caller).await.expect("each gets its own answer");
     }
 }
 
@@ -179,8 +183,8 @@ async fn call<T: Transport>(transport: &T, to: macula_proto::NodeId, n: u32) {
 
 async fn answer<T: Transport>(node: &mut Node<T>) {
     let mut opened = node.next_stream().await;
-    assert_eq!(within("the end of the request", opened.rx.recv()).await, Ok(None));
+    assert_eq!(within("the request ends", opened.rx.recv()).await, Ok(None));
     let answer = frame(number(&opened.first) + 1, 10);
-    within("answer", opened.tx.send(answer)).await.expect("the stream is open");
+    within("sending the response", opened.tx.send(answer)).await.expect("the stream is open");
     opened.tx.finish().expect("the stream is open");
 }

@@ -114,10 +114,10 @@ fn errors_describe_unusable_content() {
         (sample!("openssh.key"), "for OpenSSH"),
         (sample!("encrypted.key"), "encrypted"),
         (sample!("encrypted-traditional.key"), "encrypted"),
-        (sample!("public.pem"), "it holds a public key, but no private key"),
+        (sample!("public.pem"), "expected a private key, found a public key"),
         (sample!("request.csr"), "a certificate request"),
         (sample!("bundle.p12"), "PKCS#12"),
-        (NODE, "it holds a certificate, but no private key"),
+        (NODE, "expected a private key, found a certificate"),
         (b"", "it is empty"),
         (b"\xef\xbb\xbf\r\n", "it is empty"),
         (b"none", "neither PEM nor DER"),
@@ -129,11 +129,11 @@ fn errors_describe_unusable_content() {
     }
     for content in [sample!("bundle.p7b"), KEY, LIST] {
         let error = certificates(content).unwrap_err().to_string();
-        assert!(error.ends_with("but no certificate"), "{error}");
+        assert!(error.starts_with("expected a certificate, found"), "{error}");
     }
     assert_eq!(
         revocation_lists(AUTHORITY).unwrap_err().to_string(),
-        "it holds a certificate, but no revocation list"
+        "expected a revocation list, found a certificate"
     );
 }
 

@@ -71,7 +71,7 @@ impl Kind {
         }
     }
 
-    /// Returns a description that completes "it holds …" in error messages.
+    /// Returns a noun phrase that describes this kind in error messages.
     pub(crate) const fn name(self) -> &'static str {
         match self {
             Self::Certificate => "a certificate",

@@ -37,13 +37,13 @@ pub enum CredentialError {
     #[error("it is neither PEM nor DER")]
     Format,
     /// A PEM section is truncated.
-    #[error("its section `{0}` is incomplete: the file is cut short")]
+    #[error("PEM section `{0}` is incomplete: the file is cut short")]
     CutShort(String),
     /// A PEM section cannot be decoded.
-    #[error("its section `{0}` is damaged")]
+    #[error("PEM section `{0}` is damaged")]
     Damaged(String),
     /// The file contains a different kind of document.
-    #[error("it holds {found}, but no {wanted}")]
+    #[error("expected a {wanted}, found {found}")]
     OtherKind {
         /// The expected kind of document.
         wanted: &'static str,
@@ -76,7 +76,7 @@ pub enum CredentialError {
     )]
     Algorithm(&'static str),
     /// The file contains usable items, but also a PKCS#7 or PKCS#12 bundle, which cannot be read.
-    #[error("a part of it cannot be read: it is {0}")]
+    #[error("part of the file cannot be read: found {0}")]
     Bundle(&'static str),
 }
 

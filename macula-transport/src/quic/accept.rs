@@ -167,7 +167,7 @@ impl Inner {
         }
         let peer = self.identify(&connection).map_err(|refusal| refused(refusal.to_string()))?;
         if !self.paths.may_be_at(peer, remote) {
-            refused("the peer is not the node that its relay named".into());
+            refused("the peer's id differs from the id that its relay reported".into());
             return Err(());
         }
         if peer == self.id() {

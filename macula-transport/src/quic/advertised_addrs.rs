@@ -1,5 +1,5 @@
-//! The addresses that a node advertises. They follow the machine's addresses, which may appear or change
-//! after startup.
+//! A node's advertised addresses. These track the machine's addresses, which may appear or change after
+//! startup.
 
 use std::net::{Ipv4Addr, SocketAddr};
 
@@ -14,9 +14,9 @@ pub(crate) struct AdvertisedAddrs {
     bound: SocketAddr,
     is_reachable: bool,
     pub(crate) interfaces: Interfaces,
-    /// The addresses that the operator chose. If there are any, no others are advertised.
+    /// Operator-configured addresses. If non-empty, only these are advertised.
     pub(crate) configured: Vec<SocketAddr>,
-    /// External addresses at which a test packet has arrived.
+    /// External addresses confirmed by a dial-back test.
     pub(crate) confirmed: Vec<SocketAddr>,
     /// The external port of a mapping on the router, which is advertised once it is confirmed.
     pub(crate) mapped_port: Option<u16>,
@@ -60,8 +60,8 @@ impl AdvertisedAddrs {
         first_distinct([self.bound.port()].into_iter().chain(self.mapped_port).chain(configured))
     }
 
-    /// Replaces the interfaces, and returns whether they changed. While the network is down, the previous
-    /// ones remain the best guess.
+    /// Replaces the interfaces, and returns whether they changed. Keeps the previous interfaces as a best
+    /// guess while the network is down.
     pub(crate) fn set_interfaces(&mut self, found: Interfaces) -> bool {
         let is_changed = !found.is_empty() && found != self.interfaces;
         if is_changed {

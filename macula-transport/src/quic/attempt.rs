@@ -1,4 +1,4 @@
-//! The search for a path on which a TLS handshake with a peer succeeds.
+//! Path selection for a dial: finds a path on which the TLS handshake succeeds.
 //!
 //! A peer's addresses are raced with staggered starts, as in RFC 8305. Relays and tunnels join the race later,
 //! or at once if the direct attempts are unlikely to succeed.
@@ -20,13 +20,13 @@ use super::tls::{SERVER_NAME, Verdict};
 use super::transport::Inner;
 use crate::TransportError;
 
-/// Head start of the direct attempts over relays, for a peer that is not known to be private.
+/// Delay before relays are tried, unless the peer is known to be private.
 const RELAY_DELAY: Duration = Duration::from_millis(500);
 
-/// Time that relays have to reach such a peer after all of its addresses have led to other nodes.
+/// Timeout for reaching the peer through a relay once other nodes have answered at all of its addresses.
 const RELAY_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Head start of UDP over tunnels, unless UDP is known to be blocked.
+/// Delay before tunnels are tried, unless UDP is known to be blocked.
 const TUNNEL_DELAY: Duration = Duration::from_secs(2);
 
 /// Maximum number of addresses to which one dial opens a tunnel.
@@ -41,7 +41,7 @@ pub(crate) struct Attempt {
     inner: Arc<Inner>,
     expected: Option<NodeId>,
     alpn: Option<&'static str>,
-    /// A refusal from one address, which explains a timeout better than the silence of the others.
+    /// A refusal from one of the addresses. It is more informative than a timeout from the others.
     refusal: Arc<Mutex<Option<TransportError>>>,
 }
 

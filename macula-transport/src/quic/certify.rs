@@ -47,7 +47,7 @@ const ANSWER_BYTES_MAX: usize = 256 * 1024;
 const CONCURRENT_REQUESTS_MAX: usize = 16;
 /// How long the issuer waits for the applicant to close the connection after receiving the response.
 const LINGER: Duration = Duration::from_millis(250);
-/// Head start of the direct attempts over an introduction.
+/// Delay before an introduction is requested, to give the direct attempts a head start.
 const INTRODUCTION_DELAY: Duration = Duration::from_millis(500);
 
 /// Socket buffer size for the applicant, which only needs one small exchange.

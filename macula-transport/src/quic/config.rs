@@ -224,7 +224,8 @@ impl QuicConfig {
         }
     }
 
-    /// Returns the tunnel connector. The default one would leave an in-memory network through real sockets.
+    /// Returns the tunnel connector. The default connector is skipped on an in-memory network, because it
+    /// opens real sockets.
     pub(crate) fn connector(&self) -> Option<&Arc<dyn TunnelConnector>> {
         let connector = self.tunnel_connector.as_ref();
         #[cfg(feature = "tunnel")]

@@ -30,10 +30,10 @@ pub(crate) enum DialTarget {
     Retry(NodeId),
     /// Any node at this address.
     Address(SocketAddr),
-    /// A peer that is needed on a direct or tunnelled path.
+    /// A peer that must be reached directly or through a tunnel, not through a relay.
     Leg(NodeId),
-    /// A peer for which another node has sent packets to this relay. This dial does not ask arbitrary peers
-    /// to relay in turn, so a dead node is not dialled by the whole mesh.
+    /// A peer that this relay dials in order to forward another node's packets. The dial does not try
+    /// arbitrary peers as relays, which prevents the whole mesh from dialling a dead node.
     OnBehalf(NodeId),
     /// A new connection to replace the one with the given stable id, at an address that has just answered.
     Replace(NodeId, usize),
@@ -185,7 +185,7 @@ impl Inner {
             {
                 break guard;
             }
-            // Another hello is in progress, and its connection may not meet the target.
+            // Another hello is in progress, but its connection may not satisfy this dial's target.
             if let Ok(link) = timeout(CROSSING_POLL_INTERVAL, self.linked(target, id)).await {
                 connection.close(ABANDONED.into(), b"");
                 return Ok(link);

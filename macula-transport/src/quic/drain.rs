@@ -111,7 +111,7 @@ async fn flush(inner: &Inner, link: &Link, reason: CloseReason) {
     };
     let mut both_done = pin!(both_done);
     while timeout(deadline, &mut both_done).await.is_err() {
-        // A change of path must not break a call, however long it takes.
+        // A path change must not interrupt a call, so open streams get no deadline.
         let may_linger = link.path.is_replaced.load(Relaxed) && !link.is_closed();
         if !may_linger || inner.stopping.is_cancelled() {
             return;

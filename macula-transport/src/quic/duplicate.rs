@@ -154,8 +154,8 @@ impl Inner {
         self.tasks.spawn_on(probe, &self.runtime);
     }
 
-    /// Contacts a process that has this node's key. Returns a `Duplicate` refusal if that process is older
-    /// than this one.
+    /// Probes a process that has this node's key. Returns a `Duplicate` refusal if the other process is
+    /// older.
     pub(crate) async fn probe_duplicate(self: &Arc<Self>, mut addrs: Vec<SocketAddr>) -> TransportError {
         addrs.retain(|addr| !self.is_own(addr));
         if addrs.is_empty() {

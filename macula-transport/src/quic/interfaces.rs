@@ -42,7 +42,7 @@ impl Subnet {
     }
 }
 
-/// The usable addresses of this machine, those of the default routes first.
+/// This machine's usable addresses, with default-route addresses first.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Interfaces(Vec<Subnet>);
 

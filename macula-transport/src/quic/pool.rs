@@ -1,9 +1,10 @@
 //! Sans-IO bookkeeping for the connection pool.
 //!
 //! Only the newest connection to a peer is used. Simultaneous dials are resolved earlier, in the `crossing`
-//! module, so a second connection means that the peer has lost the first or has found a better path. The node with the smaller id then
-//! drains the older connection, and the other node uses the newest one that is not draining. If the peer's
-//! instance number has changed, the peer has restarted, and its old connections are closed immediately.
+//! module, so a second connection means that the peer has lost the first or has found a better path. The node
+//! with the smaller id then drains the older connection, and the other node uses the newest one that is not
+//! draining. If the peer's instance number has changed, the peer has restarted, and its old connections are
+//! closed immediately.
 
 use std::collections::BTreeMap;
 

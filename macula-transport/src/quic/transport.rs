@@ -438,7 +438,7 @@ impl Inner {
         self.pool.lock().current(&id).filter(|link| target.is_met_by(link))
     }
 
-    /// Waits until a link to `id` meets `target`, whichever side dialled.
+    /// Waits for a link to `id` that satisfies `target`, regardless of which side dialled.
     pub(crate) async fn linked(&self, target: &DialTarget, id: NodeId) -> Arc<Link> {
         loop {
             let added = self.added.notified();

@@ -298,10 +298,10 @@ fn files_that_cannot_be_used_are_named() {
     assert!(load("authority.crt", "list.crl").is_ok());
     for (roots, lists, guilty, why) in [
         ("authority.crt", "empty.crl", "empty.crl", "empty"),
-        ("authority.crt", "authority.crt", "authority.crt", "no revocation list"),
+        ("authority.crt", "authority.crt", "authority.crt", "expected a revocation list"),
         ("authority.crt", "strange.crl", "strange.crl", "no configured authority"),
         ("authority.crt", "none.crl", "none.crl", "No such file"),
-        ("list.crl", "list.crl", "list.crl", "no certificate"),
+        ("list.crl", "list.crl", "list.crl", "expected a certificate"),
         (".", "list.crl", ".", "directory"),
     ] {
         let error = load(roots, lists).unwrap_err().to_string();

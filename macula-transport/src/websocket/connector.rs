@@ -16,14 +16,15 @@ use crate::{Tunnel, TunnelConnector};
 
 const HTTPS_PORT: u16 = 443;
 
-/// Head start of the node's own port over the HTTPS port, which may belong to another node on its machine.
+/// Delay before port 443 is tried. The node's own port is preferred, because another node on the same machine
+/// may be listening on 443.
 const STAGGER: Duration = Duration::from_millis(250);
 
 /// Timeout for opening a tunnel, including the exchange with a proxy.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A connector that races a plain WebSocket to the TCP port with the number of the node's UDP port, and a
-/// WebSocket in TLS to port 443.
+/// A connector that races two WebSocket connections: a plain one to the node's port number over TCP, and a
+/// TLS one to port 443.
 ///
 /// By default, it uses the proxy from [`Proxy::from_env`].
 #[derive(Clone, Debug)]
@@ -123,7 +124,7 @@ pub(crate) fn default_connector() -> Arc<dyn TunnelConnector> {
     DEFAULT.clone()
 }
 
-/// Logs a fault in the proxy settings. A refusal is routine, because most proxies allow only port 443.
+/// Logs a proxy configuration error once. Refusals are expected, because most proxies allow only port 443.
 fn warn_once(error: &ProxyError) {
     static WARNED: Once = Once::new();
     if !matches!(error, ProxyError::Refused { .. }) {

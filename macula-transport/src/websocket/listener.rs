@@ -36,7 +36,7 @@ const HANDSHAKE_INTERVAL: Duration = Duration::from_millis(5);
 /// Delay after `accept` has failed, usually for lack of file descriptors.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(200);
 
-/// Maximum number of connections that wait in the kernel to be accepted.
+/// Size of the listen backlog.
 const BACKLOG: u32 = 1_024;
 
 /// Content type of a TLS handshake record (RFC 8446 §5.1). No HTTP method starts with this byte.
@@ -55,8 +55,8 @@ impl TunnelListener {
         Self { transport, sockets: Vec::new() }
     }
 
-    /// Returns the address at which peers look for the tunnels of `transport`, which is that of its UDP
-    /// socket. Returns `None` on loopback and on an in-memory network, where no peer opens a tunnel.
+    /// Returns the default tunnel address of `transport`, which equals its UDP address. Returns `None` on
+    /// loopback and on an in-memory network, where peers never open tunnels.
     pub fn default_addr(transport: &QuicTransport) -> Option<SocketAddr> {
         let addr = transport.local_addr();
         (!addr.ip().to_canonical().is_loopback() && !transport.inner.config.is_in_memory()).then_some(addr)
@@ -77,7 +77,8 @@ impl TunnelListener {
         if addr.is_ipv6() {
             SockRef::from(&socket).set_only_v6(!addr.ip().is_unspecified())?;
         }
-        // Allows a restart while old connections linger. On Windows, it would allow taking a port in use.
+        // Allow rebinding while old connections linger. On Windows, this option would allow binding a port
+        // that is in use.
         #[cfg(unix)]
         socket.set_reuseaddr(true)?;
         socket.bind(addr)?;
@@ -166,7 +167,8 @@ async fn handshake(
     Ok((socket, tunnel.expect("the upgrade succeeds only after admission")))
 }
 
-/// Checks an upgrade request and creates its tunnel, so that a refusal makes the client try its other port.
+/// Validates an upgrade request and creates the tunnel. Refusing before the upgrade lets the client fall back
+/// to the other port.
 struct Admission<'a> {
     transport: &'a QuicTransport,
     from: SocketAddr,
@@ -178,7 +180,7 @@ impl Callback for Admission<'_> {
         let status = if request.uri().path() != TUNNEL_PATH {
             StatusCode::NOT_FOUND
         } else if request.headers().contains_key(ORIGIN) {
-            // A web page must not reach a mesh through the browser of a visitor in its LAN.
+            // Reject browsers, so that a web page cannot reach a mesh on the user's LAN.
             StatusCode::FORBIDDEN
         } else if let Some(tunnel) = self.transport.accept_tunnel(self.from) {
             *self.tunnel = Some(tunnel);

@@ -10,7 +10,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio_tungstenite::tungstenite::http::uri::Authority;
 
-/// Maximum size of the head of the proxy's response.
+/// Maximum size of the proxy's status line and response headers.
 const RESPONSE_BYTES_MAX: usize = 16 * 1024;
 
 /// An HTTP proxy. Neither its `Debug` output nor its errors contain the credentials.
@@ -26,7 +26,7 @@ pub struct Proxy {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ProxyError {
-    /// The proxy's URL is malformed or has another scheme than `http`.
+    /// The proxy's URL is malformed, or its scheme is not `http`.
     #[error("HTTPS_PROXY must have the form http://HOST:PORT or http://USER:PASSWORD@HOST:PORT")]
     InvalidUrl,
     /// The connection to the proxy failed, or the proxy does not speak HTTP.
@@ -56,8 +56,8 @@ pub enum ProxyError {
 }
 
 impl Proxy {
-    /// Returns the proxy for `host` that `https_proxy` or `HTTPS_PROXY` names. Returns `None` if neither is
-    /// set, if `host` is a loopback address, or if `no_proxy` or `NO_PROXY` covers it.
+    /// Returns the proxy for `host` from `https_proxy` or `HTTPS_PROXY`. Returns `None` if neither is set, or
+    /// if `host` is a loopback address or matches `no_proxy` or `NO_PROXY`.
     ///
     /// # Errors
     /// [`ProxyError::InvalidUrl`] if the variable applies but cannot be parsed.
@@ -120,7 +120,7 @@ impl Proxy {
         let mut stream = TcpStream::connect(&self.addr).await?;
         stream.write_all(request.as_bytes()).await?;
 
-        // Reading single bytes leaves everything after the head to the caller.
+        // Read one byte at a time, to avoid consuming data that follows the headers.
         let mut head = Vec::new();
         while !head.ends_with(b"\n\r\n") && !head.ends_with(b"\n\n") {
             if head.len() == RESPONSE_BYTES_MAX {

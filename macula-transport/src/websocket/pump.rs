@@ -18,7 +18,7 @@ use crate::Tunnel;
 /// Maximum number of packets that are written with one flush.
 const BATCH_PACKETS_MAX: usize = 32;
 
-/// Maximum size of a message. It leaves room for later releases, whose larger packets are merely ignored.
+/// Maximum message size. Leaves room for larger packets from future versions, which this version ignores.
 pub(super) const MESSAGE_BYTES_MAX: usize = 8 * 1024;
 
 const READ_BUFFER_BYTES: usize = 16 * 1024;
@@ -32,8 +32,8 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(15);
 /// Time allowed for sending the close frame.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Maximum number of unsent bytes in the kernel. QUIC would see a longer queue as round-trip time, and
-/// membership probes would wait in it.
+/// Maximum number of unsent bytes in the kernel. A longer queue would inflate QUIC's RTT estimate and delay
+/// membership probes.
 #[cfg(any(target_os = "linux", target_os = "android"))]
 const UNSENT_BYTES_MAX: u32 = 32 * 1024;
 
@@ -50,7 +50,7 @@ pub async fn serve_upgraded(stream: impl AsyncRead + AsyncWrite + Send + Unpin +
     serve(socket, tunnel).await;
 }
 
-/// Like [`run`], for the accepting end, which has no caller to report a failure to.
+/// Like [`run`], but for the accepting end, which logs errors instead of returning them.
 pub(super) async fn serve(socket: Socket, tunnel: Tunnel) {
     if let Err(error) = run(socket, tunnel).await {
         tracing::debug!(%error, "an accepted tunnel has ended");
@@ -93,7 +93,7 @@ pub(super) async fn run(socket: Socket, mut tunnel: Tunnel) -> Result<(), String
         batch.push(first);
         batch.extend(std::iter::from_fn(|| tunnel.try_next_outgoing()).take(BATCH_PACKETS_MAX - 1));
 
-        // Reading continues during the write, because two ends that both wait to write would deadlock.
+        // Keep reading during the write, to avoid a deadlock when both ends are blocked on writing.
         let mut writing = pin!(timeout(WRITE_TIMEOUT, write(&mut writer, &mut batch)));
         let written = loop {
             tokio::select! {
@@ -112,7 +112,7 @@ pub(super) async fn run(socket: Socket, mut tunnel: Tunnel) -> Result<(), String
 /// Returns the next packet. Cancel-safe.
 async fn read(reader: &mut (impl Stream<Item = Result<Message, Error>> + Unpin)) -> Result<Bytes, String> {
     loop {
-        // One socket read yields many messages, so the socket alone would let this task starve QUIC.
+        // Yield explicitly. One socket read returns many messages, so this task could otherwise starve QUIC.
         consume_budget().await;
         match reader.next().await {
             Some(Ok(Message::Binary(packet))) => return Ok(packet),

@@ -16,7 +16,7 @@ use crate::{MemoryUdp, QuicConfig, QuicTransport};
 
 pub(crate) const LOOPBACK: (Ipv4Addr, u16) = (Ipv4Addr::LOCALHOST, 0);
 
-/// An address outside the client's subnet, which exists only as a name for the mock proxy.
+/// A placeholder address outside the client's subnet, reachable only through the mock proxy.
 pub(crate) const SERVER: SocketAddr =
     SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::new(198, 51, 100, 1)), 4000);
 

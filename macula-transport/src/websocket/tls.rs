@@ -23,8 +23,8 @@ pub(super) fn connector() -> Result<TlsConnector, Error> {
     Ok(Arc::new(config).into())
 }
 
-/// Returns an acceptor with a self-signed certificate. Its key is new, so that a port scan does not reveal
-/// the node's id.
+/// Returns an acceptor with a self-signed certificate. Uses a freshly generated key, so that a port scan does
+/// not reveal the node's id.
 pub(super) fn acceptor() -> Result<TlsAcceptor, Error> {
     let certificate = SingleCertAndKey::from(certified(&Identity::generate()));
     let mut config = ServerConfig::builder_with_provider(provider())
@@ -38,7 +38,7 @@ pub(super) fn acceptor() -> Result<TlsAcceptor, Error> {
 /// A verifier that accepts any certificate.
 ///
 /// No check is needed, because the QUIC connection inside the tunnel authenticates both nodes and encrypts
-/// their traffic. An interceptor sees only what it would see of UDP packets.
+/// their traffic. An interceptor learns no more than it would from UDP traffic.
 #[derive(Debug)]
 struct AnyCertificate(WebPkiSupportedAlgorithms);
 

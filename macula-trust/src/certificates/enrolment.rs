@@ -37,8 +37,8 @@ pub(super) async fn request_renewal(
     request_certificate(own, own, issuer, known, name, |_| true).await
 }
 
-/// Requests a certificate for `own`. `presented` authenticates the request, and is either a ticket's key or
-/// the node's current identity.
+/// Requests a certificate for `own`, authenticating as `presented` (a ticket's key or the node's current
+/// identity).
 ///
 /// No request is sent unless `accepts_mesh` accepts the name of the issuer's mesh. This avoids using up a
 /// ticket for the wrong mesh.

@@ -119,7 +119,7 @@ impl CertificateManager {
             && self.is_clock_confirmed()
             && let Err(error) = self.files.set_replaced_at(now)
         {
-            tracing::warn!(%error, "could not correct the date at which the authority was replaced");
+            tracing::warn!(%error, "could not correct the authority rotation timestamp");
         }
     }
 

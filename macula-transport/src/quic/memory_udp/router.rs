@@ -1,4 +1,4 @@
-//! A model of a NAT or a stateful firewall, after Linux's connection tracking.
+//! A simulated NAT or stateful firewall, modelled on Linux connection tracking.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -14,13 +14,14 @@ pub struct Router {
     /// Whether source addresses are rewritten. Otherwise, the router is a firewall for the single host at
     /// `external`.
     pub translates: bool,
-    /// Whether each destination gets a port of its own, as with a symmetric NAT.
+    /// Whether each destination gets a separate external port, as with a symmetric NAT.
     pub randomises_ports: bool,
-    /// Whether unsolicited packets are dropped without a trace. Otherwise, each occupies its port.
+    /// Whether unsolicited packets are dropped without creating state. Otherwise, each creates a flow that
+    /// occupies its destination port.
     pub filters_input: bool,
     /// An internal address that receives all packets for its port, as with a full cone NAT.
     pub forwards_to: Option<SocketAddr>,
-    /// The hosts with which UDP is blocked.
+    /// Returns whether UDP traffic to and from a host is blocked.
     pub blocks: fn(IpAddr) -> bool,
     /// Time without packets after which a mapping expires.
     pub timeout: Duration,

@@ -1,4 +1,4 @@
-//! Detours, which carry the packets of a connection whose path has failed along the path of its successor.
+//! Detours: when a connection's path fails, its packets are sent over the replacement connection's path.
 //!
 //! The old connection may have discovered a larger MTU than the new path has, and QUIC cannot lower it without
 //! acknowledgements. Its packets are therefore split into parts.
@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 use super::packet::{DETOUR_PART_BYTES_MAX, Header, Token};
 use super::table::Hop;
 
-/// Maximum size of a reassembled packet, which is that of a UDP payload.
+/// Maximum size of a reassembled packet, equal to the maximum UDP payload.
 const PACKET_BYTES_MAX: usize = 65_527;
 
 #[derive(Debug)]
@@ -18,7 +18,7 @@ struct Detour {
     through: Hop,
     /// The destination connection id of the latest packet.
     connection_id: Option<[u8; 8]>,
-    /// Whether a new connection may use the same remote address, so that `connection_id` must tell them apart.
+    /// Whether a new connection may share the remote address. If so, packets are matched by `connection_id`.
     is_shared: bool,
     /// The parts received so far, and the number of the next one.
     partial: Vec<u8>,
@@ -45,7 +45,8 @@ impl Detours {
         );
     }
 
-    /// Prepares for a new connection to `failed`. Returns `false` if the old one must send a packet first.
+    /// Allows a new connection to share the address `failed`. Returns `false` if the old connection's id is
+    /// not known yet, because that connection has not sent a packet on the detour.
     pub(super) fn share(&mut self, failed: SocketAddr) -> bool {
         self.0.get_mut(&failed).is_none_or(|detour| {
             detour.is_shared |= detour.connection_id.is_some();
@@ -69,7 +70,7 @@ impl Detours {
         (detour.connection_id == connection_id).then_some((detour.link, detour.through))
     }
 
-    /// Adds a part. After the last one, returns the packet and the address at which its connection expects it.
+    /// Adds a part. Once the packet is complete, returns it with its connection's original remote address.
     ///
     /// A packet whose parts arrive out of order is lost. QUIC rejects one that mixes parts of several packets.
     pub(super) fn reassemble(

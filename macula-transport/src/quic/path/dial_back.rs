@@ -1,7 +1,7 @@
-//! Finds out how peers see this node, and whether it receives unsolicited packets.
+//! Dial-back tests, which discover this node's external address and whether it receives unsolicited packets.
 //!
-//! The tester sends its packets from a new port, because its usual one passes through the existing NAT mapping.
-//! It sends them only to the IP address that the request came from, so it cannot be aimed at a third party.
+//! The tester sends from a new port, because packets from its listening port would match the existing NAT
+//! mapping. It sends only to the requester's IP address, so a test cannot target a third party.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -32,13 +32,13 @@ const PORTS_MAX: usize = 4;
 const ROUNDS: usize = 3;
 const ROUND_INTERVAL: Duration = Duration::from_millis(30);
 
-/// Time for which test packets are still expected after the answer that follows them.
+/// Time to wait for reordered test packets after the response has arrived.
 const REORDERING: Duration = Duration::from_millis(100);
 
-/// Pause after a test that got no answer.
+/// Retry delay after an unanswered test.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Rate at which one peer's reports of a new address make this node repeat its tests and dials.
+/// Per-peer rate limit for address change reports, each of which triggers new tests and dials.
 const REPORTED_MOVES: RateLimit = RateLimit::per(3, Duration::from_secs(60));
 
 impl Inner {
@@ -46,7 +46,7 @@ impl Inner {
         Distance::to(link.real_remote().ip(), &self.advertised_addrs.read().interfaces)
     }
 
-    /// Starts a test with the most distant of `legs` that would add information.
+    /// Starts a test with the most distant peer in `legs` whose result is still needed.
     pub(super) fn test_reachability(self: &Arc<Self>, legs: &[Arc<Link>]) {
         let now = self.config.clock.now();
         // A peer that had to tunnel to this node cannot send it UDP packets.
@@ -79,7 +79,7 @@ impl Inner {
             ports: ports.iter().map(|port| (*port).into()).collect(),
         };
         let answer = ask(link, FrameKind::PATH_DIAL_BACK, &request).await?;
-        // An answer that took a detour describes a path that no longer works.
+        // A response received over a detour describes the failed path.
         if link.path.is_replaced.load(Relaxed) {
             return None;
         }
@@ -91,8 +91,8 @@ impl Inner {
         let mut confirmed =
             first_distinct(arrived.filter(|port| ports.contains(port)).map(|port| (seen, port).into()));
         let own = self.advertised_addrs.read();
-        // Behind a load balancer, packets leave from another address than they arrive at. That address cannot
-        // be tested, so the configuration is trusted.
+        // Behind a load balancer, the inbound address differs from the outbound one and cannot be tested, so
+        // trust the configuration.
         if is_direct && confirmed.is_empty() && own.configured.iter().all(|addr| addr.ip() != seen) {
             confirmed.extend(own.configured.iter().filter(|addr| is_global(addr.ip())));
         }
@@ -123,10 +123,10 @@ impl Inner {
         Ok(())
     }
 
-    /// Moves a leg to the address that its connection has migrated to, and reports that address to the peer.
+    /// Updates a leg's address after connection migration, and reports the new address to the peer.
     ///
-    /// The peer must first answer a probe there. QUIC reports a new address before it has validated it, so a
-    /// member could otherwise direct relayed traffic at a third party.
+    /// The peer must first answer a probe at the new address. QUIC reports addresses before validating them,
+    /// so a member could otherwise direct relayed traffic at a third party.
     pub(super) fn follow_migration(self: &Arc<Self>, link: &Arc<Link>) {
         let Some(leg) = link.path.leg().filter(|_| link.path.kind == PathKind::Direct) else { return };
         let hop = hop_to(link.remote(), &link.connection);

@@ -1,4 +1,4 @@
-//! Replaces a connection whose path has failed, if the peer answers on another one.
+//! Failover to another path when a connection's path fails.
 //!
 //! The failed connection is not closed. Its packets follow the new path as a detour, so that its calls
 //! finish and its lanes are delivered in order.
@@ -16,12 +16,12 @@ use crate::quic::dial::DialTarget;
 use crate::quic::link::Link;
 use crate::quic::transport::Inner;
 
-/// How long other paths are probed, and the pause before they are probed again.
+/// Duration of a round of probes on other paths, and the delay between rounds.
 const PROBE_TIME: Duration = Duration::from_secs(2);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Minimum time that the current path has to recover once the peer has answered elsewhere. After an outage or
-/// a pause, all paths work again at the same time.
+/// Minimum grace period for the current path after the peer has answered on another. This avoids a needless
+/// failover after an outage or a pause, when all paths recover at once.
 const GRACE_MIN: Duration = Duration::from_millis(300);
 const GRACE_RTTS: u32 = 3;
 
@@ -58,7 +58,7 @@ impl Inner {
             events,
             Info,
             "path_failed",
-            "a path failed; using another",
+            "path failed; switching to another path",
             peer = link.id,
             path = new.path.kind
         );

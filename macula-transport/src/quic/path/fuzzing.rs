@@ -21,8 +21,8 @@ use super::socket::PathSocket;
 use super::{RelayConfig, Tunnel, is_virtual};
 use crate::TransportMetrics;
 
-/// The id of the node under test. The other numbers are the id, the leg token and the last byte of the
-/// address of a peer. Numbers that are not listed belong to strangers.
+/// The id of the node under test. Each constant below serves as a peer's id, leg token and last address byte.
+/// All other numbers are unknown hosts.
 const ME: u64 = 100;
 const ISSUER: u64 = 1;
 const MEMBER: u64 = 2;
@@ -110,7 +110,7 @@ fn has_leg(peer: u64) -> bool {
     (ISSUER..RELAYED).contains(&peer)
 }
 
-/// A packet that has left the node.
+/// A packet sent by the node.
 #[derive(Debug)]
 struct Sent {
     to: SocketAddr,

@@ -46,7 +46,7 @@ const CHAIN_MAX: usize = 4;
 const GUEST_TIME_MAX: Duration = Duration::from_secs(15);
 
 impl Inner {
-    /// Serves an applicant that asks to be introduced.
+    /// Handles an applicant's introduction request.
     pub(crate) async fn introduce(
         self: &Arc<Self>,
         connection: Connection,
@@ -96,7 +96,8 @@ impl Inner {
         let current = self.pool.lock().current(&issuer);
         let is_member = self.paths.members.lock().resolve(issuer.into()) == Some(issuer);
         if current.is_none() && is_member {
-            // The applicant tries again. A stranger must not be able to make this node wait for a dial.
+            // Dial in the background and let the applicant retry. An untrusted host must not be able to make
+            // this node wait for a dial.
             self.connect_in_background(DialTarget::OnBehalf(issuer), issuer);
         }
         let link = current.filter(|link| link.path.leg().is_some()).ok_or_else(unreachable)?;
@@ -107,7 +108,7 @@ impl Inner {
         ask(&link, FrameKind::PATH_INTRODUCE, &request).await.ok_or_else(unreachable)?.result
     }
 
-    /// Tells a relay whether this node would answer an applicant.
+    /// Reports to a relay whether this node would accept an applicant's request.
     pub(super) fn on_introduce(&self, request: &Frame) -> Result<(), Refusal> {
         let request: wire::PathIntroduce =
             request.header().map_err(|error| Refusal::Policy(error.to_string()))?;

@@ -24,9 +24,10 @@ pub(crate) struct LinkPath {
     pub(crate) kind: PathKind,
     /// Set if both ends support relaying.
     pub(super) token: Option<Token>,
-    /// The real address that the first packets went to: the peer's, or its relay's.
+    /// The real address used at connection setup: the peer's address, or its relay's.
     pub(crate) first_hop: SocketAddr,
-    /// Whether a connection on another path has taken over. Open streams may then take any time to finish.
+    /// Whether a connection on another path has replaced this one. If so, open streams have no drain
+    /// deadline.
     pub(crate) is_replaced: AtomicBool,
     /// Whether this node needs the connection even while it is idle.
     pub(super) is_held: AtomicBool,
@@ -59,7 +60,7 @@ pub(super) enum Reservation {
 }
 
 impl LinkPath {
-    /// `remote` is the peer's address in the TLS handshake.
+    /// Creates the path state. `remote` is the peer's address during the TLS handshake.
     pub(crate) fn new(
         paths: &Paths,
         connection: &Connection,
@@ -114,7 +115,8 @@ impl Inner {
         let is_on_other_path =
             |older: &Link| older.remote() != hop.addr || older.path.is_replaced.load(Relaxed);
         for older in older.iter().filter(|older| !older.is_closed() && is_on_other_path(older)) {
-            // The older path may have failed. A relayed one needs no detour, since it changes relays by itself.
+            // The older path may have failed. Relayed paths need no detour, because they fail over between
+            // relays.
             if let Some(token) = older.path.leg() {
                 let failed = older.remote();
                 socket.change_detours(|detours| detours.insert(failed, token, hop));

@@ -1,16 +1,16 @@
-//! What the membership has reported about the other members' networks.
+//! Network information about other members, as reported by the membership protocol.
 
 use std::collections::{BTreeSet, HashMap};
 
 use macula_proto::{IdPrefix, NetworkInfo, NodeId, Reachability};
 
-/// The live members. Its size is bounded by the membership's.
+/// The live members. Bounded by the size of the member list.
 #[derive(Debug, Default)]
 pub(super) struct Members {
     all: HashMap<IdPrefix, (NodeId, Option<NetworkInfo>)>,
     /// The public members that offer to relay.
     pub(super) public_relays: BTreeSet<NodeId>,
-    /// The members that run a release without relays.
+    /// Members whose version does not support relays.
     pub(super) legacy: BTreeSet<NodeId>,
 }
 
@@ -47,7 +47,7 @@ impl Members {
         self.info(id).is_some_and(NetworkInfo::is_private)
     }
 
-    /// Returns whether `id` is public without a NAT in front of it.
+    /// Returns whether `id` is public and not behind a NAT.
     pub(super) fn is_on_internet(&self, id: NodeId) -> bool {
         self.info(id).is_some_and(|info| info.reachability == Reachability::Public && info.site.is_none())
     }

@@ -6,10 +6,10 @@
 //!        └─────────── direct connection ───────────┘           replaces it after hole punching
 //! ```
 //!
-//! QUIC never sees a path change. Each path gets a connection of its own, with fresh congestion state, and the
-//! previous connection drains: `order` keeps the lanes in order, and open streams may finish.
+//! QUIC never sees a path change. Each path gets a separate connection with fresh congestion state, while the
+//! previous connection drains. The `order` module preserves lane ordering, and open streams may finish.
 //!
-//! | files | job |
+//! | Modules | Purpose |
 //! |---|---|
 //! | `packet`, `socket`, `table`, `virtual_addr`, `tunnel`, `detour`, `probe` | packets, below QUIC |
 //! | `verdicts`, `dial_back` | finding out whether this node is reachable |
@@ -110,7 +110,7 @@ impl Paths {
         })
     }
 
-    /// Returns the real address that packets for `addr` are sent to, which is fit for logs and errors.
+    /// Returns the real next-hop address for `addr`, for use in logs and errors.
     pub(super) fn next_hop(&self, addr: SocketAddr) -> SocketAddr {
         let next = match PathKind::of(addr) {
             PathKind::Direct => None,
@@ -120,8 +120,8 @@ impl Paths {
         next.map_or(addr, |next| self.next_hop(next))
     }
 
-    /// Returns whether a connection from `addr` may belong to `id`. A relayed peer must be the node that the
-    /// relay has named.
+    /// Returns whether a connection from `addr` may belong to `id`. A relayed peer must match the id that the
+    /// relay reported.
     pub(super) fn may_be_at(&self, id: NodeId, addr: SocketAddr) -> bool {
         PathKind::of(addr) != PathKind::Relayed || self.socket.table.lock().peer_at(addr) == Some(id.into())
     }

@@ -39,7 +39,7 @@ pub(crate) enum Header {
         leg: Token,
         from: IdPrefix,
     },
-    /// Reports that `leg` is unknown, or is used from another address than before.
+    /// Reports that `leg` is unknown, or that its source address has changed.
     Reset {
         leg: Token,
     },
@@ -136,8 +136,7 @@ impl Header {
     }
 }
 
-/// Consecutive packets in one buffer, as segmentation offload handles them. All but the last have `stride`
-/// bytes.
+/// Consecutive packets in one buffer, as used by segmentation offload. All but the last have `stride` bytes.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Batch<'a> {
     pub(super) bytes: &'a [u8],

@@ -1,4 +1,4 @@
-//! Whole transports behind modelled routers, on paused time.
+//! End-to-end tests of transports behind simulated routers, with paused time.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -75,7 +75,7 @@ impl Host {
 
     async fn send(&self, to: &Self, n: u32) {
         let mut frame = numbered(n, 2_000);
-        // Like the layers above, take a new lane when the old one closes.
+        // Reopen the lane when it closes, as higher layers do.
         loop {
             match self.transport.lane(to.id(), LaneId::DATA).await.unwrap().send(frame).await {
                 Err(crate::LaneError::Closed(unsent)) => frame = unsent,
@@ -84,7 +84,7 @@ impl Host {
         }
     }
 
-    /// Returns the time that a message takes to `to`.
+    /// Sends a message to `to` and returns its latency.
     async fn reaches(&self, to: &Self) -> Duration {
         let start = Instant::now();
         self.send(to, 7).await;

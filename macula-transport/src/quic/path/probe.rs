@@ -13,14 +13,14 @@ use super::packet::Header;
 use super::socket::PathSocket;
 use super::table::Hop;
 
-/// Interval before the first repetition of a probe. It doubles up to [`INTERVAL_MAX`].
+/// Initial probe retransmission interval. Doubles up to [`INTERVAL_MAX`].
 const INTERVAL_MIN: Duration = Duration::from_millis(50);
 const INTERVAL_MAX: Duration = Duration::from_millis(400);
 
 /// Maximum number of unread answers per nonce. Further ones are dropped.
 const ANSWERS_MAX: usize = 16;
 
-/// The tasks that wait for packets with a nonce.
+/// The tasks waiting for replies, keyed by nonce.
 #[derive(Debug, Default)]
 pub(super) struct Listeners(Mutex<HashMap<u64, mpsc::Sender<SocketAddr>>>);
 
@@ -32,7 +32,7 @@ impl Listeners {
     }
 }
 
-/// Sends probes with one nonce, and receives the addresses from which that nonce returns.
+/// Sends probes with one nonce, and receives the source addresses of matching replies.
 #[derive(Debug)]
 pub(super) struct Prober<'a> {
     socket: &'a PathSocket,

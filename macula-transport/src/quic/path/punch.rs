@@ -10,8 +10,9 @@
 //!      └─ the side with the less stable address dials the address that a probe came from
 //! ```
 //!
-//! No probe may reach a router before that router's own node has sent one. A Linux router without an input
-//! filter would record it as a connection to itself, and then give its node another external port.
+//! Each node must send a probe before the peer's probes reach its router. Otherwise, a Linux router without
+//! an input filter tracks the incoming probe as a connection to itself, and assigns the node a different
+//! external port.
 
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
@@ -36,12 +37,12 @@ use crate::{StreamRx as _, StreamTx as _};
 /// How long both sides send probes.
 const PROBE_TIME: Duration = Duration::from_secs(2);
 
-/// Maximum wait before an offer, and the interval at which its conditions are checked.
+/// Maximum time to prepare an offer, and the polling interval during that time.
 const PREPARE_TIME_MAX: Duration = Duration::from_secs(3);
 const PREPARE_POLL_INTERVAL: Duration = Duration::from_millis(25);
 
-/// Pause after the first failure. It must outlast the entries that the probes left in the routers, which
-/// earlier retries would keep alive. It doubles up to [`RETRY_MAX`].
+/// Initial retry delay, doubled up to [`RETRY_MAX`]. Must exceed the lifetime of the NAT entries created by
+/// the failed probes, because an earlier retry would refresh them.
 const RETRY_MIN: Duration = Duration::from_secs(65);
 const RETRY_MAX: Duration = Duration::from_secs(15 * 60);
 
@@ -74,7 +75,7 @@ impl fmt::Display for IndirectReason {
     }
 }
 
-/// The failed attempts with one peer.
+/// The history of failed hole punching attempts for one peer.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct PunchHistory {
     failures: u32,
@@ -89,7 +90,7 @@ impl PunchHistory {
     }
 }
 
-/// The obstacle in front of a node, in order of how unstable it makes the node's address.
+/// The kind of NAT or firewall in front of a node, ordered from most to least stable address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Nat {
     None = 0,
@@ -143,8 +144,8 @@ fn explain(own: Nat, peer: Nat) -> IndirectReason {
 }
 
 impl Inner {
-    /// Starts hole punching if it is due. Only the side that dialled `link` initiates. It learns of a change in
-    /// the other side's network from the membership.
+    /// Starts hole punching if it is due. Only the dialler of `link` initiates, and it relies on the
+    /// membership protocol to learn of changes in the peer's network.
     pub(super) fn punch_if_due(self: &Arc<Self>, link: &Arc<Link>) {
         let history = self.paths.punches.lock().get(&link.id).copied().unwrap_or_default();
         let is_due = link.dialled.is_some() && history.retry_at <= self.config.clock.now();
@@ -216,8 +217,8 @@ impl Inner {
         });
     }
 
-    /// Probes `targets`, and returns `Some` once a new connection has replaced `link`. QUIC survives a change
-    /// of the dialler's address but not of the listener's, so the less stable side `dials`.
+    /// Probes `targets`, and returns `Some` once a new connection has replaced `link`. `dials` is set on the
+    /// side with the less stable address, because QUIC only supports client migration.
     async fn connect_directly(
         self: &Arc<Self>,
         link: &Link,
@@ -237,8 +238,8 @@ impl Inner {
         (new.path.kind == PathKind::Direct).then_some(())
     }
 
-    /// Waits until this node knows its external address, and until the detours of the peer's failed
-    /// connections can tell their packets from those of a new connection to the same address.
+    /// Waits until this node's external address is known, and until the detours to `peer` can distinguish old
+    /// connections from a new connection to the same address.
     async fn prepare_punch(&self, peer: NodeId) {
         let is_ready = || {
             let links = self.pool.lock().with(&peer);

@@ -1,4 +1,4 @@
-//! Requests between the transports of two peers, each on a stream of its own.
+//! Transport-level requests between peers, one per stream.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use crate::quic::stream::{FrameReader, QuicRx, QuicTx, halves};
 use crate::quic::transport::Inner;
 use crate::{Refusal, ResetCode, StreamRx as _, StreamTx as _};
 
-/// Rate limit for one peer's requests, each of which may make this node send a few packets elsewhere.
+/// Per-peer request rate limit. Each request may cause this node to send a few packets to other addresses.
 const REQUESTS: RateLimit = RateLimit::new(10, Duration::from_secs(10));
 
 /// Timeout for a response.
@@ -85,8 +85,8 @@ impl Inner {
         mut tx: QuicTx,
         mut rx: QuicRx,
     ) {
-        // Strangers cause introductions, so those must not use up the peer's budget. The peer's own limit on
-        // handshakes bounds them.
+        // Introductions are triggered by non-members, so they do not count against the peer's budget. The
+        // peer's handshake rate limit bounds them.
         let is_limited = first.kind() != FrameKind::PATH_INTRODUCE;
         if is_limited && !link.path.state.lock().requests.try_acquire(REQUESTS, self.config.clock.now()) {
             return tx.reset(ResetCode::OVERLOADED);
@@ -110,7 +110,7 @@ impl Inner {
             && tx.send(answer).await.is_ok()
         {
             let _ = tx.finish();
-            // Read to the end, so that the requester is not told to stop.
+            // Read to the end, to avoid sending STOP_SENDING to the requester.
             let _ = timeout(TIMEOUT, rx.recv()).await;
         }
     }

@@ -1,7 +1,7 @@
-//! Chooses relays and keeps the connections to them open.
+//! Relay selection and reservations.
 //!
 //! A reservation only exempts a connection from the relay's idle timeout and pool limit. It lasts until the
-//! connection closes, which its holder allows once it no longer needs the relay.
+//! connection closes. The holder lets the connection close once the relay is no longer needed.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -31,20 +31,20 @@ use crate::{Refusal, TransportError};
 /// Number of relays of a private node. With two, traffic survives the loss of one without a new handshake.
 const RELAYS: usize = 2;
 
-/// Number of other peers that are tried as relays if the advertised ones do not lead to a node.
+/// Number of additional peers to try as relays if the advertised relays cannot reach a node.
 const GUESSES: usize = 3;
 
 /// Time after which a dial also tries peers that the target does not advertise as relays.
 const GUESS_AFTER: Duration = Duration::from_millis(300);
 
-/// Maximum number of members of older releases to which a private node stays connected, since they cannot
-/// reach it otherwise.
+/// Maximum number of legacy members that a private node stays connected to. Without relay support, these
+/// members have no other way to reach the node.
 const LEGACY_PEERS_MAX: usize = 32;
 
-/// Maximum number of reservations from one address in an open mesh, where identities are free.
+/// Maximum number of reservations per source address in an open mesh, where anyone can create identities.
 const OPEN_RESERVATIONS_PER_SOURCE_MAX: usize = 256;
 
-/// Pauses after a relay did not answer, and after it refused.
+/// Retry delays after a relay times out and after it refuses.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 const REFUSED_DELAY: Duration = Duration::from_secs(30);
 
@@ -89,9 +89,9 @@ impl RelayConfig {
 /// The relays that a dial may use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RelaySearch {
-    /// Only those that the peer advertises.
+    /// Only the relays that the peer advertises.
     Advertised,
-    /// Also any connected peer, which dials the target if necessary.
+    /// The advertised relays and any connected peer. The peer dials the target if necessary.
     Any,
 }
 
@@ -106,8 +106,8 @@ struct Candidate {
     rtt: Duration,
 }
 
-/// Returns the best [`RELAYS`] candidates. A current relay gives way only to one with a third less delay and
-/// at least 10 ms less, because every change is gossiped to the whole mesh.
+/// Returns the best [`RELAYS`] candidates. A current relay is replaced for latency only if the RTT improves
+/// by a third and by at least 10 ms, because every change is gossiped to the whole mesh.
 fn choose(mut candidates: Vec<Candidate>) -> Vec<NodeId> {
     candidates.sort_by_key(|it| {
         let advantage =
@@ -124,7 +124,7 @@ fn offers_relay(link: &Link) -> bool {
 }
 
 impl Inner {
-    /// Updates this node's relays, given the minimum distance that they must have.
+    /// Selects this node's relays from the peers at or beyond the given distance.
     pub(super) fn choose_relays(self: &Arc<Self>, legs: &[Arc<Link>], distance: Option<Distance>) {
         let Some(distance) = distance else { return self.paths.relays.lock().clear() };
         let current = self.paths.relays.lock().clone();
@@ -159,7 +159,7 @@ impl Inner {
         }
     }
 
-    /// Keeps the connections open that this node needs for being reached and for its relayed `links`.
+    /// Keeps open the legs that make this node reachable, and the legs that carry its relayed `links`.
     pub(super) fn hold_legs(self: &Arc<Self>, links: &[Arc<Link>], needs_relays: bool) {
         let mut relays: BTreeSet<NodeId> = self.paths.relays.lock().iter().copied().collect();
         for link in links.iter().filter(|link| link.path.kind == PathKind::Relayed) {
@@ -269,7 +269,7 @@ impl Inner {
         self.set_route(id, self.guess_relays(id), true)
     }
 
-    /// Makes the relays of `id` and `others` the candidates of its route.
+    /// Sets the route's candidates to `others` and the relays that `id` advertises.
     fn set_route(&self, id: NodeId, others: Vec<NodeId>, is_searching: bool) -> Option<SocketAddr> {
         let advertised = self.paths.members.lock().relays_of(id);
         let relays = advertised.into_iter().chain(others).filter(|relay| *relay != id);

@@ -1,4 +1,4 @@
-//! The socket that quinn sees. It passes direct packets through, and handles all others itself.
+//! The socket wrapper passed to quinn. Direct packets pass through, and all others are handled here.
 //!
 //! A direct packet costs one comparison and one atomic load, and is not copied.
 
@@ -27,20 +27,20 @@ use crate::TransportMetrics;
 use crate::metrics::Dropped;
 use crate::quic::endpoint::canonical;
 
-/// Maximum number of unwrapped batches that wait for quinn. Further ones are dropped and counted.
+/// Maximum number of decapsulated batches queued for quinn. Further batches are dropped and counted.
 const INBOX_MAX: usize = 2_048;
 
-/// Rate of the resets that dropped packets cause, and separately of the signals. Anyone can cause a reset,
-/// but only a peer can cause a signal.
+/// Rate limit for the resets and signals triggered by dropped packets. They have separate budgets, because
+/// any host can trigger a reset but only a peer can trigger a signal.
 const REACTIONS: RateLimit = RateLimit::new(200, Duration::from_secs(5));
 
-/// A condition that the socket cannot handle by itself. Signals are dropped while their queue is full, and
-/// their conditions are then noticed with a later packet or tick.
+/// An event that the socket passes to the upkeep task. Signals are dropped if the queue is full, in which
+/// case a later packet or tick detects the same condition.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Signal {
     /// One end of this leg has restarted or changed its address.
     CheckLeg(Token),
-    /// A peer has sent packets for this node, to which there is no leg.
+    /// A peer asked this relay to forward packets to the given node, but no leg to that node exists.
     Dial(IdPrefix),
     /// A tunnel has ended.
     TunnelClosed,
@@ -96,7 +96,8 @@ impl PathSocket {
         }
     }
 
-    /// Applies `change` to the detours. It must not call quinn, which holds a connection's lock while it sends.
+    /// Applies `change` to the detours. `change` must not call into quinn, which holds the connection lock
+    /// while sending.
     pub(super) fn change_detours<T>(&self, change: impl FnOnce(&mut Detours) -> T) -> T {
         let mut detours = self.detours.lock();
         let result = change(&mut detours);
@@ -147,7 +148,7 @@ impl PathSocket {
         }
     }
 
-    /// Handles packets that are not all plain QUIC. Those meant for quinn are queued in the inbox.
+    /// Handles a batch that contains non-QUIC packets. Packets for quinn are queued in the inbox.
     pub(super) fn receive(&self, from: Hop, batch: Batch<'_>) {
         for (header, run) in batch.runs() {
             match header {
@@ -293,7 +294,7 @@ impl AsyncUdpSocket for PathSocket {
         buffers: &mut [IoSliceMut<'_>],
         metas: &mut [RecvMeta],
     ) -> Poll<io::Result<usize>> {
-        // Half of the buffers are left to the socket, so that tunnels cannot starve it.
+        // Reserve half of the buffers for the UDP socket, so that tunnels cannot starve it.
         let share = buffers.len().div_ceil(2);
         let queued = self.dequeue(cx, &mut buffers[..share], metas);
         let buffers = &mut buffers[queued..];

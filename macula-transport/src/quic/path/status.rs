@@ -1,4 +1,4 @@
-//! The transport's public interface for paths.
+//! Public methods for inspecting peer paths and reachability, and for supplying member and address updates.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -12,14 +12,14 @@ use crate::quic::endpoint::canonical;
 use crate::quic::interfaces::is_global;
 use crate::quic::transport::{Inner, QuicTransport};
 
-/// Time for which a dropped packet sets [`NetworkStatus::is_relay_throttled`].
+/// How long [`NetworkStatus::is_relay_throttled`] stays set after a packet is dropped.
 const THROTTLED_FOR: Duration = Duration::from_secs(60);
 
 /// The path to a connected peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct PeerPath {
-    /// The way in which packets travel.
+    /// Whether the path is direct, relayed or tunnelled.
     pub kind: PathKind,
     /// The member that forwards the packets, if the path is relayed.
     pub relay: Option<NodeId>,
@@ -36,7 +36,7 @@ impl PeerPath {
     }
 }
 
-/// This node's position in the network.
+/// This node's reachability and relay status.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct NetworkStatus {
@@ -44,9 +44,9 @@ pub struct NetworkStatus {
     pub info: NetworkInfo,
     /// The relays through which the node can be reached.
     pub relays: Vec<NodeId>,
-    /// The addresses that peers see the node's UDP packets come from.
+    /// The source addresses of this node's UDP packets, as observed by peers.
     pub observed: Vec<SocketAddr>,
-    /// Whether the node reaches the outside only through tunnels.
+    /// Whether the node can reach other networks only through tunnels.
     pub is_udp_blocked: bool,
     /// Number of nodes that use this node as a relay.
     pub reservations: usize,
@@ -72,7 +72,7 @@ impl QuicTransport {
         })
     }
 
-    /// Returns this node's position in the network.
+    /// Returns this node's reachability and relay status.
     pub fn network(&self) -> NetworkStatus {
         let inner = &self.inner;
         let info = inner.paths.info.borrow().clone();
@@ -96,8 +96,8 @@ impl QuicTransport {
         self.inner.paths.info.subscribe()
     }
 
-    /// Records a live member and the information that it publishes, or `None` if it runs a release without
-    /// relays. Call [`forget_member`](Self::forget_member) when it dies or leaves.
+    /// Records a live member and its published network information, which is `None` if its version does not
+    /// support relays. Call [`forget_member`](Self::forget_member) when the member dies or leaves.
     pub fn learn_member(&self, id: NodeId, info: Option<NetworkInfo>) {
         let paths = &self.inner.paths;
         if id == self.inner.id() {
@@ -143,8 +143,9 @@ impl QuicTransport {
         }
     }
 
-    /// Returns the addresses to pass to [`ask_issuer`](crate::ask_issuer) for `issuer`, which may be this node:
-    /// its public addresses, then those of members that can relay to it, then its private ones.
+    /// Returns the addresses to pass to [`ask_issuer`](crate::ask_issuer) for `issuer`, which may be this
+    /// node. The issuer's public addresses come first, then its relays' addresses, then its private
+    /// addresses.
     pub fn issuer_addrs(&self, issuer: NodeId) -> Vec<SocketAddr> {
         let inner = &self.inner;
         let own = if issuer == inner.id() {
@@ -196,8 +197,8 @@ impl Inner {
         self.paths.members.lock().is_private(id)
     }
 
-    /// Returns whether it is worth sending to an address of a peer that may be private. A public node leaves
-    /// out foreign private ranges, since hosting providers treat packets for them as port scans.
+    /// Returns whether to try an address of a possibly private peer. A public node skips private ranges
+    /// outside its own network, because hosting providers treat such packets as port scans.
     pub(crate) fn may_lead_to_private(&self, addr: SocketAddr) -> bool {
         let is_public = self.paths.info.borrow().reachability == Reachability::Public;
         let own = self.advertised_addrs.read();

@@ -29,7 +29,7 @@ const NEW_ROUTES: RateLimit = RateLimit::new(100, Duration::from_secs(20));
 /// Rate at which a guest's bytes are forwarded, which is enough for a certificate request.
 const GUEST_RATE: RateLimit = RateLimit::new(16 * 1024, Duration::from_secs(2));
 
-/// The next node on a packet's way.
+/// The next hop of a packet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Hop {
     pub(crate) addr: SocketAddr,
@@ -44,7 +44,7 @@ impl From<SocketAddr> for Hop {
     }
 }
 
-/// The byte rates that a relay grants.
+/// A relay's bandwidth limits.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RelayRates {
     pub(crate) per_node: RateLimit,
@@ -84,12 +84,12 @@ struct Route {
     via: Option<IdPrefix>,
     /// The relays to try while `via` is unknown or silent.
     candidates: Vec<IdPrefix>,
-    /// Whether the route is not known to work. Otherwise, only a candidate may become `via`, since any
+    /// Whether the route is unconfirmed. Once it is confirmed, only a candidate may become `via`, because any
     /// connected member can claim to deliver the peer's packets.
     is_searching: bool,
     /// When a packet last arrived through `via`.
     heard_at: Timestamp,
-    /// When the first packet was sent that no packet from the peer has followed.
+    /// Send time of the oldest unanswered packet.
     unanswered_since: Option<Timestamp>,
     used_at: Timestamp,
 }
@@ -101,7 +101,7 @@ pub(crate) struct Table {
     /// The limits for forwarding, or `None` if this node does not relay.
     pub(super) rates: Option<RelayRates>,
     forwarded: RateLimiter,
-    /// When a member's packet last exceeded one of the rates.
+    /// When a member's packet last exceeded a rate limit.
     pub(super) throttled_at: Option<Timestamp>,
     legs: HashMap<Token, Leg>,
     /// The newest leg to each peer.
@@ -158,7 +158,8 @@ impl Table {
         self.legs.get_mut(&token).is_some_and(|leg| std::mem::take(&mut leg.is_used))
     }
 
-    /// Decides where a relay sends `bytes` bytes that arrived from `from` with a [`Header::Forward`].
+    /// Routes a [`Header::Forward`] packet received from `from`, and returns the next hop and the new header.
+    /// `bytes` is charged to the relay's rate limits.
     pub(super) fn forward(
         &mut self,
         token: Token,
@@ -202,7 +203,7 @@ impl Table {
         now: Timestamp,
     ) -> Result<SocketAddr, Rejected> {
         let is_new = !self.routes.contains_key(&source);
-        // If the two ends use different relays, the one with the greater id gives way first.
+        // If the two ends use different relays, the end with the greater id switches first.
         let hysteresis = if self.me > source { SILENT_AFTER / 2 } else { SILENT_AFTER };
         let leg = self.leg_from(token, from)?;
         if leg.only.is_some() {

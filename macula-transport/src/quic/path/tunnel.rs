@@ -94,7 +94,7 @@ struct Pipe {
     is_used: bool,
 }
 
-/// The open tunnels, by their virtual addresses.
+/// The open tunnels, keyed by virtual address.
 #[derive(Debug)]
 pub(super) struct Tunnels {
     open: HashMap<SocketAddr, Pipe>,

@@ -21,13 +21,14 @@ use crate::quic::transport::Inner;
 
 const TICK: Duration = Duration::from_secs(1);
 
-/// Delay between a change and the review that follows, so that a burst of changes causes one review.
+/// Debounce delay, so that a burst of changes triggers only one review of the paths.
 const COALESCE: Duration = Duration::from_millis(10);
 
 /// Interval between checks of the machine's addresses.
 const INTERFACES_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Longest silence on a connection through a NAT. Many NATs drop a mapping after 30 s, and some after 25 s.
+/// Keep-alive interval for connections through a NAT. Many NATs drop a mapping after 30 s, and some after 25
+/// s.
 const NAT_KEEP_ALIVE: Duration = Duration::from_secs(20);
 
 /// A background job. At most one of each runs at a time.
@@ -123,7 +124,7 @@ impl Inner {
         }
     }
 
-    /// Repeats everything that depends on this node's addresses.
+    /// Restarts all work that depends on this node's addresses.
     pub(super) fn on_network_change(&self) {
         self.paths.verdicts.lock().invalidate();
         self.paths.punches.lock().values_mut().for_each(|history| history.retry_at = Timestamp::ZERO);
@@ -173,7 +174,7 @@ impl Inner {
         let is_open = self.credentials.trust().is_open();
         let mut table = self.paths.socket.table.lock();
         table.expire_routes(now, |addr| addrs.contains(&addr));
-        // A mesh can be closed while its nodes are running.
+        // An open mesh can become a closed mesh at runtime.
         table.rates = self.config.is_relay().then(|| self.config.relay.rates(is_open));
     }
 
@@ -214,7 +215,7 @@ impl Inner {
 
 fn keep_mapping_alive(link: &Arc<Link>, now: Timestamp) {
     let mut state = link.path.state.lock();
-    // A relayed link has no mapping of its own.
+    // A relayed link has no NAT mapping to keep alive.
     if link.path.kind != PathKind::Relayed
         && now.since(state.pinged_at.max(link.last_used())) >= NAT_KEEP_ALIVE
     {

@@ -12,13 +12,14 @@ use crate::quic::advertised_addrs::first_distinct;
 use crate::quic::handshake_limit::source;
 use crate::quic::interfaces::{Interfaces, is_global};
 
-/// Number of testers that are enough.
+/// Number of testers after which no further tests are requested.
 const TESTERS: usize = 3;
 
-/// Age at which a test is repeated. Its result counts for as long again, unless a newer one replaces it.
+/// Age at which a test is repeated. A result stays valid for twice this time, unless a newer result replaces
+/// it.
 const REFRESH_AFTER: Duration = Duration::from_secs(600);
 
-/// How far away a peer is.
+/// A peer's topological distance from this node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Distance {
     #[default]
@@ -48,7 +49,7 @@ pub(super) struct Verdict {
     pub(super) is_translated: bool,
     /// The addresses at which a test packet arrived.
     pub(super) confirmed: Vec<SocketAddr>,
-    /// When the test was made, or `None` if the network has changed since.
+    /// Time of the test, or `None` if the network has changed since.
     pub(super) at: Option<Timestamp>,
 }
 
@@ -66,7 +67,7 @@ pub(super) struct Conclusion {
     /// The external addresses to advertise.
     pub(super) confirmed: Vec<SocketAddr>,
     /// The minimum distance of this node's relays, or `None` if it needs none. A public node behind a NAT
-    /// also has relays, because some NATs admit a test packet only from a host that they already know.
+    /// also uses relays, because some NATs accept test packets only from previously contacted hosts.
     pub(super) relays_at: Option<Distance>,
 }
 
@@ -109,7 +110,8 @@ impl Verdicts {
             Reachability::Local
         };
         let translated = || counted().filter(|verdict| verdict.is_translated);
-        // On a dual-stack network, all nodes must name their site by the same family. IPv4 is preferred.
+        // On a dual-stack network, all nodes must identify their site by the same address family, so prefer
+        // IPv4.
         let behind = counted().filter(|it| it.is_translated || reachability == Reachability::Private);
         Conclusion {
             reachability,

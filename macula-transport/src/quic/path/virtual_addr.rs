@@ -9,13 +9,13 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 /// Number of addresses for each kind of path: half of 0.0.0.0/8.
 const RANGE: u32 = 1 << 23;
 
-/// The way in which a connection's packets travel.
+/// The kind of path that a connection uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum PathKind {
     /// Over UDP between the two nodes.
     Direct,
-    /// Through another member, which cannot read them.
+    /// Through another member, which cannot decrypt the traffic.
     Relayed,
     /// Over TCP between the two nodes.
     Tunnelled,
@@ -53,7 +53,7 @@ pub(crate) const fn is_virtual(addr: SocketAddr) -> bool {
     !matches!(PathKind::of(addr), PathKind::Direct)
 }
 
-/// Assigns the addresses for one kind of path in turn, so that a released address is not reused soon.
+/// A round-robin address allocator for one kind of path. Delays the reuse of released addresses.
 #[derive(Debug)]
 pub(super) struct VirtualAddrs {
     base: u32,
@@ -65,7 +65,7 @@ impl VirtualAddrs {
         Self { base: if kind == PathKind::Tunnelled { RANGE } else { 0 }, last: 0 }
     }
 
-    /// Returns the next address that is not taken. The caller must keep fewer than millions in use.
+    /// Returns the next free address. The caller must keep the number in use well below [`RANGE`].
     pub(super) fn next(&mut self, is_taken: impl Fn(&SocketAddr) -> bool) -> SocketAddr {
         loop {
             self.last = self.last % (RANGE - 1) + 1;
