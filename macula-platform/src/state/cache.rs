@@ -27,7 +27,7 @@ const UNUSED_MAX: Duration = Duration::from_secs(30 * 86_400);
 /// traffic of a subscriber whose topics do not all fit.
 const PROTECTED_FOR: Duration = Duration::from_secs(86_400);
 
-/// How long an object without content stays listed, since a replica may yet send it.
+/// How long an empty object stays cached, in case a replica still sends its content.
 const EMPTY_MAX: Duration = Duration::from_secs(60);
 
 /// The most recently used objects of a realm.

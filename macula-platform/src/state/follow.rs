@@ -69,7 +69,7 @@ pub(crate) struct Following {
     is_caught_up: bool,
     /// Whether a replica with a complete copy of the shard has responded.
     has_complete_answer: bool,
-    /// Number of requests that got no response, since such a replica last responded.
+    /// Number of unanswered requests since the last response from a replica with a complete copy.
     failures: usize,
     /// Number of replicas tried so far.
     tried: usize,
@@ -273,7 +273,8 @@ impl Replica {
             } else if own != digest {
                 self.send_object(from, &id, digest != 0);
             }
-            // If the peer wrongly takes this node for a replica, follow the object and relay its updates.
+            // If the peer wrongly assumes that this node is a replica, follow the object and relay its
+            // updates.
             self.keep_track(now, &id);
             let status = FollowStatus { is_complete: self.is_complete(id.shard()), is_same: own == digest };
             self.send(from, Message::Followed(vec![(id, status)]));

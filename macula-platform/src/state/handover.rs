@@ -94,7 +94,7 @@ pub(crate) struct Handover {
 /// The state of the transfer to one successor.
 #[derive(Debug, Default)]
 struct Transfer {
-    /// The shards that the peer is to receive.
+    /// The shards assigned to the peer.
     assigned: BTreeSet<Shard>,
     /// The assigned shards that have been compared. The peer has all their objects except those in
     /// `unconfirmed`.

@@ -26,7 +26,7 @@ pub(crate) const SUPERSEDES_ALL: Generation = Generation(1);
 /// Maximum size of a value received from a peer, in bytes. It leaves space for the proof of a sealed value.
 const RECEIVED_BYTES_MAX: usize = 2 * VALUE_BYTES_MAX;
 
-/// Size in bytes up to which an expired value is too small to be worth freeing.
+/// Expired values of at most this many bytes are not worth freeing.
 const SHORT: usize = 512;
 
 /// The latest value and its stamp.

@@ -61,8 +61,8 @@ const HELD_MAX: usize = 1_000;
 /// Maximum total size of the deferred deltas, in bytes.
 const HELD_BYTES_MAX: usize = 4 << 20;
 
-/// Returns the size up to which a delta is accepted despite the memory limit. Counters and sealed values
-/// carry more metadata than other kinds.
+/// Returns the maximum delta size that is exempt from the memory limit. Counters and sealed values carry more
+/// metadata than other kinds.
 const fn small_delta_bytes(kind: Kind) -> usize {
     match kind {
         Kind::Sealed | Kind::Counter => 1_024,

@@ -362,7 +362,7 @@ impl StateFile {
         let hint = match kind {
             _ if is_full(cause) => FREE_SPACE_HINT,
             Some(ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem) => {
-                ": give the node's user read and write access to it, and the node continues by itself"
+                ": give the node's user read and write access to it, and the node will resume automatically"
             }
             _ => "",
         };

@@ -263,7 +263,7 @@ fn saving_resumes_without_loss_after_a_full_disk() {
     for number in 0..3 {
         insert(&mut table, format!("{number}"));
         let refusal = save(&store, &mut table).unwrap_err();
-        assert!(refusal.to_string().ends_with("the node continues by itself"), "{refusal}");
+        assert!(refusal.to_string().ends_with("will resume automatically"), "{refusal}");
     }
     assert!(!store.is_lost());
     disk.set_room(1 << 30);

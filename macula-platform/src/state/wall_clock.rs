@@ -1,4 +1,4 @@
-//! Limits the damage from a wall clock that is or was wrong.
+//! Mitigations for wall clock errors.
 //!
 //! | Fault | Mitigation |
 //! |---|---|

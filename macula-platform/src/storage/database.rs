@@ -12,7 +12,8 @@ const RESIDENT_CACHE_BYTES: usize = 4 << 20;
 const EIO: i32 = 5;
 
 /// Appended to errors that are caused by a full disk.
-pub(crate) const FREE_SPACE_HINT: &str = ": free some space on that disk, and the node continues by itself";
+pub(crate) const FREE_SPACE_HINT: &str = ": free some space on that disk, and the node will resume \
+                                          automatically";
 
 /// Returns a builder for a database that is loaded into memory in full when it is opened.
 ///

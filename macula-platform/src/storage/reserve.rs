@@ -12,8 +12,8 @@ use super::file;
 /// Suffix of the reserve file.
 const RESERVE_SUFFIX: &str = ".reserve";
 
-/// The reserve is enlarged by the database's size divided by this number. Deleting a large log needs the
-/// extra space to record the freed pages.
+/// Divisor of the database size that gives the extra reserve space. Deleting a large log needs the extra
+/// space to record the freed pages.
 const DATABASE_SIZE_DIVISOR: u64 = 512;
 
 /// Disk space that can be reserved and released.

@@ -175,7 +175,7 @@ fn failure_report_shows_where_the_search_stopped() {
     let stuck = &failure.stuck;
     assert_eq!((stuck.done, stuck.state, stuck.undecided), (2, Some(2), false), "{failure}");
     let text = failure.to_string();
-    assert!(text.contains("an order of 2 of 5 operations is the longest"), "{text}");
+    assert!(text.contains("the longest linearization has 2 of 5 operations"), "{text}");
     assert!(text.contains("▶ process 2 at 4: Read → Value(Some(1)) at 6"), "{text}");
     assert!(!text.contains("Write(3)"), "later operations must be omitted: {text}");
 }

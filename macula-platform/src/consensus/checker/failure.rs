@@ -59,12 +59,12 @@ impl<K: fmt::Debug, M: Model> fmt::Display for Failure<K, M> {
         let all = self.operations.len();
         writeln!(
             f,
-            "key {:?} is {verdict}: an order of {done} of {all} operations is the longest",
+            "key {:?} is {verdict}: the longest linearization has {done} of {all} operations",
             self.key
         )?;
-        self.list(f, "the end of that order:", last_done)?;
-        writeln!(f, "the state after it: {state:?}")?;
-        self.list(f, "none of these can be next:", window)
+        self.list(f, "last operations of the longest linearization:", last_done)?;
+        writeln!(f, "resulting state: {state:?}")?;
+        self.list(f, "operations that cannot be linearized next:", window)
     }
 }
 

@@ -27,7 +27,7 @@ pub enum Overlap {
     #[error("leases overlap: {0:?} and {1:?}")]
     Both(Interval, Interval),
     /// The later interval does not have a larger token.
-    #[error("the token does not grow: {0:?}, and then {1:?}")]
+    #[error("fencing token did not increase: {0:?} is followed by {1:?}")]
     Token(Interval, Interval),
 }
 

@@ -47,8 +47,8 @@ pub enum CoordinationError {
     /// Entries that were already read are gone, because the log was deleted or its group was recovered or
     /// abandoned.
     #[error(
-        "log `{log}` has been replaced: it was deleted, or its group was recovered or abandoned. Entries from offset {from} on are gone, \
-         and others may be in their place (epoch {epoch})"
+        "log `{log}` has been replaced: it was deleted, or its group was recovered or abandoned. Entries \
+         from offset {from} on are gone, and their offsets may have been reused (epoch {epoch})"
     )]
     LogRewound {
         /// The log.
@@ -77,13 +77,13 @@ pub enum CoordinationError {
     #[error("this node is not in realm `{0}`")]
     NotInRealm(Realm),
     /// This node has left the mesh and cannot use groups until it rejoins.
-    #[error("this node has left the mesh, and with it the group of realm `{0}`")]
+    #[error("this node has left the mesh and the group of realm `{0}`")]
     Left(Realm),
     /// This node is not a member of the group.
     #[error("this node is not a member of a group of realm `{0}`")]
     NoMember(Realm),
     /// Coordination has stopped because the node is shutting down or its store failed.
-    #[error("coordination does not run on this node: {0}")]
+    #[error("coordination is not running on this node: {0}")]
     Stopped(String),
     /// The local store failed.
     #[error(transparent)]

@@ -154,7 +154,7 @@ async fn unconfirmed_change_is_reported_as_pending() {
     }
     let error = asked.await.unwrap().unwrap_err().to_string();
     assert!(
-        error.contains("may still make the change") && error.contains("2 of its 3 voters are silent"),
+        error.contains("may still apply the change") && error.contains("2 of its 3 voters are silent"),
         "{error}"
     );
 }

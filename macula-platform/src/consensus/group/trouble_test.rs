@@ -25,7 +25,7 @@ async fn full_disk_is_reported_and_service_resumes() {
     // Fill the disk again, this time while the group is running.
     disk.set_faults(full(true));
     let refused = mesh.log(0).append("second").await.unwrap_err().to_string();
-    assert!(refused.contains("a fault that was asked for"), "{refused}");
+    assert!(refused.contains("fault injected by the test"), "{refused}");
     disk.set_faults(full(false));
     mesh.log(0).append("third").await.unwrap();
 }
@@ -107,7 +107,7 @@ fn full_disk_is_recognized_by_os_error() {
     let failed = |cause: &str| crate::consensus::StoreError::Failed(cause.into());
     let full = failed(&std::io::Error::from_raw_os_error(28).to_string());
     assert!(full.is_full() && full.to_string().contains("free some space on that disk"), "{full}");
-    for other in ["Input/output error (os error 5)", "a fault that was asked for", "(os error x)"] {
+    for other in ["Input/output error (os error 5)", "fault injected by the test", "(os error x)"] {
         assert!(!failed(other).is_full() && failed(other).to_string().ends_with(other));
     }
 }

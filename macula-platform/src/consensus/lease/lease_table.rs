@@ -63,9 +63,9 @@ pub enum LeaseTableEffect {
 /// Call [`on_timeout`](Self::on_timeout) at [`deadline`](Self::deadline). A keep-alive costs one map lookup.
 /// A session's timer is moved only when it fires early.
 ///
-/// Time counts against a session only while the table could have received keep-alives. If the process was
-/// paused, the table notices the late timer and ignores almost all of the delay, so a live session has at
-/// least a fifth of its TTL left to renew.
+/// A session's TTL elapses only while the table can receive keep-alives. If the process was paused, the table
+/// notices the late timer and ignores almost all of the delay, so a live session has at least a fifth of its
+/// TTL left to renew.
 #[derive(Debug, Default)]
 pub struct LeaseTable {
     serving: Option<Serving>,

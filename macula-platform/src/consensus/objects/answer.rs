@@ -93,7 +93,7 @@ pub enum Ended {
 #[non_exhaustive]
 pub enum Refusal {
     /// The session was closed, has expired or never existed.
-    #[error("session {0} is not open: it was closed, or no keep-alive came in time")]
+    #[error("session {0} is not open: it was closed, or no keep-alive arrived in time")]
     SessionUnknown(SessionId),
     /// The session belongs to another node.
     #[error("session {0} belongs to another node")]
@@ -137,19 +137,20 @@ pub enum Refusal {
     LogUnknown,
     /// The writer was evicted or its log was deleted. The outcome of its last append is unknown.
     #[error(
-        "the log has forgotten writer {0}, whose last append may or may not have been made: read the log's end, and open a new writer"
+        "the log no longer tracks writer {0}, and the outcome of its last append is unknown: read the end \
+         of the log and open a new writer"
     )]
     WriterUnknown(WriterId),
     /// The writer belongs to another node.
     #[error("writer {0} belongs to another node")]
     WriterForeign(WriterId),
     /// The append skips a sequence number.
-    #[error("the writer's next append is number {}, not a later one", .expected.0)]
+    #[error("sequence gap: the writer's next append must be number {}", .expected.0)]
     SequenceGap {
         /// The next valid sequence number.
         expected: WriterSequence,
     },
-    /// The append is a duplicate of one older than the writer's latest, so its offsets are no longer known.
+    /// The append duplicates an earlier one. Offsets are retained only for the writer's latest append.
     #[error("the append is a duplicate: the writer's latest append is number {}", .last.0)]
     SequenceOver {
         /// The writer's latest sequence number.
@@ -167,7 +168,8 @@ pub enum Refusal {
     },
     /// Not all members support the request.
     #[error(
-        "the group uses version {present}, and this needs version {needed}: update all members of the group, and it switches by itself"
+        "the group uses version {present}, but this request needs version {needed}: update all members of \
+         the group, and it will upgrade automatically"
     )]
     Version {
         /// The first group version that supports the request.
@@ -176,10 +178,10 @@ pub enum Refusal {
         present: GroupVersion,
     },
     /// The new epoch is not larger than the current one.
-    #[error("the epoch is {0} already, and only grows")]
+    #[error("the new epoch must be greater than the current epoch {0}")]
     EpochPast(Epoch),
     /// The command's index is not larger than the previous one in this epoch.
-    #[error("a command at index {given}, after the one at index {last}: raise the epoch first")]
+    #[error("command index {given} is not greater than the last index {last}: raise the epoch first")]
     IndexPast {
         /// The command's index.
         given: super::LogIndex,

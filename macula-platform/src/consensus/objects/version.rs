@@ -44,8 +44,8 @@ impl fmt::Display for GroupVersion {
 /// Stand-in limits that represent "unlimited" in version 1, which has no unlimited logs.
 pub(super) const UNLIMITED: Retention = Retention { entries: 1_000_000, bytes: 64 << 20, age: None };
 
-/// Larger stand-in limits, for a long log in a group that cannot be upgraded. They are as large as version 1
-/// allows if several logs are to use them.
+/// Larger stand-in limits, for a long log in a group that cannot be upgraded. These are the largest values at
+/// which several logs still fit within version 1's limits.
 const UNLIMITED_LONG: Retention = Retention { entries: 100_000_000, bytes: (4 << 30) - 1, age: None };
 
 /// An unlimited log counts as long once it reaches `1 / LONG_LOG_DIVISOR` of its stand-in limits.

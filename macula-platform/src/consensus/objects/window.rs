@@ -17,7 +17,7 @@ const WORDS_MAX: usize = 64;
 pub(super) struct RequestWindow {
     /// First id covered by `seen`, a multiple of 64.
     from: u64,
-    /// For ids below this, it is unknown whether they were seen. All ids in `late..from` have been seen.
+    /// Ids below this are no longer tracked. All ids in `late..from` have been seen.
     late: u64,
     /// Bitmap starting at `from`. The first word is never full, and the last is never empty.
     seen: VecDeque<u64>,

@@ -66,8 +66,8 @@ impl<'l, T: Transport, S: LogStore, I: Stream<Item = Request> + Send + Unpin + '
         let limit = self.link.append_timeout();
         loop {
             let count = self.unanswered.len();
-            // Leave a draining connection once its responses are in, so that the appends stay in order. The
-            // next append opens a stream on the new connection.
+            // Switch away from a draining connection only after all responses have arrived, to keep appends
+            // in order. The next append opens a stream on the new connection.
             let draining = self.stream.as_ref().map(|(tx, _)| tx.draining());
             let is_draining = draining.as_ref().is_some_and(CancellationToken::is_cancelled);
             if is_draining && count == 0 {

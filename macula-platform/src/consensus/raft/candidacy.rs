@@ -165,8 +165,8 @@ impl ElectionState {
         self.state.lock().claims = claims;
     }
 
-    /// Returns whether a log that ends at `last` covers all reported commits. A candidate whose log does not
-    /// may not be elected.
+    /// Returns whether a log that ends at `last` covers all reported commits. This is required for a
+    /// candidate to be elected.
     pub(super) fn may_lead(&self, last: Option<Position>) -> bool {
         self.state.lock().claims.iter().filter(|claim| claim.counts()).all(|claim| last >= Some(claim.at))
     }

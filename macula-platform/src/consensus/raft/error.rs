@@ -23,13 +23,13 @@ pub enum GroupError {
     #[error("a majority of the voters did not answer")]
     NoQuorum,
     /// The membership change is invalid, or another one is in progress.
-    #[error("this change of the members is not possible: {0}")]
+    #[error("cannot change the membership: {0}")]
     Members(String),
     /// The group has already been founded.
-    #[error("the group exists already")]
+    #[error("the group already exists")]
     Founded,
     /// This member has stopped because its disk failed or it is shutting down.
-    #[error("this node no longer takes part in the group: {0}")]
+    #[error("this node no longer participates in the group: {0}")]
     Stopped(String),
     /// The local store failed.
     #[error(transparent)]

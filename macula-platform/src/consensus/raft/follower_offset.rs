@@ -1,4 +1,5 @@
-//! Finds out which application log entries a follower already has, so that a snapshot transfer can skip them.
+//! Determines which application log entries a follower already has, so that a snapshot transfer can skip
+//! them.
 //!
 //! ```text
 //! leader ── RAFT_HELD: which of offsets 0..70,000? ──▶ follower
@@ -36,7 +37,7 @@ const PAGE_BYTES: usize = 256 * 1024;
 /// Timeout for the follower's next progress report.
 const PAGE_MAX: Duration = Duration::from_secs(30);
 
-/// Asks a follower for the offset up to which it has `log` without gaps. Returns `None` if the follower does
+/// Asks a follower for the end offset of its contiguous prefix of `log`. Returns `None` if the follower does
 /// not answer.
 pub(super) async fn fetch<T: Transport>(
     transport: &T,

@@ -53,8 +53,8 @@ impl Timing {
         (self.heartbeat * MISSED_HEARTBEATS_MAX).max(self.election_timeout)
     }
 
-    /// Returns the shortest session that can be renewed in time at the distance that this timing was
-    /// [stretched](Self::stretched) for. A renewal takes up to four round trips.
+    /// Returns the shortest session TTL that can be renewed in time, given the round-trip time used to
+    /// [stretch](Self::stretched) this timing. A renewal takes up to four round trips.
     pub(crate) fn session_ttl_min(self) -> Duration {
         self.lease() * 2
     }
@@ -405,7 +405,7 @@ impl<S: LogStore> Group<S> {
         // After a leader change midway, the joint configuration stays until a leader completes it.
         if self.status().is_changing {
             return Err(GroupError::Members(
-                "the change is not complete: both the old and the new voters decide".into(),
+                "the change is incomplete: the group is still in a joint configuration".into(),
             ));
         }
         Ok(())

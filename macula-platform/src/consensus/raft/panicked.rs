@@ -10,7 +10,7 @@ use crate::consensus::{GroupId, LogStore};
 
 /// A panic of the engine, with the time at which it was noticed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the Raft engine of its group panicked: the log says where. Please report it")]
+#[error("the group's Raft engine panicked: see the log for details, and please report this bug")]
 pub(crate) struct Panicked {
     pub(crate) at: Instant,
 }

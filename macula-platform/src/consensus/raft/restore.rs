@@ -46,7 +46,7 @@ impl<S: LogStore> State<S> {
         Ok(state)
     }
 
-    /// Removes the remains of an incomplete snapshot. Avoids empty writes, since the disk may be full.
+    /// Removes data left by an incomplete snapshot. Avoids empty writes, since the disk may be full.
     fn clean_up(&self) -> Result<(), StoreError> {
         let mut writes = Vec::new();
         for write in leftovers(&*self.store, self.group, &self.view.objects.read())? {

@@ -35,7 +35,7 @@ pub(crate) enum ServeError {
     Store(#[from] StoreError),
     #[error("this member has stopped: {0}")]
     Stopped(String),
-    #[error("{peer} sent a ballot of {claimed}")]
+    #[error("{peer} sent a ballot that belongs to {claimed}")]
     Impostor { peer: NodeId, claimed: NodeId },
     #[error("addressed to a previous store of this node, {0:x}")]
     OtherStore(u64),
@@ -134,7 +134,7 @@ impl<S: LogStore> Group<S> {
             served = self.serve_stream(from, first, &mut tx, &mut rx) => served,
         };
         if let Err(cause) = served {
-            tracing::debug!(peer = %from, %kind, %cause, "a stream of the group ended early");
+            tracing::debug!(peer = %from, %kind, %cause, "Raft stream ended early");
             tx.reset(cause.code());
             rx.stop(cause.code());
             if self.is_contradicted() {

@@ -250,8 +250,8 @@ pub(crate) struct State<S> {
     image_at: ImageAt,
 }
 
-/// Position of the snapshot on disk. It is locked while a snapshot is written, so that an older snapshot that
-/// is still being built cannot overwrite a newer one from the leader, up to which the log has been purged.
+/// Position of the snapshot on disk. Locked during snapshot writes, so that an older local snapshot cannot
+/// overwrite a newer one from the leader after the log has been purged.
 type ImageAt = Arc<tokio::sync::Mutex<Option<Position>>>;
 
 /// A proposer's responder and the answer to send.

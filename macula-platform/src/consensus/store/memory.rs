@@ -267,7 +267,7 @@ impl LogStore for MemoryStore {
             let mut inner = self.whole()?;
             if inner.faults.fails {
                 self.metrics.failures.inc();
-                return Err(StoreError::Failed("a fault that was asked for by the test".into()));
+                return Err(StoreError::Failed("fault injected by the test".into()));
             }
             let urgent = batch.urgent;
             if batch.writes.contains(&Write::Forget) {

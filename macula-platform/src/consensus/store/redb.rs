@@ -34,7 +34,7 @@ const REOPEN_TIMEOUT: Duration = Duration::from_millis(if cfg!(test) { 60_000 } 
 /// Polling interval while waiting for the store to become readable.
 const READABLE_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// A failed attempt to reopen the store delays the next attempt if it took at least this long.
+/// Minimum duration of a failed reopen attempt that triggers a backoff.
 const SLOW_REOPEN: Duration = Duration::from_millis(100);
 
 /// Delay before the next attempt to reopen the store, as a multiple of the failed attempt's duration.
@@ -412,7 +412,7 @@ impl State {
             Ok(opened) => self.content = Content::Open(Arc::new(opened)),
             Err(error) => {
                 let pause = match error.is_damage() {
-                    // Damage persists until an operator restores a backup.
+                    // Corruption persists until an operator restores a backup.
                     true => Some(RETRY_DELAY_MAX),
                     false => (took >= SLOW_REOPEN).then(|| (took * RETRY_DELAY_FACTOR).min(RETRY_DELAY_MAX)),
                 };

@@ -22,7 +22,7 @@ const RELEASE_BYTES: u64 = 256 * 1024;
 /// Size of the reserve as a multiple of the journal's size. This is enough to checkpoint a full journal.
 const JOURNAL_FACTOR: u64 = 2;
 
-/// The journal may use at most the disk's size divided by this number.
+/// Divisor of the disk size that gives the maximum journal size.
 const JOURNAL_DISK_DIVISOR: u64 = 16;
 
 #[derive(Debug)]
@@ -50,7 +50,7 @@ impl Reserve {
         Self::new(reserve_file_for(tables, JOURNAL_FACTOR * journal_bytes_max))
     }
 
-    /// Returns whether the reserve has been drawn on, which means that the disk is full.
+    /// Returns whether reserved space is in use, which indicates a full disk.
     pub(super) fn is_depleted(&self) -> bool {
         self.is_depleted.load(Relaxed)
     }

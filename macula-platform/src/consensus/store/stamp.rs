@@ -22,8 +22,8 @@ use crate::storage::{discard_staged, staging_path, with_suffix};
 /// Suffix of the stamp file.
 const STAMP: &str = ".stamp";
 
-/// Minimum interval between stamps. It is short because a restored backup is not detected if it lacks only
-/// the writes made since the last stamp.
+/// Minimum interval between stamps. Kept short, because a restore goes undetected if it loses only writes
+/// made since the last stamp.
 const INTERVAL_MIN: Duration = Duration::from_millis(if cfg!(test) { 10 } else { 50 });
 
 /// Minimum interval between stamps, as a multiple of the time that writing the last stamp took. Limits the

@@ -75,7 +75,8 @@ impl Writer {
         }
     }
 
-    /// Does the maintenance that is due while the store is idle.
+    /// Runs idle-time maintenance: writes a pending stamp, or else checks the files and starts a checkpoint
+    /// if needed.
     fn on_idle(&mut self) -> Result<(), StoreError> {
         if let Some(stamper) = self.stamper.as_mut().filter(|stamper| stamper.due_in().is_some()) {
             // The wait ended because the stamp is due, so no other maintenance is due yet.

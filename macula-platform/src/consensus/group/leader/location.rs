@@ -1,4 +1,4 @@
-//! Tracks the site and reachability of nodes, and ignores changes that do not last.
+//! Tracks the site and reachability of nodes, and ignores transient changes.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -6,14 +6,16 @@ use std::time::Duration;
 
 use macula_proto::{NetworkInfo, NodeId, Timestamp};
 
-/// Time for which a new location must hold. A node needs less than this to find out that it is private.
+/// Time a new location must be stable before it is accepted. Longer than a node takes to detect that it is
+/// private.
 pub(super) const SETTLE_TIME: Duration = Duration::from_secs(2);
 
 /// Time after which a tested node that reports no test result counts as local. Every node is untested for a
 /// moment after a restart.
 const UNTESTED_MAX: Duration = Duration::from_secs(30);
 
-/// The part of a [`NetworkInfo`] that matters for a vote. The default is a reachable node in its own site.
+/// The part of a [`NetworkInfo`] that affects voter placement. The default is a reachable node in its own
+/// site.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Location {
     pub(super) is_private: bool,

@@ -42,9 +42,9 @@ pub(crate) enum ManageError {
     Unwilling(#[from] Unwilling),
     #[error(transparent)]
     Group(GroupError),
-    #[error("another change of the members is under way")]
+    #[error("another membership change is in progress")]
     Busy,
-    #[error("no other live voter has the whole log")]
+    #[error("no other live voter has an up-to-date log")]
     NoSuccessor,
 }
 
@@ -200,7 +200,7 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
         self.work.spawn(async move {
             let transferred = group.transfer(successor, TRANSFER_TIMEOUT).await;
             if let Some(to) = to.filter(|_| transferred.is_ok()) {
-                // Repeat the request to the new leader, so that it knows that an operator chose it.
+                // Repeat the request to the new leader, to mark it as chosen by an operator.
                 call(agent, to, RequestBody::Manage(Manage::Transfer(Some(to))));
             }
             Done::Step(Some(answer), transferred.and(then))

@@ -1,7 +1,7 @@
 //! Chooses the voters of a group whose members are in several sites.
 //!
 //! Nodes behind one NAT share an uplink and fail together. A set of voters is therefore rated first by the
-//! harm that one site's outage does, and only then by its size and by its number of private nodes:
+//! impact of a single-site outage, and only then by its size and by its number of private nodes:
 //!
 //! | Nodes | Voters |
 //! |---|---|
@@ -10,7 +10,7 @@
 //! | one server, two or more homes | the server and one node each of two homes |
 //! | one server, one home | the server alone |
 //!
-//! Votes move only if the rating strictly improves, so the moves come to an end.
+//! Votes move only if the rating strictly improves, so rebalancing terminates.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -36,7 +36,7 @@ pub(super) enum Seat {
     LostVoter,
 }
 
-/// A node that has a vote or could get one.
+/// A current or potential voter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Candidate {
     pub(super) id: VoterId,
@@ -118,7 +118,7 @@ impl Placement {
             // A leader cannot demote itself, so its successor completes the move.
             return Some(Step::Transfer(successor.id));
         } else {
-            // The successor needs a vote before it can lead.
+            // The successor must be a voter before it can lead.
             voters.iter().chain([incoming.first()?]).copied().collect()
         };
         // A change that the new voters cannot commit would stall the group.
@@ -126,7 +126,7 @@ impl Placement {
         (responsive.count() * 2 > next.len()).then(|| Step::ReplaceVoters(ids(&next)))
     }
 
-    /// Returns the best voters among all candidates, or nothing if the present ones are as good.
+    /// Returns the best voters among all candidates, or nothing if the current voters are equally good.
     pub(super) fn goal(&self) -> BTreeSet<VoterId> {
         ids(&self.best(|_| true).unwrap_or_default())
     }
@@ -135,13 +135,14 @@ impl Placement {
         self.candidates.iter().filter(|candidate| candidate.votes()).copied().collect()
     }
 
-    /// Returns the best set of available candidates, if it is better than the present voters.
+    /// Returns the best set of available candidates, if it is better than the current voters.
     fn best(&self, is_available: impl Fn(&Candidate) -> bool) -> Option<Vec<Candidate>> {
         let voters = self.voters();
         let present = self.rate(&voters);
         let available: Vec<_> = self.candidates.iter().copied().filter(is_available).collect();
         let pinned = voters.iter().filter(|voter| voter.must_vote()).count();
-        // Fewer voters mean fewer copies of each write, which only independence from a private site is worth.
+        // Shrinking the voter set reduces redundancy, so allow it only if the group depends on a private
+        // site.
         let may_shrink = present.exposure >= Exposure::PrivateSite;
         let sizes = (1..=self.wanted.min(available.len())).step_by(2);
         sizes

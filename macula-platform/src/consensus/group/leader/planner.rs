@@ -147,10 +147,10 @@ pub(crate) struct Planner {
     departing: BTreeMap<NodeId, Timestamp>,
     /// Number of voters that have been absent long enough for replacements to start catching up.
     leaving: usize,
-    /// Time since which each learner has been responsive. The most stable learner is promoted first.
+    /// Time at which each learner became responsive. The most stable learner is promoted first.
     present: BTreeMap<VoterId, Timestamp>,
-    /// Time since which each learner on a live node has been unresponsive. Its disk may have failed, or it
-    /// may no longer be eligible.
+    /// Time at which each learner on a live node became unresponsive. Its disk may have failed, or it may no
+    /// longer be eligible.
     unresponsive: BTreeMap<VoterId, Timestamp>,
     /// Nodes that an operator asked to add as voters.
     invited: BTreeSet<NodeId>,

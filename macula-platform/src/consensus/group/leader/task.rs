@@ -52,8 +52,8 @@ const SHORT_TTL_HEARTBEATS: u32 = 4;
 /// close to expiry.
 const FAILOVER_HEARTBEATS: u32 = 2;
 
-/// Round-trip time assumed at least between a private site and any other, since the queues of home and mobile
-/// uplinks add sudden delays.
+/// Minimum round-trip time assumed for links to a private site, since queueing on home and mobile uplinks
+/// causes latency spikes.
 const UPLINK_ROUND_TRIP_MIN: Duration = Duration::from_millis(80);
 
 /// A request to the [`LeaderTask`].
@@ -171,7 +171,7 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
                 },
                 Some(done) = self.work.join_next() => match done {
                     Ok(done) => self.on_done(done),
-                    Err(cause) => tracing::error!(%cause, "a task of the group's leader failed"),
+                    Err(cause) => tracing::error!(%cause, "group leader task failed"),
                 },
                 request = inbox.recv() => match request {
                     Some(request) => self.on_request(request),
@@ -506,7 +506,7 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
                         self.agent.events,
                         Warn,
                         "group_member_silent",
-                        "a member of the group cannot be reached",
+                        "group member is unreachable",
                         group = group,
                         node = member.node
                     );
@@ -516,7 +516,7 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
                         self.agent.events,
                         Info,
                         "group_member_heard",
-                        "a member of the group can be reached again",
+                        "group member is reachable again",
                         group = group,
                         node = member.node
                     );
@@ -557,7 +557,7 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
 }
 
 pub(super) async fn apply_step<S: LogStore>(group: &Group<S>, step: Step) -> Result<(), GroupError> {
-    tracing::info!(group = %group.id(), ?step, "changing the members of the group");
+    tracing::info!(group = %group.id(), ?step, "changing the group membership");
     match step {
         Step::AddLearner(learner) => group.add_learner(learner).await,
         Step::SetVoters(voters) => group.set_voters(voters).await,

@@ -97,8 +97,8 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         {
             tracing::warn!(
                 %log,
-                "the log is close to 4 GiB, the limit of a member that runs an older release: update that member, or the oldest \
-                 entries are deleted"
+                "the log is close to 4 GiB, the limit while a member runs an older release: update that \
+                 member, or the oldest entries will be deleted"
             );
             let by = self.me();
             let stamp = self.env.clock.unix();
@@ -152,7 +152,10 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         }
         let raised = group.propose(&Command::RaiseVersion { version }).await;
         if raised.is_ok() {
-            tracing::info!(group = %group.id(), %version, "the group switched to a newer version, which all members support");
+            tracing::info!(
+                group = %group.id(), %version,
+                "upgraded the group to a newer version that all members support"
+            );
         }
         raised.is_ok()
     }

@@ -33,7 +33,7 @@ use crate::consensus::raft::{Group, Lead, recovery};
 use crate::consensus::store::write_durably;
 use crate::consensus::{GroupId, LogStore, Slot, StoreError, VoterId, Write};
 
-/// This node's representative in the group of one realm.
+/// This node's state for one realm's group.
 pub(crate) struct Agent<T: Transport, S: LogStore> {
     pub(crate) realm: Realm,
     pub(crate) env: CoordinationEnvironment<T, S>,
@@ -69,7 +69,7 @@ pub(crate) struct State<S: LogStore> {
     pub(crate) member: Option<Member<S>>,
     /// Storage id for this node's next replica.
     storage: u64,
-    /// A node that mentioned a different group and should be asked about it.
+    /// A peer to query because it reported a different group.
     pub(crate) rival_hint: Option<NodeId>,
     /// Nodes that identified themselves as potential founders in the last discovery round.
     pub(crate) founders: Vec<NodeId>,

@@ -54,10 +54,10 @@ impl fmt::Display for Gap {
         match self {
             Self::Silent(nodes) => {
                 let names: Vec<_> = nodes.iter().map(|node| node.short().to_string()).collect();
-                write!(f, "its voters must report what they have, and {} did not answer", names.join(", "))
+                write!(f, "all voters must report their state, but {} did not answer", names.join(", "))
             }
-            Self::Committed => f.write_str("a majority of its voters lacks entries that were acknowledged"),
-            Self::Others => f.write_str("it is looking for voters that it may not know"),
+            Self::Committed => f.write_str("acknowledged entries are missing on a majority of the voters"),
+            Self::Others => f.write_str("still searching for other voters"),
         }
     }
 }

@@ -113,7 +113,7 @@ async fn copies_missing_committed_entries_wait_for_an_operator() {
     }
     let committed = |mesh: &Mesh| {
         let troubles = mesh.node(0).troubles();
-        troubles.iter().any(|(_, why)| why.to_string().contains("a majority of its voters lacks"))
+        troubles.iter().any(|(_, why)| why.to_string().contains("acknowledged entries are missing"))
     };
     mesh.until(committed).await;
     assert!(mesh.group_leader().is_none());

@@ -103,10 +103,12 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         let is_alone = self.voters().iter().all(|voter| voter.node == self.me());
         let remedy = match is_alone || has_abandoned {
             true => format!("only a backup of {} can restore it", self.files()),
-            false => "this node rejoins as a new voter once the others have a majority without it".into(),
+            false => "this node will rejoin as a new voter once the other voters form a quorum".into(),
         };
         let damage = self.with_path(&damage);
-        Some(StoreError::Lost(format!("{damage}. The node continues with what it can read; {remedy}").into()))
+        Some(StoreError::Lost(
+            format!("{damage}. The node continues with the readable data; {remedy}").into(),
+        ))
     }
 
     /// Returns the damage that a running member has found in its replica.
@@ -150,7 +152,10 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         }
         let begun = self.reset_store(&damage).await;
         if let Err(cause) = &begun {
-            tracing::error!(realm = %self.realm, %cause, "this node continues with what it can read of the group");
+            tracing::error!(
+                realm = %self.realm, %cause,
+                "local replica is damaged; continuing with the readable data"
+            );
         }
         begun.is_ok()
     }
@@ -167,8 +172,8 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
             return Ok(true);
         }
         let text = format!(
-            "{panicked}. It restarts after a minute. If a majority of the other voters has a leader, this node rejoins as a new voter \
-             before that"
+            "{panicked}. The engine restarts after a minute. This node will rejoin sooner, as a new voter, \
+             if a majority of the other voters has a leader"
         );
         Err(StoreError::Lost(text.into()).into())
     }
@@ -185,8 +190,8 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
             Ok(aside) => {
                 tracing::warn!(
                     %realm, %cause,
-                    "this node cannot use its copy of the group, which continues without it: it rejoins as a new voter. The old \
-                     files are kept as {aside}"
+                    "local replica is unusable; rejoining the group as a new voter (old files moved to \
+                     {aside})"
                 );
                 return Ok(());
             }
@@ -262,17 +267,19 @@ impl Obstacle {
                 "No other voter of its group answers. If there is none, only a backup of {files} can restore elections, locks and logs. \
                  To start without them, {move_away}"
             ),
-            Self::NoMajority => "This node keeps its files, and votes again by itself once a majority of the other voters has a leader. \
-                                 If they are lost for good, run `macula_ctl raft recover` at a healthy voter: the group continues with \
-                                 what that one has"
+            Self::NoMajority => "This node keeps its files, and resumes voting automatically once a \
+                                 majority of the other voters has a leader. If they are permanently lost, \
+                                 run `macula_ctl raft recover` on a healthy voter to rebuild the group from \
+                                 that voter's data"
                 .into(),
             Self::Stranger => format!(
-                "This node is not a member of the realm's group, and uses it as a client. To let it vote there, without its old data, \
-                 {move_away}"
+                "This node is not a member of the realm's group, and uses it as a client. To discard its \
+                 old data and let it become a voter, {move_away}"
             ),
             Self::OtherRealms => format!(
-                "The same files hold groups of other realms, so the node does not replace them by itself. To let it vote again, \
-                 {move_away}: what only this node has, of any realm, is lost then"
+                "The same files hold groups of other realms, so they are not replaced automatically. To let \
+                 the node vote again, {move_away}. Data stored only on this node will be lost, in all \
+                 realms"
             ),
             Self::Store(cause) => format!("A new store cannot be created: {cause}"),
         }

@@ -61,7 +61,10 @@ async fn damaged_store_is_kept_without_a_quorum() {
     mesh.kill(1).await;
     mesh.damage(0).await;
     let refused = mesh.log(0).append("too early").await.unwrap_err().to_string();
-    assert!(refused.contains("this node takes no part") && refused.contains("a bit flipped"), "{refused}");
+    assert!(
+        refused.contains("this node is not participating") && refused.contains("a bit flipped"),
+        "{refused}"
+    );
     mesh.until(|mesh| mesh.trouble(0).contains("macula_ctl raft recover")).await;
     assert!(!mesh.hosts[0].disk.has_aside());
     mesh.start(1);

@@ -19,18 +19,21 @@ const SEARCH_FANOUT: usize = 64;
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Waiting {
     #[error(
-        "node {} is to found the group, as it has the lowest id of the founders: its log says what it waits for",
+        "node {} is expected to found the group because it has the lowest id among the founders: see its \
+         log for the cause of the delay",
         .0.short()
     )]
     Lowest(NodeId),
     #[error(
-        "the group is founded once all nodes of `platform.founders` run and have never been in a group: waiting for {}",
+        "founding the group requires that all nodes in `platform.founders` are running and have never been \
+         in a group: waiting for {}",
         .0.iter().map(|node| node.short().to_string()).collect::<Vec<_>>().join(", ")
     )]
     Missing(Vec<NodeId>),
     #[error(
-        "`platform.founders_expected` is {expected}, but the number of nodes that may found the group is {found}. \
-         If no node is missing and the realm never had a group, set it to {found} at each of them, and restart them"
+        "`platform.founders_expected` is {expected}, but the number of nodes that may found the group is \
+         {found}. If no node is missing and the realm never had a group, set it to {found} on each of these \
+         nodes and restart them"
     )]
     Count { expected: usize, found: usize },
 }

@@ -125,7 +125,7 @@ async fn founders_report_what_they_wait_for() {
     let (ids, said) = warnings(|_| vec![expecting(5), expecting(2), alone]).await;
     assert!(said[0].contains("is 5, but the number of nodes that may found the group is 3"), "{said:?}");
     assert!(said[1].contains("is 2, but the number of nodes that may found the group is 3"), "{said:?}");
-    assert!(said[2].starts_with(&format!("node {} is to found the group", ids[0].short())), "{said:?}");
+    assert!(said[2].starts_with(&format!("node {} is expected to found", ids[0].short())), "{said:?}");
 
     let listing = |ids: &[NodeId]| CoordinationConfig {
         founding: Founding::With(ids.iter().copied().collect()),

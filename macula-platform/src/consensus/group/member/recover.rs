@@ -56,7 +56,7 @@ pub enum GroupLineage {
 }
 
 impl GroupLineage {
-    /// Classifies `theirs` relative to `ours`. Each is a group with the groups it replaces.
+    /// Classifies `theirs` relative to `ours`. Each lists a group and its predecessors.
     pub(crate) fn of(ours: (GroupId, &[GroupId]), theirs: (GroupId, &[GroupId])) -> Self {
         match (theirs.1.contains(&ours.0), ours.1.contains(&theirs.0)) {
             (true, _) => Self::Newer,
@@ -71,16 +71,16 @@ impl fmt::Display for GroupLineage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Stranger => {
-                "two groups were founded in this realm, and groups are never merged. To give one up, with all that is in it, run \
-                 `macula_ctl raft abandon` at each of its members"
+                "two groups were founded in this realm, and groups are never merged. To discard one group \
+                 and all its data, run `macula_ctl raft abandon` on each of its members"
             }
             Self::Older => {
-                "the group was recovered from a lost quorum, and that node still belongs to the old one. Run `macula_ctl raft abandon` \
-                 there: the node deletes what it has, and joins this group"
+                "the group was recovered from a lost quorum, and that node still belongs to the old one. \
+                 Run `macula_ctl raft abandon` there to delete its replica and make it join this group"
             }
             Self::Newer => {
-                "the group was recovered from a lost quorum without this node. Run `macula_ctl raft abandon` here: the node deletes what \
-                 it has, and joins the recovered group"
+                "the group was recovered from a lost quorum without this node. Run `macula_ctl raft \
+                 abandon` here to delete the local replica and join the recovered group"
             }
         })
     }
@@ -153,7 +153,10 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
                 lost: status.voters.iter().filter(|voter| **voter != status.me).copied().collect(),
             }
         };
-        tracing::warn!(realm = %self.realm, ?recovered, "recovered the group from a lost quorum, as an operator asked");
+        tracing::warn!(
+            realm = %self.realm, ?recovered,
+            "recovered the group from a lost quorum, at an operator's request"
+        );
         // The recovery is already durable, even if this times out.
         let _ = tokio::time::timeout(LEADERSHIP_TIMEOUT, self.until_leading(recovered.group)).await;
         Ok(recovered)
@@ -203,8 +206,8 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         tokio::time::timeout(RAISE_TIMEOUT, asking).await.map_err(|_| {
             let RivalGroup { group, .. } = rival;
             CoordinationError::Unwilling(format!(
-                "nothing was abandoned: the other group, {group}, must first make its fencing tokens larger than those of this one, and \
-                 does not: {why}"
+                "nothing was abandoned: the other group, {group}, failed to raise its fencing tokens above \
+                 this group's: {why}"
             ))
         })
     }
@@ -221,11 +224,11 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     async fn check_quorum_lost(&self, status: &GroupStatus) -> Result<()> {
         let unwilling = |why: String| Err(CoordinationError::Unwilling(why));
         if let Some(group) = self.superseded() {
-            return unwilling(format!("the group has been recovered already, as {group}"));
+            return unwilling(format!("the group has already been recovered as {group}"));
         }
         let timeout = self.config.timing.election_timeout * ELECTIONS;
         match self.call(RequestBody::Query(Query::Sessions(None)), timeout).await {
-            Ok(_) => return unwilling("the group has a leader that a majority follows".into()),
+            Ok(_) => return unwilling("the group has a leader with a quorum".into()),
             Err(CoordinationError::Unavailable { .. } | CoordinationError::NoGroup { .. }) => {}
             // A suspect local store must not block the recovery.
             Err(CoordinationError::Store(_)) => {}
@@ -238,8 +241,9 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         let voters = status.voters.len();
         if alive * 2 > voters {
             return unwilling(format!(
-                "{alive} of the {voters} voters are running: a majority, which elects a leader by itself. If they have lost their data, \
-                 or belong to another group, force the recovery (--force)"
+                "{alive} of the {voters} voters are running: a majority can elect a leader without a \
+                 recovery. If they have lost their data or belong to another group, force the recovery \
+                 (--force)"
             ));
         }
         Ok(())

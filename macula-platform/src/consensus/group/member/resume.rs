@@ -100,7 +100,8 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         let (Some(replica), me) = (self.replica(), self.me()) else { return Ok(None) };
         if let Some(owner) = replica.owner.filter(|owner| *owner != me) {
             let text = format!(
-                "this is node {me}, and its copy of the group was written by node {owner}: it may be a copy of that node's data"
+                "the local replica was written by node {owner}, but this is node {me}: it may be a copy of \
+                 that node's data"
             );
             return Ok(Some(text.into()));
         }
@@ -112,7 +113,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
             let states = self.fetch_states(&replica, voters, COMPARE_TIMEOUT).await?;
             is_old = !self.check_own_state(states.values()).await?;
         }
-        let text = "this node's copy of the group is outdated: other voters have newer entries";
+        let text = "the local replica is outdated: other voters have newer entries";
         Ok(is_old.then(|| text.into()))
     }
 
@@ -135,7 +136,10 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         if let Some(info) = leads.filter(|info| info.group == replica.group) {
             let realm = &self.realm;
             let group = replica.group;
-            tracing::warn!(%realm, %group, %doubt, "the group continued without this node, which rejoins as a new voter");
+            tracing::warn!(
+                %realm, %group, %doubt,
+                "the group continued without this node; rejoining as a new voter"
+            );
             self.give_up(&replica, Some(info)).await?;
             return Ok(false);
         }
@@ -144,13 +148,17 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
             Err(gap) => Some(gap),
         };
         let Some(gap) = gap else {
-            tracing::info!(realm = %self.realm, %doubt, "no voter has newer entries: this node continues with what it has");
+            tracing::info!(
+                realm = %self.realm, %doubt,
+                "no voter has newer entries: resuming from the local replica"
+            );
             return Ok(true);
         };
         let text = format!(
-            "{doubt}. This node votes again once the other voters have a leader, or once all acknowledged entries are there: {gap}. \
-             If neither can happen, `macula_ctl raft recover` continues with what one voter has: choose the one that has applied \
-             most, as `macula_ctl raft status` shows at each"
+            "{doubt}. This node resumes voting once the other voters have a leader or all acknowledged \
+             entries are accounted for: {gap}. If neither is possible, run `macula_ctl raft recover` to \
+             rebuild the group from one voter's data: choose the voter that has applied the most entries \
+             (see `macula_ctl raft status` on each)"
         );
         Err(StoreError::Doubted(text.into()).into())
     }
@@ -198,7 +206,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     /// Announces the log position that this member must reach before it may lead, and trusts the replica once
     /// all other voters have confirmed it. Otherwise returns the voters that did not answer.
     ///
-    /// The member also gives up its vote in all terms up to the highest in which any voter has voted.
+    /// The member also abstains in every term up to the highest term in which any voter has voted.
     async fn rely_on(&self, agreed: Agreed, voters: &BTreeSet<VoterId>) -> Result<Option<Gap>> {
         let me = self.my_voter();
         let store = &self.env.store;

@@ -260,7 +260,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     }
 }
 
-/// Keeping fencing tokens increasing after voters resume from old copies of their disks.
+/// Fencing token monotonicity after a disk rollback.
 impl<T: Transport, S: LogStore> Agent<T, S> {
     /// Proposes a command, raising the epoch first if a voter resumed from an old copy.
     pub(crate) async fn propose(&self, member: &Member<S>, command: &Command) -> Result<Answer, GroupError> {

@@ -139,7 +139,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
                 self.events,
                 Warn,
                 "group_unavailable",
-                "cannot take part in the realm's group yet; retrying",
+                "cannot participate in the realm's group yet; retrying",
                 realm = self.realm,
                 cause = text.as_deref().unwrap_or_default()
             );
@@ -150,7 +150,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
                 events,
                 Info,
                 "group_available",
-                "this node takes part in the realm's group",
+                "now participating in the realm's group",
                 realm = self.realm
             );
         }
@@ -222,8 +222,8 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         }
         if !has_vote && self.config.eligible {
             let offered = self.offer().await.ok();
-            // If the group was recovered or reached its size before admitting this node, discard the replica,
-            // which is still empty.
+            // If the group was recovered or reached its target voter count before admitting this node,
+            // discard the replica, which is still empty.
             let is_over = self.rival().is_some_and(|rival| rival.kinship == GroupLineage::Newer);
             let is_late = offered.as_ref().is_some_and(|info| !info.is_wanted);
             if status.voters.is_empty() && (is_over || is_late) {
@@ -327,7 +327,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
                 Some(Err(_)) | None => Ok(None),
             };
         };
-        // A listed co-founder learns that the group was founded by finding itself among the voters.
+        // A listed co-founder detects the new group when it appears in the voter set.
         if known.voters.contains(&self.my_voter()) {
             return self.join(known).await;
         }
@@ -415,7 +415,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
 
     /// Asks the given nodes which group they know.
     pub(crate) async fn discover(&self, asked: BTreeSet<NodeId>) -> Vec<(NodeId, Reply)> {
-        // Name this node's group, so that a node in a different one queries back.
+        // Include this node's group id, so that a peer in a different group queries this node in return.
         let envelope = RequestEnvelope { group: self.group_id(), ..self.envelope(RequestBody::Discover) };
         let asking = asked.into_iter().map(|node| {
             let envelope = &envelope;
@@ -433,14 +433,14 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         self.call(RequestBody::Query(Query::Logs(None)), timeout).await.ok()?.info
     }
 
-    /// Offers this node as a voter. The returned information says whether the leader wants it.
+    /// Offers this node as a voter. The reply indicates whether the leader accepts the offer.
     async fn offer(&self) -> Result<GroupInfo> {
         self.may_offer()?;
         self.renew_invitation().await;
         let offer = RequestBody::Offer(self.my_voter(), self.newest_version());
         let info = self.call(offer, DISCOVERY_TIMEOUT).await?.info;
         let info =
-            info.ok_or_else(|| CoordinationError::Protocol("the reply to an offer names no group".into()))?;
+            info.ok_or_else(|| CoordinationError::Protocol("join offer reply names no group".into()))?;
         if !info.is_wanted {
             // If the leader that invited this node declines the offer, an operator has removed the node in
             // the meantime.

@@ -123,7 +123,8 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         if !self.is_dispensable().await {
             tracing::warn!(
                 realm = %self.realm,
-                "this node is the only voter of the realm's group: other nodes have no elections, locks and logs until it is back"
+                "this node is the only voter of the realm's group: elections, locks and logs are \
+                 unavailable to other nodes until it returns"
             );
             return;
         }
@@ -172,6 +173,6 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
             Ok(Err(cause)) => cause.to_string(),
             Err(_) => refused,
         };
-        tracing::warn!(realm = %self.realm, why, "this node left the group without a replacement for its vote");
+        tracing::warn!(realm = %self.realm, why, "left the group without a replacement voter");
     }
 }

@@ -27,7 +27,7 @@ const CONTACT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Interval at which a member that has lost contact checks whether contact is restored.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Time for which a watch on a draining connection stays open beside its successor.
+/// Time that a watch on a draining connection overlaps with its replacement.
 const OVERLAP: Duration = Duration::from_secs(1);
 
 /// Maximum number of watch streams per node. A node needs one, or briefly two while it reconnects.
@@ -56,9 +56,9 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         (Arc::strong_count(streams) <= STREAMS_OF_NODE_MAX).then(|| streams.clone())
     }
 
-    /// Streams changes and returns the reset code: [`ResetCode::UNKNOWN`] if this node is not a member or is
-    /// out of touch, and [`ResetCode::OVERLOADED`] if the watcher must resubscribe after lagging or a policy
-    /// change.
+    /// Streams changes and returns the reset code: [`ResetCode::UNKNOWN`] if this node is not a member or has
+    /// lost contact with the group, and [`ResetCode::OVERLOADED`] if the watcher must resubscribe after
+    /// lagging or a policy change.
     async fn stream_changes(&self, from: NodeId, first: Frame, tx: &mut T::Tx, rx: &mut T::Rx) -> ResetCode {
         let Ok((_, asked, more)) = Interest::from_frame(&first) else { return ResetCode::PROTOCOL };
         let Some(group) = self.member().map(|member| member.group).filter(|group| group.id() == asked) else {

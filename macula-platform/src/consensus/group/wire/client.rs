@@ -68,7 +68,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
             let why = match self.call_once(target, body.clone()).await {
                 // Retry with the new leader immediately.
                 Ok(None) => {
-                    *last = Some("another leader was elected meanwhile".into());
+                    *last = Some("another leader was elected during the request".into());
                     continue;
                 }
                 Ok(Some(reply)) => match self.classify(reply) {
@@ -110,7 +110,8 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         }
         match self.superseded() {
             Some(group) => Err(CoordinationError::Unwilling(format!(
-                "the group was recovered from a lost quorum without this node, as {group}: run `macula_ctl raft abandon` to join that one"
+                "the group was recovered from a lost quorum without this node, as {group}: run `macula_ctl \
+                 raft abandon` to join the recovered group"
             ))),
             None => Ok(()),
         }
@@ -121,7 +122,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     fn refused(&self, error: CoordinationError, open: Option<String>) -> CoordinationError {
         match open {
             None => error,
-            Some(open) => self.unanswered(CHANGE_TIMEOUT, Some(format!("{open} (asked again: {error})"))),
+            Some(open) => self.unanswered(CHANGE_TIMEOUT, Some(format!("{open} (on retry: {error})"))),
         }
     }
 
@@ -140,7 +141,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
             (None, None) => CoordinationError::NoGroup { realm, waited },
             (Some(_), None) => CoordinationError::Unavailable { realm, waited, why },
             (Some(_), Some(cause)) => {
-                let why = format!("{why}, and this node takes no part: {cause}");
+                let why = format!("{why}, and this node is not participating: {cause}");
                 CoordinationError::Unavailable { realm, waited, why }
             }
         }
@@ -152,9 +153,9 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         // for it.
         let (waited, why) = match body {
             RequestBody::Manage(_) => {
-                (CHANGE_TIMEOUT, "the node that was asked did not answer, and may still make the change")
+                (CHANGE_TIMEOUT, "the contacted node did not answer, and may still apply the change")
             }
-            _ => (REPLY_TIMEOUT, "the node that was asked did not answer"),
+            _ => (REPLY_TIMEOUT, "the contacted node did not answer"),
         };
         let is_change = matches!(body, RequestBody::Manage(_));
         let asking = async {
@@ -184,7 +185,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         }
     }
 
-    /// Completes when this node learns of a leader other than `tried`.
+    /// Completes when a leader other than `tried` becomes known.
     pub(crate) async fn wait_for_other_leader(&self, tried: Option<NodeId>) {
         // A member that has not been admitted yet gets no Raft traffic, so it polls like a client.
         let is_admitted = |member: &Member<S>| member.group.runs() && !member.group.lead().voters.is_empty();
@@ -292,9 +293,9 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
             }
             Outcome::NoGroup | Outcome::OtherGroup => {
                 self.forget_info();
-                NextStep::Retry("the node that was asked is not in the group".into())
+                NextStep::Retry("the contacted node is not in the group".into())
             }
-            Outcome::Unknown => NextStep::Retry("its leader changed meanwhile".into()),
+            Outcome::Unknown => NextStep::Retry("the leader changed during the request".into()),
             Outcome::NoQuorum => NextStep::Retry("a majority of its voters did not answer".into()),
             Outcome::Forbidden => NextStep::Refused(CoordinationError::Forbidden(reply.text)),
             Outcome::Failed => NextStep::Refused(CoordinationError::Unwilling(reply.text)),

@@ -308,7 +308,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
                 Some(requester) if member.group.lead().voters.iter().any(|voter| voter.node == from) => {
                     self.answer(requester, self.envelope(body)).await
                 }
-                Some(_) => refused("only a voter may ask for another node"),
+                Some(_) => refused("only a voter may forward another node's request"),
                 None if leader == Some(self.me()) => self.answer(from, self.envelope(body)).await,
                 None => match leader.filter(|leader| !self.has_lost_leader(leader)) {
                     Some(leader) => self.relay(from, leader, body).await,

@@ -11,8 +11,8 @@ use crate::consensus::group::leader::location::{Location, Locations, SETTLE_TIME
 use crate::consensus::group::leader::placement::{Candidate, Placement, Seat};
 use crate::consensus::raft::{GroupStatus, VoterId};
 
-/// Time for which a member that was gone must be back before it gains a vote or the leadership, so that a
-/// node in a crash loop causes no changes.
+/// Time a returning member must stay up before it can become a voter or the leader, so that a node in a crash
+/// loop causes no changes.
 const PROBATION: Duration = Duration::from_secs(30);
 
 /// Minimum interval between a member's automatic leadership transfers, each of which pauses the group.
@@ -21,7 +21,7 @@ const TRANSFER_INTERVAL: Duration = Duration::from_secs(30);
 /// Interval between searches for better voters outside the group.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Time before a node that did not respond to a prompt with an offer is prompted again.
+/// Delay before prompting a node again if it has not offered to join.
 const PROMPT_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The planner's knowledge of sites and of the stability of nodes.
@@ -117,8 +117,8 @@ impl Planner {
         sites.pinned.retain(|node| votes(node) || self.invited.contains(node));
     }
 
-    /// Returns whether sites determine the voters. More voters than wanted are an operator's choice, except
-    /// for the two that exist while a single vote moves.
+    /// Returns whether sites determine the voters. A voter count above the target is treated as an operator's
+    /// choice, except for the two voters that exist while a sole voter is being replaced.
     pub(super) fn places_by_site(&self, status: &GroupStatus) -> bool {
         !self.sites.locations.is_lan() && status.voters.len() <= self.wanted.max(2)
     }
@@ -184,7 +184,8 @@ impl Planner {
         Some(Placement { candidates, wanted: self.wanted })
     }
 
-    /// Hands the leadership of a private node to a public voter, which every client reaches without a relay.
+    /// Transfers leadership from a private node to a public voter, which every client reaches without a
+    /// relay.
     fn public_leader(&self, status: &GroupStatus, placement: &Placement) -> Option<Step> {
         if !self.is_private(&status.me) {
             return None;
