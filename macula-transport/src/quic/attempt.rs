@@ -124,7 +124,7 @@ impl Attempt {
         let inner = self.inner.clone();
         let connector = inner.config.connector().filter(|_| inner.paths.is_enabled)?;
         sleep(delay).await;
-        if inner.has_udp_uplink() {
+        if inner.has_udp_as_far_as(addr) {
             return None;
         }
         let tunnel = inner.paths.socket.open_tunnel(addr);

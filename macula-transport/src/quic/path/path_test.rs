@@ -437,3 +437,19 @@ async fn any_third_member_joins_two_that_cannot_reach_each_other() {
     assert!(a.reaches(&b).await < Duration::from_secs(1));
     assert_eq!(a.transport.path_to(&b.id()).unwrap().relay, Some(third.id()));
 }
+
+#[tokio::test(start_paused = true)]
+async fn udp_between_private_subnets_does_not_prevent_a_tunnel() {
+    let mut internet = Internet::default();
+    let server = internet.host(Public, |_| {});
+    let external = IpAddr::from([203, 0, 113, 1]);
+    let mut router = Router::home(external);
+    router.blocks = |_| true;
+    let office = internet.udp.site(router);
+    let a = internet.start(office.clone(), ([10, 77, 1, 1], 4000).into(), external, |_| {});
+    let b = internet.start(office, ([10, 77, 2, 1], 4000).into(), external, |_| {});
+    a.transport.connect(Target::Addr(b.addr())).await.unwrap();
+    a.transport.connect(Target::Addr(server.addr())).await.unwrap();
+    assert_eq!((a.path(&b), a.path(&server)), (Some(PathKind::Direct), Some(PathKind::Tunnelled)));
+    assert!(a.transport.network().is_udp_blocked);
+}

@@ -6,6 +6,7 @@ use std::time::Duration;
 use macula_proto::{NetworkInfo, NodeId, Reachability};
 use tokio::sync::watch;
 
+use super::verdicts::Distance;
 use super::{IndirectReason, PathKind, Tunnel, is_virtual};
 use crate::quic::advertised_addrs::first_distinct;
 use crate::quic::endpoint::canonical;
@@ -179,18 +180,20 @@ impl Inner {
         first_distinct(working.filter_map(|link| link.path.state.lock().observed))
     }
 
-    /// Returns whether a direct connection to a peer outside this node's LAN works.
-    pub(crate) fn has_udp_uplink(&self) -> bool {
+    /// Returns whether a direct connection works to a peer that is at least as distant as `target`. A firewall
+    /// may allow UDP between private subnets and still block it towards the internet.
+    pub(crate) fn has_udp_as_far_as(&self, target: SocketAddr) -> bool {
         let links = self.pool.lock().all();
         let interfaces = self.advertised_addrs.read().interfaces.clone();
+        let distance = |addr: SocketAddr| Distance::to(addr.ip(), &interfaces);
         let mut direct = links.iter().filter(|link| link.path.kind == PathKind::Direct);
-        direct.any(|link| !interfaces.is_on_link(link.path.first_hop.ip()) && !link.is_silent())
+        direct.any(|link| distance(link.path.first_hop) >= distance(target) && !link.is_silent())
     }
 
     pub(crate) fn is_udp_blocked(&self) -> bool {
         let links = self.pool.lock().all();
-        links.iter().any(|link| link.path.kind == PathKind::Tunnelled && link.dialled.is_some())
-            && !self.has_udp_uplink()
+        let tunnelled = links.iter().filter(|link| link.path.kind == PathKind::Tunnelled);
+        tunnelled.filter_map(|link| link.dialled).any(|addr| !self.has_udp_as_far_as(addr))
     }
 
     pub(crate) fn is_private_member(&self, id: NodeId) -> bool {
