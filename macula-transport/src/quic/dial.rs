@@ -35,7 +35,7 @@ pub(crate) enum DialTarget {
     /// A peer that this relay dials in order to forward another node's packets. The dial does not try
     /// arbitrary peers as relays, which prevents the whole mesh from dialling a dead node.
     OnBehalf(NodeId),
-    /// A new connection to replace the one with the given stable id, at an address that has just answered.
+    /// A new connection to replace the one with the given stable id, on another path.
     Replace(NodeId, usize),
 }
 

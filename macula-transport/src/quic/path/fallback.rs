@@ -46,7 +46,9 @@ impl Inner {
             direct.iter().copied().chain(relayed).collect()
         };
         let mut prober = Prober::new(&self.paths.socket, link.id.into(), rand::random());
-        let addr = timeout(PROBE_TIME, prober.first_answer(targets)).await.ok()?;
+        let answered = timeout(PROBE_TIME, prober.first_answer(targets)).await.ok();
+        // A tunnel's TCP connection can die silently. Only a new tunnel shows whether the peer is still there.
+        let addr = answered.or(link.dialled.filter(|_| link.path.kind == PathKind::Tunnelled))?;
         let grace = GRACE_MIN.max(link.connection.rtt() * GRACE_RTTS);
         if addr == failed || !link.is_silent() || link.answers(grace).await || link.is_closed() {
             return None;

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use macula_proto::Reachability;
 use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
 
 use super::*;
 use crate::quic::testing::*;
@@ -30,7 +31,15 @@ use Site::*;
 
 /// Connects tunnels to the transports that are registered with it.
 #[derive(Clone, Debug, Default)]
-struct Tcp(Arc<Mutex<BTreeMap<SocketAddr, QuicTransport>>>);
+struct Tcp(Arc<Mutex<BTreeMap<SocketAddr, QuicTransport>>>, Arc<Mutex<TcpFaults>>);
+
+#[derive(Debug, Default)]
+struct TcpFaults {
+    /// Cancelling this token makes the tunnels that were opened under it drop all packets.
+    stall: CancellationToken,
+    /// The time that it takes to open a tunnel, by destination.
+    open_delays: BTreeMap<SocketAddr, Duration>,
+}
 
 #[derive(Debug)]
 struct TcpFrom(Tcp, IpAddr);
@@ -43,10 +52,16 @@ impl TunnelConnector for TcpFrom {
     ) -> Pin<Box<dyn Future<Output = Result<(), String>> + Send>> {
         let far =
             self.0.0.lock().get(&to).and_then(|listener| listener.accept_tunnel((self.1, 50_000).into()));
+        let stall = self.0.1.lock().stall.clone();
+        let open_delay = self.0.1.lock().open_delays.get(&to).copied();
         Box::pin(async move {
             let mut far = far.ok_or("refused")?;
+            if let Some(delay) = open_delay {
+                sleep(delay).await;
+            }
             loop {
                 tokio::select! {
+                    () = stall.cancelled() => std::future::pending::<()>().await,
                     packet = near.next_outgoing() => far.receive(&packet.ok_or("closed")?),
                     packet = far.next_outgoing() => near.receive(&packet.ok_or("closed")?),
                 }
@@ -452,4 +467,14 @@ async fn udp_between_private_subnets_does_not_prevent_a_tunnel() {
     a.transport.connect(Target::Addr(server.addr())).await.unwrap();
     assert_eq!((a.path(&b), a.path(&server)), (Some(PathKind::Direct), Some(PathKind::Tunnelled)));
     assert!(a.transport.network().is_udp_blocked);
+}
+
+#[tokio::test(start_paused = true)]
+async fn silently_dead_tunnel_is_replaced() {
+    let (mut internet, relays) = Internet::with_relays(1).await;
+    let office = internet.join(NoUdp, &relays[0]).await;
+    let stall = || std::mem::take(&mut internet.tcp.1.lock().stall).cancel();
+    assert!(survives(&office, &relays[0], stall).await < Duration::from_secs(10));
+    assert_eq!(office.path(&relays[0]), Some(PathKind::Tunnelled));
+    assert!(office.transport.metrics().paths.fallbacks.get() > 0);
 }
