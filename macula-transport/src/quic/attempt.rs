@@ -5,6 +5,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use macula_proto::NodeId;
@@ -41,18 +42,25 @@ pub(crate) struct Attempt {
     inner: Arc<Inner>,
     expected: Option<NodeId>,
     alpn: Option<&'static str>,
-    /// A refusal from one of the addresses. It is more informative than a timeout from the others.
+    /// A refusal or a wrong peer at one of the addresses. It is more informative than a timeout from the others.
     refusal: Arc<Mutex<Option<TransportError>>>,
+    /// Number of tunnels that started after [`TUNNEL_DELAY`] and have not failed.
+    late_tunnels: Arc<AtomicUsize>,
 }
 
 impl Attempt {
     pub(crate) fn new(inner: &Arc<Inner>, expected: Option<NodeId>) -> Self {
-        Self { inner: inner.clone(), expected, alpn: None, refusal: Arc::default() }
+        Self { inner: inner.clone(), expected, alpn: None, refusal: Arc::default(), late_tunnels: Arc::default() }
     }
 
     /// Offers `alpn` instead of the configured protocols.
     pub(crate) fn with_alpn(self, alpn: &'static str) -> Self {
         Self { alpn: Some(alpn), ..self }
+    }
+
+    /// Returns the time to add to the dial's timeout, so that a tunnel that started late gets all of it.
+    pub(crate) fn extension(&self) -> Option<Duration> {
+        (self.late_tunnels.load(Relaxed) > 0).then_some(TUNNEL_DELAY)
     }
 
     /// Returns the error for a dial to `addrs` that timed out after `waited`.
@@ -88,22 +96,45 @@ impl Attempt {
             indirect.spawn(self.clone().through_tunnel(*addr, delay));
         }
 
+        let addr_count = addrs.len();
         let error = tokio::select! {
-            direct = self.race(addrs) => match direct {
+            direct = self.clone().race(addrs) => match direct {
                 Err(error) if relayed.is_some() => error,
                 Err(TransportError::WrongPeer { expected, .. }) if is_private => {
                     return Err(TransportError::NoRelay(expected));
                 }
                 finished => return finished,
             },
-            finished = first_result(&mut indirect) => return finished,
+            finished = self.first_result(&mut indirect, addr_count) => return finished,
         };
         // Sites often use the same private range, so a private peer's address may lead to any node.
         direct_failed.cancel();
         match error {
-            _ if is_private => first_result(&mut indirect).await,
+            _ if is_private => self.first_result(&mut indirect, 0).await,
             TransportError::Refused { .. } => Err(error),
-            _ => timeout(RELAY_TIMEOUT, first_result(&mut indirect)).await.unwrap_or(Err(error)),
+            _ => timeout(RELAY_TIMEOUT, self.first_result(&mut indirect, 0)).await.unwrap_or(Err(error)),
+        }
+    }
+
+    /// Waits for the first indirect attempt that reaches the peer. Never returns if there is none.
+    ///
+    /// A wrong peer ends the dial only if no attempt is left, and one has answered for each of the
+    /// `addr_count` addresses that are still being dialled directly.
+    async fn first_result(&self, attempts: &mut JoinSet<Option<Handshaken>>, addr_count: usize) -> Handshaken {
+        let mut wrong_peers = 0;
+        loop {
+            match attempts.join_next().await {
+                Some(Ok(Some(Err(error @ TransportError::WrongPeer { .. })))) => {
+                    wrong_peers += 1;
+                    if attempts.is_empty() && wrong_peers >= addr_count {
+                        return Err(error);
+                    }
+                    self.refusal.lock().get_or_insert(error);
+                }
+                Some(Ok(Some(finished))) => return finished,
+                Some(_) => {}
+                None => std::future::pending().await,
+            }
         }
     }
 
@@ -130,20 +161,23 @@ impl Attempt {
         let tunnel = inner.paths.socket.open_tunnel(addr);
         let virtual_addr = tunnel.addr;
         let mut pump = AbortOnDrop(Some(inner.runtime.spawn(connector.run(addr, tunnel))));
-        tokio::select! {
-            handshaken = self.at(virtual_addr) => {
-                let (connection, _) = match handshaken {
-                    Ok(handshaken) => handshaken,
-                    Err(error) => return Some(Err(error)),
-                };
-                pump.0 = None;
-                Some(Ok((connection, addr)))
-            }
+        let late = usize::from(!delay.is_zero());
+        self.late_tunnels.fetch_add(late, Relaxed);
+        let error = tokio::select! {
+            handshaken = self.clone().at(virtual_addr) => match handshaken {
+                Ok((connection, _)) => {
+                    pump.0 = None;
+                    return Some(Ok((connection, addr)));
+                }
+                Err(error) => Some(error),
+            },
             ended = pump.0.as_mut()? => {
                 tracing::debug!(%addr, outcome = ?ended, "could not open a tunnel");
                 None
             }
-        }
+        };
+        self.late_tunnels.fetch_sub(late, Relaxed);
+        error.map(Err)
     }
 
     /// Returns the first connection to one of `addrs` whose TLS handshake succeeds.
@@ -217,17 +251,6 @@ struct AbortOnDrop<T>(Option<JoinHandle<T>>);
 impl<T> Drop for AbortOnDrop<T> {
     fn drop(&mut self) {
         self.0.iter().for_each(JoinHandle::abort);
-    }
-}
-
-/// Waits for the first attempt that reaches a node. Never returns if there is none.
-async fn first_result(attempts: &mut JoinSet<Option<Handshaken>>) -> Handshaken {
-    loop {
-        match attempts.join_next().await {
-            Some(Ok(Some(finished))) => return finished,
-            Some(_) => {}
-            None => std::future::pending().await,
-        }
     }
 }
 

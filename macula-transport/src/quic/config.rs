@@ -64,7 +64,8 @@ pub struct QuicConfig {
     /// Must be more than twice `keep_alive`, so that a lost ping does not close the connection. The
     /// membership protocol detects failures much sooner. Defaults to 75 s.
     pub dead_after: Duration,
-    /// Timeout for the TLS handshake and the hello together, on either side. Defaults to 5 s.
+    /// Timeout for the TLS handshake and the hello together, on either side. For a tunnel, it counts from the
+    /// start of the tunnel. Defaults to 5 s.
     pub handshake_timeout: Duration,
     /// Timeout for the first frame of an incoming stream. Defaults to 5 s.
     pub first_frame_timeout: Duration,

@@ -7,6 +7,7 @@
 use macula_proto::{Contact, NodeId};
 use quinn::Connection;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -151,9 +152,13 @@ impl Inner {
         let reservation = self.reserve(target.peer().as_ref())?;
         let waited = self.config.handshake_timeout;
         let attempt = Attempt::new(self, target.peer());
-        let established =
-            timeout(waited, self.establish(reservation, target, attempt.clone(), addrs.clone()));
-        established.await.unwrap_or_else(|_| Err(attempt.timed_out(addrs, waited)))
+        let mut established = pin!(self.establish(reservation, target, attempt.clone(), addrs.clone()));
+        if let Ok(outcome) = timeout(waited, &mut established).await {
+            return outcome;
+        }
+        let Some(extension) = attempt.extension() else { return Err(attempt.timed_out(addrs, waited)) };
+        let outcome = timeout(extension, established).await;
+        outcome.unwrap_or_else(|_| Err(attempt.timed_out(addrs, waited + extension)))
     }
 
     async fn establish(

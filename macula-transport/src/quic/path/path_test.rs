@@ -478,3 +478,29 @@ async fn silently_dead_tunnel_is_replaced() {
     assert_eq!(office.path(&relays[0]), Some(PathKind::Tunnelled));
     assert!(office.transport.metrics().paths.fallbacks.get() > 0);
 }
+
+#[tokio::test(start_paused = true)]
+async fn slow_tunnel_gets_the_whole_handshake_timeout() {
+    let mut internet = Internet::default();
+    let server = internet.host(Public, |_| {});
+    let office = internet.host(NoUdp, |_| {});
+    internet.tcp.1.lock().open_delays.insert(server.addr(), Duration::from_secs(4));
+    office.transport.connect(Target::Addr(server.addr())).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn wrong_peer_in_one_tunnel_does_not_abort_the_others() {
+    let mut internet = Internet::default();
+    let other = internet.host(Public, |_| {});
+    let server = internet.host(Public, |_| {});
+    let office = internet.host(NoUdp, |_| {});
+    internet.tcp.1.lock().open_delays.insert(server.addr(), Duration::from_secs(1));
+    let mut contact = server.contact();
+    contact.addrs = vec![other.addr()];
+    let stranger = internet.host(NoUdp, |_| {});
+    let dialled = stranger.transport.connect(Target::Contact(contact.clone())).await;
+    assert!(matches!(dialled, Err(TransportError::WrongPeer { .. })));
+
+    contact.addrs.push(server.addr());
+    office.transport.connect(Target::Contact(contact)).await.unwrap();
+}
