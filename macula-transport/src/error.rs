@@ -108,6 +108,15 @@ pub enum TransportError {
     /// The peer is behind a NAT or a firewall, and did not answer through any relay.
     #[error("node {} is private and does not answer through a relay", .0.short())]
     NoRelay(NodeId),
+    /// A node other than the authenticated issuer reported that the issuer refuses a certificate request. The
+    /// report may be false.
+    #[error("{addr} reports that the issuer refuses: {refusal}")]
+    RefusalReported {
+        /// The address of the reporting node.
+        addr: SocketAddr,
+        /// The reported reason.
+        refusal: Refusal,
+    },
 }
 
 /// The reason for refusing a peer. It is sent as a TLS alert, as a QUIC close code or in a WELCOME frame.

@@ -195,7 +195,8 @@ impl Inner {
 /// # Errors
 /// [`TransportError::Refused`] with the result of [`Issuer::admits`], or with [`Refusal::Version`] if the
 /// node has no issuer. Also [`TransportError::WrongPeer`], [`TransportError::Unreachable`] and
-/// [`TransportError::Connection`].
+/// [`TransportError::Connection`]. [`TransportError::RefusalReported`] if the issuer was not reached, and
+/// another node reported its refusal.
 pub async fn ask_issuer(
     shown: &Identity,
     issuer: NodeId,
@@ -206,9 +207,12 @@ pub async fn ask_issuer(
     let addr = *addrs.first().ok_or(TransportError::NoAddress(issuer))?;
     let transport = applicant_transport(shown, addrs)
         .map_err(|error| TransportError::Connection { addr, cause: error.to_string() })?;
+    let mut setback = None;
     let asked = async {
         let begun = Instant::now();
-        let (connection, addr) = connect_to_issuer(&transport.inner, issuer, addrs).await?;
+        let (connection, addr) = 
+            connect_to_issuer(&transport.inner, issuer, addrs, &mut setback).await.map_err(unauthenticated)?;
+        setback = None;
         let addr = transport.inner.paths.next_hop(addr);
         let answer =
             exchange(&connection, request).await.map_err(|cause| match connection.close_reason() {
@@ -219,24 +223,39 @@ pub async fn ask_issuer(
         Ok(answer)
     };
     let unreachable = || TransportError::Unreachable { addrs: addrs.to_vec(), waited: within };
-    timeout(within, asked).await.unwrap_or_else(|_| Err(unreachable()))
+    let outcome = timeout(within, asked).await;
+    outcome.unwrap_or_else(|_| Err(setback.map_or_else(unreachable, unauthenticated)))
+}
+
+/// Marks a revocation that arrived before the issuer was authenticated as a mere report. The issuer itself sees
+/// the applicant's certificate only after it has proven its own key.
+fn unauthenticated(error: TransportError) -> TransportError {
+    match error {
+        TransportError::Refused { addr, refusal: refusal @ Refusal::Revoked } => {
+            TransportError::RefusalReported { addr, refusal }
+        }
+        error => error,
+    }
 }
 
 /// Dials `addrs`. If they do not lead to the issuer, asks the nodes there for an introduction.
-async fn connect_to_issuer(inner: &Arc<Inner>, issuer: NodeId, addrs: &[SocketAddr]) -> Handshaken {
+///
+/// `setback` receives the error to report if the caller stops waiting.
+async fn connect_to_issuer(inner: &Arc<Inner>, issuer: NodeId, addrs: &[SocketAddr], setback: &mut Option<TransportError>) -> Handshaken {
     let mut direct = pin!(Attempt::new(inner, Some(issuer)).any_path(addrs.to_vec(), None));
     let error = match timeout(INTRODUCTION_DELAY, &mut direct).await {
         Ok(Ok(connected)) => return Ok(connected),
         Ok(Err(error)) => error,
         Err(_elapsed) => tokio::select! {
-            Some(introduced) = inner.connect_by_introduction(issuer, addrs) => return introduced,
+            Some(introduced) = inner.connect_by_introduction(issuer, addrs, setback) => return Ok(introduced),
             direct = direct => match direct {
                 Ok(connected) => return Ok(connected),
                 Err(error) => error,
             },
         },
     };
-    inner.connect_by_introduction(issuer, addrs).await.unwrap_or(Err(error))
+    let introduced = inner.connect_by_introduction(issuer, addrs, setback).await;
+    introduced.ok_or_else(|| setback.take().unwrap_or(error))
 }
 
 fn applicant_transport(shown: &Identity, addrs: &[SocketAddr]) -> Result<QuicTransport, BindError> {

@@ -196,8 +196,45 @@ async fn applicant_without_udp_reaches_the_issuer_through_a_proxy() {
     config.tunnel_connector = Some(proxy.connector());
     let applicant = QuicTransport::bind(config, Arc::new(AddressBook::new(1))).unwrap();
     let addrs = [SERVER];
-    let connected = timeout(TIMEOUT, connect_to_issuer(&applicant.inner, node.id(), &addrs)).await;
+    let connected = timeout(TIMEOUT, connect_to_issuer(&applicant.inner, node.id(), &addrs, &mut None)).await;
     let (connection, _) = connected.unwrap().unwrap();
     let answer = exchange(&connection, |_, _| Some(numbered(7, 5_000))).await.unwrap();
     assert_eq!(number_of(&answer), 7);
+}
+
+/// Starts an issuer with `identity` that gives `verdict` on `ticket`, and a member that is connected to it.
+async fn issuer_with_introducer(
+    identity: &Identity,
+    ticket: &Identity,
+    verdict: Result<(), Refusal>,
+    change_introducer: impl FnOnce(&mut QuicConfig),
+) -> (Node, Node) {
+    let mut issuer_config = config_of(identity.clone());
+    issuer_config.capabilities = Capabilities::CURRENT;
+    let node = start(issuer_config);
+    let tickets = HashMap::from([(ticket.id(), verdict)]);
+    let echo = EchoIssuer { authority: Authority::generate("home"), tickets, asked: Arc::default() };
+    node.transport.set_issuer(Some(Arc::new(echo))).unwrap();
+    let mut introducer_config = config();
+    introducer_config.capabilities = Capabilities::CURRENT;
+    change_introducer(&mut introducer_config);
+    let introducer = start(introducer_config);
+    introducer.transport.connect(Target::Addr(node.addr())).await.unwrap();
+    (node, introducer)
+}
+
+#[tokio::test]
+async fn refusing_or_idle_introducer_does_not_exclude_the_others() {
+    let identity = Identity::generate();
+    let ticket = Identity::generate();
+    let (_first, refusing) = issuer_with_introducer(&identity, &ticket, Err(Refusal::Revoked), |_| {}).await;
+    let no_relay = |config: &mut QuicConfig| config.relay.is_enabled = false;
+    let (_second, idle) = issuer_with_introducer(&identity, &ticket, Ok(()), no_relay).await;
+    let (_third, honest) = issuer_with_introducer(&identity, &ticket, Ok(()), |_| {}).await;
+    let addrs = [refusing.addr(), idle.addr(), honest.addr()];
+    let answer = ask_issuer(&ticket, identity.id(), &addrs, |_, _| Some(numbered(7, 0)), TIMEOUT).await;
+    assert_eq!(number_of(&answer.unwrap()), 7);
+
+    let answer = ask_issuer(&ticket, identity.id(), &addrs[..1], |_, _| Some(numbered(7, 0)), TIMEOUT).await;
+    assert!(matches!(answer, Err(TransportError::RefusalReported { refusal: Refusal::Revoked, .. })));
 }

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
-use macula_proto::{Contact, Domain, Frame, FrameKind, seal, wire};
+use macula_proto::{NodeId, Contact, Domain, Frame, FrameKind, seal, wire};
 use macula_transport::{
     Authority, CertificateDer, ChainChecker, Claims, Identity, Refusal, TransportError, Trust, ask_issuer,
     certificate_name, issuer_name,
@@ -66,18 +66,23 @@ async fn request_certificate(
     let is_ticket = presented.id() != own.id();
     let answer = ask_issuer(presented, issuer.id, &issuer.addrs, request, REQUEST_TIMEOUT).await;
     let answer = answer.map_err(|cause| excuse_relays(cause, issuer, known));
-    let answer = answer.map_err(|cause| match &cause {
-        TransportError::Refused { refusal, .. } => match refused(refusal, is_ticket) {
-            Some(refused) => refused.into(),
-            None => MeshError::Unreachable { issuer: issuer.id, cause: Box::new(cause) },
-        },
-        _ => MeshError::Unreachable { issuer: issuer.id, cause: Box::new(cause) },
-    })?;
+    let answer = answer.map_err(|cause| request_failed(cause, issuer.id, is_ticket))?;
     let answer: wire::Certified = answer.header().map_err(|error| unusable(issuer, &error))?;
     match Refused::from_wire(&answer) {
         Some(refused) => Err(refused.into()),
         None => enrolled(own, &answer).map_err(|cause| unusable(issuer, &cause)),
     }
+}
+
+/// Converts the error of a request. A reported refusal may explain why a ticket failed, but never counts as
+/// the revocation of a member.
+pub(super) fn request_failed(cause: TransportError, issuer: NodeId, is_ticket: bool) -> MeshError {
+    let verdict = match &cause {
+        TransportError::Refused { refusal, .. } => refused(refusal, is_ticket),
+        TransportError::RefusalReported { refusal, .. } if is_ticket => refused(refusal, is_ticket),
+        _ => None,
+    };
+    verdict.map_or_else(|| MeshError::Unreachable { issuer, cause: Box::new(cause) }, MeshError::Refused)
 }
 
 /// Replaces the error that a relay causes while it cannot reach the issuer. Such an error is temporary, and

@@ -4,7 +4,7 @@ use std::net::UdpSocket;
 use std::path::Path;
 
 use macula_proto::{AllowAll, Capabilities, Frame, SystemClock};
-use macula_transport::{AddressBook, Inbound, LaneId, PeerEvent, QuicConfig, Target, Transport};
+use macula_transport::{AddressBook, Inbound, LaneId, PeerEvent, QuicConfig, Target, Transport, TransportError};
 use tempfile::TempDir;
 
 use super::*;
@@ -142,4 +142,12 @@ async fn relays_without_the_issuer_are_a_temporary_failure() {
     let addrs = [site.relay_addr(), site.issuer.transport.local_addr()];
     let error = enrol(&Ticket::new(NodeId::from_bytes([7; 32]), &addrs, &[])).await.unwrap_err();
     assert!(enrolment::is_transient(&error), "{error}");
+}
+
+#[test]
+fn reported_refusal_is_not_a_revocation() {
+    let addr = SocketAddr::from(([192, 0, 2, 1], 4000));
+    let reported = TransportError::RefusalReported { addr, refusal: Refusal::Revoked };
+    let error = enrolment::request_failed(reported, NodeId::from_bytes([7; 32]), false);
+    assert!(matches!(error, MeshError::Unreachable { .. }), "{error}");
 }

@@ -19,7 +19,7 @@ use macula_proto::{Frame, FrameKind, IdPrefix, NodeId, wire};
 use quinn::Connection;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use tokio::task::JoinSet;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::PathKind;
 use super::link_state::{hop_to, token_of};
@@ -44,6 +44,12 @@ const CHAIN_MAX: usize = 4;
 
 /// Time after which a guest is disconnected.
 const GUEST_TIME_MAX: Duration = Duration::from_secs(15);
+
+/// Time that an introducer has to carry the handshake before it is dropped in favour of another.
+const INTRODUCER_HEAD_START: Duration = Duration::from_secs(2);
+
+/// The connection to a member that was asked for an introduction, its address, and its answer.
+type Introduction = (Connection, SocketAddr, Result<(), Refusal>);
 
 impl Inner {
     /// Handles an applicant's introduction request.
@@ -117,45 +123,53 @@ impl Inner {
         self.credentials.applicant(&chain, UnixTime::now()).map(drop)
     }
 
-    /// Connects to `issuer` through whichever member at `addrs` introduces this node first. Returns `None` if
-    /// none does, and an error if the issuer refuses.
+    /// Connects to `issuer` through any member at `addrs` that introduces this node. Returns `None` if none
+    /// does.
+    ///
+    /// Introducers are not authenticated, so none of them can end the search. Their refusals and failures are
+    /// stored in `setback`, for the caller to report if nothing else succeeds.
     pub(crate) async fn connect_by_introduction(
         self: &Arc<Self>,
         issuer: NodeId,
         addrs: &[SocketAddr],
-    ) -> Option<Result<(Connection, SocketAddr), TransportError>> {
+        setback: &mut Option<TransportError>,
+    ) -> Option<(Connection, SocketAddr)> {
         let mut requests: JoinSet<_> =
             addrs.iter().map(|addr| self.clone().request_introduction(issuer, *addr)).collect();
-        while let Some(finished) = requests.join_next().await {
-            let Ok(Some((relay, addr, result))) = finished else { continue };
-            match result {
-                Ok(()) => {
-                    let token = token_of(&relay)?;
-                    let alias = IdPrefix(token.0);
-                    let hop = canonical(relay.remote_address()).into();
-                    let at = {
-                        let mut table = self.paths.socket.table.lock();
-                        table.add_leg(token, alias, hop, None);
-                        table.set_candidates(issuer.into(), vec![alias], false, self.config.clock.now())?
-                    };
-                    let connection = match Attempt::new(self, Some(issuer)).at(at).await {
-                        Ok((connection, _)) => connection,
-                        Err(error) => return Some(Err(error)),
-                    };
-                    // The relay forwards only while the connection to it is open.
-                    let relayed = connection.clone();
-                    let hold = async move {
-                        let _ = timeout(GUEST_TIME_MAX, relayed.closed()).await;
-                        drop(relay);
-                    };
-                    self.runtime.spawn(hold);
-                    return Some(Ok((connection, addr)));
-                }
-                Err(refusal) if refusal.is_of_certificate() => {
-                    return Some(Err(TransportError::Refused { addr, refusal }));
-                }
-                Err(refusal) => tracing::debug!(%addr, %refusal, "a member did not introduce this node"),
-            }
+        let mut next = next_introducer(&mut requests, setback).await;
+        while let Some((relay, addr)) = next {
+            let token = token_of(&relay)?;
+            let alias = IdPrefix(token.0);
+            let hop = canonical(relay.remote_address()).into();
+            let at = {
+                let mut table = self.paths.socket.table.lock();
+                table.add_leg(token, alias, hop, None);
+                table.set_candidates(issuer.into(), vec![alias], false, self.config.clock.now())?
+            };
+            let successor = async {
+                sleep(INTRODUCER_HEAD_START).await;
+                next_introducer(&mut requests, setback).await
+            };
+            next = tokio::select! {
+                handshaken = Attempt::new(self, Some(issuer)).at(at) => match handshaken {
+                    Ok((connection, _)) => {
+                        // The relay forwards only while the connection to it is open.
+                        let relayed = connection.clone();
+                        let hold = async move {
+                            let _ = timeout(GUEST_TIME_MAX, relayed.closed()).await;
+                            drop(relay);
+                        };
+                        self.runtime.spawn(hold);
+                        return Some((connection, addr));
+                    }
+                    Err(error) => {
+                        setback.get_or_insert(error);
+                        next_introducer(&mut requests, setback).await
+                    }
+                },
+                Some(introducer) = successor => Some(introducer),
+            };
+            self.paths.socket.table.lock().remove_leg(token);
         }
         None
     }
@@ -164,7 +178,7 @@ impl Inner {
         self: Arc<Self>,
         issuer: NodeId,
         addr: SocketAddr,
-    ) -> Option<(Connection, SocketAddr, Result<(), Refusal>)> {
+    ) -> Option<Introduction> {
         let (relay, _) = Attempt::new(&self, None).with_alpn(ALPN).any_path(vec![addr], None).await.ok()?;
         if self.identify(&relay).ok()? == issuer {
             return None;
@@ -176,4 +190,23 @@ impl Inner {
         let answer = Answer::from_frame(&certify::receive(&mut rx, FRAME_BYTES_MAX).await.ok()?)?;
         Some((relay, addr, answer.result))
     }
+}
+
+/// Waits for the next member that agrees to introduce this node, and stores reported refusals in `setback`.
+/// Cancel-safe.
+async fn next_introducer(
+    requests: &mut JoinSet<Option<Introduction>>,
+    setback: &mut Option<TransportError>,
+) -> Option<(Connection, SocketAddr)> {
+    while let Some(finished) = requests.join_next().await {
+        let Ok(Some((relay, addr, result))) = finished else { continue };
+        match result {
+            Ok(()) => return Some((relay, addr)),
+            Err(refusal) if refusal.is_of_certificate() => {
+                *setback = Some(TransportError::RefusalReported { addr, refusal });
+            }
+            Err(refusal) => tracing::debug!(%addr, %refusal, "a member did not introduce this node"),
+        }
+    }
+    None
 }
