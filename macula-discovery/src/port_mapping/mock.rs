@@ -30,6 +30,8 @@ pub(super) struct State {
     /// Whether UPnP rejects finite leases, and rejects an external port equal to [`LOCAL_PORT`].
     pub(super) is_restrictive: bool,
     pub(super) mapped_port: Option<u16>,
+    /// The external ports whose removal was requested by UPnP.
+    pub(super) removed_ports: Vec<u16>,
 }
 
 pub(super) type Shared = Arc<Mutex<State>>;
@@ -134,6 +136,7 @@ fn control(state: &mut State, request: &str) -> String {
     match between(request, "<NewLeaseDuration>", "<") {
         _ if state.protocol != Some(Protocol::Upnp) => fault(606, "Action not authorized"),
         None => {
+            state.removed_ports.push(port);
             state.mapped_port.take_if(|mapped| *mapped == port);
             "<DeletePortMappingResponse/>".into()
         }

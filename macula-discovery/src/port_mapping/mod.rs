@@ -57,7 +57,7 @@ impl PortMapper {
         let Some(lease) = lease else { return };
         (self.apply)(None);
         let port = lease.external_port();
-        match timeout(REMOVE_TIMEOUT, lease.remove()).await.unwrap_or_else(|late| Err(late.to_string())) {
+        match remove(lease).await {
             Ok(()) => report!(self.events, Info, "port_unmapped", "removed the port mapping", port = port),
             Err(error) => tracing::warn!(port, %error, "could not remove the port mapping"),
         }
@@ -72,7 +72,7 @@ impl PortMapper {
                 Ok(router) => refresh(lease, router).await,
                 Err(error) => Err(error.to_string()),
             };
-            lease.take_if(|lease| outcome.is_err() && lease.has_expired());
+            discard(lease.take_if(|lease| outcome.is_err() && lease.has_expired())).await;
             let port = lease.as_ref().map(Lease::external_port);
             let has_changed = std::mem::replace(&mut applied, port) != port;
             if has_changed {
@@ -130,14 +130,34 @@ impl fmt::Debug for PortMapper {
 /// After a failure the old lease remains, because its mapping may still work, and a PCP server refuses a
 /// second mapping for the same port.
 async fn refresh(lease: &mut Option<Lease>, router: Router) -> Result<Duration, String> {
-    lease.take_if(|lease| lease.router != router);
+    discard(lease.take_if(|lease| lease.router != router)).await;
     if let Some(lease) = lease {
         match lease.renew().await {
             Ok(()) => return Ok(lease.renew_after()),
             Err(error) => tracing::debug!(%error, "could not renew the port mapping"),
         }
     }
-    Ok(lease.insert(Lease::acquire(router).await?).renew_after())
+    let new = Lease::acquire(router).await?;
+    let old = lease.take().filter(|old| old.external_port() != new.external_port());
+    let new = lease.insert(new);
+    if old.is_some() {
+        discard(old).await;
+        // PCP and NAT-PMP remove mappings by their internal port, which may have included the new one.
+        new.renew().await?;
+    }
+    Ok(new.renew_after())
+}
+
+/// Removes the mapping of a lease that is no longer used. Some routers would keep it forever.
+async fn discard(lease: Option<Lease>) {
+    let Some(lease) = lease else { return };
+    if let Err(error) = remove(lease).await {
+        tracing::debug!(%error, "could not remove an obsolete port mapping");
+    }
+}
+
+async fn remove(lease: Lease) -> Result<(), String> {
+    timeout(REMOVE_TIMEOUT, lease.remove()).await.unwrap_or_else(|late| Err(late.to_string()))
 }
 
 #[cfg(test)]

@@ -19,7 +19,7 @@ struct Fixture {
 
 impl Fixture {
     async fn start(protocol: Protocol, is_restrictive: bool) -> Self {
-        let state = State { protocol: Some(protocol), offered_port: 4100, is_restrictive, mapped_port: None };
+        let state = State { protocol: Some(protocol), offered_port: 4100, is_restrictive, ..State::default() };
         let (addrs, router) = mock::start(state).await;
         let seen = Arc::new(Mutex::new(Vec::new()));
         let sink = seen.clone();
@@ -92,4 +92,22 @@ async fn refused_mapping_expires_and_is_retried() {
     assert_eq!(node.next_port().await, Some(4100));
     let events = ["port_mapped PCP", "port_mapping_failed", "port_mapped NAT-PMP", "port_unmapped"];
     assert_eq!(node.stop().await, events);
+}
+
+#[tokio::test]
+async fn replaced_leases_are_removed() {
+    let (mut addrs, router) = mock::start(State { protocol: Some(Protocol::Upnp), ..State::default() }).await;
+    let mut lease = None;
+    refresh(&mut lease, addrs).await.unwrap();
+
+    // The renewal fails, and the new lease has another port.
+    router.lock().is_restrictive = true;
+    refresh(&mut lease, addrs).await.unwrap();
+    let second = router.lock().mapped_port.unwrap();
+    assert_eq!(router.lock().removed_ports, [LOCAL_PORT]);
+
+    // The node's address changes.
+    addrs.local.set_port(LOCAL_PORT + 1);
+    refresh(&mut lease, addrs).await.unwrap();
+    assert_eq!(router.lock().removed_ports, [LOCAL_PORT, second]);
 }
