@@ -8,7 +8,7 @@ use std::time::Duration;
 use std::{fmt, io};
 
 use macula_proto::{Events, report};
-use macula_transport::find_ticket;
+use macula_transport::{find_ticket, is_global};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
@@ -29,7 +29,8 @@ const RETRY_MIN: Duration = Duration::from_secs(1);
 /// Timeout for resolving one name.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// A host name or IP address at which peers can reach a node. The port defaults to the node's own.
+/// A host name or IP address at which peers can reach a node. The port defaults to the node's own, or
+/// to the mapped port for a public IPv4 address.
 ///
 /// ```
 /// use macula_discovery::AdvertisedAddr;
@@ -104,6 +105,7 @@ struct State {
     entries: Vec<AdvertisedAddr>,
     /// The host names among `entries`.
     names: BTreeMap<String, NameState>,
+    mapped_port: Option<u16>,
 }
 
 #[derive(Debug, Default)]
@@ -135,6 +137,14 @@ impl Advertiser {
         state.entries = entries;
         self.publish(&state);
         self.changed.notify_one();
+    }
+
+    /// Sets the external port of the node's port mapping. Entries without a port use it for their public IPv4
+    /// addresses, which are the ones that lead through the router's NAT.
+    pub fn set_mapped_port(&self, port: Option<u16>) {
+        let mut state = self.state.lock();
+        state.mapped_port = port;
+        self.publish(&state);
     }
 
     /// Resolves the host names with the system's resolver once a minute, until `stop` is cancelled.
@@ -240,8 +250,10 @@ impl Advertiser {
         let mut addrs = Vec::new();
         for entry in &state.entries {
             let resolved = state.names.get(&entry.host).into_iter().flat_map(|name| name.ips.iter().copied());
-            let port = entry.port.unwrap_or(self.listen.port());
-            addrs.extend(entry.ip().into_iter().chain(resolved).map(|ip| SocketAddr::new(ip, port)));
+            for ip in entry.ip().into_iter().chain(resolved) {
+                let mapped = state.mapped_port.filter(|_| ip.is_ipv4() && is_global(ip));
+                addrs.push(SocketAddr::new(ip, entry.port.or(mapped).unwrap_or(self.listen.port())));
+            }
         }
         (self.apply)(addrs);
     }

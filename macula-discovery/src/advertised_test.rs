@@ -109,3 +109,12 @@ async fn unreachable_answers_are_not_advertised() {
     assert_eq!(node.applied(), ["198.51.100.1:4000", "198.51.100.2:4000"]);
     assert_eq!(node.events.lock().last(), Some(&"advertised_name_failed"));
 }
+
+#[tokio::test(start_paused = true)]
+async fn public_entries_without_a_port_use_the_mapped_port() {
+    let node = Fixture::start("[::]:4000", &["192.0.2.1", "192.0.2.1:9", "10.0.0.1", "2001:db8::1"]);
+    node.advertiser.set_mapped_port(Some(4100));
+    assert_eq!(node.applied(), ["192.0.2.1:4100", "192.0.2.1:9", "10.0.0.1:4000", "[2001:db8::1]:4000"]);
+    node.advertiser.set_mapped_port(None);
+    assert_eq!(node.applied()[0], "192.0.2.1:4000");
+}

@@ -75,7 +75,7 @@ pub use join::{
     TargetStatus,
 };
 #[cfg(feature = "port-mapping")]
-pub use port_mapping::PortMapper;
+pub use port_mapping::{MappedPort, PortMapper};
 pub use resolver::Resolver;
 pub use saved::{KnownPeer, PEERS_MAX, PeersFile, SavedFiles, SavedTable, TableFile};
 pub use seed::{SEEDS_MAX, Seed, SeedEntry, SeedError, SeedList, SeedOrigin};

@@ -1,6 +1,6 @@
 //! A port mapping lease, obtained through PCP, NAT-PMP or UPnP.
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::num::NonZeroU16;
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use crab_nat::{
 use igd_next::aio::Gateway;
 use igd_next::aio::tokio::{Tokio, search_gateway};
 use igd_next::{AddPortError, PortMappingProtocol, SearchOptions};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::router::Router;
 
@@ -30,12 +30,17 @@ const RETRANSMISSION: TimeoutConfig =
 /// Timeout for UPnP discovery. A router may delay its response by up to 3 s.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// Timeout for asking the router for its external address.
+const ADDRESS_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// The name of the mapping in the router's user interface.
 const DESCRIPTION: &str = "macula";
 
 /// A mapping that a router has granted.
 pub(super) struct Lease {
     pub(super) router: Router,
+    /// The router's external address, as it last reported it.
+    pub(super) external_ip: Option<IpAddr>,
     mapping: Mapping,
     renewed_at: Instant,
 }
@@ -61,7 +66,7 @@ impl Lease {
             Ok(mapping) => Mapping::PcpOrNatPmp(mapping),
             Err(earlier) => map_by_upnp(router).await.map_err(|error| format!("{earlier}; UPnP: {error}"))?,
         };
-        Self { router, mapping, renewed_at: Instant::now() }.checked()
+        Self { router, external_ip: None, mapping, renewed_at: Instant::now() }.checked()
     }
 
     fn checked(self) -> Result<Self, String> {
@@ -83,6 +88,24 @@ impl Lease {
         }
         self.renewed_at = Instant::now();
         Ok(())
+    }
+
+    /// Asks the router for its external address. Keeps the previous address if it does not answer.
+    pub(super) async fn update_external_ip(&mut self) {
+        let ask = async {
+            match &self.mapping {
+                Mapping::PcpOrNatPmp(mapping) => match mapping.mapping_type() {
+                    PortMappingType::Pcp { external_ip, .. } => Some(external_ip.to_canonical()),
+                    PortMappingType::NatPmp => {
+                        let answer = natpmp::external_address(mapping.gateway(), Some(RETRANSMISSION)).await;
+                        answer.ok().map(IpAddr::V4)
+                    }
+                },
+                Mapping::Upnp { gateway, .. } => gateway.get_external_ip().await.ok(),
+            }
+        };
+        let answer = timeout(ADDRESS_TIMEOUT, ask).await.ok().flatten();
+        self.external_ip = answer.or(self.external_ip);
     }
 
     pub(super) async fn remove(self) -> Result<(), String> {

@@ -12,6 +12,9 @@ use super::router::Router;
 /// The local port of the node under test.
 pub(super) const LOCAL_PORT: u16 = 4000;
 
+/// The router's external address.
+pub(super) const EXTERNAL_IP: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 1);
+
 const SERVICE: &str = "urn:schemas-upnp-org:service:WANIPConnection:1";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,6 +76,10 @@ async fn serve_udp(socket: UdpSocket, answer: impl Fn(&[u8]) -> Vec<u8>) {
 /// Answers a PCP (RFC 6887 §11.1) or NAT-PMP (RFC 6886 §3.3) request, granting leases of two seconds.
 fn answer_datagram(state: &mut State, request: &[u8]) -> Vec<u8> {
     const NOT_AUTHORIZED: u8 = 2;
+    // A NAT-PMP request for the external address (RFC 6886 §3.2).
+    if matches!(request, [0, 0]) {
+        return [&[0, 0x80, 0, 0][..], &[0; 4], &EXTERNAL_IP.octets()].concat();
+    }
     let is_pcp = request[0] == 2;
     let protocol = if is_pcp { Protocol::Pcp } else { Protocol::NatPmp };
     let is_removal = request[if is_pcp { 4..8 } else { 8..12 }] == [0; 4];
@@ -84,7 +91,7 @@ fn answer_datagram(state: &mut State, request: &[u8]) -> Vec<u8> {
     let lifetime = [0, 0, 0, if is_removal { 0 } else { 2 }];
     let port = if is_removal { 0 } else { state.offered_port }.to_be_bytes();
     if is_pcp {
-        let ip = Ipv4Addr::new(198, 51, 100, 1).to_ipv6_mapped().octets();
+        let ip = EXTERNAL_IP.to_ipv6_mapped().octets();
         [&[2, 0x81, 0, result][..], &lifetime, &[0; 16], &request[24..42], &port, &ip].concat()
     } else {
         [&[0, 0x81, 0, result][..], &[0; 4], &request[4..6], &port, &lifetime].concat()
@@ -132,6 +139,10 @@ fn control(state: &mut State, request: &str) -> String {
         let error = format!("<errorCode>{code}</errorCode><errorDescription>{name}</errorDescription>");
         format!("<Fault><detail><UPnPError>{error}</UPnPError></detail></Fault>")
     };
+    if request.contains("GetExternalIPAddress") {
+        let ip = format!("<NewExternalIPAddress>{EXTERNAL_IP}</NewExternalIPAddress>");
+        return format!("<GetExternalIPAddressResponse>{ip}</GetExternalIPAddressResponse>");
+    }
     let port: u16 = between(request, "<NewExternalPort>", "<").unwrap().parse().unwrap();
     match between(request, "<NewLeaseDuration>", "<") {
         _ if state.protocol != Some(Protocol::Upnp) => fault(606, "Action not authorized"),

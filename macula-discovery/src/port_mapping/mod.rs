@@ -2,14 +2,14 @@
 //! (RFC 6886) or UPnP IGD.
 //!
 //! A mapping does not prove that the node is reachable, since the router may be behind another NAT. The
-//! transport therefore tests the mapped port before it advertises it.
+//! transport therefore tests the mapped port before it considers the node public.
 
 mod lease;
 #[cfg(test)]
 mod mock;
 mod router;
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
@@ -28,20 +28,30 @@ const RETRY_MAX: Duration = Duration::from_secs(300);
 /// Timeout for removing the mapping. If removal fails, the mapping expires with its lease.
 const REMOVE_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The external end of a port mapping.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct MappedPort {
+    /// The port that the router forwards to the node.
+    pub port: u16,
+    /// The router's external address, if it reports one. Behind a second NAT, this is a private address.
+    pub external_ip: Option<IpAddr>,
+}
+
 /// Maintains a mapping for a node's UDP port on the IPv4 router of its network.
 pub struct PortMapper {
     listen: SocketAddr,
-    apply: Box<dyn Fn(Option<u16>) + Send + Sync>,
+    apply: Box<dyn Fn(Option<MappedPort>) + Send + Sync>,
     events: Events,
 }
 
 impl PortMapper {
-    /// Creates a mapper for a node bound to `listen`. `apply` is called with the external port whenever the
-    /// port changes, or with `None` when the mapping is lost.
+    /// Creates a mapper for a node bound to `listen`. `apply` is called whenever the router has granted or
+    /// renewed the mapping, and with `None` when the mapping is lost.
     pub fn new(
         listen: SocketAddr,
         events: Events,
-        apply: impl Fn(Option<u16>) + Send + Sync + 'static,
+        apply: impl Fn(Option<MappedPort>) + Send + Sync + 'static,
     ) -> Self {
         Self { listen, apply: Box::new(apply), events }
     }
@@ -73,10 +83,14 @@ impl PortMapper {
                 Err(error) => Err(error.to_string()),
             };
             discard(lease.take_if(|lease| outcome.is_err() && lease.has_expired())).await;
+            if let Some(lease) = lease.as_mut().filter(|_| outcome.is_ok()) {
+                lease.update_external_ip().await;
+            }
             let port = lease.as_ref().map(Lease::external_port);
             let has_changed = std::mem::replace(&mut applied, port) != port;
-            if has_changed {
-                (self.apply)(port);
+            if has_changed || outcome.is_ok() {
+                let external_ip = lease.as_ref().and_then(|lease| lease.external_ip);
+                (self.apply)(port.map(|port| MappedPort { port, external_ip }));
             }
             let delay = match outcome {
                 Ok(renew_after) => {

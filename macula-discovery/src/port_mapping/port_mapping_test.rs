@@ -5,12 +5,13 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-use super::mock::{LOCAL_PORT, Protocol, Shared, State};
+use super::mock::{EXTERNAL_IP, LOCAL_PORT, Protocol, Shared, State};
 use super::*;
 
 struct Fixture {
     router: Shared,
-    port: watch::Receiver<Option<u16>>,
+    port: watch::Receiver<Option<MappedPort>>,
+    last_port: Option<u16>,
     /// The name of each event, followed by its protocol if it has one.
     events: Arc<Mutex<Vec<String>>>,
     stop: CancellationToken,
@@ -34,12 +35,23 @@ impl Fixture {
         let stop = CancellationToken::new();
         let stopped = stop.clone();
         let task = tokio::spawn(async move { mapper.run_with(|| Ok(addrs), stopped).await });
-        Self { router, port, events: seen, stop, task }
+        Self { router, port, last_port: None, events: seen, stop, task }
     }
 
-    async fn next_port(&mut self) -> Option<u16> {
-        in_time("the mapped port changes", self.port.changed()).await.unwrap();
+    /// Waits for the mapper's next report.
+    async fn next_report(&mut self) -> Option<MappedPort> {
+        in_time("the mapper reports", self.port.changed()).await.unwrap();
         *self.port.borrow_and_update()
+    }
+
+    /// Waits until the external port differs from the one that this method last returned.
+    async fn next_port(&mut self) -> Option<u16> {
+        let last = self.last_port;
+        let port_of = |mapped: &Option<MappedPort>| mapped.map(|mapped| mapped.port);
+        let changed = self.port.wait_for(|mapped| port_of(mapped) != last);
+        let mapped = *in_time("the mapped port changes", changed).await.unwrap();
+        self.last_port = port_of(&mapped);
+        self.last_port
     }
 
     /// Stops the mapper, checks that the mapping is gone, and returns all events.
@@ -110,4 +122,22 @@ async fn replaced_leases_are_removed() {
     addrs.local.set_port(LOCAL_PORT + 1);
     refresh(&mut lease, addrs).await.unwrap();
     assert_eq!(router.lock().removed_ports, [LOCAL_PORT, second]);
+}
+
+#[tokio::test]
+async fn external_address_is_reported_by_each_protocol() {
+    for protocol in [Protocol::Pcp, Protocol::NatPmp, Protocol::Upnp] {
+        let mut node = Fixture::start(protocol, false).await;
+        let mapped = node.next_report().await.unwrap();
+        assert_eq!(mapped.external_ip, Some(IpAddr::V4(EXTERNAL_IP)), "{protocol:?}");
+        node.stop().await;
+    }
+}
+
+#[tokio::test]
+async fn unchanged_renewal_is_reported() {
+    let mut node = Fixture::start(Protocol::Pcp, false).await;
+    let first = node.next_report().await;
+    assert_eq!(node.next_report().await, first);
+    node.stop().await;
 }

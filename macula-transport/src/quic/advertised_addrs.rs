@@ -1,12 +1,12 @@
 //! A node's advertised addresses. These track the machine's addresses, which may appear or change after
 //! startup.
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use macula_proto::limits::CONTACT_ADDRS_MAX;
 
 use super::config::QuicConfig;
-use super::interfaces::Interfaces;
+use super::interfaces::{Interfaces, is_global};
 
 /// This node's addresses, by origin.
 #[derive(Debug)]
@@ -18,8 +18,11 @@ pub(crate) struct AdvertisedAddrs {
     pub(crate) configured: Vec<SocketAddr>,
     /// External addresses confirmed by a dial-back test.
     pub(crate) confirmed: Vec<SocketAddr>,
-    /// The external port of a mapping on the router, which is advertised once it is confirmed.
+    /// The external port of a mapping on the router.
     pub(crate) mapped_port: Option<u16>,
+    /// The external address of that router. If it is global, it is advertised without a test, because the first
+    /// node of a mesh has no peer that could test it.
+    pub(crate) mapped_ip: Option<IpAddr>,
 }
 
 impl AdvertisedAddrs {
@@ -31,6 +34,7 @@ impl AdvertisedAddrs {
             configured: config.advertise.clone(),
             confirmed: Vec::new(),
             mapped_port: None,
+            mapped_ip: None,
         }
     }
 
@@ -42,7 +46,8 @@ impl AdvertisedAddrs {
         if !self.configured.is_empty() {
             return self.configured.clone();
         }
-        first_distinct(self.confirmed.iter().copied().chain(self.local()))
+        let mapped = self.mapped_ip.filter(|ip| is_global(*ip)).zip(self.mapped_port).map(SocketAddr::from);
+        first_distinct(self.confirmed.iter().copied().chain(mapped).chain(self.local()))
     }
 
     /// Returns the socket's address on each interface, or on loopback if the machine has no network.

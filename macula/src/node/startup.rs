@@ -360,7 +360,7 @@ fn spawn_tasks(inner: &Inner) -> Result<(), SpawnError> {
     supervisor.spawn(task::POLICY, move |stop| authorization.clone().follow(stop))?;
     network::spawn(&inner.core, supervisor)?;
     #[cfg(feature = "port-mapping")]
-    network::spawn_port_mapping(&inner.core, &inner.config.load(), supervisor)?;
+    network::spawn_port_mapping(inner)?;
     if let Some(advertiser) = inner.advertiser.clone() {
         supervisor.spawn(task::ADVERTISE, move |stop| advertiser.clone().run(stop))?;
     }

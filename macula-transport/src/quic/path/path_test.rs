@@ -504,3 +504,26 @@ async fn wrong_peer_in_one_tunnel_does_not_abort_the_others() {
     contact.addrs.push(server.addr());
     office.transport.connect(Target::Contact(contact)).await.unwrap();
 }
+
+#[tokio::test(start_paused = true)]
+async fn global_mapped_address_goes_into_tickets_untested() {
+    let home = Internet::default().host(Home, |_| {});
+    let external = SocketAddr::from(([198, 51, 1, 1], 4100));
+    home.transport.set_mapped_port(Some(external.port()), Some(external.ip()));
+    assert_eq!(home.transport.issuer_addrs(home.id()), [external, home.addr()]);
+    home.transport.set_mapped_port(Some(external.port()), Some([100, 64, 0, 2].into()));
+    assert_eq!(home.transport.issuer_addrs(home.id()), [home.addr()]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn renewed_mapping_makes_a_private_node_public() {
+    let (mut internet, relays) = Internet::with_relays(1).await;
+    let home = internet.join(Home, &relays[0]).await;
+    home.transport.set_mapped_port(Some(4000), None);
+    settle().await;
+    assert_eq!(home.transport.network().info.reachability, Reachability::Private);
+    home.site.change_router(|router| router.forwards_to = Some(home.addr()));
+    home.transport.set_mapped_port(Some(4000), None);
+    settle().await;
+    assert_eq!(home.transport.network().info.reachability, Reachability::Public);
+}

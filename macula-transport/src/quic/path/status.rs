@@ -1,6 +1,6 @@
 //! Public methods for inspecting peer paths and reachability, and for supplying member and address updates.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use macula_proto::{NetworkInfo, NodeId, Reachability};
@@ -135,12 +135,25 @@ impl QuicTransport {
         }
     }
 
-    /// Sets the external port that the router forwards to this node. The resulting address is advertised once
-    /// a test packet has arrived there.
-    pub fn set_mapped_port(&self, port: Option<u16>) {
-        let before = std::mem::replace(&mut self.inner.advertised_addrs.write().mapped_port, port);
-        if before != port {
-            self.inner.on_network_change();
+    /// Sets the external port that the router forwards to this node, and the router's external address if it
+    /// is known. A global address is advertised at once, and any other once a test packet has arrived there.
+    ///
+    /// Call this after every renewal. A renewal restores a mapping that the router has lost, so a private node
+    /// then tests its reachability again.
+    pub fn set_mapped_port(&self, port: Option<u16>, external_ip: Option<IpAddr>) {
+        let inner = &self.inner;
+        let has_changed = {
+            let mut own = inner.advertised_addrs.write();
+            let before = (own.mapped_port, own.mapped_ip);
+            own.mapped_port = port;
+            own.mapped_ip = external_ip;
+            before != (port, external_ip)
+        };
+        if has_changed {
+            inner.on_network_change();
+        } else if port.is_some() {
+            inner.paths.verdicts.lock().on_mapping_renewed();
+            inner.paths.changed.notify_one();
         }
     }
 

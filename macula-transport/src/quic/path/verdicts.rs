@@ -71,36 +71,51 @@ pub(super) struct Conclusion {
     pub(super) relays_at: Option<Distance>,
 }
 
-/// The recent test results, oldest first. They are retained through an outage.
+/// The recent test results. They are retained through an outage.
 #[derive(Debug, Default)]
-pub(super) struct Verdicts(Vec<Verdict>);
+pub(super) struct Verdicts {
+    /// The results, oldest first.
+    results: Vec<Verdict>,
+    /// Number of consecutive port mapping renewals at which this node was private.
+    private_renewals: u32,
+}
 
 impl Verdicts {
     /// Returns whether a test by this peer would add information.
     pub(super) fn wants(&self, tester: IpAddr, distance: Distance, now: Timestamp) -> bool {
-        let fresh = || self.0.iter().filter(|verdict| verdict.is_younger(REFRESH_AFTER, now));
+        let fresh = || self.results.iter().filter(|verdict| verdict.is_younger(REFRESH_AFTER, now));
         fresh().all(|verdict| source(verdict.tester) != source(tester))
             && fresh().filter(|verdict| verdict.distance >= distance).count() < TESTERS
     }
 
     pub(super) fn record(&mut self, new: Verdict, now: Timestamp) {
-        self.0.retain(|old| {
+        self.results.retain(|old| {
             let still_counts = old.distance > new.distance || old.is_younger(REFRESH_AFTER * 2, now);
             still_counts && source(old.tester) != source(new.tester)
         });
-        self.0.push(new);
+        self.results.push(new);
     }
 
     /// Requests new tests. The previous results apply until then.
     pub(super) fn invalidate(&mut self) {
-        self.0.iter_mut().for_each(|verdict| verdict.at = None);
+        self.results.iter_mut().for_each(|verdict| verdict.at = None);
+    }
+
+    /// Requests new tests if this node is private despite its port mapping. The interval doubles each time,
+    /// because a mapping behind a second NAT never helps.
+    pub(super) fn on_mapping_renewed(&mut self) {
+        let is_private = self.conclusion().reachability == Reachability::Private;
+        self.private_renewals = if is_private { self.private_renewals.saturating_add(1) } else { 0 };
+        if self.private_renewals.is_power_of_two() {
+            self.invalidate();
+        }
     }
 
     pub(super) fn conclusion(&self) -> Conclusion {
-        let Some(distance) = self.0.iter().map(|verdict| verdict.distance).max() else {
+        let Some(distance) = self.results.iter().map(|verdict| verdict.distance).max() else {
             return Conclusion::default();
         };
-        let counted = || self.0.iter().rev().filter(|verdict| verdict.distance == distance);
+        let counted = || self.results.iter().rev().filter(|verdict| verdict.distance == distance);
         let failed = counted().filter(|verdict| verdict.confirmed.is_empty()).count();
         let reachability = if failed * 2 > counted().count() {
             Reachability::Private
@@ -158,6 +173,20 @@ mod tests {
         assert_eq!(record(&mut verdicts, 2, Distance::Internet, false), Reachability::Public);
         assert_eq!(verdicts.conclusion().relays_at, Some(Distance::Internet));
         assert_eq!(record(&mut verdicts, 3, Distance::Internet, false), Reachability::Private);
+    }
+
+    #[test]
+    fn retests_after_renewals_back_off() {
+        let mut verdicts = Verdicts::default();
+        let mut retested = Vec::new();
+        for renewal in 1..=8 {
+            record(&mut verdicts, 1, Distance::Internet, false);
+            verdicts.on_mapping_renewed();
+            if verdicts.wants([203, 0, 113, 1].into(), Distance::Internet, Timestamp::ZERO) {
+                retested.push(renewal);
+            }
+        }
+        assert_eq!(retested, [1, 2, 4, 8]);
     }
 
     #[test]

@@ -54,18 +54,24 @@ pub(crate) fn spawn(core: &Core, supervisor: &Supervisor) -> Result<(), SpawnErr
 
 /// Starts the task that maps the node's port on the local router, if `node.port_mapping` is enabled.
 #[cfg(feature = "port-mapping")]
-pub(crate) fn spawn_port_mapping(
-    core: &Core,
-    config: &Config,
-    supervisor: &Supervisor,
-) -> Result<(), SpawnError> {
-    let Some(quic) = core.transport.as_quic().filter(|_| config.node.port_mapping).cloned() else {
+pub(crate) fn spawn_port_mapping(inner: &crate::node::Inner) -> Result<(), SpawnError> {
+    use macula_discovery::{MappedPort, PortMapper};
+
+    let core = &inner.core;
+    let Some(quic) = core.transport.as_quic().filter(|_| inner.config.load().node.port_mapping).cloned() else {
         return Ok(());
     };
     let listen = quic.local_addr();
-    let apply = move |port| quic.set_mapped_port(port);
-    let mapper = Arc::new(macula_discovery::PortMapper::new(listen, core.events.clone(), apply));
-    supervisor.spawn(task::PORT_MAPPING, move |stop| mapper.clone().run(stop))
+    let advertiser = inner.advertiser.clone();
+    let apply = move |mapped: Option<MappedPort>| {
+        let port = mapped.map(|mapped| mapped.port);
+        quic.set_mapped_port(port, mapped.and_then(|mapped| mapped.external_ip));
+        if let Some(advertiser) = &advertiser {
+            advertiser.set_mapped_port(port);
+        }
+    };
+    let mapper = Arc::new(PortMapper::new(listen, core.events.clone(), apply));
+    inner.supervisor.spawn(task::PORT_MAPPING, move |stop| mapper.clone().run(stop))
 }
 
 async fn publish(core: Core, quic: QuicTransport, stop: CancellationToken) {
