@@ -20,7 +20,8 @@ struct Fixture {
 
 impl Fixture {
     async fn start(protocol: Protocol, is_restrictive: bool) -> Self {
-        let state = State { protocol: Some(protocol), offered_port: 4100, is_restrictive, ..State::default() };
+        let state =
+            State { protocol: Some(protocol), offered_port: 4100, is_restrictive, ..State::default() };
         let (addrs, router) = mock::start(state).await;
         let seen = Arc::new(Mutex::new(Vec::new()));
         let sink = seen.clone();

@@ -50,7 +50,13 @@ pub(crate) struct Attempt {
 
 impl Attempt {
     pub(crate) fn new(inner: &Arc<Inner>, expected: Option<NodeId>) -> Self {
-        Self { inner: inner.clone(), expected, alpn: None, refusal: Arc::default(), late_tunnels: Arc::default() }
+        Self {
+            inner: inner.clone(),
+            expected,
+            alpn: None,
+            refusal: Arc::default(),
+            late_tunnels: Arc::default(),
+        }
     }
 
     /// Offers `alpn` instead of the configured protocols.
@@ -120,7 +126,11 @@ impl Attempt {
     ///
     /// A wrong peer ends the dial only if no attempt is left, and one has answered for each of the
     /// `addr_count` addresses that are still being dialled directly.
-    async fn first_result(&self, attempts: &mut JoinSet<Option<Handshaken>>, addr_count: usize) -> Handshaken {
+    async fn first_result(
+        &self,
+        attempts: &mut JoinSet<Option<Handshaken>>,
+        addr_count: usize,
+    ) -> Handshaken {
         let mut wrong_peers = 0;
         loop {
             match attempts.join_next().await {

@@ -210,8 +210,9 @@ pub async fn ask_issuer(
     let mut setback = None;
     let asked = async {
         let begun = Instant::now();
-        let (connection, addr) = 
-            connect_to_issuer(&transport.inner, issuer, addrs, &mut setback).await.map_err(unauthenticated)?;
+        let (connection, addr) = connect_to_issuer(&transport.inner, issuer, addrs, &mut setback)
+            .await
+            .map_err(unauthenticated)?;
         setback = None;
         let addr = transport.inner.paths.next_hop(addr);
         let answer =
@@ -241,7 +242,12 @@ fn unauthenticated(error: TransportError) -> TransportError {
 /// Dials `addrs`. If they do not lead to the issuer, asks the nodes there for an introduction.
 ///
 /// `setback` receives the error to report if the caller stops waiting.
-async fn connect_to_issuer(inner: &Arc<Inner>, issuer: NodeId, addrs: &[SocketAddr], setback: &mut Option<TransportError>) -> Handshaken {
+async fn connect_to_issuer(
+    inner: &Arc<Inner>,
+    issuer: NodeId,
+    addrs: &[SocketAddr],
+    setback: &mut Option<TransportError>,
+) -> Handshaken {
     let mut direct = pin!(Attempt::new(inner, Some(issuer)).any_path(addrs.to_vec(), None));
     let error = match timeout(INTRODUCTION_DELAY, &mut direct).await {
         Ok(Ok(connected)) => return Ok(connected),

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
-use macula_proto::{NodeId, Contact, Domain, Frame, FrameKind, seal, wire};
+use macula_proto::{Contact, Domain, Frame, FrameKind, NodeId, seal, wire};
 use macula_transport::{
     Authority, CertificateDer, ChainChecker, Claims, Identity, Refusal, TransportError, Trust, ask_issuer,
     certificate_name, issuer_name,

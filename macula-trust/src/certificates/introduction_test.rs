@@ -4,7 +4,9 @@ use std::net::UdpSocket;
 use std::path::Path;
 
 use macula_proto::{AllowAll, Capabilities, Frame, SystemClock};
-use macula_transport::{AddressBook, Inbound, LaneId, PeerEvent, QuicConfig, Target, Transport, TransportError};
+use macula_transport::{
+    AddressBook, Inbound, LaneId, PeerEvent, QuicConfig, Target, Transport, TransportError,
+};
 use tempfile::TempDir;
 
 use super::*;

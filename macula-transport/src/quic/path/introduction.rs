@@ -174,11 +174,7 @@ impl Inner {
         None
     }
 
-    async fn request_introduction(
-        self: Arc<Self>,
-        issuer: NodeId,
-        addr: SocketAddr,
-    ) -> Option<Introduction> {
+    async fn request_introduction(self: Arc<Self>, issuer: NodeId, addr: SocketAddr) -> Option<Introduction> {
         let (relay, _) = Attempt::new(&self, None).with_alpn(ALPN).any_path(vec![addr], None).await.ok()?;
         if self.identify(&relay).ok()? == issuer {
             return None;

@@ -58,7 +58,8 @@ pub(crate) fn spawn_port_mapping(inner: &crate::node::Inner) -> Result<(), Spawn
     use macula_discovery::{MappedPort, PortMapper};
 
     let core = &inner.core;
-    let Some(quic) = core.transport.as_quic().filter(|_| inner.config.load().node.port_mapping).cloned() else {
+    let Some(quic) = core.transport.as_quic().filter(|_| inner.config.load().node.port_mapping).cloned()
+    else {
         return Ok(());
     };
     let listen = quic.local_addr();
