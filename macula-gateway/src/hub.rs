@@ -9,6 +9,7 @@ use macula_proto::{Events, report};
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
 
 use crate::client::{ANONYMOUS, Authentication, Client, Clients, NewClient};
 use crate::error::{Revocation, SignInError};
@@ -42,6 +43,8 @@ pub(crate) struct Hub {
     pub(crate) started: Instant,
     /// Cancelled when the gateway closes.
     pub(crate) stop: CancellationToken,
+    /// The open tunnels, which last until the node has closed.
+    pub(crate) tunnels: TaskTracker,
 }
 
 /// The users and the policy that were last applied to the sessions.
@@ -84,6 +87,7 @@ impl Hub {
             enforced: Mutex::default(),
             started: Instant::now(),
             stop,
+            tunnels: TaskTracker::new(),
         });
         // Users and the policy may have changed while the node was stopped. Apply them before the tasks of
         // the restored sessions first run.

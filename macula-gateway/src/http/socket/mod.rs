@@ -84,10 +84,13 @@ pub(super) async fn open_tunnel(mut request: Request) -> Result<UpgradeResponse,
         TunnelRefusal::Unavailable => Failure::new(ErrorCode::Overloaded, refusal),
         _ => Failure::new(ErrorCode::Forbidden, refusal),
     })?;
-    let stop = request.hub.stop.clone();
+    // The gateway closes first in a shutdown. The handover, the leave announcement and the drain come later.
+    let closed = request.hub.node.closed();
+    let running = request.hub.tunnels.token();
     let serve = move |stream: Box<dyn macula_http::Stream>| {
         upgraded.run(async move {
-            stop.run_until_cancelled(serve_upgraded(stream, tunnel)).await;
+            closed.run_until_cancelled(serve_upgraded(stream, tunnel)).await;
+            drop(running);
         })
     };
     Ok(UpgradeResponse(upgrade.on_raw_upgrade(serve)))

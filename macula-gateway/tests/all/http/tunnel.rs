@@ -44,6 +44,15 @@ async fn closed_mesh(key: &str, value: &str) -> Gateway {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn tunnel_outlasts_the_gateway() {
+    let gateway = closed_mesh("gateway.anonymous", "never").await;
+    let mut socket = open(gateway.addr, None).await.unwrap();
+    in_time("the gateway closes", gateway.node.operator().gateway().unwrap().close()).await;
+    assert_reaches_quic(&mut socket).await;
+    gateway.node.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn gateway_accepts_tunnels_without_credentials_until_shutdown() {
     let gateway = closed_mesh("gateway.anonymous", "never").await;
     let mut socket = open(gateway.addr, None).await.unwrap();
