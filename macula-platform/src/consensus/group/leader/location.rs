@@ -14,18 +14,25 @@ pub(super) const SETTLE_TIME: Duration = Duration::from_secs(2);
 /// moment after a restart.
 const UNTESTED_MAX: Duration = Duration::from_secs(30);
 
-/// The part of a [`NetworkInfo`] that affects voter placement. The default is a reachable node in its own
-/// site.
+/// The part of a [`NetworkInfo`] that affects voter placement. The default is the location of a node without
+/// a report, such as one of an older release, which could be anywhere.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Location {
+    pub(super) is_reported: bool,
     pub(super) is_private: bool,
     /// The uplink that the node shares with others, if any.
     pub(super) site: Option<IpAddr>,
 }
 
+impl Location {
+    pub(super) fn is_public(self) -> bool {
+        self.is_reported && !self.is_private
+    }
+}
+
 impl From<&NetworkInfo> for Location {
     fn from(info: &NetworkInfo) -> Self {
-        Self { is_private: info.is_private(), site: info.site }
+        Self { is_reported: true, is_private: info.is_private(), site: info.site }
     }
 }
 

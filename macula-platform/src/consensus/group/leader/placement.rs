@@ -10,6 +10,8 @@
 //! | one server, two or more homes | the server and one node each of two homes |
 //! | one server, one home | the server alone |
 //!
+//! Nodes that report no location count as one site. They fill vacancies, but never displace a live voter.
+//!
 //! Votes move only if the rating strictly improves, so rebalancing terminates.
 
 use std::cmp::Reverse;
@@ -55,12 +57,22 @@ impl Candidate {
         self.seat == Seat::LostVoter
     }
 
+    fn is_live_voter(&self) -> bool {
+        self.votes() && !self.is_lost()
+    }
+
     fn must_vote(&self) -> bool {
-        self.is_pinned && self.votes() && !self.is_lost()
+        self.is_pinned && self.is_live_voter()
+    }
+
+    fn is_unreported_newcomer(&self) -> bool {
+        !self.location.is_reported && !self.votes()
     }
 
     fn shares_site(&self, other: &Self) -> bool {
-        self.id == other.id || self.location.site.is_some() && self.location.site == other.location.site
+        let are_unreported = !self.location.is_reported && !other.location.is_reported;
+        let share_uplink = self.location.site.is_some() && self.location.site == other.location.site;
+        self.id == other.id || are_unreported || share_uplink
     }
 }
 
@@ -145,16 +157,28 @@ impl Placement {
         // site.
         let may_shrink = present.exposure >= Exposure::PrivateSite;
         let sizes = (1..=self.wanted.min(available.len())).step_by(2);
-        sizes
-            .filter(|size| *size >= pinned && (may_shrink || *size >= voters.len()))
-            .map(|size| choose(available.clone(), size))
+        let sizes = sizes.filter(|size| *size >= pinned && (may_shrink || *size >= voters.len()));
+        let rearranged = sizes.clone().filter_map(|size| {
+            // The group must not shrink onto a node without a report either.
+            let is_eligible = |node: &Candidate| {
+                node.location.is_reported || node.must_vote() || (node.votes() && size >= voters.len())
+            };
+            let eligible: Vec<_> = available.iter().copied().filter(is_eligible).collect();
+            (eligible.len() >= size).then(|| choose(eligible, size, Candidate::must_vote))
+        });
+        let has_unreported = available.iter().any(Candidate::is_unreported_newcomer);
+        let filled = sizes
+            .filter(|size| has_unreported && *size >= voters.len())
+            .map(|size| choose(available.clone(), size, Candidate::is_live_voter));
+        rearranged
+            .chain(filled)
             .min_by_key(|chosen| self.rate(chosen))
             .filter(|chosen| self.rate(chosen) < present)
     }
 
     fn rate(&self, voters: &[Candidate]) -> Rating {
         let live: Vec<_> = voters.iter().filter(|voter| !voter.is_lost()).collect();
-        let has_public = self.candidates.iter().any(|node| !node.location.is_private && !node.is_lost());
+        let has_public = self.candidates.iter().any(|node| node.location.is_public() && !node.is_lost());
         let mut exposure = Exposure::None;
         let mut crowding = 0;
         for voter in &live {
@@ -181,19 +205,21 @@ impl Placement {
     }
 }
 
-/// Picks `size` candidates, one at a time. No site gets a majority while another site has a candidate left.
-fn choose(mut available: Vec<Candidate>, size: usize) -> Vec<Candidate> {
+/// Picks `size` candidates, one at a time, starting with those that satisfy `stays`. After those, no site
+/// gets a majority while another site has a candidate left.
+fn choose(mut available: Vec<Candidate>, size: usize, stays: fn(&Candidate) -> bool) -> Vec<Candidate> {
     let mut chosen: Vec<Candidate> = Vec::new();
     for _ in 0..size {
         let order = |candidate: &&Candidate| {
             let neighbours = chosen.iter().filter(|other| other.shares_site(candidate)).count();
             let makes_majority = (neighbours + 1) * 2 > size;
-            let is_private = candidate.location.is_private;
             (
-                !candidate.must_vote(),
+                !stays(candidate),
                 candidate.is_lost(),
                 makes_majority,
-                is_private,
+                candidate.is_unreported_newcomer(),
+                candidate.location.is_private,
+                !candidate.location.is_reported,
                 neighbours,
                 candidate.seat,
             )

@@ -191,7 +191,7 @@ impl Planner {
             return None;
         }
         let public =
-            placement.candidates.iter().filter(|node| node.seat == Seat::Voter && !node.location.is_private);
+            placement.candidates.iter().filter(|node| node.seat == Seat::Voter && node.location.is_public());
         let successor = public.min_by_key(|voter| self.sites.last_gone.get(&voter.id.node))?;
         Some(Step::Transfer(successor.id))
     }

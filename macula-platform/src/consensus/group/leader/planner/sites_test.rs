@@ -15,7 +15,7 @@ struct Model {
     planners: Vec<Planner>,
     status: GroupStatus,
     dead: BTreeSet<NodeId>,
-    /// Nodes that have just started and report `local`.
+    /// Nodes without a report, because they have just started or run an older release.
     untested: BTreeSet<NodeId>,
     second: u64,
 }
@@ -158,6 +158,28 @@ fn briefly_untested_node_gains_no_vote() {
     model.untested = [node(2), node(3)].into();
     assert_eq!(model.run(20), 0);
     assert_eq!(model.voter_sites(), [0]);
+}
+
+#[test]
+fn unreported_nodes_fill_a_vacancy_but_displace_no_voter() {
+    let mut model = Model::new(&[0, 1, 2, 3, 3], &[1, 2, 3], 3);
+    model.untested = [node(4), node(5)].into();
+    assert_eq!(model.run(100), 0);
+    model.dead.insert(node(3));
+    model.run(15);
+    assert_eq!(model.voter_sites(), [0, 1, 3]);
+    assert_eq!(model.run(20), 0);
+}
+
+#[test]
+fn unreported_nodes_fill_a_group_without_other_candidates() {
+    for sites in [[0, 1, 1], [1, 1, 2]] {
+        let mut model = Model::new(&sites, &[1], 3);
+        model.untested = [node(2), node(3)].into();
+        model.run(15);
+        assert_eq!(model.voter_sites(), sites);
+        assert_eq!(model.run(100), 0, "{sites:?}");
+    }
 }
 
 #[test]
