@@ -176,7 +176,10 @@ impl Planner {
         let offers = self.offers.values().map(|(offer, _)| offer);
         let outside = offers.filter(|id| !status.voters.contains(id) && !status.learners.contains(id));
         for (id, seat) in learners.chain(outside.map(|id| (id, Seat::Outside))) {
-            let is_stable = has_vacancy || !sites.last_gone.contains_key(&id.node);
+            // A group that has shrunk needs its servers back before the next one restarts.
+            let is_needed = status.voters.len() < self.wanted
+                && sites.locations.get(&id.node).is_some_and(Location::is_public);
+            let is_stable = has_vacancy || is_needed || !sites.last_gone.contains_key(&id.node);
             if is_stable && !self.dismissed.contains(&id.node) {
                 candidates.extend(candidate(id, seat));
             }

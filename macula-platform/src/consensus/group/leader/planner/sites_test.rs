@@ -183,6 +183,17 @@ fn unreported_nodes_fill_a_group_without_other_candidates() {
 }
 
 #[test]
+fn returning_server_skips_probation_while_voters_are_missing() {
+    let mut model = Model::new(&[0, 0, 1], &[1, 2, 3], 3);
+    model.dead.insert(node(2));
+    model.run(10);
+    assert_eq!(model.voter_sites(), [0]);
+    model.dead.clear();
+    model.run(5);
+    assert_eq!(model.voter_sites(), [0, 0, 1]);
+}
+
+#[test]
 fn explicit_choices_are_kept() {
     let mut model = Model::new(&[1, 1, 2, 0, 0, 0], &[1, 2, 3], 3);
     let planner = &mut model.planners[0];
