@@ -118,7 +118,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         Ok(RetainOutcome { payload: content.payload, number: content.sequence, holders: stored })
     }
 
-    /// Clears a topic's value. Returns whether there was one that this node may clear.
+    /// Clears a topic's value. Returns whether one was found that this node may clear.
     pub(super) async fn clear_shared(
         &self,
         shared: &Shared,
@@ -127,11 +127,15 @@ impl<T: Transport, D: Directory> Inner<T, D> {
     ) -> Result<bool, DirectoryError> {
         let before = self.current_claims(shared, realm, topic).await;
         let (claims, failed) = &before;
-        if claims.is_empty() && *failed > 0 {
+        // A node that is cut off cannot tell whether a value exists, so it always writes a tombstone.
+        let is_cut_off = shared.values.is_cut_off(realm);
+        if claims.is_empty() && *failed > 0 && !is_cut_off {
             return Err(DirectoryError::Unreachable { asked: *failed, waited: self.config.lookup_timeout });
         }
         let may_clear = self.check(realm, Action::Publish(topic)).is_ok();
-        if last_value(claims.iter()).is_none() || !may_clear {
+        let is_found = last_value(claims.iter()).is_some();
+        let may_exist = is_found || is_cut_off;
+        if !may_exist || !may_clear {
             return Ok(false);
         }
         let mut content = self.content(realm, topic, Payload::new(""));
@@ -141,7 +145,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             stored?;
             self.mirror_to_legacy(shared, &rank, &content, false, claims).await;
         }
-        Ok(true)
+        Ok(is_found)
     }
 
     /// Assigns `content` a sequence number, signs it, and stores it as the successor of the claims in
@@ -204,6 +208,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
     }
 
     /// Returns all claims on a topic, with the one from the store last, and the number of failed lookups.
+    /// Being cut off counts as one.
     async fn current_claims(&self, shared: &Shared, realm: &Realm, topic: &Name) -> (Vec<Claim>, usize) {
         let mut claims = Vec::new();
         let mut failed = 0;
@@ -216,7 +221,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         let found = shared.values.last(realm, topic).await;
         let stored = self.open_values(shared, realm, found.values).await;
         claims.extend(stored.into_iter().map(|(_, claim)| claim));
-        (claims, failed + found.failed)
+        (claims, failed + found.failed.max(usize::from(shared.values.is_cut_off(realm))))
     }
 
     /// Verifies and decodes values, treating expired ones as cleared. Invalid and unauthorized values are

@@ -196,7 +196,8 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
     /// Clears a topic's retained value, regardless of its publisher.
     ///
     /// Returns whether there was a value that this node may clear. Clearing another node's value requires
-    /// permission to publish on the topic.
+    /// permission to publish on the topic. A node that is cut off from the replicas also clears a value that
+    /// it cannot see, and returns `false` in that case.
     ///
     /// # Errors
     /// Fails if the current value could not be looked up, in which case nothing changes, or if the directory

@@ -82,6 +82,10 @@ impl LastValues for Store {
         !self.is_cut_off.load(Relaxed)
     }
 
+    fn is_cut_off(&self, _realm: &Realm) -> bool {
+        self.is_cut_off.load(Relaxed)
+    }
+
     fn last<'a>(&'a self, _realm: &'a Realm, topic: &'a Name) -> StoreFuture<'a, StoredValues> {
         self.find(_realm, topic.as_str(), true)
     }
@@ -233,6 +237,29 @@ async fn a_value_inherits_a_future_time_only_if_other_replicas_accept_it() {
     retain(&bert, "t", "3").await;
     assert!(!is_ahead());
     assert_eq!(found(&bert, "t").await, ["t=3"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn cut_off_node_supersedes_values_that_it_cannot_see() {
+    let (mut mesh, store) = mesh();
+    mesh.clock = Arc::new(TokioClock::starting_at(UnixMillis(1 << 41)));
+    let [anna, bert] = mesh.nodes();
+    retain(&anna, "t", "1").await;
+    let unseen = store.values.lock().unwrap().remove(&name("t")).unwrap();
+    store.is_cut_off.store(true, Relaxed);
+    assert!(!bert.clear_retained(&realm(), &name("t")).await.unwrap());
+    let lifetime = Duration::from_secs(60);
+    bert.publish_retained_for(&realm(), &name("u"), Payload::new("2"), options(), lifetime).await.unwrap();
+    for topic in ["t", "u"] {
+        let bytes = store.values.lock().unwrap()[&name(topic)].bytes.clone();
+        let signed = wire::KeptValue::decode(bytes).unwrap().value.unwrap();
+        let body = wire::Retained::decode(signed.body).unwrap();
+        assert_eq!(body.gone_unix_ms, 0, "{topic} may have a predecessor");
+    }
+
+    store.is_cut_off.store(false, Relaxed);
+    store.put(&name("t"), unseen);
+    assert_eq!(found(&anna, "t").await, [""; 0]);
 }
 
 /// A concurrent subscriber gets the last value, followed by each later one exactly once.
