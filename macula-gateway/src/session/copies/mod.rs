@@ -167,7 +167,11 @@ impl Copies {
     /// named, with the run of their node. When another node goes, it may not name all for a moment, so they count as long as they live.
     async fn look(&self, sessions: &Sessions, listed: &mut BTreeMap<NodeId, u64>) -> bool {
         let node = &self.0.node;
+        // A member without a network counts as an older release. Read the networks on both sides of the member
+        // list, so that they cover a member that dies or joins at this moment.
+        let mut networks = node.operator().member_networks();
         let members = node.members();
+        networks.extend(node.operator().member_networks());
         let providers = if members.len() < 2 {
             Ok(Vec::new())
         } else {
@@ -179,7 +183,6 @@ impl Copies {
         listed.retain(|id, instance| instances.get(id) == Some(instance));
         let named = providers.into_iter().flatten().map(|provider| provider.contact.id);
         listed.extend(named.filter_map(|id| instances.get(&id).map(|instance| (id, *instance))));
-        let networks = node.operator().member_networks();
         let live = listed.keys().copied().chain([node.node_id()]);
         let gateways = {
             let mut ranking = self.0.ranking.lock();

@@ -15,12 +15,17 @@ use tokio::time::Instant;
 /// How long the location of a departed gateway is remembered, to determine the successor for its sessions.
 const REMEMBERED_FOR: Duration = Duration::from_secs(600);
 
+/// Maximum interval between the departures of two gateways that are assumed to have failed together.
+const FAILED_TOGETHER_WITHIN: Duration = Duration::from_secs(15);
+
 /// The live and recently departed gateways, including this one.
 #[derive(Default)]
 pub(super) struct Ranking {
     gateways: BTreeMap<NodeId, Location>,
     /// Whether a live gateway ranks by distance alone.
     has_older: bool,
+    /// Time of the latest update before which such a gateway was live.
+    had_older: Option<Instant>,
 }
 
 #[derive(Clone, Copy)]
@@ -36,6 +41,9 @@ impl Ranking {
     pub(super) fn update(&mut self, live: impl IntoIterator<Item = (NodeId, Option<MemberNetwork>)>) {
         let now = Instant::now();
         self.gateways.retain(|_, location| now - *location.departed.get_or_insert(now) < REMEMBERED_FOR);
+        if self.has_older {
+            self.had_older = Some(now);
+        }
         self.has_older = false;
         for (id, network) in live {
             let is_older = network.is_none();
@@ -59,10 +67,18 @@ impl Ranking {
         self.keys(owner).filter(|other| own.is_none_or(|own| *other < own)).count()
     }
 
+    /// Returns whether `owner` chose its replicas by distance, because it runs an older release or because an
+    /// older gateway was live until about its departure.
+    fn chose_by_distance(&self, owner: &Location) -> bool {
+        let times = owner.departed.zip(self.had_older);
+        owner.is_older || times.is_some_and(|(departed, older)| departed <= older + FAILED_TOGETHER_WITHIN)
+    }
+
     /// Returns each live gateway other than `owner`, with its sort key.
     fn keys(&self, owner: &NodeId) -> impl Iterator<Item = ((u8, [u8; 32]), NodeId)> {
         let owner_location = self.gateways.get(owner);
-        let is_by_distance = self.has_older || owner_location.is_some_and(|location| location.is_older);
+        let is_by_distance =
+            self.has_older || owner_location.is_some_and(|owner| self.chose_by_distance(owner));
         let owner_site = owner_location.and_then(|location| location.site);
         let live = self.gateways.iter().filter(move |(id, it)| *id != owner && it.departed.is_none());
         live.map(move |(id, location)| {
@@ -124,6 +140,18 @@ mod tests {
             let mut ranking = Ranking::default();
             ranking.update(gateways(0, &tags));
             assert_eq!(ranking.replicas_for(&id(0)), [1, 2, 3].map(id));
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn distance_decides_if_an_older_gateway_fails_with_the_owner() {
+        for (delay, successor) in [(0, 1), (5, 1), (60, 2)] {
+            let mut ranking = Ranking::default();
+            ranking.update(gateways(0, &[HOME, HOME, Some("public"), None]));
+            ranking.update(gateways(0, &[HOME, HOME, Some("public")]));
+            tokio::time::sleep(Duration::from_secs(delay)).await;
+            ranking.update(gateways(1, &[HOME, Some("public")]));
+            assert_eq!(ranking.rank(&id(0), &id(successor)), 0, "after {delay} s");
         }
     }
 
