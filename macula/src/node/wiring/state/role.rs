@@ -8,6 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock, Weak};
@@ -16,7 +17,7 @@ use std::time::Duration;
 use macula_membership::{Member, Membership as _};
 use macula_platform::{REPLICATION_FACTOR, ReplicaNode, StatePeers};
 use macula_proto::{Access, Action, Gate, NetworkInfo, NodeId, Reachability, Realm};
-use macula_transport::Transport as _;
+use macula_transport::{Transport as _, is_global};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
@@ -140,9 +141,13 @@ impl ReplicaRole {
             && self.others(&members).any(|member| !is_behind_nat(member));
         role.local_since = is_in_lan.then(|| role.local_since.unwrap_or(now));
         let has_moved = role.local_since.is_some_and(|since| now - since >= MOVED_AFTER);
+        // A neighbour's test of a global IPv6 address passes even while the uplink is down.
+        let has_become_public = role.standby.is_some()
+            && network.reachability == Reachability::Public
+            && reaches_other_site(&self.peers.membership.local(), self.others(&members));
         if network.is_private() {
             role.standby.get_or_insert_default();
-        } else if network.reachability == Reachability::Public || has_moved {
+        } else if has_become_public || has_moved {
             role = Role::default();
         }
         if role.standby.is_some() {
@@ -156,12 +161,11 @@ impl ReplicaRole {
         }
         *self.role.lock() = role;
 
+        let gone = self.peers.membership.gone_members();
         let is_in_minority = |realm: &Realm| {
-            let failed = self.peers.failed_keepers(realm).len();
-            failed >= REPLICATION_FACTOR && failed > self.peers.keepers(realm).len()
+            is_minority(self.peers.keepers(realm).len(), &self.peers.failed_keepers(realm), &gone)
         };
-        let is_local = network.reachability == Reachability::Local;
-        self.is_in_minority.store(is_local && self.realms.iter().any(is_in_minority), Relaxed);
+        self.is_in_minority.store(self.realms.iter().any(is_in_minority), Relaxed);
     }
 
     fn review_realm(
@@ -254,8 +258,44 @@ fn write(file: &Path, standby: Option<BTreeSet<Realm>>) -> io::Result<()> {
     std::fs::write(file, lines.join("\n"))
 }
 
+/// Returns whether the `failed` replicas could hold a whole shard and outnumber the `live` ones. Replicas
+/// behind a NAT do not count, since the public nodes store everything that they do.
+fn is_minority(live: usize, failed: &[NodeId], gone: &[Member]) -> bool {
+    let private: BTreeSet<_> = gone.iter().filter(|member| is_behind_nat(member)).map(Member::id).collect();
+    let count = failed.iter().filter(|id| !private.contains(*id)).count();
+    count >= REPLICATION_FACTOR && count > live
+}
+
+/// Returns whether one of `others` is outside the site of `me`, a node that considers itself public and
+/// therefore reports no site. Its neighbours are recognized by their IPv6 prefix.
+fn reaches_other_site<'a>(me: &Member, others: impl Iterator<Item = &'a Member>) -> bool {
+    let own = ipv6_prefixes(me);
+    let (neighbours, rest): (Vec<&Member>, Vec<&Member>) =
+        others.partition(|member| !ipv6_prefixes(member).is_disjoint(&own));
+    rest.into_iter().any(|member| match site_of(member) {
+        Some(site) => neighbours.iter().all(|neighbour| site_of(neighbour) != Some(site)),
+        None => member.contact.addrs.iter().any(|addr| is_global(addr.ip())),
+    })
+}
+
+/// Returns the /64 prefixes of a member's global IPv6 addresses.
+fn ipv6_prefixes(member: &Member) -> BTreeSet<u128> {
+    let prefixes = member.contact.addrs.iter().filter_map(|addr| match addr.ip() {
+        IpAddr::V6(ip) if is_global(addr.ip()) => Some(ip.to_bits() >> 64),
+        _ => None,
+    });
+    prefixes.collect()
+}
+
+fn site_of(member: &Member) -> Option<IpAddr> {
+    member.network()?.site
+}
+
+/// Returns whether a member is public. One that still has the role of a private node may have been tested
+/// only by its neighbours.
 fn is_public(member: &Member) -> bool {
-    member.network().is_some_and(|network| network.reachability == Reachability::Public)
+    !member.tags.contains_key(STANDBY_TAG)
+        && member.network().is_some_and(|network| network.reachability == Reachability::Public)
 }
 
 fn is_behind_nat(member: &Member) -> bool {
@@ -275,6 +315,53 @@ fn candidate(member: &Member, realm: &str) -> Option<Candidate> {
         Some(is_durable) => (Status::Provisional, is_durable),
         None => (Status::Standby, offered_durability(standby_tag?.get(1..)?, realm)?),
     };
-    let site = member.network().and_then(|network| network.site);
-    Some(Candidate { id: member.id(), status, is_durable, site })
+    Some(Candidate { id: member.id(), status, is_durable, site: site_of(member) })
+}
+
+#[cfg(test)]
+mod tests {
+    use macula_membership::{Incarnation, MemberState};
+    use macula_proto::{Contact, NETWORK_TAG, Timestamp};
+
+    use super::*;
+
+    const HOME: &str = "private site=198.51.100.1";
+
+    fn member(number: u8, addr: &str, network: &str) -> Member {
+        let contact = Contact { id: NodeId::from_bytes([number; 32]), addrs: vec![addr.parse().unwrap()] };
+        Member {
+            contact: Arc::new(contact),
+            state: MemberState::Alive,
+            incarnation: Incarnation(0),
+            tags: Arc::new([(NETWORK_TAG.to_owned(), network.to_owned())].into()),
+            instance: 0,
+            since: Timestamp::ZERO,
+        }
+    }
+
+    #[test]
+    fn only_replicas_outside_nats_make_a_majority() {
+        for (network, live, expected) in [("public", 2, true), ("public", 8, false), (HOME, 2, false)] {
+            let gone: Vec<_> = (0..8).map(|number| member(number, "203.0.113.1:1", network)).collect();
+            let failed: Vec<_> = gone.iter().map(Member::id).collect();
+            assert_eq!(is_minority(live, &failed, &gone), expected, "{network}, {live} live");
+        }
+    }
+
+    #[test]
+    fn neighbours_do_not_confirm_that_a_node_is_public() {
+        let me = member(0, "[2001:db8:1::1]:1", "public");
+        let neighbours = [
+            member(1, "[2001:db8:1::2]:1", "public"),
+            member(2, "[2001:db8:1::3]:1", HOME),
+            member(3, "192.168.1.4:1", HOME),
+            member(4, "192.168.1.5:1", "local"),
+        ];
+        assert!(!reaches_other_site(&me, neighbours.iter()));
+        let server = member(5, "[2001:db8:2::1]:1", "public");
+        let other_home = member(6, "192.168.1.4:1", "private site=198.51.100.2");
+        for remote in [server, other_home] {
+            assert!(reaches_other_site(&me, neighbours.iter().chain([&remote])));
+        }
+    }
 }
