@@ -82,6 +82,7 @@ impl<A: Answer> Answer for Replicated<A> {
 
     fn describe(operation: &mut Operation<'_>) {
         A::describe(operation);
+        operation.may_set_header(INCOMPLETE_HEADER, "`true` if the result may be incomplete or out of date.");
     }
 }
 

@@ -247,6 +247,13 @@ impl<'d> Operation<'d> {
         answer["content"][media_type] = json!({ "schema": schema });
     }
 
+    /// Adds an optional header to the responses that have been declared so far.
+    pub(crate) fn may_set_header(&mut self, name: &str, about: &str) {
+        for answer in self.answers.values_mut() {
+            answer["headers"][name] = json!({ "description": about, "schema": { "type": "string" } });
+        }
+    }
+
     /// Declares a request body of any media type.
     pub fn takes_anything(&mut self) {
         self.accepted.body = AcceptedBody::Anything;
@@ -291,4 +298,20 @@ pub fn operation_id<R, U>(route: &Route<R, U>) -> String {
     let words = route.path.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| !word.is_empty());
     let method = route.method.as_str().to_ascii_lowercase();
     std::iter::once(&*method).chain(words).collect::<Vec<_>>().join("_")
+}
+
+#[cfg(test)]
+mod tests {
+    use axum::Json;
+
+    use super::*;
+    use crate::answer::{Answer, INCOMPLETE_HEADER, Replicated};
+
+    #[test]
+    fn replicated_reads_declare_their_header() {
+        let mut schemas = Schemas::new();
+        let mut operation = Operation::new(&mut schemas, "/");
+        <Replicated<Json<bool>> as Answer>::describe(&mut operation);
+        assert!(operation.answers["200"]["headers"][INCOMPLETE_HEADER].is_object());
+    }
 }
