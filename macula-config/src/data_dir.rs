@@ -19,6 +19,7 @@
 //!  ├── groups.redb.reserve    empty space that is released when the disk is full
 //!  ├── state.redb             shared state, including replicas held for other nodes
 //!  ├── state.role             whether a node behind a NAT is a replica of shared state
+//!  ├── durable/               the outbox, and the queues of durable subscriptions
 //!  ├── gateway.redb           sessions of gateway clients
 //!  └── *.redb.damaged*        unreadable databases that were replaced
 //!
@@ -254,6 +255,11 @@ impl DataDir {
     /// Returns the path of the node's private key.
     pub fn key_file(&self) -> PathBuf {
         self.path.join("node.key")
+    }
+
+    /// Returns the directory of the outbox and the durable subscriptions.
+    pub fn durable_dir(&self) -> PathBuf {
+        self.path.join("durable")
     }
 
     /// Returns the path of the saved peers.

@@ -50,13 +50,15 @@ mod value;
 
 pub use config::{Config, Entry};
 pub use error::{ConfigError, ConfigErrors, Origin};
-pub use schema::field::{Anonymous, ForwardedHeader, GroupTiming, LogFormat, NodeIdSetting, RoutingStrategy};
+pub use schema::field::{
+    Anonymous, ForwardedHeader, GroupTiming, LogFormat, NodeIdSetting, RoutingStrategy, WhenFull,
+};
 pub use schema::key::{Change, Key};
 pub use schema::reference::reference_page;
 pub use schema::{
-    AdminSection, BootstrapSection, GatewaySection, KEYS, LogSection, MembershipSection, NodeSection,
-    PlatformSection, PubsubSection, QuicSection, RelaySection, RoutingSection, RpcSection, Sections,
-    SecuritySection, StateSection, SupervisionSection, TunnelSection,
+    AdminSection, BootstrapSection, DurableSection, GatewaySection, KEYS, LogSection, MembershipSection,
+    NodeSection, PlatformSection, PubsubSection, QuicSection, RelaySection, RoutingSection, RpcSection,
+    Sections, SecuritySection, StateSection, SupervisionSection, TunnelSection,
 };
 pub use source::RawConfig;
 pub use source::encoding::{TextError, decoded, first_line};

@@ -65,6 +65,8 @@ pub enum Service {
     Trace,
     /// Any other kind. Such frames are skipped and counted.
     Unknown,
+    /// Kinds 80–87.
+    Durable,
 }
 
 /// The type of a frame, which determines the message in its header.
@@ -203,6 +205,16 @@ kinds! {
     PATH_INTRODUCE = 76;
     /// Response to a dial-back, a reservation or an introduction.
     PATH_ANSWER = 77;
+    /// The versions of the lists of durable subscriptions that a node holds.
+    DURABLE_DIGEST = 80;
+    /// A node's signed list of durable subscriptions.
+    DURABLE_ANNOUNCE = 81;
+    /// Opens the stream of one durable subscription's messages.
+    DURABLE_OPEN = 82;
+    /// Messages for a durable subscription.
+    DURABLE_BATCH = 83;
+    /// Acknowledges the batches that are on disk.
+    DURABLE_STORED = 84;
 }
 
 impl FrameKind {
@@ -217,6 +229,7 @@ impl FrameKind {
             5 | 6 => Service::Platform,
             7 => Service::Mesh,
             8 => Service::Trace,
+            10 => Service::Durable,
             _ => Service::Unknown,
         }
     }

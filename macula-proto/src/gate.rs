@@ -36,6 +36,9 @@ pub enum Action<'a> {
     /// Store replicas of any of the realm's shared objects and retained values. Only passed to
     /// [`Gate::check_further`].
     Keep,
+    /// Have a durable subscription to a pattern, which makes its publishers store messages. It is checked in
+    /// addition to [`Subscribe`](Self::Subscribe).
+    SubscribeDurably(&'a str),
 }
 
 impl fmt::Display for Action<'_> {
@@ -43,6 +46,7 @@ impl fmt::Display for Action<'_> {
         match self {
             Self::Publish(topic) => write!(f, "publish to `{topic}`"),
             Self::Subscribe(pattern) => write!(f, "subscribe to `{pattern}`"),
+            Self::SubscribeDurably(pattern) => write!(f, "have a durable subscription to `{pattern}`"),
             Self::Call(procedure) => write!(f, "call `{procedure}`"),
             Self::Register(procedure) => write!(f, "register `{procedure}`"),
             Self::Announce(key) => write!(f, "announce at key {}", key.short()),

@@ -69,6 +69,8 @@ impl Domain {
     pub const STATEMENT: Self = Self("macula/1 statement");
     /// A certificate request, signed with the key to be certified.
     pub const CERTIFY: Self = Self("macula/1 certify");
+    /// A node's list of its durable subscriptions.
+    pub const DURABLE: Self = Self("macula/1 durable");
 
     /// Returns the input to the signature: the tag, a zero byte and `bytes`.
     fn message(self, bytes: &[u8]) -> Vec<u8> {

@@ -74,13 +74,16 @@ impl Capabilities {
     pub const PATHS: Self = Self(16);
     /// The node forwards packets between its peers.
     pub const RELAY: Self = Self(32);
+    /// The node gossips durable subscriptions and stores its messages for them.
+    pub const DURABLE: Self = Self(64);
     /// All capabilities that this version supports.
     pub const CURRENT: Self = Self::DIRECTORY
         .with(Self::NUMBERED_CALLS)
         .with(Self::NUMBERED_TOPICS)
         .with(Self::NOTICES)
         .with(Self::PATHS)
-        .with(Self::RELAY);
+        .with(Self::RELAY)
+        .with(Self::DURABLE);
 
     /// Returns the union of both sets.
     #[must_use]

@@ -9,7 +9,7 @@ use std::{env, fs};
 use prost_types::field_descriptor_proto::Label;
 use prost_types::{FieldDescriptorProto, FileDescriptorSet};
 
-const FILES: [&str; 12] = [
+const FILES: [&str; 13] = [
     "proto/common.proto",
     "proto/transport.proto",
     "proto/membership.proto",
@@ -22,6 +22,7 @@ const FILES: [&str; 12] = [
     "proto/group.proto",
     "proto/mesh.proto",
     "proto/path.proto",
+    "proto/durable.proto",
 ];
 
 const HEADER: &str = "// @generated from the files in `macula-proto/proto` by `cargo xtask wire`.\n";

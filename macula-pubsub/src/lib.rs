@@ -130,6 +130,7 @@ mod topic;
 pub use bus::Bus;
 pub use deliver::dedup::IDS_REMEMBERED;
 pub use deliver::feed::{Feed, FeedHandle, FeedInterest};
+pub use deliver::stored::StoredMessage;
 pub use deliver::subscription::{
     RetainedReport, Subscription, SubscriptionId, SubscriptionInfo, SubscriptionState,
 };
@@ -155,7 +156,7 @@ pub use metrics::{
     AckLabels, AckOutcome, DropLabels, DropReason, FilterLabels, FilterPlace, PubSubMetrics, RefuseLabels,
     RefuseReason,
 };
-pub use options::{LagPolicy, PubSubConfig, PublishOptions, SubscribeOptions};
+pub use options::{DurableOptions, LagPolicy, PubSubConfig, PublishOptions, SubscribeOptions};
 pub use pubsub::{HeadersObserver, PubSub};
 pub use retain::keys::{RETAINED_BYTES_MAX, RETAINED_TOPICS_MAX, retained_at};
 pub use retain::store::{

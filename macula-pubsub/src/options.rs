@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::num::NonZeroUsize;
 use std::time::Duration;
 
-use macula_proto::Realm;
+use macula_proto::{Name, NameError, Realm};
 
 use crate::fanout::tree::TreeConfig;
 use crate::{Filter, FilterError, Group, GroupError};
@@ -67,6 +67,38 @@ impl SubscribeOptions {
     pub fn group(mut self, group: &str) -> Result<Self, GroupError> {
         self.group = Some(group.parse()?);
         Ok(self)
+    }
+
+    /// Makes these the options of a durable subscription, whose messages are stored until a consumer with this
+    /// name acknowledges them.
+    ///
+    /// # Errors
+    /// Returns a [`NameError`] if the name is invalid.
+    pub fn durable(self, name: &str) -> Result<DurableOptions, NameError> {
+        Ok(DurableOptions { name: name.parse()?, expiry: None, subscribe: self })
+    }
+}
+
+/// Options for a durable subscription, created by [`SubscribeOptions::durable`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct DurableOptions {
+    /// The subscription's name, which is unique per node and realm.
+    pub name: Name,
+    /// The [expiry](Self::expiry()), or `None` for the node's default.
+    pub expiry: Option<Duration>,
+    /// The filter applies as usual, and a queue group is an error. The limits of the queue are ignored, because
+    /// the backlog is on disk.
+    pub subscribe: SubscribeOptions,
+}
+
+impl DurableOptions {
+    /// Sets how long the subscription may be unused. Its node deletes it after this time without a consumer, and
+    /// a publisher drops its backlog once the subscribing node has been absent for this long.
+    #[must_use]
+    pub const fn expiry(mut self, expiry: Duration) -> Self {
+        self.expiry = Some(expiry);
+        self
     }
 }
 

@@ -5,12 +5,12 @@
 
 pub use macula_config::check::Findings;
 pub use macula_config::{
-    AdminSection, Anonymous, BootstrapSection, Change, Config, ConfigError, ConfigErrors, Entry,
-    ForwardedHeader, GatewaySection, GroupTiming, IpRange, IpRangeError, KEYS, Key, Kind, LogFormat,
+    AdminSection, Anonymous, BootstrapSection, Change, Config, ConfigError, ConfigErrors, DurableSection,
+    Entry, ForwardedHeader, GatewaySection, GroupTiming, IpRange, IpRangeError, KEYS, Key, Kind, LogFormat,
     LogSection, MembershipSection, NodeIdSetting, NodeSection, Origin, PlatformSection, PubsubSection,
     QuicSection, Raw, RawConfig, RelaySection, RoutingSection, RoutingStrategy, RpcSection, Rule, Sections,
     SecuritySection, StateSection, SupervisionSection, Tag, TagError, TextError, TunnelSection, Value,
-    decoded, expanded, first_line, reference_page,
+    WhenFull, decoded, expanded, first_line, reference_page,
 };
 pub use macula_discovery::AdvertisedAddr;
 pub use macula_transport::tls_files;

@@ -13,6 +13,7 @@ use macula_proto::Realm;
 pub use macula_proto::{NameError, RealmError};
 use macula_pubsub::{FilterError, GroupError, PatternError, PublishError, RetainError, SubscribeError};
 use macula_rpc::{CallError, RegisterError};
+use macula_stream::DurableError;
 use macula_transport::IdentityError;
 pub use macula_transport::{BindError, TransportError};
 use macula_trust::MeshError;
@@ -123,6 +124,9 @@ pub enum Error {
     /// The node is shut down, or shutting down.
     #[error("this node is shut down")]
     Closed,
+    /// A durable subscription failed, or a message could not be stored for one.
+    #[error("{0}")]
+    Durable(#[from] DurableError),
 }
 
 // Some causes are an `io::Error`, which is not unwind safe. They are never mutated, so a panic cannot leave

@@ -128,6 +128,17 @@ keyword_enum! {
 }
 
 keyword_enum! {
+    /// The value of `durable.when_full`.
+    #[non_exhaustive]
+    WhenFull {
+        /// New messages are refused.
+        Refuse = "refuse",
+        /// The oldest messages are dropped.
+        DropOldest = "drop-oldest",
+    }
+}
+
+keyword_enum! {
     /// The value of `log.format`.
     #[non_exhaustive]
     LogFormat {

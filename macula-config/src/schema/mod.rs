@@ -18,7 +18,7 @@ use macula_proto::{NodeId, Realm};
 use macula_trust::Ticket;
 
 use self::field::{
-    Anonymous, Field, ForwardedHeader, GroupTiming, LogFormat, NodeIdSetting, RoutingStrategy,
+    Anonymous, Field, ForwardedHeader, GroupTiming, LogFormat, NodeIdSetting, RoutingStrategy, WhenFull,
 };
 use self::key::{Change, Key};
 use crate::value::ip_range::IpRange;
@@ -288,6 +288,25 @@ schema! {
         /// eight connections. For further patterns, publishers send to this node directly. Set it to 0 to
         /// join no trees.
         trees_max: usize = count(0, 1_000, "trees"), Some("8"), STARTUP;
+    }
+
+    /// The outbox and the queues of durable subscriptions.
+    durable: DurableSection {
+        /// Maximum disk space for all backlogs on this node. Without a data directory, they are limited to
+        /// 32 MiB of memory.
+        bytes_max: u64 = size(1 << 16, 1 << 40), Some("1GiB"), Change::Live;
+
+        /// Maximum size of one subscription's backlog on this node, so that an absent subscriber cannot use
+        /// all of `durable.bytes_max`. A message counts with its topic, its headers and 64 more bytes.
+        backlog_bytes_max: u64 = size(1 << 16, 1 << 40), Some("512MiB"), Change::Live;
+
+        /// Behaviour at either limit. With `refuse`, acknowledged publishing fails and other new messages are
+        /// dropped. With `drop-oldest`, the oldest messages make room. Subscribers are told about every gap.
+        when_full: WhenFull = Kind::Choice(WhenFull::WORDS), Some("refuse"), Change::Live;
+
+        /// Time after which an unused subscription of this node expires, unless it sets its own. Publishers
+        /// store messages for an absent node for this long.
+        expiry: Duration = duration(secs(1), secs(3_650 * 86_400)), Some("30d"), Change::Live;
     }
 
     /// Remote procedure calls.

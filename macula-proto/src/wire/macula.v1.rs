@@ -2451,3 +2451,118 @@ pub struct PathAnswer {
     #[prost(string, tag = "3")]
     pub reason: ::prost::alloc::string::String,
 }
+// Durable subscriptions. Nodes gossip their lists of subscriptions, and publishers forward their outboxes.
+// All frames travel on streams, and only between nodes with the capability DURABLE.
+
+/// A node's durable subscriptions. It is the body of a `Signed`, in the domain "macula/1 durable".
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct DurableList {
+    /// a higher version replaces a lower one
+    #[prost(uint64, tag = "1")]
+    pub version: u64,
+    /// at most 1,000
+    #[prost(message, repeated, tag = "2")]
+    pub entries: ::prost::alloc::vec::Vec<DurableListEntry>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DurableListEntry {
+    /// random; a subscription that is deleted and created again gets a new one
+    #[prost(fixed64, tag = "1")]
+    pub id: u64,
+    /// empty: the default realm
+    #[prost(string, tag = "2")]
+    pub realm: ::prost::alloc::string::String,
+    /// how long publishers store messages while the node is absent
+    #[prost(fixed64, tag = "3")]
+    pub expiry_secs: u64,
+    /// a DurableDefinition, sealed with the realm's key like a directory value
+    #[prost(bytes = "bytes", tag = "4")]
+    pub definition: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DurableDefinition {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "2")]
+    pub patterns: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// empty: none
+    #[prost(string, tag = "3")]
+    pub filter: ::prost::alloc::string::String,
+}
+/// The payload of DURABLE_ANNOUNCE, whose header is empty.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DurableAnnouncement {
+    /// an encoded `Signed` of at most 256 KiB
+    #[prost(bytes = "bytes", tag = "1")]
+    pub signed: ::prost::bytes::Bytes,
+    /// how long the sender has seen the list's node absent
+    #[prost(uint64, tag = "2")]
+    pub absent_secs: u64,
+}
+/// DURABLE_DIGEST. The payload has 16 bytes per list: the first 8 bytes of its node's id, and its version in
+/// big-endian order. It is empty in the frame that opens a stream.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DurableDigest {
+    /// the wrapping sum of (id prefix | 1) * version over all lists
+    #[prost(fixed64, tag = "1")]
+    pub sum: u64,
+}
+/// DURABLE_OPEN. Opens the stream of one subscription's messages.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DurableOpen {
+    /// DurableListEntry.id
+    #[prost(fixed64, tag = "1")]
+    pub subscription: u64,
+    /// the publisher's outbox does not survive a restart
+    #[prost(bool, tag = "2")]
+    pub is_volatile: bool,
+}
+/// DURABLE_BATCH. A batch is a sequence of length-delimited DurableEntry messages, of at most 2 MiB.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DurableBatch {
+    /// the batch is compressed as in RFC 1951
+    #[prost(bool, tag = "1")]
+    pub is_deflated: bool,
+    /// the next frame has more of the same batch
+    #[prost(bool, tag = "2")]
+    pub continues: bool,
+}
+/// DURABLE_STORED. The first one, with zero, invites the publisher to send.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DurableStored {
+    /// number of this stream's batches that are on disk
+    #[prost(uint64, tag = "1")]
+    pub batches: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DurableEntry {
+    /// random for each start of the publisher
+    #[prost(fixed64, tag = "1")]
+    pub run: u64,
+    /// increases within a run; the subscriber skips what is not above its highest
+    #[prost(uint64, tag = "2")]
+    pub sequence: u64,
+    /// number of the publisher's messages that have matched, including dropped ones
+    #[prost(uint64, tag = "3")]
+    pub ordinal: u64,
+    /// a DurableMessage, or empty if the entry only reports dropped messages
+    #[prost(bytes = "bytes", tag = "4")]
+    pub message: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct DurableMessage {
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub content_type: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "3")]
+    pub headers: ::prost::alloc::vec::Vec<PublishHeader>,
+    #[prost(bytes = "bytes", tag = "4")]
+    pub payload: ::prost::bytes::Bytes,
+    /// it was published as the topic's retained value
+    #[prost(bool, tag = "5")]
+    pub is_retained: bool,
+    /// its publisher waited for an acknowledgement
+    #[prost(bool, tag = "6")]
+    pub is_acknowledged: bool,
+}

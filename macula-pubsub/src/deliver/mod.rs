@@ -21,5 +21,6 @@ pub(crate) mod queue;
 pub(crate) mod receipt;
 pub(crate) mod receive;
 pub(crate) mod run;
+pub(crate) mod stored;
 pub(crate) mod subscription;
 pub(crate) mod window;

@@ -39,7 +39,8 @@ const DEAD_PEER_GRACE_PERIOD: Duration = Duration::from_secs(1);
 /// Result of an acknowledged publish.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct Acknowledged {
-    /// Nodes on which every matching subscription processed the message, sorted by id. May include this node.
+    /// Nodes on which every matching subscription processed the message or, if it is durable, has it on disk.
+    /// Sorted by id, and may include this node.
     pub taken: Vec<NodeId>,
     /// Known subscribing nodes that did not confirm processing the message, sorted by id.
     pub missed: Vec<Missed>,
@@ -55,9 +56,13 @@ pub struct Acknowledged {
 }
 
 impl Acknowledged {
-    /// Returns whether every subscriber is known to have processed the message.
+    /// Returns whether every subscriber has processed the message, or will get it from
+    /// [this node's outbox](MissReason::InOutbox).
     pub fn is_complete(&self) -> bool {
-        self.missed.is_empty() && self.unserved.is_empty() && self.unnamed == 0 && self.unresolved == 0
+        self.missed.iter().all(|missed| missed.reason == MissReason::InOutbox)
+            && self.unserved.is_empty()
+            && self.unnamed == 0
+            && self.unresolved == 0
     }
 }
 
@@ -107,6 +112,13 @@ pub enum MissReason {
     /// The node received the message, but no longer knows the outcome.
     #[error("it has forgotten whether the message was taken")]
     Forgotten,
+    /// The message is on disk in this node's outbox, and will be forwarded to the node's durable subscriptions.
+    /// This is not a failure.
+    #[error("waiting in this node's outbox")]
+    InOutbox,
+    /// The message waits for the node's durable subscriptions in memory only, and is lost if this node stops.
+    #[error("waiting in memory only, because this node has no data directory or its disk is not responding")]
+    NotStored,
 }
 
 /// A copy for one node, which is retransmitted until it is acknowledged or this handle is dropped.

@@ -124,6 +124,14 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         Ok(self.begin_on(&route, payload, options)?)
     }
 
+    /// Checks that this node may publish `payload` on `topic`, without publishing it.
+    ///
+    /// # Errors
+    /// Returns the error that publishing would fail with before it sends anything.
+    pub fn check_publish(&self, realm: &Realm, topic: &Name, payload: &Payload) -> Result<(), PublishError> {
+        self.inner.may_publish(realm, topic, payload)
+    }
+
     /// Dispatches an already authorized message, immediately if the subscribers are known.
     pub(crate) fn begin_on(
         &self,

@@ -181,6 +181,7 @@ impl NodeGate {
         let name = names.parse::<Name>();
         let object = match (right, &name) {
             (Right::Subscribe, _) => return check(Action::Subscribe(names)),
+            (Right::Durable, _) => return check(Action::SubscribeDurably(names)),
             // Except for subscriptions, the application's gate takes only exact names, so skip it for
             // patterns.
             (_, Err(_)) => return true,
@@ -341,6 +342,7 @@ impl<'a> Query<'a> {
         match action {
             Action::Publish(topic) => Self::Name(Right::Publish, topic.as_str()),
             Action::Subscribe(pattern) => Self::Name(Right::Subscribe, pattern),
+            Action::SubscribeDurably(pattern) => Self::Name(Right::Durable, pattern),
             Action::Call(procedure) | Action::Register(procedure)
                 if Some(procedure.as_str()) == exempt_procedure =>
             {

@@ -20,11 +20,13 @@ pub enum Right {
     Log,
     /// Read and change shared state.
     State,
+    /// Have durable subscriptions to topics, which also requires [`Subscribe`](Self::Subscribe).
+    Durable,
 }
 
 impl Right {
     /// Every right, in declaration order.
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::Publish,
         Self::Subscribe,
         Self::Call,
@@ -33,6 +35,7 @@ impl Right {
         Self::Lock,
         Self::Log,
         Self::State,
+        Self::Durable,
     ];
 
     /// Returns the key that grants this right in a policy file.
@@ -46,6 +49,7 @@ impl Right {
             Self::Lock => "lock",
             Self::Log => "log",
             Self::State => "state",
+            Self::Durable => "durable",
         }
     }
 

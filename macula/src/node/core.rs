@@ -6,6 +6,7 @@
 //!                          ├─► directory ◄──┬── announce, watch
 //!                          ├─► pubsub ──────┤
 //!                          ├─► rpc ─────────┘
+//!                          ├─► durable
 //!                          └─► coordination (optional)
 //! ```
 
@@ -22,6 +23,7 @@ use macula_membership::{Event, EventError, Member, MemberLog, MemberState, Membe
 use macula_proto::{Clock, Ed25519Verifier, Events, Frame, Gate, Liveness, NodeId, Signer};
 use macula_pubsub::{PubSub, PubSubConfig};
 use macula_rpc::{Rpc, RpcConfig};
+use macula_stream::{Durable, DurableConfig, Storage};
 use macula_transport::{AddressBook, AnyRx, AnyTransport, AnyTx, HangUp as _, PeerEvent, Transport as _};
 use macula_trust::gossip::TrustStore;
 use parking_lot::{Mutex, RwLock};
@@ -29,13 +31,14 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::Registry;
 use tokio_util::sync::CancellationToken;
 
-use crate::BoxFuture;
 use crate::layers::{self, AnyDirectory, AnyMembership, CustomLayers, LayerContext, LayerError};
 use crate::node::clock::DatedClock;
 use crate::node::router::Router;
+use crate::node::wiring::durable::Recorder;
 use crate::node::wiring::gossip::NodeGossip;
 use crate::node::wiring::network;
 use crate::supervisor::{SpawnError, Supervisor};
+use crate::{BoxFuture, StartError};
 
 /// The settings of the default layers.
 pub(crate) struct CoreConfig {
@@ -43,6 +46,7 @@ pub(crate) struct CoreConfig {
     pub(crate) directory: KademliaConfig,
     pub(crate) pubsub: PubSubConfig,
     pub(crate) rpc: RpcConfig,
+    pub(crate) durable: DurableConfig,
 }
 
 /// The key, clock, access control and randomness that the layers depend on.
@@ -68,6 +72,8 @@ pub(crate) struct Core {
     pub(crate) directory: AnyDirectory,
     pub(crate) pubsub: PubSub<AnyTransport, AnyDirectory>,
     pub(crate) rpc: Rpc<AnyTransport, AnyDirectory>,
+    pub(crate) durable: Durable<AnyTransport>,
+    pub(crate) recorder: Recorder,
     pub(crate) traces: TraceService<AnyTransport, AnyDirectory>,
     pub(crate) peer_view: Arc<PeerView>,
     pub(crate) names: Arc<Names>,
@@ -111,6 +117,7 @@ pub(crate) mod task {
     pub(crate) const DIRECTORY: &str = "directory";
     pub(crate) const PUBSUB: &str = "pubsub";
     pub(crate) const RPC: &str = "rpc";
+    pub(crate) const DURABLE: &str = "durable";
     pub(crate) const COORDINATION: &str = "coordination";
     pub(crate) const STATE: &str = "state";
     pub(crate) const BRIDGE: &str = "bridge";
@@ -142,7 +149,7 @@ impl Core {
         config: CoreConfig,
         env: Environment,
         custom: CustomLayers,
-    ) -> Result<Self, LayerError> {
+    ) -> Result<Self, StartError> {
         let Environment { signer, clock, gate, trust_store, feed, seed, epoch, custom_layer } = env;
         let verifier = Arc::new(Ed25519Verifier);
         let context = |seed| LayerContext {
@@ -196,6 +203,19 @@ impl Core {
             gone: gone.clone(),
             trust_store: trust_store.clone(),
         });
+        let path = match &config.durable.storage {
+            Storage::Directory(path) => path.clone(),
+            _ => Default::default(),
+        };
+        let environment = macula_stream::Environment {
+            signer: signer.clone(),
+            verifier: verifier.clone(),
+            clock: clock.clone(),
+            gate: gate.clone(),
+            liveness: peer_view.clone(),
+        };
+        let durable = Durable::open(transport.clone(), config.durable, environment)
+            .map_err(|cause| StartError::File { path, cause })?;
         let pubsub = PubSub::new(
             transport.clone(),
             directory.clone(),
@@ -221,6 +241,7 @@ impl Core {
         let misplaced = Counter::default();
 
         feed.follow(Layer::PubSub, pubsub.events());
+        feed.follow(Layer::PubSub, durable.events());
         feed.follow(Layer::Rpc, rpc.events());
         let events = feed.events(Layer::Node);
         Ok(Self {
@@ -228,8 +249,10 @@ impl Core {
             book,
             membership,
             directory,
+            recorder: Recorder { pubsub: pubsub.clone(), durable: durable.clone() },
             pubsub,
             rpc,
+            durable,
             traces,
             peer_view,
             names,
@@ -278,6 +301,12 @@ impl Core {
             let rpc = rpc.clone();
             async move { rpc.run(stop).await }
         })?;
+        let durable = self.durable.clone();
+        supervisor.spawn(task::DURABLE, move |stop| {
+            let durable = durable.clone();
+            async move { durable.run(stop).await }
+        })?;
+
         let core = self.clone();
         supervisor.spawn(task::BRIDGE, move |stop| {
             let core = core.clone();
@@ -296,6 +325,7 @@ impl Core {
         }
         self.pubsub.register_metrics(registry);
         self.rpc.register_metrics(registry);
+        self.durable.metrics().register(registry);
         registry.register(
             "frames_misplaced",
             "Frames skipped because no layer handles their kind on the channel where they arrived",
@@ -311,6 +341,7 @@ impl Core {
             directory: self.directory.clone(),
             pubsub: self.pubsub.clone(),
             rpc: self.rpc.clone(),
+            durable: self.durable.clone(),
             platform,
             events: self.feed.events(Layer::Transport),
             misplaced: self.misplaced.clone(),

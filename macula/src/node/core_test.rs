@@ -67,6 +67,7 @@ impl Mesh {
             directory: KademliaConfig { k: 3, ..KademliaConfig::default() },
             pubsub: PubSubConfig::default(),
             rpc: RpcConfig::default(),
+            durable: DurableConfig::default(),
         };
         let book = transport.book().clone();
         let core =

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use macula_config::check::{self, OWN_FILES};
 
 use crate::config::{Config, ConfigChange, ConfigError, Entry, Raw};
-use crate::node::wiring::tags;
+use crate::node::wiring::{durable, tags};
 use crate::{Node, Operator};
 
 impl Node {
@@ -65,6 +65,7 @@ impl Node {
         if is_changed("node.tags") {
             tags::apply(&self.inner.core, &config, self.inner.groups.replica_tag());
         }
+        self.inner.core.durable.set_limits(durable::limits(&config));
         self.inner.config.store(Arc::new(config));
         Ok(())
     }

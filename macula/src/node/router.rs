@@ -4,6 +4,7 @@ use macula_diagnostics::trace::TraceService;
 use macula_proto::{Events, Frame, FrameKind, NodeId, Service, report};
 use macula_pubsub::PubSub;
 use macula_rpc::Rpc;
+use macula_stream::Durable;
 use macula_transport::{AnyRx, AnyTransport, AnyTx, Inbound, LaneId, LaneMemory, PeerEvent};
 use prometheus_client::metrics::counter::Counter;
 
@@ -19,6 +20,7 @@ pub(crate) struct Router {
     pub(crate) pubsub: PubSub<AnyTransport, AnyDirectory>,
     pub(crate) traces: TraceService<AnyTransport, AnyDirectory>,
     pub(crate) rpc: Rpc<AnyTransport, AnyDirectory>,
+    pub(crate) durable: Durable<AnyTransport>,
     pub(crate) platform: Option<Platform>,
     pub(crate) events: Events,
     /// Counts frames that arrived on a channel (datagram, lane or stream) that their layer does not use.
@@ -51,6 +53,7 @@ impl Inbound<AnyTransport> for Router {
             platform.state.on_peer(&event);
         }
         self.rpc.on_peer(&event);
+        self.durable.on_peer(&event);
     }
 
     fn on_datagram(&self, from: NodeId, frame: Frame) {
@@ -90,6 +93,7 @@ impl Inbound<AnyTransport> for Router {
             (Service::Trace, _) => Box::pin(self.traces.on_stream(from, first, tx, rx)).await,
             (Service::Membership, _) => Box::pin(self.membership.on_stream(from, first, tx, rx)).await,
             (Service::Directory, _) => Box::pin(self.directory.on_stream(from, first, tx, rx)).await,
+            (Service::Durable, _) => Box::pin(self.durable.on_stream(from, first, tx, rx)).await,
             (Service::Rpc, _) => self.rpc.on_stream(from, first, tx, rx).await,
             (Service::Platform, Some(platform)) => (platform.streams)(from, first, tx, rx).await,
             _ => {

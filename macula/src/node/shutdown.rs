@@ -13,6 +13,8 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time allowed for each short stage, such as notifying the neighbours.
 const STAGE_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// Time allowed for the outbox to drain to the nodes that are present.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time allowed for connections to flush and close.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(7);
 
@@ -27,7 +29,7 @@ pub(crate) async fn shutdown(node: &Node) {
     let core = &inner.core;
     let tasks = &inner.supervisor;
     use crate::node::core::task::{
-        BOOTSTRAP, BRIDGE, COORDINATION, DIRECTORY, MEMBERSHIP, PUBSUB, RPC, STATE, TRANSPORT,
+        BOOTSTRAP, BRIDGE, COORDINATION, DIRECTORY, DURABLE, MEMBERSHIP, PUBSUB, RPC, STATE, TRANSPORT,
     };
     Shutdown::new()
         // Disconnect gateway clients while the layers that they use are still running.
@@ -64,6 +66,11 @@ pub(crate) async fn shutdown(node: &Node) {
         .stage("keep state", STAGE_TIMEOUT, async {
             tasks.stop_task(STATE, STAGE_TIMEOUT).await;
         })
+        // Forward what can be forwarded quickly, since this node may stay down for long.
+        .stage("flush outbox", STAGE_TIMEOUT, async {
+            core.durable.flush(FLUSH_TIMEOUT).await;
+            tasks.stop_task(DURABLE, STAGE_TIMEOUT).await;
+        })
         .stage("close", CLOSE_TIMEOUT, async {
             tasks.stop_task(TRANSPORT, CLOSE_TIMEOUT).await;
         })
@@ -79,6 +86,7 @@ pub(crate) async fn shutdown(node: &Node) {
             if let Some(quic) = core.transport.as_quic() {
                 quic.release_socket();
             }
+            core.durable.close().await;
             inner.groups.close_stores().await;
             if let Some(data) = &inner.data {
                 data.unlock();

@@ -47,7 +47,7 @@ use crate::node::wiring::discovery::Discovery;
 use crate::node::wiring::groups::Groups;
 use crate::node::wiring::multicast::MulticastNode;
 use crate::node::wiring::network;
-use crate::node::wiring::{enrolment, tags};
+use crate::node::wiring::{durable, enrolment, tags};
 use crate::supervisor::{RestartPolicy, SpawnError, Supervisor, SupervisorMetrics};
 use crate::{Node, StartError};
 
@@ -242,7 +242,8 @@ fn open(
         custom_layer,
     };
     let runtime_probes = RuntimeProbes::of(Handle::current(), handlers_on.clone());
-    let core = Core::new(transport, book, core_config(&config, seed, handlers_on)?, env, custom)?;
+    let layers = core_config(&config, data.as_ref(), seed, handlers_on)?;
+    let core = Core::new(transport, book, layers, env, custom)?;
     tags::check_supported(&core, &config)?;
     let advertiser = network::advertiser(&core, &config);
     core.feed.follow(Layer::Node, credentials.events());
@@ -470,7 +471,12 @@ fn ports(first: u16, last_run: Option<u16>) -> impl Iterator<Item = u16> {
     previous.into_iter().chain(all.filter(move |port| Some(*port) != previous))
 }
 
-fn core_config(config: &Config, seed: u64, handlers_on: Option<Handle>) -> Result<CoreConfig, StartError> {
+fn core_config(
+    config: &Config,
+    data: Option<&DataDir>,
+    seed: u64,
+    handlers_on: Option<Handle>,
+) -> Result<CoreConfig, StartError> {
     let swim = SwimConfig {
         protocol_period: config.membership.protocol_period,
         probe_timeout: config.membership.protocol_period / 2,
@@ -507,7 +513,7 @@ fn core_config(config: &Config, seed: u64, handlers_on: Option<Handle>) -> Resul
         handlers_on,
         ..RpcConfig::default()
     };
-    Ok(CoreConfig { swim, directory, pubsub, rpc })
+    Ok(CoreConfig { swim, directory, pubsub, rpc, durable: durable::config(config, data) })
 }
 
 fn seeds(config: &Config, local: &Contact) -> SeedList {

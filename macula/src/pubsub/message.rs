@@ -5,11 +5,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use macula_diagnostics::spans;
 use macula_proto::{Name, Realm};
-use macula_pubsub::{Payload, PublishError, PublishOptions, Published, Sending};
+use macula_pubsub::{Payload, PublishOptions, Published, Sending};
 use macula_transport::AnyTransport;
 
 use crate::layers::AnyDirectory;
+use crate::node::wiring::durable::{Mode, Recorder};
 use crate::payload::IntoPayload;
+use crate::pubsub::durable;
 use crate::{BoxFuture, Error};
 
 /// A message with options, for [`Node::publish_with`](crate::Node::publish_with).
@@ -104,7 +106,7 @@ impl Publish {
     /// Holds back an [acknowledged](crate::Node::publish_acknowledged) message until all subscribers have
     /// been looked up, which may take the whole timeout. If
     /// [`unresolved`](crate::pubsub::Acknowledged::unresolved) is not zero, the message was not sent and can
-    /// be published again.
+    /// be published again. Durable subscriptions get it in any case, so give it an [id](Self::id).
     ///
     /// By default the message is sent to the subscribers known at that point, except for nodes with 4 MiB of
     /// unacknowledged messages.
@@ -119,12 +121,15 @@ impl Publish {
 #[derive(Debug)]
 pub struct Publisher {
     inner: macula_pubsub::Publisher<AnyTransport, AnyDirectory>,
+    realm: Realm,
+    recorder: Recorder,
     options: PublishOptions,
 }
 
 impl Publisher {
-    pub(crate) fn new(inner: macula_pubsub::Publisher<AnyTransport, AnyDirectory>) -> Self {
-        Self { inner, options: PublishOptions::default() }
+    pub(crate) fn new(recorder: Recorder, realm: Realm, topic: &Name) -> Self {
+        let inner = recorder.pubsub.publisher(&realm, topic);
+        Self { inner, realm, recorder, options: PublishOptions::default() }
     }
 
     /// Applies [`Publish::wait`] to every message.
@@ -182,15 +187,29 @@ impl Publisher {
 
     // These two are not generic, so that the pub/sub layer is compiled in this crate. See `Answer`.
 
-    fn begin(&self, payload: Payload) -> Result<Sending<'_>, PublishError> {
-        spans::publish(self.topic(), payload, |payload| self.inner.begin(payload, self.options))
+    fn begin(&self, payload: Payload) -> Result<Sending<'_>, Error> {
+        spans::publish(self.topic(), payload, |payload| {
+            let recorded =
+                self.recorder.record(&self.realm, self.inner.topic(), &payload, Mode::default())?;
+            Ok(durable::include(self.inner.begin(payload, self.options)?, recorded))
+        })
     }
 
     fn publish_all<'a>(
         &'a self,
         payloads: &'a mut (dyn Iterator<Item = Payload> + Send),
-    ) -> BoxFuture<'a, Result<Published, PublishError>> {
-        Box::pin(self.inner.publish_many(payloads, self.options))
+    ) -> BoxFuture<'a, Result<Published, Error>> {
+        Box::pin(async move {
+            if !self.recorder.durable.may_match(&self.realm, self.topic()) {
+                return Ok(self.inner.publish_many(payloads, self.options).await?);
+            }
+            let mut total: Option<Published> = None;
+            for payload in payloads {
+                let published = self.begin(payload)?.end().await?;
+                total = Some(total.map_or(published, |total| total.and(published)));
+            }
+            Ok(total.unwrap_or_default())
+        })
     }
 
     /// Returns the topic.

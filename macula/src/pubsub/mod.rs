@@ -2,8 +2,10 @@
 //!
 //! Start with [`Node::publish`] and [`Node::subscribe`].
 
+pub mod durable;
 pub(crate) mod message;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use macula_diagnostics::spans;
@@ -17,9 +19,11 @@ pub use macula_pubsub::{
     PublishOptions, Published, RetainError, Retained, RetainedFound, RetainedMessage, RetainedReport,
     RouteInfo, SilentNode, SubscribeError, SubscribeOptions, Subscription, SubscriptionInfo, TreeInfo, Trie,
 };
+use macula_stream::Recorded;
 
 pub use self::message::{Publish, Publisher};
 use crate::node::Inner;
+use crate::node::wiring::durable::Mode;
 use crate::payload::IntoPayload;
 use crate::pubsub::message::typed;
 use crate::{Answer, Error, Node, Operator};
@@ -27,16 +31,45 @@ use crate::{Answer, Error, Node, Operator};
 /// Maximum time that operations on retained values wait for the node to join.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Time after startup at which a node behind a NAT stops waiting to join, and uses its own copies.
+/// Time after startup at which a node stops waiting to join, if it can use its own copies or its outbox.
 const OFFLINE_AFTER: Duration = Duration::from_secs(2);
 
 /// Waits until the node can serve retained values. Reads ignore the error, and report a failed lookup.
 async fn wait_for_join(inner: &Inner) -> Result<(), Error> {
     if inner.groups.works_offline() {
-        inner.discovery.arrived_or_timeout(OFFLINE_AFTER.saturating_sub(inner.started.elapsed())).await;
+        wait_briefly_for_join(inner).await;
         return Ok(());
     }
     inner.discovery.arrived_within(JOIN_TIMEOUT).await.map(drop)
+}
+
+async fn wait_briefly_for_join(inner: &Inner) {
+    inner.discovery.arrived_or_timeout(OFFLINE_AFTER.saturating_sub(inner.started.elapsed())).await;
+}
+
+/// Stores a message for the durable subscriptions that this node knows.
+fn record(inner: &Inner, message: &Publish, mode: Mode) -> Result<Option<Recorded>, Error> {
+    let realm = message.realm.as_ref().unwrap_or(&inner.realm);
+    inner.core.recorder.record(realm, &message.topic, &message.payload, mode)
+}
+
+/// Waits until a message may go to the live subscribers, and returns its durable copy.
+///
+/// A message that is `recorded` already must not wait for the uplink. Any other waits for `joined`, during which
+/// the node may learn of durable subscriptions.
+async fn join_and_record(
+    inner: &Inner,
+    message: &Publish,
+    mode: Mode,
+    recorded: Option<Recorded>,
+    joined: impl Future<Output = Result<(), Error>>,
+) -> Result<Option<Recorded>, Error> {
+    if recorded.is_some() {
+        wait_briefly_for_join(inner).await;
+        return Ok(recorded);
+    }
+    joined.await?;
+    record(inner, message, mode)
 }
 
 /// Publish and subscribe.
@@ -203,16 +236,20 @@ impl Node {
     fn begin_to(&self, topic: &str, payload: Payload) -> Result<Sending<'_>, Error> {
         let pubsub = &self.inner.core.pubsub;
         let realm = &self.inner.realm;
+        if self.inner.core.durable.may_match(realm, topic) {
+            return self.begin(Publish::to(topic.parse()?, payload));
+        }
         spans::publish(topic, payload, |payload| {
             pubsub.begin_to(realm, topic, payload, PublishOptions::default())
         })
     }
 
-    fn begin(&self, message: Publish) -> Result<Sending<'_>, PublishError> {
+    fn begin(&self, message: Publish) -> Result<Sending<'_>, Error> {
         let realm = message.realm.unwrap_or_else(|| self.realm());
         let Publish { topic, payload, options, .. } = message;
         spans::publish(topic.as_str(), payload, |payload| {
-            self.inner.core.pubsub.begin(&realm, &topic, payload, options)
+            let recorded = self.inner.core.recorder.record(&realm, &topic, &payload, Mode::default())?;
+            Ok(durable::include(self.inner.core.pubsub.begin(&realm, &topic, payload, options)?, recorded))
         })
     }
 
@@ -232,7 +269,7 @@ impl Node {
     /// # Errors
     /// [`Error::Name`] if the topic is invalid.
     pub fn publisher(&self, topic: &str) -> Result<Publisher, Error> {
-        Ok(Publisher::new(self.inner.core.pubsub.publisher(&self.realm(), &topic.parse()?)))
+        Ok(Publisher::new(self.inner.core.recorder.clone(), self.realm(), &topic.parse()?))
     }
 
     /// Publishes a message and waits up to `within` for all current subscribers to acknowledge it.
@@ -240,6 +277,10 @@ impl Node {
     /// The result lists the subscribers that did not. A subscriber acknowledges a message by dropping it, or
     /// with [`Message::acknowledge`]. Copies that a broken connection may have lost are resent. A node with
     /// seeds first waits until it has joined, which counts towards `within`.
+    ///
+    /// For [durable subscriptions](durable), this waits until the message is on their node's disk or
+    /// [in this node's outbox](MissReason::InOutbox). A message that matches one does not wait for the node to
+    /// join.
     ///
     /// ```no_run
     /// # async fn example(node: macula::Node) -> Result<(), macula::Error> {
@@ -257,15 +298,22 @@ impl Node {
     ///
     /// # Errors
     /// [`Error::Publish`] as for [`publish_with`](Self::publish_with). [`Error::NotJoined`] if joining took
-    /// all the time; nothing was sent then. A missing acknowledgement is not an error: check
-    /// [`Acknowledged::is_complete`].
+    /// all the time; nothing was sent then. [`Error::Durable`] if the outbox is full or the disk fails. A
+    /// missing acknowledgement is not an error: check [`Acknowledged::is_complete`].
     pub fn publish_acknowledged(&self, message: Publish, within: Duration) -> Answer<Acknowledged> {
         let node = self.clone();
         Answer::new(async move { node.acknowledged(message, within).await })
     }
 
     async fn acknowledged(&self, message: Publish, within: Duration) -> Result<Acknowledged, Error> {
-        let left = self.inner.discovery.arrived_within(within).await?;
+        let inner = &*self.inner;
+        let started = tokio::time::Instant::now();
+        let mode = Mode { is_retained: false, is_acknowledged: true };
+        let joined = async { inner.discovery.arrived_within(within).await.map(drop) };
+        let recorded = record(inner, &message, mode)?;
+        let was_recorded = recorded.is_some();
+        let recorded = join_and_record(inner, &message, mode, recorded, joined).await?;
+        let left = if was_recorded { within } else { within.saturating_sub(started.elapsed()) };
         let realm = message.realm.unwrap_or_else(|| self.realm());
         let pubsub = &self.inner.core.pubsub;
         let Publish { topic, payload, options, all_or_none, .. } = message;
@@ -277,7 +325,7 @@ impl Node {
                 false => pubsub.publish_acknowledged(realm, topic, payload, options, left).await,
             }
         });
-        Ok(sending.await?)
+        durable::acknowledge(async { Ok(sending.await?) }, recorded, left).await
     }
 
     /// Publishes a message of at most 64 KiB and retains it as the topic's last value, replacing that of any
@@ -308,18 +356,43 @@ impl Node {
     /// [`Error::Retain`] if the value breaks a limit or is not stored yet; the error says whether it was
     /// published. [`Error::NotJoined`] if joining took more than 10 s; nothing was sent then.
     pub fn publish_retained(&self, message: Publish) -> Answer<Retained> {
-        let realm = message.realm.unwrap_or_else(|| self.realm());
-        let inner = self.inner.clone();
-        let Publish { topic, payload, options, lifetime, .. } = message;
-        self.on_node(async move {
-            wait_for_join(&inner).await?;
+        let mode = Mode { is_retained: true, is_acknowledged: false };
+        self.retain(message, mode, |inner, message, recorded| async move {
+            let Publish { topic, realm, payload, options, lifetime, .. } = message;
+            let realm = realm.as_ref().unwrap_or(&inner.realm);
             let pubsub = &inner.core.pubsub;
-            Ok(match lifetime {
+            let mut retained = match lifetime {
                 Some(lifetime) => {
-                    pubsub.publish_retained_for(&realm, &topic, payload, options, lifetime).await?
+                    pubsub.publish_retained_for(realm, &topic, payload, options, lifetime).await?
                 }
-                None => pubsub.publish_retained(&realm, &topic, payload, options).await?,
-            })
+                None => pubsub.publish_retained(realm, &topic, payload, options).await?,
+            };
+            if let Some(recorded) = recorded {
+                recorded.uncongested().await;
+                retained.published = durable::count(retained.published, &recorded);
+            }
+            Ok(retained)
+        })
+    }
+
+    /// Runs `publish` on the node's thread once the message may be retained.
+    fn retain<T: Send + 'static, F: Future<Output = Result<T, Error>> + Send>(
+        &self,
+        message: Publish,
+        mode: Mode,
+        publish: impl FnOnce(Arc<Inner>, Publish, Option<Recorded>) -> F + Send + 'static,
+    ) -> Answer<T> {
+        let node = self.clone();
+        Answer::new(async move {
+            let inner = node.inner.clone();
+            // This happens on the caller's task, to keep the order with its other messages.
+            let recorded = record(&inner, &message, mode)?;
+            let publishing = node.on_node(async move {
+                let recorded =
+                    join_and_record(&inner, &message, mode, recorded, wait_for_join(&inner)).await?;
+                publish(inner, message, recorded).await
+            });
+            publishing.await
         })
     }
 
@@ -329,19 +402,22 @@ impl Node {
     /// # Errors
     /// As for [`publish_retained`](Self::publish_retained). A missing acknowledgement is not an error.
     pub fn publish_retained_acknowledged(&self, message: Publish, within: Duration) -> Answer<Acknowledged> {
-        let realm = message.realm.unwrap_or_else(|| self.realm());
-        let inner = self.inner.clone();
-        let Publish { topic, payload, options, lifetime, all_or_none, .. } = message;
-        self.on_node(async move {
-            wait_for_join(&inner).await?;
-            let pubsub = &inner.core.pubsub;
-            let realm = &realm;
+        let mode = Mode { is_retained: true, is_acknowledged: true };
+        self.retain(message, mode, move |inner, message, recorded| async move {
+            let Publish { topic, realm, payload, options, lifetime, all_or_none } = message;
+            let realm = realm.as_ref().unwrap_or(&inner.realm);
             let topic = &topic;
-            Ok(if all_or_none {
-                pubsub.publish_retained_to_all(realm, topic, payload, options, lifetime, within).await?
-            } else {
-                pubsub.publish_retained_acknowledged(realm, topic, payload, options, lifetime, within).await?
-            })
+            let pubsub = &inner.core.pubsub;
+            let live = async {
+                Ok(if all_or_none {
+                    pubsub.publish_retained_to_all(realm, topic, payload, options, lifetime, within).await?
+                } else {
+                    pubsub
+                        .publish_retained_acknowledged(realm, topic, payload, options, lifetime, within)
+                        .await?
+                })
+            };
+            durable::acknowledge(live, recorded, within).await
         })
     }
 

@@ -11,7 +11,7 @@ const RULE: &str = "layers";
 
 /// Each crate with its level and the workspace crates that it may depend on, where `None` allows all lower ones.
 /// A crate's tests may use all lower crates and the crate itself.
-const LAYERS: [(&str, u8, Option<&[&str]>); 24] = [
+const LAYERS: [(&str, u8, Option<&[&str]>); 25] = [
     // These two are used by openraft alone.
     ("base2histogram", 0, Some(&[])),
     ("display-more", 0, Some(&[])),
@@ -25,6 +25,7 @@ const LAYERS: [(&str, u8, Option<&[&str]>); 24] = [
     ("macula-pubsub", 3, Some(&["macula-proto", "macula-transport", "macula-dht"])),
     ("macula-rpc", 3, Some(&["macula-proto", "macula-transport", "macula-dht"])),
     ("macula-platform", 3, Some(&["macula-proto", "macula-transport"])),
+    ("macula-stream", 4, Some(&["macula-proto", "macula-transport", "macula-pubsub"])),
     ("macula-diagnostics", 4, None),
     ("macula-config", 5, None),
     ("macula", 6, None),

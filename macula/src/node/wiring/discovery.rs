@@ -24,6 +24,8 @@ use crate::node::wiring::groups::Groups;
 
 /// Time allowed for discovering nodes by multicast and joining through them.
 const MULTICAST_JOIN_TIMEOUT: Duration = Duration::from_secs(3);
+/// Maximum time for which joining waits to learn the mesh's durable subscriptions.
+const DURABLE_SYNC_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Time to wait for a peer to acknowledge that this node is leaving.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -225,6 +227,8 @@ impl Mesh for Layers {
         let was_alone = self.peer_count() == 0;
         self.core.membership.join(vec![Target::Id(peer)]).await.map_err(|error| error.to_string())?;
         self.core.directory.bootstrap(peer).await.map_err(|error| error.to_string())?;
+        // Otherwise a message that is published right after joining could miss durable subscriptions.
+        self.core.durable.caught_up(DURABLE_SYNC_TIMEOUT).await;
         if was_alone {
             self.core.pubsub.mesh_joined();
         }

@@ -3,6 +3,7 @@
 pub(crate) mod authorization;
 pub(crate) mod certificates;
 pub(crate) mod discovery;
+pub(crate) mod durable;
 pub(crate) mod enrolment;
 pub(crate) mod gossip;
 #[cfg_attr(not(feature = "coordination"), path = "no_groups.rs")]

@@ -1,0 +1,89 @@
+//! The status of each subscription's queue, for operators.
+
+use std::time::Duration;
+
+use macula_proto::{NodeId, Realm};
+
+use crate::service::Shared;
+use crate::store::{Ledger, Reader, ReaderId};
+
+/// The messages that this node holds for one durable subscription.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Backlog {
+    /// The subscription's name, which is unique per node and realm.
+    pub name: String,
+    /// The subscription's realm.
+    pub realm: Realm,
+    /// The subscribing node.
+    pub owner: NodeId,
+    /// Whether the subscription is on this node. Otherwise the backlog is part of the outbox.
+    pub is_local: bool,
+    /// The subscribed patterns.
+    pub patterns: Vec<String>,
+    /// The filter that messages must pass, if any.
+    pub filter: Option<String>,
+    /// Number of queued messages.
+    pub messages: u64,
+    /// Size of the queued messages, including their topics and headers.
+    pub bytes: u64,
+    /// Age of the oldest queued message, if there is one.
+    pub age: Option<Duration>,
+    /// Number of messages that this node has dropped for the subscription.
+    pub dropped: u64,
+    /// Whether new messages are being refused, because of a limit or a disk error.
+    pub is_full: bool,
+    /// Whether a local subscription has a consumer, or a remote one's node is present.
+    pub is_active: bool,
+    /// Time for which the subscription has been inactive. Only the time that this node has run counts.
+    pub idle: Duration,
+    /// The value of `idle` at which the subscription expires.
+    pub expiry: Duration,
+}
+
+impl Backlog {
+    /// Returns whether the subscription has expired, so that this node stores no messages for it.
+    pub fn is_expired(&self) -> bool {
+        self.idle >= self.expiry
+    }
+}
+
+impl Shared {
+    /// Returns all backlogs, sorted by realm, name and node.
+    pub(crate) fn backlogs(&self) -> Vec<Backlog> {
+        let ledger = self.store.ledger();
+        let mut backlogs: Vec<Backlog> =
+            ledger.readers().map(|(id, reader)| self.backlog(&ledger, id, reader)).collect();
+        backlogs.sort_by(|a, b| (&a.realm, &a.name, a.owner).cmp(&(&b.realm, &b.name, b.owner)));
+        backlogs
+    }
+
+    fn backlog(&self, ledger: &Ledger, id: ReaderId, reader: &Reader) -> Backlog {
+        let Reader { destination, progress, .. } = reader;
+        let definition = &destination.definition;
+        let age = Duration::from_millis(self.clock.unix().0.saturating_sub(progress.oldest_stored_at));
+        Backlog {
+            name: definition.name.clone(),
+            realm: Realm::from_wire(&destination.realm).unwrap_or_default(),
+            owner: destination.remote_owner().unwrap_or(self.me),
+            is_local: destination.is_local(),
+            patterns: definition.patterns.clone(),
+            filter: Some(definition.filter.clone()).filter(|filter| !filter.is_empty()),
+            messages: reader.queued_messages(),
+            bytes: reader.queued_bytes(),
+            age: Some(age).filter(|_| reader.queued_messages() > 0),
+            dropped: progress.dropped,
+            is_full: ledger.refusal(reader).is_some(),
+            is_active: self.is_active(id, reader),
+            idle: Duration::from_secs(progress.idle_secs),
+            expiry: Duration::from_secs(destination.expiry_secs),
+        }
+    }
+
+    pub(crate) fn is_active(&self, id: ReaderId, reader: &Reader) -> bool {
+        match reader.destination.remote_owner() {
+            Some(owner) => self.liveness.is_present(&owner),
+            None => self.store.signal(id).is_some(),
+        }
+    }
+}

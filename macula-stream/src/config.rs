@@ -1,0 +1,98 @@
+//! Configuration and limits.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use macula_proto::Realm;
+
+const MIB: u64 = 1024 * 1024;
+
+/// Configuration of a [`Durable`](crate::Durable).
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct DurableConfig {
+    /// The realms that this node belongs to. Defaults to the default realm.
+    pub realms: BTreeSet<Realm>,
+    /// Location of the log. Defaults to [`Storage::Memory`].
+    pub storage: Storage,
+    /// Size limits.
+    pub limits: Limits,
+}
+
+/// Location of a node's log.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub enum Storage {
+    /// A directory that is used for nothing else. It is created when it is first needed.
+    Directory(PathBuf),
+    /// Memory, up to 32 MiB. The node forwards its messages while it runs, but cannot promise their delivery
+    /// and cannot have durable subscriptions.
+    Memory,
+    /// A simulated disk.
+    #[cfg(feature = "testing")]
+    Simulated(crate::MemoryDisk),
+}
+
+/// Limits on the messages that a node stores, which can change at run time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Limits {
+    /// Maximum size of the log, in bytes. Each subscription may exceed it by 64 KiB, so that a full log does
+    /// not block subscribers that keep up. Defaults to 1 GiB.
+    pub bytes_max: u64,
+    /// Maximum backlog of one subscription on this node, in bytes. Defaults to 512 MiB.
+    pub backlog_bytes_max: u64,
+    /// Behaviour at either limit.
+    pub when_full: WhenFull,
+    /// Expiry of this node's subscriptions that do not set their own. Defaults to 30 days.
+    pub expiry: Duration,
+}
+
+/// Behaviour of a backlog that has reached its limit.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum WhenFull {
+    /// Acknowledged publishing fails, and other new messages are dropped. A subscribing node leaves further
+    /// messages in their publishers' outboxes.
+    #[default]
+    Refuse,
+    /// The oldest messages are dropped, in steps of about a sixteenth of the limit.
+    DropOldest,
+}
+
+impl Default for DurableConfig {
+    fn default() -> Self {
+        Self {
+            realms: BTreeSet::from([Realm::default()]),
+            storage: Storage::Memory,
+            limits: Limits::default(),
+        }
+    }
+}
+
+impl Default for Limits {
+    fn default() -> Self {
+        Self {
+            bytes_max: 1024 * MIB,
+            backlog_bytes_max: 512 * MIB,
+            when_full: WhenFull::default(),
+            expiry: Duration::from_secs(30 * 24 * 60 * 60),
+        }
+    }
+}
+
+impl Limits {
+    /// Returns the size at which a segment of the log is complete.
+    pub(crate) fn segment_bytes(&self) -> u64 {
+        (self.bytes_max.min(self.backlog_bytes_max) / 16).clamp(4 * 1024, 8 * MIB)
+    }
+
+    /// Lowers the limits for a log in memory.
+    pub(crate) fn in_memory(self) -> Self {
+        Self {
+            bytes_max: self.bytes_max.min(32 * MIB),
+            backlog_bytes_max: self.backlog_bytes_max.min(16 * MIB),
+            ..self
+        }
+    }
+}

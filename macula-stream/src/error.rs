@@ -1,0 +1,60 @@
+//! The error type, with variants grouped by the party at fault.
+
+use macula_proto::{Forbidden, NodeId, Realm};
+
+use crate::SUBSCRIPTIONS_MAX;
+
+/// An error from a durable subscription, or from storing a message for one.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum DurableError {
+    // Caller errors.
+    /// This node is not in the realm.
+    #[error("this node is not in realm `{0}`")]
+    NotInRealm(Realm),
+    /// The access policy forbids the subscription.
+    #[error(transparent)]
+    Forbidden(#[from] Forbidden),
+    /// The options name a queue group.
+    #[error("a durable subscription cannot be in a queue group")]
+    Group,
+    /// The node has nowhere to store the subscription.
+    #[error("a durable subscription needs a data directory, and this node has none")]
+    NoDataDirectory,
+    /// There is no subscription with this name, or it was deleted or has expired.
+    #[error("there is no durable subscription `{0}`")]
+    NotFound(String),
+    /// A newer consumer has attached to the subscription.
+    #[error("another consumer has taken over the durable subscription `{0}`")]
+    TakenOver(String),
+
+    // Environment errors.
+    /// The disk cannot be read or written.
+    #[error("cannot store durable messages: {0}")]
+    Storage(String),
+    /// This node is shutting down.
+    #[error("this node is shutting down")]
+    Closed,
+
+    // Overload.
+    /// The backlog of a subscription that matches the message is at its limit. Nothing was published.
+    #[error(
+        "the backlog of durable subscription `{name}` on node {} is full: start its consumer, delete it, or \
+         raise `durable.backlog_bytes_max`",
+        owner.short()
+    )]
+    BacklogFull {
+        /// The subscription's name.
+        name: String,
+        /// The subscribing node.
+        owner: NodeId,
+    },
+    /// All backlogs together are at their limit. Nothing was published.
+    #[error("the outbox is full: delete unused durable subscriptions, or raise `durable.bytes_max`")]
+    OutboxFull,
+    /// This node has too many durable subscriptions, or their patterns and filters are too long in total.
+    #[error(
+        "this node cannot have more durable subscriptions (at most {SUBSCRIPTIONS_MAX}, or 256 KiB in total)"
+    )]
+    TooManySubscriptions,
+}

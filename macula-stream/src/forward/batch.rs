@@ -1,0 +1,132 @@
+//! The wire encoding of a batch: length-delimited entries, optionally deflated, in one or more frames.
+
+use std::sync::Arc;
+
+use bytes::{Bytes, BytesMut};
+use macula_proto::limits::PAYLOAD_BYTES_MAX;
+use macula_proto::{Frame, FrameKind, decode, wire};
+use macula_transport::StreamRx;
+use prost::Message as _;
+
+use super::SessionError;
+use crate::store::{Entry, ReaderId};
+
+/// Size at which a batch is complete. It is small so that a slow link that keeps failing still makes progress.
+pub(super) const BATCH_BYTES: usize = 64 * 1024;
+/// Maximum size of a batch before compression, which leaves room for a message of the maximum size.
+const BATCH_BYTES_MAX: usize = 2 * PAYLOAD_BYTES_MAX;
+/// Maximum number of entries that is accepted in a batch. A sender's limit on bytes keeps it lower.
+const ENTRIES_MAX: usize = 4_096;
+/// The fastest level, since boards have little CPU time to spare.
+const DEFLATE_LEVEL: u8 = 1;
+
+pub(super) struct Batch {
+    bytes: Bytes,
+    is_deflated: bool,
+}
+
+impl Batch {
+    pub(super) fn encode(entries: &[Arc<Entry>], reader: ReaderId) -> Self {
+        let mut bytes = Vec::with_capacity(entries.iter().map(|entry| entry.cost()).sum());
+        for entry in entries {
+            let entry = wire::DurableEntry {
+                run: entry.run,
+                sequence: entry.index,
+                ordinal: entry.offset(reader).unwrap_or_default().ordinal,
+                message: entry.message.clone(),
+            };
+            entry.encode_length_delimited(&mut bytes).expect("a vector grows as needed");
+        }
+        Self { bytes: bytes.into(), is_deflated: false }
+    }
+
+    /// Compresses the batch, unless that would enlarge it.
+    pub(super) fn deflate(self) -> Self {
+        let deflated = miniz_oxide::deflate::compress_to_vec(&self.bytes, DEFLATE_LEVEL);
+        if deflated.len() < self.bytes.len() {
+            Self { bytes: deflated.into(), is_deflated: true }
+        } else {
+            self
+        }
+    }
+
+    pub(super) const fn len(&self) -> usize {
+        self.bytes.len()
+    }
+
+    pub(super) fn into_frames(mut self) -> Result<Vec<Frame>, SessionError> {
+        let mut frames = Vec::new();
+        while !self.bytes.is_empty() {
+            let part = self.bytes.split_to(self.bytes.len().min(PAYLOAD_BYTES_MAX));
+            let header =
+                wire::DurableBatch { is_deflated: self.is_deflated, continues: !self.bytes.is_empty() };
+            frames.push(Frame::new(FrameKind::DURABLE_BATCH, &header, part)?);
+        }
+        Ok(frames)
+    }
+
+    /// Receives the next batch, or returns `None` at the end of the stream.
+    pub(super) async fn receive(rx: &mut impl StreamRx) -> Result<Option<Self>, SessionError> {
+        // Copied, because stored messages would otherwise pin the transport's buffers.
+        let mut bytes = BytesMut::new();
+        while let Some(frame) = rx.recv().await? {
+            if frame.kind() != FrameKind::DURABLE_BATCH
+                || bytes.len() + frame.payload().len() > BATCH_BYTES_MAX
+            {
+                return Err(SessionError::Protocol);
+            }
+            let header: wire::DurableBatch = frame.header()?;
+            bytes.extend_from_slice(frame.payload());
+            if !header.continues {
+                return Ok(Some(Self { bytes: bytes.freeze(), is_deflated: header.is_deflated }));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns the entries, or `None` if the batch is malformed.
+    pub(super) fn decode(self) -> Option<Vec<wire::DurableEntry>> {
+        let mut bytes = match self.is_deflated {
+            true => {
+                miniz_oxide::inflate::decompress_to_vec_with_limit(&self.bytes, BATCH_BYTES_MAX).ok()?.into()
+            }
+            false => self.bytes,
+        };
+        let mut entries = Vec::new();
+        while !bytes.is_empty() {
+            let length = prost::decode_length_delimiter(&mut bytes).ok()?;
+            if length > bytes.len() || entries.len() >= ENTRIES_MAX {
+                return None;
+            }
+            entries.push(decode(bytes.split_to(length)).ok()?);
+        }
+        Some(entries)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn arbitrary_bytes_do_not_panic(bytes: Vec<u8>, is_deflated: bool) {
+            let entries = Batch { bytes: bytes.into(), is_deflated }.decode();
+            prop_assert!(entries.is_none_or(|entries| entries.len() <= ENTRIES_MAX));
+        }
+    }
+
+    #[test]
+    fn a_batch_that_inflates_beyond_the_limit_is_rejected() {
+        let inflated = |bytes| {
+            let entry = Entry { message: vec![0; bytes].into(), ..Entry::default() };
+            let batch = Batch::encode(&[Arc::new(entry)], 1).deflate();
+            assert!(batch.is_deflated);
+            batch.decode().map(|entries| entries[0].message.len())
+        };
+        assert_eq!(inflated(PAYLOAD_BYTES_MAX), Some(PAYLOAD_BYTES_MAX));
+        assert_eq!(inflated(BATCH_BYTES_MAX), None);
+    }
+}

@@ -1,0 +1,252 @@
+//! The publisher's side: one forwarder for each remote subscription that has a backlog.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use macula_proto::{Frame, FrameKind, NodeId, Realm, wire};
+use macula_transport::{ResetCode, StreamError, StreamRx, StreamTx, Transport};
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use super::SessionError;
+use super::batch::{BATCH_BYTES, Batch};
+use crate::interest::check_subscriber;
+use crate::service::Shared;
+use crate::store::{Destination, Entry, Offset, Position, ReaderId};
+
+/// Maximum number of unacknowledged bytes per subscription.
+const WINDOW_BYTES: usize = 4 * 1024 * 1024;
+/// Maximum number of unacknowledged batches per subscription. Further entries then share larger batches.
+const WINDOW_BATCHES: usize = 64;
+/// Interval between attempts to reach a node.
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+/// Delay after a node has refused a stream or failed to store its entries, which a quick retry would resend.
+const REFUSED_DELAY: Duration = Duration::from_secs(5);
+/// Time after which an unused stream is closed.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// Age in milliseconds from which a batch is compressed. Younger ones are live traffic, where latency matters.
+const BACKLOG_MILLIS: u64 = 1_000;
+
+struct Forwarder<T> {
+    transport: T,
+    shared: Arc<Shared>,
+    reader: ReaderId,
+    /// Notified when there are new entries or the window has room again.
+    signal: Arc<Notify>,
+}
+
+/// The unacknowledged batches of one stream.
+#[derive(Default)]
+struct Window {
+    batches: VecDeque<InFlight>,
+    bytes: usize,
+    acknowledged: u64,
+}
+
+struct InFlight {
+    last: Offset,
+    bytes: usize,
+    first_stored_at: u64,
+    last_stored_at: u64,
+}
+
+/// Starts forwarders as they are needed. Never returns.
+pub(crate) async fn run<T: Transport>(transport: &T, shared: &Arc<Shared>) {
+    let mut forwarders = JoinSet::new();
+    let mut running = BTreeMap::new();
+    loop {
+        for (id, reader) in shared.store.ledger().readers() {
+            if !reader.destination.is_local() && !reader.is_drained() {
+                running.entry(id).or_insert_with(|| {
+                    let forwarder = Forwarder::new(transport.clone(), shared.clone(), id);
+                    forwarders.spawn(forwarder.run())
+                });
+            }
+        }
+        tokio::select! {
+            () = shared.needs_forwarder.notified() => {}
+            Some(finished) = forwarders.join_next() => match finished {
+                Ok(id) => _ = running.remove(&id),
+                Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+                Err(_) => {}
+            },
+        }
+    }
+}
+
+impl<T: Transport> Forwarder<T> {
+    fn new(transport: T, shared: Arc<Shared>, reader: ReaderId) -> Self {
+        let signal = Arc::default();
+        shared.store.attach(reader, &signal);
+        Self { transport, shared, reader, signal }
+    }
+
+    /// Forwards until the backlog is empty and has stayed so for a while.
+    async fn run(self) -> ReaderId {
+        while let Some(destination) = self.destination(true)
+            && let Some(owner) = destination.remote_owner()
+        {
+            let is_reachable = self.shared.liveness.is_present(&owner) || self.transport.is_connected(&owner);
+            if !is_reachable || !self.is_allowed(&destination, owner) {
+                sleep(RETRY_DELAY).await;
+                continue;
+            }
+            let Err(error) = self.session(owner, destination.subscription).await else { continue };
+            tracing::debug!(peer = %owner.short(), %error, "could not forward durable messages; retrying");
+            let is_refused = match error {
+                SessionError::Stream(StreamError::Reset(code) | StreamError::Stopped(code)) => {
+                    code != ResetCode::CANCELLED
+                }
+                SessionError::Protocol | SessionError::Store(_) => true,
+                _ => false,
+            };
+            sleep(if is_refused { REFUSED_DELAY } else { RETRY_DELAY }).await;
+        }
+        self.reader
+    }
+
+    /// Returns the subscription if it still exists and, with `needs_backlog`, has a backlog.
+    fn destination(&self, needs_backlog: bool) -> Option<Destination> {
+        let ledger = self.shared.store.ledger();
+        let reader = ledger.reader(self.reader).filter(|reader| !needs_backlog || !reader.is_drained())?;
+        Some(reader.destination.clone())
+    }
+
+    /// Returns whether the policy still allows the subscription. If not, its backlog is held back.
+    fn is_allowed(&self, destination: &Destination, owner: NodeId) -> bool {
+        Realm::from_wire(&destination.realm).is_ok_and(|realm| {
+            let mut patterns = destination.definition.patterns.iter();
+            patterns.all(|pattern| check_subscriber(&*self.shared.gate, owner, &realm, pattern).is_ok())
+        })
+    }
+
+    /// Forwards on one stream, until either side ends it.
+    async fn session(&self, owner: NodeId, subscription: u64) -> Result<(), SessionError> {
+        let open = wire::DurableOpen { subscription, is_volatile: self.shared.is_volatile };
+        let open = Frame::new(FrameKind::DURABLE_OPEN, &open, Bytes::new())?;
+        let (mut tx, mut rx) = self.transport.stream(owner, open).await?;
+        rx.recv().await?.ok_or(StreamError::Reset(ResetCode::CANCELLED))?;
+
+        let window = Mutex::default();
+        let acknowledging = self.receive_acknowledgements(&mut rx, &window);
+        tokio::pin!(acknowledging);
+        tokio::select! {
+            ended = &mut acknowledging => ended,
+            sent = self.send_batches(owner, &mut tx, &window) => match sent {
+                // If the peer has stopped reading, its last acknowledgements are still worth having.
+                Ok(()) | Err(SessionError::Stream(_)) => acknowledging.await,
+                Err(error) => Err(error),
+            },
+        }
+    }
+
+    async fn send_batches(
+        &self,
+        owner: NodeId,
+        tx: &mut T::Tx,
+        window: &Mutex<Window>,
+    ) -> Result<(), SessionError> {
+        let draining = tx.draining();
+        let mut position = Position::front(self.reader);
+        let mut generation = None;
+        while !draining.is_cancelled() {
+            let has_room = window.lock().has_room();
+            let entries = match has_room {
+                true => self.shared.store.read(&mut position, BATCH_BYTES).await?,
+                false => Vec::new(),
+            };
+            let gate = &self.shared.gate;
+            if (generation.replace(gate.generation()) != generation || !gate.is_counting())
+                && self.destination(false).is_none_or(|destination| !self.is_allowed(&destination, owner))
+            {
+                break;
+            }
+            if !entries.is_empty() {
+                self.send_batch(&entries, tx, window).await?;
+                continue;
+            }
+            let woken = draining.run_until_cancelled(timeout(IDLE_TIMEOUT, self.signal.notified())).await;
+            if has_room && matches!(woken, Some(Err(_))) {
+                break;
+            }
+        }
+        Ok(tx.finish()?)
+    }
+
+    async fn send_batch(
+        &self,
+        entries: &[Arc<Entry>],
+        tx: &mut T::Tx,
+        window: &Mutex<Window>,
+    ) -> Result<(), SessionError> {
+        let Some((first, last)) = entries.first().zip(entries.last()) else { return Ok(()) };
+        let mut batch = Batch::encode(entries, self.reader);
+        // A batch is also part of a backlog if the clock has stepped back since it was stored.
+        if self.shared.clock.unix().0.abs_diff(first.stored_at) >= BACKLOG_MILLIS {
+            batch = self.shared.store.blocking(|_| Ok(batch.deflate())).await?;
+        }
+        window.lock().push(InFlight {
+            last: last.offset(self.reader).unwrap_or_default(),
+            bytes: batch.len(),
+            first_stored_at: first.stored_at,
+            last_stored_at: last.stored_at,
+        });
+        self.shared.metrics.forwarded_bytes.inc_by(batch.len() as u64);
+        for frame in batch.into_frames()? {
+            tx.send(frame).await?;
+        }
+        Ok(())
+    }
+
+    async fn receive_acknowledgements(
+        &self,
+        rx: &mut T::Rx,
+        window: &Mutex<Window>,
+    ) -> Result<(), SessionError> {
+        while let Some(frame) = rx.recv().await? {
+            let stored: wire::DurableStored = frame.header()?;
+            let (last, next_stored_at) =
+                window.lock().acknowledge(stored.batches).ok_or(SessionError::Protocol)?;
+            let messages = self.shared.store.acknowledge(self.reader, last, next_stored_at);
+            self.shared.metrics.forwarded.inc_by(messages);
+            self.signal.notify_one();
+        }
+        Ok(())
+    }
+}
+
+impl<T> Drop for Forwarder<T> {
+    fn drop(&mut self) {
+        self.shared.store.detach(self.reader, &self.signal);
+    }
+}
+
+impl Window {
+    fn has_room(&self) -> bool {
+        self.bytes < WINDOW_BYTES && self.batches.len() < WINDOW_BATCHES
+    }
+
+    fn push(&mut self, batch: InFlight) {
+        self.bytes += batch.bytes;
+        self.batches.push_back(batch);
+    }
+
+    /// Removes the batches up to the `total`th of the stream. Returns the last entry among them and the time of
+    /// the next, or `None` if the number is invalid.
+    fn acknowledge(&mut self, total: u64) -> Option<(Offset, u64)> {
+        let count =
+            total.checked_sub(self.acknowledged).filter(|count| *count <= self.batches.len() as u64)?;
+        self.acknowledged = total;
+        let mut last = None;
+        for batch in self.batches.drain(..count as usize) {
+            self.bytes -= batch.bytes;
+            last = Some(batch);
+        }
+        let last = last?;
+        Some((last.last, self.batches.front().map_or(last.last_stored_at, |next| next.first_stored_at)))
+    }
+}

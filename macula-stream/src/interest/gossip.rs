@@ -1,0 +1,362 @@
+//! Spreads announcements to all nodes.
+//!
+//! A new announcement is pushed to every connected peer, which pushes it on before it answers. Peers that
+//! connect, or that missed a push, compare their tables:
+//!
+//! ```text
+//!   initiator                          responder
+//!     DURABLE_DIGEST ─────────────▶                    a hash of its versions
+//!                    ◀───────────── DURABLE_DIGEST     all versions, or end of stream if the hashes match
+//!     DURABLE_ANNOUNCE … ─────────▶                    what the responder lacks
+//!     DURABLE_DIGEST ─────────────▶                    all versions
+//!                    ◀───────────── DURABLE_ANNOUNCE … what the initiator lacks
+//! ```
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::{Buf as _, BufMut as _, Bytes};
+use macula_proto::{Capabilities, Frame, FrameKind, NodeId, decode, wire};
+use macula_transport::{PeerEvent, StreamRx, StreamTx, Transport};
+use parking_lot::Mutex;
+use tokio::sync::{Notify, Semaphore, watch};
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use super::table::{Announcement, Versions};
+use crate::forward::SessionError;
+use crate::service::Shared;
+
+/// Time for which a node waits for its peers to confirm its own announcement.
+const SPREAD_TIMEOUT: Duration = Duration::from_secs(2);
+/// Time for which a node waits for further peers before it confirms a push.
+const FORWARD_TIMEOUT: Duration = Duration::from_secs(1);
+/// Timeout for one push or comparison.
+const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(120);
+/// Delay after the first failed comparison. It doubles up to [`RETRY_DELAY_MAX`].
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(60);
+/// Maximum number of concurrent pushes. Further peers get a comparison instead.
+const PUSHES_MAX: usize = 2_048;
+/// Number of received bytes after which announcements are stored, which bounds the memory per exchange.
+const RECEIVE_BYTES: usize = 512 * 1024;
+
+#[derive(Clone)]
+pub(crate) struct Gossip<T: Transport> {
+    transport: T,
+    shared: Arc<Shared>,
+    state: Arc<State>,
+}
+
+struct State {
+    /// The connected peers, including those of older releases.
+    peers: Mutex<BTreeMap<NodeId, Peer>>,
+    /// Notified when a peer needs a comparison.
+    wake: Notify,
+    first_comparison: watch::Sender<FirstComparison>,
+    pushes: Arc<Semaphore>,
+}
+
+struct Peer {
+    is_capable: bool,
+    needs_comparison: bool,
+    is_comparing: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum FirstComparison {
+    NoPeer,
+    Running,
+    Done,
+}
+
+impl<T: Transport> Gossip<T> {
+    pub(crate) fn new(transport: T, shared: Arc<Shared>) -> Self {
+        let state = State {
+            peers: Mutex::default(),
+            wake: Notify::new(),
+            first_comparison: watch::Sender::new(FirstComparison::NoPeer),
+            pushes: Arc::new(Semaphore::new(PUSHES_MAX)),
+        };
+        Self { transport, shared, state: Arc::new(state) }
+    }
+
+    pub(crate) fn has_peers(&self) -> bool {
+        !self.state.peers.lock().is_empty()
+    }
+
+    pub(crate) fn on_peer(&self, event: &PeerEvent) {
+        match event {
+            PeerEvent::Up(peer) => {
+                let is_capable = peer.capabilities.contains(Capabilities::DURABLE);
+                let is_first = is_capable && self.advance(FirstComparison::NoPeer, FirstComparison::Running);
+                // In a mesh without durable subscriptions, each node sends one digest in its lifetime.
+                let needs_comparison = is_capable && (is_first || !self.shared.table.lock().is_empty());
+                let mut peers = self.state.peers.lock();
+                let known = peers.get(&peer.id);
+                let is_comparing = known.is_some_and(|known| known.is_comparing);
+                let needs_comparison = needs_comparison || known.is_some_and(|known| known.needs_comparison);
+                peers.insert(peer.id, Peer { is_capable, needs_comparison, is_comparing });
+                self.state.wake.notify_one();
+            }
+            PeerEvent::Down { id, .. } => {
+                let removed = self.state.peers.lock().remove(id);
+                if removed.is_some_and(|peer| peer.needs_comparison) {
+                    self.advance(FirstComparison::Running, FirstComparison::NoPeer);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Changes the state of the first comparison if it is `from`. Returns whether it was.
+    fn advance(&self, from: FirstComparison, to: FirstComparison) -> bool {
+        self.state.first_comparison.send_if_modified(|state| {
+            let is_current = *state == from;
+            if is_current {
+                *state = to;
+            }
+            is_current
+        })
+    }
+
+    pub(crate) async fn caught_up(&self, within: Duration) {
+        if *self.state.first_comparison.borrow() == FirstComparison::Running {
+            let mut first = self.state.first_comparison.subscribe();
+            let _ = timeout(within, first.wait_for(|first| *first != FirstComparison::Running)).await;
+        }
+    }
+
+    /// Compares tables with the peers that need it. Never returns.
+    pub(crate) async fn run(&self) {
+        let mut comparisons = JoinSet::new();
+        // If the task was restarted, its comparisons were aborted.
+        for peer in self.state.peers.lock().values_mut() {
+            peer.needs_comparison |= std::mem::take(&mut peer.is_comparing);
+        }
+        loop {
+            for (id, peer) in &mut *self.state.peers.lock() {
+                if peer.needs_comparison && !peer.is_comparing {
+                    peer.needs_comparison = false;
+                    peer.is_comparing = true;
+                    comparisons.spawn(self.clone().compare_until_done(*id));
+                }
+            }
+            tokio::select! {
+                () = self.state.wake.notified() => {}
+                Some(_) = comparisons.join_next() => {}
+            }
+        }
+    }
+
+    async fn compare_until_done(self, id: NodeId) {
+        let mut delay = RETRY_DELAY;
+        while self.transport.is_connected(&id) {
+            match timeout(EXCHANGE_TIMEOUT, self.compare(id)).await {
+                Ok(Ok(())) => {
+                    self.state.first_comparison.send_replace(FirstComparison::Done);
+                    break;
+                }
+                failed => {
+                    tracing::debug!(peer = %id.short(), ?failed, "could not compare durable subscriptions")
+                }
+            }
+            self.advance(FirstComparison::Running, FirstComparison::NoPeer);
+            sleep(delay).await;
+            delay = RETRY_DELAY_MAX.min(2 * delay);
+        }
+        self.advance(FirstComparison::Running, FirstComparison::NoPeer);
+        if let Some(peer) = self.state.peers.lock().get_mut(&id) {
+            peer.is_comparing = false;
+        }
+    }
+
+    async fn compare(&self, id: NodeId) -> Result<(), SessionError> {
+        let sum = self.shared.table.lock().sum();
+        let (mut tx, mut rx) = self.transport.stream(id, digest(sum, &Versions::new())?).await?;
+        let Some(theirs) = rx.recv().await? else { return Ok(()) };
+        let (newer, ours) = {
+            let table = self.shared.table.lock();
+            (table.newer_than(&versions(&theirs)?), table.versions())
+        };
+        send(&mut tx, &newer).await?;
+        tx.send(digest(sum, &ours)?).await?;
+        tx.finish()?;
+        let (news, _) = self.receive(None, &mut rx).await?;
+        self.push_to_peers(news, Some(id));
+        Ok(())
+    }
+
+    /// Serves a push or a comparison.
+    pub(crate) async fn serve(
+        &self,
+        from: NodeId,
+        first: Frame,
+        tx: &mut T::Tx,
+        rx: &mut T::Rx,
+    ) -> Result<(), SessionError> {
+        let served = async {
+            if first.kind() != FrameKind::DURABLE_DIGEST {
+                let (news, _) = self.receive(Some(first), rx).await?;
+                let _ = timeout(FORWARD_TIMEOUT, self.spread(news, Some(from))).await;
+                return Ok(tx.finish()?);
+            }
+            let theirs: wire::DurableDigest = first.header()?;
+            let (sum, ours) = {
+                let table = self.shared.table.lock();
+                (table.sum(), table.versions())
+            };
+            if theirs.sum != sum {
+                tx.send(digest(sum, &ours)?).await?;
+                let (news, theirs) = self.receive(None, rx).await?;
+                self.push_to_peers(news, Some(from));
+                let newer = self.shared.table.lock().newer_than(&theirs.ok_or(SessionError::Protocol)?);
+                send(tx, &newer).await?;
+            }
+            Ok(tx.finish()?)
+        };
+        timeout(EXCHANGE_TIMEOUT, served).await.unwrap_or(Err(SessionError::Timeout))
+    }
+
+    /// Stores announcements until the stream ends or a digest follows. Returns the new ones and the digest.
+    async fn receive(
+        &self,
+        mut first: Option<Frame>,
+        rx: &mut T::Rx,
+    ) -> Result<(Vec<Announcement>, Option<Versions>), SessionError> {
+        let mut news = BTreeMap::new();
+        let mut accept = |received| {
+            news.extend(self.shared.accept(received).into_iter().map(|accepted| (accepted.owner, accepted)));
+        };
+        let mut received = Vec::new();
+        let mut bytes = 0;
+        let end = loop {
+            let frame = match first.take() {
+                Some(frame) => Ok(Some(frame)),
+                None => rx.recv().await.map_err(SessionError::from),
+            };
+            match frame {
+                Ok(Some(frame)) if frame.kind() == FrameKind::DURABLE_ANNOUNCE => {
+                    bytes += frame.payload().len().max(RECEIVE_BYTES / 64);
+                    // Copied, because the frame may be a slice of a much larger buffer.
+                    let Ok(next) = decode(Bytes::copy_from_slice(frame.payload())) else {
+                        break Err(SessionError::Protocol);
+                    };
+                    received.push(next);
+                }
+                Ok(Some(frame)) => break versions(&frame).map(Some),
+                Ok(None) => break Ok(None),
+                Err(error) => break Err(error),
+            }
+            if bytes >= RECEIVE_BYTES {
+                accept(std::mem::take(&mut received));
+                bytes = 0;
+                // Verification is slow, and this thread also handles the node's traffic.
+                tokio::task::yield_now().await;
+            }
+        };
+        accept(received);
+        let news = news.into_values().collect();
+        match end {
+            Ok(versions) => Ok((news, versions)),
+            Err(error) => {
+                self.push_to_peers(news, None);
+                Err(error)
+            }
+        }
+    }
+
+    /// Pushes announcements to all peers except their source, and waits briefly for the responsive ones.
+    pub(crate) async fn spread(&self, announcements: Vec<Announcement>, source: Option<NodeId>) {
+        let pushes = self.push_to_peers(announcements, source);
+        let confirmed = async {
+            for push in pushes {
+                let _ = push.await;
+            }
+        };
+        let _ = timeout(SPREAD_TIMEOUT, confirmed).await;
+    }
+
+    pub(crate) fn spread_later(&self, announcement: Option<Announcement>) {
+        self.push_to_peers(announcement.into_iter().collect(), None);
+    }
+
+    /// Starts the pushes, and returns those that are worth waiting for.
+    fn push_to_peers(
+        &self,
+        announcements: Vec<Announcement>,
+        source: Option<NodeId>,
+    ) -> Vec<tokio::task::JoinHandle<()>> {
+        if announcements.is_empty() {
+            return Vec::new();
+        }
+        let announcements: Arc<[Announcement]> = announcements.into();
+        let peers = self.state.peers.lock();
+        let targets = peers.iter().filter(|(id, peer)| peer.is_capable && Some(**id) != source);
+        let targets: Vec<NodeId> = targets.map(|(id, _)| *id).collect();
+        drop(peers);
+        let mut pushes = Vec::new();
+        for id in targets {
+            let Ok(permit) = self.state.pushes.clone().try_acquire_owned() else {
+                self.request_comparison(id);
+                continue;
+            };
+            let gossip = self.clone();
+            let announcements = announcements.clone();
+            let push = tokio::spawn(async move {
+                if !matches!(timeout(EXCHANGE_TIMEOUT, gossip.push(id, &announcements)).await, Ok(Ok(()))) {
+                    gossip.request_comparison(id);
+                }
+                drop(permit);
+            });
+            if self.transport.silent_for(&id).is_none() && !self.shared.liveness.is_suspect(&id) {
+                pushes.push(push);
+            }
+        }
+        pushes
+    }
+
+    async fn push(&self, id: NodeId, announcements: &[Announcement]) -> Result<(), SessionError> {
+        let Some((first, rest)) = announcements.split_first() else { return Ok(()) };
+        let (mut tx, mut rx) = self.transport.stream(id, announce(first)?).await?;
+        send(&mut tx, rest).await?;
+        tx.finish()?;
+        // The peer confirms by finishing the stream.
+        rx.recv().await?.map_or(Ok(()), |_| Err(SessionError::Protocol))
+    }
+
+    fn request_comparison(&self, id: NodeId) {
+        if let Some(peer) = self.state.peers.lock().get_mut(&id) {
+            peer.needs_comparison = true;
+            self.state.wake.notify_one();
+        }
+    }
+}
+
+async fn send(tx: &mut impl StreamTx, announcements: &[Announcement]) -> Result<(), SessionError> {
+    for announcement in announcements {
+        tx.send(announce(announcement)?).await?;
+    }
+    Ok(())
+}
+
+fn announce(announcement: &Announcement) -> Result<Frame, SessionError> {
+    Ok(Frame::new(FrameKind::DURABLE_ANNOUNCE, &(), announcement.encode().into())?)
+}
+
+fn digest(sum: u64, versions: &Versions) -> Result<Frame, SessionError> {
+    let mut payload = Vec::with_capacity(16 * versions.len());
+    for (key, version) in versions {
+        payload.put_u64(*key);
+        payload.put_u64(*version);
+    }
+    Ok(Frame::new(FrameKind::DURABLE_DIGEST, &wire::DurableDigest { sum }, payload.into())?)
+}
+
+fn versions(digest: &Frame) -> Result<Versions, SessionError> {
+    if digest.kind() != FrameKind::DURABLE_DIGEST {
+        return Err(SessionError::Protocol);
+    }
+    Ok(digest.payload().chunks_exact(16).map(|mut pair| (pair.get_u64(), pair.get_u64())).collect())
+}

@@ -1,0 +1,33 @@
+//! Knowledge of the mesh's durable subscriptions.
+//!
+//! ```text
+//!   local subscriptions ─▶ signed announcement ─▶ table ◀══ gossip ══▶ the other nodes' tables
+//!                                                   │
+//!                                                   ▼
+//!                                one reader per subscription ─▶ matcher
+//! ```
+
+mod gossip;
+mod matcher;
+mod registry;
+mod table;
+
+use macula_proto::{Access, Action, Forbidden, Gate, NodeId, Realm};
+
+pub(crate) use self::gossip::Gossip;
+pub(crate) use self::matcher::Matcher;
+pub(crate) use self::table::Table;
+
+/// Maximum number of durable subscriptions on one node.
+pub const SUBSCRIPTIONS_MAX: usize = 1_000;
+
+/// Checks that `peer` may have a durable subscription to `pattern`.
+pub(crate) fn check_subscriber(
+    gate: &dyn Gate,
+    peer: NodeId,
+    realm: &Realm,
+    pattern: &str,
+) -> Result<(), Forbidden> {
+    gate.check(Access { peer, realm, action: Action::Subscribe(pattern) })?;
+    gate.check(Access { peer, realm, action: Action::SubscribeDurably(pattern) })
+}

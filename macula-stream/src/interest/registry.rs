@@ -1,0 +1,278 @@
+//! Keeps the table, the ledger's readers and the matcher consistent as subscriptions come and go.
+//!
+//! For this node's subscriptions the readers are authoritative, and the announcement is derived from them. For
+//! other nodes it is the reverse.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use macula_proto::{Key, Name, NodeId, Realm, decode, wire};
+use macula_pubsub::{DurableOptions, Pattern};
+use prost::Message as _;
+
+use super::check_subscriber;
+use super::table::{Announcement, Table};
+use crate::DurableError;
+use crate::metrics::DropReason;
+use crate::service::Shared;
+use crate::store::{Destination, Ledger, ReaderId};
+
+impl Shared {
+    /// Creates or updates a local subscription. Returns its reader, and the new announcement if it changed.
+    pub(crate) fn define(
+        &self,
+        realm: &Realm,
+        pattern: &Pattern,
+        options: &DurableOptions,
+    ) -> Result<(ReaderId, Option<Announcement>), DurableError> {
+        if !self.realms.contains(realm) {
+            return Err(DurableError::NotInRealm(realm.clone()));
+        }
+        if options.subscribe.group.is_some() {
+            return Err(DurableError::Group);
+        }
+        if self.is_volatile {
+            return Err(DurableError::NoDataDirectory);
+        }
+        check_subscriber(&*self.gate, self.me, realm, pattern.as_str())?;
+        let expiry = options.expiry.unwrap_or_else(|| *self.default_expiry.lock());
+
+        self.update(|table, ledger| {
+            let known = find(ledger, realm, None, &options.name);
+            let existing = known.and_then(|id| ledger.reader(id)).map(|reader| &reader.destination);
+            let destination = Destination {
+                owner: Bytes::new(),
+                subscription: existing.map_or_else(rand::random, |existing| existing.subscription),
+                realm: realm.to_wire(),
+                definition: wire::DurableDefinition {
+                    name: options.name.to_string(),
+                    patterns: vec![pattern.to_string()],
+                    filter: options.subscribe.filter.as_ref().map(ToString::to_string).unwrap_or_default(),
+                },
+                expiry_secs: expiry.as_secs().max(1),
+            };
+            if let Some(id) = known.filter(|_| existing == Some(&destination)) {
+                return Ok((id, None));
+            }
+            if let Some(failure) = ledger.failure() {
+                return Err(DurableError::Storage(failure.into()));
+            }
+            let others = local(ledger).filter(|other| other.subscription != destination.subscription);
+            let announcement = self.sign(table, others.chain([&destination]))?;
+            let id = match known {
+                Some(id) => {
+                    ledger.set_destination(id, destination);
+                    id
+                }
+                None => ledger.add_reader(destination),
+            };
+            announcement.iter().for_each(|announcement| table.insert(announcement.clone(), ledger));
+            Ok((id, announcement))
+        })
+    }
+
+    /// Deletes a local subscription, and returns the new announcement.
+    pub(crate) fn delete(&self, realm: &Realm, name: &Name) -> Result<Option<Announcement>, DurableError> {
+        self.update(|table, ledger| {
+            let id =
+                find(ledger, realm, None, name).ok_or_else(|| DurableError::NotFound(name.to_string()))?;
+            self.remove(ledger, id, DropReason::Deleted);
+            Ok(self.announce(table, ledger))
+        })
+    }
+
+    /// Deletes expired local subscriptions. The next [review](Self::review_announcements) announces this.
+    pub(crate) fn remove_expired(&self, readers: &[ReaderId]) {
+        if !readers.is_empty() {
+            self.update(|table, ledger| {
+                readers.iter().for_each(|id| self.remove(ledger, *id, DropReason::Expired));
+                table.is_outdated = true;
+            });
+        }
+    }
+
+    /// Drops the backlog of a remote subscription and marks it as expired. Returns the number of messages.
+    pub(crate) fn discard(&self, realm: &Realm, owner: NodeId, name: &Name) -> Result<u64, DurableError> {
+        let mut ledger = self.store.ledger();
+        let found = find(&ledger, realm, Some(owner), name).and_then(|id| Some((id, ledger.reader(id)?)));
+        let (id, reader) = found.ok_or_else(|| DurableError::NotFound(name.to_string()))?;
+        let messages = reader.queued_messages();
+        let expiry_secs = reader.destination.expiry_secs;
+        ledger.drop_all(id, DropReason::Deleted);
+        if !self.liveness.is_present(&owner) {
+            ledger.set_idle(id, expiry_secs);
+        }
+        Ok(messages)
+    }
+
+    /// Stores the announcements from a peer that are new and authentic, and returns them.
+    pub(super) fn accept(&self, received: Vec<wire::DurableAnnouncement>) -> Vec<Announcement> {
+        let mut verified = Vec::new();
+        for received in received {
+            // Most announcements arrive from several peers, so skip the signatures of known ones.
+            let parsed = Announcement::parse(received.clone());
+            if parsed.is_some_and(|parsed| !self.table.lock().is_newer(&parsed)) {
+                continue;
+            }
+            match Announcement::verify(&*self.verifier, received) {
+                Some(announcement) => verified.push(announcement),
+                None => _ = self.metrics.malformed.inc(),
+            }
+        }
+        if verified.is_empty() {
+            return verified;
+        }
+        self.update(|table, ledger| {
+            verified.retain(|announcement| {
+                if !table.is_newer(announcement) {
+                    return false;
+                }
+                if !table.has_room_for(announcement) {
+                    let owner = announcement.owner.short();
+                    tracing::warn!(%owner, "ignored a node's durable subscriptions: the mesh has too many");
+                    return false;
+                }
+                table.insert(announcement.clone(), ledger);
+                // This node's disk is older than its last announcement, which it must supersede.
+                table.is_outdated |= announcement.owner == self.me;
+                self.follow(ledger, announcement.owner, Some(announcement));
+                announcement.owner != self.me
+            });
+        });
+        verified
+    }
+
+    /// Counts the absence of subscribing nodes, and forgets those that have been gone for too long.
+    pub(crate) fn age_announcements(&self, secs: u64) {
+        let is_present = |owner: &NodeId| *owner == self.me || self.liveness.is_present(owner);
+        let forgotten = self.table.lock().age(secs, is_present, &mut self.store.ledger());
+        if !forgotten.is_empty() {
+            self.update(|_, ledger| forgotten.iter().for_each(|owner| self.follow(ledger, *owner, None)));
+        }
+    }
+
+    /// Returns a new announcement of this node if the last one is outdated. With `has_new_keys`, it also reads
+    /// the announcements of other nodes again.
+    pub(crate) fn review_announcements(&self, has_new_keys: bool) -> Option<Announcement> {
+        if !has_new_keys && !self.table.lock().is_outdated {
+            return None;
+        }
+        self.update(|table, ledger| {
+            for announcement in table.iter().filter(|_| has_new_keys) {
+                self.follow(ledger, announcement.owner, Some(announcement));
+            }
+            self.announce(table, ledger)
+        })
+    }
+
+    fn update<T>(&self, change: impl FnOnce(&mut Table, &mut Ledger) -> T) -> T {
+        let mut table = self.table.lock();
+        let mut ledger = self.store.ledger();
+        let logged = ledger.logged();
+        let result = change(&mut table, &mut ledger);
+        if ledger.logged() != logged {
+            self.matcher.rebuild(&ledger, &self.realms);
+            ledger.request_sync();
+            self.store.wake_writer();
+        }
+        result
+    }
+
+    fn remove(&self, ledger: &mut Ledger, id: ReaderId, reason: DropReason) {
+        ledger.remove_reader(id, reason);
+        self.store.wake_reader(id);
+    }
+
+    /// Makes the readers for another node match its announcement.
+    fn follow(&self, ledger: &mut Ledger, owner: NodeId, announcement: Option<&Announcement>) {
+        if owner == self.me {
+            return;
+        }
+        let readers = ledger.readers().filter(|(_, reader)| reader.destination.owner == owner.as_bytes()[..]);
+        let mut unlisted: BTreeMap<u64, ReaderId> =
+            readers.map(|(id, reader)| (reader.destination.subscription, id)).collect();
+        let mut entries = BTreeMap::new();
+        entries.extend(announcement.iter().flat_map(|of| &of.list.entries).map(|entry| (entry.id, entry)));
+        for entry in entries.into_values() {
+            let known = unlisted.remove(&entry.id);
+            // A subscription that cannot be unsealed at the moment keeps its earlier definition.
+            let Some(destination) = self.unseal(owner, entry) else { continue };
+            match known {
+                Some(id) => ledger.set_destination(id, destination),
+                None => {
+                    let id = ledger.add_reader(destination);
+                    ledger.set_idle(id, announcement.map_or(0, |announcement| announcement.absent_secs));
+                }
+            }
+        }
+        unlisted.into_values().for_each(|id| self.remove(ledger, id, DropReason::Deleted));
+    }
+
+    /// Returns the subscription that an entry describes, if it is in one of this node's realms.
+    fn unseal(&self, owner: NodeId, entry: &wire::DurableListEntry) -> Option<Destination> {
+        let realm = Realm::from_wire(&entry.realm).ok().filter(|realm| self.realms.contains(realm))?;
+        let definition = self.gate.unseal(&realm, &Key::from(owner), &entry.definition)?;
+        let definition: wire::DurableDefinition = decode(definition).ok()?;
+        definition.name.parse::<Name>().ok()?;
+        Some(Destination {
+            owner: Bytes::copy_from_slice(owner.as_bytes()),
+            subscription: entry.id,
+            realm: realm.to_wire(),
+            definition,
+            expiry_secs: entry.expiry_secs,
+        })
+    }
+
+    /// Brings this node's announcement up to date, and returns it if it changed.
+    fn announce(&self, table: &mut Table, ledger: &mut Ledger) -> Option<Announcement> {
+        table.is_outdated = false;
+        let announcement = self.sign(table, local(ledger)).ok()??;
+        table.insert(announcement.clone(), ledger);
+        Some(announcement)
+    }
+
+    /// Signs a list of this node's subscriptions. Returns `None` if it equals the current announcement.
+    fn sign<'a>(
+        &self,
+        table: &Table,
+        subscriptions: impl Iterator<Item = &'a Destination>,
+    ) -> Result<Option<Announcement>, DurableError> {
+        let describe = |destination: &Destination| {
+            // Nodes in other realms store and forward the list, and must not learn the patterns.
+            let realm = Realm::from_wire(&destination.realm).unwrap_or_default();
+            let definition = destination.definition.encode_to_vec().into();
+            wire::DurableListEntry {
+                id: destination.subscription,
+                realm: destination.realm.clone(),
+                expiry_secs: destination.expiry_secs,
+                definition: self.gate.seal(&realm, &Key::from(self.me), definition),
+            }
+        };
+        let mut entries: Vec<wire::DurableListEntry> = subscriptions.map(describe).collect();
+        entries.sort_unstable_by_key(|entry| entry.id);
+        let current = table.get(&self.me).map(|current| &current.list);
+        if current.map_or(entries.is_empty(), |current| current.entries == entries) {
+            return Ok(None);
+        }
+        // Using the date lets a node that lost its disk supersede its old list without having seen it.
+        let version = current.map_or(0, |current| current.version).saturating_add(1).max(self.clock.unix().0);
+        let signed = Announcement::sign(&*self.signer, wire::DurableList { version, entries });
+        signed.map(Some).ok_or(DurableError::TooManySubscriptions)
+    }
+}
+
+fn local(ledger: &Ledger) -> impl Iterator<Item = &Destination> {
+    ledger.readers().map(|(_, reader)| &reader.destination).filter(|destination| destination.is_local())
+}
+
+/// Finds a subscription by name. An `owner` of `None` stands for this node.
+fn find(ledger: &Ledger, realm: &Realm, owner: Option<NodeId>, name: &Name) -> Option<ReaderId> {
+    let realm = realm.to_wire();
+    let found = ledger.readers().find(|(_, reader)| {
+        let destination = &reader.destination;
+        destination.definition.name == name.as_str()
+            && destination.realm == realm
+            && destination.remote_owner() == owner
+    });
+    found.map(|(id, _)| id)
+}

@@ -1,0 +1,175 @@
+//! The latest announcement of every node that has, or recently had, durable subscriptions.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use macula_proto::{Domain, NodeId, PublicKey, Signer, Verifier, decode, open, seal, wire};
+use prost::Message as _;
+
+use super::SUBSCRIPTIONS_MAX;
+use crate::store::{IDLE_SAVE_SECS, Ledger, node_key};
+
+/// Maximum size of one signed announcement.
+const ANNOUNCEMENT_BYTES_MAX: usize = 256 * 1024;
+/// Maximum number of announcements. Further nodes are refused.
+const NODES_MAX: usize = 16_384;
+/// Maximum size of all announcements together.
+const TABLE_BYTES_MAX: usize = 16 * 1024 * 1024;
+/// Time for which an absent node's announcement outlasts its subscriptions. Until then, it keeps outdated
+/// copies from spreading again, and the node is told how many messages it missed if it returns.
+const GRACE_SECS: u64 = 30 * 24 * 60 * 60;
+
+#[derive(Default)]
+pub(crate) struct Table {
+    announcements: BTreeMap<NodeId, Announcement>,
+    bytes: usize,
+    /// Whether this node's own announcement may no longer describe its subscriptions.
+    pub(super) is_outdated: bool,
+}
+
+/// A node's signed list of its durable subscriptions.
+#[derive(Clone, Debug)]
+pub(crate) struct Announcement {
+    pub(super) owner: NodeId,
+    pub(super) list: wire::DurableList,
+    /// The encoded [`wire::Signed`], which is forwarded verbatim.
+    signed: Bytes,
+    /// Running time for which the owner has been absent. Not signed.
+    pub(super) absent_secs: u64,
+}
+
+/// The version of each announcement, by [`node_key`].
+pub(super) type Versions = BTreeMap<u64, u64>;
+
+impl Announcement {
+    /// Signs a list. Returns `None` if it is too long.
+    pub(super) fn sign(signer: &dyn Signer, list: wire::DurableList) -> Option<Self> {
+        let signed = seal(signer, Domain::DURABLE, list.encode_to_vec().into()).encode_to_vec().into();
+        Self { owner: signer.public_key().node_id(), list, signed, absent_secs: 0 }.within_limits()
+    }
+
+    /// Verifies an announcement from a peer.
+    pub(super) fn verify(verifier: &dyn Verifier, received: wire::DurableAnnouncement) -> Option<Self> {
+        let announcement = Self::parse(received)?;
+        open(verifier, Domain::DURABLE, Some(&decode(announcement.signed.clone()).ok()?)).ok()?;
+        Some(announcement)
+    }
+
+    /// Decodes an announcement without verifying its signature.
+    pub(super) fn parse(received: wire::DurableAnnouncement) -> Option<Self> {
+        let wire::DurableAnnouncement { signed, absent_secs } = received;
+        let envelope: wire::Signed = decode(signed.clone()).ok()?;
+        let owner = PublicKey::from_bytes(&envelope.public_key).ok()?.node_id();
+        Self { owner, list: decode(envelope.body).ok()?, signed, absent_secs }.within_limits()
+    }
+
+    fn within_limits(self) -> Option<Self> {
+        let fits =
+            self.signed.len() <= ANNOUNCEMENT_BYTES_MAX && self.list.entries.len() <= SUBSCRIPTIONS_MAX;
+        fits.then_some(self)
+    }
+
+    pub(super) fn encode(&self) -> Vec<u8> {
+        wire::DurableAnnouncement { signed: self.signed.clone(), absent_secs: self.absent_secs }
+            .encode_to_vec()
+    }
+
+    fn key(&self) -> u64 {
+        node_key(self.owner.as_bytes())
+    }
+
+    fn is_obsolete(&self) -> bool {
+        let expiry_secs = self.list.entries.iter().map(|entry| entry.expiry_secs).max().unwrap_or(0);
+        self.absent_secs > expiry_secs.saturating_add(GRACE_SECS)
+    }
+}
+
+impl Table {
+    pub(crate) fn load(ledger: &Ledger) -> Self {
+        let stored = ledger.metadata().filter_map(|value| wire::DurableAnnouncement::decode(value).ok());
+        let announcements: BTreeMap<NodeId, Announcement> = stored
+            .filter_map(Announcement::parse)
+            .map(|announcement| (announcement.owner, announcement))
+            .collect();
+        let bytes = announcements.values().map(|announcement| announcement.signed.len()).sum();
+        Self { announcements, bytes, is_outdated: true }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.announcements.is_empty()
+    }
+
+    pub(super) fn get(&self, owner: &NodeId) -> Option<&Announcement> {
+        self.announcements.get(owner)
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = &Announcement> {
+        self.announcements.values()
+    }
+
+    /// Returns whether `announcement` would replace what is known about its owner.
+    pub(super) fn is_newer(&self, announcement: &Announcement) -> bool {
+        let known = self.get(&announcement.owner);
+        !announcement.is_obsolete()
+            && known.is_none_or(|known| known.list.version < announcement.list.version)
+    }
+
+    /// Returns whether the table's limits allow storing `announcement`.
+    pub(super) fn has_room_for(&self, announcement: &Announcement) -> bool {
+        let replaced = self.get(&announcement.owner).map(|known| known.signed.len());
+        let bytes = self.bytes - replaced.unwrap_or(0) + announcement.signed.len();
+        bytes <= TABLE_BYTES_MAX && (replaced.is_some() || self.announcements.len() < NODES_MAX)
+    }
+
+    pub(super) fn insert(&mut self, announcement: Announcement, ledger: &mut Ledger) {
+        ledger.set_metadata(announcement.key(), announcement.encode());
+        self.bytes += announcement.signed.len();
+        let replaced = self.announcements.insert(announcement.owner, announcement);
+        self.bytes -= replaced.map_or(0, |replaced| replaced.signed.len());
+    }
+
+    /// Adds `secs` to the absence of each absent node. Removes obsolete announcements and returns their owners.
+    pub(super) fn age(
+        &mut self,
+        secs: u64,
+        is_present: impl Fn(&NodeId) -> bool,
+        ledger: &mut Ledger,
+    ) -> Vec<NodeId> {
+        let mut removed = Vec::new();
+        self.announcements.retain(|owner, announcement| {
+            let before = announcement.absent_secs;
+            announcement.absent_secs = if is_present(owner) { 0 } else { before.saturating_add(secs) };
+            if announcement.is_obsolete() {
+                ledger.set_metadata(announcement.key(), Vec::new());
+                self.bytes -= announcement.signed.len();
+                removed.push(*owner);
+                return false;
+            }
+            if announcement.absent_secs / IDLE_SAVE_SECS != before / IDLE_SAVE_SECS {
+                ledger.set_metadata(announcement.key(), announcement.encode());
+            }
+            true
+        });
+        removed
+    }
+
+    pub(super) fn versions(&self) -> Versions {
+        self.iter().map(|announcement| (announcement.key(), announcement.list.version)).collect()
+    }
+
+    /// Returns a hash of [`versions`](Self::versions), which is zero for an empty table.
+    pub(super) fn sum(&self) -> u64 {
+        // Keys are hashes already, and multiplying by an odd number is a bijection.
+        let hash =
+            |announcement: &Announcement| (announcement.key() | 1).wrapping_mul(announcement.list.version);
+        self.iter().map(hash).fold(0, u64::wrapping_add)
+    }
+
+    /// Returns the announcements that a peer with `versions` lacks.
+    pub(super) fn newer_than(&self, versions: &Versions) -> Vec<Announcement> {
+        let is_newer = |announcement: &&Announcement| {
+            versions.get(&announcement.key()).is_none_or(|version| *version < announcement.list.version)
+        };
+        self.iter().filter(is_newer).cloned().collect()
+    }
+}

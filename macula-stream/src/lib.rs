@@ -1,0 +1,52 @@
+//! Durable delivery: an outbox on each publishing node, and subscriptions that outlive their consumers.
+//!
+//! ```text
+//!   record ─▶ log on the publisher ─▶ forwarder ══ QUIC ══▶ log on the subscriber ─▶ DurableSubscription
+//!                    ▲                                              │
+//!                    └────────────── acknowledged once synced ◀─────┘
+//! ```
+//!
+//! Each node signs a list of its durable subscriptions. These lists spread by gossip and are stored on every
+//! node, so a publisher knows them even if it starts offline. No quorum is involved anywhere.
+//!
+//! # Guarantees
+//! A subscription stores each matching message once, in the order in which its publishing node recorded it.
+//! This holds across restarts, power cuts, partitions and restored backups. Messages that are dropped because
+//! of a limit or a damaged disk reach the subscriber as a [`Gap`].
+//!
+//! A consumer resumes at its oldest unacknowledged message. If its node crashes before an acknowledgement is
+//! on disk, the message is delivered again with the same [`sequence`](macula_pubsub::Message::sequence).
+//!
+//! # Usage
+//! 1. Call [`Durable::open`].
+//! 2. Pass the transport's events to [`Durable::on_peer`], and streams of
+//!    [`Service::Durable`](macula_proto::Service::Durable) to [`Durable::on_stream`].
+//! 3. Run [`Durable::run`] in a task, and call [`Durable::close`] after stopping it.
+//! 4. Use [`Durable::subscribe`], and pass every published message to [`Durable::record`].
+//!
+//! This crate must not depend on SWIM, the directory or Raft.
+
+mod backlog;
+mod config;
+mod error;
+mod forward;
+mod interest;
+mod maintenance;
+mod message;
+mod metrics;
+mod publish;
+mod service;
+mod store;
+mod subscription;
+
+pub use backlog::Backlog;
+pub use config::{DurableConfig, Limits, Storage, WhenFull};
+pub use error::DurableError;
+pub use interest::SUBSCRIPTIONS_MAX;
+pub use message::Outgoing;
+pub use metrics::DurableMetrics;
+pub use publish::{Placement, Recorded};
+pub use service::{Durable, Environment};
+#[cfg(feature = "testing")]
+pub use store::MemoryDisk;
+pub use subscription::{Delivery, DurableSubscription, Gap};

@@ -1,0 +1,132 @@
+//! Periodic work: expiry, gap reports, lazy syncs, gauges and warnings.
+//!
+//! Expiry counts this node's running time and never reads the date, because many boards have no real-time clock.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use macula_proto::report;
+use macula_transport::Transport;
+use tokio::time::sleep;
+
+use crate::interest::Gossip;
+use crate::metrics::DropReason;
+use crate::service::Shared;
+use crate::store::{Reader, ReaderId};
+
+const TICK: Duration = Duration::from_secs(1);
+/// Number of ticks after which data is synced even though no queue depends on it.
+const SYNC_TICKS: u64 = 30;
+/// Minimum number of ticks between two warnings about one subscription.
+const WARNING_TICKS: u64 = 60;
+
+/// The drops that have been logged for a subscription.
+#[derive(Clone, Copy, Default)]
+struct Warned {
+    dropped: u64,
+    next_tick: u64,
+}
+
+impl Shared {
+    /// Runs the periodic work. Never returns.
+    pub(crate) async fn maintain<T: Transport>(&self, gossip: &Gossip<T>) {
+        let initial = |(id, reader): (ReaderId, &Reader)| {
+            (id, Warned { dropped: reader.progress.dropped, next_tick: 0 })
+        };
+        let mut warned: BTreeMap<ReaderId, Warned> = self.store.ledger().readers().map(initial).collect();
+        let mut generation = None;
+        for tick in 1_u64.. {
+            // A node without peers cannot tell whether the others are absent or it is offline itself.
+            let has_peers = gossip.has_peers();
+            self.expire(has_peers);
+            if has_peers {
+                self.age_announcements(TICK.as_secs());
+            }
+            // Announcements are sealed with realm keys, which change with the gate's generation.
+            let has_new_keys = generation.replace(self.gate.generation()) != generation;
+            gossip.spread_later(self.review_announcements(has_new_keys));
+
+            let now = self.clock.unix();
+            let with_gaps = self.store.ledger().report_gaps(now);
+            with_gaps.into_iter().for_each(|reader| self.wake_forwarder(reader));
+            self.store.tick(now, tick.is_multiple_of(SYNC_TICKS));
+            self.warn_of_drops(&mut warned, tick);
+            let log_bytes = self.store.ledger().disk_bytes();
+            self.metrics.observe(&self.backlogs(), log_bytes);
+            sleep(TICK).await;
+        }
+    }
+
+    fn expire(&self, has_peers: bool) {
+        let mut ledger = self.store.ledger();
+        let idle_secs = |id, reader: &Reader| match self.is_active(id, reader) {
+            true => 0,
+            false if has_peers || reader.destination.is_local() => reader.progress.idle_secs + TICK.as_secs(),
+            false => reader.progress.idle_secs,
+        };
+        let updates: Vec<(ReaderId, u64, bool)> =
+            ledger.readers().map(|(id, reader)| (id, idle_secs(id, reader), reader.is_expired())).collect();
+        let mut expired_here = Vec::new();
+        for (id, idle_secs, was_expired) in updates {
+            ledger.set_idle(id, idle_secs);
+            let Some(reader) = ledger.reader(id).filter(|reader| reader.is_expired()) else { continue };
+            let destination = &reader.destination;
+            if !was_expired {
+                report!(
+                    self.events,
+                    Warn,
+                    "durable_expired",
+                    "a durable subscription has expired; dropping its backlog",
+                    name = destination.definition.name,
+                    owner = destination.remote_owner().unwrap_or(self.me),
+                    messages = reader.queued_messages(),
+                );
+            }
+            match destination.is_local() {
+                true => expired_here.push(id),
+                false => ledger.drop_all(id, DropReason::Expired),
+            }
+        }
+        drop(ledger);
+        self.remove_expired(&expired_here);
+    }
+
+    fn warn_of_drops(&self, warned: &mut BTreeMap<ReaderId, Warned>, tick: u64) {
+        let ledger = self.store.ledger();
+        warned.retain(|id, _| ledger.reader(*id).is_some());
+        for (id, reader) in ledger.readers() {
+            let warned = warned.entry(id).or_default();
+            // Expiry has its own warning, and drops continue for as long as the node is absent.
+            if reader.is_expired() {
+                warned.dropped = reader.progress.dropped;
+            }
+            if reader.progress.dropped > warned.dropped && tick >= warned.next_tick {
+                report!(
+                    self.events,
+                    Warn,
+                    "durable_dropped",
+                    "dropped messages for a durable subscription; its subscriber will see a gap",
+                    name = reader.destination.definition.name,
+                    owner = reader.destination.remote_owner().unwrap_or(self.me),
+                    messages = reader.progress.dropped - warned.dropped,
+                    cause = ledger.failure().unwrap_or("the backlog is at its limit"),
+                );
+                *warned = Warned { dropped: reader.progress.dropped, next_tick: tick + WARNING_TICKS };
+            }
+        }
+    }
+
+    /// Warns if an outbox in memory is about to be lost.
+    pub(crate) fn report_unforwarded(&self) {
+        let messages: u64 = self.store.ledger().readers().map(|(_, reader)| reader.queued_messages()).sum();
+        if self.is_volatile && messages > 0 {
+            report!(
+                self.events,
+                Warn,
+                "durable_lost",
+                "messages for durable subscriptions are lost, because this node has no data directory",
+                messages = messages,
+            );
+        }
+    }
+}

@@ -1,0 +1,97 @@
+//! The encoding of a stored message, and the detection of repeated message ids.
+
+use std::collections::{HashSet, VecDeque};
+use std::hash::{BuildHasher as _, RandomState};
+
+use bytes::Bytes;
+use macula_proto::{Name, Realm, decode, wire};
+use macula_pubsub::{IDS_REMEMBERED, MESSAGE_ID, Payload};
+use prost::Message as _;
+
+use crate::store::ReaderId;
+
+/// A message that this node publishes.
+#[derive(Clone, Copy, Debug)]
+pub struct Outgoing<'a> {
+    /// The realm in which it is published.
+    pub realm: &'a Realm,
+    /// The topic on which it is published.
+    pub topic: &'a Name,
+    /// The content, which must be within the [limits](Payload::check).
+    pub payload: &'a Payload,
+    /// Whether the message also becomes the topic's retained value.
+    pub is_retained: bool,
+    /// Whether the publisher waits for an acknowledgement.
+    pub is_acknowledged: bool,
+}
+
+/// A decoded and validated message.
+pub(crate) struct Content {
+    pub(crate) topic: Name,
+    pub(crate) payload: Payload,
+    pub(crate) is_retained: bool,
+    pub(crate) is_acknowledged: bool,
+}
+
+impl Outgoing<'_> {
+    pub(crate) fn encode(&self) -> Bytes {
+        let header =
+            |(name, value): (&str, &Bytes)| wire::PublishHeader { name: name.into(), value: value.clone() };
+        let message = wire::DurableMessage {
+            topic: self.topic.to_string(),
+            content_type: self.payload.content_type.to_string(),
+            headers: self.payload.headers.iter().map(header).collect(),
+            payload: self.payload.bytes.clone(),
+            is_retained: self.is_retained,
+            is_acknowledged: self.is_acknowledged,
+        };
+        message.encode_to_vec().into()
+    }
+}
+
+impl Content {
+    /// Decodes a message, or returns `None` if it is invalid.
+    pub(crate) fn decode(encoded: &Bytes) -> Option<Self> {
+        let message: wire::DurableMessage = decode(encoded.clone()).ok()?;
+        let mut payload = Payload::new(message.payload);
+        if !message.content_type.is_empty() {
+            payload = payload.content_type(&message.content_type);
+        }
+        for header in message.headers {
+            payload = payload.header(&header.name, header.value);
+        }
+        payload.check().ok()?;
+        Some(Self {
+            topic: message.topic.parse().ok()?,
+            payload,
+            is_retained: message.is_retained,
+            is_acknowledged: message.is_acknowledged,
+        })
+    }
+}
+
+/// The [ids](Payload::id) of the latest messages in this node's subscriptions. The oldest is forgotten first.
+#[derive(Default)]
+pub(crate) struct RecentIds {
+    hasher: RandomState,
+    keys: HashSet<u64>,
+    order: VecDeque<u64>,
+}
+
+impl RecentIds {
+    /// Records that `reader` is about to store a message. Returns `false` if it has stored one with the same id.
+    pub(crate) fn insert(&mut self, reader: ReaderId, topic: &Name, payload: &Payload) -> bool {
+        let Some(id) = payload.headers.get(MESSAGE_ID).filter(|id| !id.is_empty()) else { return true };
+        let key = self.hasher.hash_one((reader, topic.as_str(), id));
+        if !self.keys.insert(key) {
+            return false;
+        }
+        self.order.push_back(key);
+        if self.order.len() > IDS_REMEMBERED
+            && let Some(oldest) = self.order.pop_front()
+        {
+            self.keys.remove(&oldest);
+        }
+        true
+    }
+}

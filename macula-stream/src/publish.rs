@@ -1,0 +1,198 @@
+//! Stores this node's messages, and tells a publisher when they are safe.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use macula_proto::NodeId;
+use tokio::time::{Instant, timeout_at};
+
+use crate::service::Shared;
+use crate::store::{Entry, Ledger, Reader, ReaderId, Refusal};
+use crate::{DurableError, Outgoing};
+
+/// Time for which an acknowledged publish waits for a subscribing node before it settles for the outbox. A node
+/// with an older backlog is not waited for at all.
+const PROMPT: Duration = Duration::from_millis(250);
+
+/// A message that [`Durable::record`](crate::Durable::record) has accepted.
+pub struct Recorded {
+    shared: Arc<Shared>,
+    /// `None` if every subscription dropped the message.
+    entry: Option<Arc<Entry>>,
+    /// Number of other nodes for which the message was queued.
+    pub peers: usize,
+    /// Number of local subscriptions for which the message was queued.
+    pub local: usize,
+    /// Number of subscriptions that had no room for the message.
+    pub dropped: usize,
+}
+
+/// Where a message for a subscribing node is, from least to most safe.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Placement {
+    /// Only in this node's memory, because it has no data directory or its disk did not respond in time. The
+    /// message is forwarded if this node keeps running.
+    Memory,
+    /// On disk in this node's outbox.
+    Outbox,
+    /// On the subscribing node's disk.
+    Destination,
+}
+
+impl Shared {
+    pub(crate) fn record(self: &Arc<Self>, message: Outgoing<'_>) -> Result<Option<Recorded>, DurableError> {
+        let mut readers = self.matcher.readers(&message, self.me, &*self.gate);
+        if readers.is_empty() {
+            return Ok(None);
+        }
+        let encoded = message.encode();
+        let mut ledger = self.store.ledger();
+        if self.store.is_closed() {
+            return Err(DurableError::Closed);
+        }
+        let refusal = |reader: &Reader| ledger.refusal(reader).filter(|_| !reader.is_expired());
+        let mut refusals = readers.iter().filter_map(|id| {
+            let reader = ledger.reader(*id)?;
+            Some(self.describe(refusal(reader)?, reader))
+        });
+        if message.is_acknowledged
+            && let Some(error) = refusals.next()
+        {
+            self.metrics.refused.inc();
+            return Err(error);
+        }
+        let dropped = refusals.count();
+        // Other nodes recognise repeated ids themselves.
+        readers.retain(|id| match ledger.reader(*id) {
+            Some(reader) if reader.destination.is_local() && refusal(reader).is_none() => {
+                let is_new = self.recent_ids.lock().insert(*id, message.topic, message.payload);
+                self.metrics.duplicates.inc_by(u64::from(!is_new));
+                is_new
+            }
+            _ => true,
+        });
+        let entry = ledger.publish(&readers, encoded, self.clock.unix());
+
+        let mut owners = Vec::new();
+        let mut local = 0;
+        for tag in entry.iter().flat_map(|entry| &entry.tags) {
+            match ledger.reader(tag.reader).and_then(|reader| reader.destination.remote_owner()) {
+                Some(owner) => {
+                    owners.push(owner);
+                    self.wake_forwarder(tag.reader);
+                }
+                None => local += 1,
+            }
+        }
+        drop(ledger);
+        self.store.wake_writer();
+        self.metrics.stored.inc_by(u64::from(entry.is_some()));
+        owners.sort_unstable();
+        owners.dedup();
+        Ok(Some(Recorded { shared: self.clone(), entry, peers: owners.len(), local, dropped }))
+    }
+
+    pub(crate) fn wake_forwarder(&self, reader: ReaderId) {
+        if !self.store.wake_reader(reader) {
+            self.needs_forwarder.notify_one();
+        }
+    }
+
+    fn describe(&self, refusal: Refusal, reader: &Reader) -> DurableError {
+        match refusal {
+            Refusal::Backlog => DurableError::BacklogFull {
+                name: reader.destination.definition.name.clone(),
+                owner: reader.destination.remote_owner().unwrap_or(self.me),
+            },
+            Refusal::Log => DurableError::OutboxFull,
+            Refusal::Disk(cause) => DurableError::Storage(cause),
+        }
+    }
+}
+
+impl Recorded {
+    /// Returns whether messages are being recorded faster than the disk can write them.
+    pub fn is_congested(&self) -> bool {
+        self.shared.store.ledger().is_congested()
+    }
+
+    /// Waits until the disk has caught up. A publisher that does not wait for [`stored`](Self::stored) should
+    /// call this, or its messages are eventually dropped.
+    pub async fn uncongested(&self) {
+        let _ = self.shared.store.wait_for(|ledger| (!ledger.is_congested()).then_some(())).await;
+    }
+
+    /// Waits up to `within` until the message is on disk for each subscribing node, there or in the outbox.
+    /// Returns where it is for each of them.
+    ///
+    /// The outbox is not synced if all nodes answer promptly.
+    ///
+    /// # Errors
+    /// [`DurableError::Storage`] if the disk failed. The message may still be delivered.
+    pub async fn stored(&self, within: Duration) -> Result<BTreeMap<NodeId, Placement>, DurableError> {
+        let Some(entry) = &self.entry else { return Ok(BTreeMap::new()) };
+        let Shared { store, is_volatile, metrics, .. } = &*self.shared;
+        let begun = Instant::now();
+        // An outbox in memory is no fallback, so wait for the nodes as long as possible.
+        let prompt = if *is_volatile { within } else { PROMPT.min(within / 2) };
+        let is_answered = |ledger: &Ledger| {
+            let is_expected =
+                |(reader, is_confirmed): (&Reader, bool)| !is_confirmed && self.is_prompt(reader);
+            (!self.readers(ledger, entry).any(is_expected)).then_some(())
+        };
+        let _ = timeout_at(begun + prompt, store.wait_for(is_answered)).await;
+
+        let is_confirmed = self.readers(&store.ledger(), entry).all(|(_, is_confirmed)| is_confirmed);
+        if !is_confirmed
+            && !is_volatile
+            && let Ok(Err(error)) = timeout_at(begun + within, store.sync_entry(entry.index)).await
+        {
+            metrics.refused.inc();
+            return Err(error);
+        }
+
+        let ledger = store.ledger();
+        let is_on_disk = !is_volatile && ledger.synced_index() >= entry.index;
+        let mut placements = BTreeMap::new();
+        for (reader, is_confirmed) in self.readers(&ledger, entry) {
+            let placement = match (is_confirmed, is_on_disk) {
+                (true, _) => Placement::Destination,
+                (false, true) => Placement::Outbox,
+                (false, false) => Placement::Memory,
+            };
+            let owner = reader.destination.remote_owner().unwrap_or(self.shared.me);
+            let worst = placements.entry(owner).or_insert(placement);
+            *worst = placement.min(*worst);
+        }
+        Ok(placements)
+    }
+
+    /// Returns the entry's readers, each with whether its subscribing node has the entry on disk.
+    fn readers<'a>(&self, ledger: &'a Ledger, entry: &'a Entry) -> impl Iterator<Item = (&'a Reader, bool)> {
+        entry.tags.iter().filter_map(|tag| {
+            let reader = ledger.reader(tag.reader)?;
+            let is_confirmed = match reader.destination.is_local() {
+                true => ledger.synced_index() >= entry.index,
+                false => reader.progress.cursor.ordinal >= tag.offset.ordinal,
+            };
+            Some((reader, is_confirmed))
+        })
+    }
+
+    /// Returns whether a remote subscription's node can be expected to answer soon.
+    fn is_prompt(&self, reader: &Reader) -> bool {
+        let Shared { liveness, clock, is_volatile, .. } = &*self.shared;
+        let age = Duration::from_millis(clock.unix().0.saturating_sub(reader.progress.oldest_stored_at));
+        reader.destination.remote_owner().is_some_and(|owner| liveness.is_present(&owner))
+            && (*is_volatile || age < PROMPT)
+    }
+}
+
+impl fmt::Debug for Recorded {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { peers, local, dropped, .. } = self;
+        write!(f, "Recorded(peers: {peers}, local: {local}, dropped: {dropped})")
+    }
+}

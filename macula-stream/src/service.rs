@@ -1,0 +1,277 @@
+//! [`Durable`], the durable delivery service of one node.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+use std::{fmt, io};
+
+use macula_proto::{Clock, Events, Frame, FrameKind, Gate, Liveness, Name, NodeId, Realm, Signer, Verifier};
+use macula_pubsub::{DurableOptions, Pattern};
+use macula_transport::{PeerEvent, ResetCode, StreamRx as _, StreamTx as _, Transport};
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
+
+use crate::forward::{self, SessionError};
+use crate::interest::{Gossip, Matcher, Table};
+use crate::message::RecentIds;
+use crate::store::{Directory, Disk, Ledger, MemoryDisk, Store};
+use crate::{
+    Backlog, DurableConfig, DurableError, DurableMetrics, DurableSubscription, Limits, Outgoing, Recorded,
+    Storage,
+};
+
+/// The durable delivery service of one node. Cheap to clone; clones share their state.
+#[derive(Clone)]
+pub struct Durable<T: Transport> {
+    shared: Arc<Shared>,
+    gossip: Gossip<T>,
+    transport: T,
+}
+
+/// The node's key, clock, access control and failure detector.
+pub struct Environment {
+    /// Signs this node's list of subscriptions. Its key must be the transport's.
+    pub signer: Arc<dyn Signer>,
+    /// Verifies the lists of other nodes.
+    pub verifier: Arc<dyn Verifier>,
+    /// Dates messages and lists. A wrong date only affects the reported age of backlogs.
+    pub clock: Arc<dyn Clock>,
+    /// Decides which nodes may publish and subscribe.
+    pub gate: Arc<dyn Gate>,
+    /// Tells which subscribing nodes are present.
+    pub liveness: Arc<dyn Liveness>,
+}
+
+/// The state that does not depend on the transport.
+pub(crate) struct Shared {
+    pub(crate) me: NodeId,
+    pub(crate) realms: BTreeSet<Realm>,
+    /// Whether the log is in memory.
+    pub(crate) is_volatile: bool,
+    pub(crate) default_expiry: Mutex<Duration>,
+    pub(crate) signer: Arc<dyn Signer>,
+    pub(crate) verifier: Arc<dyn Verifier>,
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) gate: Arc<dyn Gate>,
+    pub(crate) liveness: Arc<dyn Liveness>,
+    /// Lock this before the ledger.
+    pub(crate) table: Mutex<Table>,
+    pub(crate) store: Arc<Store>,
+    pub(crate) matcher: Matcher,
+    /// Lock this after the ledger.
+    pub(crate) recent_ids: Mutex<RecentIds>,
+    /// Notified when a remote subscription without a forwarder gets a backlog.
+    pub(crate) needs_forwarder: Notify,
+    pub(crate) metrics: DurableMetrics,
+    pub(crate) events: Events,
+}
+
+impl<T: Transport> Durable<T> {
+    /// Opens the log and creates the service. Blocks on the disk, and must be called within a runtime.
+    ///
+    /// # Errors
+    /// Fails if the log cannot be read, or was written by a newer release.
+    pub fn open(transport: T, config: DurableConfig, environment: Environment) -> io::Result<Self> {
+        let Environment { signer, verifier, clock, gate, liveness } = environment;
+        let is_volatile = matches!(config.storage, Storage::Memory);
+        let disk: Box<dyn Disk> = match config.storage {
+            Storage::Directory(path) => Box::new(Directory(path)),
+            Storage::Memory => Box::new(MemoryDisk::default()),
+            #[cfg(feature = "testing")]
+            Storage::Simulated(disk) => Box::new(disk),
+        };
+        let limits = if is_volatile { config.limits.in_memory() } else { config.limits };
+        let metrics = DurableMetrics::default();
+        let store = Arc::new(Store::open(disk, limits, metrics.clone())?);
+        let table = Table::load(&store.ledger());
+        let shared = Arc::new(Shared {
+            me: transport.local().id,
+            realms: config.realms,
+            is_volatile,
+            default_expiry: Mutex::new(limits.expiry),
+            signer,
+            verifier,
+            clock,
+            gate,
+            liveness,
+            table: Mutex::new(table),
+            store,
+            matcher: Matcher::default(),
+            recent_ids: Mutex::default(),
+            needs_forwarder: Notify::new(),
+            metrics,
+            events: Events::default(),
+        });
+        shared.matcher.rebuild(&shared.store.ledger(), &shared.realms);
+        Ok(Self { gossip: Gossip::new(transport.clone(), shared.clone()), shared, transport })
+    }
+
+    /// Attaches a consumer to a durable subscription of this node, which is created if necessary.
+    ///
+    /// An existing subscription keeps its backlog, and uses `pattern` and `options` for later messages. Its
+    /// previous consumer gets [`DurableError::TakenOver`].
+    ///
+    /// Returns once the subscription is on disk and has spread to the reachable nodes. Unresponsive nodes delay
+    /// this by at most two seconds.
+    ///
+    /// # Errors
+    /// Returns a [`DurableError`] if the subscription is not allowed or cannot be stored.
+    pub async fn subscribe(
+        &self,
+        realm: &Realm,
+        pattern: Pattern,
+        options: DurableOptions,
+    ) -> Result<DurableSubscription, DurableError> {
+        let (reader, announcement) = self.shared.define(realm, &pattern, &options)?;
+        let subscription = DurableSubscription::attach(self.shared.clone(), reader, realm, pattern, &options);
+        if announcement.is_some() {
+            // Even after an error the subscription exists in memory, so peers must learn of it.
+            let synced = self.shared.store.sync().await;
+            self.gossip.spread(announcement.into_iter().collect(), None).await;
+            synced?;
+        }
+        Ok(subscription)
+    }
+
+    /// Deletes a durable subscription of this node. All nodes drop their backlogs for it.
+    ///
+    /// # Errors
+    /// [`DurableError::NotFound`] if there is none, or [`DurableError::Storage`].
+    pub async fn delete(&self, realm: &Realm, name: &Name) -> Result<(), DurableError> {
+        let announcement = self.shared.delete(realm, name)?;
+        let synced = self.shared.store.sync().await;
+        self.gossip.spread(announcement.into_iter().collect(), None).await;
+        synced
+    }
+
+    /// Drops this node's backlog for a subscription of `owner`, and treats the subscription as expired until
+    /// `owner` is present again. Returns the number of dropped messages.
+    ///
+    /// # Errors
+    /// [`DurableError::NotFound`] if this node knows no such subscription, or [`DurableError::Storage`].
+    pub async fn discard(&self, realm: &Realm, owner: NodeId, name: &Name) -> Result<u64, DurableError> {
+        let messages = self.shared.discard(realm, owner, name)?;
+        self.shared.store.sync().await?;
+        Ok(messages)
+    }
+
+    /// Returns `false` if no durable subscription matches `topic`. This takes a few nanoseconds for a recent topic.
+    pub fn may_match(&self, realm: &Realm, topic: &str) -> bool {
+        self.shared.matcher.may_match(realm, topic)
+    }
+
+    /// Stores a message for the durable subscriptions that match it, without waiting. Messages are delivered in
+    /// the order of these calls. The caller must have checked that this node may publish the message.
+    ///
+    /// Returns `None` if no subscription stored it. If a subscription has no room for a message that is not
+    /// acknowledged, its subscriber gets a [`Gap`](crate::Gap).
+    ///
+    /// # Errors
+    /// Fails if the message is acknowledged and a subscription has no room for it. Nothing is stored then.
+    pub fn record(&self, message: Outgoing<'_>) -> Result<Option<Recorded>, DurableError> {
+        self.shared.record(message)
+    }
+
+    /// Waits until this node has learned the mesh's durable subscriptions from a connected peer, but no longer
+    /// than `within`. Returns at once unless the node's first exchange with a peer is in progress.
+    pub async fn caught_up(&self, within: Duration) {
+        self.gossip.caught_up(within).await;
+    }
+
+    /// Returns the backlog of every known subscription, sorted by realm, name and node.
+    pub fn backlogs(&self) -> Vec<Backlog> {
+        self.shared.backlogs()
+    }
+
+    /// Returns the error of the last write, if it failed.
+    pub fn storage_error(&self) -> Option<String> {
+        self.shared.store.ledger().failure().map(String::from)
+    }
+
+    /// Returns whether the outbox survives a restart.
+    pub fn is_persistent(&self) -> bool {
+        !self.shared.is_volatile
+    }
+
+    /// Changes the limits. Backlogs that exceed the new ones are not dropped until further messages arrive.
+    pub fn set_limits(&self, limits: Limits) {
+        let limits = if self.shared.is_volatile { limits.in_memory() } else { limits };
+        *self.shared.default_expiry.lock() = limits.expiry;
+        self.shared.store.set_limits(limits);
+    }
+
+    /// Handles a connection event. Does not block.
+    pub fn on_peer(&self, event: &PeerEvent) {
+        self.gossip.on_peer(event);
+    }
+
+    /// Serves a stream that a peer opened for this service, until the stream ends.
+    pub async fn on_stream(&self, from: NodeId, first: Frame, mut tx: T::Tx, mut rx: T::Rx) {
+        let served = match first.kind() {
+            FrameKind::DURABLE_OPEN => forward::receive(&self.shared, from, &first, &mut tx, &mut rx).await,
+            _ => self.gossip.serve(from, first, &mut tx, &mut rx).await,
+        };
+        let Err(error) = served else { return };
+        tracing::debug!(peer = %from.short(), %error, "a stream of durable messages failed");
+        let code = match error {
+            SessionError::Protocol => {
+                self.shared.metrics.malformed.inc();
+                ResetCode::PROTOCOL
+            }
+            SessionError::Refused => ResetCode::UNKNOWN,
+            _ => ResetCode::OVERLOADED,
+        };
+        tx.reset(code);
+        rx.stop(code);
+    }
+
+    /// Writes the log, forwards the outbox and exchanges subscriptions with peers, until `stop` is cancelled.
+    ///
+    /// Run this in a single task, which may be restarted if it dies.
+    pub async fn run(&self, stop: CancellationToken) {
+        tokio::select! {
+            biased;
+            () = stop.cancelled() => {}
+            () = self.shared.store.write_continuously() => {}
+            () = self.gossip.run() => {}
+            () = forward::run(&self.transport, &self.shared) => {}
+            () = self.shared.maintain(&self.gossip) => {}
+        }
+    }
+
+    /// Waits up to `within` for the outbox to drain to all nodes that are present. A node whose outbox is in
+    /// memory should call this before it stops.
+    pub async fn flush(&self, within: Duration) {
+        let is_drained = |ledger: &Ledger| {
+            let mut waiting = ledger.readers().filter(|(_, reader)| !reader.is_drained());
+            let is_present = |owner| self.shared.liveness.is_present(&owner);
+            (!waiting.any(|(_, reader)| reader.destination.remote_owner().is_some_and(is_present)))
+                .then_some(())
+        };
+        let _ = timeout(within, self.shared.store.wait_for(is_drained)).await;
+    }
+
+    /// Syncs the log and ends all consumers. The directory is not written to afterwards.
+    pub async fn close(&self) {
+        self.shared.store.close().await;
+        self.shared.report_unforwarded();
+    }
+
+    /// Returns the service's metrics.
+    pub fn metrics(&self) -> &DurableMetrics {
+        &self.shared.metrics
+    }
+
+    /// Returns the source of events about dropped messages and expired subscriptions.
+    pub fn events(&self) -> &Events {
+        &self.shared.events
+    }
+}
+
+impl<T: Transport> fmt::Debug for Durable<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Durable(of {})", self.shared.me.short())
+    }
+}

@@ -1,0 +1,87 @@
+//! The end of the log in memory: records that wait to be written, and entries that readers are likely to need.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use super::record::Entry;
+
+/// Number of bytes of written entries that stay in memory while the log is busy.
+const RECENT_BYTES_MAX: usize = 1024 * 1024;
+/// Approximate size of an [`Entry`] in memory, excluding its message.
+const ENTRY_BYTES: usize = 192;
+
+#[derive(Default)]
+pub(super) struct Buffer {
+    pub(super) writes: Vec<Write>,
+    /// The latest entries, including all unwritten ones. Their indexes are consecutive.
+    recent: VecDeque<Arc<Entry>>,
+    recent_bytes: usize,
+    pub(super) logged: Mark,
+    pub(super) written: Mark,
+    pub(super) synced: Mark,
+}
+
+/// A change to the files.
+pub(super) enum Write {
+    /// Appends a record to the last segment.
+    Record(Vec<u8>),
+    /// Starts a segment.
+    Segment { number: u64, checkpoint: Vec<u8> },
+}
+
+/// A point in the log.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Mark {
+    /// Number of bytes logged since the log was opened.
+    pub(super) bytes: u64,
+    /// Index of the last entry.
+    pub(super) index: u64,
+}
+
+impl Buffer {
+    pub(super) fn new(last_index: u64) -> Self {
+        let mark = Mark { bytes: 0, index: last_index };
+        Self { logged: mark, written: mark, synced: mark, ..Self::default() }
+    }
+
+    pub(super) fn push_write(&mut self, write: Write, bytes: u64) {
+        self.logged.bytes += bytes;
+        self.writes.push(write);
+    }
+
+    pub(super) fn push_entry(&mut self, entry: Arc<Entry>) {
+        self.logged.index = entry.index;
+        self.recent_bytes += ENTRY_BYTES + entry.message.len();
+        self.recent.push_back(entry);
+    }
+
+    /// Returns the index of the last entry that is no longer in memory.
+    pub(super) fn last_evicted(&self) -> u64 {
+        self.logged.index - self.recent.len() as u64
+    }
+
+    /// Returns the entries after index `after`, which must be at least [`last_evicted`](Self::last_evicted).
+    pub(super) fn entries_after(&self, after: u64) -> impl Iterator<Item = &Arc<Entry>> {
+        let skipped = (after - self.last_evicted()).min(self.recent.len() as u64);
+        self.recent.range(skipped as usize..)
+    }
+
+    /// Evicts written entries while there are too many, or while they were stored before `stored_before`.
+    pub(super) fn evict(&mut self, stored_before: u64) {
+        while let Some(oldest) = self.recent.front()
+            && oldest.index <= self.written.index
+            && (self.recent_bytes > RECENT_BYTES_MAX || oldest.stored_at < stored_before)
+        {
+            self.recent_bytes -= ENTRY_BYTES + oldest.message.len();
+            self.recent.pop_front();
+        }
+    }
+
+    pub(super) const fn unwritten_bytes(&self) -> u64 {
+        self.logged.bytes - self.written.bytes
+    }
+
+    pub(super) const fn unsynced_bytes(&self) -> u64 {
+        self.logged.bytes - self.synced.bytes
+    }
+}

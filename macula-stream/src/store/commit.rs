@@ -1,0 +1,146 @@
+//! Decides what the writer does next: which records it writes, when it syncs, and which segments it deletes or
+//! compacts.
+
+use std::collections::BTreeMap;
+use std::mem;
+
+use macula_proto::UnixMillis;
+
+use super::buffer::{Mark, Write};
+use super::ledger::Ledger;
+use super::record::{Change, ProgressChange, Reader, ReaderId};
+
+/// Number of unsynced bytes that forces a sync. They stay in memory until then, in case the sync fails.
+const UNSYNCED_BYTES_MAX: u64 = 4 * 1024 * 1024;
+/// Time for which written entries stay in memory.
+const RECENT_MILLIS: u64 = 2_000;
+/// Unneeded space that is tolerated without compaction, in segments.
+const WASTE_SEGMENTS_MAX: u64 = 2;
+
+/// One round of the writer's work, in the order of its fields.
+pub(super) struct Commit {
+    pub(super) writes: Vec<Write>,
+    pub(super) is_synced: bool,
+    /// Numbers of the segments to delete.
+    pub(super) obsolete: Vec<u64>,
+    pub(super) compaction: Option<Compaction>,
+    /// The end of `writes`.
+    pub(super) mark: Mark,
+}
+
+/// A plan to rewrite a segment without the entries that no reader needs.
+pub(super) struct Compaction {
+    pub(super) segment: u64,
+    /// The segment that receives the entries: the same one, or its predecessor if that is small.
+    pub(super) target: u64,
+    /// The index at which each reader's cursor stands.
+    pub(super) cursors: BTreeMap<ReaderId, u64>,
+}
+
+impl Ledger {
+    /// Returns whether [`next_commit`](Self::next_commit) may have work.
+    pub(super) fn has_work(&self) -> bool {
+        let has_obsolete = self.state.segments.values().rev().skip(1).any(|segment| segment.ends.is_empty());
+        let has_changes = !self.buffer.writes.is_empty() || !self.changed.is_empty();
+        has_changes || has_obsolete || self.wants_sync || self.failure.is_some()
+    }
+
+    /// Returns whether anything was logged since the log was opened.
+    pub(super) const fn has_changed(&self) -> bool {
+        self.buffer.logged.bytes > 0
+    }
+
+    /// Returns the pending work, if there is any.
+    pub(super) fn next_commit(&mut self) -> Option<Commit> {
+        // While the disk fails, progress stays in memory so that retries do not pile up records.
+        if self.failure.is_none() {
+            self.log_progress();
+        }
+        let obsolete = self.remove_obsolete();
+        let has_new_segment = self.buffer.writes.iter().any(|write| matches!(write, Write::Segment { .. }));
+        let compaction = (has_new_segment || !obsolete.is_empty()).then(|| self.plan_compaction()).flatten();
+        // Deleting and compacting rely on the cursors, which must therefore be on disk first.
+        let is_synced = mem::take(&mut self.wants_sync)
+            || self.failure.is_some()
+            || self.buffer.unsynced_bytes() >= UNSYNCED_BYTES_MAX
+            || !obsolete.is_empty()
+            || compaction.is_some();
+        let writes = mem::take(&mut self.buffer.writes);
+        let mark = self.buffer.logged;
+        (is_synced || !writes.is_empty()).then_some(Commit { writes, is_synced, obsolete, compaction, mark })
+    }
+
+    /// Records that the log was written up to `mark`.
+    pub(super) fn committed(&mut self, mark: Mark, is_synced: bool) {
+        self.failure = None;
+        self.buffer.written = mark;
+        if is_synced {
+            self.buffer.synced = mark;
+        }
+        self.buffer.evict(0);
+    }
+
+    /// Records that a compaction has left its target with `bytes` bytes.
+    pub(super) fn compacted(&mut self, compaction: &Compaction, bytes: u64) {
+        if compaction.target != compaction.segment {
+            self.state.merge_into_previous(compaction.segment);
+        }
+        if let Some(target) = self.state.segments.get_mut(&compaction.target) {
+            target.bytes = bytes;
+        }
+        self.disk_bytes = self.state.segments.values().map(|segment| segment.bytes).sum();
+    }
+
+    /// Does the periodic work, and requests a sync if a power cut would lose queued messages or a consumer's
+    /// acknowledgements. Messages that were forwarded promptly never cause a sync, unless `is_sync_due` is set.
+    pub(super) fn tick(&mut self, now: UnixMillis, is_sync_due: bool) {
+        self.buffer.evict(now.0.saturating_sub(RECENT_MILLIS));
+        let synced = self.buffer.synced.index;
+        let is_at_risk = |reader: &Reader| reader.tail.index > synced && !reader.is_drained();
+        if self.failure.is_none() && (is_sync_due || self.state.readers.values().any(is_at_risk)) {
+            self.request_sync();
+        }
+    }
+
+    /// Marks all idle times for saving, since they are otherwise saved only hourly.
+    pub(super) fn save_idle_times(&mut self) {
+        let idle = self.state.readers.iter().filter(|(_, reader)| reader.progress.idle_secs > 0);
+        self.changed.extend(idle.map(|(id, _)| *id));
+    }
+
+    pub(super) fn log_progress(&mut self) {
+        for id in mem::take(&mut self.changed) {
+            if let Some(progress) = self.reader(id).map(|reader| reader.progress) {
+                self.log(&Change::Progress(ProgressChange { reader: id, progress }));
+            }
+        }
+    }
+
+    fn remove_obsolete(&mut self) -> Vec<u64> {
+        let Some(&last) = self.state.segments.keys().next_back() else { return Vec::new() };
+        let obsolete = self.state.segments.extract_if(..last, |_, segment| segment.ends.is_empty());
+        let (numbers, sizes): (Vec<u64>, Vec<u64>) =
+            obsolete.map(|(number, segment)| (number, segment.bytes)).unzip();
+        self.disk_bytes -= sizes.iter().sum::<u64>();
+        numbers
+    }
+
+    /// Picks a segment that is mostly unneeded. Without compaction, an absent subscriber of a rare topic would
+    /// pin all other traffic on disk.
+    fn plan_compaction(&self) -> Option<Compaction> {
+        let segment_bytes = self.limits.segment_bytes();
+        let mut queued = self.state.queued_bytes_by_segment();
+        queued.pop_last();
+        let bytes = |number: u64| self.state.segments[&number].bytes;
+        queued.retain(|number, queued| 4 * *queued < bytes(*number));
+        let waste: u64 = queued.iter().map(|(number, queued)| bytes(*number) - queued).sum();
+        let segment = *queued.keys().next().filter(|_| waste > WASTE_SEGMENTS_MAX * segment_bytes)?;
+        let previous = self.state.segments.range(..segment).next_back();
+        let small = previous.filter(|(_, previous)| previous.bytes < segment_bytes / 4);
+        Some(Compaction {
+            segment,
+            target: small.map_or(segment, |(number, _)| *number),
+            cursors: self.readers().map(|(id, reader)| (id, reader.progress.cursor.index)).collect(),
+        })
+    }
+}

@@ -1,0 +1,109 @@
+//! The file operations that the log needs, and their implementation on a directory.
+
+use std::fs::{self, File};
+use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};
+use std::path::{Path, PathBuf};
+
+/// A flat directory of files. Changes may be lost in a power cut until they are synced.
+pub(crate) trait Disk: Send + 'static {
+    /// Returns the name and size of each file.
+    fn list(&self) -> io::Result<Vec<(String, u64)>>;
+
+    /// Reads `bytes` bytes, or fewer at the end of the file.
+    fn read(&self, name: &str, position: u64, bytes: usize) -> io::Result<Vec<u8>>;
+
+    /// Creates an empty file, replacing any of the same name.
+    fn create(&self, name: &str) -> io::Result<()>;
+
+    fn write(&self, name: &str, position: u64, bytes: &[u8]) -> io::Result<()>;
+
+    fn truncate(&self, name: &str, bytes: u64) -> io::Result<()>;
+
+    /// Makes a file's content durable.
+    fn sync(&self, name: &str) -> io::Result<()>;
+
+    fn rename(&self, from: &str, to: &str) -> io::Result<()>;
+
+    fn remove(&self, name: &str) -> io::Result<()>;
+
+    /// Makes the creation, renaming and removal of files durable.
+    fn sync_names(&self) -> io::Result<()>;
+}
+
+/// A directory that is created with its first file.
+///
+/// Files are opened for each operation, so writes fail if the directory is deleted. Otherwise they would go to
+/// a file that no restart can find.
+pub(crate) struct Directory(pub(crate) PathBuf);
+
+impl Directory {
+    fn open_for_writing(&self, name: &str) -> io::Result<File> {
+        File::options().write(true).open(self.0.join(name))
+    }
+}
+
+impl Disk for Directory {
+    fn list(&self) -> io::Result<Vec<(String, u64)>> {
+        let entries = match fs::read_dir(&self.0) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+            entries => entries?,
+        };
+        let describe = |entry: io::Result<fs::DirEntry>| {
+            let entry = entry?;
+            Ok((entry.file_name().to_string_lossy().into_owned(), entry.metadata()?.len()))
+        };
+        entries.map(describe).collect()
+    }
+
+    fn read(&self, name: &str, position: u64, bytes: usize) -> io::Result<Vec<u8>> {
+        let mut file = File::open(self.0.join(name))?;
+        let available = file.metadata()?.len().saturating_sub(position);
+        let mut content = vec![0; available.min(bytes as u64) as usize];
+        file.seek(SeekFrom::Start(position))?;
+        file.read_exact(&mut content)?;
+        Ok(content)
+    }
+
+    fn create(&self, name: &str) -> io::Result<()> {
+        if !self.0.is_dir() {
+            fs::create_dir(&self.0)?;
+            self.0.parent().map_or(Ok(()), sync_directory)?;
+        }
+        let mut options = File::options();
+        options.write(true).create(true).truncate(true);
+        #[cfg(unix)]
+        std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
+        options.open(self.0.join(name)).map(drop)
+    }
+
+    fn write(&self, name: &str, position: u64, bytes: &[u8]) -> io::Result<()> {
+        let mut file = self.open_for_writing(name)?;
+        file.seek(SeekFrom::Start(position))?;
+        file.write_all(bytes)
+    }
+
+    fn truncate(&self, name: &str, bytes: u64) -> io::Result<()> {
+        self.open_for_writing(name)?.set_len(bytes)
+    }
+
+    fn sync(&self, name: &str) -> io::Result<()> {
+        self.open_for_writing(name)?.sync_data()
+    }
+
+    fn rename(&self, from: &str, to: &str) -> io::Result<()> {
+        fs::rename(self.0.join(from), self.0.join(to))
+    }
+
+    fn remove(&self, name: &str) -> io::Result<()> {
+        fs::remove_file(self.0.join(name))
+    }
+
+    fn sync_names(&self) -> io::Result<()> {
+        sync_directory(&self.0)
+    }
+}
+
+fn sync_directory(path: &Path) -> io::Result<()> {
+    // Other systems cannot open a directory as a file.
+    if cfg!(unix) { File::open(path)?.sync_all() } else { Ok(()) }
+}

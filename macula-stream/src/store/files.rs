@@ -1,0 +1,240 @@
+//! Blocking I/O on the segment files: appending, deleting, compacting and reading.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::io;
+use std::sync::Arc;
+
+use super::buffer::Write;
+use super::commit::Compaction;
+use super::disk::Disk;
+use super::frame::{Scanner, SegmentFile};
+use super::record::{Change, Entry, ReaderId};
+
+/// Name under which a compacted segment is written before it replaces the original.
+pub(super) const STAGING_FILE: &str = "compacted.tmp";
+
+pub(super) struct Files {
+    disk: Box<dyn Disk>,
+    segments: BTreeMap<u64, SegmentFile>,
+    /// The segments with unsynced data, oldest first. The last segment is always among them.
+    tails: VecDeque<Tail>,
+    /// The newest segment whose checkpoint is on disk. Recovery needs no older one, except for its entries.
+    checkpointed: u64,
+    /// Segments that have yet to be deleted.
+    obsolete: BTreeSet<u64>,
+    /// Number of compactions so far. A compaction invalidates all [`Bookmark`]s.
+    compactions: u64,
+}
+
+/// The unsynced end of a segment. It is kept because the kernel may discard dirty pages if a sync fails.
+struct Tail {
+    file: SegmentFile,
+    synced_bytes: u64,
+    unsynced: Vec<u8>,
+    /// Length of the prefix of `unsynced` that has been written.
+    written: usize,
+}
+
+/// The place at which a reader stopped, so that its next read need not scan the segment again.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Bookmark {
+    segment: u64,
+    compactions: u64,
+    position: u64,
+}
+
+/// The entries that a read looks for.
+pub(super) struct Query {
+    pub(super) reader: ReaderId,
+    pub(super) segment: u64,
+    /// Exclusive lower bound of the indexes.
+    pub(super) after: u64,
+    /// Inclusive upper bound of the indexes.
+    pub(super) through: u64,
+    pub(super) bytes_max: usize,
+}
+
+impl Files {
+    /// Continues a recovered log, whose last segment has `last_bytes` bytes, all synced.
+    pub(super) fn new(
+        disk: Box<dyn Disk>,
+        segments: BTreeMap<u64, SegmentFile>,
+        checkpointed: u64,
+        last_bytes: u64,
+    ) -> Self {
+        let tails = segments.values().next_back().map(|last| Tail::new(*last, last_bytes));
+        let tails = tails.into_iter().collect();
+        Self { disk, segments, tails, checkpointed, obsolete: BTreeSet::new(), compactions: 0 }
+    }
+
+    /// Appends to the log. After an error, the next call retries everything that has not been synced.
+    pub(super) fn append(&mut self, writes: Vec<Write>, is_synced: bool) -> io::Result<()> {
+        for write in writes {
+            match write {
+                Write::Record(record) => self.tails.back_mut().expect("a segment comes first").push(&record),
+                Write::Segment { number, checkpoint } => {
+                    let file = SegmentFile { number, salt: rand::random() };
+                    let mut tail = Tail::new(file, 0);
+                    // Losing the only checkpoint would lose all subscriptions, so write a spare.
+                    tail.push(&checkpoint);
+                    tail.push(&checkpoint);
+                    self.segments.insert(number, file);
+                    self.tails.push_back(tail);
+                }
+            }
+        }
+        loop {
+            let is_last = self.tails.len() == 1;
+            let Some(tail) = self.tails.front_mut() else { return Ok(()) };
+            let is_new = tail.synced_bytes == 0 && !tail.unsynced.is_empty();
+            tail.flush(&*self.disk, is_synced || is_new || !is_last).inspect_err(|_| tail.written = 0)?;
+            if is_new {
+                self.checkpointed = tail.file.number;
+            }
+            if is_last {
+                return Ok(());
+            }
+            self.tails.pop_front();
+        }
+    }
+
+    /// Marks the whole log as synced, so that recovery can tell damage near its end from a torn write.
+    pub(super) fn seal(&mut self) -> io::Result<()> {
+        match self.tails.back_mut() {
+            Some(tail) => {
+                tail.push_marker();
+                tail.flush(&*self.disk, true)
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// Deletes segments as soon as a newer checkpoint is on disk. Failures are retried by the next call.
+    pub(super) fn delete(&mut self, numbers: Vec<u64>) {
+        self.obsolete.extend(numbers);
+        self.obsolete.retain(|number| {
+            let Some(file) = self.segments.get(number) else { return false };
+            let is_deleted = *number < self.checkpointed
+                && match self.disk.remove(&file.name()) {
+                    Ok(()) => true,
+                    Err(error) => error.kind() == io::ErrorKind::NotFound,
+                };
+            if is_deleted {
+                self.segments.remove(number);
+            }
+            !is_deleted
+        });
+    }
+
+    /// Carries out a compaction, and returns the new size of its target. Returns `None` if it must wait.
+    pub(super) fn compact(&mut self, plan: &Compaction) -> io::Result<Option<u64>> {
+        // Recovery looks for the entries of a missing segment in the file before it, so no obsolete file may
+        // lie between the two.
+        let is_possible = plan.segment < self.checkpointed && self.obsolete.is_empty();
+        let Some(&target) = self.segments.get(&plan.target).filter(|_| is_possible) else { return Ok(None) };
+        let is_needed = |entry: &Entry| {
+            entry.tags.iter().any(|tag| plan.cursors.get(&tag.reader).is_some_and(|at| *at < entry.index))
+        };
+        let mut content = Vec::new();
+        let mut last_index = 0;
+        for file in self.segments.range(plan.target..=plan.segment).map(|(_, file)| *file) {
+            let mut scanner = Scanner::new(&*self.disk, file, 0);
+            while let Some(change) = scanner.next()? {
+                // After an interrupted compaction, an entry can be in both files.
+                if let Change::Entry(entry) = &change
+                    && entry.index > last_index
+                    && is_needed(entry)
+                {
+                    last_index = entry.index;
+                    target.frame(&change.to_record(), &mut content);
+                }
+            }
+        }
+        self.compactions += 1;
+        self.replace(target, &content).inspect_err(|_| _ = self.disk.remove(STAGING_FILE))?;
+        if plan.segment != plan.target {
+            self.delete(vec![plan.segment]);
+        }
+        Ok(Some(content.len() as u64))
+    }
+
+    fn replace(&self, file: SegmentFile, content: &[u8]) -> io::Result<()> {
+        self.disk.create(STAGING_FILE)?;
+        self.disk.write(STAGING_FILE, 0, content)?;
+        self.disk.sync(STAGING_FILE)?;
+        self.disk.rename(STAGING_FILE, &file.name())?;
+        self.disk.sync_names()
+    }
+
+    /// Reads a reader's next entries from one segment. A missing file has none.
+    pub(super) fn read(&self, query: &Query, bookmark: &mut Bookmark) -> io::Result<Vec<Arc<Entry>>> {
+        let Some(&file) = self.segments.get(&query.segment) else { return Ok(Vec::new()) };
+        if bookmark.segment != query.segment || bookmark.compactions != self.compactions {
+            *bookmark = Bookmark { segment: query.segment, compactions: self.compactions, position: 0 };
+        }
+        let mut scanner = Scanner::new(&*self.disk, file, bookmark.position);
+        let mut entries = Vec::new();
+        let mut bytes = 0;
+        while bytes < query.bytes_max {
+            let change = match scanner.next() {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => break,
+                change => change?,
+            };
+            if scanner.has_skipped && change.is_some() {
+                tracing::error!(file = %file.name(), "skipped corrupt data in the log of durable messages");
+            }
+            match change {
+                None => break,
+                Some(Change::Entry(entry)) if entry.index > query.through => break,
+                Some(Change::Entry(entry))
+                    if entry.index > query.after && entry.offset(query.reader).is_some() =>
+                {
+                    bytes += entry.cost();
+                    entries.push(Arc::new(entry));
+                }
+                Some(_) => {}
+            }
+            bookmark.position = scanner.position;
+        }
+        Ok(entries)
+    }
+}
+
+impl Tail {
+    const fn new(file: SegmentFile, synced_bytes: u64) -> Self {
+        Self { file, synced_bytes, unsynced: Vec::new(), written: 0 }
+    }
+
+    fn push(&mut self, record: &[u8]) {
+        self.push_marker();
+        self.file.frame(record, &mut self.unsynced);
+    }
+
+    /// Starts the data after a sync with a record that says so.
+    fn push_marker(&mut self) {
+        if self.synced_bytes > 0 && self.unsynced.is_empty() {
+            self.file.frame(&Change::Synced(true).to_record(), &mut self.unsynced);
+        }
+    }
+
+    fn flush(&mut self, disk: &dyn Disk, is_synced: bool) -> io::Result<()> {
+        if self.unsynced.is_empty() {
+            return Ok(());
+        }
+        let name = self.file.name();
+        let is_new = self.synced_bytes == 0;
+        if is_new {
+            disk.create(&name)?;
+        }
+        disk.write(&name, self.synced_bytes + self.written as u64, &self.unsynced[self.written..])?;
+        self.written = self.unsynced.len();
+        if is_synced {
+            disk.sync(&name)?;
+            if is_new {
+                disk.sync_names()?;
+            }
+            *self = Self::new(self.file, self.synced_bytes + self.unsynced.len() as u64);
+        }
+        Ok(())
+    }
+}

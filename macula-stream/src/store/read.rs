@@ -1,0 +1,131 @@
+//! Reads a reader's queue: from memory while the reader keeps up, and from disk otherwise.
+
+use std::io;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::Store;
+use super::files::{Bookmark, Query};
+use super::ledger::Ledger;
+use super::record::{Entry, ReaderId, Tag};
+use crate::DurableError;
+
+/// A read position in one reader's queue. Reading does not remove entries; see [`Ledger::advance`].
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Position {
+    reader: ReaderId,
+    /// Index of the last entry that was examined.
+    after: u64,
+    bookmark: Bookmark,
+}
+
+enum Step {
+    Entries(Vec<Arc<Entry>>),
+    Disk(Query),
+}
+
+impl Position {
+    /// Returns the position at the front of a reader's queue.
+    pub(crate) fn front(reader: ReaderId) -> Self {
+        Self { reader, after: 0, bookmark: Bookmark::default() }
+    }
+}
+
+impl Store {
+    /// Returns the next entries, which exceed `bytes_max` by at most one entry. Returns none if the reader has
+    /// caught up. Cancel-safe.
+    pub(crate) async fn read(
+        self: &Arc<Self>,
+        position: &mut Position,
+        bytes_max: usize,
+    ) -> Result<Vec<Arc<Entry>>, DurableError> {
+        if let Step::Entries(entries) = self.ledger().next_step(position, bytes_max) {
+            return Ok(entries);
+        }
+        let mut next = *position;
+        let (entries, next) =
+            self.blocking(move |store| Ok((store.read_blocking(&mut next, bytes_max)?, next))).await?;
+        *position = next;
+        Ok(entries)
+    }
+
+    pub(super) fn read_blocking(
+        &self,
+        position: &mut Position,
+        bytes_max: usize,
+    ) -> io::Result<Vec<Arc<Entry>>> {
+        // Locking the files first keeps a compaction from moving entries between the lookup and the read.
+        let files = self.files.lock();
+        loop {
+            let query = match self.ledger().next_step(position, bytes_max) {
+                Step::Entries(entries) => return Ok(entries),
+                Step::Disk(query) => query,
+            };
+            let mut entries = files.read(&query, &mut position.bookmark)?;
+            if entries.is_empty() {
+                entries.extend(self.ledger().stand_in_for_lost(&query));
+            }
+            position.after = entries.last().map_or(query.through, |last| last.index);
+            if !entries.is_empty() {
+                return Ok(entries);
+            }
+        }
+    }
+}
+
+impl Ledger {
+    fn next_step(&self, position: &mut Position, bytes_max: usize) -> Step {
+        let id = position.reader;
+        let Some(reader) = self.reader(id) else { return Step::Entries(Vec::new()) };
+        position.after = position.after.max(reader.progress.cursor.index);
+        // A consumer must not see an entry that a power cut could undo, because it would be received again
+        // with another sequence number. Peers recognise duplicates themselves.
+        let visible = match reader.destination.is_local() {
+            true => reader.tail.index.min(self.synced_index()),
+            false => reader.tail.index,
+        };
+        let after = position.after;
+        if after >= visible {
+            return Step::Entries(Vec::new());
+        }
+        let evicted = self.buffer.last_evicted();
+        if after < evicted {
+            return match self.state.next_segment(id, after) {
+                Some((segment, end)) => {
+                    let through = visible.min(evicted).min(end.index);
+                    Step::Disk(Query { reader: id, segment, after, through, bytes_max })
+                }
+                None => Step::Entries(Vec::new()),
+            };
+        }
+        let mut entries = Vec::new();
+        let mut bytes = 0;
+        for entry in self.buffer.entries_after(after) {
+            if entry.index > visible || bytes >= bytes_max {
+                break;
+            }
+            position.after = entry.index;
+            if entry.offset(id).is_some() {
+                bytes += entry.cost();
+                entries.push(entry.clone());
+            }
+        }
+        Step::Entries(entries)
+    }
+
+    /// Returns an entry that reports a gap, if `query` should have found the reader's last entry in its segment.
+    fn stand_in_for_lost(&self, query: &Query) -> Option<Arc<Entry>> {
+        let segment = self.state.segments.get(&query.segment)?;
+        let offset = *segment.ends.get(&query.reader).filter(|end| end.index <= query.through)?;
+        tracing::error!(segment = query.segment, "messages are missing from the log of durable messages");
+        Some(Arc::new(Entry {
+            index: offset.index,
+            run: self.run,
+            stored_at: segment.last_stored_at,
+            tags: vec![Tag { reader: query.reader, offset }],
+            origin: None,
+            message: Bytes::new(),
+        }))
+    }
+}

@@ -1,0 +1,283 @@
+//! The records of the log. These types define the format on disk, so their field numbers must not change.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use macula_proto::{NodeId, wire};
+use prost::{Message, Oneof};
+
+/// Version of the format, which each checkpoint records.
+pub(super) const FORMAT_VERSION: u32 = 1;
+/// Number of bytes that an entry counts towards limits in addition to its message.
+pub(super) const ENTRY_OVERHEAD_BYTES: usize = 64;
+
+/// Identifies a [`Reader`] within one log. Never reused.
+pub(crate) type ReaderId = u64;
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct Record {
+    #[prost(oneof = "Change", tags = "1, 2, 3, 4, 5, 6, 7")]
+    pub(super) change: Option<Change>,
+}
+
+#[derive(Clone, PartialEq, Oneof)]
+pub(super) enum Change {
+    /// Replaces the whole state. Each segment starts with one.
+    #[prost(message, tag = "1")]
+    Checkpoint(State),
+    #[prost(message, tag = "2")]
+    Entry(Entry),
+    /// Adds a reader or changes its destination.
+    #[prost(message, tag = "3")]
+    Destination(DestinationChange),
+    #[prost(message, tag = "4")]
+    Progress(ProgressChange),
+    /// Removes a reader.
+    #[prost(uint64, tag = "5")]
+    Removed(ReaderId),
+    #[prost(message, tag = "6")]
+    Metadata(MetadataChange),
+    /// States that all earlier records had been synced when this one was written.
+    #[prost(bool, tag = "7")]
+    Synced(bool),
+}
+
+/// Everything that the log holds, except for its entries.
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct State {
+    #[prost(uint32, tag = "1")]
+    pub(super) version: u32,
+    #[prost(uint64, tag = "2")]
+    pub(super) last_index: u64,
+    #[prost(uint64, tag = "3")]
+    pub(super) last_reader: ReaderId,
+    #[prost(btree_map = "uint64, message", tag = "4")]
+    pub(super) readers: BTreeMap<ReaderId, Reader>,
+    /// The segments by number. The last one is being appended to.
+    #[prost(btree_map = "uint64, message", tag = "5")]
+    pub(super) segments: BTreeMap<u64, Segment>,
+    /// Values that the log stores without interpreting them.
+    #[prost(btree_map = "fixed64, bytes", tag = "6")]
+    pub(super) metadata: BTreeMap<u64, Vec<u8>>,
+}
+
+/// Summary of one file of the log.
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct Segment {
+    /// The last entry of each reader that still needs this segment.
+    #[prost(btree_map = "uint64, message", tag = "1")]
+    pub(super) ends: BTreeMap<ReaderId, Offset>,
+    #[prost(uint64, tag = "2")]
+    pub(super) bytes: u64,
+    /// Time at which the last entry was stored, in Unix milliseconds.
+    #[prost(uint64, tag = "3")]
+    pub(super) last_stored_at: u64,
+}
+
+/// The queue of one durable subscription, which consists of the entries that are tagged with its id.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct Reader {
+    #[prost(message, required, tag = "1")]
+    pub(crate) destination: Destination,
+    #[prost(message, required, tag = "2")]
+    pub(crate) progress: Progress,
+    /// The last entry in the queue.
+    #[prost(message, required, tag = "3")]
+    pub(crate) tail: Offset,
+    /// For a local subscription, the entries received from each publisher, by [`node_key`].
+    #[prost(btree_map = "fixed64, message", tag = "4")]
+    pub(super) sources: BTreeMap<u64, Source>,
+}
+
+/// The durable subscription that a reader serves.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct Destination {
+    /// Id of the subscribing node, or empty for this node.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub(crate) owner: Bytes,
+    /// Random id that the owner gave the subscription.
+    #[prost(fixed64, tag = "2")]
+    pub(crate) subscription: u64,
+    #[prost(string, tag = "3")]
+    pub(crate) realm: String,
+    #[prost(message, required, tag = "4")]
+    pub(crate) definition: wire::DurableDefinition,
+    #[prost(uint64, tag = "5")]
+    pub(crate) expiry_secs: u64,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub(crate) struct Progress {
+    /// The last entry that has left the queue. Dropping an entry leaves the cursor's ordinal unchanged.
+    #[prost(message, required, tag = "1")]
+    pub(crate) cursor: Offset,
+    /// The highest ordinal assigned so far.
+    #[prost(uint64, tag = "2")]
+    pub(crate) ordinal: u64,
+    /// Number of messages that this node has dropped.
+    #[prost(uint64, tag = "3")]
+    pub(crate) dropped: u64,
+    /// Time at which the oldest queued entry was stored, or a lower bound, in Unix milliseconds.
+    #[prost(uint64, tag = "4")]
+    pub(crate) oldest_stored_at: u64,
+    /// Running time for which a local subscription has had no consumer, or a remote one's owner was absent.
+    #[prost(uint64, tag = "5")]
+    pub(crate) idle_secs: u64,
+}
+
+/// A position in a reader's queue.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub(crate) struct Offset {
+    /// The entry's index in the log.
+    #[prost(uint64, tag = "1")]
+    pub(crate) index: u64,
+    /// Number of messages that have matched the subscription so far. Dropped messages count too, so a jump
+    /// reveals a gap.
+    #[prost(uint64, tag = "2")]
+    pub(crate) ordinal: u64,
+    /// Number of messages queued so far.
+    #[prost(uint64, tag = "3")]
+    pub(crate) messages: u64,
+    /// Number of bytes queued so far.
+    #[prost(uint64, tag = "4")]
+    pub(crate) bytes: u64,
+}
+
+/// A message, stored once for all its readers.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct Entry {
+    #[prost(uint64, tag = "1")]
+    pub(crate) index: u64,
+    /// Random id of the process that stored the entry. Indexes can repeat after a power cut or a restore, but
+    /// not within a run.
+    #[prost(fixed64, tag = "2")]
+    pub(crate) run: u64,
+    /// Unix milliseconds.
+    #[prost(uint64, tag = "3")]
+    pub(crate) stored_at: u64,
+    /// Sorted by reader.
+    #[prost(message, repeated, tag = "4")]
+    pub(crate) tags: Vec<Tag>,
+    /// Set if another node published the message.
+    #[prost(message, optional, tag = "5")]
+    pub(crate) origin: Option<Origin>,
+    /// An encoded [`wire::DurableMessage`], or empty if the entry only reports a gap or advances its origin.
+    #[prost(bytes = "bytes", tag = "6")]
+    pub(crate) message: Bytes,
+}
+
+/// An entry's position in one reader's queue.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub(crate) struct Tag {
+    #[prost(uint64, tag = "1")]
+    pub(crate) reader: ReaderId,
+    #[prost(message, required, tag = "2")]
+    pub(crate) offset: Offset,
+}
+
+/// An entry's position in its publisher's outbox.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub(crate) struct Origin {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub(crate) node: Bytes,
+    #[prost(fixed64, tag = "2")]
+    pub(crate) run: u64,
+    #[prost(uint64, tag = "3")]
+    pub(crate) sequence: u64,
+    #[prost(uint64, tag = "4")]
+    pub(crate) ordinal: u64,
+    /// Whether the publisher's outbox is in memory, so that it cannot resend after a restart.
+    #[prost(bool, tag = "5")]
+    pub(crate) is_volatile: bool,
+}
+
+/// The entries that a subscription has received from one publisher.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub(super) struct Source {
+    /// The last entry of each recent run, oldest first.
+    #[prost(message, repeated, tag = "1")]
+    pub(super) runs: Vec<Run>,
+    /// Ordinal of the last entry.
+    #[prost(uint64, tag = "2")]
+    pub(super) ordinal: u64,
+    /// Index of the last entry in this node's log.
+    #[prost(uint64, tag = "3")]
+    pub(super) index: u64,
+    #[prost(bool, tag = "4")]
+    pub(super) is_volatile: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub(super) struct Run {
+    #[prost(fixed64, tag = "1")]
+    pub(super) id: u64,
+    #[prost(uint64, tag = "2")]
+    pub(super) sequence: u64,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct DestinationChange {
+    #[prost(uint64, tag = "1")]
+    pub(super) reader: ReaderId,
+    #[prost(message, required, tag = "2")]
+    pub(super) destination: Destination,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub(super) struct ProgressChange {
+    #[prost(uint64, tag = "1")]
+    pub(super) reader: ReaderId,
+    #[prost(message, required, tag = "2")]
+    pub(super) progress: Progress,
+}
+
+#[derive(Clone, PartialEq, Eq, Message)]
+pub(super) struct MetadataChange {
+    #[prost(fixed64, tag = "1")]
+    pub(super) key: u64,
+    /// Empty to delete the key.
+    #[prost(bytes = "vec", tag = "2")]
+    pub(super) value: Vec<u8>,
+}
+
+impl Change {
+    /// Encodes the change as a [`Record`].
+    pub(super) fn to_record(&self) -> Vec<u8> {
+        let mut record = Vec::with_capacity(self.encoded_len());
+        self.encode(&mut record);
+        record
+    }
+}
+
+impl Entry {
+    /// Returns the entry's position in the queue of `reader`, if it is in that queue.
+    pub(crate) fn offset(&self, reader: ReaderId) -> Option<Offset> {
+        let found = self.tags.binary_search_by_key(&reader, |tag| tag.reader).ok()?;
+        Some(self.tags[found].offset)
+    }
+
+    pub(crate) fn has_message(&self) -> bool {
+        !self.message.is_empty()
+    }
+
+    /// Returns the number of bytes that the entry counts towards the limit of a read.
+    pub(crate) fn cost(&self) -> usize {
+        self.message.len() + ENTRY_OVERHEAD_BYTES
+    }
+}
+
+impl Destination {
+    pub(crate) fn is_local(&self) -> bool {
+        self.owner.is_empty()
+    }
+
+    /// Returns the subscribing node, or `None` if it is this one.
+    pub(crate) fn remote_owner(&self) -> Option<NodeId> {
+        NodeId::try_from(self.owner.as_ref()).ok()
+    }
+}
+
+/// Returns the first 64 bits of a node id, as a map key.
+pub(crate) fn node_key(id: &[u8]) -> u64 {
+    id.first_chunk().map_or(0, |prefix| u64::from_be_bytes(*prefix))
+}

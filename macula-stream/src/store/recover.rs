@@ -1,0 +1,127 @@
+//! Rebuilds the state from the files at startup, by replaying the log from its newest checkpoint.
+
+use std::collections::BTreeMap;
+use std::io;
+
+use super::disk::Disk;
+use super::files::{Files, STAGING_FILE};
+use super::frame::{Scanner, SegmentFile};
+use super::record::{Change, FORMAT_VERSION, State};
+
+pub(super) struct Recovered {
+    pub(super) files: Files,
+    pub(super) state: State,
+    /// Whether the last segment has a checkpoint, so that it can be continued.
+    pub(super) can_append: bool,
+}
+
+pub(super) fn recover(disk: Box<dyn Disk>) -> io::Result<Recovered> {
+    let mut segments = BTreeMap::new();
+    let mut sizes = BTreeMap::new();
+    for (name, bytes) in disk.list()? {
+        if let Some(file) = SegmentFile::parse(&name) {
+            segments.insert(file.number, file);
+            sizes.insert(file.number, bytes);
+        } else if name == STAGING_FILE {
+            disk.remove(&name)?;
+        }
+    }
+
+    // Newest first. This is a single segment, unless a crash interrupted its creation.
+    let mut replay: Vec<(u64, Vec<Change>)> = Vec::new();
+    let mut checkpointed = None;
+    for (number, file) in segments.iter().rev() {
+        let (changes, bytes) = read_segment(&*disk, *file, replay.is_empty())?;
+        if replay.is_empty() {
+            disk.truncate(&file.name(), bytes)?;
+            // If only the process died, the end of the file may not have reached the disk yet.
+            disk.sync(&file.name())?;
+            disk.sync_names()?;
+            sizes.insert(*number, bytes);
+        }
+        checkpointed = matches!(changes.first(), Some(Change::Checkpoint(_))).then_some(*number);
+        replay.push((*number, changes));
+        if checkpointed.is_some() {
+            break;
+        }
+    }
+    let Some(checkpointed) = checkpointed else {
+        set_aside(&*disk, &segments, &sizes)?;
+        let files = Files::new(disk, BTreeMap::new(), 0, 0);
+        return Ok(Recovered { files, state: State::default(), can_append: false });
+    };
+
+    let can_append = replay.len() == 1;
+    let mut state = State::default();
+    for (number, changes) in replay.into_iter().rev() {
+        state.segments.entry(number).or_default();
+        changes.iter().for_each(|change| state.apply(change));
+    }
+    if state.version > FORMAT_VERSION {
+        let problem = format!("format version {} requires a newer release of Macula", state.version);
+        return Err(io::Error::new(io::ErrorKind::InvalidData, problem));
+    }
+    match_files(&mut state, &sizes);
+    let last_bytes = sizes.values().next_back().copied().unwrap_or_default();
+    Ok(Recovered { files: Files::new(disk, segments, checkpointed, last_bytes), state, can_append })
+}
+
+/// Returns the records of a segment and the position at which they end.
+///
+/// A power cut can leave holes in the unsynced end of the last segment. The records behind such a hole are
+/// discarded, because they would make the missing messages look received. Damage elsewhere is skipped, and
+/// subscribers see it as a gap.
+fn read_segment(disk: &dyn Disk, file: SegmentFile, is_last: bool) -> io::Result<(Vec<Change>, u64)> {
+    let mut scanner = Scanner::new(disk, file, 0);
+    let mut changes = Vec::new();
+    let mut end = 0;
+    // The number of records and bytes before the first damage that may be unsynced.
+    let mut torn = None;
+    while let Some(change) = scanner.next()? {
+        if scanner.has_skipped {
+            torn.get_or_insert((changes.len(), end));
+        }
+        if (!is_last || matches!(change, Change::Synced(_))) && torn.take().is_some() {
+            tracing::error!(file = %file.name(), "skipped corrupt data in the log of durable messages");
+        }
+        changes.push(change);
+        end = scanner.position;
+    }
+    let (records, bytes) = torn.unwrap_or((changes.len(), end));
+    changes.truncate(records);
+    Ok((changes, bytes))
+}
+
+/// Updates the segments for the deletions and compactions since the checkpoint.
+fn match_files(state: &mut State, sizes: &BTreeMap<u64, u64>) {
+    for (number, bytes) in sizes {
+        state.segments.entry(*number).or_default().bytes = *bytes;
+    }
+    let missing: Vec<u64> = state.segments.keys().copied().filter(|at| !sizes.contains_key(at)).collect();
+    for number in missing {
+        state.segments.entry(number).or_default().bytes = 0;
+        state.merge_into_previous(number);
+    }
+}
+
+/// Moves the files of a log without a checkpoint out of the way.
+fn set_aside(
+    disk: &dyn Disk,
+    segments: &BTreeMap<u64, SegmentFile>,
+    sizes: &BTreeMap<u64, u64>,
+) -> io::Result<()> {
+    for (number, file) in segments {
+        let name = file.name();
+        if sizes[number] == 0 {
+            disk.remove(&name)?;
+        } else {
+            tracing::error!(
+                file = %name,
+                "the log of durable messages is corrupt, so its subscriptions and messages are lost; \
+                 renamed the file to *.damaged"
+            );
+            disk.rename(&name, &format!("{name}.damaged"))?;
+        }
+    }
+    Ok(())
+}

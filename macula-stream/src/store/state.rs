@@ -1,0 +1,160 @@
+//! The effect of each record on the [`State`]. A running node and recovery apply records with the same code.
+
+use std::collections::BTreeMap;
+
+use super::record::{Change, Entry, Offset, Origin, Reader, ReaderId, Run, State, node_key};
+
+/// Number of runs that are remembered per publisher. A restored backup causes duplicates only if the
+/// publisher has since delivered messages in more runs than this.
+const RUNS_MAX: usize = 64;
+/// Maximum number of publishers per subscription.
+const SOURCES_MAX: usize = 65_536;
+/// Number of publishers above which a subscription starts to forget those that have no data directory.
+const VOLATILE_SOURCES_MAX: usize = 4_096;
+
+impl State {
+    pub(super) fn apply(&mut self, change: &Change) {
+        match change {
+            Change::Checkpoint(state) => self.clone_from(state),
+            Change::Entry(entry) => self.add_entry(entry),
+            Change::Destination(change) => {
+                self.last_reader = self.last_reader.max(change.reader);
+                self.readers.entry(change.reader).or_default().destination.clone_from(&change.destination);
+            }
+            Change::Progress(change) => {
+                let Some(reader) = self.readers.get_mut(&change.reader) else { return };
+                reader.progress = change.progress;
+                // If the last entries were corrupt, new ones must still be numbered above the cursor.
+                let cursor = change.progress.cursor;
+                if cursor.index > reader.tail.index {
+                    reader.tail = cursor;
+                    self.last_index = self.last_index.max(cursor.index);
+                }
+                self.release(change.reader);
+            }
+            Change::Removed(reader) => {
+                self.readers.remove(reader);
+                self.release(*reader);
+            }
+            Change::Metadata(change) if change.value.is_empty() => _ = self.metadata.remove(&change.key),
+            Change::Metadata(change) => _ = self.metadata.insert(change.key, change.value.clone()),
+            Change::Synced(_) => {}
+        }
+    }
+
+    fn add_entry(&mut self, entry: &Entry) {
+        self.last_index = entry.index;
+        let Some(segment) = self.segments.values_mut().next_back() else { return };
+        segment.last_stored_at = entry.stored_at;
+        for tag in &entry.tags {
+            let Some(reader) = self.readers.get_mut(&tag.reader) else { continue };
+            if reader.is_drained() {
+                // Spares the reader a scan of other readers' entries.
+                reader.progress.cursor.index = entry.index.saturating_sub(1);
+                reader.progress.oldest_stored_at = entry.stored_at;
+            }
+            reader.tail = tag.offset;
+            reader.progress.ordinal = reader.progress.ordinal.max(tag.offset.ordinal);
+            if let Some(origin) = &entry.origin {
+                reader.record_origin(origin, entry.index);
+            }
+            segment.ends.insert(tag.reader, tag.offset);
+        }
+    }
+
+    /// Removes a reader from the segments that its cursor has passed.
+    pub(super) fn release(&mut self, id: ReaderId) {
+        let cursor = self.readers.get(&id).map_or(u64::MAX, |reader| reader.progress.cursor.index);
+        for segment in self.segments.values_mut() {
+            match segment.ends.get(&id) {
+                Some(end) if end.index <= cursor => _ = segment.ends.remove(&id),
+                Some(_) => return,
+                None => {}
+            }
+        }
+    }
+
+    /// Returns the first segment with an entry for `reader` after index `after`, and its last such entry.
+    pub(super) fn next_segment(&self, reader: ReaderId, after: u64) -> Option<(u64, Offset)> {
+        let ends = self.segments.iter().filter_map(|(number, of)| Some((*number, *of.ends.get(&reader)?)));
+        ends.into_iter().find(|(_, end)| end.index > after)
+    }
+
+    /// Records that the entries of segment `from` have moved to the end of the segment before it.
+    pub(super) fn merge_into_previous(&mut self, from: u64) {
+        let Some((&into, _)) = self.segments.range(..from).next_back() else { return };
+        if let Some((from, into)) = self.segments.remove(&from).zip(self.segments.get_mut(&into)) {
+            into.ends.extend(from.ends);
+            into.last_stored_at = from.last_stored_at;
+        }
+    }
+
+    /// Returns the number of queued bytes in each segment. An entry counts once for each of its readers.
+    pub(super) fn queued_bytes_by_segment(&self) -> BTreeMap<u64, u64> {
+        let mut counted: BTreeMap<ReaderId, u64> =
+            self.readers.iter().map(|(id, reader)| (*id, reader.progress.cursor.bytes)).collect();
+        let mut queued = BTreeMap::new();
+        for (number, segment) in &self.segments {
+            let bytes = segment.ends.iter().map(|(reader, end)| {
+                end.bytes.saturating_sub(counted.insert(*reader, end.bytes).unwrap_or(end.bytes))
+            });
+            queued.insert(*number, bytes.sum());
+        }
+        queued
+    }
+}
+
+impl Reader {
+    /// Returns whether the queue is empty.
+    pub(crate) const fn is_drained(&self) -> bool {
+        self.progress.cursor.index >= self.tail.index
+    }
+
+    pub(crate) const fn is_expired(&self) -> bool {
+        self.progress.idle_secs >= self.destination.expiry_secs
+    }
+
+    pub(crate) const fn queued_messages(&self) -> u64 {
+        self.tail.messages.saturating_sub(self.progress.cursor.messages)
+    }
+
+    pub(crate) const fn queued_bytes(&self) -> u64 {
+        self.tail.bytes.saturating_sub(self.progress.cursor.bytes)
+    }
+
+    /// Returns whether the subscription can track the publisher with this id.
+    pub(crate) fn accepts_source(&self, node: &[u8]) -> bool {
+        self.sources.len() < SOURCES_MAX || self.sources.contains_key(&node_key(node))
+    }
+
+    /// Returns whether the entry at `origin` has already been received.
+    pub(crate) fn has_received(&self, origin: &Origin) -> bool {
+        self.sources.get(&node_key(&origin.node)).is_some_and(|source| {
+            source.runs.iter().rev().any(|run| run.id == origin.run && run.sequence >= origin.sequence)
+        })
+    }
+
+    /// Returns the ordinal of the last entry from the publisher with this id.
+    pub(super) fn last_ordinal_from(&self, node: &[u8]) -> u64 {
+        self.sources.get(&node_key(node)).map_or(0, |source| source.ordinal)
+    }
+
+    fn record_origin(&mut self, origin: &Origin, index: u64) {
+        let key = node_key(&origin.node);
+        if self.sources.len() >= VOLATILE_SOURCES_MAX && !self.sources.contains_key(&key) {
+            let volatile = self.sources.iter().filter(|(_, source)| source.is_volatile);
+            if let Some((&oldest, _)) = volatile.min_by_key(|(_, source)| source.index) {
+                self.sources.remove(&oldest);
+            }
+        }
+        let source = self.sources.entry(key).or_default();
+        source.runs.retain(|run| run.id != origin.run);
+        if source.runs.len() >= RUNS_MAX {
+            source.runs.remove(0);
+        }
+        source.runs.push(Run { id: origin.run, sequence: origin.sequence });
+        source.ordinal = origin.ordinal;
+        source.index = index;
+        source.is_volatile = origin.is_volatile;
+    }
+}

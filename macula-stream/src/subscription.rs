@@ -1,0 +1,260 @@
+//! [`DurableSubscription`], the consumer of a subscription's queue.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::fmt;
+use std::sync::Arc;
+
+use macula_proto::{Name, NodeId, Realm};
+use macula_pubsub::{DurableOptions, Message, Pattern, StoredMessage};
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use crate::DurableError;
+use crate::interest::check_subscriber;
+use crate::message::Content;
+use crate::service::Shared;
+use crate::store::{Entry, Offset, Position, ReaderId, Store};
+
+/// Number of bytes read from the queue at once.
+const READ_BYTES: usize = 256 * 1024;
+
+/// The consumer of a durable subscription.
+///
+/// Dropping it leaves the subscription in force, and its messages are stored for the next consumer.
+pub struct DurableSubscription {
+    shared: Arc<Shared>,
+    name: Name,
+    realm: Realm,
+    pattern: Pattern,
+    position: Position,
+    /// Entries that have been read but not delivered.
+    ready: VecDeque<Arc<Entry>>,
+    /// Ordinal of the last message that was delivered or reported as missing.
+    ordinal: u64,
+    acknowledgements: Arc<Acknowledgements>,
+}
+
+/// An item from a [`DurableSubscription`].
+#[derive(Clone, Debug)]
+pub enum Delivery {
+    /// A message, which is acknowledged when it is dropped or by [`Message::acknowledge`]. After
+    /// [`Message::decline`] or a panic, it is delivered again.
+    ///
+    /// Its [`sequence`](Message::sequence) counts the messages of this subscription from 1, including dropped
+    /// ones, and stays the same if the message is delivered again.
+    Message(Message),
+    /// Messages were dropped at this point.
+    Gap(Gap),
+}
+
+/// Messages that matched a subscription but will never be delivered, because a backlog was full, the
+/// subscription had expired on their publisher, or a disk lost them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Gap {
+    /// Number of missing messages.
+    pub messages: u64,
+}
+
+/// Moves the subscription's cursor as its messages are acknowledged, in any order.
+struct Acknowledgements {
+    store: Arc<Store>,
+    reader: ReaderId,
+    signal: Arc<Notify>,
+    window: Mutex<Window>,
+}
+
+struct Window {
+    /// The unacknowledged messages by index.
+    outstanding: BTreeMap<u64, Outstanding>,
+    /// Messages to deliver again, by index.
+    declined: BTreeMap<u64, Arc<Entry>>,
+    /// The last entry that was handed out or skipped.
+    last: Offset,
+    last_stored_at: u64,
+}
+
+struct Outstanding {
+    /// The entry before this one, up to which the cursor may move.
+    previous: Offset,
+    stored_at: u64,
+}
+
+impl DurableSubscription {
+    pub(crate) fn attach(
+        shared: Arc<Shared>,
+        reader: ReaderId,
+        realm: &Realm,
+        pattern: Pattern,
+        options: &DurableOptions,
+    ) -> Self {
+        let store = shared.store.clone();
+        let signal = Arc::default();
+        store.attach(reader, &signal);
+        let progress = store.ledger().reader(reader).map(|reader| reader.progress).unwrap_or_default();
+        let window = Window {
+            outstanding: BTreeMap::new(),
+            declined: BTreeMap::new(),
+            last: progress.cursor,
+            last_stored_at: progress.oldest_stored_at,
+        };
+        Self {
+            shared,
+            name: options.name.clone(),
+            realm: realm.clone(),
+            pattern,
+            position: Position::front(reader),
+            ready: VecDeque::new(),
+            ordinal: progress.cursor.ordinal,
+            acknowledgements: Arc::new(Acknowledgements {
+                store,
+                reader,
+                signal,
+                window: Mutex::new(window),
+            }),
+        }
+    }
+
+    /// Waits for the next message or gap. Cancel-safe.
+    ///
+    /// # Errors
+    /// Fails if the subscription was [deleted](DurableError::NotFound), was [taken over](DurableError::TakenOver)
+    /// or is now [forbidden](DurableError::Forbidden), if the disk cannot be read, or if the node has shut down.
+    pub async fn recv(&mut self) -> Result<Delivery, DurableError> {
+        loop {
+            self.check_attached()?;
+            if let Some(delivery) = self.next_ready() {
+                return Ok(delivery);
+            }
+            let entries = self.shared.store.read(&mut self.position, READ_BYTES).await?;
+            if entries.is_empty() {
+                self.acknowledgements.signal.notified().await;
+            }
+            self.ready.extend(entries);
+        }
+    }
+
+    /// Waits until the acknowledgements so far are on disk. Without this, they get there within a second, and
+    /// when the node shuts down.
+    ///
+    /// # Errors
+    /// [`DurableError::Storage`] or [`DurableError::Closed`].
+    pub async fn commit(&self) -> Result<(), DurableError> {
+        self.shared.store.sync().await
+    }
+
+    /// Returns the subscription's name.
+    pub const fn name(&self) -> &Name {
+        &self.name
+    }
+
+    /// Returns the subscription's realm.
+    pub const fn realm(&self) -> &Realm {
+        &self.realm
+    }
+
+    /// Returns the subscribed topic or pattern.
+    pub const fn pattern(&self) -> &Pattern {
+        &self.pattern
+    }
+
+    fn check_attached(&self) -> Result<(), DurableError> {
+        let Acknowledgements { store, reader, signal, .. } = &*self.acknowledgements;
+        if store.is_closed() {
+            return Err(DurableError::Closed);
+        }
+        if store.ledger().reader(*reader).is_none() {
+            return Err(DurableError::NotFound(self.name.to_string()));
+        }
+        if store.signal(*reader).is_none_or(|attached| !Arc::ptr_eq(&attached, signal)) {
+            return Err(DurableError::TakenOver(self.name.to_string()));
+        }
+        Ok(check_subscriber(&*self.shared.gate, self.shared.me, &self.realm, self.pattern.as_str())?)
+    }
+
+    fn next_ready(&mut self) -> Option<Delivery> {
+        let declined = self.acknowledgements.window.lock().declined.pop_first();
+        if let Some(message) = declined.and_then(|(_, entry)| self.message(entry)) {
+            return Some(Delivery::Message(message));
+        }
+        while let Some(entry) = self.ready.pop_front() {
+            let offset = entry.offset(self.acknowledgements.reader)?;
+            let missing = offset.ordinal.saturating_sub(self.ordinal + u64::from(entry.has_message()));
+            if missing > 0 {
+                // The gap is acknowledged with this entry, so it is reported again if the consumer crashes now.
+                self.ordinal += missing;
+                self.ready.push_front(entry);
+                return Some(Delivery::Gap(Gap { messages: missing }));
+            }
+            self.ordinal = offset.ordinal;
+            self.acknowledgements.hand_out(&entry, offset);
+            match self.message(entry) {
+                Some(message) => return Some(Delivery::Message(message)),
+                None => self.acknowledgements.acknowledge(offset.index),
+            }
+        }
+        None
+    }
+
+    /// Returns the entry's message, if it has one.
+    fn message(&self, entry: Arc<Entry>) -> Option<Message> {
+        let content = Content::decode(&entry.message)?;
+        let (publisher, epoch) = match &entry.origin {
+            Some(origin) => (NodeId::try_from(origin.node.as_ref()).ok()?, origin.run),
+            None => (self.shared.me, entry.run),
+        };
+        let stored = StoredMessage {
+            realm: self.realm.clone(),
+            topic: content.topic,
+            payload: content.payload,
+            publisher,
+            epoch,
+            sequence: entry.offset(self.acknowledgements.reader)?.ordinal,
+            pattern: self.pattern.clone(),
+            is_last_value: content.is_retained,
+            is_awaited: content.is_acknowledged,
+        };
+        let acknowledgements = self.acknowledgements.clone();
+        Some(stored.into_message(move |is_processed| match is_processed {
+            true => acknowledgements.acknowledge(entry.index),
+            false => acknowledgements.decline(entry),
+        }))
+    }
+}
+
+impl Acknowledgements {
+    fn hand_out(&self, entry: &Entry, offset: Offset) {
+        let mut window = self.window.lock();
+        let previous = std::mem::replace(&mut window.last, offset);
+        window.last_stored_at = entry.stored_at;
+        window.outstanding.insert(entry.index, Outstanding { previous, stored_at: entry.stored_at });
+    }
+
+    fn acknowledge(&self, index: u64) {
+        let mut window = self.window.lock();
+        window.outstanding.remove(&index);
+        let (cursor, next_stored_at) = match window.outstanding.values().next() {
+            Some(oldest) => (oldest.previous, oldest.stored_at),
+            None => (window.last, window.last_stored_at),
+        };
+        drop(window);
+        self.store.acknowledge(self.reader, cursor, next_stored_at);
+    }
+
+    fn decline(&self, entry: Arc<Entry>) {
+        self.window.lock().declined.insert(entry.index, entry);
+        self.signal.notify_one();
+    }
+}
+
+impl Drop for DurableSubscription {
+    fn drop(&mut self) {
+        self.shared.store.detach(self.acknowledgements.reader, &self.acknowledgements.signal);
+    }
+}
+
+impl fmt::Debug for DurableSubscription {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "DurableSubscription({} on {})", self.name, self.pattern)
+    }
+}

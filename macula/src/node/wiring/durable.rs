@@ -1,0 +1,70 @@
+//! Connects durable delivery to the configuration and to publishing.
+
+use macula_config::WhenFull;
+use macula_proto::{Name, Realm};
+use macula_pubsub::{Payload, PubSub, RetainError, STORED_PAYLOAD_BYTES_MAX};
+use macula_stream::{Durable, DurableConfig, Limits, Outgoing, Recorded, Storage};
+use macula_transport::AnyTransport;
+
+use crate::Error;
+use crate::config::Config;
+use crate::data_dir::DataDir;
+use crate::layers::AnyDirectory;
+
+/// Stores published messages for durable subscriptions. Cheap to clone.
+#[derive(Clone, Debug)]
+pub(crate) struct Recorder {
+    pub(crate) pubsub: PubSub<AnyTransport, AnyDirectory>,
+    pub(crate) durable: Durable<AnyTransport>,
+}
+
+/// The way in which a message is published.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Mode {
+    pub(crate) is_retained: bool,
+    pub(crate) is_acknowledged: bool,
+}
+
+pub(crate) fn config(config: &Config, data: Option<&DataDir>) -> DurableConfig {
+    let mut durable = DurableConfig::default();
+    durable.realms = config.node.realms.iter().cloned().collect();
+    durable.storage = data.map_or(Storage::Memory, |data| Storage::Directory(data.durable_dir()));
+    durable.limits = limits(config);
+    durable
+}
+
+pub(crate) fn limits(config: &Config) -> Limits {
+    let mut limits = Limits::default();
+    limits.bytes_max = config.durable.bytes_max;
+    limits.backlog_bytes_max = config.durable.backlog_bytes_max;
+    limits.expiry = config.durable.expiry;
+    limits.when_full = match config.durable.when_full {
+        WhenFull::DropOldest => macula_stream::WhenFull::DropOldest,
+        _ => macula_stream::WhenFull::Refuse,
+    };
+    limits
+}
+
+impl Recorder {
+    /// Stores a message for the durable subscriptions that match it, if this node may publish it.
+    pub(crate) fn record(
+        &self,
+        realm: &Realm,
+        topic: &Name,
+        payload: &Payload,
+        mode: Mode,
+    ) -> Result<Option<Recorded>, Error> {
+        if !self.durable.may_match(realm, topic.as_str()) {
+            return Ok(None);
+        }
+        let Mode { is_retained, is_acknowledged } = mode;
+        match self.pubsub.check_publish(realm, topic, payload) {
+            Err(error) if is_retained => return Err(RetainError::from(error).into()),
+            checked => checked?,
+        }
+        if is_retained && payload.bytes.len() > STORED_PAYLOAD_BYTES_MAX {
+            return Err(RetainError::TooLarge(payload.bytes.len()).into());
+        }
+        Ok(self.durable.record(Outgoing { realm, topic, payload, is_retained, is_acknowledged })?)
+    }
+}
