@@ -38,7 +38,7 @@ pub(crate) async fn receive(
     let draining = tx.draining();
     tokio::select! {
         biased;
-        has_room = has_room => _ = has_room??,
+        has_room = has_room => has_room?.map(drop)?,
         () = draining.cancelled() => return Ok(tx.finish()?),
         // The publisher sends nothing until it is invited, so this means that it has given up.
         _ = rx.recv() => return Ok(()),

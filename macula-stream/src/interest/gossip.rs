@@ -159,7 +159,7 @@ impl<T: Transport> Gossip<T> {
                     break;
                 }
                 failed => {
-                    tracing::debug!(peer = %id.short(), ?failed, "could not compare durable subscriptions")
+                    tracing::debug!(peer = %id.short(), ?failed, "could not compare durable subscriptions");
                 }
             }
             self.advance(FirstComparison::Running, FirstComparison::NoPeer);

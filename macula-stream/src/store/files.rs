@@ -23,7 +23,7 @@ pub(super) struct Files {
     /// Segments that have yet to be deleted.
     obsolete: BTreeSet<u64>,
     /// Number of compactions so far. A compaction invalidates all [`Bookmark`]s.
-    compactions: u64,
+    pub(super) compactions: u64,
 }
 
 /// The unsynced end of a segment. It is kept because the kernel may discard dirty pages if a sync fails.

@@ -1,1 +1,257 @@
-//! Tests of the log.
+//! Tests of the log on a simulated disk. They call the blocking functions, so they are deterministic.
+
+use bytes::Bytes;
+use macula_proto::NodeId;
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
+
+use super::*;
+use crate::WhenFull;
+
+const NOW: UnixMillis = UnixMillis(1);
+/// Far enough ahead to evict all entries from memory.
+const LATER: UnixMillis = UnixMillis(1_000_000);
+
+/// Limits that result in segments of 4 KiB.
+fn small() -> Limits {
+    Limits { backlog_bytes_max: 64 * 1024, ..Limits::default() }
+}
+
+fn open(disk: &MemoryDisk, limits: Limits) -> Store {
+    Store::open(Box::new(disk.clone()), limits, DurableMetrics::default()).unwrap()
+}
+
+fn add_reader(store: &Store) -> ReaderId {
+    let owner = Bytes::copy_from_slice(NodeId::from_bytes([7; 32]).as_bytes());
+    store.ledger().add_reader(Destination { owner, expiry_secs: 1, ..Destination::default() })
+}
+
+fn text(number: u64) -> String {
+    format!("message {number:0>92}")
+}
+
+fn publish(store: &Store, readers: &[ReaderId], number: u64) -> bool {
+    store.ledger().publish(readers, text(number).into(), NOW).is_some()
+}
+
+fn sync(store: &Store) -> io::Result<()> {
+    store.ledger().request_sync();
+    store.commit()
+}
+
+/// Reads a whole queue without acknowledging it.
+fn entries(store: &Store, reader: ReaderId) -> Vec<Arc<Entry>> {
+    let mut position = Position::front(reader);
+    let batches = std::iter::repeat_with(|| store.read_blocking(&mut position, 1_000).unwrap());
+    batches.take_while(|batch| !batch.is_empty()).flatten().collect()
+}
+
+fn number(entry: &Entry) -> Option<u64> {
+    str::from_utf8(&entry.message).unwrap().strip_prefix("message ").map(|number| number.parse().unwrap())
+}
+
+fn numbers(store: &Store, reader: ReaderId) -> Vec<u64> {
+    entries(store, reader).iter().filter_map(|entry| number(entry)).collect()
+}
+
+fn acknowledge_all(store: &Store, reader: ReaderId) {
+    let tail = store.ledger().reader(reader).unwrap().tail;
+    store.acknowledge(reader, tail, 0);
+}
+
+/// What a reader's queue must and may contain.
+#[derive(Default)]
+struct Model {
+    /// All messages that were queued for the reader.
+    queued: Vec<u64>,
+    acknowledged: usize,
+    /// The values of `queued.len()` and `acknowledged` at the last sync.
+    synced: (usize, usize),
+}
+
+#[tokio::test]
+async fn power_cuts_and_full_disks_lose_nothing_that_was_synced() {
+    let mut compactions = 0;
+    for seed in 0..40 {
+        let mut rng = StdRng::seed_from_u64(seed);
+        let mut disk = MemoryDisk::simulated();
+        let mut store = open(&disk, small());
+        let readers = [add_reader(&store), add_reader(&store), add_reader(&store)];
+        sync(&store).unwrap();
+        let mut models = readers.map(|_| Model::default());
+        for step in 0..1_500 {
+            match rng.random_range(0..100) {
+                0..60 => {
+                    // The last reader gets few messages and rarely acknowledges, so it pins segments.
+                    let wanted = [rng.random_ratio(3, 4), rng.random_ratio(1, 4), rng.random_ratio(1, 25)];
+                    let chosen: Vec<usize> = (0..3).filter(|at| wanted[*at]).collect();
+                    let ids: Vec<ReaderId> = chosen.iter().map(|at| readers[*at]).collect();
+                    if publish(&store, &ids, step) {
+                        chosen.iter().for_each(|at| models[*at].queued.push(step));
+                    }
+                }
+                60..70 => {
+                    let at = if rng.random_ratio(1, 60) { 2 } else { rng.random_range(0..2) };
+                    let queue = entries(&store, readers[at]);
+                    let count = rng.random_range(0..=queue.len());
+                    if let Some(last) = queue[..count].last() {
+                        store.acknowledge(readers[at], last.offset(readers[at]).unwrap(), 0);
+                        models[at].acknowledged += count;
+                    }
+                }
+                70..85 => _ = store.commit(),
+                85..92 if sync(&store).is_ok() => {
+                    models
+                        .iter_mut()
+                        .for_each(|model| model.synced = (model.queued.len(), model.acknowledged));
+                }
+                92..95 => store.ledger().buffer.evict(LATER.0),
+                95 => disk.set_capacity(Some(disk.used_bytes() + rng.random_range(0..500))),
+                96..99 => disk.set_capacity(None),
+                99 => {
+                    compactions += store.files.lock().compactions;
+                    disk = disk.after_power_cut(&mut rng);
+                    store = open(&disk, small());
+                    for (reader, model) in readers.iter().zip(&mut models) {
+                        let found = numbers(&store, *reader);
+                        let (stored, acknowledged) = model.synced;
+                        let start = match found.first() {
+                            Some(first) => model.queued.binary_search(first).unwrap(),
+                            None => model.acknowledged,
+                        };
+                        let end = start + found.len();
+                        assert!(start <= model.acknowledged && end >= stored, "seed {seed}: lost messages");
+                        assert!(start >= acknowledged, "seed {seed}: lost acknowledgements");
+                        assert_eq!(found, model.queued[start..end], "seed {seed}");
+                        *model = Model { synced: (found.len(), 0), queued: found, acknowledged: 0 };
+                    }
+                }
+                _ => {}
+            }
+        }
+        for (reader, model) in readers.iter().zip(&models) {
+            assert_eq!(numbers(&store, *reader), model.queued[model.acknowledged..], "seed {seed}");
+            let counted = store.ledger().reader(*reader).unwrap().queued_messages();
+            assert_eq!(counted as usize, model.queued.len() - model.acknowledged, "seed {seed}");
+        }
+    }
+    assert!(compactions > 40, "only {compactions} compactions took effect");
+}
+
+#[tokio::test]
+async fn an_absent_reader_does_not_pin_the_messages_of_others() {
+    let disk = MemoryDisk::simulated();
+    let store = open(&disk, small());
+    let (absent, present) = (add_reader(&store), add_reader(&store));
+    for number in 0..10_000 {
+        publish(&store, &[if number % 100 == 0 { absent } else { present }], number);
+        acknowledge_all(&store, present);
+        store.commit().unwrap();
+    }
+    sync(&store).unwrap();
+    // All messages together take 1.5 MB, and the absent reader's take 15 kB.
+    assert!(disk.used_bytes() < 50_000, "{disk:?}");
+    assert!(disk.list().unwrap().len() < 25);
+    assert_eq!(store.ledger().disk_bytes() / 10_000, disk.used_bytes() as u64 / 10_000);
+    assert_eq!(numbers(&open(&disk, small()), absent), (0..10_000).step_by(100).collect::<Vec<_>>());
+}
+
+#[tokio::test]
+async fn a_full_backlog_refuses_until_it_is_drained_and_then_reports_the_gap() {
+    let store = open(&MemoryDisk::simulated(), small());
+    let (full, other) = (add_reader(&store), add_reader(&store));
+    let stored = (0..1_000).filter(|number| publish(&store, &[full], *number)).count() as u64;
+    assert_eq!(stored, 400);
+    assert!(publish(&store, &[full, other], 1_000), "other readers still have room");
+    assert_eq!(store.ledger().reader(full).unwrap().progress.dropped, 601);
+    assert!(store.ledger().report_gaps(NOW).is_empty());
+
+    acknowledge_all(&store, full);
+    assert_eq!(store.ledger().report_gaps(NOW), [full]);
+    let gap = entries(&store, full).remove(0);
+    assert_eq!((gap.has_message(), gap.offset(full).unwrap().ordinal), (false, 1_001));
+    acknowledge_all(&store, full);
+    assert!(store.ledger().report_gaps(NOW).is_empty());
+}
+
+#[tokio::test]
+async fn a_full_log_still_serves_readers_that_keep_up() {
+    let store = open(&MemoryDisk::simulated(), Limits { bytes_max: 128 * 1024, ..Limits::default() });
+    let (absent, present) = (add_reader(&store), add_reader(&store));
+    assert!((0..2_000).any(|number| !publish(&store, &[absent], number)));
+    let ledger = store.ledger();
+    assert_eq!(ledger.refusal(ledger.reader(absent).unwrap()), Some(Refusal::Log));
+    assert_eq!(ledger.refusal(ledger.reader(present).unwrap()), None);
+}
+
+#[tokio::test]
+async fn dropping_the_oldest_keeps_the_newest_within_either_limit() {
+    for limits in [small(), Limits { bytes_max: 64 * 1024, ..Limits::default() }] {
+        let disk = MemoryDisk::simulated();
+        let store = open(&disk, Limits { when_full: WhenFull::DropOldest, ..limits });
+        let reader = add_reader(&store);
+        for number in 0..2_000 {
+            assert!(publish(&store, &[reader], number));
+            store.commit().unwrap();
+        }
+        let dropped = store.ledger().reader(reader).unwrap().progress.dropped;
+        assert_eq!(numbers(&store, reader), (dropped..2_000).collect::<Vec<_>>());
+        assert!((55_000..75_000).contains(&disk.used_bytes()), "{disk:?}");
+    }
+}
+
+#[tokio::test]
+async fn corruption_costs_only_the_damaged_message() {
+    // The first is in an old segment and the second in the last one. The third is the very last message.
+    for damaged in [3, 98, 99] {
+        let disk = MemoryDisk::simulated();
+        let store = Arc::new(open(&disk, small()));
+        let reader = add_reader(&store);
+        (0..100).for_each(|number| assert!(publish(&store, &[reader], number)));
+        store.ledger().set_idle(reader, IDLE_SAVE_SECS);
+        store.close().await;
+        assert!(disk.corrupt(text(damaged).as_bytes()));
+
+        let store = open(&disk, small());
+        store.ledger().set_idle(reader, 0);
+        assert!(publish(&store, &[reader], 100));
+        let ordinal = |entry: &Arc<Entry>| (number(entry).unwrap(), entry.offset(reader).unwrap().ordinal);
+        let found: Vec<(u64, u64)> = entries(&store, reader).iter().map(ordinal).collect();
+        let expected = (0..=100).filter(|number| *number != damaged).map(|number| (number, number + 1));
+        assert_eq!(found, expected.collect::<Vec<_>>(), "the ordinals must reveal the loss of {damaged}");
+    }
+}
+
+#[tokio::test]
+async fn a_deleted_segment_is_reported_as_a_gap() {
+    let disk = MemoryDisk::simulated();
+    let store = open(&disk, small());
+    let reader = add_reader(&store);
+    (0..100).for_each(|number| assert!(publish(&store, &[reader], number)));
+    sync(&store).unwrap();
+    disk.remove(&disk.list().unwrap()[0].0).unwrap();
+
+    let queue = entries(&open(&disk, small()), reader);
+    assert!(!queue[0].has_message());
+    let lost = queue[0].offset(reader).unwrap().ordinal;
+    assert_eq!(queue.iter().filter_map(|entry| number(entry)).collect::<Vec<_>>(), Vec::from_iter(lost..100));
+}
+
+#[tokio::test]
+async fn a_directory_is_created_on_first_use_and_reopens() {
+    let parent = tempfile::tempdir().unwrap();
+    let path = parent.path().join("durable");
+    let open = || Store::open(Box::new(Directory(path.clone())), small(), DurableMetrics::default()).unwrap();
+    Arc::new(open()).close().await;
+    assert!(!path.exists());
+
+    let store = open();
+    let reader = add_reader(&store);
+    (0..100).for_each(|number| assert!(publish(&store, &[reader], number)));
+    sync(&store).unwrap();
+    assert_eq!(numbers(&open(), reader), Vec::from_iter(0..100));
+
+    std::fs::remove_dir_all(&path).unwrap();
+    assert!(publish(&store, &[reader], 100));
+    assert!(sync(&store).is_err(), "a write to a deleted file must not count as stored");
+}

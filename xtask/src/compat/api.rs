@@ -28,8 +28,8 @@ const LIBRARIES: [&str; 9] = [
 const GATEWAY_LIBRARIES: [&str; 2] = ["macula-http", "macula-gateway"];
 
 /// The libraries that were split from the facade after the last release.
-const UNRELEASED_LIBRARIES: [&str; 4] =
-    ["macula-trust", "macula-discovery", "macula-config", "macula-diagnostics"];
+const UNRELEASED_LIBRARIES: [&str; 5] =
+    ["macula-stream", "macula-trust", "macula-discovery", "macula-config", "macula-diagnostics"];
 
 /// The rustdoc flags that `cargo semver-checks` needs. They require `RUSTC_BOOTSTRAP` on a stable toolchain.
 const RUSTDOC_FLAGS: &str = "-Zunstable-options --document-private-items --document-hidden-items --output-format=json --cap-lints=allow";

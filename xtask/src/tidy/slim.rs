@@ -7,7 +7,7 @@ use super::Finding;
 use crate::command::{cargo, output};
 
 /// Maximum size of the dependency tree, including the application itself.
-const CRATES_MAX: usize = 127;
+const CRATES_MAX: usize = 132;
 
 /// Returns the output of `cargo tree` for `macula` without default features.
 pub(crate) fn tree(root: &Path) -> Result<String, String> {

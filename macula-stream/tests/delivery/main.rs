@@ -1,0 +1,8 @@
+//! Tests of whole services on the in-memory network, with simulated disks and paused time.
+
+#![allow(clippy::unwrap_used, reason = "test support code also fails by panicking")]
+
+mod faults;
+mod limits;
+mod mesh;
+mod subscriptions;
