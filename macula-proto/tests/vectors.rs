@@ -19,6 +19,8 @@ use macula_proto::{
 };
 use prost::Message;
 
+#[path = "vectors/durable.rs"]
+mod durable;
 #[path = "vectors/group.rs"]
 mod group;
 #[path = "vectors/keys.rs"]

@@ -50,6 +50,7 @@ pages! {
     discovery: "docs/DISCOVERY.md";
     mesh: "docs/MESH.md";
     pubsub: "docs/PUBSUB.md";
+    delivery: "docs/DELIVERY.md";
     calls: "docs/CALLS.md";
     gateway: "docs/GATEWAY.md";
     links: "docs/LINKS.md";
