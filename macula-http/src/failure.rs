@@ -12,6 +12,7 @@ use macula::coordination::{CoordinationError, FOUNDING_ADVICE, Refusal};
 use macula::directory::DirectoryError;
 use macula::error::{JoinError, TransportError};
 use macula::mesh::{MeshError, Refused, Ticket};
+use macula::pubsub::durable::DurableError;
 use macula::pubsub::{PublishError, RetainError, SubscribeError};
 use macula::rpc::{CallError, RegisterError};
 use macula::state::{EditError, StateError};
@@ -207,6 +208,7 @@ impl From<Error> for Failure {
             Error::Publish(error) => publish(error),
             Error::Retain(error) => retain(error),
             Error::Subscribe(error) => subscribe(error),
+            Error::Durable(error) => durable(error),
             Error::Register(error) => register(error),
             Error::Call(error) => call(error),
             Error::Directory(error) => directory(error),
@@ -235,6 +237,12 @@ impl From<Error> for Failure {
 impl From<CallError> for Failure {
     fn from(error: CallError) -> Self {
         Error::Call(error).into()
+    }
+}
+
+impl From<DurableError> for Failure {
+    fn from(error: DurableError) -> Self {
+        Error::Durable(error).into()
     }
 }
 
@@ -450,6 +458,28 @@ fn subscribe(error: &SubscribeError) -> CodeAndHint {
         SubscribeError::Directory(error) => directory(error),
         SubscribeError::Full(_) | SubscribeError::Groups | SubscribeError::GroupsAnnounced(_) => {
             (ErrorCode::Overloaded, None)
+        }
+        _ => (ErrorCode::Internal, None),
+    }
+}
+
+fn durable(error: &DurableError) -> CodeAndHint {
+    use DurableError as E;
+    const LIST_HINT: &str =
+        "`macula_ctl durable list --all` shows the durable subscriptions and their backlogs";
+    match error {
+        E::NotInRealm(_) => (ErrorCode::Invalid, Some("`macula_ctl status` lists the node's realms")),
+        E::Forbidden(_) => (ErrorCode::Forbidden, None),
+        E::Group => (ErrorCode::Invalid, None),
+        E::NoDataDirectory => (ErrorCode::Invalid, Some("start the node with `--data-dir DIR`")),
+        E::NotFound(_) => (ErrorCode::NotFound, Some(LIST_HINT)),
+        E::TakenOver(_) => (ErrorCode::Conflict, Some("give each consumer a subscription with its own name")),
+        E::Storage(_) => {
+            (ErrorCode::Overloaded, Some("free some space on the node's disk or repair it, then try again"))
+        }
+        E::Closed => (ErrorCode::Closed, None),
+        E::BacklogFull { .. } | E::OutboxFull | E::TooManySubscriptions => {
+            (ErrorCode::Overloaded, Some(LIST_HINT))
         }
         _ => (ErrorCode::Internal, None),
     }

@@ -8,14 +8,15 @@
 //! 4. The [`router`] passes the request to the handler of a [`Route`], which takes [`input`] types and
 //!    returns an [`answer`] type or a [`Failure`]. The [`openapi`] document is generated from these types.
 //!
-//! [`state`] and [`messaging`] hold the handler logic that both APIs use. This crate must not define routes
-//! or access rules, which belong to the APIs.
+//! [`state`], [`messaging`] and [`durable`] hold the handler logic that both APIs use. This crate must not
+//! define routes or access rules, which belong to the APIs.
 
 pub mod answer;
 mod client_user;
 mod connection;
 mod connection_limits;
 mod deprecated;
+pub mod durable;
 mod exact_numbers;
 pub mod failure;
 pub mod headers;
