@@ -21,6 +21,7 @@ mod calls;
 mod clients;
 mod deprecated;
 mod discovery;
+mod durable;
 mod events;
 mod groups;
 mod health;
@@ -43,6 +44,9 @@ pub use clients::{
 };
 pub use deprecated::*;
 pub use discovery::{Check, CheckResult, Seed};
+pub use durable::{
+    Backlog, BacklogDiscarded, BacklogState, DurableBatch, DurableDeleted, DurablePull, Outbox,
+};
 pub use events::{EventLevel, NodeEvent};
 pub use groups::{
     Abandoned, Append, AppendFenced, Appended, Election, ElectionEvent, ElectionView, Foreign, Group,
@@ -51,6 +55,7 @@ pub use groups::{
 };
 pub use health::{Health, HealthCheck, HealthCheckStatus, HealthStatus, Liveness, Readiness};
 pub use live::*;
+pub use macula_http::durable::Pull;
 pub use macula_http::{Encoding, ErrorBody, ErrorCode, ErrorInfo, JSON, Payload, PayloadError};
 pub use mesh::*;
 pub use network::{Network, NodePath, StatusWithNetwork, TraceWithPaths, WithPath};

@@ -36,6 +36,7 @@ mod authz;
 mod caller;
 mod calls;
 mod clients;
+mod durable;
 mod events;
 mod groups;
 mod health;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use macula::authorization::Right;
-use macula::pubsub::SubscribeOptions;
+use macula::pubsub::{MissReason, Missed, SubscribeOptions};
 use macula::{Error, Message, Publish, Subscription};
 use macula_http::RequiredRight;
 use macula_http::messaging::{check_lifetime, text_headers};
@@ -119,15 +119,17 @@ pub(crate) async fn publish_acknowledged(
 ) -> Document<api::Acknowledged> {
     let within = Duration::from_millis(within_ms);
     let acknowledged = request.node.publish_acknowledged(message(&request, &asked)?, within).await?;
-    let missed = |missed: &macula::pubsub::Missed| api::Missed {
-        node: missed.node.to_string(),
-        reason: missed.reason.to_string(),
-    };
+    let is_queued = |missed: &Missed| missed.reason == MissReason::InOutbox;
+    let queued = acknowledged.missed.iter().filter(|missed| is_queued(missed));
+    let failed = acknowledged.missed.iter().filter(|missed| !is_queued(missed));
+    let missed =
+        |missed: &Missed| api::Missed { node: missed.node.to_string(), reason: missed.reason.to_string() };
     let groups = acknowledged.groups.iter().map(|(group, node)| (group.to_string(), node.to_string()));
     json(api::Acknowledged {
         complete: acknowledged.is_complete(),
         taken: texts(&acknowledged.taken),
-        missed: acknowledged.missed.iter().map(missed).collect(),
+        queued: queued.map(|queued| queued.node.to_string()).collect(),
+        missed: failed.map(missed).collect(),
         groups: groups.collect(),
         unserved: texts(&acknowledged.unserved),
         unnamed: acknowledged.unnamed,
@@ -273,7 +275,7 @@ impl Drop for PendingMessage {
     }
 }
 
-fn to_api(message: &Message) -> api::Message {
+pub(crate) fn to_api(message: &Message) -> api::Message {
     api::Message {
         topic: message.topic.to_string(),
         realm: message.realm.to_string(),

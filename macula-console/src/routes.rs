@@ -27,7 +27,8 @@ use crate::live::{self, Sources};
 use crate::request::Request;
 use crate::serve::{self, Server};
 use crate::{
-    authz, clients, events, groups, health, members, mesh, messages, node, openapi, state, survey, web,
+    authz, clients, durable, events, groups, health, members, mesh, messages, node, openapi, state, survey,
+    web,
 };
 
 /// Maximum request size. JSON escaping can inflate a 1 MiB payload up to sixfold.
@@ -83,6 +84,7 @@ pub(crate) fn sections() -> Vec<Section> {
         Section { name: "members", routes: members_routes() },
         Section { name: "directory", routes: directory_routes() },
         Section { name: "messages", routes: messages_routes() },
+        Section { name: "durable", routes: durable_routes() },
         Section { name: "calls", routes: calls_routes() },
         Section { name: "coordination", routes: coordination_routes() },
         Section { name: "state", routes: state_routes() },
@@ -184,6 +186,31 @@ fn messages_routes() -> Vec<Route> {
             VIEWER,
             crate::trace::publish,
             "Publishes a message and traces its delivery. Viewers may only do a dry run.",
+        ),
+    ]
+}
+
+fn durable_routes() -> Vec<Route> {
+    vec![
+        get("/v1/durable", VIEWER, durable::list, "Lists durable subscriptions and their backlogs."),
+        post(
+            "/v1/durable/{name}/messages",
+            OPERATOR,
+            durable::pull,
+            "Acknowledges messages of a durable subscription and returns the next ones.",
+        ),
+        delete(
+            "/v1/durable/{name}",
+            OPERATOR,
+            durable::delete,
+            "Deletes a durable subscription and its backlogs.",
+        ),
+        get("/v1/outbox", VIEWER, durable::outbox, "Lists the backlogs for other nodes."),
+        delete(
+            "/v1/outbox",
+            OPERATOR,
+            durable::discard,
+            "Drops the backlog for a subscription of another node.",
         ),
     ]
 }

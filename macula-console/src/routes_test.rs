@@ -53,7 +53,12 @@ async fn every_route_refuses_what_it_does_not_describe() {
     let description: Value = serde_json::from_slice(&description).unwrap();
     for route in sections().iter().flat_map(|section| &section.routes) {
         let operation = &description["paths"][route.path][route.method.as_str().to_ascii_lowercase()];
-        let path = route.path.replace("{key}", "node.name").replace("{id}", "1").replace("{call}", "1");
+        let path = route
+            .path
+            .replace("{key}", "node.name")
+            .replace("{id}", "1")
+            .replace("{call}", "1")
+            .replace("{name}", "a");
         let line = format!("{} {path}", route.method);
         api.refuses(&format!("{line}?surplus=1"), "", "no parameter `surplus`").await;
         for parameter in operation["parameters"].as_array().unwrap() {

@@ -29,6 +29,9 @@ const WAIT_MAX: Duration = Duration::from_secs(60);
 /// Timeout for reading a message that is already queued.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// Maximum time that a new subscription waits for the node to join the mesh.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// A request for the next messages of a durable subscription, which is created if necessary.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Pull {
@@ -75,9 +78,13 @@ pub async fn pull(node: &Node, realm: Realm, name: &str, asked: &Pull) -> Result
     let options = asked.options(name)?;
     let after = asked.after.unwrap_or(0);
     let queued = queued_messages(node, &realm, name);
-    // A new subscription would count from 1 again, so `after` would acknowledge unseen messages.
-    if queued.is_none() && after > 0 {
-        return Err(DurableError::NotFound(name.to_owned()).into());
+    if queued.is_none() {
+        // A new subscription would count from 1 again, so `after` would acknowledge unseen messages.
+        if after > 0 {
+            return Err(DurableError::NotFound(name.to_owned()).into());
+        }
+        // Publishers store messages only once they know the subscription. If joining fails, subscribe anyway.
+        let _ = timeout(JOIN_TIMEOUT, node.arrived()).await;
     }
     let subscription = node.subscribe_durable(realm, &asked.pattern, options).await?;
     let mut consumer = Consumer { subscription, queued: queued.unwrap_or(0), batch: Batch::default() };

@@ -72,11 +72,14 @@ pub struct PublishAcknowledged {
 /// Response to `POST /v1/publish-acknowledged`: the delivery result per subscriber.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Acknowledged {
-    /// Whether every subscriber accepted the message.
+    /// Whether every subscriber accepted the message, or will get it from the outbox.
     pub complete: bool,
     /// Nodes on which every matching subscription accepted the message.
     pub taken: Vec<String>,
-    /// Nodes that did not acknowledge the message.
+    /// Nodes for whose durable subscriptions the message is on disk in this node's outbox.
+    #[serde(default)]
+    pub queued: Vec<String>,
+    /// Nodes that did not acknowledge the message, other than those in `queued`.
     pub missed: Vec<Missed>,
     /// Queue groups in which a member accepted the message, with that member's node.
     pub groups: BTreeMap<String, String>,
@@ -241,7 +244,8 @@ pub struct Message {
     pub realm: String,
     /// The publisher's node id.
     pub publisher: String,
-    /// Sequence number per publisher and topic.
+    /// Sequence number per publisher and topic. For a durable subscription, it counts the subscription's
+    /// messages from 1.
     pub sequence: u64,
     /// Whether this is a retained value from before the subscription started.
     #[serde(skip_serializing_if = "std::ops::Not::not", default)]
