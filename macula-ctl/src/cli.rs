@@ -7,6 +7,7 @@ mod clients;
 mod discovery;
 #[cfg(test)]
 mod docs_test;
+mod durable;
 mod groups;
 mod health;
 mod help;
@@ -32,6 +33,7 @@ use clap::{ArgGroup, Args, FromArgMatches, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
 pub(crate) use clients::{Clients, ClientsCommand, UserCommand};
 pub(crate) use discovery::{Check, Join, SeedsCommand};
+pub(crate) use durable::{DurableCommand, OutboxArgs, OutboxCommand};
 pub(crate) use groups::{ElectionCommand, LockCommand, LockRun, LogCommand, MemberArgs, Named, RaftCommand};
 pub(crate) use health::{Health, Metrics};
 use help::no_node;
@@ -216,6 +218,11 @@ pub(crate) enum Command {
     Publish(Publish),
     /// Show the retained values of matching topics, or clear one
     Retained(Retained),
+    /// List or delete durable subscriptions
+    #[command(subcommand)]
+    Durable(DurableCommand),
+    /// Show the messages stored for other nodes, or discard them
+    Outbox(OutboxArgs),
     /// Call a procedure and print its result
     Call(Call),
     /// Provide a procedure by running a program for each call
@@ -347,6 +354,17 @@ pub(crate) struct Subscribe {
     /// First print the values that were published with `--retain`
     #[arg(long)]
     pub(crate) retained: bool,
+    /// Use the durable subscription with this name, which stores messages while this command is not running
+    ///
+    /// The subscription is created if necessary. A message is acknowledged once it has been written to stdout,
+    /// and the next run resumes after it. `durable delete` ends the subscription.
+    #[arg(long, value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    #[arg(conflicts_with_all = ["group", "retained", "lag", "queue"])]
+    pub(crate) durable: Option<String>,
+    /// Time after which the unused durable subscription expires, e.g. 7d [default: the node's `durable.expiry`]
+    #[arg(long, value_parser = lifetime, value_name = "TIME", requires = "durable")]
+    #[arg(conflicts_with_all = ["group", "retained", "lag", "queue"])]
+    pub(crate) expiry: Option<Duration>,
     #[command(flatten)]
     pub(crate) scope: RealmArg,
     /// Exit after receiving N messages
@@ -372,8 +390,8 @@ pub(crate) struct Publish {
     /// Maximum time to wait for space in full queues, e.g. 500ms [default: drop the message]
     #[arg(long, value_parser = duration, value_name = "TIME")]
     pub(crate) wait: Option<Duration>,
-    /// Wait until all subscribers acknowledge the message. Exits with 10 on timeout, and with 0 if there are
-    /// no subscribers
+    /// Wait until all subscribers acknowledge the message, or it is in the outbox for durable ones. Exits with
+    /// 10 on timeout, and with 0 if there are no subscribers
     #[arg(long)]
     pub(crate) ack: bool,
     /// Retain the message as the topic's last value, for later `subscribe --retained`

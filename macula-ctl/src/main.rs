@@ -30,8 +30,8 @@ use macula_console::api;
 use crate::cli::{Cli, Command, ConfigCommand, LogArgs};
 use crate::commands::access;
 use crate::commands::{
-    authz, bench, calls, check, clients, dev, generate, groups, health, inspect, logs, manage, members, mesh,
-    messages, remote, retained, serve, start, state, stop, survey, validate,
+    authz, bench, calls, check, clients, dev, durable, generate, groups, health, inspect, logs, manage,
+    members, mesh, messages, remote, retained, serve, start, state, stop, survey, validate,
 };
 use crate::error::CliError;
 
@@ -108,9 +108,14 @@ async fn run(cli: Cli) -> Result<(), CliError> {
         Command::Cert(command) => mesh::cert(&node().await?, command).await,
         Command::Join(args) => manage::join(&node().await?, &args.addr).await,
         Command::Leave => manage::leave(&node().await?).await,
-        Command::Subscribe(args) => messages::subscribe(&node().await?, &args).await,
+        Command::Subscribe(args) => match &args.durable {
+            Some(name) => durable::subscribe(&node().await?, &args, name).await,
+            None => messages::subscribe(&node().await?, &args).await,
+        },
         Command::Publish(args) => messages::publish(&node().await?, &args).await,
         Command::Retained(args) => retained::retained(&node().await?, &args).await,
+        Command::Durable(command) => durable::durable(&node().await?, command).await,
+        Command::Outbox(args) => durable::outbox(&node().await?, args).await,
         Command::Call(args) => calls::call(&node().await?, &args).await,
         Command::Serve(args) => serve::serve(&node().await?, args).await,
         Command::Bench(command) => bench::bench(command, global).await,

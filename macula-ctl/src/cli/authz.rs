@@ -25,7 +25,7 @@ pub(crate) enum AuthzCommand {
 pub(crate) struct Explain {
     /// Principal: a node (id, unique id prefix or name), user:NAME or role:NAME
     pub(crate) who: String,
-    /// Requested right: publish, subscribe, call, register, elect, lock, log, state or admin
+    /// Requested right: publish, subscribe, durable, call, register, elect, lock, log, state or admin
     #[arg(value_name = "RIGHT")]
     pub(crate) right: String,
     /// Name or pattern that the right applies to; for `admin`, viewer or operator

@@ -12,7 +12,10 @@ const GROUPS: [(&str, &[&str]); 9] = [
         "Everyday commands",
         &["start", "dev", "stop", "status", "members", "console", "publish", "subscribe", "call", "serve"],
     ),
-    ("Topics and procedures", &["retained", "subscriptions", "registrations", "providers", "survey"]),
+    (
+        "Topics and procedures",
+        &["retained", "durable", "outbox", "subscriptions", "registrations", "providers", "survey"],
+    ),
     ("Shared state and coordination", &["state", "lock", "election", "log", "raft"]),
     ("Nodes and membership", &["nodes", "join", "leave", "seeds", "tags", "config"]),
     ("Security", &["mesh", "invite", "cert", "authz", "token"]),

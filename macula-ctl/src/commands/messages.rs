@@ -13,6 +13,7 @@ use macula_console::api::{
 };
 
 use super::lines::{is_text_char, other_text};
+use super::names;
 use crate::cli::{self, Named, RealmArg};
 use crate::client::Client;
 use crate::error::{CliError, Kind};
@@ -91,13 +92,20 @@ async fn publish_acknowledged(client: &Client, message: Publish, within: Duratio
     let body = PublishAcknowledged { message, within_ms: millis(within) };
     let acknowledged: Acknowledged = client.send(Method::POST, "/v1/publish-acknowledged", &body).await?;
     let is_taken = !(acknowledged.taken.is_empty() && acknowledged.groups.is_empty());
-    let taken = if acknowledged.complete && !is_taken {
-        format!("nobody: {}", no_recipient_reason(client).await)
-    } else {
+    let is_queued = !acknowledged.queued.is_empty();
+    let mut report = Vec::new();
+    if acknowledged.complete && !is_taken && !is_queued {
+        report.push(format!("taken by nobody: {}", no_recipient_reason(client).await));
+    } else if is_taken || !is_queued {
         let nodes = count(acknowledged.taken.len(), "node");
-        format!("{nodes} and {}", count(acknowledged.groups.len(), "queue group"))
-    };
-    output::done(&acknowledged, &format!("taken by {taken}"))?;
+        report.push(format!("taken by {nodes} and {}", count(acknowledged.groups.len(), "queue group")));
+    }
+    if is_queued {
+        names::refresh(client).await;
+        let nodes: Vec<String> = acknowledged.queued.iter().map(|id| names::name_or_prefix(id)).collect();
+        report.push(format!("stored in the outbox for {}", nodes.join(", ")));
+    }
+    output::done(&acknowledged, &report.join("\n"))?;
     if acknowledged.complete {
         return Ok(());
     }
@@ -178,7 +186,7 @@ pub(crate) async fn subscribe(client: &Client, args: &cli::Subscribe) -> Result<
 const INTERNAL_HEADERS: [&str; 2] = [macula::pubsub::MESSAGE_ID, "macula-link"];
 
 /// Formats a message as its topic, headers (if any) and payload.
-fn line(message: &Message) -> String {
+pub(super) fn line(message: &Message) -> String {
     let text = in_a_line(&message.payload);
     let shown = message.headers.iter().filter(|(name, _)| !INTERNAL_HEADERS.contains(&name.as_str()));
     let header = |(name, value): (&String, &String)| format!("{name}={value}");

@@ -9,6 +9,7 @@ pub(crate) mod calls;
 pub(crate) mod check;
 pub(crate) mod clients;
 pub(crate) mod dev;
+pub(crate) mod durable;
 pub(crate) mod events;
 pub(crate) mod generate;
 pub(crate) mod groups;

@@ -22,6 +22,7 @@ mod directory;
 mod discovery;
 mod docs;
 mod documents;
+mod durable;
 mod events;
 mod exactly_once;
 mod fanout;

@@ -1,0 +1,207 @@
+//! `subscribe --durable`, `durable` and `outbox`.
+
+use std::collections::BTreeSet;
+use std::future::ready;
+use std::pin::pin;
+use std::time::Duration;
+
+use hyper::Method;
+use macula_console::api::{
+    Backlog, BacklogDiscarded, BacklogState, DurableBatch, DurableDeleted, DurablePull, Outbox, Pull,
+};
+use serde::Serialize;
+use serde_json::{Value, json};
+
+use super::messages::{line, millis, query};
+use super::{ids, names};
+use crate::cli::{self, DurableCommand, Format, OutboxArgs, OutboxCommand};
+use crate::client::Client;
+use crate::error::{CliError, Kind};
+use crate::output::{self, Cell, Row, count, size, span};
+use crate::signals;
+
+/// Maximum number of messages per request, and therefore of messages that repeat if the command is killed.
+const BATCH_MESSAGES: u64 = 256;
+
+/// Time that one request waits for a new message.
+const POLL_WAIT: Duration = Duration::from_secs(30);
+
+/// Prints the messages of the durable subscription `name`, and acknowledges each batch once it is flushed.
+pub(crate) async fn subscribe(client: &Client, args: &cli::Subscribe, name: &str) -> Result<(), CliError> {
+    let consumer = Consumer { client, args, path: format!("/v1/durable/{}/messages", query(name)) };
+    let mut stop_or_stdout_closed = pin!(signals::stop_or_stdout_closed());
+    consumer.pull(None, 0, Duration::ZERO).await?;
+    output::say(&format!("subscribed to {} as `{name}`; press Ctrl-C to stop", args.pattern));
+
+    let mut left = args.count;
+    // The last message that was printed but not yet acknowledged.
+    let mut printed: Option<u64> = None;
+    while left != Some(0) {
+        let max = left.unwrap_or(BATCH_MESSAGES).min(BATCH_MESSAGES);
+        let batch = match printed {
+            // A request that acknowledges must not be interrupted, so it does not wait for new messages.
+            Some(_) => consumer.pull(printed, max, Duration::ZERO).await?,
+            None => tokio::select! {
+                batch = consumer.pull(None, max, POLL_WAIT) => batch?,
+                outcome = &mut stop_or_stdout_closed => return outcome,
+            },
+        };
+        print_batch(&batch)?;
+        printed = batch.messages.last().map(|message| message.sequence);
+        left = left.map(|left| left.saturating_sub(batch.messages.len() as u64));
+        tokio::select! {
+            biased;
+            outcome = &mut stop_or_stdout_closed => {
+                outcome?;
+                break;
+            }
+            () = ready(()) => {}
+        }
+    }
+    if printed.is_some() {
+        consumer.pull(printed, 0, Duration::ZERO).await?;
+    }
+    Ok(())
+}
+
+/// The requests of one `subscribe --durable` command.
+struct Consumer<'a> {
+    client: &'a Client,
+    args: &'a cli::Subscribe,
+    path: String,
+}
+
+impl Consumer<'_> {
+    /// Acknowledges the messages up to `after`, and fetches up to `max` more.
+    async fn pull(&self, after: Option<u64>, max: u64, wait: Duration) -> Result<DurableBatch, CliError> {
+        let pull = Pull {
+            pattern: self.args.pattern.clone(),
+            filter: self.args.filter.clone(),
+            expiry_ms: self.args.expiry.map(millis),
+            after,
+            max: usize::try_from(max).ok(),
+            wait_ms: Some(millis(wait)),
+        };
+        let body = DurablePull { realm: self.args.scope.realm.clone(), pull };
+        match self.client.send(Method::POST, &self.path, &body).await {
+            // Exit like a plain `subscribe` whose node stops.
+            Err(CliError::Local { kind: Kind::NodeLost, .. }) => Err(CliError::stopped()),
+            batch => batch,
+        }
+    }
+}
+
+fn print_batch(batch: &DurableBatch) -> Result<(), CliError> {
+    if batch.gap > 0 {
+        output::say(&format!("gap: {} dropped before delivery", count(batch.gap, "message")));
+        if !output::is_human_readable() {
+            output::line(&json!({ "gap": batch.gap }))?;
+        }
+    }
+    batch.messages.iter().try_for_each(|message| output::next(message, || line(message)))
+}
+
+pub(crate) async fn durable(client: &Client, command: DurableCommand) -> Result<(), CliError> {
+    match command {
+        DurableCommand::List { all } => {
+            let backlogs: Vec<Backlog> = client.get(&format!("/v1/durable?all={all}")).await?;
+            output::rows(&backlogs)
+        }
+        DurableCommand::Delete { name, scope } => {
+            let realm = scope.realm.map(|realm| format!("?realm={}", query(&realm))).unwrap_or_default();
+            let path = format!("/v1/durable/{}{realm}", query(&name));
+            let deleted: DurableDeleted = client.send(Method::DELETE, &path, &Value::Null).await?;
+            output::done(&deleted, &format!("durable subscription {name} deleted"))
+        }
+    }
+}
+
+pub(crate) async fn outbox(client: &Client, args: OutboxArgs) -> Result<(), CliError> {
+    let outbox: Outbox = client.get("/v1/outbox").await?;
+    let Some(OutboxCommand::Discard { owner, name, scope }) = args.command else {
+        return print_outbox(&outbox);
+    };
+    let owner = resolve_owner(client, &outbox, &owner).await?;
+    let path = format!("/v1/outbox?node={owner}&name={}{}", query(&name), scope.query());
+    let discarded: BacklogDiscarded = client.send(Method::DELETE, &path, &Value::Null).await?;
+    output::done(&discarded, &format!("{} discarded", count(discarded.messages, "message")))
+}
+
+fn print_outbox(outbox: &Outbox) -> Result<(), CliError> {
+    match output::format() {
+        Format::Json => output::one(outbox, String::new)?,
+        Format::Table | Format::Ndjson => {
+            output::rows(&outbox.backlogs.iter().map(OutboxRow).collect::<Vec<_>>())?;
+        }
+    }
+    if !outbox.persistent {
+        output::say("note: this node has no data directory, so its outbox is lost when it stops");
+    }
+    if let Some(error) = &outbox.disk_error {
+        output::say(&format!("warning: the outbox cannot store messages: {error}"));
+    }
+    Ok(())
+}
+
+/// Resolves `text` to a node id. The outbox is searched first, because it outlives a node's membership.
+async fn resolve_owner(client: &Client, outbox: &Outbox, text: &str) -> Result<String, CliError> {
+    let is_meant = |backlog: &&Backlog| {
+        backlog.node_name.as_deref() == Some(text) || (!text.is_empty() && backlog.node.starts_with(text))
+    };
+    let owners: BTreeSet<&str> =
+        outbox.backlogs.iter().filter(is_meant).map(|backlog| backlog.node.as_str()).collect();
+    match owners.first() {
+        Some(owner) if owners.len() == 1 => Ok((*owner).to_owned()),
+        _ => ids::resolve(client, text).await,
+    }
+}
+
+/// A backlog as a row of `outbox`, which omits the subscription's definition.
+#[derive(Serialize)]
+#[serde(transparent)]
+struct OutboxRow<'a>(&'a Backlog);
+
+impl Row for OutboxRow<'_> {
+    fn cells(&self) -> Vec<Cell> {
+        let mut cells = identity_cells(self.0);
+        cells.extend(queue_cells(self.0));
+        cells
+    }
+}
+
+impl Row for Backlog {
+    fn cells(&self) -> Vec<Cell> {
+        let mut cells = identity_cells(self);
+        cells.push(("pattern", self.patterns.join(" ")));
+        cells.push(("filter", self.filter.clone().unwrap_or_else(|| "-".into())));
+        cells.push(("expiry", span(self.expiry_s)));
+        cells.extend(queue_cells(self));
+        cells
+    }
+}
+
+fn identity_cells(backlog: &Backlog) -> Vec<Cell> {
+    let id = names::id_prefix(&backlog.node);
+    let node = match &backlog.node_name {
+        Some(name) => format!("{id} {name}"),
+        None => id,
+    };
+    vec![("node", node), ("subscription", backlog.name.clone()), ("realm", backlog.realm.clone())]
+}
+
+fn queue_cells(backlog: &Backlog) -> [Cell; 5] {
+    let state = match backlog.state {
+        BacklogState::Active => "active",
+        BacklogState::Idle => "idle",
+        BacklogState::Absent => "absent",
+        BacklogState::Full => "full",
+        BacklogState::Expired => "expired",
+    };
+    [
+        ("messages", backlog.messages.to_string()),
+        ("size", size(usize::try_from(backlog.bytes).unwrap_or(usize::MAX))),
+        ("age", backlog.age_s.map_or_else(|| "-".into(), span)),
+        ("dropped", backlog.dropped.to_string()),
+        ("state", state.into()),
+    ]
+}
