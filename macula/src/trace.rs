@@ -7,15 +7,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use macula_diagnostics::trace::{MeshView, TracedMessage};
+use macula_diagnostics::trace::{MeshView, TracedDurable, TracedMessage};
 pub use macula_diagnostics::trace::{
     Trace, TraceCause, TraceOptions, TraceOutcome, TraceReason, TraceStage, TraceStep, TracedAnswer,
     TracedEntry, TracedNode,
 };
 use macula_membership::{Member, MemberState};
-use macula_proto::{NodeId, Realm};
-use macula_pubsub::PublishError;
+use macula_proto::{Name, NodeId, Realm};
+use macula_pubsub::{Filter, Pattern, Payload, PublishError};
 use macula_rpc::CallRequest;
+use macula_stream::Backlog;
 
 use crate::Operator;
 use crate::{Answer, Node, Publish, Subscription};
@@ -56,7 +57,8 @@ impl Operator<'_> {
     /// Publishes a message, and reports which subscribers received it and why others did not.
     ///
     /// The trace queries up to 64 members for subscriptions to the same or a similar topic. It detects
-    /// misspelled topics, filters, policies, mismatched realms, full queues and dead nodes.
+    /// misspelled topics, filters, policies, mismatched realms, full queues and dead nodes. Matching durable
+    /// subscriptions are reported too, but the message is not stored for them.
     ///
     /// ```
     /// use macula::trace::{TraceCause, TraceOptions};
@@ -81,13 +83,16 @@ impl Operator<'_> {
         let node = self.node.clone();
         self.node.on_node(async move {
             message.payload.check().map_err(PublishError::from)?;
+            node.inner.discovery.arrived_or_timeout(options.within).await;
+            let realm = message.realm.unwrap_or_else(|| node.realm());
+            let durable = matching_durable(&node, &realm, &message.topic, &message.payload);
             let message = TracedMessage {
-                realm: message.realm.unwrap_or_else(|| node.realm()),
+                realm,
                 topic: message.topic,
                 payload: message.payload,
                 options: message.options,
+                durable,
             };
-            node.inner.discovery.arrived_or_timeout(options.within).await;
             let trace = node.inner.core.traces.trace_publish(&NodeView(&node), message, options).await?;
             Ok(with_names(&node, trace))
         })
@@ -122,6 +127,25 @@ impl Operator<'_> {
             Ok(with_names(&node, trace))
         })
     }
+}
+
+/// Returns the unexpired durable subscriptions that match `topic`.
+fn matching_durable(node: &Node, realm: &Realm, topic: &Name, payload: &Payload) -> Vec<TracedDurable> {
+    let matches_topic =
+        |pattern: &String| pattern.parse::<Pattern>().is_ok_and(|pattern| pattern.matches(topic));
+    let is_match = |backlog: &Backlog| {
+        backlog.realm == *realm && !backlog.is_expired() && backlog.patterns.iter().any(matches_topic)
+    };
+    let traced = |backlog: Backlog| {
+        let filter = backlog.filter.as_ref().and_then(|filter| filter.parse::<Filter>().ok());
+        TracedDurable {
+            name: backlog.name,
+            owner: backlog.owner,
+            is_filtered: filter.is_some_and(|filter| !filter.accepts(payload)),
+            is_full: backlog.is_full,
+        }
+    };
+    node.operator().backlogs().into_iter().filter(is_match).map(traced).collect()
 }
 
 /// Adds names to the node ids that a trace quotes from the layers' errors.

@@ -7,6 +7,7 @@
 //! - **Readiness**: a node is ready if it is live, has joined its mesh, and can deliver messages and calls.
 
 mod checks;
+mod durable;
 mod facts;
 pub mod group;
 pub mod network;
@@ -14,6 +15,7 @@ pub mod placement;
 mod state;
 
 pub use checks::disk;
+pub use durable::{BacklogFacts, durable_delivery};
 pub use facts::{
     CertificateFacts, DuplicateIdentity, HealthFacts, LayerTasks, ListenerCertificate,
     ListenerCertificateStatus, MeshFacts, TaskCondition,
@@ -67,6 +69,8 @@ pub mod name {
     pub const GROUP: &str = "group";
     /// Replication and size of shared state.
     pub const STATE: &str = "state";
+    /// The backlogs of durable subscriptions, and the disk that stores them.
+    pub const DURABLE: &str = "durable";
 }
 
 /// Checks whose failure can only be fixed by restarting the process.

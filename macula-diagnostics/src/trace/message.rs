@@ -7,6 +7,7 @@ use macula_proto::{Name, Realm};
 use macula_pubsub::{CopyOutcome, KnownSubscriber, Payload, PublishError, PublishOptions, TracedCopy, Want};
 use macula_transport::Transport;
 
+use super::durable::{self, TracedDurable};
 use super::evaluate::{self, Evidence};
 use super::query::{TargetKind, TraceTarget};
 use super::tracer::Tracer;
@@ -24,6 +25,8 @@ pub struct TracedMessage {
     pub payload: Payload,
     /// Delivery options.
     pub options: PublishOptions,
+    /// The durable subscriptions that match the topic.
+    pub durable: Vec<TracedDurable>,
 }
 
 impl<T: Transport, D: Directory> TraceService<T, D> {
@@ -34,7 +37,7 @@ impl<T: Transport, D: Directory> TraceService<T, D> {
     pub async fn trace_publish(
         &self,
         mesh: &dyn MeshView,
-        message: TracedMessage,
+        mut message: TracedMessage,
         options: TraceOptions,
     ) -> Result<Trace, PublishError> {
         let target = TraceTarget {
@@ -52,6 +55,14 @@ impl<T: Transport, D: Directory> TraceService<T, D> {
         }
 
         let mut subscribers = tracer.look_up_subscribers(options.within).await;
+        let durable_subscriptions = std::mem::take(&mut message.durable);
+        for subscription in &durable_subscriptions {
+            let text = format!(
+                "durable subscription `{}` matches; traced messages are not stored",
+                subscription.name
+            );
+            tracer.record(TraceStage::Lookup, Instant::now(), Some(subscription.owner), Ok(text));
+        }
         let live = subscribers.iter().filter(|subscriber| !subscriber.is_gone);
         let live: Vec<_> = live.map(|subscriber| subscriber.node).collect();
         let mut nodes = tracer.query_nodes(&live).await;
@@ -71,6 +82,7 @@ impl<T: Transport, D: Directory> TraceService<T, D> {
             Evidence { target: &target, mesh: &tracer.snapshot(), describe: &|id| tracer.describe(id) };
         let conclusion = evaluate::message(&evidence, &nodes, &subscribers, deliveries.as_deref());
         evaluate::mark_undelivered(&mut nodes, &deliveries.unwrap_or_default(), &conclusion.findings);
+        let conclusion = durable::include(&evidence, &durable_subscriptions, conclusion);
         Ok(tracer.finish(conclusion, nodes, None))
     }
 }
@@ -100,7 +112,7 @@ impl<T: Transport, D: Directory> Tracer<'_, T, D> {
         timeout: Duration,
     ) -> Result<Vec<TracedCopy>, PublishError> {
         let started = Instant::now();
-        let TracedMessage { realm, topic, payload, options } = message;
+        let TracedMessage { realm, topic, payload, options, .. } = message;
         let published = self.service.pubsub.publish_traced(&realm, &topic, payload, options, timeout).await?;
         let sent = started + published.looked_up;
         let mut deliveries = published.copies;

@@ -9,6 +9,7 @@
 //! the requester see. A *survey* uses the same queries to list all entries in a realm.
 
 mod call;
+mod durable;
 mod evaluate;
 #[cfg(feature = "testing")]
 pub mod fuzzing;
@@ -20,6 +21,7 @@ mod service;
 mod similarity;
 mod tracer;
 
+pub use durable::TracedDurable;
 pub use message::TracedMessage;
 pub use report::{
     Trace, TraceCause, TraceFinding, TraceOptions, TraceOutcome, TraceReason, TraceStage, TraceStep,

@@ -3,11 +3,12 @@
 use macula_diagnostics::Finding;
 use macula_diagnostics::health::name::GATEWAY;
 use macula_diagnostics::health::{
-    CertificateFacts, DuplicateIdentity, Health, HealthFacts, HealthFinding, LayerTasks, ListenerCertificate,
-    MeshFacts, TaskCondition, network,
+    BacklogFacts, CertificateFacts, DuplicateIdentity, Health, HealthFacts, HealthFinding, LayerTasks,
+    ListenerCertificate, MeshFacts, TaskCondition, durable_delivery, network,
 };
 use macula_diagnostics::probe::runtime::RuntimeProbe;
 use macula_diagnostics::probe::{descriptors, host};
+use macula_stream::Backlog;
 use macula_transport::QuicTransport;
 
 use crate::Node;
@@ -26,7 +27,10 @@ impl Node {
         let handlers = probes.handlers.as_ref().filter(|_| !self.operator().registrations().is_empty());
         let positions = self.network_facts();
         let network_checks = self.has_paths().then(|| network::all(&positions)).into_iter().flatten();
-        let components = network_checks.chain(self.platform_checks()).chain(self.gateway_checks());
+        let components = network_checks
+            .chain(self.platform_checks())
+            .chain(self.durable_check())
+            .chain(self.gateway_checks());
         let settled = positions.members.iter().filter(|it| it.is_settled && positions.is_routable(it));
         let kademlia = core.directory.as_kademlia();
         HealthFacts {
@@ -72,6 +76,18 @@ impl Node {
             has_left: self.operator().has_left(),
             join_failure: self.operator().join_failure().map(|failure| failure.to_string()),
         }
+    }
+
+    fn durable_check(&self) -> Option<HealthFinding> {
+        let facts = |backlog: Backlog| BacklogFacts {
+            owner: (!backlog.is_local).then_some(backlog.owner),
+            messages: backlog.messages,
+            age: backlog.age.unwrap_or_default(),
+            is_full: backlog.is_full && !backlog.is_expired(),
+            name: backlog.name,
+        };
+        let backlogs: Vec<BacklogFacts> = self.operator().backlogs().into_iter().map(facts).collect();
+        durable_delivery(&backlogs, self.operator().outbox_error().as_deref())
     }
 
     /// Returns the gateway's health checks, if one is attached.
