@@ -134,6 +134,20 @@ export interface Client {
   dropped: number;
 }
 
+/** A row of the live view `durable`. */
+export interface Backlog {
+  name: string;
+  realm: string;
+  node: string;
+  local: boolean;
+  patterns: string[];
+  messages: number;
+  bytes: number;
+  age_s: number | null;
+  dropped: number;
+  state: 'active' | 'idle' | 'absent' | 'full' | 'expired';
+}
+
 /** A row of the live view `links`. */
 export interface MeshLink {
   name: string;

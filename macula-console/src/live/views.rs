@@ -16,6 +16,7 @@ use super::realm;
 use super::source::Rows;
 use crate::api::{self, LiveBucket, LiveCertificate, LiveContact, LiveMember, LiveName};
 use crate::clients;
+use crate::durable::backlogs;
 use crate::failure::Failure;
 use crate::groups::group;
 use crate::members::certificate;
@@ -108,6 +109,10 @@ pub(super) fn named(asked: &str, history: &Arc<History>) -> Result<View, Failure
                     .into_iter()
                     .map(|info| (info.id.0, api::Subscription::from(info))),
             )
+        }),
+        "durable" => view(|node| async move {
+            let key = |backlog: &api::Backlog| format!("{} {} {}", backlog.realm, backlog.name, backlog.node);
+            rows(backlogs(&node).into_iter().map(|backlog| (key(&backlog), without("idle_s", backlog))))
         }),
         "registrations" => view(|node| async move {
             let key = |info: &macula::rpc::RegistrationInfo| format!("{} {}", info.realm, info.procedure);

@@ -14,7 +14,8 @@ import { badge, card, empty, facts, field, prose } from '../lib/ui.js';
 
 /** Policy rights and their labels. */
 const RIGHTS = /** @type {[string, string][]} */ ([
-  ['publish', 'publish to'], ['subscribe', 'subscribe to'], ['call', 'call'], ['register', 'register the procedure'],
+  ['publish', 'publish to'], ['subscribe', 'subscribe to'], ['durable', 'subscribe durably to'],
+  ['call', 'call'], ['register', 'register the procedure'],
   ['elect', 'campaign in the election'], ['lock', 'take the lock'], ['log', 'use the log'], ['state', 'use the shared state'], ['admin', 'administer as'],
 ]);
 

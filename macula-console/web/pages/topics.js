@@ -1,9 +1,9 @@
-// Topics page: lists active topics and shows the messages of one topic.
+// Topics page: lists active topics and durable backlogs, and shows the messages of one topic.
 
 import { contentField, headerList, headersField, line, typed, typedHeaders } from '../lib/contents.js';
 import { draw, h } from '../lib/dom.js';
 import { form, checkbox, input } from '../lib/form.js';
-import { ago, bytes, count, number } from '../lib/format.js';
+import { ago, bytes, count, duration, number } from '../lib/format.js';
 import { rows } from '../lib/live.js';
 import { messages } from '../lib/messages.js';
 import { nameOf, node } from '../lib/names.js';
@@ -12,11 +12,15 @@ import { to } from '../lib/route.js';
 import { subscriptions } from '../lib/survey.js';
 import { table } from '../lib/table.js';
 import { folded, tabs } from '../lib/tabs.js';
-import { empty, failure, field } from '../lib/ui.js';
+import { badge, empty, failure, field } from '../lib/ui.js';
 import { post } from '../lib/api.js';
 
 /** @typedef {import('../types.d.ts').Context} Context */
 /** @typedef {import('../types.d.ts').TopicInUse} TopicInUse */
+/** @typedef {import('../types.d.ts').Backlog} Backlog */
+
+/** Badge colour of each backlog state. */
+const BACKLOG_TONES = { active: 'ok', idle: 'none', absent: 'warning', full: 'failed', expired: 'failed' };
 
 /** @type {import('../types.d.ts').Page} */
 export default {
@@ -34,7 +38,11 @@ export default {
  * @param {Context} context
  */
 function openList(root, context) {
-  const parts = tabs('topics', context, [['', 'In use'], ['subscriptions', 'Subscriptions']]);
+  const parts = tabs('topics', context, [['', 'In use'], ['subscriptions', 'Subscriptions'], ['durable', 'Durable']]);
+  if (context.params.get('show') === 'durable') {
+    draw(root, parts, backlogs(context));
+    return;
+  }
   const isOfNodes = context.params.get('show') === 'subscriptions';
   const publish = publishForm({ topic: '', realm: context.params.get('realm') ?? undefined, watched: isOfNodes ? '' : context.params.get('pattern') || '#' });
   draw(root, parts, folded('Publish a message', publish), isOfNodes ? subscriptions(context) : topicsInUse(context));
@@ -71,6 +79,34 @@ function topicsInUse(context) {
     draw(note, error ? failure(error) : seen && explain(seen));
   }, signal);
   return [note, list.element];
+}
+
+/**
+ * Renders the backlogs of this node's durable subscriptions and of its outbox.
+ * @param {Context} context
+ */
+function backlogs({ signal }) {
+  const list = table({
+    label: 'Durable subscriptions and outbox',
+    columns: /** @type {import('../lib/table.js').Column<Backlog>[]} */ ([
+      { title: 'Subscription', show: (row) => row.name, by: (row) => row.name, kind: 'mono' },
+      { title: 'Node', show: (row) => node(row.node), by: (row) => nameOf(row.node), width: '9rem' },
+      { title: 'Queue', show: (row) => (row.local ? 'local' : 'outbox'), width: '5.5rem', wide: 'wider' },
+      { title: 'Realm', show: (row) => row.realm, kind: 'mono', width: '8rem', wide: 'widest' },
+      { title: 'Pattern', show: (row) => row.patterns.join(' '), kind: 'mono', wide: 'wider' },
+      { title: 'Messages', show: (row) => number(row.messages), by: (row) => row.messages, kind: 'number', width: '6.5rem', wide: true },
+      { title: 'Size', show: (row) => bytes(row.bytes), by: (row) => row.bytes, kind: 'number', width: '6rem' },
+      { title: 'Age', show: (row) => (row.age_s ? duration(row.age_s * 1000) : ''), by: (row) => row.age_s ?? 0, kind: 'number', width: '6.5rem', wide: true },
+      { title: 'Dropped', show: (row) => (row.dropped ? badge('warning', number(row.dropped)) : 0), by: (row) => row.dropped, kind: 'number', width: '6rem', wide: true },
+      { title: 'State', show: (row) => badge(BACKLOG_TONES[row.state], row.state), by: (row) => row.state, width: '6rem', wide: true },
+    ]),
+    key: (row) => `${row.realm} ${row.name} ${row.node}`,
+    filter: 'Filter by subscription, node, pattern',
+    empty: empty('This node knows no durable subscription.',
+      ['Create one with ', h('code', {}, 'macula_ctl subscribe --durable NAME PATTERN'), '.']),
+  });
+  rows('durable', (all) => list.update(all.values()), signal);
+  return list.element;
 }
 
 /** @param {import('../types.d.ts').TopicsSeen} seen */

@@ -19,6 +19,7 @@ const PAGES = /** @type {Record<string, string>} */ ({
   'topics/home.kitchen.temperature': '21.5',
   procedures: 'lights.switch',
   'procedures/text.upper': 'Turns text into capitals',
+  'topics?show=durable': 'no durable subscription',
   'topics?show=subscriptions': 'home.kitchen.temp',
   clients: 'thermostat',
   coordination: 'heating.controller',
