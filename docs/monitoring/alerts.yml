@@ -75,6 +75,31 @@ groups:
           summary: "{{ $labels.instance }} is dropping {{ $value | humanize }} messages per second: {{ $labels.reason }}"
           description: "SubscriberFull: run `macula_ctl subscriptions` to find the slow subscriber. PeerFull and PeerFailed: the network or the remote node is too slow."
 
+      - alert: MaculaBacklogOld
+        expr: macula_durable_backlog_age_seconds > 3600
+        for: 5m
+        labels: { severity: ticket }
+        annotations:
+          summary: "{{ $labels.instance }}: the oldest durable message in its {{ $labels.queue }} has waited {{ $value | humanizeDuration }}"
+          description: "A subscribing node or a consumer is away. Run `macula_ctl durable list --all` to find it."
+
+      - alert: MaculaBacklogFull
+        expr: macula_durable_backlogs_full > 0
+        for: 1m
+        labels: { severity: page }
+        annotations:
+          summary: "{{ $labels.instance }} cannot store messages for {{ $value }} durable subscriptions"
+          description: "Acknowledged publishes fail and other messages are dropped. Run `macula_ctl health` on that machine for the cause."
+
+      - alert: MaculaDurableMessagesDropped
+        expr: |
+          increase(macula_durable_dropped_total{reason!="deleted"}[15m]) > 0
+            or (macula_durable_dropped_total{reason!="deleted"} > 0 unless macula_durable_dropped_total offset 15m)
+        labels: { severity: page }
+        annotations:
+          summary: "{{ $labels.instance }} has dropped durable messages: {{ $labels.reason }}"
+          description: "Their subscribers will see a gap. Run `macula_ctl durable list --all` to find them."
+
       - alert: MaculaCallsFail
         expr: |
           sum by (instance) (rate(macula_rpc_calls_completed_total{outcome!~"ok|cancelled"}[5m]))

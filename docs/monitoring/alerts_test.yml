@@ -88,3 +88,36 @@ tests:
             exp_annotations:
               summary: "van is private and has no relay"
               description: "Members in other sites cannot reach it. Check its uplink, and that a public member is running and below its relay limits."
+
+  - interval: 1m
+    input_series:
+      - { series: 'macula_durable_backlog_age_seconds{instance="van", queue="outbox"}', values: "7200x30" }
+      - { series: 'macula_durable_backlog_age_seconds{instance="home", queue="outbox"}', values: "60x30" }
+      - { series: 'macula_durable_backlogs_full{instance="van"}', values: "0 2x29" }
+      - { series: 'macula_durable_backlogs_full{instance="home"}', values: "0x30" }
+      # The counter appears with its first drop.
+      - { series: 'macula_durable_dropped_total{instance="van", reason="full"}', values: "_x5 3x25" }
+      - { series: 'macula_durable_dropped_total{instance="home", reason="deleted"}', values: "0+5x30" }
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: MaculaBacklogOld
+        exp_alerts:
+          - exp_labels: { severity: ticket, instance: van, queue: outbox }
+            exp_annotations:
+              summary: "van: the oldest durable message in its outbox has waited 2h 0m 0s"
+              description: "A subscribing node or a consumer is away. Run `macula_ctl durable list --all` to find it."
+      - eval_time: 10m
+        alertname: MaculaBacklogFull
+        exp_alerts:
+          - exp_labels: { severity: page, instance: van }
+            exp_annotations:
+              summary: "van cannot store messages for 2 durable subscriptions"
+              description: "Acknowledged publishes fail and other messages are dropped. Run `macula_ctl health` on that machine for the cause."
+      - eval_time: 10m
+        alertname: MaculaDurableMessagesDropped
+        exp_alerts:
+          - exp_labels: { severity: page, instance: van, reason: full }
+            exp_annotations:
+              summary: "van has dropped durable messages: full"
+              description: "Their subscribers will see a gap. Run `macula_ctl durable list --all` to find them."
+      - { eval_time: 28m, alertname: MaculaDurableMessagesDropped, exp_alerts: [] }

@@ -25,6 +25,7 @@ const FAULT_METRICS: &str = "
     membership_suspects membership_syncs_failed
     dht_clock_behind_seconds dht_contacts_crowded dht_contacts_drawn dht_garbage dht_notifies_lapsed dht_overloads dht_peers_hedged
     dht_requests_failed
+    durable_backlogs_full durable_duplicates durable_malformed durable_missed durable_refused
     group_behind group_refused group_sessions_lost group_store_failures group_voters_silent
     pubsub_announce_failures pubsub_duplicates pubsub_group_handovers pubsub_group_missed pubsub_group_unserved pubsub_resent
     pubsub_retained pubsub_retained_failures pubsub_unresolved pubsub_unwanted
@@ -39,6 +40,7 @@ const FAULT_METRICS: &str = "
 const LABELLED_METRICS: &str = "
     transport_frames_sent transport_frames_received transport_handshakes transport_closes
     membership_sent membership_received
+    durable_dropped durable_backlog_messages durable_backlog_bytes durable_backlog_age_seconds
     pubsub_dropped pubsub_refused pubsub_filtered pubsub_acknowledgements
     rpc_calls_completed rpc_calls_refused group_requests refusals_decided supervisor_task_failures supervisor_task_restarts
 ";
@@ -152,6 +154,20 @@ async fn send_messages(from: &Node, to: &Node, third: &Node) -> [Subscription; 3
     [slow, one, other]
 }
 
+/// Leaves a backlog on `to` for one durable subscription, and deletes that of another.
+async fn store_messages(from: &Node, to: &Node) {
+    for name in ["archive", "unwanted"] {
+        let options = SubscribeOptions::default().durable(name).unwrap();
+        drop(to.subscribe_durable(to.realm(), "stored", options).await.unwrap());
+    }
+    retry_until("both subscriptions have a backlog", async || {
+        from.publish("stored", "e").await.unwrap();
+        to.operator().backlogs().iter().all(|backlog| backlog.messages > 0)
+    })
+    .await;
+    to.operator().delete_durable(to.realm(), "unwanted").await.unwrap();
+}
+
 fn never(_: Call) -> Pending<Result<Reply, HandlerError>> {
     pending()
 }
@@ -218,6 +234,7 @@ async fn every_metric_is_nonzero_after_a_full_workload() {
     assert!(builder("f", Some(dir.path()), None).ticket(&ticket).start().await.is_err());
     coordinate(&a, &b).await;
     let _waiting = send_messages(&a, &b, &c).await;
+    store_messages(&a, &c).await;
     make_calls(&a, &b).await;
     let _registration = b.register("long", never).await.unwrap();
     let long = a.call_with(CallRequest::new("long".parse().unwrap()).timeout(TIMEOUT));
