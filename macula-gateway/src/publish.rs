@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use macula::authorization::Right;
 use macula::directory::DirectoryError;
-use macula::pubsub::{Acknowledged, Payload, PublishError, Published, RetainError};
+use macula::pubsub::durable::DurableError;
+use macula::pubsub::{Acknowledged, MissReason, Payload, PublishError, Published, RetainError};
 use macula::{Error, Name, Node, Publish};
 
 use crate::client::Client;
@@ -53,7 +54,8 @@ impl Outgoing {
 pub(crate) struct Reached {
     /// Number of subscribed nodes, queue groups and local subscriptions.
     pub(crate) recipients: usize,
-    /// Number of recipients that timed out or had a full queue.
+    /// Number of recipients that timed out or had a full queue. A node whose copy is in the outbox is not
+    /// missed.
     pub(crate) missed: usize,
 }
 
@@ -70,6 +72,12 @@ pub(crate) enum PublishFailure {
     /// The directory lookup of the subscribers timed out.
     #[error("the subscribers could not be looked up, so the message was not sent")]
     Unresolved,
+    /// The message waits for a durable subscription in memory only. It may still be delivered.
+    #[error(
+        "the message could not be stored for a durable subscription, because the gateway has no data directory \
+         or its disk is not responding"
+    )]
+    NotStored,
 }
 
 impl PublishFailure {
@@ -78,9 +86,16 @@ impl PublishFailure {
         matches!(
             self,
             Self::Unresolved
+                | Self::NotStored
                 | Self::Mesh(
                     Error::NotJoined { .. }
                         | Error::Closed
+                        | Error::Durable(
+                            DurableError::BacklogFull { .. }
+                                | DurableError::OutboxFull
+                                | DurableError::Storage(_)
+                                | DurableError::Closed
+                        )
                         | Error::Publish(PublishError::Closed)
                         | Error::Retain(RetainError::Earlier(_) | RetainError::Publish(PublishError::Closed))
                         | Error::Retain(RetainError::Directory {
@@ -170,8 +185,12 @@ impl TryFrom<Acknowledged> for Reached {
         if unresolved > 0 {
             return Err(PublishFailure::Unresolved);
         }
-        let missed = missed.len() + unserved.len();
-        Ok(Self { recipients: taken.len() + groups.len() + missed, missed })
+        if missed.iter().any(|missed| missed.reason == MissReason::NotStored) {
+            return Err(PublishFailure::NotStored);
+        }
+        let in_outbox = missed.iter().filter(|missed| missed.reason == MissReason::InOutbox).count();
+        let missed = missed.len() - in_outbox + unserved.len();
+        Ok(Self { recipients: taken.len() + groups.len() + in_outbox + missed, missed })
     }
 }
 
@@ -184,5 +203,16 @@ mod tests {
         assert_eq!(Reached::try_from(Acknowledged::default()).unwrap(), Reached::default());
         let unsure = Reached::try_from(Acknowledged { unresolved: 1, ..Acknowledged::default() });
         assert!(unsure.unwrap_err().is_temporary());
+    }
+
+    #[test]
+    fn a_message_counts_as_delivered_once_it_is_on_disk() {
+        let reached = |reason| {
+            let node = macula::NodeId::try_from(&[1_u8; 32][..]).unwrap();
+            let missed = vec![macula::pubsub::Missed { node, reason }];
+            Reached::try_from(Acknowledged { missed, ..Acknowledged::default() })
+        };
+        assert_eq!(reached(MissReason::InOutbox).unwrap(), Reached { recipients: 1, missed: 0 });
+        assert!(reached(MissReason::NotStored).unwrap_err().is_temporary());
     }
 }
