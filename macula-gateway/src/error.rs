@@ -200,7 +200,7 @@ pub(crate) struct Forbidden {
 impl fmt::Display for Forbidden {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { user, name, .. } = self;
-        let right = self.right.key();
+        let right = if self.right == Right::Durable { "subscribe durably to" } else { self.right.key() };
         match self.revocation {
             None => write!(f, "the policy does not allow the user `{user}` to {right} `{name}`"),
             Some(reason) => write!(f, "`{user}` may no longer {right} `{name}`: {reason}"),

@@ -7,11 +7,13 @@ use macula::Node;
 use macula::config::Anonymous;
 use macula_proto::{Events, report};
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::client::{ANONYMOUS, Authentication, Client, Clients, NewClient};
+use crate::durable::Reservations;
 use crate::error::{Revocation, SignInError};
 use crate::links::Links;
 use crate::listen::Peer;
@@ -37,6 +39,9 @@ pub(crate) struct Hub {
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) events: Events,
     pub(crate) quotas: Arc<Quotas>,
+    pub(crate) durable_reservations: Reservations,
+    /// Wakes the consumers of durable subscriptions when the policy changes.
+    pub(crate) policy_changed: Notify,
     /// Locked during [`refresh`](Self::refresh), so that no caller returns while another is still applying a
     /// change.
     enforced: Mutex<Enforced>,
@@ -84,6 +89,8 @@ impl Hub {
             metrics,
             events,
             quotas,
+            durable_reservations: Reservations::default(),
+            policy_changed: Notify::new(),
             enforced: Mutex::default(),
             started: Instant::now(),
             stop,
@@ -262,6 +269,7 @@ impl Hub {
         let generation = self.node.operator().policy_generation();
         if enforced.policy_generation != generation {
             self.sessions.recheck();
+            self.policy_changed.notify_waiters();
             enforced.policy_generation = generation;
         }
     }

@@ -16,6 +16,7 @@
 mod client;
 mod clock;
 mod control;
+mod durable;
 mod error;
 #[cfg(feature = "testing")]
 #[doc(hidden)]

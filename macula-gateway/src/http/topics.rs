@@ -147,7 +147,7 @@ pub(super) async fn read(
 }
 
 /// Removes internal headers.
-fn visible(payload: Payload) -> Payload {
+pub(super) fn visible(payload: Payload) -> Payload {
     if payload.headers.iter().all(|(name, _)| is_shown(name)) {
         return payload;
     }

@@ -43,8 +43,8 @@ struct DecisionCache {
 /// The decisions for one name, as bit sets indexed by [`Right`].
 #[derive(Clone, Copy, Default)]
 struct Decisions {
-    decided: u8,
-    allowed: u8,
+    decided: u16,
+    allowed: u16,
 }
 
 /// State for rate-limiting the log of denials.

@@ -56,6 +56,11 @@ impl<'a> Command<'a> {
         serde_json::from_str(value.get()).map_err(|error| Failure::invalid(format!("`{name}`: {error}")))
     }
 
+    /// Returns whether a field is present.
+    pub(super) fn has(&self, name: &str) -> bool {
+        self.fields.contains_key(name)
+    }
+
     /// Returns whether any payload field is present and not `null`.
     pub(super) fn has_content(&self) -> bool {
         PayloadFields::FIELDS

@@ -10,6 +10,7 @@
 mod byte_stream;
 mod command;
 mod connection;
+mod durable;
 #[cfg(feature = "testing")]
 mod fuzzing;
 mod handshake;

@@ -15,6 +15,7 @@ use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinSet};
 
 use super::command::Command;
+use super::durable::Consumers;
 use super::served::{ServedProcedures, reply};
 use super::writer::Responses;
 use crate::client::Client;
@@ -30,7 +31,7 @@ use crate::session::{Attached, Quality, RetainedWanted, Wanted};
 const IN_FLIGHT_MAX: usize = 256;
 
 /// Hint for an unknown command.
-const COMMANDS_HINT: &str = "the commands are `publish`, `subscribe`, `unsubscribe`, `call`, `cancel`, `serve`, `unserve`, `answer`, `taken` and `ping`";
+const COMMANDS_HINT: &str = "the commands are `publish`, `subscribe`, `unsubscribe`, `call`, `cancel`, `serve`, `unserve`, `answer`, `taken`, `acknowledge`, `delete` and `ping`";
 
 /// The in-flight requests of one connection. Dropping it cancels all of them except publishes.
 pub(super) struct Requests {
@@ -43,6 +44,7 @@ pub(super) struct Requests {
     /// Outgoing calls by request id, for `cancel`.
     calls: HashMap<u32, AbortHandle>,
     served: ServedProcedures,
+    consumers: Consumers,
     last_call: u64,
 }
 
@@ -87,6 +89,20 @@ struct Taken {
     number: u64,
 }
 
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct DurableName {
+    durable: String,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Acknowledge {
+    durable: String,
+    #[serde(deserialize_with = "whole")]
+    sequence: u64,
+}
+
 impl Requests {
     pub(super) fn new(
         hub: Arc<Hub>,
@@ -99,7 +115,8 @@ impl Requests {
         let publishing = JoinSet::new();
         let served = ServedProcedures::new(calls);
         let calls = HashMap::new();
-        Self { hub, client, session, answers, in_flight, publishing, calls, served, last_call: 0 }
+        let consumers = Consumers::default();
+        Self { hub, client, session, answers, in_flight, publishing, calls, served, consumers, last_call: 0 }
     }
 
     /// Executes one command, and sends an error response if it fails.
@@ -116,6 +133,25 @@ impl Requests {
     async fn begin(&mut self, mut command: Command<'_>) -> Result<(), Failure> {
         match &*command.what {
             "publish" => self.publish(command).await,
+            "subscribe" if command.has("durable") => {
+                let id = needed(command.id)?;
+                let request = command.rest()?;
+                self.consumers.subscribe(self.hub.clone(), self.client.clone(), self.answers.clone(), id, request)
+            }
+            "unsubscribe" if command.has("durable") => {
+                let id = command.id;
+                let was_there = self.consumers.detach(&command.rest::<DurableName>()?.durable);
+                self.answers.answer(id, Ok(json!({ "was_there": was_there }))).await;
+                Ok(())
+            }
+            "acknowledge" => {
+                let id = command.id;
+                let Acknowledge { durable, sequence } = command.rest()?;
+                self.consumers.acknowledge(&durable, sequence);
+                self.answers.answer(id, Ok(json!({}))).await;
+                Ok(())
+            }
+            "delete" => self.delete(command).await,
             "subscribe" => self.subscribe(command).await,
             "unsubscribe" => self.unsubscribe(command).await,
             "call" => self.call(command).await,
@@ -214,6 +250,19 @@ impl Requests {
             Ok(json!({ "was_there": was_there }))
         })
         .await?;
+        Ok(())
+    }
+
+    async fn delete(&mut self, command: Command<'_>) -> Result<(), Failure> {
+        let id = command.id;
+        let DurableName { durable } = command.rest()?;
+        self.consumers.detach(&durable);
+        let hub = self.hub.clone();
+        let client = self.client.clone();
+        let deletion = async move {
+            hub.delete_durable(&client, &durable).await.map(|was_there| json!({ "was_there": was_there }))
+        };
+        self.start(id, deletion).await?;
         Ok(())
     }
 

@@ -82,6 +82,11 @@ impl Responses {
         self.try_enqueue(written(document)).await
     }
 
+    /// Sends a notification outside the byte budget. The caller must limit the amount that it has in flight.
+    pub(super) async fn send_event(&self, document: &impl Serialize) {
+        self.send(written(document), None).await;
+    }
+
     async fn try_enqueue(&self, text: String) -> bool {
         // Cap the charge so that even the largest response fits an empty queue.
         let bytes = u32::try_from(text.len().min(ANSWERS_BYTES_MAX)).unwrap_or(u32::MAX);
