@@ -55,6 +55,17 @@ impl Hub {
         Ok(Admitted { name, backlog, reservations })
     }
 
+    /// Waits until the policy does not allow the client to subscribe durably to `pattern`.
+    pub(crate) async fn until_forbidden(&self, client: &Client, pattern: &str) -> Forbidden {
+        loop {
+            let changed = self.policy_changed.notified();
+            if let Err(forbidden) = check_rights(client, pattern) {
+                return forbidden;
+            }
+            changed.await;
+        }
+    }
+
     /// Returns the subscriptions of the client's user, under the names that the user gave them.
     pub(crate) fn durable_backlogs(&self, client: &Client) -> Vec<Backlog> {
         let prefix = prefix(client.user());
@@ -118,7 +129,8 @@ fn check_quota(user: &str, names: &BTreeSet<&str>, share_percent: usize) -> Resu
     if used < limit {
         return Ok(());
     }
-    let why = format!("the user `{}` has reached its limit of {limit} durable subscriptions", user.escape_debug());
+    let why =
+        format!("the user `{}` has reached its limit of {limit} durable subscriptions", user.escape_debug());
     Err(Failure::new(ErrorCode::Overloaded, why)
         .hint(Some("delete unused subscriptions, or raise `gateway.user_share_percent`")))
 }

@@ -1,11 +1,12 @@
 //! The HTTP and WebSocket API.
 //!
 //! ```text
-//!   serve ──► origin (CORS) ──► routes (authentication) ──┬─► topics, events, procedures, state
+//!   serve ──► origin (CORS) ──► routes (authentication) ──┬─► topics, events, durable, procedures, state
 //!                                                         └─► socket ── hello ──► session, calls
 //! ```
 
 mod content;
+mod durable;
 mod events;
 mod failures;
 mod message;

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use super::origin::guard;
 use super::request::{PAYLOAD_BYTES_MAX, Request, Users};
-use super::{procedures, socket, state, topics};
+use super::{durable, procedures, socket, state, topics};
 use crate::hub::Hub;
 
 type Section = macula_http::Section<Request, Users>;
@@ -35,6 +35,27 @@ fn sections() -> Vec<Section> {
              With `Accept: text/event-stream`, streams messages as they are published.",
         ),
         delete("/v1/topics/{topic}", Users::Clients, topics::clear, "Clears the retained value of a topic."),
+    ];
+    let durable = vec![
+        get(
+            "/v1/durable",
+            Users::Clients,
+            durable::list,
+            "Lists the user's durable subscriptions on this gateway.",
+        ),
+        post(
+            "/v1/durable/{name}",
+            Users::Clients,
+            durable::pull,
+            "Acknowledges the messages of a durable subscription up to `after`, and returns the next ones. Creates \
+             the subscription if necessary.",
+        ),
+        delete(
+            "/v1/durable/{name}",
+            Users::Clients,
+            durable::delete,
+            "Deletes a durable subscription and its messages.",
+        ),
     ];
     let procedures = vec![post(
         "/v1/procedures/{procedure}",
@@ -66,6 +87,7 @@ fn sections() -> Vec<Section> {
     ];
     vec![
         Section { name: "topics", routes: topics },
+        Section { name: "durable", routes: durable },
         Section { name: "procedures", routes: procedures },
         Section { name: "state", routes: state },
         Section { name: "connections", routes: connections },

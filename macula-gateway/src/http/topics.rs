@@ -147,7 +147,7 @@ pub(super) async fn read(
 }
 
 /// Removes internal headers.
-pub(super) fn visible(payload: Payload) -> Payload {
+fn visible(payload: Payload) -> Payload {
     if payload.headers.iter().all(|(name, _)| is_shown(name)) {
         return payload;
     }

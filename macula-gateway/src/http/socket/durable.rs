@@ -2,12 +2,12 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::convert::Infallible;
+use std::pin::pin;
 use std::sync::Arc;
 
 use futures_util::FutureExt as _;
-use macula::Error;
 use macula::pubsub::durable::{Delivery, DurableError, DurableSubscription};
-use macula::pubsub::{Message, Pattern, Payload, SubscribeOptions};
+use macula::pubsub::{Message, Pattern, SubscribeOptions};
 use macula_http::{ErrorCode, Failure, whole};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -19,9 +19,8 @@ use tokio::task::coop::consume_budget;
 use super::writer::Responses;
 use crate::client::Client;
 use crate::durable::{check_rights, may_read};
-use crate::http::content::JsonPayload;
+use crate::http::durable::DurableMessage;
 use crate::http::request::pattern;
-use crate::http::topics::visible;
 use crate::hub::Hub;
 
 /// Maximum number of durable subscriptions that one connection consumes at once.
@@ -82,17 +81,15 @@ struct WindowState {
 struct Unacknowledged(Message);
 
 #[derive(Serialize)]
-struct MessageEvent<'a> {
-    durable: DurableMessage<'a>,
+struct MessageEvent {
+    durable: SubscribedMessage,
 }
 
 #[derive(Serialize)]
-struct DurableMessage<'a> {
+struct SubscribedMessage {
     subscription: u32,
-    sequence: u64,
-    topic: &'a str,
     #[serde(flatten)]
-    content: JsonPayload,
+    message: DurableMessage,
 }
 
 impl Consumers {
@@ -152,7 +149,7 @@ impl Consumer {
         self.responses.answer(Some(self.id), Ok(json!({ "resumed": backlog.is_some() }))).await;
         let Err(failure) = tokio::select! {
             ended = self.deliver(subscription, backlog.unwrap_or(0)) => ended,
-            ended = self.watch_policy() => ended,
+            forbidden = self.hub.until_forbidden(&self.client, self.pattern.as_str()) => Err(Failure::from(forbidden)),
         };
         // In a shutdown the connection closes, and the client subscribes again when it has reconnected.
         if failure.code() != ErrorCode::Closed {
@@ -167,10 +164,11 @@ impl Consumer {
         let admitted = self.hub.admit_durable(&self.client, name, self.pattern.as_str())?;
         // A new subscription counts from 1 again, so an old position would skip its messages.
         if after > 0 && admitted.backlog.is_none() {
-            return Err(Failure::from(Error::Durable(DurableError::NotFound(name.into())))
+            return Err(Failure::from(DurableError::NotFound(name.into()))
                 .hint(Some("it was deleted or has expired: subscribe without `after` to create it again")));
         }
-        let options = SubscribeOptions::default().durable(admitted.name.as_str()).map_err(Failure::invalid)?;
+        let options =
+            SubscribeOptions::default().durable(admitted.name.as_str()).map_err(Failure::invalid)?;
         let node = &self.hub.node;
         let subscription = node.subscribe_durable(node.realm(), self.pattern.as_str(), options).await?;
         Ok((subscription, admitted.backlog.as_ref().map(|backlog| backlog.messages)))
@@ -191,15 +189,16 @@ impl Consumer {
                 self.window.advanced.notified().await;
                 continue;
             }
-            let ready = subscription.recv().now_or_never();
+            let mut next = pin!(subscription.recv());
+            let ready = next.as_mut().now_or_never();
             let delivery = match ready {
                 Some(delivery) => delivery,
                 None => {
                     self.send_gap(std::mem::take(&mut lost)).await;
-                    subscription.recv().await
+                    next.await
                 }
             };
-            let mut message = match delivery.map_err(Error::Durable)? {
+            let mut message = match delivery? {
                 Delivery::Message(message) => Unacknowledged(message),
                 Delivery::Gap(gap) => {
                     lost += gap.messages;
@@ -221,29 +220,12 @@ impl Consumer {
         }
     }
 
-    /// Fails when a change of the policy forbids the subscription.
-    async fn watch_policy(&self) -> Result<Infallible, Failure> {
-        loop {
-            let changed = self.hub.policy_changed.notified();
-            check_rights(&self.client, self.pattern.as_str())?;
-            changed.await;
-        }
-    }
-
     /// Sends a message, preceded by a gap of `lost` messages.
     async fn send_message(&self, message: Unacknowledged, lost: u64) {
-        let sequence = message.0.sequence;
-        let topic = message.0.topic.clone();
-        let payload = Payload {
-            bytes: message.0.payload.clone(),
-            content_type: message.0.content_type.clone(),
-            headers: message.0.headers.clone(),
-        };
-        self.client.count_out(payload.bytes.len());
+        let durable = SubscribedMessage { subscription: self.id, message: DurableMessage::of(&message.0) };
+        self.client.count_out(message.0.payload.len());
         self.window.push(message);
         self.send_gap(lost).await;
-        let content = JsonPayload::of(&visible(payload));
-        let durable = DurableMessage { subscription: self.id, sequence, topic: topic.as_str(), content };
         self.responses.send_event(&MessageEvent { durable }).await;
     }
 

@@ -136,7 +136,13 @@ impl Requests {
             "subscribe" if command.has("durable") => {
                 let id = needed(command.id)?;
                 let request = command.rest()?;
-                self.consumers.subscribe(self.hub.clone(), self.client.clone(), self.answers.clone(), id, request)
+                self.consumers.subscribe(
+                    self.hub.clone(),
+                    self.client.clone(),
+                    self.answers.clone(),
+                    id,
+                    request,
+                )
             }
             "unsubscribe" if command.has("durable") => {
                 let id = command.id;

@@ -2,6 +2,7 @@
 
 mod access;
 mod client;
+mod durable;
 mod origins;
 mod proxies;
 mod requests;

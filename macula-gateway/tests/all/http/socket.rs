@@ -15,7 +15,7 @@ use tokio_tungstenite::{MaybeTlsStream, WebSocketStream, connect_async};
 use crate::support::Gateway;
 
 /// A WebSocket client.
-struct Client(WebSocketStream<MaybeTlsStream<TcpStream>>);
+pub(super) struct Client(WebSocketStream<MaybeTlsStream<TcpStream>>);
 
 impl Client {
     async fn open(addr: SocketAddr) -> Self {
@@ -23,7 +23,7 @@ impl Client {
     }
 
     /// Connects and sends `hello`. Returns the client and the response.
-    async fn connect(addr: SocketAddr, hello: Value) -> (Self, Value) {
+    pub(super) async fn connect(addr: SocketAddr, hello: Value) -> (Self, Value) {
         let mut client = Self::open(addr).await;
         let mut first = json!({ "id": 1, "do": "hello" });
         first.as_object_mut().unwrap().append(&mut hello.as_object().unwrap().clone());
@@ -36,7 +36,7 @@ impl Client {
     }
 
     /// Returns the next message, or the close code (0 if there was none).
-    async fn next(&mut self) -> Result<Value, u16> {
+    pub(super) async fn next(&mut self) -> Result<Value, u16> {
         loop {
             match in_time("a WebSocket message", self.0.next()).await {
                 Some(Ok(Message::Text(text))) => return Ok(serde_json::from_str(&text).unwrap()),
@@ -48,7 +48,7 @@ impl Client {
     }
 
     /// Sends a request and returns the `ok` or `error` field of its response.
-    async fn ask(&mut self, request: Value) -> Result<Value, Value> {
+    pub(super) async fn ask(&mut self, request: Value) -> Result<Value, Value> {
         let id = request["id"].clone();
         self.send(request).await;
         let answer = self.next().await.unwrap();
@@ -78,6 +78,10 @@ async fn every_command_refuses_unknown_repeated_and_inapplicable_keys() {
         r#""do":"unserve","procedure":"a""#,
         r#""do":"answer","call":1"#,
         r#""do":"taken","number":1"#,
+        r#""do":"subscribe","pattern":"a","durable":"a""#,
+        r#""do":"unsubscribe","durable":"a""#,
+        r#""do":"acknowledge","durable":"a","sequence":1"#,
+        r#""do":"delete","durable":"a""#,
         r#""do":"ping""#,
     ] {
         refused.push((format!(r#"{command},"surplus":1"#), "`surplus`"));

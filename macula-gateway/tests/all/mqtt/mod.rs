@@ -3,6 +3,7 @@
 mod access;
 mod conformance;
 mod disconnect;
+mod durable;
 mod interop;
 mod mosquitto;
 mod needs_mosquitto;

@@ -1,0 +1,152 @@
+//! HTTP access to durable subscriptions: pulling messages, listing and deleting.
+
+use macula::Error;
+use macula::pubsub::Message;
+use macula::pubsub::durable::Backlog;
+use macula_http::answer::{Document, json, millis};
+use macula_http::durable::{self, Pull};
+use macula_http::input::{Path, Query};
+use macula_http::{messaging, whole_if_any};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::content::JsonPayload;
+use super::request::{Request, pattern};
+use crate::durable::{check_rights, may_read};
+use crate::router::is_shown;
+
+/// Options for pulling messages.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct PullOptions {
+    /// A topic or pattern.
+    pattern: String,
+    /// Acknowledges all messages up to and including this sequence number. Unless it is 0, the subscription
+    /// must exist.
+    #[serde(default, deserialize_with = "whole_if_any")]
+    after: Option<u64>,
+    /// Maximum number of messages to return: 100 by default, and at most 1,000. With 0, the request only
+    /// creates the subscription or acknowledges messages.
+    #[serde(default, deserialize_with = "whole_if_any")]
+    max: Option<u64>,
+    /// Time in milliseconds to wait if no message is queued: 0 by default, and at most 60,000.
+    #[serde(default, deserialize_with = "whole_if_any")]
+    wait_ms: Option<u64>,
+}
+
+/// The oldest unacknowledged messages of a durable subscription.
+#[derive(Debug, Serialize, JsonSchema)]
+pub(super) struct DurableBatch {
+    /// The messages, in order.
+    messages: Vec<DurableMessage>,
+    /// Number of messages that were dropped, or that the policy no longer lets the user read.
+    lost: u64,
+    /// The value of the parameter `after` that acknowledges this batch.
+    after: u64,
+}
+
+/// A message of a durable subscription.
+#[derive(Debug, Serialize, JsonSchema)]
+pub(super) struct DurableMessage {
+    /// Position in the subscription, which stays the same if the message is delivered again.
+    sequence: u64,
+    /// The topic on which the message was published.
+    topic: String,
+    #[serde(flatten)]
+    content: JsonPayload,
+}
+
+/// A durable subscription and its backlog on this gateway.
+#[derive(Debug, Serialize, JsonSchema)]
+pub(super) struct DurableStatus {
+    /// The name that the user gave the subscription.
+    name: String,
+    /// The subscribed patterns.
+    patterns: Vec<String>,
+    /// Number of unacknowledged messages.
+    messages: u64,
+    /// Size of those messages, including their topics and headers.
+    bytes: u64,
+    /// Age of the oldest of them in milliseconds.
+    age_ms: Option<u64>,
+    /// Number of messages that this gateway has dropped for the subscription.
+    dropped: u64,
+    /// Whether a client is consuming the subscription.
+    active: bool,
+}
+
+/// The result of deleting a durable subscription.
+#[derive(Debug, Serialize, JsonSchema)]
+pub(super) struct DurableDeleted {
+    /// Whether the subscription existed.
+    was_there: bool,
+}
+
+pub(super) async fn pull(
+    request: Request,
+    Path(name): Path<String>,
+    Query(options): Query<PullOptions>,
+) -> Document<DurableBatch> {
+    request.cancel_if_client_leaves();
+    let hub = &request.hub;
+    let client = request.client()?;
+    let pattern = pattern(&options.pattern)?;
+    let admitted = hub.admit_durable(client, &name, pattern.as_str())?;
+    let asked = Pull {
+        pattern: options.pattern,
+        after: options.after,
+        max: options.max.map(|max| usize::try_from(max).unwrap_or(usize::MAX)),
+        wait_ms: options.wait_ms,
+        ..Pull::default()
+    };
+    let batch = tokio::select! {
+        batch = durable::pull(&hub.node, hub.node.realm(), admitted.name.as_str(), &asked) => batch,
+        forbidden = hub.until_forbidden(client, pattern.as_str()) => Err(forbidden.into()),
+        () = client.ended().cancelled() => Err(Error::Closed.into()),
+    };
+    // This comes first, so that a revoked client learns the reason.
+    check_rights(client, pattern.as_str())?;
+    let batch = batch?;
+
+    let mut response =
+        DurableBatch { messages: Vec::new(), lost: batch.gap, after: asked.after.unwrap_or(0) };
+    for message in &batch.messages {
+        response.after = message.sequence;
+        if may_read(client, message.topic.as_str()) {
+            client.count_out(message.payload.len());
+            response.messages.push(DurableMessage::of(message));
+        } else {
+            response.lost += 1;
+        }
+    }
+    json(response)
+}
+
+pub(super) async fn list(request: Request) -> Document<Vec<DurableStatus>> {
+    let backlogs = request.hub.durable_backlogs(request.client()?);
+    json(backlogs.into_iter().map(DurableStatus::from).collect())
+}
+
+pub(super) async fn delete(request: Request, Path(name): Path<String>) -> Document<DurableDeleted> {
+    let was_there = request.hub.delete_durable(request.client()?, &name).await?;
+    json(DurableDeleted { was_there })
+}
+
+impl DurableMessage {
+    pub(super) fn of(message: &Message) -> Self {
+        let mut headers = messaging::text_headers(&message.headers);
+        headers.retain(|name, _| is_shown(name));
+        Self {
+            sequence: message.sequence,
+            topic: message.topic.to_string(),
+            content: JsonPayload::new(&message.payload, &message.content_type, headers),
+        }
+    }
+}
+
+impl From<Backlog> for DurableStatus {
+    fn from(backlog: Backlog) -> Self {
+        let Backlog { name, patterns, messages, bytes, age, dropped, is_active, .. } = backlog;
+        Self { name, patterns, messages, bytes, age_ms: age.map(millis), dropped, active: is_active }
+    }
+}

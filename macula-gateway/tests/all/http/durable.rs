@@ -1,0 +1,140 @@
+//! Durable subscriptions over HTTP and WebSocket.
+
+use std::time::Duration;
+
+use macula::authorization::Policy;
+use macula::pubsub::Payload;
+use macula::{Name, Publish};
+use macula_gateway::UsersFile;
+use macula_testkit::wait_until;
+use serde_json::{Value, json};
+
+use super::socket::Client;
+use crate::support::{Gateway, local_node};
+
+/// The credentials `anna:secret`.
+const ANNA: &str = "authorization: Basic YW5uYTpzZWNyZXQ=";
+
+const PULL: &str = "POST /v1/durable/archive?pattern=meter.*";
+
+/// Starts a gateway with a data directory, for anonymous clients and the user `anna`.
+async fn start() -> Gateway {
+    let directory = tempfile::tempdir().unwrap();
+    let users = directory.path().join("users");
+    UsersFile::at(&users).set("anna", "secret").unwrap();
+    let builder = local_node()
+        .data_dir(directory.path().join("data"))
+        .set("gateway.http", "0")
+        .set("gateway.users_file", users.to_str().unwrap());
+    Gateway::start_in(directory, builder).await
+}
+
+async fn publish(gateway: &Gateway, topic: &str, payloads: &[&'static str]) {
+    for payload in payloads {
+        let message = Publish::to(topic.parse::<Name>().unwrap(), Payload::new(*payload));
+        gateway.node.publish_acknowledged(message, Duration::from_secs(10)).await.unwrap();
+    }
+}
+
+/// Returns the sequence number and payload of each message that anna pulls.
+async fn pull(gateway: &Gateway, query: &str) -> Value {
+    let batch = gateway.ask(&format!("{PULL}{query}"), &[ANNA], b"").await.json();
+    let messages = batch["messages"].as_array().unwrap_or_else(|| panic!("{batch}"));
+    messages.iter().map(|message| json!([message["sequence"], message["payload"]])).collect()
+}
+
+async fn subscribe(gateway: &Gateway, pattern: &str, after: u64) -> (Client, Result<Value, Value>) {
+    let (mut client, _) = Client::connect(gateway.addr, json!({})).await;
+    let request =
+        json!({ "id": 2, "do": "subscribe", "pattern": pattern, "durable": "archive", "after": after });
+    let response = client.ask(request).await;
+    (client, response)
+}
+
+async fn expect(client: &mut Client, sequence: u64, payload: &str) {
+    let event = client.next().await.unwrap();
+    let message = &event["durable"];
+    assert!(message["sequence"] == sequence && message["payload"] == payload, "{event}");
+}
+
+/// Lets clients subscribe to `meter.#`, and subscribe durably to `patterns`.
+async fn allow_durable(gateway: &Gateway, patterns: &str) {
+    let own = format!(
+        "[node.{}]\npublish = [\"#\"]\ndurable = [\"#\"]\nsubscribe = [\"#\"]\n",
+        gateway.node.node_id()
+    );
+    let policy = format!("{own}[everybody]\nsubscribe = [\"meter.#\"]\ndurable = {patterns}\n");
+    gateway.node.operator().set_policy(Some(Policy::parse("test", &policy).unwrap()));
+    gateway.node.operator().gateway().unwrap().follow().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn pulled_messages_repeat_until_acknowledged_and_belong_to_one_user() {
+    let gateway = start().await;
+    assert_eq!(pull(&gateway, "").await, json!([]));
+    publish(&gateway, "meter.hall", &["a", "b", "c"]).await;
+    for _ in 0..2 {
+        assert_eq!(pull(&gateway, "&max=1").await, json!([[1, "a"]]));
+    }
+
+    assert_eq!(gateway.ask("GET /v1/durable", &[], b"").await.json(), json!([]));
+    assert_eq!(gateway.ask(&format!("{PULL}&after=3"), &[], b"").await.status, 404);
+    assert_eq!(gateway.ask("DELETE /v1/durable/archive", &[], b"").await.json()["was_there"], false);
+    assert_eq!(gateway.ask(PULL, &[], b"").await.json()["messages"], json!([]));
+
+    assert_eq!(pull(&gateway, "&after=1").await, json!([[2, "b"], [3, "c"]]));
+    let listed = gateway.ask("GET /v1/durable", &[ANNA], b"").await.json();
+    assert!(listed[0]["name"] == "archive" && listed[0]["messages"] == 2 && listed[1].is_null(), "{listed}");
+    assert_eq!(pull(&gateway, "&after=3").await, json!([]));
+    assert_eq!(gateway.ask("DELETE /v1/durable/archive", &[ANNA], b"").await.json()["was_there"], true);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_websocket_resumes_without_loss_or_repeats() {
+    let gateway = start().await;
+    assert_eq!(subscribe(&gateway, "meter.*", 7).await.1.unwrap_err()["code"], "not_found");
+    let (mut client, created) = subscribe(&gateway, "meter.*", 0).await;
+    assert_eq!(created.unwrap(), json!({ "resumed": false }));
+    client.ask(json!({ "id": 3, "do": "unsubscribe", "durable": "archive" })).await.unwrap();
+    publish(&gateway, "meter.hall", &["a", "b", "c"]).await;
+
+    let (mut client, _) = subscribe(&gateway, "meter.*", 0).await;
+    for (sequence, payload) in [(1, "a"), (2, "b"), (3, "c")] {
+        expect(&mut client, sequence, payload).await;
+    }
+    client.ask(json!({ "id": 3, "do": "acknowledge", "durable": "archive", "sequence": 1 })).await.unwrap();
+    drop(client);
+    let is_detached = || gateway.node.operator().backlogs().iter().all(|backlog| !backlog.is_active);
+    wait_until("the consumer is detached", is_detached).await;
+
+    let (mut first, _) = subscribe(&gateway, "meter.*", 0).await;
+    expect(&mut first, 2, "b").await;
+    expect(&mut first, 3, "c").await;
+    let (mut second, _) = subscribe(&gateway, "meter.*", 2).await;
+    expect(&mut second, 3, "c").await;
+    assert_eq!(first.next().await.unwrap()["unsubscribed"]["error"]["code"], "conflict");
+    let deleted = second.ask(json!({ "id": 3, "do": "delete", "durable": "archive" })).await;
+    assert_eq!(deleted.unwrap(), json!({ "was_there": true }));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_narrowed_policy_ends_the_consumer_and_hides_its_backlog() {
+    let gateway = start().await;
+    allow_durable(&gateway, r#"["meter.#"]"#).await;
+    let (mut client, _) = subscribe(&gateway, "meter.*", 0).await;
+    publish(&gateway, "meter.safe", &["secret"]).await;
+    publish(&gateway, "meter.hall", &["a"]).await;
+    expect(&mut client, 1, "secret").await;
+    expect(&mut client, 2, "a").await;
+
+    allow_durable(&gateway, r#"["meter.hall"]"#).await;
+    assert_eq!(client.next().await.unwrap()["unsubscribed"]["error"]["code"], "forbidden");
+    assert_eq!(subscribe(&gateway, "meter.*", 0).await.1.unwrap_err()["code"], "forbidden");
+    assert_eq!(gateway.ask(PULL, &[], b"").await.status, 403);
+
+    let batch = gateway.ask("POST /v1/durable/archive?pattern=meter.hall", &[], b"").await.json();
+    assert!(batch["lost"] == 1 && batch["messages"][0]["payload"] == "a" && batch["after"] == 2, "{batch}");
+    let (mut client, _) = subscribe(&gateway, "meter.hall", 0).await;
+    assert_eq!(client.next().await.unwrap(), json!({ "gap": { "subscription": 2, "lost": 1 } }));
+    expect(&mut client, 2, "a").await;
+}
