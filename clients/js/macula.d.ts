@@ -16,6 +16,10 @@ export type Gap = {
      * number of dropped messages, or null if the session was lost and the number is unknown
      */
     lost: number | null;
+    /**
+     * name of the durable subscription that has the gap
+     */
+    durable?: string;
 };
 export type Message = {
     topic: string;
@@ -32,6 +36,10 @@ export type Message = {
      * whether it was published before the subscription was made
      */
     isRetained: boolean;
+    /**
+     * position in a durable subscription, which stays the same if the message is delivered again
+     */
+    sequence?: number;
 };
 export type Listener = (message: Message) => unknown;
 export type Call = {
@@ -79,6 +87,7 @@ export type Interest = {
 /**
  * @typedef {object} Gap
  * @property {number | null} lost number of dropped messages, or null if the session was lost and the number is unknown
+ * @property {string} [durable] name of the durable subscription that has the gap
  */
 /**
  * @typedef {object} Message
@@ -87,6 +96,7 @@ export type Interest = {
  * @property {string} [contentType] media type, if it is not implied by the content
  * @property {Record<string, string>} headers
  * @property {boolean} isRetained whether it was published before the subscription was made
+ * @property {number} [sequence] position in a durable subscription, which stays the same if the message is delivered again
  */
 /** @typedef {(message: Message) => unknown} Listener a message is acknowledged once the returned promise settles */
 /**
@@ -140,16 +150,27 @@ export declare class Mesh extends EventTarget {
      * With `retained`, the retained values of matching topics are delivered first. With `group`, each message
      * goes to only one member of that queue group in the mesh. `onEnd` is called if the gateway ends the
      * subscription, for example because the user lost access. By default, the error is logged.
+     *
+     * With `durable`, the gateway stores messages under that name until the listener has returned, also while
+     * the client is away. The listener gets one message at a time. If it throws, the subscription ends and the
+     * message stays stored. Unsubscribing also leaves the messages stored: see `deleteDurable`.
      * @param {string} pattern
      * @param {Listener} listener
-     * @param {{retained?: boolean, group?: string, onEnd?: (error: MaculaError) => unknown}} [options]
+     * @param {{retained?: boolean, group?: string, durable?: string, onEnd?: (error: MaculaError) => unknown}} [options]
      * @returns {Promise<() => Promise<void>>}
      */
-    subscribe(pattern: string, listener: Listener, { retained, group, onEnd }?: {
+    subscribe(pattern: string, listener: Listener, { retained, group, durable, onEnd }?: {
         retained?: boolean;
         group?: string;
+        durable?: string;
         onEnd?: (error: MaculaError) => unknown;
     }): Promise<() => Promise<void>>;
+    /**
+     * Deletes a durable subscription of this user, with its stored messages.
+     * @param {string} name
+     * @returns {Promise<boolean>} whether it existed
+     */
+    deleteDurable(name: string): Promise<boolean>;
     /**
      * Publishes a message. With `retained`, future subscribers also receive it, for `lifetimeMs` if that is
      * set. With `acknowledged`, waits until all subscribers have acknowledged it.

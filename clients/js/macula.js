@@ -66,6 +66,7 @@ const REPLACED = 4001;
 /**
  * @typedef {object} Gap
  * @property {number | null} lost number of dropped messages, or null if the session was lost and the number is unknown
+ * @property {string} [durable] name of the durable subscription that has the gap
  */
 /**
  * @typedef {object} Message
@@ -74,6 +75,7 @@ const REPLACED = 4001;
  * @property {string} [contentType] media type, if it is not implied by the content
  * @property {Record<string, string>} headers
  * @property {boolean} isRetained whether it was published before the subscription was made
+ * @property {number} [sequence] position in a durable subscription, which stays the same if the message is delivered again
  */
 /** @typedef {(message: Message) => unknown} Listener a message is acknowledged once the returned promise settles */
 /**
@@ -156,6 +158,8 @@ export class Mesh extends EventTarget {
   #requests = new Map();
   /** @type {Map<string, Interest>} */
   #interests = new Map();
+  /** @type {Map<string, DurableConsumer>} */
+  #consumers = new Map();
   /** @type {Map<string, {handler: Handler, permits: Semaphore}>} */
   #procedures = new Map();
   /** @type {Map<number, AbortController>} */
@@ -186,14 +190,22 @@ export class Mesh extends EventTarget {
    * With `retained`, the retained values of matching topics are delivered first. With `group`, each message
    * goes to only one member of that queue group in the mesh. `onEnd` is called if the gateway ends the
    * subscription, for example because the user lost access. By default, the error is logged.
+   *
+   * With `durable`, the gateway stores messages under that name until the listener has returned, also while
+   * the client is away. The listener gets one message at a time. If it throws, the subscription ends and the
+   * message stays stored. Unsubscribing also leaves the messages stored: see `deleteDurable`.
    * @param {string} pattern
    * @param {Listener} listener
-   * @param {{retained?: boolean, group?: string, onEnd?: (error: MaculaError) => unknown}} [options]
+   * @param {{retained?: boolean, group?: string, durable?: string, onEnd?: (error: MaculaError) => unknown}} [options]
    * @returns {Promise<() => Promise<void>>}
    */
-  async subscribe(pattern, listener, { retained = false, group, onEnd = (error) => console.error(error) } = {}) {
+  async subscribe(pattern, listener, { retained = false, group, durable, onEnd = (error) => console.error(error) } = {}) {
     if (typeof listener !== 'function') throw invalid('the listener must be a function');
     if (this.state === 'closed') throw this.error ?? unreachable('the connection was closed');
+    if (durable !== undefined) {
+      if (retained || group !== undefined) throw invalid('`durable` cannot be combined with `retained` or `group`');
+      return this.#subscribeDurably(durable, pattern, listener, onEnd);
+    }
     const key = JSON.stringify([pattern, group]);
     const earlier = this.#interests.get(key);
     const interest = earlier ?? { ids: new Set(), isActive: false, pattern, group, retained, listeners: new Map(), onEnd: new Map() };
@@ -219,6 +231,18 @@ export class Mesh extends EventTarget {
       throw error;
     }
     return stop;
+  }
+
+  /**
+   * Deletes a durable subscription of this user, with its stored messages.
+   * @param {string} name
+   * @returns {Promise<boolean>} whether it existed
+   */
+  async deleteDurable(name) {
+    await this.#waitUntilOpen();
+    const consumer = this.#consumers.get(name);
+    if (consumer) this.#detach(consumer);
+    return (await this.#request({ do: 'delete', durable: name })).was_there;
   }
 
   /**
@@ -295,6 +319,69 @@ export class Mesh extends EventTarget {
     this.#end(null);
   }
 
+  /**
+   * @param {string} name
+   * @param {string} pattern
+   * @param {Listener} listener
+   * @param {(error: MaculaError) => unknown} onEnd
+   */
+  async #subscribeDurably(name, pattern, listener, onEnd) {
+    if (this.#consumers.has(name)) throw new MaculaError({ code: 'conflict', message: `${name} is already being consumed` });
+    const acks = new AckTracker((sequence) => this.#send({ do: 'acknowledge', durable: name, sequence }));
+    const consumer = new DurableConsumer(name, pattern, listener, acks, (error) => {
+      if (this.#detach(consumer)) notify(onEnd, error);
+    });
+    this.#consumers.set(name, consumer);
+    try {
+      await this.#retry(() => this.#attach(consumer));
+    } catch (error) {
+      this.#detach(consumer);
+      throw error;
+    }
+    consumer.isActive = true;
+    return async () => {
+      // The reply proves that the gateway has the last acknowledgement.
+      if (this.#detach(consumer) && this.state === 'open') await this.#request({ do: 'ping' });
+    };
+  }
+
+  /**
+   * Subscribes after the last handled message, and reports a gap if the subscription had to be created again.
+   * @param {DurableConsumer} consumer
+   * @returns {Promise<void>}
+   */
+  async #attach(consumer) {
+    const { name, pattern, acks } = consumer;
+    if (this.#consumers.get(name) !== consumer) return;
+    const after = acks.upTo;
+    consumer.id = this.#newId();
+    try {
+      const { resumed } = await this.#request({ id: consumer.id, do: 'subscribe', pattern, durable: name, after });
+      if (!resumed && consumer.isActive) this.#reportGap(null, name);
+    } catch (error) {
+      if (!after || !(error instanceof MaculaError) || error.code !== 'not_found') throw error;
+      acks.reset();
+      await this.#attach(consumer);
+    }
+  }
+
+  /**
+   * Acknowledges the handled messages and stops a consumer. Returns false if it had already stopped.
+   * @param {DurableConsumer} consumer
+   */
+  #detach(consumer) {
+    if (this.#consumers.get(consumer.name) !== consumer) return false;
+    this.#consumers.delete(consumer.name);
+    consumer.stop();
+    this.#send({ do: 'unsubscribe', durable: consumer.name });
+    return true;
+  }
+
+  /** @param {number} id the id of a subscribe request */
+  #consumerOf(id) {
+    return [...this.#consumers.values()].find((consumer) => consumer.id === id);
+  }
+
   #open() {
     this.#cause = '';
     /** @type {WebSocket} */
@@ -364,6 +451,9 @@ export class Mesh extends EventTarget {
     }
     this.#mustSubscribe = false;
     if (hasGap && resume) this.#reportGap(null);
+    for (const consumer of this.#consumers.values()) {
+      if (consumer.isActive) await this.#restore(this.#attach(consumer), consumer.fail);
+    }
     for (const procedure of this.#procedures.keys()) await this.#restore(this.#request({ do: 'serve', procedure }));
     this.#failures = 0;
     this.#connections++;
@@ -378,10 +468,13 @@ export class Mesh extends EventTarget {
     this.#reportGap(lost);
   }
 
-  /** @param {number | null} lost */
-  #reportGap(lost) {
+  /**
+   * @param {number | null} lost
+   * @param {string} [durable]
+   */
+  #reportGap(lost, durable) {
     const warn = () => console.warn(lost ? `macula: ${lost} messages were dropped` : 'macula: the session was lost, and messages may be missing');
-    notify(this.#options.onGap ?? warn, { lost });
+    notify(this.#options.onGap ?? warn, durable ? { lost, durable } : { lost });
   }
 
   /**
@@ -408,7 +501,7 @@ export class Mesh extends EventTarget {
     try {
       await request;
     } catch (error) {
-      if (!(error instanceof MaculaError) || ['unreachable', 'timeout', 'overloaded'].includes(error.code)) throw error;
+      if (!(error instanceof MaculaError) || ['unreachable', 'timeout', 'overloaded', 'closed'].includes(error.code)) throw error;
       onRefusal(error);
     }
   }
@@ -448,6 +541,7 @@ export class Mesh extends EventTarget {
       // The credentials were revoked, so do not retry.
       const revoked = new MaculaError({ code: 'forbidden', message: this.#closeReason });
       for (const interest of [...this.#interests.values()]) this.#withdraw(interest, revoked);
+      for (const consumer of [...this.#consumers.values()]) consumer.fail(revoked);
       return this.#end(revoked);
     }
     this.#socket?.close();
@@ -492,6 +586,7 @@ export class Mesh extends EventTarget {
 
   /** @param {Error | null} error */
   #end(error) {
+    for (const consumer of [...this.#consumers.values()]) this.#detach(consumer);
     const socket = this.#socket;
     this.#socket = null;
     clearTimeout(this.#reconnectTimer);
@@ -506,15 +601,20 @@ export class Mesh extends EventTarget {
 
   /** @param {any} received */
   #receive(received) {
-    const { id, ok, error, message, call, cancelled, lost, total, unsubscribed } = received;
+    const { id, ok, error, message, call, cancelled, lost, total, unsubscribed, durable, gap } = received;
     if (message) this.#deliver(message);
-    else if (call) this.#answer(call);
+    else if (durable) this.#consumerOf(durable.subscription)?.deliver(durable);
+    else if (gap) {
+      const consumer = this.#consumerOf(gap.subscription);
+      consumer?.enqueue(() => this.#reportGap(gap.lost, consumer.name));
+    } else if (call) this.#answer(call);
     else if (cancelled) this.#calls.get(cancelled)?.abort();
     else if (lost && total) this.#noteLostTotal(total);
     else if (lost) this.#reportGap(lost);
     else if (unsubscribed) {
       const interest = [...this.#interests.values()].find(({ ids }) => ids.has(unsubscribed.subscription));
       if (interest) this.#withdraw(interest, new MaculaError(unsubscribed.error));
+      else this.#consumerOf(unsubscribed.subscription)?.fail(new MaculaError(unsubscribed.error));
     } else if (id) {
       const failure = error && new MaculaError(error);
       const waiting = this.#settle(id);
@@ -672,6 +772,60 @@ export class Mesh extends EventTarget {
   }
 }
 
+/** Passes the messages of a durable subscription to its listener, one at a time. */
+class DurableConsumer {
+  /** Id of the latest subscribe request. */
+  id = 0;
+  /** Whether the first subscribe request has succeeded. */
+  isActive = false;
+  #isStopped = false;
+  #queue = Promise.resolve();
+  #listener;
+
+  /**
+   * @param {string} name
+   * @param {string} pattern
+   * @param {Listener} listener
+   * @param {AckTracker} acks
+   * @param {(error: MaculaError) => void} fail ends the subscription with an error
+   */
+  constructor(name, pattern, listener, acks, fail) {
+    this.name = name;
+    this.pattern = pattern;
+    this.#listener = listener;
+    this.acks = acks;
+    this.fail = fail;
+  }
+
+  /** @param {any} message */
+  deliver(message) {
+    const { sequence, topic, headers = {}, content_type: contentType } = message;
+    const content = decode(message);
+    const handled = this.acks.begin(sequence);
+    if (!handled) return;
+    this.enqueue(async () => {
+      try {
+        const result = /** @type {any} */ (this.#listener({ topic, content, contentType, headers, isRetained: false, sequence }));
+        // A synchronous listener must count as finished before code that it woke can close the client.
+        if (result?.then) await result;
+        if (!this.#isStopped) handled();
+      } catch (error) {
+        this.fail(Object.assign(new MaculaError({ code: 'handler', message: `the listener failed: ${describe(error)}` }), { cause: error }));
+      }
+    });
+  }
+
+  /** Runs `step` after the earlier ones, unless the consumer has stopped. @param {() => void | Promise<void>} step */
+  enqueue(step) {
+    this.#queue = this.#queue.then(() => (this.#isStopped ? undefined : step()));
+  }
+
+  stop() {
+    this.#isStopped = true;
+    this.acks.report();
+  }
+}
+
 /** Detects stalled connections. Browsers do not report when the network disappears. */
 class Watchdog {
   /** Total bytes sent on this connection. */
@@ -801,8 +955,8 @@ class AckTracker {
     return () => {
       open.delete(number);
       if (open !== this.#open) return;
-      if (this.upTo - this.#acknowledged >= ACK_BATCH) this.#report();
-      else this.#timer ??= setTimeout(() => this.#report(), ACK_DELAY_MS);
+      if (this.upTo - this.#acknowledged >= ACK_BATCH) this.report();
+      else this.#timer ??= setTimeout(() => this.report(), ACK_DELAY_MS);
     };
   }
 
@@ -818,7 +972,8 @@ class AckTracker {
     this.#timer = undefined;
   }
 
-  #report() {
+  /** Acknowledges the handled messages now. */
+  report() {
     this.stop();
     if (this.upTo > this.#acknowledged) this.#sendAck((this.#acknowledged = this.upTo));
   }

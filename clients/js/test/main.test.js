@@ -175,6 +175,38 @@ test('a wrong address or password fails immediately', async () => {
   await assert.rejects(connect(`ws://${gateway}`, { WebSocket, user: 'anna', password: 'wrong' }), { code: 'forbidden' });
 });
 
+test('a durable subscription delivers each message once across absences', async (context) => {
+  const publisher = await client(context);
+  const publish = (content) => publisher.publish('meter.kitchen', content, { acknowledged: true });
+  const proxy = new TcpProxy(gateway);
+  context.after(() => proxy.close());
+  const received = [];
+  const listener = ({ sequence, content }) => received.push([sequence, content]);
+  const first = await client(context, await proxy.open());
+  const stop = await first.subscribe('meter.#', listener, { durable: 'archive' });
+  await publish('a');
+  await until('the first message arrives', () => received.length === 1);
+  proxy.cut();
+  await publish('b');
+  proxy.restore();
+  await until('the client resumes', () => received.length === 2 && first.state === 'open');
+  await stop();
+  await publish('c');
+
+  const failed = deferred();
+  await first.subscribe('meter.#', () => Promise.reject(new Error('disk full')), { durable: 'archive', onEnd: failed.resolve });
+  assert.match((await failed.promise).message, /disk full/);
+  const takenOver = deferred();
+  const second = await client(context);
+  await second.subscribe('meter.#', listener, { durable: 'archive', onEnd: takenOver.resolve });
+  await until('the failed message is delivered again', () => received.length === 3);
+  assert.deepEqual(received, [[1, 'a'], [2, 'b'], [3, 'c']]);
+
+  await publisher.subscribe('meter.#', () => {}, { durable: 'archive' });
+  assert.match((await takenOver.promise).message, /taken over/);
+  assert.deepEqual([await publisher.deleteDurable('archive'), await publisher.deleteDurable('archive')], [true, false]);
+});
+
 test('removing the user ends the client and its subscriptions', async (context) => {
   const [kitchen] = mesh.nodes;
   await kitchen.ask('PUT', '/v1/users', { name: 'ben', password: 'secret' });
