@@ -19,7 +19,7 @@ from websockets.protocol import State
 from . import _watchdog
 from ._content import MESSAGE_BYTES_MAX, Content, decode, encode, parse, serialize
 from ._errors import MaculaError, Unsent, unreachable
-from ._subscription import AckTracker, Message, Subscription
+from ._subscription import AckTracker, DurableSubscription, Message, Subscription
 from ._watchdog import WatchedConnection
 
 log = logging.getLogger("macula")
@@ -82,6 +82,8 @@ class Gap:
 
     lost: int | None
     """Number of dropped messages, or `None` if the session was lost and the number is unknown."""
+    durable: str | None = None
+    """Name of the durable subscription that has the gap."""
 
 
 Handler = Callable[[Call], Content | Awaitable[Content]]
@@ -146,6 +148,10 @@ class connect:
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
+        if error:
+            # The exception may have interrupted the handling of a message.
+            for subscription in self._mesh._durables.values():
+                subscription.decline()
         await self._mesh.close()
 
 
@@ -167,6 +173,7 @@ class Mesh:
         self._failures = 0
         self._requests: dict[int, _Request] = {}
         self._interests: dict[tuple[str, str | None], _Interest] = {}
+        self._durables: dict[str, DurableSubscription] = {}
         self._procedures: dict[str, _Served] = {}
         self._calls: dict[int, asyncio.Task[None]] = {}
         self._acks = AckTracker()
@@ -181,13 +188,22 @@ class Mesh:
         self._ended: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._runner: asyncio.Task[None] | None = None
 
-    async def subscribe(self, pattern: str, *, retained: bool = False, group: str | None = None) -> Subscription:
+    async def subscribe(
+        self, pattern: str, *, retained: bool = False, group: str | None = None, durable: str | None = None
+    ) -> Subscription:
         """Subscribes to a topic or pattern. In a pattern, `*` matches one segment and `#` any number.
 
         With `retained`, the retained values of matching topics are delivered first. With `group`, each
         message goes to only one member of that queue group.
+
+        With `durable`, the gateway stores messages under that name until they are acknowledged, also while the
+        client is away and after `end`. See `delete_durable`.
         """
+        if durable is not None and (retained or group is not None):
+            raise ValueError("`durable` cannot be combined with `retained` or `group`")
         await self._wait_until_open()
+        if durable is not None:
+            return await self._subscribe_durably(pattern, durable)
         subscription = Subscription(pattern, group, retained, self._leave)
         interest = self._interests.setdefault((pattern, group), _Interest())
         interest.subscriptions[subscription] = 0
@@ -199,6 +215,13 @@ class Mesh:
             subscription.release()
             raise
         return subscription
+
+    async def delete_durable(self, name: str) -> bool:
+        """Deletes a durable subscription of this user with its stored messages, and returns whether it existed."""
+        if subscription := self._durables.get(name):
+            await subscription.end()
+        answer = await self._request_once_open("delete", durable=name)
+        return bool(answer["was_there"])
 
     async def publish(
         self,
@@ -263,6 +286,9 @@ class Mesh:
 
     async def close(self) -> None:
         """Closes the connection, ending all subscriptions, procedures and pending requests."""
+        for subscription in self._durables.values():
+            subscription.stop(None)
+            subscription.release()
         try:
             with suppress(TimeoutError):
                 async with asyncio.timeout(CLOSE_TIMEOUT):
@@ -432,6 +458,9 @@ class Mesh:
             self._must_subscribe = False
             if interests:
                 self._report_gap(None)
+        for subscription in list(self._durables.values()):
+            if subscription.is_active and (refusal := await self._try_restore(self._attach(subscription))):
+                self._withdraw_durable(subscription, refusal)
         for procedure in list(self._procedures):
             await self._try_restore(self._request("serve", procedure=procedure))
         self._connections += 1
@@ -444,7 +473,7 @@ class Mesh:
         try:
             await request
         except MaculaError as error:
-            if error.code in ("unreachable", "timeout", "overloaded"):
+            if error.code in ("unreachable", "timeout", "overloaded", "closed"):
                 raise
             log.error("failed to restore a subscription or procedure: %s", error)
             return error
@@ -462,7 +491,7 @@ class Mesh:
             self._report_gap(total - self._lost_total)
             self._lost_total = total
 
-    def _report_gap(self, lost: int | None) -> None:
+    def _report_gap(self, lost: int | None, durable: str | None = None) -> None:
         async def report() -> None:
             if not self._on_gap:
                 log.warning(
@@ -470,7 +499,7 @@ class Mesh:
                 )
                 return
             try:
-                if inspect.isawaitable(result := self._on_gap(Gap(lost))):
+                if inspect.isawaitable(result := self._on_gap(Gap(lost, durable))):
                     await result
             except Exception:
                 log.exception("`on_gap` failed")
@@ -510,10 +539,69 @@ class Mesh:
         del self._interests[key]
         return True
 
+    async def _subscribe_durably(self, pattern: str, name: str) -> Subscription:
+        if name in self._durables:
+            raise MaculaError("conflict", f"{name} is already being consumed")
+        subscription: DurableSubscription = DurableSubscription(pattern, name, lambda _: self._detach(subscription))
+        self._durables[name] = subscription
+        try:
+            await self._retry(lambda: self._attach(subscription), lambda: 0)
+        except BaseException:
+            self._withdraw_durable(subscription, None)
+            self._spawn(self._unsubscribe_durable(name))
+            raise
+        subscription.is_active = True
+        return subscription
+
+    async def _attach(self, subscription: DurableSubscription) -> None:
+        """Subscribes after the last handled message, and reports a gap if the subscription was created again."""
+        name = subscription.name
+        if self._durables.get(name) is not subscription:
+            return
+        after = subscription.acks.up_to
+        request = subscription.request = self._new_id()
+        try:
+            answer = await self._request("subscribe", request, pattern=subscription.pattern, durable=name, after=after)
+        except MaculaError as error:
+            if not after or error.code != "not_found":
+                raise
+            subscription.acks = AckTracker()
+            subscription.acknowledged = 0
+            return await self._attach(subscription)
+        if subscription.is_active and not answer["resumed"]:
+            self._report_gap(None, name)
+
+    async def _detach(self, subscription: DurableSubscription) -> None:
+        if self._durables.get(subscription.name) is not subscription:
+            return
+        await self._acknowledge(subscription)
+        self._withdraw_durable(subscription, None)
+        await self._unsubscribe_durable(subscription.name)
+
+    async def _unsubscribe_durable(self, name: str) -> None:
+        """Stops the gateway's consumer, unless the application has subscribed again."""
+        if name not in self._durables:
+            # A lost connection also stops the consumer.
+            with suppress(MaculaError):
+                await self._request("unsubscribe", durable=name)
+
+    def _withdraw_durable(self, subscription: DurableSubscription, error: MaculaError | None) -> None:
+        if self._durables.get(subscription.name) is subscription:
+            del self._durables[subscription.name]
+            subscription.stop(error)
+
+    def _durable_of(self, request: int) -> DurableSubscription | None:
+        return next((durable for durable in self._durables.values() if durable.request == request), None)
+
     def _receive(self, received: dict[str, Any]) -> None:
         match received:
             case {"message": message}:
                 self._deliver(message)
+            case {"durable": message}:
+                self._deliver_durable(message)
+            case {"gap": {"subscription": request, "lost": lost}}:
+                if durable := self._durable_of(request):
+                    self._report_gap(lost, durable.name)
             case {"call": call}:
                 number = call["number"]
                 self._calls[number] = asyncio.create_task(self._answer(call))
@@ -524,6 +612,8 @@ class Mesh:
             case {"unsubscribed": {"subscription": request, "error": error}}:
                 for interest in [interest for interest in self._interests.values() if request in interest.ids]:
                     self._withdraw(interest, MaculaError.read(error))
+                if durable := self._durable_of(request):
+                    self._withdraw_durable(durable, MaculaError.read(error))
             case {"lost": _, "total": total}:
                 self._note_lost_total(total)
             case {"lost": lost}:
@@ -559,6 +649,16 @@ class Mesh:
         for subscription in subscriptions:
             subscription.put(given, lambda: handled.end(number))
 
+    def _deliver_durable(self, message: dict[str, Any]) -> None:
+        sequence = message["sequence"]
+        subscription = self._durable_of(message["subscription"])
+        if not subscription or not subscription.acks.begin(sequence, 1):
+            return
+        handled = subscription.acks
+        headers, content_type = message.get("headers", {}), message.get("content_type")
+        given = Message(message["topic"], decode(message), headers, content_type, sequence=sequence)
+        subscription.put(given, lambda: handled.end(sequence))
+
     async def _answer(self, call: dict[str, Any]) -> None:
         about = {"do": "answer", "call": call["number"]}
         try:
@@ -576,6 +676,13 @@ class Mesh:
         if self._acks.up_to > self._acknowledged:
             self._acknowledged = self._acks.up_to
             await self._send({"do": "taken", "number": self._acknowledged})
+        for subscription in list(self._durables.values()):
+            await self._acknowledge(subscription)
+
+    async def _acknowledge(self, subscription: DurableSubscription) -> None:
+        if subscription.acks.up_to > subscription.acknowledged:
+            subscription.acknowledged = subscription.acks.up_to
+            await self._send({"do": "acknowledge", "durable": subscription.name, "sequence": subscription.acknowledged})
 
     def _new_id(self) -> int:
         self._last_id += 1
@@ -667,6 +774,8 @@ class Mesh:
         for interest in self._interests.values():
             for subscription in interest.subscriptions:
                 subscription.stop(error)
+        for durable in list(self._durables.values()):
+            self._withdraw_durable(durable, error)
         if error:
             self._ended.set_exception(error)
             # Mark the exception as retrieved, so that asyncio does not warn if `closed` is never awaited.

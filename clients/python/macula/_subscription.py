@@ -20,6 +20,8 @@ class Message:
     """Media type, if it is not implied by the content."""
     is_retained: bool = False
     """Whether it was published before the subscription was made."""
+    sequence: int | None = None
+    """Position in a durable subscription, which stays the same if the message is delivered again."""
 
 
 class AckTracker:
@@ -116,3 +118,32 @@ class Subscription:
         done, self._done = self._done, None
         if done:
             done()
+
+
+class DurableSubscription(Subscription):
+    """A subscription whose messages stay on the gateway until they are acknowledged."""
+
+    def __init__(self, pattern: str, name: str, leave: Callable[[Subscription], object]) -> None:
+        super().__init__(pattern, None, False, leave)
+        self.name = name
+        self.request = 0
+        """Id of the latest subscribe request."""
+        self.is_active = False
+        """Whether the first subscribe request has succeeded."""
+        self.acks = AckTracker()
+        self.acknowledged = 0
+        """Highest sequence number that was acknowledged to the gateway."""
+
+    def stop(self, error: MaculaError | None) -> None:
+        """Ends the iteration at once, because the queued messages go to the next consumer."""
+        while not self._waiting.empty():
+            self._waiting.get_nowait()
+        super().stop(error)
+
+    def release(self) -> None:
+        """Acknowledges only the message that the application has received last."""
+        self._settle()
+
+    def decline(self) -> None:
+        """Leaves the message that the application has received last unacknowledged."""
+        self._done = None

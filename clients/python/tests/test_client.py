@@ -35,6 +35,35 @@ async def test_a_publisher_waits_until_its_message_is_handled(node):
         following.cancel()
 
 
+async def test_a_durable_subscription_delivers_each_message_once_across_absences(node):
+    address = f"ws://{node.gateway}"
+    proxy = TcpProxy(node.gateway)
+    async with asyncio.timeout(20), macula.connect(address) as publisher:
+        async with macula.connect(await proxy.open()) as mesh:
+            messages = await mesh.subscribe("meter.#", durable="archive")
+            await publisher.publish("meter.kitchen", "a", acknowledged=True)
+            assert (await anext(messages)).content == "a"
+            proxy.cut()
+            for content in "bc":
+                await publisher.publish("meter.kitchen", content, acknowledged=True)
+            proxy.restore()
+            assert await anext(messages) == macula.Message("meter.kitchen", "b", sequence=2)
+
+        with pytest.raises(OSError, match="disk full"):
+            async with macula.connect(address) as mesh:
+                assert (await anext(await mesh.subscribe("meter.#", durable="archive"))).content == "c"
+                raise OSError("disk full")
+
+        async with macula.connect(address) as mesh:
+            messages = await mesh.subscribe("meter.#", durable="archive")
+            assert (await anext(messages)).sequence == 3
+            await publisher.subscribe("meter.#", durable="archive")
+            with pytest.raises(macula.MaculaError, match="taken over"):
+                await anext(messages)
+        assert [await publisher.delete_durable("archive") for _ in range(2)] == [True, False]
+    proxy.server.close()
+
+
 async def test_each_subscription_has_its_own_retained_values(node):
     async with macula.connect(f"ws://{node.gateway}") as mesh:
         await mesh.publish("rooms.attic", "cold", retained=True)
