@@ -1,4 +1,4 @@
-//! The status of each subscription's queue, for operators.
+//! Per-subscription queue status, as reported to operators.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use macula_proto::{NodeId, Realm};
 use crate::service::Shared;
 use crate::store::{Ledger, Reader, ReaderId};
 
-/// The messages that this node holds for one durable subscription.
+/// Status of the messages queued on this node for one durable subscription.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Backlog {
@@ -33,16 +33,16 @@ pub struct Backlog {
     pub dropped: u64,
     /// Whether new messages are being refused, because of a limit or a disk error.
     pub is_full: bool,
-    /// Whether a local subscription has a consumer, or a remote one's node is present.
+    /// Whether a consumer is attached (for a local subscription) or the owner is online (for a remote one).
     pub is_active: bool,
-    /// Time for which the subscription has been inactive. Only the time that this node has run counts.
+    /// How long the subscription has been inactive, excluding this node's downtime.
     pub idle: Duration,
-    /// The value of `idle` at which the subscription expires.
+    /// Idle time after which the subscription expires.
     pub expiry: Duration,
 }
 
 impl Backlog {
-    /// Returns whether the subscription has expired, so that this node stores no messages for it.
+    /// Returns whether the subscription has expired, in which case this node no longer stores messages for it.
     pub fn is_expired(&self) -> bool {
         self.idle >= self.expiry
     }

@@ -24,17 +24,17 @@ pub struct DurableConfig {
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum Storage {
-    /// A directory that is used for nothing else. It is created when it is first needed.
+    /// A dedicated directory, created on first use.
     Directory(PathBuf),
-    /// Memory, up to 32 MiB. The node forwards its messages while it runs, but cannot promise their delivery
-    /// and cannot have durable subscriptions.
+    /// An in-memory log of up to 32 MiB. Messages are forwarded on a best-effort basis while the node is
+    /// running, and the node cannot create durable subscriptions.
     Memory,
     /// A simulated disk.
     #[cfg(feature = "testing")]
     Simulated(crate::MemoryDisk),
 }
 
-/// Limits on the messages that a node stores, which can change at run time.
+/// Storage limits for a node. These can be changed at runtime.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Limits {
@@ -43,17 +43,17 @@ pub struct Limits {
     pub bytes_max: u64,
     /// Maximum backlog of one subscription on this node, in bytes. Defaults to 512 MiB.
     pub backlog_bytes_max: u64,
-    /// Behaviour at either limit.
+    /// Action to take when either limit is reached.
     pub when_full: WhenFull,
-    /// Expiry of this node's subscriptions that do not set their own. Defaults to 30 days.
+    /// Default idle expiry for this node's subscriptions. Defaults to 30 days.
     pub expiry: Duration,
 }
 
-/// Behaviour of a backlog that has reached its limit.
+/// Overflow policy for a full backlog.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum WhenFull {
-    /// Acknowledged publishing fails, and other new messages are dropped. A subscribing node leaves further
-    /// messages in their publishers' outboxes.
+    /// Acknowledged publishes fail, and other new messages are dropped. A subscribing node stops accepting
+    /// messages, which remain in their publishers' outboxes.
     #[default]
     Refuse,
     /// The oldest messages are dropped, in steps of about a sixteenth of the limit.
@@ -82,12 +82,12 @@ impl Default for Limits {
 }
 
 impl Limits {
-    /// Returns the size at which a segment of the log is complete.
+    /// Returns the size at which the log rolls over to a new segment.
     pub(crate) fn segment_bytes(&self) -> u64 {
         (self.bytes_max.min(self.backlog_bytes_max) / 16).clamp(4 * 1024, 8 * MIB)
     }
 
-    /// Lowers the limits for a log in memory.
+    /// Clamps the limits to the maximum size of an in-memory log.
     pub(crate) fn in_memory(self) -> Self {
         Self {
             bytes_max: self.bytes_max.min(32 * MIB),

@@ -15,10 +15,10 @@ pub enum DurableError {
     /// The access policy forbids the subscription.
     #[error(transparent)]
     Forbidden(#[from] Forbidden),
-    /// The options name a queue group.
+    /// A queue group was specified, which durable subscriptions do not support.
     #[error("a durable subscription cannot be in a queue group")]
     Group,
-    /// The node has nowhere to store the subscription.
+    /// The node has no data directory in which to persist the subscription.
     #[error("a durable subscription needs a data directory, and this node has none")]
     NoDataDirectory,
     /// There is no subscription with this name, or it was deleted or has expired.
@@ -37,7 +37,7 @@ pub enum DurableError {
     Closed,
 
     // Overload.
-    /// The backlog of a subscription that matches the message is at its limit. Nothing was published.
+    /// A matching subscription's backlog is full. The message was not published.
     #[error(
         "the backlog of durable subscription `{name}` on node {} is full: start its consumer, delete it, or \
          raise `durable.backlog_bytes_max`",
@@ -49,7 +49,7 @@ pub enum DurableError {
         /// The subscribing node.
         owner: NodeId,
     },
-    /// All backlogs together are at their limit. Nothing was published.
+    /// The log has reached its total size limit. The message was not published.
     #[error("the outbox is full: delete unused durable subscriptions, or raise `durable.bytes_max`")]
     OutboxFull,
     /// This node has too many durable subscriptions, or their patterns and filters are too long in total.

@@ -6,8 +6,8 @@
 //!                    └────────────── acknowledged once synced ◀─────┘
 //! ```
 //!
-//! Each node signs a list of its durable subscriptions. These lists spread by gossip and are stored on every
-//! node, so a publisher knows them even if it starts offline. No quorum is involved anywhere.
+//! Each node signs a list of its durable subscriptions. These lists are gossiped to every node and persisted,
+//! so a publisher can queue messages even if it starts offline. No operation requires a quorum.
 //!
 //! # Guarantees
 //! A subscription stores each matching message once, in the order in which its publishing node recorded it.

@@ -1,6 +1,6 @@
-//! Periodic work: expiry, gap reports, lazy syncs, gauges and warnings.
+//! Background maintenance: expiry, gap reports, lazy syncs, gauges and warnings.
 //!
-//! Expiry counts this node's running time and never reads the date, because many boards have no real-time clock.
+//! Expiry is based on uptime rather than wall-clock time, because many embedded boards have no real-time clock.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,12 +15,12 @@ use crate::service::Shared;
 use crate::store::{Reader, ReaderId};
 
 const TICK: Duration = Duration::from_secs(1);
-/// Number of ticks after which data is synced even though no queue depends on it.
+/// Interval, in ticks, at which the log is synced even if no queue requires it.
 const SYNC_TICKS: u64 = 30;
 /// Minimum number of ticks between two warnings about one subscription.
 const WARNING_TICKS: u64 = 60;
 
-/// The drops that have been logged for a subscription.
+/// Per-subscription state for rate-limiting warnings about dropped messages.
 #[derive(Clone, Copy, Default)]
 struct Warned {
     dropped: u64,
@@ -28,7 +28,7 @@ struct Warned {
 }
 
 impl Shared {
-    /// Runs the periodic work. Never returns.
+    /// Runs the maintenance loop. Never returns.
     pub(crate) async fn maintain<T: Transport>(&self, gossip: &Gossip<T>) {
         let initial = |(id, reader): (ReaderId, &Reader)| {
             (id, Warned { dropped: reader.progress.dropped, next_tick: 0 })
@@ -36,7 +36,7 @@ impl Shared {
         let mut warned: BTreeMap<ReaderId, Warned> = self.store.ledger().readers().map(initial).collect();
         let mut generation = None;
         for tick in 1_u64.. {
-            // A node without peers cannot tell whether the others are absent or it is offline itself.
+            // A node without peers cannot distinguish their absence from its own loss of connectivity.
             let has_peers = gossip.has_peers();
             self.expire(has_peers);
             if has_peers {
@@ -96,7 +96,7 @@ impl Shared {
         warned.retain(|id, _| ledger.reader(*id).is_some());
         for (id, reader) in ledger.readers() {
             let warned = warned.entry(id).or_default();
-            // Expiry has its own warning, and drops continue for as long as the node is absent.
+            // Expiry is logged separately. Skip these drops, which would repeat until the node returns.
             if reader.is_expired() {
                 warned.dropped = reader.progress.dropped;
             }
@@ -116,7 +116,7 @@ impl Shared {
         }
     }
 
-    /// Warns if an outbox in memory is about to be lost.
+    /// Logs a warning if an in-memory outbox still holds messages that will be lost on shutdown.
     pub(crate) fn report_unforwarded(&self) {
         let messages: u64 = self.store.ledger().readers().map(|(_, reader)| reader.queued_messages()).sum();
         if self.is_volatile && messages > 0 {

@@ -1,4 +1,4 @@
-//! The encoding of a stored message, and the detection of repeated message ids.
+//! Encoding of stored messages, and deduplication by message id.
 
 use std::collections::{HashSet, VecDeque};
 use std::hash::{BuildHasher as _, RandomState};
@@ -10,14 +10,14 @@ use prost::Message as _;
 
 use crate::store::ReaderId;
 
-/// A message that this node publishes.
+/// A message being published by this node.
 #[derive(Clone, Copy, Debug)]
 pub struct Outgoing<'a> {
     /// The realm in which it is published.
     pub realm: &'a Realm,
     /// The topic on which it is published.
     pub topic: &'a Name,
-    /// The content, which must be within the [limits](Payload::check).
+    /// The payload, which must satisfy [`Payload::check`].
     pub payload: &'a Payload,
     /// Whether the message also becomes the topic's retained value.
     pub is_retained: bool,
@@ -70,7 +70,7 @@ impl Content {
     }
 }
 
-/// The [ids](Payload::id) of the latest messages in this node's subscriptions. The oldest is forgotten first.
+/// FIFO cache of the message [ids](Payload::id) recently stored for local subscriptions, used for deduplication.
 #[derive(Default)]
 pub(crate) struct RecentIds {
     hasher: RandomState,
@@ -79,7 +79,7 @@ pub(crate) struct RecentIds {
 }
 
 impl RecentIds {
-    /// Records that `reader` is about to store a message. Returns `false` if it has stored one with the same id.
+    /// Records the id of a message about to be stored for `reader`. Returns `false` if it is a duplicate.
     pub(crate) fn insert(&mut self, reader: ReaderId, topic: &Name, payload: &Payload) -> bool {
         let Some(id) = payload.headers.get(MESSAGE_ID).filter(|id| !id.is_empty()) else { return true };
         let key = self.hasher.hash_one((reader, topic.as_str(), id));

@@ -10,7 +10,7 @@ use crate::Backlog;
 
 macro_rules! metrics {
     ($($visibility:vis $name:ident: $metric:ty = $help:literal;)*) => {
-        /// One node's metrics of durable delivery. The gauges are updated every second.
+        /// Durable delivery metrics for one node. Gauges are updated every second.
         #[derive(Clone, Debug, Default)]
         #[non_exhaustive]
         pub struct DurableMetrics {
@@ -47,7 +47,7 @@ metrics! {
 /// Reason for dropping a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum DropReason {
-    /// A backlog or the log was at its limit.
+    /// A backlog or the log was full.
     Full,
     /// The disk failed.
     Disk,

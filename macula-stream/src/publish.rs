@@ -1,4 +1,4 @@
-//! Stores this node's messages, and tells a publisher when they are safe.
+//! Stores locally published messages and lets the publisher wait until they are durable.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -12,8 +12,8 @@ use crate::service::Shared;
 use crate::store::{Entry, Ledger, Reader, ReaderId, Refusal};
 use crate::{DurableError, Outgoing};
 
-/// Time for which an acknowledged publish waits for a subscribing node before it settles for the outbox. A node
-/// with an older backlog is not waited for at all.
+/// How long an acknowledged publish waits for a subscribing node before falling back to syncing the outbox. The
+/// wait is skipped for nodes whose backlog is older than this.
 const PROMPT: Duration = Duration::from_millis(250);
 
 /// A message that [`Durable::record`](crate::Durable::record) has accepted.
@@ -25,11 +25,11 @@ pub struct Recorded {
     pub peers: usize,
     /// Number of local subscriptions for which the message was queued.
     pub local: usize,
-    /// Number of subscriptions that had no room for the message.
+    /// Number of subscriptions that dropped the message for lack of space.
     pub dropped: usize,
 }
 
-/// Where a message for a subscribing node is, from least to most safe.
+/// Storage location of a message for one subscribing node, ordered from least to most durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Placement {
     /// Only in this node's memory, because it has no data directory or its disk did not respond in time. The
@@ -64,7 +64,7 @@ impl Shared {
             return Err(error);
         }
         let dropped = refusals.count();
-        // Other nodes recognise repeated ids themselves.
+        // Remote nodes do their own deduplication by message id.
         readers.retain(|id| match ledger.reader(*id) {
             Some(reader) if reader.destination.is_local() && refusal(reader).is_none() => {
                 let is_new = self.recent_ids.lock().insert(*id, message.topic, message.payload);
@@ -118,16 +118,16 @@ impl Recorded {
         self.shared.store.ledger().is_congested()
     }
 
-    /// Waits until the disk has caught up. A publisher that does not wait for [`stored`](Self::stored) should
-    /// call this, or its messages are eventually dropped.
+    /// Waits until the disk has caught up. Publishers that do not await [`stored`](Self::stored) should call
+    /// this for backpressure, or their messages will eventually be dropped.
     pub async fn uncongested(&self) {
         let _ = self.shared.store.wait_for(|ledger| (!ledger.is_congested()).then_some(())).await;
     }
 
-    /// Waits up to `within` until the message is on disk for each subscribing node, there or in the outbox.
-    /// Returns where it is for each of them.
+    /// Waits up to `within` for the message to be persisted, either by each subscribing node or in the local
+    /// outbox. Returns the message's [`Placement`] for each node.
     ///
-    /// The outbox is not synced if all nodes answer promptly.
+    /// The outbox is not synced if all nodes acknowledge the message quickly.
     ///
     /// # Errors
     /// [`DurableError::Storage`] if the disk failed. The message may still be delivered.
@@ -135,7 +135,7 @@ impl Recorded {
         let Some(entry) = &self.entry else { return Ok(BTreeMap::new()) };
         let Shared { store, is_volatile, metrics, .. } = &*self.shared;
         let begun = Instant::now();
-        // An outbox in memory is no fallback, so wait for the nodes as long as possible.
+        // An in-memory outbox provides no durability, so spend the whole timeout waiting for the nodes.
         let prompt = if *is_volatile { within } else { PROMPT.min(within / 2) };
         let is_answered = |ledger: &Ledger| {
             let is_expected =
@@ -169,7 +169,7 @@ impl Recorded {
         Ok(placements)
     }
 
-    /// Returns the entry's readers, each with whether its subscribing node has the entry on disk.
+    /// Returns the entry's readers, each paired with whether the subscribing node has persisted the entry.
     fn readers<'a>(&self, ledger: &'a Ledger, entry: &'a Entry) -> impl Iterator<Item = (&'a Reader, bool)> {
         entry.tags.iter().filter_map(|tag| {
             let reader = ledger.reader(tag.reader)?;
@@ -181,7 +181,7 @@ impl Recorded {
         })
     }
 
-    /// Returns whether a remote subscription's node can be expected to answer soon.
+    /// Returns whether the owner of a remote subscription is likely to acknowledge the message soon.
     fn is_prompt(&self, reader: &Reader) -> bool {
         let Shared { liveness, clock, is_volatile, .. } = &*self.shared;
         let age = Duration::from_millis(clock.unix().0.saturating_sub(reader.progress.oldest_stored_at));

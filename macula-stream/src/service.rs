@@ -34,17 +34,18 @@ pub struct Durable<T: Transport> {
 pub struct Environment {
     /// Signs this node's list of subscriptions. Its key must be the transport's.
     pub signer: Arc<dyn Signer>,
-    /// Verifies the lists of other nodes.
+    /// Verifies the signatures on other nodes' subscription lists.
     pub verifier: Arc<dyn Verifier>,
-    /// Dates messages and lists. A wrong date only affects the reported age of backlogs.
+    /// Source of timestamps for messages and subscription lists. An incorrect clock only affects the reported
+    /// age of backlogs.
     pub clock: Arc<dyn Clock>,
     /// Decides which nodes may publish and subscribe.
     pub gate: Arc<dyn Gate>,
-    /// Tells which subscribing nodes are present.
+    /// Failure detector used to determine which subscribing nodes are online.
     pub liveness: Arc<dyn Liveness>,
 }
 
-/// The state that does not depend on the transport.
+/// Transport-independent state of the service.
 pub(crate) struct Shared {
     pub(crate) me: NodeId,
     pub(crate) realms: BTreeSet<Realm>,
@@ -56,13 +57,13 @@ pub(crate) struct Shared {
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) gate: Arc<dyn Gate>,
     pub(crate) liveness: Arc<dyn Liveness>,
-    /// Lock this before the ledger.
+    /// Must be locked before the ledger.
     pub(crate) table: Mutex<Table>,
     pub(crate) store: Arc<Store>,
     pub(crate) matcher: Matcher,
-    /// Lock this after the ledger.
+    /// Must be locked after the ledger.
     pub(crate) recent_ids: Mutex<RecentIds>,
-    /// Notified when a remote subscription without a forwarder gets a backlog.
+    /// Notified when messages are queued for a remote subscription that has no running forwarder.
     pub(crate) needs_forwarder: Notify,
     pub(crate) metrics: DurableMetrics,
     pub(crate) events: Events,
@@ -108,13 +109,13 @@ impl<T: Transport> Durable<T> {
         Ok(Self { gossip: Gossip::new(transport.clone(), shared.clone()), shared, transport })
     }
 
-    /// Attaches a consumer to a durable subscription of this node, which is created if necessary.
+    /// Attaches a consumer to a local durable subscription, creating the subscription if it does not exist.
     ///
     /// An existing subscription keeps its backlog, and uses `pattern` and `options` for later messages. Its
     /// previous consumer gets [`DurableError::TakenOver`].
     ///
-    /// Returns once the subscription is on disk and has spread to the reachable nodes. Unresponsive nodes delay
-    /// this by at most two seconds.
+    /// Returns once the subscription has been persisted and propagated to all reachable nodes. Unresponsive
+    /// nodes delay this by at most two seconds.
     ///
     /// # Errors
     /// Returns a [`DurableError`] if the subscription is not allowed or cannot be stored.
@@ -127,7 +128,7 @@ impl<T: Transport> Durable<T> {
         let (reader, announcement) = self.shared.define(realm, &pattern, &options)?;
         let subscription = DurableSubscription::attach(self.shared.clone(), reader, realm, pattern, &options);
         if announcement.is_some() {
-            // Even after an error the subscription exists in memory, so peers must learn of it.
+            // The subscription exists in memory even if the sync fails, so it must still be announced.
             let synced = self.shared.store.sync().await;
             self.gossip.spread(announcement.into_iter().collect(), None).await;
             synced?;
@@ -147,7 +148,7 @@ impl<T: Transport> Durable<T> {
     }
 
     /// Drops this node's backlog for a subscription of `owner`, and treats the subscription as expired until
-    /// `owner` is present again. Returns the number of dropped messages.
+    /// `owner` is back online. Returns the number of dropped messages.
     ///
     /// # Errors
     /// [`DurableError::NotFound`] if this node knows no such subscription, or [`DurableError::Storage`].
@@ -165,8 +166,9 @@ impl<T: Transport> Durable<T> {
     /// Stores a message for the durable subscriptions that match it, without waiting. Messages are delivered in
     /// the order of these calls. The caller must have checked that this node may publish the message.
     ///
-    /// Returns `None` if no subscription stored it. If a subscription has no room for a message that is not
-    /// acknowledged, its subscriber gets a [`Gap`](crate::Gap).
+    /// Returns `None` if no subscription stored the message. If the publisher did not request an
+    /// acknowledgement, a full subscription drops the message and its subscriber receives a
+    /// [`Gap`](crate::Gap).
     ///
     /// # Errors
     /// Fails if the message is acknowledged and a subscription has no room for it. Nothing is stored then.
@@ -174,8 +176,8 @@ impl<T: Transport> Durable<T> {
         self.shared.record(message)
     }
 
-    /// Waits until this node has learned the mesh's durable subscriptions from a connected peer, but no longer
-    /// than `within`. Returns at once unless the node's first exchange with a peer is in progress.
+    /// Waits up to `within` for the initial exchange of durable subscriptions with a peer to complete. Returns
+    /// immediately if that exchange is not in progress.
     pub async fn caught_up(&self, within: Duration) {
         self.gossip.caught_up(within).await;
     }
@@ -195,7 +197,7 @@ impl<T: Transport> Durable<T> {
         !self.shared.is_volatile
     }
 
-    /// Changes the limits. Backlogs that exceed the new ones are not dropped until further messages arrive.
+    /// Updates the limits. Backlogs that exceed the new limits are not trimmed until more messages arrive.
     pub fn set_limits(&self, limits: Limits) {
         let limits = if self.shared.is_volatile { limits.in_memory() } else { limits };
         *self.shared.default_expiry.lock() = limits.expiry;
@@ -241,8 +243,8 @@ impl<T: Transport> Durable<T> {
         }
     }
 
-    /// Waits up to `within` for the outbox to drain to all nodes that are present. A node whose outbox is in
-    /// memory should call this before it stops.
+    /// Waits up to `within` for the outbox to drain to all online nodes. Nodes with an in-memory outbox should
+    /// call this before shutting down.
     pub async fn flush(&self, within: Duration) {
         let is_drained = |ledger: &Ledger| {
             let mut waiting = ledger.readers().filter(|(_, reader)| !reader.is_drained());
@@ -253,7 +255,7 @@ impl<T: Transport> Durable<T> {
         let _ = timeout(within, self.shared.store.wait_for(is_drained)).await;
     }
 
-    /// Syncs the log and ends all consumers. The directory is not written to afterwards.
+    /// Syncs the log and closes all consumers. No further writes are made to the directory.
     pub async fn close(&self) {
         self.shared.store.close().await;
         self.shared.report_unforwarded();
@@ -264,7 +266,7 @@ impl<T: Transport> Durable<T> {
         &self.shared.metrics
     }
 
-    /// Returns the source of events about dropped messages and expired subscriptions.
+    /// Returns the event source that reports dropped messages and expired subscriptions.
     pub fn events(&self) -> &Events {
         &self.shared.events
     }

@@ -15,12 +15,12 @@ use crate::message::Content;
 use crate::service::Shared;
 use crate::store::{Entry, Offset, Position, ReaderId, Store};
 
-/// Number of bytes read from the queue at once.
+/// Target size of each read from the queue, in bytes.
 const READ_BYTES: usize = 256 * 1024;
 
 /// The consumer of a durable subscription.
 ///
-/// Dropping it leaves the subscription in force, and its messages are stored for the next consumer.
+/// Dropping the consumer does not delete the subscription: messages are stored until the next consumer attaches.
 pub struct DurableSubscription {
     shared: Arc<Shared>,
     name: Name,
@@ -40,10 +40,10 @@ pub enum Delivery {
     /// A message, which is acknowledged when it is dropped or by [`Message::acknowledge`]. After
     /// [`Message::decline`] or a panic, it is delivered again.
     ///
-    /// Its [`sequence`](Message::sequence) counts the messages of this subscription from 1, including dropped
-    /// ones, and stays the same if the message is delivered again.
+    /// Its [`sequence`](Message::sequence) is a per-subscription counter that starts at 1 and includes dropped
+    /// messages. It is unchanged on redelivery.
     Message(Message),
-    /// Messages were dropped at this point.
+    /// One or more messages were dropped at this position in the stream.
     Gap(Gap),
 }
 
@@ -56,7 +56,7 @@ pub struct Gap {
     pub messages: u64,
 }
 
-/// Moves the subscription's cursor as its messages are acknowledged, in any order.
+/// Tracks acknowledgements, which may arrive out of order, and advances the subscription's cursor.
 struct Acknowledgements {
     store: Arc<Store>,
     reader: ReaderId,
@@ -65,17 +65,17 @@ struct Acknowledgements {
 }
 
 struct Window {
-    /// The unacknowledged messages by index.
+    /// Unacknowledged messages, keyed by index.
     outstanding: BTreeMap<u64, Outstanding>,
-    /// Messages to deliver again, by index.
+    /// Messages awaiting redelivery, keyed by index.
     declined: BTreeMap<u64, Arc<Entry>>,
-    /// The last entry that was handed out or skipped.
+    /// Offset of the last entry that was delivered or skipped.
     last: Offset,
     last_stored_at: u64,
 }
 
 struct Outstanding {
-    /// The entry before this one, up to which the cursor may move.
+    /// Offset of the preceding entry. The cursor cannot advance past it until this message is acknowledged.
     previous: Offset,
     stored_at: u64,
 }
@@ -134,8 +134,8 @@ impl DurableSubscription {
         }
     }
 
-    /// Waits until the acknowledgements so far are on disk. Without this, they get there within a second, and
-    /// when the node shuts down.
+    /// Waits until all previous acknowledgements have been persisted. Acknowledgements are also persisted
+    /// automatically, within a second and on shutdown.
     ///
     /// # Errors
     /// [`DurableError::Storage`] or [`DurableError::Closed`].

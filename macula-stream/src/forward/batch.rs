@@ -11,13 +11,13 @@ use prost::Message as _;
 use super::SessionError;
 use crate::store::{Entry, ReaderId};
 
-/// Size at which a batch is complete. It is small so that a slow link that keeps failing still makes progress.
+/// Target batch size. Kept small so that a slow, unreliable link can still make progress.
 pub(super) const BATCH_BYTES: usize = 64 * 1024;
 /// Maximum size of a batch before compression, which leaves room for a message of the maximum size.
 const BATCH_BYTES_MAX: usize = 2 * PAYLOAD_BYTES_MAX;
-/// Maximum number of entries that is accepted in a batch. A sender's limit on bytes keeps it lower.
+/// Maximum number of entries accepted in a batch. The sender's byte limit keeps valid batches below this.
 const ENTRIES_MAX: usize = 4_096;
-/// The fastest level, since boards have little CPU time to spare.
+/// Use the fastest compression level, since embedded boards have limited CPU.
 const DEFLATE_LEVEL: u8 = 1;
 
 pub(super) struct Batch {

@@ -17,7 +17,7 @@ struct Receiver<'a> {
     reader: ReaderId,
     realm: Realm,
     from: NodeId,
-    /// `from`, as it is stored in each entry.
+    /// `from`, in the encoding stored in each entry.
     from_bytes: Bytes,
     is_volatile: bool,
 }
@@ -40,7 +40,7 @@ pub(crate) async fn receive(
         biased;
         has_room = has_room => has_room?.map(drop)?,
         () = draining.cancelled() => return Ok(tx.finish()?),
-        // The publisher sends nothing until it is invited, so this means that it has given up.
+        // The publisher sends nothing before the first DURABLE_STORED, so it must have closed the stream.
         _ = rx.recv() => return Ok(()),
     }
     tx.send(stored(0)?).await?;
@@ -57,7 +57,7 @@ async fn acknowledge(
 ) -> Result<(), SessionError> {
     while batches.changed().await.is_ok() {
         let count = *batches.borrow_and_update();
-        // Duplicates wait for this too, because their originals may not have been synced yet.
+        // Duplicates must also wait for the sync, because the original entries may not be on disk yet.
         shared.store.sync().await?;
         tx.send(stored(count)?).await?;
     }
@@ -90,7 +90,7 @@ impl<'a> Receiver<'a> {
         Ok(ledger.refusal(ledger.reader(self.reader).ok_or(SessionError::Refused)?).is_none())
     }
 
-    /// Stores batches until the stream ends or the queue is full, and publishes their number.
+    /// Stores batches until the stream ends or the queue is full, and reports the running count of stored batches.
     async fn store_batches(
         &self,
         rx: &mut impl StreamRx,
@@ -162,7 +162,7 @@ impl<'a> Receiver<'a> {
         Ok(true)
     }
 
-    /// Returns a message's content if it has any, is valid, and may be published by the peer.
+    /// Decodes a message. Returns `None` if it is empty or invalid, or if the peer is not allowed to publish it.
     fn check(&self, message: &Bytes) -> Option<Content> {
         let Shared { gate, metrics, .. } = self.shared;
         if message.is_empty() {

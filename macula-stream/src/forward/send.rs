@@ -20,15 +20,16 @@ use crate::store::{Destination, Entry, Offset, Position, ReaderId};
 
 /// Maximum number of unacknowledged bytes per subscription.
 const WINDOW_BYTES: usize = 4 * 1024 * 1024;
-/// Maximum number of unacknowledged batches per subscription. Further entries then share larger batches.
+/// Maximum number of unacknowledged batches per subscription. At this limit, new entries are coalesced into
+/// larger batches.
 const WINDOW_BATCHES: usize = 64;
 /// Interval between attempts to reach a node.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
-/// Delay after a node has refused a stream or failed to store its entries, which a quick retry would resend.
+/// Retry delay after a node refuses a stream or fails to store its entries. Avoids resending them in a tight loop.
 const REFUSED_DELAY: Duration = Duration::from_secs(5);
 /// Time after which an unused stream is closed.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
-/// Age in milliseconds from which a batch is compressed. Younger ones are live traffic, where latency matters.
+/// Minimum age, in milliseconds, at which a batch is compressed. Newer batches are latency-sensitive live traffic.
 const BACKLOG_MILLIS: u64 = 1_000;
 
 struct Forwarder<T> {
@@ -54,7 +55,7 @@ struct InFlight {
     last_stored_at: u64,
 }
 
-/// Starts forwarders as they are needed. Never returns.
+/// Spawns forwarders on demand. Never returns.
 pub(crate) async fn run<T: Transport>(transport: &T, shared: &Arc<Shared>) {
     let mut forwarders = JoinSet::new();
     let mut running = BTreeMap::new();
@@ -85,7 +86,7 @@ impl<T: Transport> Forwarder<T> {
         Self { transport, shared, reader, signal }
     }
 
-    /// Forwards until the backlog is empty and has stayed so for a while.
+    /// Forwards entries until the backlog is empty and the idle timeout expires.
     async fn run(self) -> ReaderId {
         while let Some(destination) = self.destination(true)
             && let Some(owner) = destination.remote_owner()
@@ -109,14 +110,14 @@ impl<T: Transport> Forwarder<T> {
         self.reader
     }
 
-    /// Returns the subscription if it still exists and, with `needs_backlog`, has a backlog.
+    /// Returns the subscription if it still exists. If `needs_backlog` is set, its backlog must also be non-empty.
     fn destination(&self, needs_backlog: bool) -> Option<Destination> {
         let ledger = self.shared.store.ledger();
         let reader = ledger.reader(self.reader).filter(|reader| !needs_backlog || !reader.is_drained())?;
         Some(reader.destination.clone())
     }
 
-    /// Returns whether the policy still allows the subscription. If not, its backlog is held back.
+    /// Returns whether the policy still allows the subscription. Forwarding is paused while it does not.
     fn is_allowed(&self, destination: &Destination, owner: NodeId) -> bool {
         Realm::from_wire(&destination.realm).is_ok_and(|realm| {
             let mut patterns = destination.definition.patterns.iter();
@@ -124,7 +125,7 @@ impl<T: Transport> Forwarder<T> {
         })
     }
 
-    /// Forwards on one stream, until either side ends it.
+    /// Forwards entries over a single stream until either side closes it.
     async fn session(&self, owner: NodeId, subscription: u64) -> Result<(), SessionError> {
         let open = wire::DurableOpen { subscription, is_volatile: self.shared.is_volatile };
         let open = Frame::new(FrameKind::DURABLE_OPEN, &open, Bytes::new())?;
@@ -137,7 +138,7 @@ impl<T: Transport> Forwarder<T> {
         tokio::select! {
             ended = &mut acknowledging => ended,
             sent = self.send_batches(owner, &mut tx, &window) => match sent {
-                // If the peer has stopped reading, its last acknowledgements are still worth having.
+                // Even if the peer has stopped reading, process its remaining acknowledgements.
                 Ok(()) | Err(SessionError::Stream(_)) => acknowledging.await,
                 Err(error) => Err(error),
             },
@@ -185,7 +186,7 @@ impl<T: Transport> Forwarder<T> {
     ) -> Result<(), SessionError> {
         let Some((first, last)) = entries.first().zip(entries.last()) else { return Ok(()) };
         let mut batch = Batch::encode(entries, self.reader);
-        // A batch is also part of a backlog if the clock has stepped back since it was stored.
+        // Also treat the batch as backlog if the clock has jumped backwards since it was stored.
         if self.shared.clock.unix().0.abs_diff(first.stored_at) >= BACKLOG_MILLIS {
             batch = self.shared.store.blocking(|_| Ok(batch.deflate())).await?;
         }
@@ -235,8 +236,8 @@ impl Window {
         self.batches.push_back(batch);
     }
 
-    /// Removes the batches up to the `total`th of the stream. Returns the last entry among them and the time of
-    /// the next, or `None` if the number is invalid.
+    /// Removes acknowledged batches from the window, given the stream's cumulative count `total`. Returns the
+    /// offset of the last acknowledged entry and the timestamp of the next, or `None` if `total` is invalid.
     fn acknowledge(&mut self, total: u64) -> Option<(Offset, u64)> {
         let count =
             total.checked_sub(self.acknowledged).filter(|count| *count <= self.batches.len() as u64)?;

@@ -1,7 +1,7 @@
-//! Spreads announcements to all nodes.
+//! Gossip protocol that propagates announcements to all nodes.
 //!
-//! A new announcement is pushed to every connected peer, which pushes it on before it answers. Peers that
-//! connect, or that missed a push, compare their tables:
+//! A new announcement is pushed to every connected peer, which forwards it before responding. Peers compare
+//! their tables when they connect or after a failed push:
 //!
 //! ```text
 //!   initiator                          responder
@@ -28,18 +28,18 @@ use super::table::{Announcement, Versions};
 use crate::forward::SessionError;
 use crate::service::Shared;
 
-/// Time for which a node waits for its peers to confirm its own announcement.
+/// How long to wait for peers to acknowledge this node's own announcement.
 const SPREAD_TIMEOUT: Duration = Duration::from_secs(2);
-/// Time for which a node waits for further peers before it confirms a push.
+/// How long to wait for downstream peers before acknowledging a forwarded push.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for one push or comparison.
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(120);
 /// Delay after the first failed comparison. It doubles up to [`RETRY_DELAY_MAX`].
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(60);
-/// Maximum number of concurrent pushes. Further peers get a comparison instead.
+/// Maximum number of concurrent pushes. Beyond this limit, a table comparison is scheduled instead.
 const PUSHES_MAX: usize = 2_048;
-/// Number of received bytes after which announcements are stored, which bounds the memory per exchange.
+/// Number of received bytes to buffer before storing announcements. Bounds the memory used per exchange.
 const RECEIVE_BYTES: usize = 512 * 1024;
 
 #[derive(Clone)]
@@ -50,7 +50,7 @@ pub(crate) struct Gossip<T: Transport> {
 }
 
 struct State {
-    /// The connected peers, including those of older releases.
+    /// All connected peers, including peers running older releases.
     peers: Mutex<BTreeMap<NodeId, Peer>>,
     /// Notified when a peer needs a comparison.
     wake: Notify,
@@ -110,7 +110,7 @@ impl<T: Transport> Gossip<T> {
         }
     }
 
-    /// Changes the state of the first comparison if it is `from`. Returns whether it was.
+    /// Transitions the initial comparison from state `from` to `to`. Returns `false` if it was not in state `from`.
     fn advance(&self, from: FirstComparison, to: FirstComparison) -> bool {
         self.state.first_comparison.send_if_modified(|state| {
             let is_current = *state == from;
@@ -128,7 +128,7 @@ impl<T: Transport> Gossip<T> {
         }
     }
 
-    /// Compares tables with the peers that need it. Never returns.
+    /// Runs table comparisons with peers as they are scheduled. Never returns.
     pub(crate) async fn run(&self) {
         let mut comparisons = JoinSet::new();
         // If the task was restarted, its comparisons were aborted.
@@ -219,7 +219,8 @@ impl<T: Transport> Gossip<T> {
         timeout(EXCHANGE_TIMEOUT, served).await.unwrap_or(Err(SessionError::Timeout))
     }
 
-    /// Stores announcements until the stream ends or a digest follows. Returns the new ones and the digest.
+    /// Receives and stores announcements until the stream ends or a digest arrives. Returns the new
+    /// announcements and the digest, if any.
     async fn receive(
         &self,
         mut first: Option<Frame>,
@@ -252,7 +253,7 @@ impl<T: Transport> Gossip<T> {
             if bytes >= RECEIVE_BYTES {
                 accept(std::mem::take(&mut received));
                 bytes = 0;
-                // Verification is slow, and this thread also handles the node's traffic.
+                // Signature verification is slow, so yield to avoid starving other tasks on this thread.
                 tokio::task::yield_now().await;
             }
         };
@@ -267,7 +268,8 @@ impl<T: Transport> Gossip<T> {
         }
     }
 
-    /// Pushes announcements to all peers except their source, and waits briefly for the responsive ones.
+    /// Pushes announcements to all peers except `source`, and waits briefly for responsive peers to acknowledge
+    /// them.
     pub(crate) async fn spread(&self, announcements: Vec<Announcement>, source: Option<NodeId>) {
         let pushes = self.push_to_peers(announcements, source);
         let confirmed = async {
@@ -282,7 +284,7 @@ impl<T: Transport> Gossip<T> {
         self.push_to_peers(announcement.into_iter().collect(), None);
     }
 
-    /// Starts the pushes, and returns those that are worth waiting for.
+    /// Spawns a push task for each peer, and returns the task handles for responsive peers.
     fn push_to_peers(
         &self,
         announcements: Vec<Announcement>,

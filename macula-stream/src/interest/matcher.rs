@@ -15,23 +15,23 @@ use super::check_subscriber;
 use crate::Outgoing;
 use crate::store::{Ledger, ReaderId};
 
-/// Number of slots in the cache of topics without subscriptions.
+/// Number of slots in the negative cache of unmatched topics.
 const MISSES: usize = 4_096;
 
 #[derive(Default)]
 pub(crate) struct Matcher {
     tries: RwLock<BTreeMap<Realm, Trie<ReaderId, Target>>>,
-    /// Zero if there are no subscriptions, and otherwise a value that changes with them.
+    /// Changes whenever the subscriptions change. Zero if there are no subscriptions.
     generation: AtomicU64,
     rebuilds: AtomicU64,
     hasher: RandomState,
-    /// Hashes of recent topics that match no pattern. They include the generation.
+    /// Negative cache of recently unmatched topics. Each hash includes the generation.
     misses: OnceLock<Box<[AtomicU64]>>,
 }
 
 /// One pattern of a subscription.
 struct Target {
-    /// `None` for this node.
+    /// The subscribing node, or `None` for a local subscription.
     owner: Option<NodeId>,
     pattern: Pattern,
     filter: Option<Filter>,
@@ -39,7 +39,7 @@ struct Target {
 }
 
 impl Matcher {
-    /// Replaces the patterns with those of the ledger's readers.
+    /// Rebuilds the pattern index from the ledger's readers.
     pub(crate) fn rebuild(&self, ledger: &Ledger, realms: &BTreeSet<Realm>) {
         let mut tries: BTreeMap<Realm, Trie<ReaderId, Target>> = BTreeMap::new();
         for (id, reader) in ledger.readers() {
@@ -79,7 +79,7 @@ impl Matcher {
         if slot.load(Relaxed) == hash {
             return false;
         }
-        // An invalid topic is left to the caller to report.
+        // The caller is responsible for reporting invalid topics.
         let Ok(topic) = topic.parse::<Name>() else { return false };
         let mut is_matched = false;
         if let Some(trie) = self.tries.read().get(realm) {
@@ -91,7 +91,7 @@ impl Matcher {
         is_matched
     }
 
-    /// Returns the sorted readers whose subscriptions want `message` and are allowed to have it.
+    /// Returns the readers whose subscriptions match `message` and are authorised to receive it, in sorted order.
     pub(crate) fn readers(&self, message: &Outgoing<'_>, me: NodeId, gate: &dyn Gate) -> Vec<ReaderId> {
         let mut readers = Vec::new();
         if let Some(trie) = self.tries.read().get(message.realm) {

@@ -1,4 +1,4 @@
-//! Knowledge of the mesh's durable subscriptions.
+//! Tracks the durable subscriptions of all nodes in the mesh.
 //!
 //! ```text
 //!   local subscriptions ─▶ signed announcement ─▶ table ◀══ gossip ══▶ the other nodes' tables
@@ -21,7 +21,7 @@ pub(crate) use self::table::Table;
 /// Maximum number of durable subscriptions on one node.
 pub const SUBSCRIPTIONS_MAX: usize = 1_000;
 
-/// Checks that `peer` may have a durable subscription to `pattern`.
+/// Checks that `peer` is allowed to subscribe durably to `pattern`.
 pub(crate) fn check_subscriber(
     gate: &dyn Gate,
     peer: NodeId,

@@ -1,7 +1,7 @@
-//! Keeps the table, the ledger's readers and the matcher consistent as subscriptions come and go.
+//! Keeps the table, the ledger's readers and the matcher consistent as subscriptions are added and removed.
 //!
-//! For this node's subscriptions the readers are authoritative, and the announcement is derived from them. For
-//! other nodes it is the reverse.
+//! For local subscriptions, the readers are authoritative and the announcement is derived from them. For remote
+//! subscriptions, the readers are derived from the announcement.
 
 use std::collections::BTreeMap;
 
@@ -105,11 +105,11 @@ impl Shared {
         Ok(messages)
     }
 
-    /// Stores the announcements from a peer that are new and authentic, and returns them.
+    /// Verifies and stores announcements received from a peer. Returns the valid announcements that were new.
     pub(super) fn accept(&self, received: Vec<wire::DurableAnnouncement>) -> Vec<Announcement> {
         let mut verified = Vec::new();
         for received in received {
-            // Most announcements arrive from several peers, so skip the signatures of known ones.
+            // Most announcements arrive from several peers, so skip signature verification for duplicates.
             let parsed = Announcement::parse(received.clone());
             if parsed.is_some_and(|parsed| !self.table.lock().is_newer(&parsed)) {
                 continue;
@@ -133,7 +133,7 @@ impl Shared {
                     return false;
                 }
                 table.insert(announcement.clone(), ledger);
-                // This node's disk is older than its last announcement, which it must supersede.
+                // The local state predates this node's last announcement, so a newer one must be issued.
                 table.is_outdated |= announcement.owner == self.me;
                 self.follow(ledger, announcement.owner, Some(announcement));
                 announcement.owner != self.me
@@ -142,7 +142,7 @@ impl Shared {
         verified
     }
 
-    /// Counts the absence of subscribing nodes, and forgets those that have been gone for too long.
+    /// Updates the absence time of offline subscribing nodes, and removes announcements that have expired.
     pub(crate) fn age_announcements(&self, secs: u64) {
         let is_present = |owner: &NodeId| *owner == self.me || self.liveness.is_present(owner);
         let forgotten = self.table.lock().age(secs, is_present, &mut self.store.ledger());
@@ -151,8 +151,8 @@ impl Shared {
         }
     }
 
-    /// Returns a new announcement of this node if the last one is outdated. With `has_new_keys`, it also reads
-    /// the announcements of other nodes again.
+    /// Reissues this node's announcement if it is outdated, and returns the new one. If `has_new_keys` is set,
+    /// also reprocesses the announcements of other nodes.
     pub(crate) fn review_announcements(&self, has_new_keys: bool) -> Option<Announcement> {
         if !has_new_keys && !self.table.lock().is_outdated {
             return None;
@@ -183,7 +183,7 @@ impl Shared {
         self.store.wake_reader(id);
     }
 
-    /// Makes the readers for another node match its announcement.
+    /// Reconciles the readers for a remote node with its announcement.
     fn follow(&self, ledger: &mut Ledger, owner: NodeId, announcement: Option<&Announcement>) {
         if owner == self.me {
             return;
@@ -223,7 +223,7 @@ impl Shared {
         })
     }
 
-    /// Brings this node's announcement up to date, and returns it if it changed.
+    /// Regenerates this node's announcement, and returns it if it changed.
     fn announce(&self, table: &mut Table, ledger: &mut Ledger) -> Option<Announcement> {
         table.is_outdated = false;
         let announcement = self.sign(table, local(ledger)).ok()??;
@@ -254,7 +254,7 @@ impl Shared {
         if current.map_or(entries.is_empty(), |current| current.entries == entries) {
             return Ok(None);
         }
-        // Using the date lets a node that lost its disk supersede its old list without having seen it.
+        // A timestamp-based version lets a node that lost its disk supersede its old list without seeing it.
         let version = current.map_or(0, |current| current.version).saturating_add(1).max(self.clock.unix().0);
         let signed = Announcement::sign(&*self.signer, wire::DurableList { version, entries });
         signed.map(Some).ok_or(DurableError::TooManySubscriptions)
@@ -265,7 +265,7 @@ fn local(ledger: &Ledger) -> impl Iterator<Item = &Destination> {
     ledger.readers().map(|(_, reader)| &reader.destination).filter(|destination| destination.is_local())
 }
 
-/// Finds a subscription by name. An `owner` of `None` stands for this node.
+/// Finds a subscription by name. `owner` is `None` for a local subscription.
 fn find(ledger: &Ledger, realm: &Realm, owner: Option<NodeId>, name: &Name) -> Option<ReaderId> {
     let realm = realm.to_wire();
     let found = ledger.readers().find(|(_, reader)| {

@@ -11,19 +11,19 @@ use crate::store::{IDLE_SAVE_SECS, Ledger, node_key};
 
 /// Maximum size of one signed announcement.
 const ANNOUNCEMENT_BYTES_MAX: usize = 256 * 1024;
-/// Maximum number of announcements. Further nodes are refused.
+/// Maximum number of announcements. Once it is reached, announcements from new nodes are rejected.
 const NODES_MAX: usize = 16_384;
-/// Maximum size of all announcements together.
+/// Maximum total size of all announcements.
 const TABLE_BYTES_MAX: usize = 16 * 1024 * 1024;
-/// Time for which an absent node's announcement outlasts its subscriptions. Until then, it keeps outdated
-/// copies from spreading again, and the node is told how many messages it missed if it returns.
+/// How long an offline node's announcement is retained after its subscriptions expire. This prevents stale
+/// copies from being gossiped again, and lets a returning node learn how many messages it missed.
 const GRACE_SECS: u64 = 30 * 24 * 60 * 60;
 
 #[derive(Default)]
 pub(crate) struct Table {
     announcements: BTreeMap<NodeId, Announcement>,
     bytes: usize,
-    /// Whether this node's own announcement may no longer describe its subscriptions.
+    /// Whether this node's own announcement may be out of date.
     pub(super) is_outdated: bool,
 }
 
@@ -34,7 +34,7 @@ pub(crate) struct Announcement {
     pub(super) list: wire::DurableList,
     /// The encoded [`wire::Signed`], which is forwarded verbatim.
     signed: Bytes,
-    /// Running time for which the owner has been absent. Not signed.
+    /// Seconds of local uptime during which the owner has been offline. Not covered by the signature.
     pub(super) absent_secs: u64,
 }
 
@@ -107,7 +107,7 @@ impl Table {
         self.announcements.values()
     }
 
-    /// Returns whether `announcement` would replace what is known about its owner.
+    /// Returns whether `announcement` supersedes the stored announcement from the same owner, if any.
     pub(super) fn is_newer(&self, announcement: &Announcement) -> bool {
         let known = self.get(&announcement.owner);
         !announcement.is_obsolete()
@@ -128,7 +128,8 @@ impl Table {
         self.bytes -= replaced.map_or(0, |replaced| replaced.signed.len());
     }
 
-    /// Adds `secs` to the absence of each absent node. Removes obsolete announcements and returns their owners.
+    /// Adds `secs` to the absence time of each offline node. Removes obsolete announcements and returns their
+    /// owners.
     pub(super) fn age(
         &mut self,
         secs: u64,

@@ -1,11 +1,11 @@
-//! The end of the log in memory: records that wait to be written, and entries that readers are likely to need.
+//! In-memory tail of the log: pending writes and a cache of recent entries.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
 use super::record::Entry;
 
-/// Number of bytes of written entries that stay in memory while the log is busy.
+/// Maximum size of the cache of written entries, in bytes.
 const RECENT_BYTES_MAX: usize = 1024 * 1024;
 /// Approximate size of an [`Entry`] in memory, excluding its message.
 const ENTRY_BYTES: usize = 192;
@@ -21,15 +21,15 @@ pub(super) struct Buffer {
     pub(super) synced: Mark,
 }
 
-/// A change to the files.
+/// A pending write to the segment files.
 pub(super) enum Write {
     /// Appends a record to the last segment.
     Record(Vec<u8>),
-    /// Starts a segment.
+    /// Starts a new segment.
     Segment { number: u64, checkpoint: Vec<u8> },
 }
 
-/// A point in the log.
+/// A position in the log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Mark {
     /// Number of bytes logged since the log was opened.
@@ -66,7 +66,7 @@ impl Buffer {
         self.recent.range(skipped as usize..)
     }
 
-    /// Evicts written entries while there are too many, or while they were stored before `stored_before`.
+    /// Evicts written entries that exceed the cache size or are older than `stored_before`.
     pub(super) fn evict(&mut self, stored_before: u64) {
         while let Some(oldest) = self.recent.front()
             && oldest.index <= self.written.index

@@ -1,5 +1,4 @@
-//! Decides what the writer does next: which records it writes, when it syncs, and which segments it deletes or
-//! compacts.
+//! Commit planning: decides which records to write, when to sync, and which segments to delete or compact.
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -10,30 +9,30 @@ use super::buffer::{Mark, Write};
 use super::ledger::Ledger;
 use super::record::{Change, ProgressChange, Reader, ReaderId};
 
-/// Number of unsynced bytes that forces a sync. They stay in memory until then, in case the sync fails.
+/// Number of unsynced bytes at which a sync is forced. Unsynced data is retained in memory in case the sync fails.
 const UNSYNCED_BYTES_MAX: u64 = 4 * 1024 * 1024;
-/// Time for which written entries stay in memory.
+/// How long written entries are cached, in milliseconds.
 const RECENT_MILLIS: u64 = 2_000;
-/// Unneeded space that is tolerated without compaction, in segments.
+/// Amount of reclaimable space allowed before compaction starts, in segments.
 const WASTE_SEGMENTS_MAX: u64 = 2;
 
-/// One round of the writer's work, in the order of its fields.
+/// A batch of I/O operations for the writer, performed in field order.
 pub(super) struct Commit {
     pub(super) writes: Vec<Write>,
     pub(super) is_synced: bool,
     /// Numbers of the segments to delete.
     pub(super) obsolete: Vec<u64>,
     pub(super) compaction: Option<Compaction>,
-    /// The end of `writes`.
+    /// Log position after the last of `writes`.
     pub(super) mark: Mark,
 }
 
 /// A plan to rewrite a segment without the entries that no reader needs.
 pub(super) struct Compaction {
     pub(super) segment: u64,
-    /// The segment that receives the entries: the same one, or its predecessor if that is small.
+    /// The output segment: either the segment being compacted or, if it is small, its predecessor.
     pub(super) target: u64,
-    /// The index at which each reader's cursor stands.
+    /// Index of each reader's cursor.
     pub(super) cursors: BTreeMap<ReaderId, u64>,
 }
 
@@ -52,14 +51,14 @@ impl Ledger {
 
     /// Returns the pending work, if there is any.
     pub(super) fn next_commit(&mut self) -> Option<Commit> {
-        // While the disk fails, progress stays in memory so that retries do not pile up records.
+        // Don't log progress while writes are failing, or each retry would queue more records.
         if self.failure.is_none() {
             self.log_progress();
         }
         let obsolete = self.remove_obsolete();
         let has_new_segment = self.buffer.writes.iter().any(|write| matches!(write, Write::Segment { .. }));
         let compaction = (has_new_segment || !obsolete.is_empty()).then(|| self.plan_compaction()).flatten();
-        // Deleting and compacting rely on the cursors, which must therefore be on disk first.
+        // Deletion and compaction depend on the cursors, so the cursors must be synced first.
         let is_synced = mem::take(&mut self.wants_sync)
             || self.failure.is_some()
             || self.buffer.unsynced_bytes() >= UNSYNCED_BYTES_MAX
@@ -80,7 +79,7 @@ impl Ledger {
         self.buffer.evict(0);
     }
 
-    /// Records that a compaction has left its target with `bytes` bytes.
+    /// Updates the segment metadata after a compaction. `bytes` is the new size of the target segment.
     pub(super) fn compacted(&mut self, compaction: &Compaction, bytes: u64) {
         if compaction.target != compaction.segment {
             self.state.merge_into_previous(compaction.segment);
@@ -91,8 +90,8 @@ impl Ledger {
         self.disk_bytes = self.state.segments.values().map(|segment| segment.bytes).sum();
     }
 
-    /// Does the periodic work, and requests a sync if a power cut would lose queued messages or a consumer's
-    /// acknowledgements. Messages that were forwarded promptly never cause a sync, unless `is_sync_due` is set.
+    /// Runs periodic maintenance, and requests a sync if a power failure would lose queued messages or consumer
+    /// acknowledgements. Messages that have already been forwarded only trigger a sync if `is_sync_due` is set.
     pub(super) fn tick(&mut self, now: UnixMillis, is_sync_due: bool) {
         self.buffer.evict(now.0.saturating_sub(RECENT_MILLIS));
         let synced = self.buffer.synced.index;
@@ -102,7 +101,7 @@ impl Ledger {
         }
     }
 
-    /// Marks all idle times for saving, since they are otherwise saved only hourly.
+    /// Marks every reader's idle time to be persisted by the next commit. Idle times are normally persisted hourly.
     pub(super) fn save_idle_times(&mut self) {
         let idle = self.state.readers.iter().filter(|(_, reader)| reader.progress.idle_secs > 0);
         self.changed.extend(idle.map(|(id, _)| *id));
@@ -125,8 +124,8 @@ impl Ledger {
         numbers
     }
 
-    /// Picks a segment that is mostly unneeded. Without compaction, an absent subscriber of a rare topic would
-    /// pin all other traffic on disk.
+    /// Selects a mostly obsolete segment to compact. Without compaction, an offline subscriber to a low-traffic
+    /// topic would prevent all other messages in its segments from being deleted.
     fn plan_compaction(&self) -> Option<Compaction> {
         let segment_bytes = self.limits.segment_bytes();
         let mut queued = self.state.queued_bytes_by_segment();

@@ -1,4 +1,4 @@
-//! The file operations that the log needs, and their implementation on a directory.
+//! File system abstraction for the log, and its directory-backed implementation.
 
 use std::fs::{self, File};
 use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};
@@ -12,28 +12,28 @@ pub(crate) trait Disk: Send + 'static {
     /// Reads `bytes` bytes, or fewer at the end of the file.
     fn read(&self, name: &str, position: u64, bytes: usize) -> io::Result<Vec<u8>>;
 
-    /// Creates an empty file, replacing any of the same name.
+    /// Creates an empty file, replacing any existing file with that name.
     fn create(&self, name: &str) -> io::Result<()>;
 
     fn write(&self, name: &str, position: u64, bytes: &[u8]) -> io::Result<()>;
 
     fn truncate(&self, name: &str, bytes: u64) -> io::Result<()>;
 
-    /// Makes a file's content durable.
+    /// Flushes a file's contents to stable storage.
     fn sync(&self, name: &str) -> io::Result<()>;
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
 
     fn remove(&self, name: &str) -> io::Result<()>;
 
-    /// Makes the creation, renaming and removal of files durable.
+    /// Syncs the directory, so that file creations, renames and removals survive a power failure.
     fn sync_names(&self) -> io::Result<()>;
 }
 
-/// A directory that is created with its first file.
+/// A file system directory, created lazily when the first file is written.
 ///
-/// Files are opened for each operation, so writes fail if the directory is deleted. Otherwise they would go to
-/// a file that no restart can find.
+/// Files are reopened for each operation so that writes fail if the directory is deleted. With a cached handle,
+/// they would silently go to an unlinked file and be lost on restart.
 pub(crate) struct Directory(pub(crate) PathBuf);
 
 impl Directory {
@@ -104,6 +104,6 @@ impl Disk for Directory {
 }
 
 fn sync_directory(path: &Path) -> io::Result<()> {
-    // Other systems cannot open a directory as a file.
+    // Directories can only be opened as files on Unix.
     if cfg!(unix) { File::open(path)?.sync_all() } else { Ok(()) }
 }

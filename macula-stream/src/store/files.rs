@@ -18,9 +18,9 @@ pub(super) struct Files {
     segments: BTreeMap<u64, SegmentFile>,
     /// The segments with unsynced data, oldest first. The last segment is always among them.
     tails: VecDeque<Tail>,
-    /// The newest segment whose checkpoint is on disk. Recovery needs no older one, except for its entries.
+    /// The newest segment whose checkpoint has been synced. Older segments are only needed for their entries.
     checkpointed: u64,
-    /// Segments that have yet to be deleted.
+    /// Segments pending deletion.
     obsolete: BTreeSet<u64>,
     /// Number of compactions so far. A compaction invalidates all [`Bookmark`]s.
     pub(super) compactions: u64,
@@ -35,7 +35,7 @@ struct Tail {
     written: usize,
 }
 
-/// The place at which a reader stopped, so that its next read need not scan the segment again.
+/// Cached file position of a reader, which avoids rescanning the segment on the next read.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Bookmark {
     segment: u64,
@@ -43,19 +43,19 @@ pub(super) struct Bookmark {
     position: u64,
 }
 
-/// The entries that a read looks for.
+/// Parameters of a read from a segment.
 pub(super) struct Query {
     pub(super) reader: ReaderId,
     pub(super) segment: u64,
-    /// Exclusive lower bound of the indexes.
+    /// Exclusive lower bound on the entry index.
     pub(super) after: u64,
-    /// Inclusive upper bound of the indexes.
+    /// Inclusive upper bound on the entry index.
     pub(super) through: u64,
     pub(super) bytes_max: usize,
 }
 
 impl Files {
-    /// Continues a recovered log, whose last segment has `last_bytes` bytes, all synced.
+    /// Resumes writing to a recovered log. The last segment must be `last_bytes` long and fully synced.
     pub(super) fn new(
         disk: Box<dyn Disk>,
         segments: BTreeMap<u64, SegmentFile>,
@@ -75,7 +75,7 @@ impl Files {
                 Write::Segment { number, checkpoint } => {
                     let file = SegmentFile { number, salt: rand::random() };
                     let mut tail = Tail::new(file, 0);
-                    // Losing the only checkpoint would lose all subscriptions, so write a spare.
+                    // Write the checkpoint twice for redundancy: losing the only copy would lose all subscriptions.
                     tail.push(&checkpoint);
                     tail.push(&checkpoint);
                     self.segments.insert(number, file);
@@ -98,7 +98,7 @@ impl Files {
         }
     }
 
-    /// Marks the whole log as synced, so that recovery can tell damage near its end from a torn write.
+    /// Marks the whole log as synced, so that recovery can distinguish corruption near the end from a torn write.
     pub(super) fn seal(&mut self) -> io::Result<()> {
         match self.tails.back_mut() {
             Some(tail) => {
@@ -126,7 +126,7 @@ impl Files {
         });
     }
 
-    /// Carries out a compaction, and returns the new size of its target. Returns `None` if it must wait.
+    /// Runs a compaction and returns the new size of the target segment, or `None` if it has to be deferred.
     pub(super) fn compact(&mut self, plan: &Compaction) -> io::Result<Option<u64>> {
         // Recovery looks for the entries of a missing segment in the file before it, so no obsolete file may
         // lie between the two.
@@ -166,7 +166,7 @@ impl Files {
         self.disk.sync_names()
     }
 
-    /// Reads a reader's next entries from one segment. A missing file has none.
+    /// Reads a reader's next entries from one segment. A missing file is treated as empty.
     pub(super) fn read(&self, query: &Query, bookmark: &mut Bookmark) -> io::Result<Vec<Arc<Entry>>> {
         let Some(&file) = self.segments.get(&query.segment) else { return Ok(Vec::new()) };
         if bookmark.segment != query.segment || bookmark.compactions != self.compactions {
@@ -210,7 +210,7 @@ impl Tail {
         self.file.frame(record, &mut self.unsynced);
     }
 
-    /// Starts the data after a sync with a record that says so.
+    /// Appends a marker recording that all preceding data has been synced.
     fn push_marker(&mut self) {
         if self.synced_bytes > 0 && self.unsynced.is_empty() {
             self.file.frame(&Change::Synced(true).to_record(), &mut self.unsynced);

@@ -4,8 +4,8 @@
 //!   length │ CRC-32 of the length │ CRC-32 of the record │ record        (integers: 4 bytes, little-endian)
 //! ```
 //!
-//! A reader skips damaged bytes by searching for the next valid frame. The checksums start from a random salt
-//! that is part of the file's name, so a frame inside a message's payload is not mistaken for a real one.
+//! Corrupt data is skipped by scanning for the next valid frame. The checksums are seeded with a random salt,
+//! stored in the file name, so that a frame embedded in a message payload is not mistaken for a real one.
 
 use std::io;
 
@@ -31,7 +31,7 @@ pub(super) struct Scanner<'a> {
     file: SegmentFile,
     /// Position of the next frame in the file.
     pub(super) position: u64,
-    /// Whether the last call of [`next`](Self::next) skipped damaged bytes.
+    /// Whether the last call to [`next`](Self::next) skipped corrupt data.
     pub(super) has_skipped: bool,
     chunk: Vec<u8>,
     chunk_position: u64,

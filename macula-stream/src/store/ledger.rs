@@ -15,10 +15,10 @@ use super::record::{
 use crate::config::{Limits, WhenFull};
 use crate::metrics::{DropReason, DurableMetrics};
 
-/// Backlog that a reader may have even if the log is full, so that absent subscribers cannot block present
-/// ones.
+/// Backlog size that each reader is allowed even when the log is full, so that offline subscribers cannot
+/// starve online ones.
 const RESERVED_BYTES: u64 = 64 * 1024;
-/// Number of unwritten bytes at which publishers and peers wait for the disk.
+/// Number of unwritten bytes at which backpressure is applied to publishers and peers.
 const UNWRITTEN_BYTES_HIGH: u64 = 4 * 1024 * 1024;
 /// Number of unwritten bytes at which messages are refused.
 const UNWRITTEN_BYTES_MAX: u64 = 64 * 1024 * 1024;
@@ -34,7 +34,7 @@ pub(crate) struct Ledger {
     pub(super) run: u64,
     /// Total size of all segments.
     pub(super) disk_bytes: u64,
-    /// Size at which the last segment is complete, or zero if the next record must start a new one.
+    /// Size at which to roll over to a new segment, or zero to roll over before the next record.
     segment_end: u64,
     /// Readers whose progress has not been logged.
     pub(super) changed: BTreeSet<ReaderId>,
@@ -51,12 +51,13 @@ pub(crate) enum Refusal {
     Backlog,
     /// The log is at its limit.
     Log,
-    /// The disk fails or cannot keep up.
+    /// The disk has failed or cannot keep up.
     Disk(String),
 }
 
 impl Ledger {
-    /// Continues from `state`. Unless `can_append` is set, the first record starts a new segment.
+    /// Creates a ledger from a recovered `state`. Unless `can_append` is set, the first record starts a new
+    /// segment.
     pub(super) fn new(
         state: State,
         can_append: bool,
@@ -131,14 +132,15 @@ impl Ledger {
     }
 
     fn is_full(&self) -> bool {
-        // Segments that no reader needs are about to be deleted.
+        // Exclude unreferenced segments, which are about to be deleted.
         let needed = || self.state.segments.values().filter(|segment| !segment.ends.is_empty());
         self.disk_bytes >= self.limits.bytes_max
             && needed().map(|segment| segment.bytes).sum::<u64>() >= self.limits.bytes_max
     }
 
-    /// Queues a message for `readers`, which must be sorted. It counts as dropped for those that are expired
-    /// or have a [`refusal`](Self::refusal). Returns the entry, unless no reader queued it.
+    /// Queues a message for `readers`, which must be sorted. Readers that have expired or have a
+    /// [`refusal`](Self::refusal) count the message as dropped. Returns the new entry, or `None` if no reader
+    /// queued it.
     pub(crate) fn publish(
         &mut self,
         readers: &[ReaderId],
@@ -168,8 +170,8 @@ impl Ledger {
     /// Queues an entry from another node for a local reader, which must not have
     /// [received](Reader::has_received) it. Returns the size of the gap that precedes it.
     ///
-    /// `counts` tells whether the entry had a message at its origin. `message` is empty if it had none, or if
-    /// the message is to be skipped.
+    /// `counts` is `true` if the entry carried a message on the publisher, and therefore consumed an ordinal.
+    /// `message` is empty for gap-only entries and for messages that should be skipped.
     pub(crate) fn receive(
         &mut self,
         id: ReaderId,
@@ -186,8 +188,8 @@ impl Ledger {
         gap
     }
 
-    /// Queues an entry without a message for each drained reader whose last messages were dropped, so that
-    /// its subscriber learns of the gap. Returns these readers.
+    /// Queues an empty entry for each drained reader whose most recent messages were dropped, so that the
+    /// subscriber is notified of the gap. Returns the affected readers.
     pub(crate) fn report_gaps(&mut self, now: UnixMillis) -> Vec<ReaderId> {
         let has_gap = |reader: &Reader| {
             let is_unreported = reader.progress.cursor.ordinal < reader.progress.ordinal;
@@ -238,7 +240,8 @@ impl Ledger {
         entry
     }
 
-    /// Drops whole segments, for `id` while its backlog is too large, and for all readers while the log is.
+    /// Drops the oldest messages one segment at a time: from reader `id` while its backlog is over the limit,
+    /// and from all readers while the log is over the limit.
     fn drop_oldest(&mut self, id: ReaderId) {
         let last = self.state.segments.keys().next_back().copied();
         while self.state.readers[&id].queued_bytes() > self.limits.backlog_bytes_max
@@ -281,8 +284,8 @@ impl Ledger {
         }
     }
 
-    /// Removes the entries up to `offset` from a reader's queue, and returns the number of their messages.
-    /// `next_stored_at` is the time of the following entry, or a lower bound.
+    /// Removes the entries up to `offset` from a reader's queue, and returns the number of messages removed.
+    /// `next_stored_at` is the timestamp of the following entry, or a lower bound on it.
     pub(crate) fn advance(&mut self, id: ReaderId, offset: Offset, next_stored_at: u64) -> u64 {
         let Some(reader) = self.state.readers.get_mut(&id) else { return 0 };
         let before = reader.progress.cursor;
@@ -310,7 +313,7 @@ impl Ledger {
         }
     }
 
-    /// Asks for everything so far to be synced, and returns the mark to pass to [`is_synced`](Self::is_synced).
+    /// Requests a sync of all logged changes, and returns the mark to pass to [`is_synced`](Self::is_synced).
     pub(crate) fn request_sync(&mut self) -> Mark {
         self.log_progress();
         self.wants_sync |= self.buffer.unsynced_bytes() > 0;
@@ -362,7 +365,7 @@ impl Ledger {
         let checkpoint = Change::Checkpoint(self.state.clone()).to_record();
         // The checkpoint is written twice.
         let bytes = 2 * (FRAME_HEADER_BYTES + checkpoint.len()) as u64;
-        // Keeps the share of checkpoints small if there are many subscriptions or publishers.
+        // Limit the checkpoint overhead when there are many subscriptions or publishers.
         self.segment_end = self.limits.segment_bytes().max(4 * bytes);
         self.wants_sync = true;
         self.push(Write::Segment { number, checkpoint }, bytes);

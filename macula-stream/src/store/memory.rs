@@ -1,4 +1,4 @@
-//! Files in memory, for nodes without a data directory and for tests.
+//! In-memory file storage, for nodes without a data directory and for tests.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -8,16 +8,16 @@ use parking_lot::Mutex;
 
 use super::disk::Disk;
 
-/// A disk in memory. Clones refer to the same disk.
+/// An in-memory disk. Clones share the same contents.
 #[derive(Clone, Default)]
 pub struct MemoryDisk(Arc<Mutex<Content>>);
 
 #[derive(Default)]
 struct Content {
     files: BTreeMap<String, File>,
-    /// The files as of the last sync of their names. Only recorded on a simulated disk.
+    /// Snapshot of the directory at the last directory sync. Only recorded on a simulated disk.
     synced_files: Option<BTreeMap<String, File>>,
-    /// Total size of the files above which writes fail.
+    /// Capacity in bytes. Writes that would exceed it fail.
     capacity: Option<usize>,
 }
 
@@ -43,7 +43,7 @@ impl MemoryDisk {
 
 #[cfg(feature = "testing")]
 impl MemoryDisk {
-    /// Size of the blocks that a power cut keeps or loses independently.
+    /// Granularity at which a simulated power failure discards unsynced data.
     const BLOCK_BYTES: usize = 512;
 
     /// Creates an empty disk that can [lose power](Self::after_power_cut).
@@ -51,13 +51,13 @@ impl MemoryDisk {
         Self(Arc::new(Mutex::new(Content { synced_files: Some(BTreeMap::new()), ..Content::default() })))
     }
 
-    /// Makes writes fail once the files exceed `capacity` bytes in total.
+    /// Sets the capacity of the disk in bytes. Writes that would exceed it fail.
     pub fn set_capacity(&self, capacity: Option<usize>) {
         self.0.lock().capacity = capacity;
     }
 
-    /// Returns a copy of the disk as a power cut might leave it. Unsynced data is cut short and has holes, and
-    /// unsynced changes to names may be lost.
+    /// Returns a copy of the disk after a simulated power failure. Unsynced data may be truncated or contain
+    /// holes, and unsynced directory changes may be lost.
     pub fn after_power_cut(&self, rng: &mut impl rand::Rng) -> Self {
         use rand::RngExt as _;
 
@@ -77,7 +77,7 @@ impl MemoryDisk {
         Self(Arc::new(Mutex::new(Content { synced_files: Some(files.clone()), files, capacity: None })))
     }
 
-    /// Flips a bit in the first occurrence of `needle`. Returns whether there was one.
+    /// Flips a bit in the first occurrence of `needle`. Returns `false` if it was not found.
     pub fn corrupt(&self, needle: &[u8]) -> bool {
         self.0.lock().files.values().any(|file| {
             let bytes = &mut file.lock().bytes;

@@ -10,8 +10,8 @@
 //!                         └──── readers ◀──────┘ entries that have left memory
 //! ```
 //!
-//! The log also records subscriptions and cursors, so a single sync covers a message and the state that
-//! recognises its duplicates. All changes made during one sync share the next (group commit).
+//! The log also records subscriptions and cursors, so a single sync covers both a message and its deduplication
+//! state. Changes made while a sync is in progress are batched into the next one (group commit).
 
 mod buffer;
 mod commit;
@@ -50,14 +50,14 @@ use crate::{DurableError, DurableMetrics};
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 pub(crate) struct Store {
-    /// Lock this before `ledger`, and only on a blocking thread.
+    /// Must be locked before `ledger`, and only on a blocking thread.
     files: Mutex<Files>,
     ledger: Mutex<Ledger>,
     /// Wakes the writer.
     work: Notify,
     /// Notifies all waiters after each commit and acknowledgement.
     progress: Notify,
-    /// For each reader that has a forwarder or a consumer, the signal that wakes it.
+    /// Wakeup signal for each reader with an attached forwarder or consumer.
     signals: Mutex<BTreeMap<ReaderId, Arc<Notify>>>,
     /// Whether a consumer has acknowledged messages since the last tick.
     has_acknowledgements: AtomicBool,
@@ -95,7 +95,7 @@ impl Store {
     pub(crate) fn acknowledge(&self, reader: ReaderId, offset: Offset, next_stored_at: u64) -> u64 {
         let mut ledger = self.ledger();
         let messages = ledger.advance(reader, offset, next_stored_at);
-        // A forwarder's cursor can wait for the next write, because its peer recognises duplicates.
+        // A forwarder's cursor need not be persisted immediately, because the peer discards duplicates.
         if ledger.reader(reader).is_some_and(|reader| reader.destination.is_local()) {
             self.has_acknowledgements.store(true, Relaxed);
             self.wake_writer();
@@ -105,7 +105,7 @@ impl Store {
         messages
     }
 
-    /// Waits until `check` returns a value. It runs again after each commit and acknowledgement.
+    /// Waits until `check` returns a value, re-evaluating it after each commit and acknowledgement.
     pub(crate) async fn wait_for<T>(
         &self,
         mut check: impl FnMut(&Ledger) -> Option<T>,
@@ -122,7 +122,7 @@ impl Store {
         }
     }
 
-    /// Waits until all changes so far are on disk.
+    /// Waits until all previous changes have been synced to disk.
     pub(crate) async fn sync(&self) -> Result<(), DurableError> {
         let mark = self.request_sync()?;
         self.wait_for_disk(|ledger| ledger.is_synced(mark)).await
@@ -159,7 +159,7 @@ impl Store {
         self.progress.notify_waiters();
     }
 
-    /// Makes `signal` the one that is notified when `reader` has new entries, and wakes the previous one.
+    /// Registers `signal` to be notified of new entries for `reader`, replacing and waking any previous signal.
     pub(crate) fn attach(&self, reader: ReaderId, signal: &Arc<Notify>) {
         if let Some(previous) = self.signals.lock().insert(reader, signal.clone()) {
             previous.notify_one();
@@ -178,19 +178,20 @@ impl Store {
         self.signals.lock().get(&reader).cloned()
     }
 
-    /// Wakes the forwarder or consumer of `reader`. Returns whether it has one.
+    /// Wakes the forwarder or consumer attached to `reader`. Returns `false` if nothing is attached.
     pub(crate) fn wake_reader(&self, reader: ReaderId) -> bool {
         self.signals.lock().get(&reader).inspect(|signal| signal.notify_one()).is_some()
     }
 
-    /// Does the work that is due every second. `is_sync_due` forces a sync if anything is unsynced.
+    /// Runs maintenance tasks, and should be called once per second. If `is_sync_due` is set, any unsynced data
+    /// is synced.
     pub(crate) fn tick(&self, now: UnixMillis, is_sync_due: bool) {
         let is_sync_due = self.has_acknowledgements.swap(false, Relaxed) || is_sync_due;
         self.ledger().tick(now, is_sync_due);
         self.wake_writer();
     }
 
-    /// Writes changes as they arrive. Never returns.
+    /// Runs the writer loop, which commits changes as they are logged. Never returns.
     pub(crate) async fn write_continuously(self: &Arc<Self>) {
         loop {
             self.work.notified().await;
@@ -204,7 +205,7 @@ impl Store {
         }
     }
 
-    /// Syncs all changes, and makes further operations fail.
+    /// Syncs all changes and closes the store. Subsequent operations fail.
     pub(crate) async fn close(self: &Arc<Self>) {
         let closed = self.blocking(|store| {
             let mut ledger = store.ledger();
@@ -227,12 +228,12 @@ impl Store {
         self.is_closed.load(Relaxed)
     }
 
-    /// Carries out the pending work. Blocks on the disk.
+    /// Performs the pending writes, deletions and compaction. Blocks on disk I/O.
     fn commit(&self) -> io::Result<()> {
         let mut files = self.files.lock();
         let Some(commit) = self.ledger().next_commit() else { return Ok(()) };
         let appended = files.append(commit.writes, commit.is_synced);
-        // This happens even after an error, since it may free the space that the next attempt needs.
+        // Delete even if the write failed, since this may free the space needed for the retry.
         files.delete(commit.obsolete);
         self.finish_commit(&appended, commit.mark, commit.is_synced);
         appended?;

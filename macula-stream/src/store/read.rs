@@ -33,8 +33,8 @@ impl Position {
 }
 
 impl Store {
-    /// Returns the next entries, which exceed `bytes_max` by at most one entry. Returns none if the reader has
-    /// caught up. Cancel-safe.
+    /// Reads the next entries, exceeding `bytes_max` by at most one entry. The result is empty if the reader
+    /// has caught up. Cancel-safe.
     pub(crate) async fn read(
         self: &Arc<Self>,
         position: &mut Position,
@@ -79,8 +79,8 @@ impl Ledger {
         let id = position.reader;
         let Some(reader) = self.reader(id) else { return Step::Entries(Vec::new()) };
         position.after = position.after.max(reader.progress.cursor.index);
-        // A consumer must not see an entry that a power cut could undo, because it would be received again
-        // with another sequence number. Peers recognise duplicates themselves.
+        // Consumers must not see unsynced entries: after a power failure, they would be received again with a
+        // different sequence number. Peers do their own deduplication.
         let visible = match reader.destination.is_local() {
             true => reader.tail.index.min(self.synced_index()),
             false => reader.tail.index,
@@ -114,7 +114,8 @@ impl Ledger {
         Step::Entries(entries)
     }
 
-    /// Returns an entry that reports a gap, if `query` should have found the reader's last entry in its segment.
+    /// Returns a placeholder entry that reports a gap, if `query` covers the reader's last entry in the segment
+    /// but failed to find it.
     fn stand_in_for_lost(&self, query: &Query) -> Option<Arc<Entry>> {
         let segment = self.state.segments.get(&query.segment)?;
         let offset = *segment.ends.get(&query.reader).filter(|end| end.index <= query.through)?;

@@ -6,9 +6,9 @@ use bytes::Bytes;
 use macula_proto::{NodeId, wire};
 use prost::{Message, Oneof};
 
-/// Version of the format, which each checkpoint records.
+/// On-disk format version, stored in every checkpoint.
 pub(super) const FORMAT_VERSION: u32 = 1;
-/// Number of bytes that an entry counts towards limits in addition to its message.
+/// Per-entry overhead in bytes, added to the message size when enforcing limits.
 pub(super) const ENTRY_OVERHEAD_BYTES: usize = 64;
 
 /// Identifies a [`Reader`] within one log. Never reused.
@@ -37,12 +37,12 @@ pub(super) enum Change {
     Removed(ReaderId),
     #[prost(message, tag = "6")]
     Metadata(MetadataChange),
-    /// States that all earlier records had been synced when this one was written.
+    /// Marks all preceding records as synced at the time this record was written.
     #[prost(bool, tag = "7")]
     Synced(bool),
 }
 
-/// Everything that the log holds, except for its entries.
+/// The state of the log, excluding the entries themselves.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct State {
     #[prost(uint32, tag = "1")]
@@ -53,15 +53,15 @@ pub(super) struct State {
     pub(super) last_reader: ReaderId,
     #[prost(btree_map = "uint64, message", tag = "4")]
     pub(super) readers: BTreeMap<ReaderId, Reader>,
-    /// The segments by number. The last one is being appended to.
+    /// Segments, keyed by number. The last is the active segment.
     #[prost(btree_map = "uint64, message", tag = "5")]
     pub(super) segments: BTreeMap<u64, Segment>,
-    /// Values that the log stores without interpreting them.
+    /// Opaque key-value metadata.
     #[prost(btree_map = "fixed64, bytes", tag = "6")]
     pub(super) metadata: BTreeMap<u64, Vec<u8>>,
 }
 
-/// Summary of one file of the log.
+/// Metadata for one segment file.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Segment {
     /// The last entry of each reader that still needs this segment.
@@ -95,7 +95,7 @@ pub(crate) struct Destination {
     /// Id of the subscribing node, or empty for this node.
     #[prost(bytes = "bytes", tag = "1")]
     pub(crate) owner: Bytes,
-    /// Random id that the owner gave the subscription.
+    /// Random subscription id, assigned by the owner.
     #[prost(fixed64, tag = "2")]
     pub(crate) subscription: u64,
     #[prost(string, tag = "3")]
@@ -108,7 +108,7 @@ pub(crate) struct Destination {
 
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub(crate) struct Progress {
-    /// The last entry that has left the queue. Dropping an entry leaves the cursor's ordinal unchanged.
+    /// Offset of the last entry removed from the queue. Dropping an entry does not advance the cursor's ordinal.
     #[prost(message, required, tag = "1")]
     pub(crate) cursor: Offset,
     /// The highest ordinal assigned so far.
@@ -120,7 +120,8 @@ pub(crate) struct Progress {
     /// Time at which the oldest queued entry was stored, or a lower bound, in Unix milliseconds.
     #[prost(uint64, tag = "4")]
     pub(crate) oldest_stored_at: u64,
-    /// Running time for which a local subscription has had no consumer, or a remote one's owner was absent.
+    /// Seconds of uptime during which the subscription had no consumer (if local) or its owner was offline (if
+    /// remote).
     #[prost(uint64, tag = "5")]
     pub(crate) idle_secs: u64,
 }
@@ -148,14 +149,14 @@ pub(crate) struct Offset {
 pub(crate) struct Entry {
     #[prost(uint64, tag = "1")]
     pub(crate) index: u64,
-    /// Random id of the process that stored the entry. Indexes can repeat after a power cut or a restore, but
-    /// not within a run.
+    /// Random id of the process that stored the entry. Indexes are unique within a run, but may be reused after
+    /// a power failure or a restore from backup.
     #[prost(fixed64, tag = "2")]
     pub(crate) run: u64,
-    /// Unix milliseconds.
+    /// Time at which the entry was stored, in Unix milliseconds.
     #[prost(uint64, tag = "3")]
     pub(crate) stored_at: u64,
-    /// Sorted by reader.
+    /// The entry's position in each reader's queue, sorted by reader.
     #[prost(message, repeated, tag = "4")]
     pub(crate) tags: Vec<Tag>,
     /// Set if another node published the message.
@@ -186,12 +187,12 @@ pub(crate) struct Origin {
     pub(crate) sequence: u64,
     #[prost(uint64, tag = "4")]
     pub(crate) ordinal: u64,
-    /// Whether the publisher's outbox is in memory, so that it cannot resend after a restart.
+    /// Whether the publisher has an in-memory outbox, in which case it cannot resend entries after a restart.
     #[prost(bool, tag = "5")]
     pub(crate) is_volatile: bool,
 }
 
-/// The entries that a subscription has received from one publisher.
+/// Deduplication state for the entries that a subscription has received from one publisher.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(super) struct Source {
     /// The last entry of each recent run, oldest first.
@@ -235,7 +236,7 @@ pub(super) struct ProgressChange {
 pub(super) struct MetadataChange {
     #[prost(fixed64, tag = "1")]
     pub(super) key: u64,
-    /// Empty to delete the key.
+    /// The new value. An empty value deletes the key.
     #[prost(bytes = "vec", tag = "2")]
     pub(super) value: Vec<u8>,
 }
@@ -260,7 +261,7 @@ impl Entry {
         !self.message.is_empty()
     }
 
-    /// Returns the number of bytes that the entry counts towards the limit of a read.
+    /// Returns the size of the entry for the purpose of read limits, in bytes.
     pub(crate) fn cost(&self) -> usize {
         self.message.len() + ENTRY_OVERHEAD_BYTES
     }
@@ -271,7 +272,7 @@ impl Destination {
         self.owner.is_empty()
     }
 
-    /// Returns the subscribing node, or `None` if it is this one.
+    /// Returns the subscribing node, or `None` for a local subscription.
     pub(crate) fn remote_owner(&self) -> Option<NodeId> {
         NodeId::try_from(self.owner.as_ref()).ok()
     }

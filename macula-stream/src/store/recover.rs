@@ -11,7 +11,7 @@ use super::record::{Change, FORMAT_VERSION, State};
 pub(super) struct Recovered {
     pub(super) files: Files,
     pub(super) state: State,
-    /// Whether the last segment has a checkpoint, so that it can be continued.
+    /// Whether the last segment has a checkpoint and can therefore be appended to.
     pub(super) can_append: bool,
 }
 
@@ -34,7 +34,7 @@ pub(super) fn recover(disk: Box<dyn Disk>) -> io::Result<Recovered> {
         let (changes, bytes) = read_segment(&*disk, *file, replay.is_empty())?;
         if replay.is_empty() {
             disk.truncate(&file.name(), bytes)?;
-            // If only the process died, the end of the file may not have reached the disk yet.
+            // After a process crash, the end of the file may still be only in the page cache.
             disk.sync(&file.name())?;
             disk.sync_names()?;
             sizes.insert(*number, bytes);
@@ -68,14 +68,14 @@ pub(super) fn recover(disk: Box<dyn Disk>) -> io::Result<Recovered> {
 
 /// Returns the records of a segment and the position at which they end.
 ///
-/// A power cut can leave holes in the unsynced end of the last segment. The records behind such a hole are
-/// discarded, because they would make the missing messages look received. Damage elsewhere is skipped, and
-/// subscribers see it as a gap.
+/// A power failure can leave holes in the unsynced tail of the last segment. Records after such a hole are
+/// discarded, because keeping them would mark the missing messages as received. Corruption elsewhere is skipped
+/// and reported to subscribers as a gap.
 fn read_segment(disk: &dyn Disk, file: SegmentFile, is_last: bool) -> io::Result<(Vec<Change>, u64)> {
     let mut scanner = Scanner::new(disk, file, 0);
     let mut changes = Vec::new();
     let mut end = 0;
-    // The number of records and bytes before the first damage that may be unsynced.
+    // Record count and byte position at the first corruption that could be a torn write.
     let mut torn = None;
     while let Some(change) = scanner.next()? {
         if scanner.has_skipped {
@@ -92,7 +92,7 @@ fn read_segment(disk: &dyn Disk, file: SegmentFile, is_last: bool) -> io::Result
     Ok((changes, bytes))
 }
 
-/// Updates the segments for the deletions and compactions since the checkpoint.
+/// Reconciles the segment metadata with files deleted or compacted since the checkpoint.
 fn match_files(state: &mut State, sizes: &BTreeMap<u64, u64>) {
     for (number, bytes) in sizes {
         state.segments.entry(*number).or_default().bytes = *bytes;
@@ -104,7 +104,7 @@ fn match_files(state: &mut State, sizes: &BTreeMap<u64, u64>) {
     }
 }
 
-/// Moves the files of a log without a checkpoint out of the way.
+/// Renames the files of a log that has no valid checkpoint, so that a new log can be started.
 fn set_aside(
     disk: &dyn Disk,
     segments: &BTreeMap<u64, SegmentFile>,

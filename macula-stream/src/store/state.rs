@@ -1,4 +1,4 @@
-//! The effect of each record on the [`State`]. A running node and recovery apply records with the same code.
+//! Applies records to the [`State`]. The same code is used during normal operation and recovery.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use super::record::{Change, Entry, Offset, Origin, Reader, ReaderId, Run, State,
 const RUNS_MAX: usize = 64;
 /// Maximum number of publishers per subscription.
 const SOURCES_MAX: usize = 65_536;
-/// Number of publishers above which a subscription starts to forget those that have no data directory.
+/// Number of tracked publishers above which a subscription starts evicting publishers with in-memory outboxes.
 const VOLATILE_SOURCES_MAX: usize = 4_096;
 
 impl State {
@@ -49,7 +49,7 @@ impl State {
         for tag in &entry.tags {
             let Some(reader) = self.readers.get_mut(&tag.reader) else { continue };
             if reader.is_drained() {
-                // Spares the reader a scan of other readers' entries.
+                // Advance the cursor so that the reader does not have to scan other readers' entries.
                 reader.progress.cursor.index = entry.index.saturating_sub(1);
                 reader.progress.oldest_stored_at = entry.stored_at;
             }
@@ -74,7 +74,8 @@ impl State {
         }
     }
 
-    /// Returns the first segment with an entry for `reader` after index `after`, and its last such entry.
+    /// Returns the first segment with an entry for `reader` after index `after`, along with the offset of the
+    /// reader's last entry in that segment.
     pub(super) fn next_segment(&self, reader: ReaderId, after: u64) -> Option<(u64, Offset)> {
         let ends = self.segments.iter().filter_map(|(number, of)| Some((*number, *of.ends.get(&reader)?)));
         ends.into_iter().find(|(_, end)| end.index > after)

@@ -59,7 +59,7 @@ fn acknowledge_all(store: &Store, reader: ReaderId) {
     store.acknowledge(reader, tail, 0);
 }
 
-/// What a reader's queue must and may contain.
+/// Reference model of the expected contents of a reader's queue.
 #[derive(Default)]
 struct Model {
     /// All messages that were queued for the reader.
@@ -149,7 +149,7 @@ async fn an_absent_reader_does_not_pin_the_messages_of_others() {
         store.commit().unwrap();
     }
     sync(&store).unwrap();
-    // All messages together take 1.5 MB, and the absent reader's take 15 kB.
+    // The messages total 1.5 MB, of which 15 kB are queued for the offline reader.
     assert!(disk.used_bytes() < 50_000, "{disk:?}");
     assert!(disk.list().unwrap().len() < 25);
     assert_eq!(store.ledger().disk_bytes() / 10_000, disk.used_bytes() as u64 / 10_000);
