@@ -70,7 +70,7 @@ fn describe(addr: &str, cause: &TransportError) -> String {
     let message = message.strip_prefix(addr).and_then(|rest| rest.strip_prefix(": ")).unwrap_or(&message);
     match cause {
         TransportError::Refused { refusal: Refusal::UnknownAuthority, .. } => format!(
-            "{message}. This mesh is closed: join with a ticket, which `macula_ctl invite` prints at one of its nodes"
+            "{message}. This mesh is closed: run `macula_ctl invite` on one of its nodes, then join with a ticket"
         ),
         _ => message.to_owned(),
     }

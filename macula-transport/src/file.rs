@@ -120,8 +120,8 @@ pub fn create_private(path: &Path) -> io::Result<()> {
     builder.create(path)
 }
 
-/// Like [`create_private`], but directories that root creates inside another user's directory are handed over
-/// to that user.
+/// Like [`create_private`], but when run as root inside another user's directory, changes the owner of the new
+/// directories to that user.
 ///
 /// # Errors
 /// As for [`create_private`].

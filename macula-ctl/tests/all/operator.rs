@@ -390,7 +390,7 @@ fn save_failure_and_multi_seed_join_are_logged_once() {
         user.ctl(&["--node", "a", "tags", "set", &format!("n={change}")]);
         in_the_way.is_file()
     });
-    wait_until("the recovery is logged", || !lines("can be saved again").is_empty());
+    wait_until("the recovery is logged", || !lines("saved after earlier failures").is_empty());
     let warned = lines("could not be saved");
     assert!(warned.len() == 1 && warned[0].contains(in_the_way.to_str().unwrap()), "{warned:#?}");
     let joined = lines("joined");

@@ -110,7 +110,13 @@ impl<M: Mesh> Joiner<M> {
         let shown = path.display().to_string();
         match error {
             None if unsaved.remove(&path) => {
-                report!(self.shared.events, Info, "file_saved_again", "can be saved again", path = shown);
+                report!(
+                    self.shared.events,
+                    Info,
+                    "file_saved_again",
+                    "saved after earlier failures",
+                    path = shown
+                );
             }
             Some(error) if unsaved.insert(path) => {
                 report!(

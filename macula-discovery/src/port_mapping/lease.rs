@@ -153,7 +153,7 @@ impl Lease {
 }
 
 async fn map_by_pcp_or_nat_pmp(gateway: Ipv4Addr, router: Router) -> Result<PortMapping, String> {
-    let port = NonZeroU16::new(router.local.port()).ok_or("the node has no port")?;
+    let port = NonZeroU16::new(router.local.port()).ok_or("cannot map local port 0")?;
     let options = PortMappingOptions {
         external_port: Some(port),
         lifetime_seconds: Some(LIFETIME_SECONDS),

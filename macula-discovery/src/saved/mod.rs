@@ -11,6 +11,6 @@ pub use table::{SavedTable, TableFile};
 pub struct SavedFiles {
     /// Recently seen members.
     pub peers: PeersFile,
-    /// Contacts of the routing table.
+    /// Saved routing table entries.
     pub table: TableFile,
 }

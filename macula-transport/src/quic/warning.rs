@@ -41,8 +41,8 @@ pub enum CertificateWarning {
     Expiring(String),
     /// A revocation list is past its next update. It stays in effect.
     #[error(
-        "the next revocation list of `{issuer}` was due on {due}. The old one stays in force, but nodes that were revoked since then \
-         can still connect: issue a new one"
+        "the next revocation list of `{issuer}` was due on {due}. The current list still applies, but nodes \
+         revoked since it was issued can still connect. Issue a new list"
     )]
     Overdue {
         /// The issuer of the list.

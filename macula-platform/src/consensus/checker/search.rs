@@ -297,7 +297,8 @@ impl List {
     }
 }
 
-/// Assigns a bit to each incomplete operation and links it to the previous equal call.
+/// Maps the position of each incomplete operation to its index in the bitset and the index of the most recent
+/// incomplete operation with an identical call, if any.
 fn bits_of<C: PartialEq, R>(
     operations: &[Operation<C, R>],
     open: impl Iterator<Item = (usize, usize)>,

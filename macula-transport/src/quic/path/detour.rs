@@ -92,7 +92,7 @@ impl Detours {
     }
 }
 
-/// Splits a packet of the connection `link` into parts with headers.
+/// Splits a packet into fragments, each prefixed with a detour header that identifies the connection `link`.
 pub(super) fn split(link: Token, packet: &[u8]) -> impl Iterator<Item = Vec<u8>> {
     let count = packet.len().div_ceil(DETOUR_PART_BYTES_MAX);
     packet.chunks(DETOUR_PART_BYTES_MAX).zip(0..).map(move |(bytes, part)| {

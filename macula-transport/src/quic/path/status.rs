@@ -135,8 +135,9 @@ impl QuicTransport {
         }
     }
 
-    /// Sets the external port that the router forwards to this node, and the router's external address if it
-    /// is known. A global address is advertised at once, and any other once a test packet has arrived there.
+    /// Sets the router's mapped external port and, if known, its external IP address. A globally routable
+    /// address is advertised immediately. Other addresses are advertised only after a reachability probe
+    /// succeeds.
     ///
     /// Call this after every renewal. A renewal restores a mapping that the router has lost, so a private node
     /// then tests its reachability again.

@@ -12,7 +12,7 @@ use crate::quic::advertised_addrs::first_distinct;
 use crate::quic::handshake_limit::source;
 use crate::quic::interfaces::{Interfaces, is_global};
 
-/// Number of testers after which no further tests are requested.
+/// Maximum number of peers to ask for a reachability test while their results are still fresh.
 const TESTERS: usize = 3;
 
 /// Age at which a test is repeated. A result stays valid for twice this time, unless a newer result replaces

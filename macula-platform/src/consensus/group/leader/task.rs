@@ -427,8 +427,8 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
         self.group.set_timing(self.agent.config.timing.stretched(longest.unwrap_or_default()));
     }
 
-    /// Prompts nodes that would be better voters to offer themselves. Otherwise a node that does not use the
-    /// group would never do so.
+    /// Sends a discovery request to nodes that would be better voters, prompting them to apply for membership.
+    /// Nodes that do not use the group would otherwise never apply.
     fn prompt_candidates(&mut self) {
         let env = &self.agent.env;
         let others = || env.peers.others(&self.agent.realm);
