@@ -6,7 +6,7 @@ use std::time::Duration;
 use macula::authorization::Right;
 use macula::directory::DirectoryError;
 use macula::pubsub::durable::DurableError;
-use macula::pubsub::{Acknowledged, MissReason, Payload, PublishError, Published, RetainError};
+use macula::pubsub::{Acknowledged, MissReason, Payload, PublishError, Published, RetainError, Turn};
 use macula::{Error, Name, Node, Publish};
 
 use crate::client::Client;
@@ -36,6 +36,8 @@ pub(crate) struct Outgoing {
     pub(crate) quality: Quality,
     /// The publishing session, whose `no_local` subscriptions skip the message.
     pub(crate) session: Option<Weak<Session>>,
+    /// The message's position among those of its client.
+    pub(crate) turn: Turn,
 }
 
 impl Outgoing {
@@ -109,7 +111,7 @@ impl PublishFailure {
 }
 
 impl Hub {
-    /// Publishes a client's message. Order is preserved if each future is polled once before the next one.
+    /// Publishes a client's message.
     pub(crate) async fn publish(
         &self,
         client: &Client,
@@ -129,13 +131,14 @@ pub(crate) async fn publish(
     rights: &Rights,
     message: Outgoing,
 ) -> Result<Reached, PublishFailure> {
-    let Outgoing { topic, mut payload, retain, lifetime, quality, session } = message;
+    let Outgoing { topic, mut payload, retain, lifetime, quality, session, turn } = message;
     rights.check(Right::Publish, topic.as_str())?;
     if let Some(session) = session.and_then(|session| session.upgrade()) {
         session.publishes(&topic, &payload.bytes);
     }
     let is_cleared = retain && payload.bytes.is_empty();
     if is_cleared {
+        turn.wait_for_topic(&topic).await;
         node.clear_retained(node.realm(), topic.as_str()).await?;
     }
     let is_retained = retain && !is_cleared;
@@ -146,7 +149,7 @@ pub(crate) async fn publish(
         Quality::ExactlyOnce => payload = payload.header(QUALITY, "2"),
         Quality::AtMostOnce | Quality::AtLeastOnce => {}
     }
-    let mut publish = Publish::to(topic, payload);
+    let mut publish = Publish::to(topic, payload).turn(turn);
     if let Some(lifetime) = lifetime.filter(|_| is_retained) {
         publish = publish.retain_for(lifetime);
     }

@@ -168,6 +168,7 @@ pub use send::acknowledged::{Acknowledged, MissReason, Missed};
 pub use send::group::{GROUP_BYTES_MAX, GROUPS_MAX, Group, GroupError};
 pub use send::publish::{Published, SilentNode};
 pub use send::publisher::{Publisher, Sending};
+pub use send::sequence::{Sequence, Turn};
 pub use send::traced::{CopyOutcome, PublishTrace, TracedCopy};
 pub use sizes::SizeHistogram;
 pub use topic::filter::{FILTER_BYTES_MAX, FILTER_DEPTH_MAX, FILTER_TESTS_MAX, Filter, FilterError};

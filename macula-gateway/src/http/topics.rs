@@ -5,7 +5,7 @@ use std::time::Duration;
 use axum::http::HeaderValue;
 use axum::response::{IntoResponse as _, Response};
 use macula::authorization::Right;
-use macula::pubsub::{Payload, RetainedFound};
+use macula::pubsub::{Payload, RetainedFound, Turn};
 use macula_http::answer::{Answer, Document, Events, Replicated, json};
 use macula_http::input::{Path, Query};
 use macula_http::messaging::{check_lifetime, name};
@@ -59,7 +59,15 @@ impl PublishOptions {
         let topic = name(topic)?;
         let lifetime = self.for_ms.map(Duration::from_millis);
         let quality = if self.acknowledged { Quality::AtLeastOnce } else { Quality::AtMostOnce };
-        Ok(Outgoing { topic, payload, retain: self.retain, lifetime, quality, session: None })
+        Ok(Outgoing {
+            topic,
+            payload,
+            retain: self.retain,
+            lifetime,
+            quality,
+            session: None,
+            turn: Turn::default(),
+        })
     }
 }
 

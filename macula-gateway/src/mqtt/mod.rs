@@ -13,7 +13,6 @@ mod in_order;
 mod machine;
 mod open;
 mod payload;
-mod retained_order;
 mod serve;
 mod statistics;
 mod topics;

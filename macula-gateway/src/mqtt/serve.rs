@@ -6,10 +6,9 @@ use std::pin::pin;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use macula::Name;
-use macula::pubsub::MESSAGE_ID;
+use macula::pubsub::{MESSAGE_ID, Turn};
 use tokio::task::coop::consume_budget;
-use tokio::time::{Instant, sleep_until, timeout, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout};
 
 use super::CloseReason;
 use super::calls::{Calls, DirectMessage};
@@ -18,7 +17,6 @@ use super::in_order::InOrder;
 use super::machine::{
     Destination, Machine, Message, Publishing, Refused, Request, Subscription, Subscriptions, Unsubscription,
 };
-use super::retained_order::RetainedOrder;
 use super::statistics;
 use super::transport::{PACKET_BYTES_MAX, Transport};
 use crate::client::Client;
@@ -57,7 +55,6 @@ pub(super) struct ClientConnection {
     transport: Transport,
     /// Messages being published.
     work: InOrder<Published>,
-    retained_order: RetainedOrder,
     throttle: Throttle,
     /// PUBRECs being recorded in the session, each yielding its Packet Identifier.
     received: InOrder<u16>,
@@ -77,8 +74,8 @@ pub(super) struct ClientConnection {
 /// The result of publishing a client's message.
 #[derive(Debug)]
 struct Published {
-    /// The topic of a retained message, on which later messages may be waiting.
-    retained: Option<Name>,
+    /// Holds back the client's later messages if this one was not sent and the client is going to resend it.
+    turn: Option<Turn>,
     qos: Quality,
     packet_id: u16,
     reason: Reason,
@@ -88,7 +85,7 @@ struct Published {
 
 impl Published {
     fn new(qos: Quality, packet_id: u16, reason: Reason) -> Self {
-        Self { retained: None, qos, packet_id, reason, why: None }
+        Self { turn: None, qos, packet_id, reason, why: None }
     }
 
     /// Returns whether the client must resend the message.
@@ -112,7 +109,6 @@ impl ClientConnection {
             machine,
             transport,
             work: InOrder::default(),
-            retained_order: RetainedOrder::default(),
             throttle: Throttle::default(),
             received: InOrder::default(),
             released: InOrder::default(),
@@ -138,7 +134,12 @@ impl ClientConnection {
         let Self { mut work, transport, attached, received, released, calls, client, .. } = *self;
         // Release the session first, so that the client can reconnect meanwhile.
         drop((attached, received, released, calls, transport));
-        while !work.is_empty() && !work.next().await.is_stalled() {}
+        while !work.is_empty() {
+            let published = work.next().await;
+            if published.is_stalled() {
+                work = InOrder::default();
+            }
+        }
         drop(client);
         ended
     }
@@ -302,14 +303,7 @@ impl ClientConnection {
                     let content = hash(&[topic.as_str().as_bytes(), &[0], &payload.bytes]);
                     payload = payload.id(&exchange.id(content));
                 }
-                let is_future = |until: &Instant| *until > Instant::now();
-                while let Some(until) = self.retained_order.waits_until(&topic).filter(is_future) {
-                    if let Ok(published) = timeout_at(until, self.work.next()).await {
-                        self.answer(published);
-                    }
-                }
-                let retained = retain.then(|| topic.clone());
-                retained.iter().for_each(|topic| self.retained_order.begin(topic.clone(), Instant::now()));
+                let turn = self.attached.turn(&topic);
                 let session = self.attached.session();
                 let attached = Arc::downgrade(&self.attached);
                 let outgoing = Outgoing {
@@ -319,15 +313,17 @@ impl ClientConnection {
                     lifetime,
                     quality: qos,
                     session: Some(session.clone()),
+                    turn: turn.clone(),
                 };
                 let hub = self.hub.clone();
                 let client = self.client.clone();
                 return self.begin(async move {
                     let (reason, why) = publish(&hub, &client, outgoing).await;
+                    let turn = Some(turn).filter(|_| reason == Reason::ServerBusy);
                     if let Some(exchange) = exchange {
                         settle(&exchange, reason, &session, &attached).await;
                     }
-                    Published { retained, qos, packet_id, reason, why }
+                    Published { turn, qos, packet_id, reason, why }
                 });
             }
             Ok(Message { to: Destination::Procedure(procedure), payload, lifetime, .. }) => {
@@ -380,12 +376,9 @@ impl ClientConnection {
 
     fn answer(&mut self, published: Published) {
         let is_stalled = published.is_stalled();
-        let Published { retained, qos, packet_id, reason, why } = published;
+        let Published { turn: _turn, qos, packet_id, reason, why } = published;
         if let Some(why) = why {
             self.log_rejection(&why);
-        }
-        if let Some(topic) = retained {
-            self.retained_order.published(&topic);
         }
         if is_stalled {
             return self.stall();

@@ -3,8 +3,9 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use macula::Name;
 use macula::authorization::Right;
-use macula::pubsub::Pattern;
+use macula::pubsub::{Pattern, Turn};
 use parking_lot::MutexGuard;
 use tokio::task::JoinHandle;
 #[cfg(test)]
@@ -33,6 +34,11 @@ impl Attached {
     /// The session, for what it [publishes](crate::publish::Outgoing::session).
     pub(crate) fn session(&self) -> Weak<Session> {
         Arc::downgrade(&self.session)
+    }
+
+    /// Returns the turn of the client's next message.
+    pub(crate) fn turn(&self, topic: &Name) -> Turn {
+        self.session.state.lock().sequence.turn(topic)
     }
 
     /// Subscribes, in place of an earlier subscription to the same pattern in the same group. Returns once nothing is missed that is

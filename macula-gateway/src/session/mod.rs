@@ -35,6 +35,7 @@ mod occupancy;
 mod queue;
 mod restore;
 mod revocation;
+mod sequences;
 mod sessions;
 mod start;
 mod state;

@@ -14,6 +14,7 @@ use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 use super::attached::Attached;
 use super::occupancy::Occupancy;
 use super::queue::{Limits, Queue};
+use super::sequences::Sequences;
 use super::start::StartId;
 use super::state::{Attachment, Session, State};
 use super::subscriptions::Subscribed;
@@ -43,6 +44,7 @@ struct Inner {
     /// The users as last [enforced](Sessions::enforce_access).
     access: Mutex<Option<Access>>,
     by_name: Mutex<BTreeMap<SessionName, Arc<Session>>>,
+    sequences: Mutex<Sequences>,
     last_id: AtomicU64,
     /// Messages that sessions lost which are over.
     dropped: AtomicU64,
@@ -89,6 +91,7 @@ impl Sessions {
             quotas,
             access: Mutex::default(),
             by_name: Mutex::default(),
+            sequences: Mutex::default(),
             last_id,
             dropped: AtomicU64::new(0),
             wills: TaskTracker::new(),
@@ -181,7 +184,8 @@ impl Sessions {
         limits: Limits,
     ) -> Arc<Session> {
         let queue = Queue::new(limits, Occupancy::new(&self.quotas().queue_bytes, &name.user));
-        Session::new(id, name.clone(), rights, queue, self.copies().clone())
+        let sequence = self.0.sequences.lock().of(name);
+        Session::new(id, name.clone(), rights, queue, self.copies().clone(), sequence)
     }
 
     pub(super) fn keeper(&self, session: SessionId) -> Option<Keeper> {
@@ -352,13 +356,16 @@ impl Sessions {
         let is_due = |will: &mut Will| will.delay.is_zero() || state.expires_after.is_zero();
         let due = state.will.take_if(is_due);
         if let Some(will) = due {
-            self.publish_will(will, state.rights.clone());
+            self.publish_will(will, state);
         } else if is_followed {
             state.will = None;
         }
     }
 
-    fn publish_will(&self, will: Will, rights: Arc<Rights>) {
+    /// Publishes a will after the client's earlier messages, and before those of its next connection.
+    fn publish_will(&self, mut will: Will, state: &State) {
+        will.message.turn = state.sequence.turn(&will.message.topic);
+        let rights = state.rights.clone();
         let _here = self.0.runtime.enter();
         let on_its_way = self.0.wills.token();
         let node = self.0.node.clone();
@@ -377,7 +384,7 @@ impl Sessions {
         {
             let mut state = session.state.lock();
             if let Some(will) = state.will.take() {
-                self.publish_will(will, state.rights.clone());
+                self.publish_will(will, &state);
                 // Otherwise the next run of this gateway publishes it again, or the session's next home.
                 state.changed();
             }
@@ -403,7 +410,7 @@ impl Sessions {
     fn forget(&self, session: &Arc<Session>) {
         let mut state = session.state.lock();
         if let Some(will) = state.will.take() {
-            self.publish_will(will, state.rights.clone());
+            self.publish_will(will, &state);
         }
         let unconfirmed = state.unconfirmed();
         state.give_up();

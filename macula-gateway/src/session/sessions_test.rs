@@ -56,7 +56,15 @@ impl Gateway {
 fn outgoing(topic: &str, payload: &str, quality: Quality) -> Outgoing {
     let topic = topic.parse().unwrap();
     let payload = Payload::new(payload.to_owned());
-    Outgoing { topic, payload, retain: false, lifetime: None, quality, session: None }
+    Outgoing {
+        topic,
+        payload,
+        retain: false,
+        lifetime: None,
+        quality,
+        session: None,
+        turn: macula::pubsub::Turn::default(),
+    }
 }
 
 fn brief() -> SessionOptions {

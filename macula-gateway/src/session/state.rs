@@ -5,6 +5,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use macula::pubsub::Sequence;
 use macula::{Message, Name};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -60,6 +61,8 @@ pub(super) struct State {
     promised: BTreeMap<u64, Message>,
     pub(super) subscriptions: BTreeMap<Place, Subscribed>,
     pub(super) starts: Starts,
+    /// Orders the client's messages and its will.
+    pub(super) sequence: Arc<Sequence>,
     /// What the client publishes exactly once.
     pub(super) exchanges: Exchanges,
     /// A subscription does not want what the session publishes.
@@ -96,6 +99,7 @@ impl Session {
         rights: Arc<Rights>,
         queue: Queue,
         copies: Copies,
+        sequence: Arc<Sequence>,
     ) -> Arc<Self> {
         let of = name.clone();
         let state = |me: &Weak<Self>| State {
@@ -115,6 +119,7 @@ impl Session {
             promised: BTreeMap::new(),
             subscriptions: BTreeMap::new(),
             starts: Starts::default(),
+            sequence,
             exchanges: Exchanges::new(rand::random::<u64>().max(1)),
             has_no_local: false,
             own: VecDeque::new(),

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use data_encoding::BASE64;
 use macula::Name;
-use macula::pubsub::{Pattern, Payload};
+use macula::pubsub::{Pattern, Payload, Turn};
 use serde::{Deserialize, Serialize};
 
 use crate::publish::Outgoing;
@@ -163,6 +163,7 @@ impl SavedWill {
             lifetime: self.lifetime_secs.map(Duration::from_secs),
             quality: Quality::of_number(self.quality)?,
             session: None,
+            turn: Turn::default(),
         };
         Some(Will { message, delay: Duration::from_secs(self.delay_secs) })
     }

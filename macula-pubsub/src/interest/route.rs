@@ -82,7 +82,7 @@ pub(crate) struct TopicRoute {
     retired: AtomicBool,
     /// Held by a message while it waits for lookups and is dispatched, so that messages are sent in FIFO
     /// order.
-    pub(crate) turn: tokio::sync::Mutex<()>,
+    pub(crate) waiting: tokio::sync::Mutex<()>,
     /// Cached permission for this node to publish on the topic.
     pub(crate) permit: Permit,
     /// Former subscribers that were found to have died or left.
@@ -195,7 +195,7 @@ impl<D: Directory> Routes<D> {
             order: Mutex::new(Order { last_sequence, plan: None }),
             complete: AtomicBool::new(false),
             retired: AtomicBool::new(false),
-            turn: tokio::sync::Mutex::default(),
+            waiting: tokio::sync::Mutex::default(),
             permit: Permit::default(),
             lost: Mutex::default(),
         }
@@ -336,7 +336,7 @@ impl TopicRoute {
 
     /// Returns whether all lookups have succeeded and no message is still waiting for them.
     pub(crate) fn is_complete(&self) -> bool {
-        self.complete.load(Ordering::Acquire) && self.turn.try_lock().is_ok()
+        self.complete.load(Ordering::Acquire) && self.waiting.try_lock().is_ok()
     }
 
     /// Returns whether the route was evicted and must not be used for further messages.

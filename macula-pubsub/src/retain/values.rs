@@ -10,7 +10,6 @@
 //! duplicates.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::time::Duration;
 
 use macula_dht::{Announced, Directory, DirectoryError, Found, Record};
@@ -116,7 +115,7 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         payload: Payload,
         options: PublishOptions,
     ) -> Result<Retained, RetainError> {
-        self.inner.retain(realm, topic, payload, options, None).await
+        self.retain(realm, topic, payload, options, None).await
     }
 
     /// Like [`publish_retained`](Self::publish_retained), but the value expires after `lifetime`.
@@ -131,7 +130,7 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         options: PublishOptions,
         lifetime: Duration,
     ) -> Result<Retained, RetainError> {
-        self.inner.retain(realm, topic, payload, options, Some(lifetime)).await
+        self.retain(realm, topic, payload, options, Some(lifetime)).await
     }
 
     /// Retains a message, then publishes it like [`publish_acknowledged`](Self::publish_acknowledged).
@@ -169,6 +168,25 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         self.retain_until_taken(realm, topic, payload, terms, lifetime, within).await
     }
 
+    async fn retain(
+        &self,
+        realm: &Realm,
+        topic: &Name,
+        payload: Payload,
+        options: PublishOptions,
+        lifetime: Option<Duration>,
+    ) -> Result<Retained, RetainError> {
+        let inner = &self.inner;
+        self.turn.wait_for_topic(topic).await;
+        let RetainOutcome { payload, number, holders } = inner.keep(realm, topic, payload, lifetime).await?;
+        let terms = SendOptions { retained_as: number, ..options.into() };
+        let published = inner.publish(inner.route(realm, topic), payload, terms, &self.turn).await?;
+        match holders {
+            Ok(holders) => Ok(Retained { published, holders }),
+            Err(error) => Err(RetainError::Directory { error, published }),
+        }
+    }
+
     async fn retain_until_taken(
         &self,
         realm: &Realm,
@@ -179,10 +197,11 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         within: Duration,
     ) -> Result<Acknowledged, RetainError> {
         let inner = &self.inner;
+        self.turn.wait_for_topic(topic).await;
         let RetainOutcome { payload, number, holders } = inner.keep(realm, topic, payload, lifetime).await?;
         let terms = SendOptions { retained_as: number, ..terms };
         let route = inner.route(realm, topic);
-        let acknowledged = inner.publish_until_taken(route, payload, terms, within).await;
+        let acknowledged = inner.publish_until_taken(route, payload, terms, &self.turn, within).await;
         let acknowledged = acknowledged.map_err(PublishError::from)?;
         match holders {
             Ok(_) => Ok(acknowledged),
@@ -288,23 +307,6 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
 }
 
 impl<T: Transport, D: Directory> Inner<T, D> {
-    async fn retain(
-        self: &Arc<Self>,
-        realm: &Realm,
-        topic: &Name,
-        payload: Payload,
-        options: PublishOptions,
-        lifetime: Option<Duration>,
-    ) -> Result<Retained, RetainError> {
-        let RetainOutcome { payload, number, holders } = self.keep(realm, topic, payload, lifetime).await?;
-        let terms = SendOptions { retained_as: number, ..options.into() };
-        let published = self.publish(self.route(realm, topic), payload, terms).await?;
-        match holders {
-            Ok(holders) => Ok(Retained { published, holders }),
-            Err(error) => Err(RetainError::Directory { error, published }),
-        }
-    }
-
     /// Stores a message as the topic's value, if this node may publish it.
     async fn keep(
         &self,

@@ -28,7 +28,7 @@ use crate::send::dispatch::SendOptions;
 use crate::send::group::{Member, Pick, Scope};
 use crate::send::link::Link;
 use crate::send::progress::{Pending, Progress};
-use crate::{Group, Payload, PayloadError, PublishError, PublishOptions};
+use crate::{Group, Payload, PayloadError, PublishError, PublishOptions, Turn};
 
 /// Interval between checks of the connections that have unacknowledged messages.
 const RECONNECT_INTERVAL: Duration = Duration::from_millis(200);
@@ -161,7 +161,7 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         within: Duration,
     ) -> Result<Acknowledged, PublishError> {
         let route = self.inner.route_for(realm, topic, &payload)?;
-        Ok(self.inner.publish_until_taken(route, payload, options.into(), within).await?)
+        Ok(self.inner.publish_until_taken(route, payload, options.into(), &self.turn, within).await?)
     }
 
     /// Like [`publish_acknowledged`](Self::publish_acknowledged), but sends the message only once all
@@ -185,7 +185,7 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
     ) -> Result<Acknowledged, PublishError> {
         let route = self.inner.route_for(realm, topic, &payload)?;
         let terms = SendOptions { is_to_all: true, ..options.into() };
-        Ok(self.inner.publish_until_taken(route, payload, terms, within).await?)
+        Ok(self.inner.publish_until_taken(route, payload, terms, &self.turn, within).await?)
     }
 }
 
@@ -196,12 +196,13 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         route: Arc<Route>,
         payload: Payload,
         terms: SendOptions,
+        turn: &Turn,
         within: Duration,
     ) -> Result<Acknowledged, PayloadError> {
         let now = Instant::now();
         let timeout = if terms.is_to_all { within } else { within.min(self.config.lookup_timeout) };
         let terms = SendOptions { is_acknowledged: true, ..terms };
-        let (progress, unresolved) = self.look_up(route, payload, terms, now + timeout).await?;
+        let (progress, unresolved) = self.look_up(route, payload, terms, turn, now + timeout).await?;
         let deadline = if terms.is_to_all { Instant::now() } else { now } + within;
         let acknowledged = self.await_all(progress, terms, deadline).await;
         self.metrics.acknowledged_seconds.observe(now.elapsed());

@@ -7,6 +7,7 @@
 //!             ├ link.rs        lane and send queue of one peer
 //!             └ selective.rs   filters, trees, group.rs, acknowledged.rs, traced.rs
 //!   progress.rs, pause.rs      wait for queued copies and yield to the sending tasks
+//!   sequence.rs                holds a message back until earlier ones on other topics are sent
 //! ```
 
 pub(crate) mod acknowledged;
@@ -20,4 +21,5 @@ pub(crate) mod publish;
 pub(crate) mod publisher;
 pub(crate) mod recent;
 mod selective;
+pub(crate) mod sequence;
 pub(crate) mod traced;

@@ -1,5 +1,6 @@
 //! The API for at-most-once publishing.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +16,7 @@ use crate::pubsub::{Inner, PubSub};
 use crate::send::dispatch::SendOptions;
 use crate::send::pause;
 use crate::send::progress::Progress;
-use crate::{Payload, PayloadError, PublishError, PublishOptions, Sending};
+use crate::{Payload, PayloadError, PublishError, PublishOptions, Sending, Turn};
 
 /// How many nodes and subscriptions a message was handed to. Only
 /// [`publish_acknowledged`](PubSub::publish_acknowledged) confirms delivery.
@@ -124,6 +125,15 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         Ok(self.begin_on(&route, payload, options)?)
     }
 
+    /// Returns a handle for publishing one message, which is sent after the earlier ones of its
+    /// [`Sequence`](crate::Sequence).
+    pub fn in_turn(&self, turn: Turn) -> Cow<'_, Self> {
+        match turn.is_in_sequence() {
+            true => Cow::Owned(Self { inner: self.inner.clone(), turn }),
+            false => Cow::Borrowed(self),
+        }
+    }
+
     /// Checks that this node may publish `payload` on `topic`, without publishing it.
     ///
     /// # Errors
@@ -141,10 +151,12 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
     ) -> Result<Sending<'_>, PublishError> {
         let inner = &self.inner;
         if route.is_complete()
+            && self.turn.is_due()
             && let Some(mut order) = route.order()
         {
             let is_pause_due = pause::is_due(payload.bytes.len());
             let progress = inner.dispatch(route, &mut order, payload, options.into())?;
+            self.turn.end();
             return Ok(match inner.sending(progress, options) {
                 Sending::Done(published) if is_pause_due => {
                     let links = &inner.plan_for(route, &mut order.plan).remote.links;
@@ -153,7 +165,7 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
                 sending => sending,
             });
         }
-        Ok(Sending::Waits(Box::pin(inner.publish(route.clone(), payload, options.into()))))
+        Ok(Sending::Waits(Box::pin(inner.publish(route.clone(), payload, options.into(), &self.turn))))
     }
 
     /// Returns the subscribers of a recently used topic that have been unresponsive for at least a second,
@@ -247,9 +259,11 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         route: Arc<Route>,
         payload: Payload,
         terms: SendOptions,
+        turn: &Turn,
     ) -> Result<Published, PublishError> {
         let waited = self.config.lookup_timeout;
-        let (progress, unresolved) = self.look_up(route, payload, terms, Instant::now() + waited).await?;
+        let (progress, unresolved) =
+            self.look_up(route, payload, terms, turn, Instant::now() + waited).await?;
         let published = self.settle(progress, terms.options).await;
         if unresolved > 0 {
             self.metrics.unresolved.inc();
@@ -265,12 +279,15 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         mut route: Arc<Route>,
         payload: Payload,
         terms: SendOptions,
+        turn: &Turn,
         deadline: Instant,
     ) -> Result<(Progress, usize), PayloadError> {
+        // The lookups began when the route was created, and continue meanwhile.
+        turn.wait().await;
         loop {
             {
                 // Prevents a later message from overtaking this one when the lookups finish.
-                let _turn = route.turn.lock().await;
+                let _waiting = route.waiting.lock().await;
                 if terms.is_to_all {
                     route.retried(deadline).await;
                 }
@@ -280,7 +297,9 @@ impl<T: Transport, D: Directory> Inner<T, D> {
                     return Ok((nothing, unresolved));
                 }
                 if let Some(mut order) = route.order() {
-                    return Ok((self.dispatch(&route, &mut order, payload, terms)?, unresolved));
+                    let progress = self.dispatch(&route, &mut order, payload, terms)?;
+                    turn.end();
+                    return Ok((progress, unresolved));
                 }
             }
             // The route was evicted in the meantime.

@@ -91,7 +91,8 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         let begun = Instant::now();
         let timeout = within.min(inner.config.lookup_timeout);
         let terms = SendOptions { is_acknowledged: true, ..options.into() };
-        let (progress, unresolved) = inner.look_up(route, payload, terms, begun + timeout).await?;
+        let (progress, unresolved) =
+            inner.look_up(route, payload, terms, &self.turn, begun + timeout).await?;
         let unnamed = progress.published.unnamed;
         let sent = Instant::now();
         let copies = inner.trace_all(progress, options, sent, begun + within).await;

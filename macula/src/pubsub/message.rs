@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use macula_diagnostics::spans;
 use macula_proto::{Name, Realm};
-use macula_pubsub::{Payload, PublishOptions, Published, Sending};
+use macula_pubsub::{Payload, PublishOptions, Published, Sending, Turn};
 use macula_transport::AnyTransport;
 
 use crate::layers::AnyDirectory;
@@ -23,6 +23,7 @@ pub struct Publish {
     pub(crate) options: PublishOptions,
     pub(crate) lifetime: Option<Duration>,
     pub(crate) all_or_none: bool,
+    pub(crate) turn: Turn,
 }
 
 impl Publish {
@@ -48,7 +49,15 @@ impl Publish {
     /// ```
     pub fn to(topic: Name, payload: Payload) -> Self {
         let options = PublishOptions::default();
-        Self { topic, realm: None, payload, options, lifetime: None, all_or_none: false }
+        Self {
+            topic,
+            realm: None,
+            payload,
+            options,
+            lifetime: None,
+            all_or_none: false,
+            turn: Turn::default(),
+        }
     }
 
     /// Publishes in this realm instead of the node's first one.
@@ -113,6 +122,31 @@ impl Publish {
     #[must_use]
     pub const fn all_or_none(mut self) -> Self {
         self.all_or_none = true;
+        self
+    }
+
+    /// Sends the message only after the earlier ones of its [`Sequence`](crate::pubsub::Sequence).
+    ///
+    /// By default, concurrent messages keep their order only within a topic.
+    ///
+    /// ```no_run
+    /// # async fn example(node: macula::Node) -> Result<(), macula::Error> {
+    /// use std::sync::Arc;
+    /// use macula::Publish;
+    /// use macula::pubsub::{Payload, Sequence};
+    ///
+    /// let sequence = Arc::<Sequence>::default();
+    /// let next = |topic| {
+    ///     let turn = sequence.turn(&topic);
+    ///     node.publish_with(Publish::to(topic, Payload::new("on")).turn(turn))
+    /// };
+    /// tokio::try_join!(next("pump.valve".parse()?), next("pump.motor".parse()?))?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    #[must_use]
+    pub fn turn(mut self, turn: Turn) -> Self {
+        self.turn = turn;
         self
     }
 }

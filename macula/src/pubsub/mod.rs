@@ -11,17 +11,20 @@ use std::time::Duration;
 use macula_diagnostics::spans;
 pub use macula_proto::limits::PAYLOAD_BYTES_MAX;
 use macula_proto::{Access, Action, Gate as _, Key, Name, Realm};
-use macula_pubsub::Sending;
 pub use macula_pubsub::tree::LinkInfo;
 pub use macula_pubsub::{
     Acknowledged, Envelope, Feed, FeedHandle, FeedInterest, Filter, FilterError, Group, GroupError, Headers,
     LagPolicy, MESSAGE_ID, Message, MissReason, Missed, Pattern, PatternError, Payload, PublishError,
     PublishOptions, Published, RetainError, Retained, RetainedFound, RetainedMessage, RetainedReport,
-    RouteInfo, SilentNode, SubscribeError, SubscribeOptions, Subscription, SubscriptionInfo, TreeInfo, Trie,
+    RouteInfo, Sequence, SilentNode, SubscribeError, SubscribeOptions, Subscription, SubscriptionInfo,
+    TreeInfo, Trie, Turn,
 };
+use macula_pubsub::{PubSub, Sending};
 use macula_stream::Recorded;
+use macula_transport::AnyTransport;
 
 pub use self::message::{Publish, Publisher};
+use crate::layers::AnyDirectory;
 use crate::node::Inner;
 use crate::node::wiring::durable::Mode;
 use crate::payload::IntoPayload;
@@ -227,7 +230,8 @@ impl Node {
     /// # Errors
     /// [`Error::Publish`] as for [`publish`](Self::publish), or if the node is not in the realm.
     pub async fn publish_with(&self, message: Publish) -> Result<Published, Error> {
-        Ok(self.begin(message)?.end().await?)
+        let pubsub = self.inner.core.pubsub.in_turn(message.turn.clone());
+        Ok(self.begin(&pubsub, message)?.end().await?)
     }
 
     // These two are neither `async` nor generic, so that the pub/sub layer is compiled in this crate. See
@@ -237,19 +241,23 @@ impl Node {
         let pubsub = &self.inner.core.pubsub;
         let realm = &self.inner.realm;
         if self.inner.core.durable.may_match(realm, topic) {
-            return self.begin(Publish::to(topic.parse()?, payload));
+            return self.begin(pubsub, Publish::to(topic.parse()?, payload));
         }
         spans::publish(topic, payload, |payload| {
             pubsub.begin_to(realm, topic, payload, PublishOptions::default())
         })
     }
 
-    fn begin(&self, message: Publish) -> Result<Sending<'_>, Error> {
+    fn begin<'a>(
+        &self,
+        pubsub: &'a PubSub<AnyTransport, AnyDirectory>,
+        message: Publish,
+    ) -> Result<Sending<'a>, Error> {
         let realm = message.realm.unwrap_or_else(|| self.realm());
         let Publish { topic, payload, options, .. } = message;
         spans::publish(topic.as_str(), payload, |payload| {
             let recorded = self.inner.core.recorder.record(&realm, &topic, &payload, Mode::default())?;
-            Ok(durable::include(self.inner.core.pubsub.begin(&realm, &topic, payload, options)?, recorded))
+            Ok(durable::include(pubsub.begin(&realm, &topic, payload, options)?, recorded))
         })
     }
 
@@ -315,8 +323,8 @@ impl Node {
         let recorded = join_and_record(inner, &message, mode, recorded, joined).await?;
         let left = if was_recorded { within } else { within.saturating_sub(started.elapsed()) };
         let realm = message.realm.unwrap_or_else(|| self.realm());
-        let pubsub = &self.inner.core.pubsub;
-        let Publish { topic, payload, options, all_or_none, .. } = message;
+        let Publish { topic, payload, options, all_or_none, turn, .. } = message;
+        let pubsub = &inner.core.pubsub.in_turn(turn);
         let realm = &realm;
         let topic = &topic;
         let sending = spans::publish(topic.as_str(), payload, |payload| async move {
@@ -358,9 +366,9 @@ impl Node {
     pub fn publish_retained(&self, message: Publish) -> Answer<Retained> {
         let mode = Mode { is_retained: true, is_acknowledged: false };
         self.retain(message, mode, |inner, message, recorded| async move {
-            let Publish { topic, realm, payload, options, lifetime, .. } = message;
+            let Publish { topic, realm, payload, options, lifetime, turn, .. } = message;
             let realm = realm.as_ref().unwrap_or(&inner.realm);
-            let pubsub = &inner.core.pubsub;
+            let pubsub = inner.core.pubsub.in_turn(turn);
             let mut retained = match lifetime {
                 Some(lifetime) => {
                     pubsub.publish_retained_for(realm, &topic, payload, options, lifetime).await?
@@ -404,10 +412,10 @@ impl Node {
     pub fn publish_retained_acknowledged(&self, message: Publish, within: Duration) -> Answer<Acknowledged> {
         let mode = Mode { is_retained: true, is_acknowledged: true };
         self.retain(message, mode, move |inner, message, recorded| async move {
-            let Publish { topic, realm, payload, options, lifetime, all_or_none } = message;
+            let Publish { topic, realm, payload, options, lifetime, all_or_none, turn } = message;
             let realm = realm.as_ref().unwrap_or(&inner.realm);
             let topic = &topic;
-            let pubsub = &inner.core.pubsub;
+            let pubsub = inner.core.pubsub.in_turn(turn);
             let live = async {
                 Ok(if all_or_none {
                     pubsub.publish_retained_to_all(realm, topic, payload, options, lifetime, within).await?

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use macula::pubsub::Turn;
 
 use super::publish::{Destination, destination};
 use crate::mqtt::codec::{Connect, Fault, Reason, Version, Will};
@@ -79,6 +80,7 @@ fn last_will(will: &Will<'_>, version: Version) -> Result<Option<session::Will>,
         lifetime: will.properties.message_expiry.map(|seconds| Duration::from_secs(seconds.into())),
         quality: will.qos,
         session: None,
+        turn: Turn::default(),
     };
     Ok(Some(session::Will { message, delay: Duration::from_secs(will.properties.will_delay.into()) }))
 }

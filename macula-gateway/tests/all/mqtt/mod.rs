@@ -7,6 +7,7 @@ mod durable;
 mod interop;
 mod mosquitto;
 mod needs_mosquitto;
+mod order;
 mod probe;
 mod simulated;
 mod websocket;
