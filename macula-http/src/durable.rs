@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use macula::pubsub::SubscribeOptions;
-use macula::pubsub::durable::{Delivery, DurableError, DurableOptions, DurableSubscription};
+use macula::pubsub::durable::{Backlog, Delivery, DurableError, DurableOptions, DurableSubscription};
 use macula::{Error, Message, Node, Realm};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -77,21 +77,28 @@ pub struct Batch {
 pub async fn pull(node: &Node, realm: Realm, name: &str, asked: &Pull) -> Result<Batch, Failure> {
     let options = asked.options(name)?;
     let after = asked.after.unwrap_or(0);
-    let queued = queued_messages(node, &realm, name);
+    let backlog = backlog(node, &realm, name);
+    // A subscription that was recreated or restored counts from a lower number, so `after` would acknowledge
+    // unseen messages.
+    if after > backlog.as_ref().map_or(0, |backlog| backlog.matched) {
+        return Err(DurableError::NotFound(name.to_owned()).into());
+    }
+    let queued = backlog.map(|backlog| backlog.messages);
     if queued.is_none() {
-        // A new subscription would count from 1 again, so `after` would acknowledge unseen messages.
-        if after > 0 {
-            return Err(DurableError::NotFound(name.to_owned()).into());
-        }
         // Publishers store messages only once they know the subscription. If joining fails, subscribe anyway.
         let _ = timeout(JOIN_TIMEOUT, node.arrived()).await;
     }
     let subscription = node.subscribe_durable(realm, &asked.pattern, options).await?;
     let mut consumer = Consumer { subscription, queued: queued.unwrap_or(0), batch: Batch::default() };
+    let max = asked.max.unwrap_or(MESSAGES_DEFAULT).min(MESSAGES_MAX);
     if after > 0 {
         consumer.acknowledge(after).await?;
+        match consumer.subscription.commit().await {
+            // On a full disk, the client must be able to continue, because only acknowledgements free space.
+            Err(DurableError::Storage(_)) if max > 0 => {}
+            committed => committed?,
+        }
     }
-    let max = asked.max.unwrap_or(MESSAGES_DEFAULT).min(MESSAGES_MAX);
     if max == 0 {
         return Ok(Batch::default());
     }
@@ -117,11 +124,9 @@ impl Pull {
     }
 }
 
-/// Returns the length of a local subscription's queue, or `None` if there is no such subscription.
-fn queued_messages(node: &Node, realm: &Realm, name: &str) -> Option<u64> {
+fn backlog(node: &Node, realm: &Realm, name: &str) -> Option<Backlog> {
     let mut backlogs = node.operator().backlogs().into_iter();
-    let found = backlogs.find(|backlog| backlog.is_local && backlog.realm == *realm && backlog.name == name);
-    found.map(|backlog| backlog.messages)
+    backlogs.find(|backlog| backlog.is_local && backlog.realm == *realm && backlog.name == name)
 }
 
 /// The consumer for one request. Dropping it declines the messages in its batch.
@@ -153,7 +158,7 @@ impl Consumer {
                 }
             }
         }
-        Ok(self.subscription.commit().await?)
+        Ok(())
     }
 
     /// Waits for the first message or gap, and adds the messages that are ready after it.

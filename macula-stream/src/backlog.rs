@@ -25,6 +25,8 @@ pub struct Backlog {
     pub filter: Option<String>,
     /// Number of queued messages.
     pub messages: u64,
+    /// Number of messages that have matched so far. For a local subscription, this is the highest sequence number.
+    pub matched: u64,
     /// Size of the queued messages, including their topics and headers.
     pub bytes: u64,
     /// Age of the oldest queued message, if there is one.
@@ -70,6 +72,7 @@ impl Shared {
             patterns: definition.patterns.clone(),
             filter: Some(definition.filter.clone()).filter(|filter| !filter.is_empty()),
             messages: reader.queued_messages(),
+            matched: progress.ordinal,
             bytes: reader.queued_bytes(),
             age: Some(age).filter(|_| reader.queued_messages() > 0),
             dropped: progress.dropped,

@@ -61,7 +61,9 @@ impl Shared {
         let mut ledger = self.store.ledger();
         let idle_secs = |id, reader: &Reader| match self.is_active(id, reader) {
             true => 0,
-            false if has_peers || reader.destination.is_local() => reader.progress.idle_secs + TICK.as_secs(),
+            false if has_peers || reader.destination.is_local() => {
+                reader.progress.idle_secs.saturating_add(TICK.as_secs())
+            }
             false => reader.progress.idle_secs,
         };
         let updates: Vec<(ReaderId, u64, bool)> =

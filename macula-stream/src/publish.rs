@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use macula_proto::NodeId;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::service::Shared;
 use crate::store::{Entry, Ledger, Reader, ReaderId, Refusal};
@@ -21,6 +21,8 @@ pub struct Recorded {
     shared: Arc<Shared>,
     /// `None` if every subscription dropped the message.
     entry: Option<Arc<Entry>>,
+    /// Whether a local subscription already had a message with this id, which may not be on disk yet.
+    is_repeated: bool,
     /// Number of other nodes for which the message was queued.
     pub peers: usize,
     /// Number of local subscriptions for which the message was queued.
@@ -65,6 +67,7 @@ impl Shared {
         }
         let dropped = refusals.count();
         // Remote nodes do their own deduplication by message id.
+        let matched = readers.len();
         readers.retain(|id| match ledger.reader(*id) {
             Some(reader) if reader.destination.is_local() && refusal(reader).is_none() => {
                 let is_new = self.recent_ids.lock().insert(*id, message.topic, message.payload);
@@ -73,6 +76,7 @@ impl Shared {
             }
             _ => true,
         });
+        let is_repeated = readers.len() < matched;
         let entry = ledger.publish(&readers, encoded, self.clock.unix());
 
         let mut owners = Vec::new();
@@ -91,7 +95,7 @@ impl Shared {
         self.metrics.stored.inc_by(u64::from(entry.is_some()));
         owners.sort_unstable();
         owners.dedup();
-        Ok(Some(Recorded { shared: self.clone(), entry, peers: owners.len(), local, dropped }))
+        Ok(Some(Recorded { shared: self.clone(), entry, is_repeated, peers: owners.len(), local, dropped }))
     }
 
     pub(crate) fn wake_forwarder(&self, reader: ReaderId) {
@@ -132,6 +136,12 @@ impl Recorded {
     /// # Errors
     /// [`DurableError::Storage`] if the disk failed. The message may still be delivered.
     pub async fn stored(&self, within: Duration) -> Result<BTreeMap<NodeId, Placement>, DurableError> {
+        if self.is_repeated {
+            match timeout(within, self.shared.store.sync()).await {
+                Ok(synced) => synced?,
+                Err(_) => return Ok([(self.shared.me, Placement::Memory)].into()),
+            }
+        }
         let Some(entry) = &self.entry else { return Ok(BTreeMap::new()) };
         let Shared { store, is_volatile, metrics, .. } = &*self.shared;
         let begun = Instant::now();

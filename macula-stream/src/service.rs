@@ -14,7 +14,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use crate::forward::{self, SessionError};
-use crate::interest::{Gossip, Matcher, Table};
+use crate::interest::{Announcement, Gossip, Matcher, Table};
 use crate::message::RecentIds;
 use crate::store::{Directory, Disk, Ledger, MemoryDisk, Store};
 use crate::{
@@ -128,10 +128,8 @@ impl<T: Transport> Durable<T> {
         let (reader, announcement) = self.shared.define(realm, &pattern, &options)?;
         let subscription = DurableSubscription::attach(self.shared.clone(), reader, realm, pattern, &options);
         if announcement.is_some() {
-            // The subscription exists in memory even if the sync fails, so it must still be announced.
-            let synced = self.shared.store.sync().await;
-            self.gossip.spread(announcement.into_iter().collect(), None).await;
-            synced?;
+            self.sync_and_spread(announcement).await?;
+            self.shared.confirm(reader);
         }
         Ok(subscription)
     }
@@ -141,9 +139,13 @@ impl<T: Transport> Durable<T> {
     /// # Errors
     /// [`DurableError::NotFound`] if there is none, or [`DurableError::Storage`].
     pub async fn delete(&self, realm: &Realm, name: &Name) -> Result<(), DurableError> {
-        let announcement = self.shared.delete(realm, name)?;
-        let synced = self.shared.store.sync().await;
-        self.gossip.spread(announcement.into_iter().collect(), None).await;
+        self.sync_and_spread(self.shared.delete(realm, name)?).await
+    }
+
+    /// Persists and announces a change. The first poll starts both, so they complete even if this is cancelled.
+    async fn sync_and_spread(&self, announcement: Option<Announcement>) -> Result<(), DurableError> {
+        let spread = self.gossip.spread(announcement.into_iter().collect(), None);
+        let (synced, ()) = tokio::join!(self.shared.store.sync(), spread);
         synced
     }
 

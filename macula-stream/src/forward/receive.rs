@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use macula_proto::{Access, Action, Frame, FrameKind, NodeId, Realm, report, wire};
+use macula_pubsub::Pattern;
 use macula_transport::{StreamRx, StreamTx};
 use tokio::sync::watch;
 
@@ -112,7 +113,9 @@ impl<'a> Receiver<'a> {
     /// Stores the new entries of a batch. Returns `false`, and stores nothing, if the queue is full.
     fn store_entries(&self, entries: Vec<wire::DurableEntry>) -> Result<bool, SessionError> {
         let Shared { store, metrics, clock, recent_ids, events, .. } = self.shared;
-        let checked: Vec<_> = entries.into_iter().map(|entry| (self.check(&entry.message), entry)).collect();
+        let patterns = self.patterns();
+        let checked: Vec<_> =
+            entries.into_iter().map(|entry| (self.check(&entry.message, &patterns), entry)).collect();
         let now = clock.unix();
         let mut missed = 0;
         let mut ledger = store.ledger();
@@ -162,8 +165,17 @@ impl<'a> Receiver<'a> {
         Ok(true)
     }
 
-    /// Decodes a message. Returns `None` if it is empty or invalid, or if the peer is not allowed to publish it.
-    fn check(&self, message: &Bytes) -> Option<Content> {
+    /// Returns the subscription's current and recent patterns.
+    fn patterns(&self) -> Vec<Pattern> {
+        let ledger = self.shared.store.ledger();
+        let Some(reader) = ledger.reader(self.reader) else { return Vec::new() };
+        let all = reader.destination.definition.patterns.iter().chain(&reader.destination.former_patterns);
+        all.filter_map(|pattern| pattern.parse().ok()).collect()
+    }
+
+    /// Decodes a message. Returns `None` if it is empty or invalid, if it matches none of `patterns`, or if the
+    /// peer is not allowed to publish it.
+    fn check(&self, message: &Bytes, patterns: &[Pattern]) -> Option<Content> {
         let Shared { gate, metrics, .. } = self.shared;
         if message.is_empty() {
             return None;
@@ -173,7 +185,7 @@ impl<'a> Receiver<'a> {
             return None;
         };
         let access = Access { peer: self.from, realm: &self.realm, action: Action::Publish(&content.topic) };
-        if gate.admit(access).is_err() {
+        if !patterns.iter().any(|pattern| pattern.matches(&content.topic)) || gate.admit(access).is_err() {
             metrics.count_dropped(DropReason::Forbidden, 1);
             return None;
         }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use macula_proto::{Frame, FrameKind, NodeId, Realm, wire};
+use macula_proto::{Frame, FrameKind, NodeId, wire};
 use macula_transport::{ResetCode, StreamError, StreamRx, StreamTx, Transport};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -14,15 +14,17 @@ use tokio::time::{sleep, timeout};
 
 use super::SessionError;
 use super::batch::{BATCH_BYTES, Batch};
-use crate::interest::check_subscriber;
 use crate::service::Shared;
-use crate::store::{Destination, Entry, Offset, Position, ReaderId};
+use crate::store::{Destination, Entry, Offset, Position, RUNS_MAX, ReaderId};
 
 /// Maximum number of unacknowledged bytes per subscription.
 const WINDOW_BYTES: usize = 4 * 1024 * 1024;
 /// Maximum number of unacknowledged batches per subscription. At this limit, new entries are coalesced into
 /// larger batches.
 const WINDOW_BATCHES: usize = 64;
+/// Maximum number of this node's runs whose entries are sent on one stream. If the acknowledgements are lost, the
+/// peer must still remember all of these runs to recognize the duplicates.
+const STREAM_RUNS_MAX: usize = RUNS_MAX / 2;
 /// Interval between attempts to reach a node.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// Retry delay after a node refuses a stream or fails to store its entries. Avoids resending them in a tight loop.
@@ -92,11 +94,14 @@ impl<T: Transport> Forwarder<T> {
             && let Some(owner) = destination.remote_owner()
         {
             let is_reachable = self.shared.liveness.is_present(&owner) || self.transport.is_connected(&owner);
-            if !is_reachable || !self.is_allowed(&destination, owner) {
+            if !is_reachable || !self.shared.is_allowed(&destination, owner) {
                 sleep(RETRY_DELAY).await;
                 continue;
             }
-            let Err(error) = self.session(owner, destination.subscription).await else { continue };
+            let ended = self.session(owner, destination.subscription).await;
+            // Persist the cursor before sending further runs. The store reports its own failures.
+            let _ = self.shared.store.sync().await;
+            let Err(error) = ended else { continue };
             tracing::debug!(peer = %owner.short(), %error, "could not forward durable messages; retrying");
             let is_refused = match error {
                 SessionError::Stream(StreamError::Reset(code) | StreamError::Stopped(code)) => {
@@ -115,14 +120,6 @@ impl<T: Transport> Forwarder<T> {
         let ledger = self.shared.store.ledger();
         let reader = ledger.reader(self.reader).filter(|reader| !needs_backlog || !reader.is_drained())?;
         Some(reader.destination.clone())
-    }
-
-    /// Returns whether the policy still allows the subscription. Forwarding is paused while it does not.
-    fn is_allowed(&self, destination: &Destination, owner: NodeId) -> bool {
-        Realm::from_wire(&destination.realm).is_ok_and(|realm| {
-            let mut patterns = destination.definition.patterns.iter();
-            patterns.all(|pattern| check_subscriber(&*self.shared.gate, owner, &realm, pattern).is_ok())
-        })
     }
 
     /// Forwards entries over a single stream until either side closes it.
@@ -154,6 +151,8 @@ impl<T: Transport> Forwarder<T> {
         let draining = tx.draining();
         let mut position = Position::front(self.reader);
         let mut generation = None;
+        let mut runs = 0;
+        let mut last_run = None;
         while !draining.is_cancelled() {
             let has_room = window.lock().has_room();
             let entries = match has_room {
@@ -162,12 +161,22 @@ impl<T: Transport> Forwarder<T> {
             };
             let gate = &self.shared.gate;
             if (generation.replace(gate.generation()) != generation || !gate.is_counting())
-                && self.destination(false).is_none_or(|destination| !self.is_allowed(&destination, owner))
+                && self
+                    .destination(false)
+                    .is_none_or(|destination| !self.shared.is_allowed(&destination, owner))
             {
                 break;
             }
             if !entries.is_empty() {
-                self.send_batch(&entries, tx, window).await?;
+                let within_limit = entries.iter().take_while(|entry| {
+                    runs += usize::from(last_run.replace(entry.run) != Some(entry.run));
+                    runs <= STREAM_RUNS_MAX
+                });
+                let count = within_limit.count();
+                self.send_batch(&entries[..count], tx, window).await?;
+                if count < entries.len() {
+                    break;
+                }
                 continue;
             }
             let woken = draining.run_until_cancelled(timeout(IDLE_TIMEOUT, self.signal.notified())).await;

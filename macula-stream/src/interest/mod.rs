@@ -16,7 +16,7 @@ use macula_proto::{Access, Action, Forbidden, Gate, NodeId, Realm};
 
 pub(crate) use self::gossip::Gossip;
 pub(crate) use self::matcher::Matcher;
-pub(crate) use self::table::Table;
+pub(crate) use self::table::{Announcement, Table};
 
 /// Maximum number of durable subscriptions on one node.
 pub const SUBSCRIPTIONS_MAX: usize = 1_000;

@@ -3,7 +3,7 @@
 //! For local subscriptions, the readers are authoritative and the announcement is derived from them. For remote
 //! subscriptions, the readers are derived from the announcement.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use macula_proto::{Key, Name, NodeId, Realm, decode, wire};
@@ -17,8 +17,17 @@ use crate::metrics::DropReason;
 use crate::service::Shared;
 use crate::store::{Destination, Ledger, ReaderId};
 
+/// Number of a subscription's earlier patterns for which messages are still accepted.
+const FORMER_PATTERNS_MAX: usize = 16;
+/// Number of readers above which forbidden subscriptions get none. Below it they do, because the certificate that
+/// allows a subscription may arrive just after its announcement.
+const FORBIDDEN_READERS_MAX: usize = 10_000;
+/// Maximum random increment of a list's version.
+const VERSION_STEP_MAX: u64 = 1 << 16;
+
 impl Shared {
-    /// Creates or updates a local subscription. Returns its reader, and the new announcement if it changed.
+    /// Creates or updates a local subscription. Returns its reader, and the announcement unless the
+    /// subscription is unchanged and already [confirmed](Self::confirm).
     pub(crate) fn define(
         &self,
         realm: &Realm,
@@ -50,9 +59,12 @@ impl Shared {
                     filter: options.subscribe.filter.as_ref().map(ToString::to_string).unwrap_or_default(),
                 },
                 expiry_secs: expiry.as_secs().max(1),
+                former_patterns: existing
+                    .map(|existing| former_patterns(existing, pattern))
+                    .unwrap_or_default(),
             };
             if let Some(id) = known.filter(|_| existing == Some(&destination)) {
-                return Ok((id, None));
+                return Ok((id, table.get(&self.me).filter(|_| table.unconfirmed.contains(&id)).cloned()));
             }
             if let Some(failure) = ledger.failure() {
                 return Err(DurableError::Storage(failure.into()));
@@ -67,8 +79,14 @@ impl Shared {
                 None => ledger.add_reader(destination),
             };
             announcement.iter().for_each(|announcement| table.insert(announcement.clone(), ledger));
+            table.unconfirmed.insert(id);
             Ok((id, announcement))
         })
+    }
+
+    /// Records that a local subscription has been synced and announced.
+    pub(crate) fn confirm(&self, reader: ReaderId) {
+        self.table.lock().unconfirmed.remove(&reader);
     }
 
     /// Deletes a local subscription, and returns the new announcement.
@@ -128,6 +146,9 @@ impl Shared {
                     return false;
                 }
                 if !table.has_room_for(announcement) {
+                    self.evict_unused(table, ledger);
+                }
+                if !table.has_room_for(announcement) {
                     let owner = announcement.owner.short();
                     tracing::warn!(%owner, "ignored a node's durable subscriptions: the mesh has too many");
                     return false;
@@ -140,6 +161,16 @@ impl Shared {
             });
         });
         verified
+    }
+
+    /// Removes the announcements of absent nodes for which this node stores nothing. Anyone can sign a list with
+    /// a fresh key, and such lists must not crowd out real ones.
+    fn evict_unused(&self, table: &mut Table, ledger: &mut Ledger) {
+        let used: BTreeSet<NodeId> =
+            ledger.readers().filter_map(|(_, reader)| reader.destination.remote_owner()).collect();
+        table.retain(ledger, |owner| {
+            *owner == self.me || used.contains(owner) || self.liveness.is_present(owner)
+        });
     }
 
     /// Updates the absence time of offline subscribing nodes, and removes announcements that have expired.
@@ -199,6 +230,9 @@ impl Shared {
             let Some(destination) = self.unseal(owner, entry) else { continue };
             match known {
                 Some(id) => ledger.set_destination(id, destination),
+                // The announcement is processed again when the policy changes.
+                None if ledger.readers().len() >= FORBIDDEN_READERS_MAX
+                    && !self.is_allowed(&destination, owner) => {}
                 None => {
                     let id = ledger.add_reader(destination);
                     ledger.set_idle(id, announcement.map_or(0, |announcement| announcement.absent_secs));
@@ -206,6 +240,14 @@ impl Shared {
             }
         }
         unlisted.into_values().for_each(|id| self.remove(ledger, id, DropReason::Deleted));
+    }
+
+    /// Returns whether the policy allows a remote subscription.
+    pub(crate) fn is_allowed(&self, destination: &Destination, owner: NodeId) -> bool {
+        Realm::from_wire(&destination.realm).is_ok_and(|realm| {
+            let mut patterns = destination.definition.patterns.iter();
+            patterns.all(|pattern| check_subscriber(&*self.gate, owner, &realm, pattern).is_ok())
+        })
     }
 
     /// Returns the subscription that an entry describes, if it is in one of this node's realms.
@@ -220,6 +262,7 @@ impl Shared {
             realm: realm.to_wire(),
             definition,
             expiry_secs: entry.expiry_secs,
+            former_patterns: Vec::new(),
         })
     }
 
@@ -255,10 +298,19 @@ impl Shared {
             return Ok(None);
         }
         // A timestamp-based version lets a node that lost its disk supersede its old list without seeing it.
-        let version = current.map_or(0, |current| current.version).saturating_add(1).max(self.clock.unix().0);
+        // The random step keeps a restored node with a slow clock from reusing a version for a different list.
+        let step = rand::random_range(1..=VERSION_STEP_MAX);
+        let version =
+            current.map_or(0, |current| current.version.saturating_add(step)).max(self.clock.unix().0).max(1);
         let signed = Announcement::sign(&*self.signer, wire::DurableList { version, entries });
         signed.map(Some).ok_or(DurableError::TooManySubscriptions)
     }
+}
+
+/// Returns the earlier patterns of a subscription whose pattern becomes `new`, most recent first.
+fn former_patterns(existing: &Destination, new: &Pattern) -> Vec<String> {
+    let all = existing.definition.patterns.iter().chain(&existing.former_patterns);
+    all.filter(|pattern| *pattern != new.as_str()).take(FORMER_PATTERNS_MAX).cloned().collect()
 }
 
 fn local(ledger: &Ledger) -> impl Iterator<Item = &Destination> {

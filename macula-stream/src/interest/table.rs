@@ -1,13 +1,13 @@
 //! The latest announcement of every node that has, or recently had, durable subscriptions.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use macula_proto::{Domain, NodeId, PublicKey, Signer, Verifier, decode, open, seal, wire};
 use prost::Message as _;
 
 use super::SUBSCRIPTIONS_MAX;
-use crate::store::{IDLE_SAVE_SECS, Ledger, node_key};
+use crate::store::{IDLE_SAVE_SECS, Ledger, ReaderId, node_key};
 
 /// Maximum size of one signed announcement.
 const ANNOUNCEMENT_BYTES_MAX: usize = 256 * 1024;
@@ -25,6 +25,8 @@ pub(crate) struct Table {
     bytes: usize,
     /// Whether this node's own announcement may be out of date.
     pub(super) is_outdated: bool,
+    /// Local subscriptions whose latest change may not have been synced or announced.
+    pub(super) unconfirmed: BTreeSet<ReaderId>,
 }
 
 /// A node's signed list of its durable subscriptions.
@@ -92,7 +94,7 @@ impl Table {
             .map(|announcement| (announcement.owner, announcement))
             .collect();
         let bytes = announcements.values().map(|announcement| announcement.signed.len()).sum();
-        Self { announcements, bytes, is_outdated: true }
+        Self { announcements, bytes, is_outdated: true, unconfirmed: BTreeSet::new() }
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -126,6 +128,14 @@ impl Table {
         self.bytes += announcement.signed.len();
         let replaced = self.announcements.insert(announcement.owner, announcement);
         self.bytes -= replaced.map_or(0, |replaced| replaced.signed.len());
+    }
+
+    /// Removes the announcements whose owner fails `is_needed`.
+    pub(super) fn retain(&mut self, ledger: &mut Ledger, is_needed: impl Fn(&NodeId) -> bool) {
+        for (_, announcement) in self.announcements.extract_if(.., |owner, _| !is_needed(owner)) {
+            ledger.set_metadata(announcement.key(), Vec::new());
+            self.bytes -= announcement.signed.len();
+        }
     }
 
     /// Adds `secs` to the absence time of each offline node. Removes obsolete announcements and returns their

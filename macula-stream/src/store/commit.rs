@@ -41,7 +41,7 @@ impl Ledger {
     pub(super) fn has_work(&self) -> bool {
         let has_obsolete = self.state.segments.values().rev().skip(1).any(|segment| segment.ends.is_empty());
         let has_changes = !self.buffer.writes.is_empty() || !self.changed.is_empty();
-        has_changes || has_obsolete || self.wants_sync || self.failure.is_some()
+        has_changes || has_obsolete || self.wants_sync || self.wants_compaction || self.failure.is_some()
     }
 
     /// Returns whether anything was logged since the log was opened.
@@ -57,7 +57,8 @@ impl Ledger {
         }
         let obsolete = self.remove_obsolete();
         let has_new_segment = self.buffer.writes.iter().any(|write| matches!(write, Write::Segment { .. }));
-        let compaction = (has_new_segment || !obsolete.is_empty()).then(|| self.plan_compaction()).flatten();
+        let may_compact = mem::take(&mut self.wants_compaction) || has_new_segment || !obsolete.is_empty();
+        let compaction = may_compact.then(|| self.plan_compaction()).flatten();
         // Deletion and compaction depend on the cursors, so the cursors must be synced first.
         let is_synced = mem::take(&mut self.wants_sync)
             || self.failure.is_some()
@@ -94,6 +95,7 @@ impl Ledger {
     /// acknowledgements. Messages that have already been forwarded only trigger a sync if `is_sync_due` is set.
     pub(super) fn tick(&mut self, now: UnixMillis, is_sync_due: bool) {
         self.buffer.evict(now.0.saturating_sub(RECENT_MILLIS));
+        self.wants_compaction = self.failure.is_none() && self.plan_compaction().is_some();
         let synced = self.buffer.synced.index;
         let is_at_risk = |reader: &Reader| reader.tail.index > synced && !reader.is_drained();
         if self.failure.is_none() && (is_sync_due || self.state.readers.values().any(is_at_risk)) {

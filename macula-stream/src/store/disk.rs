@@ -4,6 +4,8 @@ use std::fs::{self, File};
 use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};
 use std::path::{Path, PathBuf};
 
+const SECTOR_BYTES: usize = 512;
+
 /// A flat directory of files. Changes may be lost in a power cut until they are synced.
 pub(crate) trait Disk: Send + 'static {
     /// Returns the name and size of each file.
@@ -59,9 +61,17 @@ impl Disk for Directory {
         let mut file = File::open(self.0.join(name))?;
         let available = file.metadata()?.len().saturating_sub(position);
         let mut content = vec![0; available.min(bytes as u64) as usize];
-        file.seek(SeekFrom::Start(position))?;
-        file.read_exact(&mut content)?;
-        Ok(content)
+        let Err(error) = read_at(&mut file, position, &mut content) else { return Ok(content) };
+        // Bad sectors and file system checksums cause errors rather than wrong data. Replace those sectors with
+        // zeros, which the scanner skips. If nothing is readable, the whole device may be failing temporarily.
+        let mut is_readable = false;
+        for (sector, position) in content.chunks_mut(SECTOR_BYTES).zip((position..).step_by(SECTOR_BYTES)) {
+            match read_at(&mut file, position, sector) {
+                Ok(()) => is_readable = true,
+                Err(_) => sector.fill(0),
+            }
+        }
+        if is_readable { Ok(content) } else { Err(error) }
     }
 
     fn create(&self, name: &str) -> io::Result<()> {
@@ -101,6 +111,11 @@ impl Disk for Directory {
     fn sync_names(&self) -> io::Result<()> {
         sync_directory(&self.0)
     }
+}
+
+fn read_at(file: &mut File, position: u64, content: &mut [u8]) -> io::Result<()> {
+    file.seek(SeekFrom::Start(position))?;
+    file.read_exact(content)
 }
 
 fn sync_directory(path: &Path) -> io::Result<()> {

@@ -8,7 +8,7 @@ use super::buffer::Write;
 use super::commit::Compaction;
 use super::disk::Disk;
 use super::frame::{Scanner, SegmentFile};
-use super::record::{Change, Entry, ReaderId};
+use super::record::{Change, Entry, ReaderId, Tag};
 
 /// Name under which a compacted segment is written before it replaces the original.
 pub(super) const STAGING_FILE: &str = "compacted.tmp";
@@ -24,6 +24,9 @@ pub(super) struct Files {
     obsolete: BTreeSet<u64>,
     /// Number of compactions so far. A compaction invalidates all [`Bookmark`]s.
     pub(super) compactions: u64,
+    /// File positions at which earlier reads began, by segment and entry index. A consumer that attaches for each
+    /// batch has no bookmark, and would otherwise scan the segment from its start every time.
+    positions: BTreeMap<(u64, u64), u64>,
 }
 
 /// The unsynced end of a segment. It is kept because the kernel may discard dirty pages if a sync fails.
@@ -64,7 +67,15 @@ impl Files {
     ) -> Self {
         let tails = segments.values().next_back().map(|last| Tail::new(*last, last_bytes));
         let tails = tails.into_iter().collect();
-        Self { disk, segments, tails, checkpointed, obsolete: BTreeSet::new(), compactions: 0 }
+        Self {
+            disk,
+            segments,
+            tails,
+            checkpointed,
+            obsolete: BTreeSet::new(),
+            compactions: 0,
+            positions: BTreeMap::new(),
+        }
     }
 
     /// Appends to the log. After an error, the next call retries everything that has not been synced.
@@ -75,8 +86,6 @@ impl Files {
                 Write::Segment { number, checkpoint } => {
                     let file = SegmentFile { number, salt: rand::random() };
                     let mut tail = Tail::new(file, 0);
-                    // Write the checkpoint twice for redundancy: losing the only copy would lose all subscriptions.
-                    tail.push(&checkpoint);
                     tail.push(&checkpoint);
                     self.segments.insert(number, file);
                     self.tails.push_back(tail);
@@ -121,6 +130,7 @@ impl Files {
                 };
             if is_deleted {
                 self.segments.remove(number);
+                self.positions.retain(|(segment, _), _| segment != number);
             }
             !is_deleted
         });
@@ -132,25 +142,23 @@ impl Files {
         // lie between the two.
         let is_possible = plan.segment < self.checkpointed && self.obsolete.is_empty();
         let Some(&target) = self.segments.get(&plan.target).filter(|_| is_possible) else { return Ok(None) };
-        let is_needed = |entry: &Entry| {
-            entry.tags.iter().any(|tag| plan.cursors.get(&tag.reader).is_some_and(|at| *at < entry.index))
-        };
+        let is_needed = |tag: &Tag| plan.cursors.get(&tag.reader).is_some_and(|at| *at < tag.offset.index);
         let mut content = Vec::new();
         let mut last_index = 0;
         for file in self.segments.range(plan.target..=plan.segment).map(|(_, file)| *file) {
             let mut scanner = Scanner::new(&*self.disk, file, 0);
             while let Some(change) = scanner.next()? {
+                let Change::Entry(mut entry) = change else { continue };
+                entry.tags.retain(is_needed);
                 // After an interrupted compaction, an entry can be in both files.
-                if let Change::Entry(entry) = &change
-                    && entry.index > last_index
-                    && is_needed(entry)
-                {
+                if entry.index > last_index && !entry.tags.is_empty() {
                     last_index = entry.index;
-                    target.frame(&change.to_record(), &mut content);
+                    target.frame(&Change::Entry(entry).to_record(), &mut content);
                 }
             }
         }
         self.compactions += 1;
+        self.positions.clear();
         self.replace(target, &content).inspect_err(|_| _ = self.disk.remove(STAGING_FILE))?;
         if plan.segment != plan.target {
             self.delete(vec![plan.segment]);
@@ -167,10 +175,12 @@ impl Files {
     }
 
     /// Reads a reader's next entries from one segment. A missing file is treated as empty.
-    pub(super) fn read(&self, query: &Query, bookmark: &mut Bookmark) -> io::Result<Vec<Arc<Entry>>> {
+    pub(super) fn read(&mut self, query: &Query, bookmark: &mut Bookmark) -> io::Result<Vec<Arc<Entry>>> {
         let Some(&file) = self.segments.get(&query.segment) else { return Ok(Vec::new()) };
         if bookmark.segment != query.segment || bookmark.compactions != self.compactions {
-            *bookmark = Bookmark { segment: query.segment, compactions: self.compactions, position: 0 };
+            let mut earlier = self.positions.range((query.segment, 0)..=(query.segment, query.after + 1));
+            let position = earlier.next_back().map_or(0, |(_, position)| *position);
+            *bookmark = Bookmark { segment: query.segment, compactions: self.compactions, position };
         }
         let mut scanner = Scanner::new(&*self.disk, file, bookmark.position);
         let mut entries = Vec::new();
@@ -189,6 +199,9 @@ impl Files {
                 Some(Change::Entry(entry))
                     if entry.index > query.after && entry.offset(query.reader).is_some() =>
                 {
+                    if entries.is_empty() {
+                        self.positions.insert((query.segment, entry.index), bookmark.position);
+                    }
                     bytes += entry.cost();
                     entries.push(Arc::new(entry));
                 }

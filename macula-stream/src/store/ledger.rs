@@ -10,7 +10,7 @@ use super::buffer::{Buffer, Mark, Write};
 use super::frame::FRAME_HEADER_BYTES;
 use super::record::{
     Change, Destination, DestinationChange, ENTRY_OVERHEAD_BYTES, Entry, FORMAT_VERSION, MetadataChange,
-    Offset, Origin, Reader, ReaderId, Segment, State, Tag,
+    Offset, Origin, Reader, ReaderId, Segment, SkippedChange, State, Tag,
 };
 use crate::config::{Limits, WhenFull};
 use crate::metrics::{DropReason, DurableMetrics};
@@ -24,6 +24,8 @@ const UNWRITTEN_BYTES_HIGH: u64 = 4 * 1024 * 1024;
 const UNWRITTEN_BYTES_MAX: u64 = 64 * 1024 * 1024;
 /// Upper bound on a single gap reported by a peer, which keeps ordinals from overflowing.
 const GAP_MESSAGES_MAX: u64 = u32::MAX as u64;
+/// Size of the unit in which disks lose data.
+const BLOCK_BYTES: u64 = 4_096;
 /// Interval at which a reader's idle time is persisted.
 pub(crate) const IDLE_SAVE_SECS: u64 = 60 * 60;
 
@@ -39,6 +41,7 @@ pub(crate) struct Ledger {
     /// Readers whose progress has not been logged.
     pub(super) changed: BTreeSet<ReaderId>,
     pub(super) wants_sync: bool,
+    pub(super) wants_compaction: bool,
     /// The error of the last write, if it failed.
     pub(super) failure: Option<String>,
     metrics: DurableMetrics,
@@ -74,6 +77,7 @@ impl Ledger {
             run,
             changed: BTreeSet::new(),
             wants_sync: false,
+            wants_compaction: false,
             failure: None,
             metrics,
         }
@@ -83,7 +87,7 @@ impl Ledger {
         self.state.readers.get(&id)
     }
 
-    pub(crate) fn readers(&self) -> impl Iterator<Item = (ReaderId, &Reader)> {
+    pub(crate) fn readers(&self) -> impl ExactSizeIterator<Item = (ReaderId, &Reader)> {
         self.state.readers.iter().map(|(id, reader)| (*id, reader))
     }
 
@@ -181,10 +185,15 @@ impl Ledger {
         now: UnixMillis,
     ) -> u64 {
         let Some(reader) = self.reader(id) else { return 0 };
-        let expected = reader.last_ordinal_from(&origin.node).saturating_add(u64::from(counts));
+        let expected = reader.ordinal_before(&origin).saturating_add(u64::from(counts));
         let gap = origin.ordinal.saturating_sub(expected).min(GAP_MESSAGES_MAX);
-        let tag = self.next_tag(id, gap, &message);
-        self.append(vec![tag], Some(origin), message, now);
+        if message.is_empty() {
+            // This must not take up room in the queue, or a peer could fill it without the right to publish.
+            self.log(&Change::Skipped(SkippedChange { reader: id, origin, gap }));
+        } else {
+            let tag = self.next_tag(id, gap, &message);
+            self.append(vec![tag], Some(origin), message, now);
+        }
         gap
     }
 
@@ -307,8 +316,10 @@ impl Ledger {
         let Some(reader) = self.state.readers.get_mut(&id) else { return };
         let saved = |reader: &Reader| (reader.progress.idle_secs / IDLE_SAVE_SECS, reader.is_expired());
         let before = saved(reader);
+        // Persist a reset, or the value saved at the last shutdown could return after a crash.
+        let is_reset = idle_secs == 0 && reader.progress.idle_secs > 0;
         reader.progress.idle_secs = idle_secs;
-        if saved(reader) != before {
+        if is_reset || saved(reader) != before {
             self.changed.insert(id);
         }
     }
@@ -353,9 +364,7 @@ impl Ledger {
             self.start_segment();
         }
         self.state.apply(change);
-        let record = change.to_record();
-        let bytes = (FRAME_HEADER_BYTES + record.len()) as u64;
-        self.push(Write::Record(record), bytes);
+        self.push_record(change.to_record());
     }
 
     fn start_segment(&mut self) {
@@ -363,12 +372,21 @@ impl Ledger {
         self.state.version = FORMAT_VERSION;
         self.state.segments.insert(number, Segment::default());
         let checkpoint = Change::Checkpoint(self.state.clone()).to_record();
-        // The checkpoint is written twice.
-        let bytes = 2 * (FRAME_HEADER_BYTES + checkpoint.len()) as u64;
+        // Losing the checkpoint would lose all subscriptions, so write it twice, in different disk blocks.
+        let padding_bytes = BLOCK_BYTES.min(self.limits.segment_bytes() / 64);
+        let padding = Change::Padding(vec![0; padding_bytes as usize]).to_record();
+        let bytes = (FRAME_HEADER_BYTES + checkpoint.len()) as u64;
         // Limit the checkpoint overhead when there are many subscriptions or publishers.
-        self.segment_end = self.limits.segment_bytes().max(4 * bytes);
+        self.segment_end = self.limits.segment_bytes().max(8 * bytes);
         self.wants_sync = true;
-        self.push(Write::Segment { number, checkpoint }, bytes);
+        self.push(Write::Segment { number, checkpoint: checkpoint.clone() }, bytes);
+        self.push_record(padding);
+        self.push_record(checkpoint);
+    }
+
+    fn push_record(&mut self, record: Vec<u8>) {
+        let bytes = (FRAME_HEADER_BYTES + record.len()) as u64;
+        self.push(Write::Record(record), bytes);
     }
 
     fn push(&mut self, write: Write, bytes: u64) {

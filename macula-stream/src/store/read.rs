@@ -56,7 +56,7 @@ impl Store {
         bytes_max: usize,
     ) -> io::Result<Vec<Arc<Entry>>> {
         // Locking the files first keeps a compaction from moving entries between the lookup and the read.
-        let files = self.files.lock();
+        let mut files = self.files.lock();
         loop {
             let query = match self.ledger().next_step(position, bytes_max) {
                 Step::Entries(entries) => return Ok(entries),

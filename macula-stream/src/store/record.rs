@@ -16,7 +16,7 @@ pub(crate) type ReaderId = u64;
 
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Record {
-    #[prost(oneof = "Change", tags = "1, 2, 3, 4, 5, 6, 7")]
+    #[prost(oneof = "Change", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9")]
     pub(super) change: Option<Change>,
 }
 
@@ -40,6 +40,11 @@ pub(super) enum Change {
     /// Marks all preceding records as synced at the time this record was written.
     #[prost(bool, tag = "7")]
     Synced(bool),
+    /// Separates the two copies of a checkpoint.
+    #[prost(bytes = "vec", tag = "8")]
+    Padding(Vec<u8>),
+    #[prost(message, tag = "9")]
+    Skipped(SkippedChange),
 }
 
 /// The state of the log, excluding the entries themselves.
@@ -104,6 +109,9 @@ pub(crate) struct Destination {
     pub(crate) definition: wire::DurableDefinition,
     #[prost(uint64, tag = "5")]
     pub(crate) expiry_secs: u64,
+    /// Recent earlier patterns of a local subscription, for which publishers may still have messages.
+    #[prost(string, repeated, tag = "6")]
+    pub(crate) former_patterns: Vec<String>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
@@ -162,7 +170,7 @@ pub(crate) struct Entry {
     /// Set if another node published the message.
     #[prost(message, optional, tag = "5")]
     pub(crate) origin: Option<Origin>,
-    /// An encoded [`wire::DurableMessage`], or empty if the entry only reports a gap or advances its origin.
+    /// An encoded [`wire::DurableMessage`], or empty if the entry only reports a gap.
     #[prost(bytes = "bytes", tag = "6")]
     pub(crate) message: Bytes,
 }
@@ -230,6 +238,18 @@ pub(super) struct ProgressChange {
     pub(super) reader: ReaderId,
     #[prost(message, required, tag = "2")]
     pub(super) progress: Progress,
+}
+
+/// Records a publisher's entry that has no message for the consumer.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub(super) struct SkippedChange {
+    #[prost(uint64, tag = "1")]
+    pub(super) reader: ReaderId,
+    #[prost(message, required, tag = "2")]
+    pub(super) origin: Origin,
+    /// Number of messages that are missing before the entry.
+    #[prost(uint64, tag = "3")]
+    pub(super) gap: u64,
 }
 
 #[derive(Clone, PartialEq, Eq, Message)]

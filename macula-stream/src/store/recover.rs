@@ -39,7 +39,8 @@ pub(super) fn recover(disk: Box<dyn Disk>) -> io::Result<Recovered> {
             disk.sync_names()?;
             sizes.insert(*number, bytes);
         }
-        checkpointed = matches!(changes.first(), Some(Change::Checkpoint(_))).then_some(*number);
+        checkpointed =
+            changes.iter().any(|change| matches!(change, Change::Checkpoint(_))).then_some(*number);
         replay.push((*number, changes));
         if checkpointed.is_some() {
             break;

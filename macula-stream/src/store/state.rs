@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use super::record::{Change, Entry, Offset, Origin, Reader, ReaderId, Run, State, node_key};
+use super::record::{Change, Entry, Offset, Origin, Reader, ReaderId, Run, Source, State, node_key};
 
 /// Number of runs that are remembered per publisher. A restored backup causes duplicates only if the
 /// publisher has since delivered messages in more runs than this.
-const RUNS_MAX: usize = 64;
+pub(crate) const RUNS_MAX: usize = 64;
 /// Maximum number of publishers per subscription.
 const SOURCES_MAX: usize = 65_536;
 /// Number of tracked publishers above which a subscription starts evicting publishers with in-memory outboxes.
@@ -38,7 +38,12 @@ impl State {
             }
             Change::Metadata(change) if change.value.is_empty() => _ = self.metadata.remove(&change.key),
             Change::Metadata(change) => _ = self.metadata.insert(change.key, change.value.clone()),
-            Change::Synced(_) => {}
+            Change::Skipped(change) => {
+                let Some(reader) = self.readers.get_mut(&change.reader) else { return };
+                reader.progress.ordinal = reader.progress.ordinal.saturating_add(change.gap);
+                reader.record_origin(&change.origin, self.last_index);
+            }
+            Change::Synced(_) | Change::Padding(_) => {}
         }
     }
 
@@ -135,9 +140,13 @@ impl Reader {
         })
     }
 
-    /// Returns the ordinal of the last entry from the publisher with this id.
-    pub(super) fn last_ordinal_from(&self, node: &[u8]) -> u64 {
-        self.sources.get(&node_key(node)).map_or(0, |source| source.ordinal)
+    /// Returns the ordinal of the last entry received from the publisher of `origin`.
+    pub(super) fn ordinal_before(&self, origin: &Origin) -> u64 {
+        // An in-memory outbox counts from zero in each run.
+        let is_continued = |source: &&Source| {
+            !origin.is_volatile || source.runs.last().is_some_and(|run| run.id == origin.run)
+        };
+        self.sources.get(&node_key(&origin.node)).filter(is_continued).map_or(0, |source| source.ordinal)
     }
 
     fn record_origin(&mut self, origin: &Origin, index: u64) {

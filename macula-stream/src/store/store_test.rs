@@ -223,6 +223,47 @@ async fn corruption_costs_only_the_damaged_message() {
 }
 
 #[tokio::test]
+async fn a_bad_block_at_the_start_of_the_log_loses_no_subscription() {
+    let disk = MemoryDisk::simulated();
+    let store = open(&disk, Limits { bytes_max: 4 << 20, ..Limits::default() });
+    let reader = add_reader(&store);
+    for number in 0..2_500 {
+        assert!(publish(&store, &[reader], number));
+        acknowledge_all(&store, reader);
+    }
+    assert!(publish(&store, &[reader], 2_500));
+    sync(&store).unwrap();
+    Arc::new(store).close().await;
+    let [(name, _)] = &disk.list().unwrap()[..] else { panic!("the first segment was deleted") };
+    disk.write(name, 0, &[0xFF; 4_096]).unwrap();
+    assert_eq!(numbers(&open(&disk, Limits::default()), reader), [2_500]);
+}
+
+#[tokio::test]
+async fn a_drained_log_is_compacted_without_further_messages() {
+    let disk = MemoryDisk::simulated();
+    let store = open(&disk, small());
+    let absent = add_reader(&store);
+    let busy: Vec<ReaderId> = (0..3).map(|_| add_reader(&store)).collect();
+    for number in 0..400 {
+        assert!(publish(
+            &store,
+            if number % 10 == 0 { std::slice::from_ref(&absent) } else { &busy },
+            number
+        ));
+    }
+    sync(&store).unwrap();
+    let full = disk.used_bytes();
+    busy.iter().for_each(|reader| acknowledge_all(&store, *reader));
+    for _ in 0..100 {
+        store.tick(LATER, false);
+        store.commit().unwrap();
+    }
+    assert!(disk.used_bytes() < full / 3, "{} of {full} bytes", disk.used_bytes());
+    assert_eq!(numbers(&store, absent), (0..400).step_by(10).collect::<Vec<_>>());
+}
+
+#[tokio::test]
 async fn a_deleted_segment_is_reported_as_a_gap() {
     let disk = MemoryDisk::simulated();
     let store = open(&disk, small());

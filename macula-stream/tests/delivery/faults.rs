@@ -68,6 +68,41 @@ async fn a_restored_subscriber_is_told_what_its_backup_lacks() {
     wait_until("the backup's list prevails", || backlog(&publisher, "later").is_none()).await;
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_backlog_from_many_restarts_arrives_once_despite_a_power_cut_while_it_drains() {
+    let mut mesh = Mesh::new(1);
+    let (subscriber, mut publisher) = (mesh.start(1), mesh.start(2));
+    mesh.connect(1, 2).await;
+    let mut archive = subscribe(&subscriber, "archive", "#").await;
+    mesh.network.partition(id(1), id(2));
+    for number in 0..100 {
+        assert_eq!(publish(&publisher, "meter", &number.to_string()).await.unwrap(), [Placement::Outbox]);
+        mesh.cut_power(2).await;
+        publisher = mesh.start(2);
+    }
+    mesh.network.heal_all();
+    for number in 0..100 {
+        assert_eq!(next(&mut archive).await, number.to_string());
+    }
+    mesh.cut_power(2).await;
+    publish(&mesh.start(2), "meter", "last").await.unwrap();
+    assert_eq!(next(&mut archive).await, "last");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_cancelled_subscription_is_announced() {
+    let mut mesh = Mesh::new(1);
+    let (subscriber, publisher) = (mesh.start(1), mesh.start(2));
+    mesh.connect(1, 2).await;
+    sleep(Duration::from_secs(5)).await;
+    tokio::select! {
+        biased;
+        _ = subscribe(&subscriber, "archive", "#") => panic!("subscribing takes time"),
+        () = std::future::ready(()) => {}
+    }
+    wait_until("the publisher knows the subscription", || backlog(&publisher, "archive").is_some()).await;
+}
+
 /// The messages that a consumer has seen, by sequence number.
 #[derive(Default)]
 struct Consumed(BTreeMap<u64, (u8, u32)>);

@@ -164,6 +164,20 @@ async fn a_subscription_without_a_consumer_expires_everywhere() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_subscription_that_is_polled_briefly_does_not_expire() {
+    let mut mesh = Mesh::new(1);
+    mesh.limits.expiry = Duration::from_secs(60);
+    let node = mesh.start(1);
+    drop(subscribe(&node, "archive", "#").await);
+    publish(&node, "meter", "first").await.unwrap();
+    for _ in 0..10 {
+        sleep(Duration::from_millis(20_010)).await;
+        drop(subscribe(&node, "archive", "#").await);
+    }
+    assert_eq!(next(&mut subscribe(&node, "archive", "#").await).await, "first");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_discarded_backlog_stays_empty_until_the_subscriber_returns() {
     let mut mesh = Mesh::new(1);
     let publisher = publisher_with_absent_subscriber(&mut mesh).await;

@@ -144,7 +144,10 @@ pub(super) async fn acknowledge(
 /// Lists each node once, with the worst of its outcomes.
 fn merge(mut acknowledged: Acknowledged, placements: BTreeMap<NodeId, Placement>) -> Acknowledged {
     for (node, placement) in placements {
-        if acknowledged.missed.iter().any(|missed| missed.node == node) {
+        if let Some(missed) = acknowledged.missed.iter_mut().find(|missed| missed.node == node) {
+            if placement == Placement::Memory {
+                missed.reason = MissReason::NotStored;
+            }
             continue;
         }
         acknowledged.taken.retain(|taken| *taken != node);
