@@ -33,9 +33,9 @@ impl Answer for SignedIn {
     }
 }
 
-pub(crate) async fn sign_in(request: Request, Body(asked): Body<api::SignIn>) -> Result<SignedIn, Failure> {
+pub(crate) async fn sign_in(request: Request, Body(params): Body<api::SignIn>) -> Result<SignedIn, Failure> {
     let http_server = &request.shared.http_server;
-    let (proof, mut caller) = match asked {
+    let (proof, mut caller) = match params {
         api::SignIn { token: Some(token), code: None } => {
             let token = http_server.authenticate(&token, request.source())?;
             (Credential::Token(token.id.clone()), token_caller(&request.node, &token))
@@ -89,9 +89,9 @@ pub(crate) async fn tokens(request: Request) -> Document<Vec<api::Token>> {
 
 pub(crate) async fn create_token(
     request: Request,
-    Body(asked): Body<api::CreateToken>,
+    Body(params): Body<api::CreateToken>,
 ) -> Document<api::NewToken> {
-    json(request.shared.http_server.tokens.create(asked)?)
+    json(request.shared.http_server.tokens.create(params)?)
 }
 
 pub(crate) async fn revoke_tokens(
@@ -114,7 +114,7 @@ pub(crate) async fn close_console(request: Request) -> Document<()> {
 /// Issues a one-time sign-in link for the web console.
 pub(crate) async fn console(
     request: Request,
-    Query(asked): Query<api::OpenConsole>,
+    Query(params): Query<api::OpenConsole>,
 ) -> Document<api::ConsoleLink> {
     if request.caller.by != Some(SignedInBy::Socket) {
         return Err(Failure::new(
@@ -122,5 +122,5 @@ pub(crate) async fn console(
             "sign-in codes are only issued to `macula_ctl console` on the node's machine",
         ));
     }
-    json(request.shared.http_server.link(&request.shared, &request.node, asked.opens)?)
+    json(request.shared.http_server.link(&request.shared, &request.node, params.opens)?)
 }

@@ -37,10 +37,10 @@ pub(crate) struct ExplainQuery {
 
 pub(crate) async fn explain(
     request: Request,
-    Query(asked): Query<ExplainQuery>,
+    Query(params): Query<ExplainQuery>,
 ) -> Document<api::Explanation> {
-    let who: Principal = asked.who.parse().map_err(Failure::invalid)?;
-    let wanted = Permission::new(&asked.right, &asked.object).map_err(Failure::invalid)?;
-    let realm = request.realm(asked.realm.as_deref())?;
+    let who: Principal = params.who.parse().map_err(Failure::invalid)?;
+    let wanted = Permission::new(&params.right, &params.object).map_err(Failure::invalid)?;
+    let realm = request.realm(params.realm.as_deref())?;
     json(api::Explanation::from(request.node.operator().explain(&who, &realm, &wanted)))
 }

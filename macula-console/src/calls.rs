@@ -17,28 +17,28 @@ use crate::failure::Failure;
 use crate::input::{Body, Path, Query};
 use crate::request::{Request, micros, millis, texts};
 
-pub(crate) async fn call(request: Request, Body(asked): Body<api::Call>) -> Document<api::CallResult> {
-    if asked.parts {
+pub(crate) async fn call(request: Request, Body(params): Body<api::Call>) -> Document<api::CallResult> {
+    if params.parts {
         return Err(Failure::invalid("`parts` applies only to `POST /v1/call-stream`"));
     }
-    let call = call_request(&request, &asked)?;
+    let call = call_request(&request, &params)?;
     let started = Instant::now();
-    let reply = match &asked.leader_of {
+    let reply = match &params.leader_of {
         Some(election) => request.node.election_in(call.realm.clone(), election)?.call_with(call).await?,
         None => request.node.call_with(call).await?,
     };
-    json(result(&reply, asked.exact, started))
+    json(result(&reply, params.exact, started))
 }
 
-pub(crate) async fn call_stream(request: Request, Body(asked): Body<api::Call>) -> Stream<CallEvent> {
-    if asked.leader_of.is_some() {
+pub(crate) async fn call_stream(request: Request, Body(params): Body<api::Call>) -> Stream<CallEvent> {
+    if params.leader_of.is_some() {
         return Err(Failure::invalid(
             "`leader_of` is not supported for streaming calls: look up the leader and pass it in `to`",
         ));
     }
-    let call = call_request(&request, &asked)?;
+    let call = call_request(&request, &params)?;
     let started = Instant::now();
-    let (parts, results) = if asked.parts {
+    let (parts, results) = if params.parts {
         let (parts, results) = request.node.call_duplex(call).await?;
         (Some(request.shared.calls.add(Arc::new(Mutex::new(Some(parts))))), results)
     } else {
@@ -50,7 +50,7 @@ pub(crate) async fn call_stream(request: Request, Body(asked): Body<api::Call>) 
         if let Some(parts) = &parts {
             send(&lines, &CallEvent::Started { id: parts.id }).await?;
         }
-        forward(&node, results, &lines, asked.exact, started).await
+        forward(&node, results, &lines, params.exact, started).await
     })
 }
 
@@ -133,24 +133,24 @@ impl From<ProviderInfo> for api::Provider {
     }
 }
 
-pub(crate) fn call_request(request: &Request, asked: &api::Call) -> Result<CallRequest, Failure> {
+pub(crate) fn call_request(request: &Request, params: &api::Call) -> Result<CallRequest, Failure> {
     request.cancel_if_client_leaves();
-    if asked.leader_of.is_some() && (asked.to.is_some() || asked.strategy.is_some()) {
+    if params.leader_of.is_some() && (params.to.is_some() || params.strategy.is_some()) {
         return Err(Failure::invalid("`leader_of` chooses the provider: leave out `to` and `strategy`"));
     }
-    let (bytes, content_type) = asked.payload.to_bytes().map_err(Failure::invalid)?;
-    let procedure = name(&asked.procedure)?;
-    let realm = request.realm(asked.realm.as_deref())?;
-    let options = CallOptions { timeout_ms: asked.timeout_ms, idempotent: asked.idempotent };
+    let (bytes, content_type) = params.payload.to_bytes().map_err(Failure::invalid)?;
+    let procedure = name(&params.procedure)?;
+    let realm = request.realm(params.realm.as_deref())?;
+    let options = CallOptions { timeout_ms: params.timeout_ms, idempotent: params.idempotent };
     let mut call = options.request(realm, procedure, bytes, content_type);
-    call.headers = crate::trace::headers(request, &asked.headers);
-    call.strategy = asked.strategy.map(macula::rpc::Strategy::from);
-    if let Some(to) = &asked.to {
+    call.headers = crate::trace::headers(request, &params.headers);
+    call.strategy = params.strategy.map(macula::rpc::Strategy::from);
+    if let Some(to) = &params.to {
         let to: NodeId =
             to.parse().map_err(|error| Failure::invalid(format!("`{to}` is not a node id: {error}")))?;
         call = call.to(to);
     }
-    Ok(if asked.fresh { call.caching(Caching::Refresh) } else { call })
+    Ok(if params.fresh { call.caching(Caching::Refresh) } else { call })
 }
 
 pub(crate) fn result(reply: &Reply, exact: bool, started: Instant) -> api::CallResult {

@@ -30,11 +30,11 @@ pub(crate) async fn list(
 pub(crate) async fn pull(
     request: Request,
     Path(name): Path<String>,
-    Body(asked): Body<api::DurablePull>,
+    Body(params): Body<api::DurablePull>,
 ) -> Document<api::DurableBatch> {
     request.cancel_if_client_leaves();
-    let realm = request.realm(asked.realm.as_deref())?;
-    let batch = macula_http::durable::pull(&request.node, realm, &name, &asked.pull).await?;
+    let realm = request.realm(params.realm.as_deref())?;
+    let batch = macula_http::durable::pull(&request.node, realm, &name, &params.pull).await?;
     // The credentials may have been revoked during the wait.
     if let Some(admitted) = request.head.extensions.get::<StillAdmitted>() {
         admitted.check()?;
@@ -82,11 +82,11 @@ pub(crate) struct DiscardBacklog {
 
 pub(crate) async fn discard(
     request: Request,
-    Query(asked): Query<DiscardBacklog>,
+    Query(params): Query<DiscardBacklog>,
 ) -> Document<api::BacklogDiscarded> {
-    let owner = asked.node.parse::<NodeId>().map_err(Failure::invalid)?;
-    let realm = request.realm(asked.realm.as_deref())?;
-    let messages = request.node.operator().discard_backlog(realm, owner, &asked.name).await?;
+    let owner = params.node.parse::<NodeId>().map_err(Failure::invalid)?;
+    let realm = request.realm(params.realm.as_deref())?;
+    let messages = request.node.operator().discard_backlog(realm, owner, &params.name).await?;
     json(api::BacklogDiscarded { messages })
 }
 

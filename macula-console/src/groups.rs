@@ -85,10 +85,10 @@ fn nodes<'a>(members: impl IntoIterator<Item = &'a VoterId>) -> Vec<String> {
     members.into_iter().map(|member| member.node.to_string()).collect()
 }
 
-pub(crate) async fn manage(request: Request, Body(asked): Body<api::Manage>) -> Document<()> {
-    let realm = request.realm(asked.realm.as_deref())?;
+pub(crate) async fn manage(request: Request, Body(params): Body<api::Manage>) -> Document<()> {
+    let realm = request.realm(params.realm.as_deref())?;
     let id = |text: &str| text.parse::<NodeId>().map_err(Failure::invalid);
-    let change = match (&asked.add, &asked.remove, asked.transfer.as_deref()) {
+    let change = match (&params.add, &params.remove, params.transfer.as_deref()) {
         (Some(node), None, None) => macula::coordination::Manage::Add(id(node)?),
         (None, Some(node), None) => macula::coordination::Manage::Remove(id(node)?),
         (None, None, Some("any")) => macula::coordination::Manage::Transfer(None),
@@ -329,12 +329,12 @@ pub(crate) struct LockQuery {
 }
 
 /// Holds a lock until the client disconnects.
-pub(crate) async fn hold(request: Request, Query(asked): Query<LockQuery>) -> Stream<LockEvent> {
-    let lock = request.node.lock_in(request.realm(asked.realm.as_deref())?, &asked.name)?;
+pub(crate) async fn hold(request: Request, Query(params): Query<LockQuery>) -> Stream<LockEvent> {
+    let lock = request.node.lock_in(request.realm(params.realm.as_deref())?, &params.name)?;
     let (lines, response) = lines(LINES_MAX);
     tokio::spawn(async move {
-        let wait = asked.wait_ms.map_or(LOCK_WAIT, Duration::from_millis);
-        let acquiring = match (wait.is_zero(), asked.shared) {
+        let wait = params.wait_ms.map_or(LOCK_WAIT, Duration::from_millis);
+        let acquiring = match (wait.is_zero(), params.shared) {
             (true, true) => lock.try_lock(LockMode::Shared),
             (true, false) => lock.try_lock(LockMode::Exclusive),
             (false, true) => lock.acquire_shared(wait),
@@ -378,8 +378,8 @@ async fn hold_lock(node: &Node, guard: LockGuard, lines: LineSender<LockEvent>) 
     }
 }
 
-pub(crate) async fn append(request: Request, Body(asked): Body<api::Append>) -> Document<api::Appended> {
-    append_as(&request, &asked, None).await
+pub(crate) async fn append(request: Request, Body(params): Body<api::Append>) -> Document<api::Appended> {
+    append_as(&request, &params, None).await
 }
 
 /// Appends with a fencing token. This is a separate route because older nodes would ignore a token field and
@@ -394,12 +394,12 @@ pub(crate) async fn append_fenced(
 
 async fn append_as(
     request: &Request,
-    asked: &api::Append,
+    params: &api::Append,
     token: Option<FencingToken>,
 ) -> Document<api::Appended> {
-    let log = request.node.log_in(request.realm(asked.realm.as_deref())?, &asked.log)?;
+    let log = request.node.log_in(request.realm(params.realm.as_deref())?, &params.log)?;
     let bytes = |entry: &api::Payload| entry.to_bytes().map(|(bytes, _)| bytes).map_err(Failure::invalid);
-    let entries = asked.entries.iter().map(bytes).collect::<Result<Vec<_>, _>>()?;
+    let entries = params.entries.iter().map(bytes).collect::<Result<Vec<_>, _>>()?;
     let count = entries.len();
     let first = match token {
         Some(token) => log.append_all_fenced(token, entries).await?,
@@ -419,17 +419,17 @@ fn limits(retention: Retention) -> api::LogLimits {
 }
 
 /// Updates the limits in the request and leaves the others unchanged.
-pub(crate) async fn retain(request: Request, Body(asked): Body<api::RetainLog>) -> Document<api::RetainLog> {
-    let log = request.node.log_in(request.realm(asked.realm.as_deref())?, &asked.name)?;
+pub(crate) async fn retain(request: Request, Body(params): Body<api::RetainLog>) -> Document<api::RetainLog> {
+    let log = request.node.log_in(request.realm(params.realm.as_deref())?, &params.name)?;
     let before = log.info().await?.map(|info| info.retention).unwrap_or_default();
-    let bound = |asked: Option<u64>, before| match asked {
+    let bound = |limit: Option<u64>, before| match limit {
         Some(0) => u64::MAX,
-        asked => asked.unwrap_or(before),
+        limit => limit.unwrap_or(before),
     };
     let retention = Retention {
-        entries: bound(asked.entries, before.entries),
-        bytes: bound(asked.bytes, before.bytes),
-        age: match asked.age_ms {
+        entries: bound(params.entries, before.entries),
+        bytes: bound(params.bytes, before.bytes),
+        age: match params.age_ms {
             Some(0) => None,
             Some(age) => Some(Duration::from_millis(age)),
             None => before.age,
@@ -437,7 +437,7 @@ pub(crate) async fn retain(request: Request, Body(asked): Body<api::RetainLog>) 
     };
     log.retain(retention).await?;
     let api::LogLimits { entries, bytes, age_ms } = limits(retention);
-    json(api::RetainLog { entries, bytes, age_ms, ..asked })
+    json(api::RetainLog { entries, bytes, age_ms, ..params })
 }
 
 pub(crate) async fn delete_log(request: Request, Body(Named { name, realm }): Body<Named>) -> Document<()> {

@@ -52,8 +52,8 @@ impl Served {
     }
 
     fn token(&self, name: &str, role: Role) -> String {
-        let asked = CreateToken { name: name.into(), role, expires_ms: None };
-        format!("authorization: Bearer {}", self.shared.http_server.tokens.create(asked).unwrap().token)
+        let params = CreateToken { name: name.into(), role, expires_ms: None };
+        format!("authorization: Bearer {}", self.shared.http_server.tokens.create(params).unwrap().token)
     }
 
     async fn ask(&self, line: &str, headers: &[&str], body: &Value) -> Reply {
@@ -118,9 +118,9 @@ async fn token_access_is_limited_by_role_and_policy() {
     assert_eq!(served.status("GET /v1/mesh/tickets", &[&ben]).await, 200);
 
     let trace = async |dry_run: bool| {
-        let asked =
+        let params =
             json!({ "topic": "home.door", "encoding": "text", "payload": "open", "dry_run": dry_run });
-        served.ask("POST /v1/trace/publish", &[&anna], &asked).await.status
+        served.ask("POST /v1/trace/publish", &[&anna], &params).await.status
     };
     assert_eq!((trace(true).await, trace(false).await), (200, 403), "a viewer may only do dry runs");
 

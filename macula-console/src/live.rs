@@ -43,9 +43,9 @@ pub(crate) struct Views(BTreeSet<String>);
 
 impl Input for Views {
     async fn read(request: &mut Received) -> Result<Self, Failure> {
-        let asked: Vec<(String, String)> = request.query()?;
+        let params: Vec<(String, String)> = request.query()?;
         let views: BTreeSet<_> =
-            asked.into_iter().filter(|(name, _)| name == "view").map(|(_, view)| view).collect();
+            params.into_iter().filter(|(name, _)| name == "view").map(|(_, view)| view).collect();
         if views.is_empty() || views.len() > VIEWS_MAX {
             let why = format!("ask for 1 to {VIEWS_MAX} views, as in ?view=members&view=node");
             return Err(Failure::invalid(why));

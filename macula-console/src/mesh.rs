@@ -154,14 +154,14 @@ pub(crate) async fn unlock(
     show(request).await
 }
 
-pub(crate) async fn invite(request: Request, Body(asked): Body<api::Invite>) -> Document<api::IssuedTicket> {
-    let mut invite = Invite::new().count(asked.count.unwrap_or(1));
-    invite = read_realms(&asked.realms)?.into_iter().fold(invite, Invite::realm);
-    invite = asked.roles.iter().fold(invite, |invite, role| invite.role(role));
-    if let Some(millis) = asked.expires_ms {
+pub(crate) async fn invite(request: Request, Body(params): Body<api::Invite>) -> Document<api::IssuedTicket> {
+    let mut invite = Invite::new().count(params.count.unwrap_or(1));
+    invite = read_realms(&params.realms)?.into_iter().fold(invite, Invite::realm);
+    invite = params.roles.iter().fold(invite, |invite, role| invite.role(role));
+    if let Some(millis) = params.expires_ms {
         invite = invite.expires(Duration::from_millis(millis));
     }
-    if asked.authority {
+    if params.authority {
         invite = invite.authority();
     }
     let ticket = request.node.operator().mesh().invite(invite).await?;

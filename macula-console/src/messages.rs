@@ -28,26 +28,26 @@ const QUEUE_MESSAGES_MAX: NonZeroUsize = NonZeroUsize::new(1_000_000).expect("no
 
 pub(crate) async fn publish(
     request: Request,
-    Body(asked): Body<api::Publish>,
+    Body(params): Body<api::Publish>,
 ) -> Document<api::Sent<api::Published>> {
-    let published = request.node.publish_with(message(&request, &asked)?).await?;
-    json(api::Sent { silent: silent(&request, &asked, &published)?, published: delivery_counts(published) })
+    let published = request.node.publish_with(message(&request, &params)?).await?;
+    json(api::Sent { silent: silent(&request, &params, &published)?, published: delivery_counts(published) })
 }
 
 pub(crate) async fn publish_retained(
     request: Request,
-    Body(asked): Body<api::Publish>,
+    Body(params): Body<api::Publish>,
 ) -> Document<api::Sent<api::Retained>> {
-    let retained = request.node.publish_retained(retained_message(&request, &asked)?).await?;
+    let retained = request.node.publish_retained(retained_message(&request, &params)?).await?;
     let macula::pubsub::Retained { published, holders } = retained;
-    let silent = silent(&request, &asked, &published)?;
+    let silent = silent(&request, &params, &published)?;
     json(api::Sent { published: api::Retained { holders, published: delivery_counts(published) }, silent })
 }
 
 /// Returns the unresponsive subscribers, which may miss the message.
 fn silent(
     request: &Request,
-    asked: &api::Publish,
+    params: &api::Publish,
     published: &macula::pubsub::Published,
 ) -> Result<Vec<api::SilentNode>, Failure> {
     if published.peers == 0 {
@@ -57,8 +57,8 @@ fn silent(
         node: silent.node.to_string(),
         silent_ms: millis(silent.silent_for),
     };
-    let realm = request.realm(asked.realm.as_deref())?;
-    Ok(request.node.operator().silent_subscribers(&realm, &asked.topic)?.into_iter().map(to_api).collect())
+    let realm = request.realm(params.realm.as_deref())?;
+    Ok(request.node.operator().silent_subscribers(&realm, &params.topic)?.into_iter().map(to_api).collect())
 }
 
 fn delivery_counts(published: macula::pubsub::Published) -> api::Published {
@@ -115,10 +115,10 @@ pub(crate) async fn clear_retained(
 
 pub(crate) async fn publish_acknowledged(
     request: Request,
-    Body(api::PublishAcknowledged { message: asked, within_ms }): Body<api::PublishAcknowledged>,
+    Body(api::PublishAcknowledged { message: params, within_ms }): Body<api::PublishAcknowledged>,
 ) -> Document<api::Acknowledged> {
     let within = Duration::from_millis(within_ms);
-    let acknowledged = request.node.publish_acknowledged(message(&request, &asked)?, within).await?;
+    let acknowledged = request.node.publish_acknowledged(message(&request, &params)?, within).await?;
     let is_queued = |missed: &Missed| missed.reason == MissReason::InOutbox;
     let queued = acknowledged.missed.iter().filter(|missed| is_queued(missed));
     let failed = acknowledged.missed.iter().filter(|missed| !is_queued(missed));
@@ -138,23 +138,23 @@ pub(crate) async fn publish_acknowledged(
 }
 
 /// Builds a message that is not retained.
-pub(crate) fn message(request: &Request, asked: &api::Publish) -> Result<Publish, Failure> {
+pub(crate) fn message(request: &Request, params: &api::Publish) -> Result<Publish, Failure> {
     let hint = "leave it out, or use `POST /v1/publish-retained`";
-    check_lifetime(asked.for_ms, false).map_err(|failure| failure.hint(Some(hint)))?;
-    retained_message(request, asked)
+    check_lifetime(params.for_ms, false).map_err(|failure| failure.hint(Some(hint)))?;
+    retained_message(request, params)
 }
 
-fn retained_message(request: &Request, asked: &api::Publish) -> Result<Publish, Failure> {
-    let (bytes, content_type) = asked.payload.to_bytes().map_err(Failure::invalid)?;
-    let mut message = Publish::new(&asked.topic, (bytes, content_type))?;
-    message = message.realm(request.realm(asked.realm.as_deref())?);
-    for (name, value) in crate::trace::headers(request, &asked.headers) {
+fn retained_message(request: &Request, params: &api::Publish) -> Result<Publish, Failure> {
+    let (bytes, content_type) = params.payload.to_bytes().map_err(Failure::invalid)?;
+    let mut message = Publish::new(&params.topic, (bytes, content_type))?;
+    message = message.realm(request.realm(params.realm.as_deref())?);
+    for (name, value) in crate::trace::headers(request, &params.headers) {
         message = message.header(&name, value);
     }
-    if let Some(wait) = asked.wait_ms {
+    if let Some(wait) = params.wait_ms {
         message = message.wait(Duration::from_millis(wait));
     }
-    if let Some(lifetime) = asked.for_ms {
+    if let Some(lifetime) = params.for_ms {
         message = message.retain_for(Duration::from_millis(lifetime));
     }
     Ok(message)
@@ -201,29 +201,29 @@ impl Subscribe {
     }
 }
 
-pub(crate) async fn subscribe(request: Request, Query(asked): Query<Subscribe>) -> Stream<SubscribeEvent> {
+pub(crate) async fn subscribe(request: Request, Query(params): Query<Subscribe>) -> Stream<SubscribeEvent> {
     // Queue groups take messages away from other members and `wait` slows publishers, so neither is
     // read-only.
-    if asked.group.is_some() || asked.lag == Some(api::Lag::Wait) {
+    if params.group.is_some() || params.lag == Some(api::Lag::Wait) {
         request.caller.check_operator()?;
     }
     let node = &request.node;
-    let realm = request.realm(asked.realm.as_deref())?;
-    let options = asked.options()?;
+    let realm = request.realm(params.realm.as_deref())?;
+    let options = params.options()?;
     // Wait for the join, so that `subscribed` means that the mesh knows the subscription. If joining fails,
     // subscribe anyway.
     let _ = timeout(JOIN_TIMEOUT, node.arrived()).await;
-    let right = RequiredRight::new(node, &realm, Right::Subscribe, &asked.pattern);
-    let subscription = match asked.retained {
-        true => node.subscribe_with_retained(realm, &asked.pattern, options).await?,
-        false => node.subscribe_in(realm, &asked.pattern, options).await?,
+    let right = RequiredRight::new(node, &realm, Right::Subscribe, &params.pattern);
+    let subscription = match params.retained {
+        true => node.subscribe_with_retained(realm, &params.pattern, options).await?,
+        false => node.subscribe_in(realm, &params.pattern, options).await?,
     };
-    if asked.look {
+    if params.look {
         node.operator().hide_from_traces(&subscription);
     }
     let macula::pubsub::RetainedReport { queued, lost, failed } = subscription.retained();
     let first = SubscribeEvent::Subscribed {
-        pattern: asked.pattern,
+        pattern: params.pattern,
         holders: subscription.announced().holders,
         retained: queued,
         retained_lost: lost,

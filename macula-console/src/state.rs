@@ -56,16 +56,16 @@ fn listed(ObjectInfo { id, bytes, view, .. }: ObjectInfo) -> api::StateObject {
 
 pub(crate) async fn get(
     request: Request,
-    asked: api::StateLocation,
+    location: api::StateLocation,
 ) -> Result<Replicated<Json<api::StateObject>>, Failure> {
-    state::read(&request.node, asked).await
+    state::read(&request.node, location).await
 }
 
 pub(crate) async fn change(
     request: Request,
-    Body(asked): Body<api::ChangeState>,
+    Body(params): Body<api::ChangeState>,
 ) -> Document<api::StateChanged> {
-    json(state::change(&request.node, asked).await?)
+    json(state::change(&request.node, params).await?)
 }
 
 /// Returns the amount of shared state on the node, or `None` if there is none.

@@ -30,10 +30,10 @@ const TRACE_HEADER_BYTES_MAX: usize = 512;
 /// Upper bound of the time to wait for subscribers.
 const WITHIN_MAX: Duration = Duration::from_secs(60);
 
-/// Returns `asked` with the request's trace context added, unless it has its own or the header limit would be
+/// Returns `given` with the request's trace context added, unless it has its own or the header limit would be
 /// exceeded.
-pub(crate) fn headers(request: &Request, asked: &BTreeMap<String, String>) -> BTreeMap<String, String> {
-    let mut headers = asked.clone();
+pub(crate) fn headers(request: &Request, given: &BTreeMap<String, String>) -> BTreeMap<String, String> {
+    let mut headers = given.clone();
     if headers.len() + TRACE_HEADERS.len() > HEADERS_MAX || headers.contains_key(TRACE_HEADERS[0]) {
         return headers;
     }
@@ -48,31 +48,31 @@ pub(crate) fn headers(request: &Request, asked: &BTreeMap<String, String>) -> BT
 
 pub(crate) async fn publish(
     request: Request,
-    Body(asked): Body<api::TracePublish>,
+    Body(params): Body<api::TracePublish>,
 ) -> Document<api::TraceWithPaths> {
-    check(&request, asked.dry_run)?;
-    let mut options = TraceOptions::default().dry_run(asked.dry_run);
-    if let Some(within) = asked.within_ms {
+    check(&request, params.dry_run)?;
+    let mut options = TraceOptions::default().dry_run(params.dry_run);
+    if let Some(within) = params.within_ms {
         options = options.within(Duration::from_millis(within).min(WITHIN_MAX));
     }
     let begun = Instant::now();
-    let trace = request.node.operator().trace_publish(message(&request, &asked.message)?, options).await?;
+    let trace = request.node.operator().trace_publish(message(&request, &params.message)?, options).await?;
     json(to_api(&request.node, trace, false, begun))
 }
 
 pub(crate) async fn call(
     request: Request,
-    Body(asked): Body<api::TraceCall>,
+    Body(params): Body<api::TraceCall>,
 ) -> Document<api::TraceWithPaths> {
-    check(&request, asked.dry_run)?;
-    if asked.call.leader_of.is_some() || asked.call.parts {
+    check(&request, params.dry_run)?;
+    if params.call.leader_of.is_some() || params.call.parts {
         return Err(Failure::invalid("a trace supports only plain calls: leave out `leader_of` and `parts`"));
     }
-    let call = call_request(&request, &asked.call)?;
+    let call = call_request(&request, &params.call)?;
     let begun = Instant::now();
     let trace =
-        request.node.operator().trace_call(call, TraceOptions::default().dry_run(asked.dry_run)).await?;
-    json(to_api(&request.node, trace, asked.call.exact, begun))
+        request.node.operator().trace_call(call, TraceOptions::default().dry_run(params.dry_run)).await?;
+    json(to_api(&request.node, trace, params.call.exact, begun))
 }
 
 /// Requires an operator unless this is a dry run.

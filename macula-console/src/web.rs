@@ -42,11 +42,14 @@ pub(crate) async fn index(_: Request, _: IgnoredQuery) -> Result<Response, Failu
 
 /// Serves an asset.
 pub(crate) async fn file(mut request: Request, _: IgnoredQuery) -> Result<Response, Failure> {
-    let (asked, name): (String, String) = request.path().await?;
+    let (requested_hash, name): (String, String) = request.path().await?;
     let content = read(&name).ok_or_else(missing)?;
     // A page from another release gets the current files, which must not be cached under its hash.
-    let keep =
-        if asked == HASH && hash() == HASH { "public, max-age=31536000, immutable" } else { "no-store" };
+    let keep = if requested_hash == HASH && hash() == HASH {
+        "public, max-age=31536000, immutable"
+    } else {
+        "no-store"
+    };
     Ok(answer(&name, content, keep))
 }
 

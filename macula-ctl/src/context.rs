@@ -108,9 +108,9 @@ pub(crate) struct Running {
 
 /// Finds this user's running nodes and queries their status concurrently.
 pub(crate) async fn running() -> Result<Vec<Running>, CliError> {
-    let mut asked = JoinSet::new();
+    let mut probes = JoinSet::new();
     for (index, NodeSocket { name, path, .. }) in socket_discovery::sockets()?.into_iter().enumerate() {
-        asked.spawn(async move {
+        probes.spawn(async move {
             let client = Client::new(path);
             // A socket without a listener was left behind by a dead process.
             let pid = client.listener().await?;
@@ -118,7 +118,7 @@ pub(crate) async fn running() -> Result<Vec<Running>, CliError> {
             Some((index, Running { name, client, pid, status: status.ok().and_then(Result::ok) }))
         });
     }
-    let mut nodes: Vec<_> = asked.join_all().await.into_iter().flatten().collect();
+    let mut nodes: Vec<_> = probes.join_all().await.into_iter().flatten().collect();
     nodes.sort_by(|(index, one), (other_index, other)| (&one.name, index).cmp(&(&other.name, other_index)));
     let mut first = None;
     let found_by = |(_, mut node): (usize, Running)| {

@@ -89,7 +89,7 @@ impl GatewayHooks for GatewayControl {
         if !ports.open().is_empty() {
             hub.metrics.register(registry, |protocol| hub.clients.count(protocol), hub.sessions.dropped());
             hub.quotas.register(registry);
-            ports.places().register(registry.sub_registry_with_prefix("gateway"));
+            ports.connection_limits().register(registry.sub_registry_with_prefix("gateway"));
         }
     }
 
@@ -159,7 +159,8 @@ impl Drop for Deferral {
 
 /// Returns a message and a fix if a connection was recently closed before its client could sign in.
 fn socket_warning(ports: &Ports) -> Option<(String, String)> {
-    let (from, _) = ports.places().last_refusal().filter(|(_, at)| at.elapsed() < REFUSAL_REPORTED_FOR)?;
+    let (from, _) =
+        ports.connection_limits().last_refusal().filter(|(_, at)| at.elapsed() < REFUSAL_REPORTED_FOR)?;
     let message =
         format!("a connection from {from} was refused: too many are open, in total or from that address");
     Some((message, "find the client that opens them, or raise `gateway.clients_max`".into()))

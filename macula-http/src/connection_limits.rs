@@ -41,7 +41,7 @@ struct ConnectionCounts {
 /// Counts one connection against the limits until it is dropped.
 #[derive(Debug)]
 pub(crate) struct ConnectionPermit {
-    places: ConnectionLimits,
+    limits: ConnectionLimits,
     source: IpAddr,
     /// Whether the permit is for a client behind a proxy. Such a permit counts only towards the per-address
     /// limit, because the total already includes the proxy's connection.
@@ -51,20 +51,20 @@ pub(crate) struct ConnectionPermit {
 impl ConnectionPermit {
     /// Returns the configuration that names the trusted proxies.
     pub(crate) fn config(&self) -> Option<Arc<Config>> {
-        self.places.config()
+        self.limits.config()
     }
 
     /// Returns a permit for a client whose request a proxy has forwarded on this connection, or `None` if the
     /// client has reached its connection limit.
     pub(crate) fn take_forwarded(&self, client: IpAddr) -> Option<Self> {
-        let is_exempt = self.places.is_exempt(client);
-        let mut counts = self.places.counts.lock();
+        let is_exempt = self.limits.is_exempt(client);
+        let mut counts = self.limits.counts.lock();
         if !counts.add_source(source(client), is_exempt) {
-            self.places.refused.inc();
+            self.limits.refused.inc();
             counts.last_refusal = Some((client, Instant::now()));
             return None;
         }
-        Some(Self { places: self.places.clone(), source: source(client), is_forwarded: true })
+        Some(Self { limits: self.limits.clone(), source: source(client), is_forwarded: true })
     }
 }
 
@@ -83,7 +83,7 @@ impl ConnectionCounts {
 impl ConnectionLimits {
     /// Creates limits of `max` connections in total and `max_per_source` per remote address.
     pub fn new(max: usize, max_per_source: usize) -> Self {
-        let places = Self {
+        let limits = Self {
             counts: Arc::default(),
             emptied: Arc::default(),
             open: Gauge::default(),
@@ -91,8 +91,8 @@ impl ConnectionLimits {
             refused: Counter::default(),
             node: None,
         };
-        places.resize(max, max_per_source);
-        places
+        limits.resize(max, max_per_source);
+        limits
     }
 
     /// Applies the node's `security.trusted_proxies` to these connections. The per-address limit then applies
@@ -159,19 +159,19 @@ impl ConnectionLimits {
         self.open.inc();
         self.opened.inc();
         counts.all += 1;
-        Some(ConnectionPermit { places: self.clone(), source, is_forwarded: false })
+        Some(ConnectionPermit { limits: self.clone(), source, is_forwarded: false })
     }
 }
 
 impl Drop for ConnectionPermit {
     fn drop(&mut self) {
-        let mut counts = self.places.counts.lock();
+        let mut counts = self.limits.counts.lock();
         if !self.is_forwarded {
-            self.places.open.dec();
+            self.limits.open.dec();
             counts.all -= 1;
         }
         if counts.all == 0 {
-            self.places.emptied.notify_waiters();
+            self.limits.emptied.notify_waiters();
         }
         match counts.by_source.get_mut(&self.source) {
             Some(count) if *count > 1 => *count -= 1,
@@ -186,32 +186,32 @@ mod tests {
 
     #[test]
     fn each_client_of_a_proxy_has_its_own_limit() {
-        let places = ConnectionLimits::new(2, 1);
-        let proxy = places.take("127.0.0.1".parse().unwrap()).unwrap();
+        let limits = ConnectionLimits::new(2, 1);
+        let proxy = limits.take("127.0.0.1".parse().unwrap()).unwrap();
         let forward = |client: &str| proxy.take_forwarded(client.parse().unwrap());
         let held = forward("192.0.2.1").unwrap();
         assert!(forward("192.0.2.1").is_none() && forward("192.0.2.2").is_some());
-        assert_eq!(places.counts.lock().all, 1);
+        assert_eq!(limits.counts.lock().all, 1);
         drop(held);
         assert!(forward("192.0.2.1").is_some());
     }
 
     #[test]
     fn per_source_limit_applies_and_permits_are_released() {
-        let places = ConnectionLimits::new(256, 64);
-        let take = |from: &str| places.take(from.parse().unwrap());
+        let limits = ConnectionLimits::new(256, 64);
+        let take = |from: &str| limits.take(from.parse().unwrap());
         let held: Vec<ConnectionPermit> = std::iter::from_fn(|| take("192.0.2.1")).collect();
         assert_eq!(held.len(), 64);
         let local: Vec<ConnectionPermit> = std::iter::from_fn(|| take("127.0.0.1")).collect();
         assert_eq!(local.len(), 256 - 64);
         assert!(take("192.0.2.2").is_none());
-        assert_eq!(places.last_refusal().unwrap().0.to_string(), "192.0.2.2");
+        assert_eq!(limits.last_refusal().unwrap().0.to_string(), "192.0.2.2");
         drop(held);
         assert!(take("192.0.2.2").is_some());
         drop(local);
-        places.resize(1, 1);
+        limits.resize(1, 1);
         assert!(take("192.0.2.2").is_some_and(|_held| take("192.0.2.3").is_none()));
-        let counts = places.counts.lock();
+        let counts = limits.counts.lock();
         assert!(counts.all == 0 && counts.by_source.is_empty());
     }
 }

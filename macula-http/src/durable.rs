@@ -74,9 +74,9 @@ pub struct Batch {
 ///
 /// # Errors
 /// The request is invalid or forbidden, the disk fails, or the subscription is deleted or taken over.
-pub async fn pull(node: &Node, realm: Realm, name: &str, asked: &Pull) -> Result<Batch, Failure> {
-    let options = asked.options(name)?;
-    let after = asked.after.unwrap_or(0);
+pub async fn pull(node: &Node, realm: Realm, name: &str, params: &Pull) -> Result<Batch, Failure> {
+    let options = params.options(name)?;
+    let after = params.after.unwrap_or(0);
     let backlog = backlog(node, &realm, name);
     // A subscription that was recreated or restored counts from a lower number, so `after` would acknowledge
     // unseen messages.
@@ -88,9 +88,9 @@ pub async fn pull(node: &Node, realm: Realm, name: &str, asked: &Pull) -> Result
         // Publishers store messages only once they know the subscription. If joining fails, subscribe anyway.
         let _ = timeout(JOIN_TIMEOUT, node.arrived()).await;
     }
-    let subscription = node.subscribe_durable(realm, &asked.pattern, options).await?;
+    let subscription = node.subscribe_durable(realm, &params.pattern, options).await?;
     let mut consumer = Consumer { subscription, queued: queued.unwrap_or(0), batch: Batch::default() };
-    let max = asked.max.unwrap_or(MESSAGES_DEFAULT).min(MESSAGES_MAX);
+    let max = params.max.unwrap_or(MESSAGES_DEFAULT).min(MESSAGES_MAX);
     if after > 0 {
         consumer.acknowledge(after).await?;
         match consumer.subscription.commit().await {
@@ -102,7 +102,7 @@ pub async fn pull(node: &Node, realm: Realm, name: &str, asked: &Pull) -> Result
     if max == 0 {
         return Ok(Batch::default());
     }
-    consumer.fill(max, Duration::from_millis(asked.wait_ms.unwrap_or(0)).min(WAIT_MAX)).await?;
+    consumer.fill(max, Duration::from_millis(params.wait_ms.unwrap_or(0)).min(WAIT_MAX)).await?;
 
     let mut batch = consumer.take_batch();
     // Messages that the client received before they were dropped are not missing.

@@ -46,26 +46,26 @@ pub fn realm(node: &Node, name: Option<&str>) -> Result<Realm, Failure> {
 ///
 /// # Errors
 /// The target does not exist or is ambiguous.
-pub async fn get(node: &Node, asked: StateLocation) -> Result<StateObject, Failure> {
-    Ok(read(node, asked).await?.answer.0)
+pub async fn get(node: &Node, location: StateLocation) -> Result<StateObject, Failure> {
+    Ok(read(node, location).await?.answer.0)
 }
 
 /// Like [`get`], but also reports whether the result may be incomplete.
 ///
 /// # Errors
 /// See [`get`].
-pub async fn read(node: &Node, asked: StateLocation) -> Result<Replicated<Json<StateObject>>, Failure> {
-    let target = Target::find(node, &asked, &Kind::ALL).await?;
+pub async fn read(node: &Node, location: StateLocation) -> Result<Replicated<Json<StateObject>>, Failure> {
+    let target = Target::find(node, &location, &Kind::ALL).await?;
     let is_complete = target.shared.is_complete();
     let view = target.shared.view_in(&target.fields);
     let bytes = size(&view);
     // The value may have expired since the lookup.
     let content = Some(view).filter(|_| target.exists).and_then(content);
     let content = content.ok_or_else(|| match is_complete {
-        true => missing(&asked),
-        false => missing(&asked).hint(Some(UNCONFIRMED_HINT)),
+        true => missing(&location),
+        false => missing(&location).hint(Some(UNCONFIRMED_HINT)),
     })?;
-    let name = asked.name;
+    let name = location.name;
     let kind = target.kind().to_string();
     Ok(Replicated { answer: Json(StateObject { name, kind, bytes, content: Some(content) }), is_complete })
 }
@@ -74,16 +74,16 @@ pub async fn read(node: &Node, asked: StateLocation) -> Result<Replicated<Json<S
 ///
 /// # Errors
 /// The target has a different kind, or the change cannot be stored.
-pub async fn change(node: &Node, asked: ChangeState) -> Result<StateChanged, Failure> {
-    let ChangeState { place, change, keepers: replicas } = asked;
+pub async fn change(node: &Node, params: ChangeState) -> Result<StateChanged, Failure> {
+    let ChangeState { place: location, change, keepers: replicas } = params;
     let update = match change {
         StateEdit::Set { value, for_ms } => StateUpdate::Write { value: bytes(&value)?, for_ms },
         StateEdit::Add { elements } => StateUpdate::Add(all_bytes(&elements)?),
         StateEdit::Remove { elements } => StateUpdate::Remove(all_bytes(&elements)?),
         StateEdit::Incr { by } => StateUpdate::Increment(by),
-        StateEdit::Delete => return delete(node, &place, replicas).await,
+        StateEdit::Delete => return delete(node, &location, replicas).await,
     };
-    apply(node, &place, update, replicas).await
+    apply(node, &location, update, replicas).await
 }
 
 /// A change to shared state whose values are already decoded.
@@ -110,14 +110,14 @@ pub enum StateUpdate {
 /// See [`change`].
 pub async fn apply(
     node: &Node,
-    asked: &StateLocation,
+    location: &StateLocation,
     update: StateUpdate,
     replicas: usize,
 ) -> Result<StateChanged, Failure> {
     let (kinds, edit): (&[Kind], _) = match update {
         StateUpdate::Write { value, for_ms: None } => (&[Kind::Lww, Kind::Mv], Edit::Write(value)),
         StateUpdate::Write { value, for_ms: Some(millis) } => {
-            if !asked.path.is_empty() {
+            if !location.path.is_empty() {
                 return Err(Failure::invalid("a value in a field of a map cannot expire by itself"));
             }
             (&[Kind::Lww], Edit::WriteFor(value, Duration::from_millis(millis)))
@@ -126,7 +126,7 @@ pub async fn apply(
         StateUpdate::Remove(elements) => (&[Kind::Set], Edit::Remove(elements)),
         StateUpdate::Increment(by) => (&[Kind::Counter], Edit::Count(by)),
     };
-    self::edit(node, asked, kinds, edit, replicas).await
+    self::edit(node, location, kinds, edit, replicas).await
 }
 
 /// Applies `edit` to an object or map field whose kind is one of `kinds`, and waits for `replicas` other
@@ -136,13 +136,13 @@ pub async fn apply(
 /// See [`change`].
 pub async fn edit(
     node: &Node,
-    asked: &StateLocation,
+    location: &StateLocation,
     kinds: &[Kind],
     edit: Edit,
     replicas: usize,
 ) -> Result<StateChanged, Failure> {
     check_replicas(replicas)?;
-    let target = Target::find(node, asked, kinds).await?;
+    let target = Target::find(node, location, kinds).await?;
     let elements = target.affected(&edit);
     target.edit(edit, replicas).await?;
     let counter = (target.kind() == Kind::Counter).then(|| target.shared.view_in(&target.fields));
@@ -161,25 +161,25 @@ fn check_replicas(replicas: usize) -> Result<(), Failure> {
 ///
 /// # Errors
 /// The target does not exist or is ambiguous.
-pub async fn delete(node: &Node, asked: &StateLocation, replicas: usize) -> Result<StateChanged, Failure> {
+pub async fn delete(node: &Node, location: &StateLocation, replicas: usize) -> Result<StateChanged, Failure> {
     check_replicas(replicas)?;
-    let target = match asked.path.split_last() {
+    let target = match location.path.split_last() {
         None => {
-            let target = Target::find(node, asked, &Kind::ALL).await?;
+            let target = Target::find(node, location, &Kind::ALL).await?;
             if !target.exists {
-                return Err(missing(asked));
+                return Err(missing(location));
             }
             target.shared.clone().on_replicas(replicas).delete().await?;
             target
         }
         // A field name can hold values of several kinds, and removing the field removes them all.
         Some((field, path)) => {
-            let map = StateLocation { path: path.to_vec(), kind: None, ..asked.clone() };
+            let map = StateLocation { path: path.to_vec(), kind: None, ..location.clone() };
             let map = Target::find(node, &map, &[Kind::Map]).await?;
             let existing = kinds_in(&map.shared, &map.fields, field);
-            let chosen = requested_kind(asked)?;
+            let chosen = requested_kind(location)?;
             if existing.is_empty() || chosen.is_some_and(|kind| !existing.contains(&kind)) {
-                return Err(missing(asked));
+                return Err(missing(location));
             }
             if chosen.is_some() && existing.len() > 1 {
                 let message = format!(
@@ -198,17 +198,17 @@ pub async fn delete(node: &Node, asked: &StateLocation, replicas: usize) -> Resu
 /// Parsed by hand because [`Query`](crate::input::Query) does not support the repeated `path` parameter.
 impl Input for StateLocation {
     async fn read(request: &mut Received) -> Result<Self, Failure> {
-        let mut asked = Self::default();
+        let mut location = Self::default();
         for (what, value) in request.query::<Vec<(String, String)>>()? {
             match &*what {
-                "name" => asked.name = value,
-                "kind" => asked.kind = Some(value),
-                "realm" => asked.realm = Some(value),
-                "path" => asked.path.push(value),
+                "name" => location.name = value,
+                "kind" => location.kind = Some(value),
+                "realm" => location.realm = Some(value),
+                "path" => location.path.push(value),
                 _ => {}
             }
         }
-        Ok(asked)
+        Ok(location)
     }
 
     fn describe(operation: &mut Operation<'_>) {
@@ -216,10 +216,10 @@ impl Input for StateLocation {
     }
 }
 
-fn missing(asked: &StateLocation) -> Failure {
-    let what = match asked.path.last() {
-        None => format!("there is no shared state `{}`", asked.name),
-        Some(field) => format!("there is no field `{field}` in `{}`", asked.name),
+fn missing(location: &StateLocation) -> Failure {
+    let what = match location.path.last() {
+        None => format!("there is no shared state `{}`", location.name),
+        Some(field) => format!("there is no field `{field}` in `{}`", location.name),
     };
     Failure::not_found(what).hint(Some("`macula_ctl state list` lists the existing objects"))
 }
@@ -234,12 +234,12 @@ struct Target {
 impl Target {
     /// Resolves a location to an object or map field whose kind is one of `kinds`. If it does not exist and
     /// the request specifies no kind, the first of `kinds` is used.
-    async fn find(node: &Node, asked: &StateLocation, kinds: &[Kind]) -> Result<Self, Failure> {
-        let chosen = requested_kind(asked)?;
-        let mut objects = objects(node, asked).await?;
+    async fn find(node: &Node, location: &StateLocation, kinds: &[Kind]) -> Result<Self, Failure> {
+        let chosen = requested_kind(location)?;
+        let mut objects = objects(node, location).await?;
         // Every path element before the last must be a map.
         let choose_at = |depth: usize, name: &str, existing: &[Kind]| {
-            if depth == asked.path.len() {
+            if depth == location.path.len() {
                 choose(name, existing, kinds, chosen)
             } else {
                 choose(name, existing, &[Kind::Map], None)
@@ -247,11 +247,11 @@ impl Target {
         };
         let existing: Vec<_> =
             objects.iter().filter(|one| one.exists(&[])).map(|one| one.id().kind).collect();
-        let (kind, mut exists) = choose_at(0, &asked.name, &existing)?;
+        let (kind, mut exists) = choose_at(0, &location.name, &existing)?;
         let at = objects.iter().position(|one| one.id().kind == kind).expect("all kinds were opened");
         let shared = objects.swap_remove(at);
         let mut fields = Vec::new();
-        for (depth, field) in asked.path.iter().enumerate() {
+        for (depth, field) in location.path.iter().enumerate() {
             let existing = kinds_in(&shared, &fields, field);
             let (kind, field_exists) = choose_at(depth + 1, field, &existing)?;
             exists = field_exists;
@@ -285,17 +285,17 @@ impl Target {
 ///
 /// # Errors
 /// The kind is unknown.
-pub fn requested_kind(asked: &StateLocation) -> Result<Option<Kind>, Failure> {
-    asked.kind.as_deref().map(str::parse).transpose().map_err(Failure::invalid)
+pub fn requested_kind(location: &StateLocation) -> Result<Option<Kind>, Failure> {
+    location.kind.as_deref().map(str::parse).transpose().map_err(Failure::invalid)
 }
 
 /// Opens the objects with the requested name, one for each kind.
 ///
 /// # Errors
 /// The name or realm is invalid, or an object cannot be opened.
-pub async fn objects(node: &Node, asked: &StateLocation) -> Result<Vec<Shared>, Failure> {
-    let state: State = node.state_in(realm(node, asked.realm.as_deref())?);
-    let name: Name = asked.name.parse().map_err(Error::Name)?;
+pub async fn objects(node: &Node, location: &StateLocation) -> Result<Vec<Shared>, Failure> {
+    let state: State = node.state_in(realm(node, location.realm.as_deref())?);
+    let name: Name = location.name.parse().map_err(Error::Name)?;
     let mut opening = JoinSet::new();
     for kind in Kind::ALL {
         opening.spawn(state.open(ObjectId { name: name.clone(), kind }));
@@ -392,8 +392,8 @@ pub type StatePlace = StateLocation;
 
 #[deprecated(since = "0.2.0", note = "renamed to `requested_kind`")]
 #[doc(hidden)]
-pub fn chosen(asked: &StateLocation) -> Result<Option<Kind>, Failure> {
-    requested_kind(asked)
+pub fn chosen(location: &StateLocation) -> Result<Option<Kind>, Failure> {
+    requested_kind(location)
 }
 
 #[deprecated(since = "0.2.0", note = "renamed to `to_payload`")]

@@ -46,8 +46,8 @@ fn documents_round_trip() {
         let written = serde_json::to_string(&object).unwrap();
         assert_eq!(serde_json::from_str::<StateObject>(&written).unwrap(), object, "{written}");
     }
-    let asked = r#"{"name":"x","change":"set","encoding":"text","payload":"hello","for_ms":5}"#;
-    let ChangeState { change, keepers: 0, .. } = serde_json::from_str(asked).unwrap() else { panic!() };
+    let body = r#"{"name":"x","change":"set","encoding":"text","payload":"hello","for_ms":5}"#;
+    let ChangeState { change, keepers: 0, .. } = serde_json::from_str(body).unwrap() else { panic!() };
     assert!(
         matches!(change, StateEdit::Set { for_ms: Some(5), value } if value == to_payload(&"hello".into()))
     );

@@ -13,13 +13,13 @@ use macula_transport::memory::MemoryNetwork;
 
 const ELECTIONS: u64 = 10_000;
 
-fn asked(request: Request) -> Command {
+fn client_command(request: Request) -> Command {
     Command::Asked { by: NodeId::from_bytes([1; 32]), stamp: UnixMillis(0), request }
 }
 
 fn session_of(objects: &mut Objects) -> macula_platform::SessionId {
     let open = Request::OpenSession { nonce: Nonce(1), ttl: Duration::from_secs(1) };
-    let answer = objects.apply(LogIndex(1), asked(open), &mut Effects::default());
+    let answer = objects.apply(LogIndex(1), client_command(open), &mut Effects::default());
     let Answer::SessionOpened { session, .. } = answer else { panic!("{answer:?}") };
     session
 }
@@ -37,7 +37,7 @@ fn ten_thousand_elections_take_two_megabytes() {
                 request: RequestId(n + 1),
                 value: "192.168.100.100:4433".into(),
             };
-            let answer = objects.apply(LogIndex(n + 2), asked(campaign), &mut Effects::default());
+            let answer = objects.apply(LogIndex(n + 2), client_command(campaign), &mut Effects::default());
             assert!(matches!(answer, Answer::Standing(GrantStatus::Granted(_))), "{answer:?}");
         }
     });
@@ -81,7 +81,7 @@ fn group_takes_less_than_three_megabytes() {
             assert!(leads.is_some());
             for index in 0..100 {
                 let open = Request::OpenSession { nonce: Nonce(index), ttl: Duration::from_secs(1) };
-                group.propose(&asked(open)).await.expect("the proposal should commit");
+                group.propose(&client_command(open)).await.expect("the proposal should commit");
             }
             group
         }));

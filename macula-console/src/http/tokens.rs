@@ -59,8 +59,8 @@ impl Tokens {
         self.all.lock().iter().map(|stored| stored.about.clone()).collect()
     }
 
-    pub(crate) fn create(&self, asked: api::CreateToken) -> Result<api::NewToken, Failure> {
-        let api::CreateToken { name, role, expires_ms: lifetime } = asked;
+    pub(crate) fn create(&self, params: api::CreateToken) -> Result<api::NewToken, Failure> {
+        let api::CreateToken { name, role, expires_ms: lifetime } = params;
         let user = format!("user:{name}").parse::<Principal>();
         user.map_err(|error| Failure::invalid(error).hint(Some("a name looks like anna or prometheus")))?;
         if lifetime.is_some_and(|lifetime| !(1..=millis(LIFETIME_MAX)).contains(&lifetime)) {
@@ -184,12 +184,12 @@ mod tests {
     fn token_is_valid_until_revoked_and_stored_hashed() {
         let directory = tempfile::tempdir().unwrap();
         let tokens = Tokens::open(Some(directory.path()));
-        let asked =
+        let params =
             |name: &str, expires_ms| api::CreateToken { name: name.into(), role: Role::Viewer, expires_ms };
-        let made = tokens.create(asked("anna", None)).unwrap();
-        let other = tokens.create(asked("ben", None)).unwrap();
-        let short = tokens.create(asked("ben", Some(1))).unwrap();
-        assert!(tokens.create(asked("a\nb", None)).is_err());
+        let made = tokens.create(params("anna", None)).unwrap();
+        let other = tokens.create(params("ben", None)).unwrap();
+        let short = tokens.create(params("ben", Some(1))).unwrap();
+        assert!(tokens.create(params("a\nb", None)).is_err());
         macula_testkit::blocking::wait_until("the token to expire", || tokens.check(&short.token).is_none());
 
         let stored = fs::read_to_string(directory.path().join("tokens.json")).unwrap();
@@ -212,10 +212,10 @@ mod tests {
         let [data, away] = ["data", "away"].map(|name| directory.path().join(name));
         fs::create_dir(&data).unwrap();
         let tokens = Tokens::open(Some(&data));
-        let asked = api::CreateToken { name: "anna".into(), role: Role::Viewer, expires_ms: None };
-        let made = tokens.create(asked.clone()).unwrap();
+        let params = api::CreateToken { name: "anna".into(), role: Role::Viewer, expires_ms: None };
+        let made = tokens.create(params.clone()).unwrap();
         fs::rename(&data, &away).unwrap();
-        assert!(tokens.create(asked).is_err() && tokens.list().len() == 1, "no token was created");
+        assert!(tokens.create(params).is_err() && tokens.list().len() == 1, "no token was created");
         assert!(tokens.revoke("anna").is_err() && tokens.check(&made.token).is_none());
         tokens.retry_save();
         fs::rename(&away, &data).unwrap();

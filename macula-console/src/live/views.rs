@@ -65,9 +65,9 @@ pub(super) fn rows<K: ToString, R: Serialize>(
     Ok(items.into_iter().map(row).collect())
 }
 
-/// Returns the view for `asked`, which is a name followed by space-separated arguments.
-pub(super) fn named(asked: &str, history: &Arc<History>) -> Result<View, Failure> {
-    let (name, arguments) = asked.split_once(' ').unwrap_or((asked, ""));
+/// Returns the view for `spec`, which is a name followed by space-separated arguments.
+pub(super) fn named(spec: &str, history: &Arc<History>) -> Result<View, Failure> {
+    let (name, arguments) = spec.split_once(' ').unwrap_or((spec, ""));
     let times = WallClock::default();
     let history = history.clone();
     let view = match name {

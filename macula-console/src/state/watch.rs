@@ -19,12 +19,12 @@ type Path = (Vec<String>, Kind);
 type Leaves = BTreeMap<Path, View>;
 
 /// Watches the objects with a name, optionally of one kind only. They need not exist yet.
-pub(crate) async fn watch(request: Request, asked: StateLocation) -> Stream<StateLine> {
-    let chosen = requested_kind(&asked)?;
-    let realm = request.realm(asked.realm.as_deref())?;
-    let right = RequiredRight::new(&request.node, &realm, Right::State, &asked.name);
-    let mut objects = objects(&request.node, &asked).await?;
-    match (&*asked.path, chosen) {
+pub(crate) async fn watch(request: Request, location: StateLocation) -> Stream<StateLine> {
+    let chosen = requested_kind(&location)?;
+    let realm = request.realm(location.realm.as_deref())?;
+    let right = RequiredRight::new(&request.node, &realm, Right::State, &location.name);
+    let mut objects = objects(&request.node, &location).await?;
+    match (&*location.path, chosen) {
         ([], None) => {}
         ([], Some(kind)) => objects.retain(|object| object.id().kind == kind),
         _ => objects.retain(|object| object.id().kind == Kind::Map),
@@ -32,7 +32,7 @@ pub(crate) async fn watch(request: Request, asked: StateLocation) -> Stream<Stat
     request.stream(LINES_MAX, |lines| async move {
         let mut watching = JoinSet::new();
         for object in objects {
-            let path = asked.path.clone();
+            let path = location.path.clone();
             let lines = lines.clone();
             watching.spawn(async move { follow(&object, &path, &lines).await });
         }

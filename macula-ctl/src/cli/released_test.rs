@@ -86,28 +86,28 @@ fn released_syntax_is_still_accepted() {
 fn released_commands_have_no_new_required_arguments() {
     let mut command = Cli::definition();
     command.build();
-    let mut asked = Vec::new();
-    required("", &command, &mut asked);
+    let mut required_args = Vec::new();
+    required("", &command, &mut required_args);
     for release in RELEASES {
         let released: BTreeSet<_> = release.lines().collect();
         let is_new = |(path, what): &&(String, String)| {
             released.contains(path.as_str())
                 && (!released.contains(what.as_str()) || released.contains(format!("{what}?").as_str()))
         };
-        let new: Vec<_> = asked.iter().filter(is_new).map(|(_, what)| what.as_str()).collect();
+        let new: Vec<_> = required_args.iter().filter(is_new).map(|(_, what)| what.as_str()).collect();
         assert!(new.is_empty(), "arguments became required since the release:\n{}", new.join("\n"));
     }
 }
 
 /// Collects the required arguments of `command` and its subcommands.
-fn required(path: &str, command: &Command, asked: &mut Vec<(String, String)>) {
+fn required(path: &str, command: &Command, required_args: &mut Vec<(String, String)>) {
     let positionals = command.get_positionals().enumerate();
     let positionals = positionals.filter(|(_, positional)| positional.is_required_set());
-    asked.extend(positionals.map(|(at, _)| (path.to_owned(), format!("{path} {}", at + 1))));
+    required_args.extend(positionals.map(|(at, _)| (path.to_owned(), format!("{path} {}", at + 1))));
     let options = command.get_opts().filter(|option| option.is_required_set());
     let named = |option: &Arg| option.get_long().map(|name| format!("{path} --{name}=VALUE"));
-    asked.extend(options.filter_map(named).map(|what| (path.to_owned(), what)));
+    required_args.extend(options.filter_map(named).map(|what| (path.to_owned(), what)));
     for sub in command.get_subcommands() {
-        required(format!("{path} {}", sub.get_name()).trim(), sub, asked);
+        required(format!("{path} {}", sub.get_name()).trim(), sub, required_args);
     }
 }

@@ -32,7 +32,7 @@ pub(crate) enum StateCommand {
     /// Print an object's value
     Get {
         #[command(flatten)]
-        place: StatePath,
+        location: StatePath,
         /// Object kind, if several objects share the name
         #[arg(long, ignore_case = true, value_parser = KINDS)]
         kind: Option<String>,
@@ -43,7 +43,7 @@ pub(crate) enum StateCommand {
     /// Set a value, replacing the previous one
     Set {
         #[command(flatten)]
-        place: StatePath,
+        location: StatePath,
         /// Value as text; `-` reads arbitrary bytes from stdin
         #[arg(value_parser = text)]
         value: String,
@@ -63,7 +63,7 @@ pub(crate) enum StateCommand {
     /// Increment a counter and print its value
     Incr {
         #[command(flatten)]
-        place: StatePath,
+        location: StatePath,
         /// Amount to add; may be negative
         #[arg(long, value_name = "N", default_value = "1", value_parser = whole, allow_negative_numbers = true)]
         by: i64,
@@ -83,7 +83,7 @@ pub(crate) enum StateCommand {
     /// The object does not have to exist yet. Changes in quick succession may be merged.
     Watch {
         #[command(flatten)]
-        place: StatePath,
+        location: StatePath,
         /// Object kind, if several objects share the name [default: all kinds]
         #[arg(long, ignore_case = true, value_parser = KINDS)]
         kind: Option<String>,
@@ -91,7 +91,7 @@ pub(crate) enum StateCommand {
     /// Delete an object or a map field on all nodes
     Delete {
         #[command(flatten)]
-        place: StatePath,
+        location: StatePath,
         /// Object kind, if several objects share the name
         #[arg(long, ignore_case = true, value_parser = KINDS, conflicts_with = "field")]
         kind: Option<String>,
@@ -106,7 +106,7 @@ const KINDS: [&str; 5] = ["lww", "mv", "counter", "set", "map"];
 #[derive(Debug, Args)]
 pub(crate) struct Elements {
     #[command(flatten)]
-    pub(crate) place: StatePath,
+    pub(crate) location: StatePath,
     /// Set elements; `-` reads one per line from stdin
     #[arg(required = true, value_name = "ELEMENT", value_parser = text)]
     pub(crate) elements: Vec<String>,

@@ -81,8 +81,8 @@ async fn by_node(args: &Explain, client: &Client) -> Result<api::Explanation, Cl
         Some(("user" | "role", _)) => args.who.clone(),
         _ => format!("node:{}", ids::resolve(client, args.who.trim_start_matches("node:")).await?),
     };
-    let asked = format!("who={}&right={}&object={}", query(&who), query(&args.right), query(&args.object));
-    client.get(&format!("/v1/authz/explain?{asked}{}", args.scope.query())).await
+    let params = format!("who={}&right={}&object={}", query(&who), query(&args.right), query(&args.object));
+    client.get(&format!("/v1/authz/explain?{params}{}", args.scope.query())).await
 }
 
 fn print_result(explained: &api::Explanation) -> Result<(), CliError> {

@@ -61,8 +61,8 @@ async fn of_node(node: Option<&str>, addr: Option<&str>) -> Result<Vec<Check>, C
         }
         other => other,
     })?;
-    let asked = addr.map(|addr| format!("?addr={}", query(addr))).unwrap_or_default();
-    client.get(&format!("/v1/check{asked}")).await
+    let params = addr.map(|addr| format!("?addr={}", query(addr))).unwrap_or_default();
+    client.get(&format!("/v1/check{params}")).await
 }
 
 async fn for_production(node: Option<&str>) -> Result<Vec<Check>, CliError> {
@@ -92,9 +92,9 @@ async fn from_outside(addr: &str) -> Result<Vec<Check>, CliError> {
         };
         return Ok(wrong.iter().map(check).collect());
     }
-    let visitor = remote::visitor(None)?;
-    let checks = visitor.check(addr).await;
-    visitor.leave().await;
+    let inspector = remote::inspector(None)?;
+    let checks = inspector.check(addr).await;
+    inspector.leave().await;
     Ok(checks.into_iter().map(Check::from).collect())
 }
 

@@ -23,8 +23,8 @@ pub(crate) async fn clients(client: &Client, args: Clients) -> Result<(), CliErr
         let clients: Vec<GatewayClient> = client.get("/v1/clients").await?;
         return output::rows(&clients);
     };
-    let asked = Disconnect { user, client: id, forget };
-    let ended: Disconnected = client.send(Method::DELETE, "/v1/clients", &asked).await?;
+    let params = Disconnect { user, client: id, forget };
+    let ended: Disconnected = client.send(Method::DELETE, "/v1/clients", &params).await?;
     output::done(&ended, &format!("{} disconnected", count(ended.clients, "client")))
 }
 
@@ -45,8 +45,8 @@ pub(crate) async fn user(global: &Global, command: UserCommand) -> Result<(), Cl
     match command {
         UserCommand::Add { name, .. } => {
             let password = passphrase::new_password(&format!("Password of {name}"))?;
-            let asked = SetUser { name, password };
-            let changed: UserChanged = client.send(Method::PUT, "/v1/users", &asked).await?;
+            let params = SetUser { name, password };
+            let changed: UserChanged = client.send(Method::PUT, "/v1/users", &params).await?;
             print_change(&changed, false)
         }
         UserCommand::Remove { name, .. } => {

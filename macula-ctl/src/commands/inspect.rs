@@ -61,8 +61,8 @@ pub(super) async fn pages<R: for<'a> Deserialize<'a>>(
     let mut rows: Vec<R> = Vec::new();
     loop {
         let after = rows.last().map(|last| format!("&after={}", query(name(last)))).unwrap_or_default();
-        let asked = format!("{}{after}", scope.query());
-        let page: Vec<R> = client.get(&format!("{path}?{}", asked.trim_start_matches('&'))).await?;
+        let params = format!("{}{after}", scope.query());
+        let page: Vec<R> = client.get(&format!("{path}?{}", params.trim_start_matches('&'))).await?;
         if page.is_empty() {
             return Ok(rows);
         }
@@ -71,14 +71,14 @@ pub(super) async fn pages<R: for<'a> Deserialize<'a>>(
 }
 
 pub(crate) async fn lookup(client: &Client, args: &cli::Lookup) -> Result<(), CliError> {
-    let asked = match (&args.key, &args.topic, &args.procedure) {
+    let params = match (&args.key, &args.topic, &args.procedure) {
         (Some(key), _, _) => format!("key={}", query(key)),
         (_, Some(topic), _) => format!("topic={}", query(topic)),
         (_, _, Some(procedure)) => format!("procedure={}", query(procedure)),
         (None, None, None) => unreachable!("clap requires one of the arguments"),
     };
     let progress = super::progress("querying the directory");
-    let lookup: Lookup = client.get(&format!("/v1/lookup?{asked}")).await?;
+    let lookup: Lookup = client.get(&format!("/v1/lookup?{params}")).await?;
     names::refresh(client).await;
     progress.finish_and_clear();
     if output::is_human_readable() {

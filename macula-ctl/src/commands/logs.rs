@@ -31,8 +31,8 @@ pub(crate) async fn log(client: &Client, command: LogCommand) -> Result<(), CliE
         LogCommand::Read { named, from, count } => read(client, &named, from, count).await,
         LogCommand::Tail { named, from } => tail(client, &named, from).await,
         LogCommand::Retain { named, entries, bytes, age, yes } => {
-            let asked = LogLimits { entries, bytes, age_ms: age.map(millis) };
-            retain(client, &named, asked, yes).await
+            let limits = LogLimits { entries, bytes, age_ms: age.map(millis) };
+            retain(client, &named, limits, yes).await
         }
         LogCommand::Delete { named, yes } => {
             if !yes {
@@ -145,21 +145,21 @@ struct RetentionChange {
     deleted: u64,
 }
 
-async fn retain(client: &Client, named: &Named, asked: LogLimits, yes: bool) -> Result<(), CliError> {
+async fn retain(client: &Client, named: &Named, limits: LogLimits, yes: bool) -> Result<(), CliError> {
     let before = find(client, named).await?;
     if let Some(log) = before.as_ref().filter(|_| !yes && stdin().is_terminal()) {
-        let deleted = count_beyond(client, named, log, asked).await?;
+        let deleted = count_beyond(client, named, log, limits).await?;
         let all = log.next - log.first;
         if deleted >= CONFIRM_ENTRIES {
             confirm(&format!(
                 "log {} would keep {}: this deletes about {deleted} of its {all} entries, for all nodes. \
                  Continue? [yes/no]",
                 named.name,
-                describe_retention(asked)
+                describe_retention(limits)
             ))?;
         }
     }
-    let LogLimits { entries, bytes, age_ms } = asked;
+    let LogLimits { entries, bytes, age_ms } = limits;
     let name = named.name.clone();
     let realm = named.scope.realm.clone();
     let change = RetainLog { name, realm, entries, bytes, age_ms };
@@ -181,18 +181,18 @@ async fn retain(client: &Client, named: &Named, asked: LogLimits, yes: bool) -> 
 }
 
 /// Estimates how many entries exceed the given limits. A limit of zero means unlimited.
-async fn count_beyond(client: &Client, named: &Named, log: &Log, asked: LogLimits) -> Result<u64, CliError> {
+async fn count_beyond(client: &Client, named: &Named, log: &Log, limits: LogLimits) -> Result<u64, CliError> {
     let all = log.next - log.first;
     let over = |bound: Option<u64>, present: u64| match bound {
         None | Some(0) => 0,
         Some(bound) => present.saturating_sub(bound),
     };
-    let by_bytes = u128::from(all) * u128::from(over(asked.bytes, log.bytes)) / u128::from(log.bytes.max(1));
-    let by_age = match asked.age_ms {
+    let by_bytes = u128::from(all) * u128::from(over(limits.bytes, log.bytes)) / u128::from(log.bytes.max(1));
+    let by_age = match limits.age_ms {
         None | Some(0) => 0,
         Some(age_ms) => count_older(client, named, log, age_ms).await?,
     };
-    Ok(over(asked.entries, all).max(u64::try_from(by_bytes).unwrap_or(all)).max(by_age))
+    Ok(over(limits.entries, all).max(u64::try_from(by_bytes).unwrap_or(all)).max(by_age))
 }
 
 /// Counts the entries older than `age_ms` by binary search. Entries are in time order, except after clock

@@ -29,18 +29,18 @@ pub(crate) async fn run(at: &str, command: Command) -> Result<(), CliError> {
     let refused = |error: macula::Error| CliError::Node(error.into());
     match command {
         Command::Members(cli::Members { all: false, watch: false }) => {
-            let visitor = visitor(None)?;
-            let members = visitor.members(at).await;
-            let rows = members.map(|members| RemoteMember::all(&members, &visitor));
-            visitor.leave().await;
+            let inspector = inspector(None)?;
+            let members = inspector.members(at).await;
+            let rows = members.map(|members| RemoteMember::all(&members, &inspector));
+            inspector.leave().await;
             output::rows(&rows.map_err(refused)?)
         }
         Command::Providers(args) => {
-            let visitor = visitor(args.scope.realm.as_deref())?;
+            let inspector = inspector(args.scope.realm.as_deref())?;
             let realm = args.scope.realm.map(|realm| realm.parse::<Realm>()).transpose();
-            let realm = realm.map_err(|error| refused(error.into()))?.unwrap_or_else(|| visitor.realm());
-            let providers = visitor.providers(at, realm, &args.procedure).await;
-            visitor.leave().await;
+            let realm = realm.map_err(|error| refused(error.into()))?.unwrap_or_else(|| inspector.realm());
+            let providers = inspector.providers(at, realm, &args.procedure).await;
+            inspector.leave().await;
             let rows: Vec<Provider> = providers.map_err(refused)?.into_iter().map(Provider::from).collect();
             output::rows(&rows)
         }
@@ -52,7 +52,7 @@ pub(crate) async fn run(at: &str, command: Command) -> Result<(), CliError> {
 }
 
 /// Creates an external probe with the realms and certificate that a local node would use.
-pub(super) fn visitor(realm: Option<&str>) -> Result<MeshInspector, CliError> {
+pub(super) fn inspector(realm: Option<&str>) -> Result<MeshInspector, CliError> {
     let config = RawConfig::new().env();
     let config = realm.into_iter().fold(config, |config, realm| config.set_list("node.realms", [realm]));
     let config = config.build().map_err(|errors| misconfigured(&errors))?;
@@ -69,10 +69,10 @@ pub(super) fn visitor(realm: Option<&str>) -> Result<MeshInspector, CliError> {
 }
 
 impl RemoteMember {
-    fn all(members: &[macula::Member], visitor: &MeshInspector) -> Vec<Self> {
+    fn all(members: &[macula::Member], inspector: &MeshInspector) -> Vec<Self> {
         let seen = |member: &macula::Member| {
             let Member { id, addrs, state, incarnation, tags, .. } = member.into();
-            let name = visitor.name_of(&member.id()).map(|name| name.to_string());
+            let name = inspector.name_of(&member.id()).map(|name| name.to_string());
             Self { id, name, addrs, state, incarnation, tags }
         };
         members.iter().map(seen).collect()

@@ -24,33 +24,33 @@ const BATCH_BYTES: usize = 200_000;
 
 pub(crate) async fn state(client: &Client, command: StateCommand) -> Result<(), CliError> {
     match command {
-        StateCommand::Get { place, kind, raw } => get(client, &place.of(kind), raw).await,
-        StateCommand::Set { place, value, kind, lifetime, replication } => {
+        StateCommand::Get { location, kind, raw } => get(client, &location.of(kind), raw).await,
+        StateCommand::Set { location, value, kind, lifetime, replication } => {
             let set = StateEdit::Set { value: input(&value)?, for_ms: lifetime.map(millis) };
-            let name = place.shown();
-            let changed = change(client, place.of(kind), set, &replication).await?;
+            let name = location.shown();
+            let changed = change(client, location.of(kind), set, &replication).await?;
             let done = if changed.created { "created" } else { "changed" };
             output::done(&changed, &format!("{done} {name}"))
         }
-        StateCommand::Add(Elements { place, elements, replication }) => {
+        StateCommand::Add(Elements { location, elements, replication }) => {
             let add = |elements| StateEdit::Add { elements };
-            let changed = change_elements(client, &place.of(None), elements, add, &replication).await?;
+            let changed = change_elements(client, &location.of(None), elements, add, &replication).await?;
             output::done(&changed, &describe_count(&changed, "added", "no new elements"))
         }
-        StateCommand::Remove(Elements { place, elements, replication }) => {
+        StateCommand::Remove(Elements { location, elements, replication }) => {
             let remove = |elements| StateEdit::Remove { elements };
-            let changed = change_elements(client, &place.of(None), elements, remove, &replication).await?;
+            let changed = change_elements(client, &location.of(None), elements, remove, &replication).await?;
             output::done(&changed, &describe_count(&changed, "removed", "no such elements"))
         }
-        StateCommand::Incr { place, by, replication } => {
-            let changed = change(client, place.of(None), StateEdit::Incr { by }, &replication).await?;
+        StateCommand::Incr { location, by, replication } => {
+            let changed = change(client, location.of(None), StateEdit::Incr { by }, &replication).await?;
             output::one(&changed, || changed.count.unwrap_or_default().to_string())
         }
         StateCommand::List { prefix, scope } => list(client, &prefix, &scope).await,
-        StateCommand::Watch { place, kind } => watch(client, &place.of(kind)).await,
-        StateCommand::Delete { place, kind, replication } => {
-            let name = place.shown();
-            change(client, place.of(kind), StateEdit::Delete, &replication).await?;
+        StateCommand::Watch { location, kind } => watch(client, &location.of(kind)).await,
+        StateCommand::Delete { location, kind, replication } => {
+            let name = location.shown();
+            change(client, location.of(kind), StateEdit::Delete, &replication).await?;
             output::done(&json!({ "deleted": name }), &format!("deleted {name}"))
         }
     }
@@ -73,9 +73,9 @@ fn path<'a>(names: impl IntoIterator<Item = &'a String>) -> String {
     names.into_iter().map(String::as_str).collect::<Vec<_>>().join("/")
 }
 
-/// Encodes `place` as query parameters.
-fn asked(place: &StateLocation) -> String {
-    let StateLocation { name, path, kind, realm } = place;
+/// Encodes `location` as query parameters.
+fn location_query(location: &StateLocation) -> String {
+    let StateLocation { name, path, kind, realm } = location;
     let path = path.iter().map(|field| ("path", field));
     let all = [("name", name)].into_iter().chain(path);
     let all =
@@ -83,9 +83,9 @@ fn asked(place: &StateLocation) -> String {
     all.map(|(what, value)| format!("{what}={}", query(value))).collect::<Vec<_>>().join("&")
 }
 
-async fn get(client: &Client, place: &StateLocation, raw: bool) -> Result<(), CliError> {
+async fn get(client: &Client, location: &StateLocation, raw: bool) -> Result<(), CliError> {
     no_document(raw)?;
-    let object: StateObject = client.get(&format!("/v1/state/get?{}", asked(place))).await?;
+    let object: StateObject = client.get(&format!("/v1/state/get?{}", location_query(location))).await?;
     match &object.content {
         Some(StateContent::Value(value)) if raw => {
             let (bytes, _) = value.to_bytes().map_err(CliError::broken)?;
@@ -111,18 +111,18 @@ async fn get(client: &Client, place: &StateLocation, raw: bool) -> Result<(), Cl
 
 async fn change(
     client: &Client,
-    place: StateLocation,
+    location: StateLocation,
     change: StateEdit,
     replication: &Replication,
 ) -> Result<StateChanged, CliError> {
     let keepers = replication.keepers.map_or(0, usize::from);
-    client.send(Method::POST, "/v1/state/change", &ChangeState { place, change, keepers }).await
+    client.send(Method::POST, "/v1/state/change", &ChangeState { place: location, change, keepers }).await
 }
 
 /// Adds or removes the `given` set elements, or the lines of stdin for `-`.
 async fn change_elements(
     client: &Client,
-    place: &StateLocation,
+    location: &StateLocation,
     given: Vec<String>,
     edit: impl Fn(Vec<Payload>) -> StateEdit,
     replication: &Replication,
@@ -131,7 +131,7 @@ async fn change_elements(
     let mut add = async |elements: &[Vec<u8>]| {
         for elements in batches(elements, BATCH_BYTES) {
             let edit = edit(elements.iter().map(|element| Payload::show(element, "")).collect());
-            let changed = change(client, place.clone(), edit, replication).await?;
+            let changed = change(client, location.clone(), edit, replication).await?;
             all.created |= changed.created;
             all.elements = all.elements.zip(changed.elements).map(|(all, changed)| all + changed);
         }
@@ -170,12 +170,12 @@ async fn list(client: &Client, prefix: &str, scope: &RealmArg) -> Result<(), Cli
     output::fitted(&objects)
 }
 
-async fn watch(client: &Client, place: &StateLocation) -> Result<(), CliError> {
-    let mut changes = client.lines(&format!("/v1/state/watch?{}", asked(place))).await?;
+async fn watch(client: &Client, location: &StateLocation) -> Result<(), CliError> {
+    let mut changes = client.lines(&format!("/v1/state/watch?{}", location_query(location))).await?;
     let mut stop_or_stdout_closed = pin!(signals::stop_or_stdout_closed());
     output::say(&format!(
         "watching {}; press Ctrl-C to stop",
-        path([&place.name].into_iter().chain(&place.path))
+        path([&location.name].into_iter().chain(&location.path))
     ));
     loop {
         let change = tokio::select! {
@@ -183,7 +183,7 @@ async fn watch(client: &Client, place: &StateLocation) -> Result<(), CliError> {
             outcome = &mut stop_or_stdout_closed => return outcome,
         };
         if output::is_human_readable() {
-            format_change(&change, place.path.len())
+            format_change(&change, location.path.len())
                 .iter()
                 .try_for_each(|line| output::print(&one_line(line)))?;
         } else {
@@ -192,9 +192,9 @@ async fn watch(client: &Client, place: &StateLocation) -> Result<(), CliError> {
     }
 }
 
-/// Formats a change for display, omitting the first `asked` path components.
-fn format_change(change: &StateLine, asked: usize) -> Vec<String> {
-    let at = match change.path.get(asked..).unwrap_or_default() {
+/// Formats a change for display, omitting the first `watched_depth` path components.
+fn format_change(change: &StateLine, watched_depth: usize) -> Vec<String> {
+    let at = match change.path.get(watched_depth..).unwrap_or_default() {
         [] => String::new(),
         fields => format!("{}  ", path(fields)),
     };
@@ -217,8 +217,7 @@ fn summary(content: &StateContent) -> String {
         StateContent::Count { count } => count.to_string(),
         StateContent::Elements { elements } => all(elements, ", "),
         StateContent::Fields { fields } => {
-            let fields =
-                field_rows(fields).into_iter().map(|place| format!("{}={}", place.field, place.value));
+            let fields = field_rows(fields).into_iter().map(|row| format!("{}={}", row.field, row.value));
             fields.collect::<Vec<_>>().join(", ")
         }
     }
@@ -233,14 +232,14 @@ struct FieldRow {
 }
 
 fn field_rows(fields: &[StateField]) -> Vec<FieldRow> {
-    let place = |StateField { field, kind, content }: &StateField| match content {
+    let rows_of = |StateField { field, kind, content }: &StateField| match content {
         StateContent::Fields { fields } => {
             let within = field_rows(fields).into_iter();
-            within.map(|place| FieldRow { field: path([field, &place.field]), ..place }).collect()
+            within.map(|row| FieldRow { field: path([field, &row.field]), ..row }).collect()
         }
         content => vec![FieldRow { field: field.clone(), kind: kind.clone(), value: summary(content) }],
     };
-    fields.iter().flat_map(place).collect()
+    fields.iter().flat_map(rows_of).collect()
 }
 
 impl Row for FieldRow {

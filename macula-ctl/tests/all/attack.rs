@@ -225,8 +225,8 @@ fn survives_more_clients_than_the_connection_limit() {
         run(async move {
             let entered = all((0..150).map(|_| async move {
                 let client = Client::new();
-                let place = client.enter(addr).await?;
-                let _ = tokio::time::timeout(Duration::from_secs(3), place.0.closed()).await;
+                let admitted = client.enter(addr).await?;
+                let _ = tokio::time::timeout(Duration::from_secs(3), admitted.0.closed()).await;
                 Some(())
             }));
             assert!(entered.await.iter().flatten().count() > 50);

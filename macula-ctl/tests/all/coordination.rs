@@ -394,8 +394,11 @@ fn log_retention_is_set_and_the_log_deleted() {
     let append: Vec<&str> =
         ["log", "append", "events"].into_iter().chain(entries.iter().map(|entry| &**entry)).collect();
     user.json(&append);
-    let asked = user.ctl_in_terminal("log retain events --entries 10", "no\n");
-    assert!(asked.code() == 2 && asked.stdout().contains("about 190 of its 200 entries"), "{asked:?}");
+    let prompted = user.ctl_in_terminal("log retain events --entries 10", "no\n");
+    assert!(
+        prompted.code() == 2 && prompted.stdout().contains("about 190 of its 200 entries"),
+        "{prompted:?}"
+    );
     let few = user.ctl_in_terminal("log retain events --age 3600", "");
     assert!(few.code() == 0 && few.stdout().contains("keeps entries younger than 1h"), "{few:?}");
     let kept = user.json(&["log", "retain", "events", "--entries", "10", "--age", "30d"]);

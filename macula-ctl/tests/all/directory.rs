@@ -80,11 +80,11 @@ fn routing_table_and_lookup_are_displayed() {
     let lookup = user.json(&["--node", "c", "lookup", "--topic", "home.kitchen"]);
     assert_eq!(lookup["records"][0]["announcer"], b.id());
     let questions = lookup["questions"].as_array().unwrap();
-    let mut asked: Vec<_> = questions.iter().map(|question| question["asked"].as_str().unwrap()).collect();
-    asked.sort_unstable();
+    let mut queried: Vec<_> = questions.iter().map(|question| question["asked"].as_str().unwrap()).collect();
+    queried.sort_unstable();
     let mut others = [a.id(), b.id()];
     others.sort_unstable();
-    assert_eq!(asked, others);
+    assert_eq!(queried, others);
     for question in questions {
         assert!(
             question["round"].as_u64() >= Some(1) && question["took_us"].as_u64() > Some(0),

@@ -149,14 +149,14 @@ fn voter_recovers_from_a_corrupted_store() {
     let entry = "an entry that can be found";
     user.json(&["--node", "a", "log", "append", "orders", entry]);
     let store = user.home().join(".local/state/macula/c/groups.redb");
-    let places = |bytes: &[u8]| -> Vec<usize> {
+    let offsets = |bytes: &[u8]| -> Vec<usize> {
         let found = bytes.windows(entry.len()).enumerate().filter(|(_, part)| *part == entry.as_bytes());
         found.map(|(at, _)| at).collect()
     };
-    wait_until("the entry is in the store file", || !places(&std::fs::read(&store).unwrap()).is_empty());
+    wait_until("the entry is in the store file", || !offsets(&std::fs::read(&store).unwrap()).is_empty());
     nodes.pop().unwrap().kill();
     let mut bytes = std::fs::read(&store).unwrap();
-    places(&bytes).into_iter().for_each(|at| bytes[at] ^= 1);
+    offsets(&bytes).into_iter().for_each(|at| bytes[at] ^= 1);
     std::fs::write(&store, &bytes).unwrap();
 
     let _c = user.start("c", &["--join", &nodes[0].addr()]);

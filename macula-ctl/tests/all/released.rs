@@ -41,15 +41,15 @@ fn entries(user: &User, node: &str, log: &str) -> Vec<String> {
 
 fn unpacked(user: &User, commit: &str) -> PathBuf {
     let archive = format!("{}/tests/released/data-{commit}.tar.gz", env!("CARGO_MANIFEST_DIR"));
-    let place = user.home().join("released");
-    std::fs::create_dir(&place).unwrap();
-    let status = Command::new("tar").arg("-xzf").arg(archive).arg("-C").arg(&place).status().unwrap();
+    let directory = user.home().join("released");
+    std::fs::create_dir(&directory).unwrap();
+    let status = Command::new("tar").arg("-xzf").arg(archive).arg("-C").arg(&directory).status().unwrap();
     assert!(status.success());
-    place
+    directory
 }
 
-fn start(user: &User, place: &Path, name: &str, seed: Option<&NodeProcess>) -> NodeProcess {
-    let data = place.join(name).display().to_string();
+fn start(user: &User, directory: &Path, name: &str, seed: Option<&NodeProcess>) -> NodeProcess {
+    let data = directory.join(name).display().to_string();
     let seed = seed.map(NodeProcess::addr);
     let join = seed.iter().flat_map(|seed| ["--join", seed]);
     user.start(name, &["--data-dir", &data].into_iter().chain(join).collect::<Vec<_>>())
@@ -58,9 +58,9 @@ fn start(user: &User, place: &Path, name: &str, seed: Option<&NodeProcess>) -> N
 #[test]
 fn three_released_voters_keep_all_acknowledged_entries() {
     let user = User::new();
-    let place = unpacked(&user, "fb0b506");
-    let a = start(&user, &place, "a", None);
-    let nodes = [start(&user, &place, "b", Some(&a)), start(&user, &place, "c", Some(&a)), a];
+    let directory = unpacked(&user, "fb0b506");
+    let a = start(&user, &directory, "a", None);
+    let nodes = [start(&user, &directory, "b", Some(&a)), start(&user, &directory, "c", Some(&a)), a];
     for node in &nodes {
         assert!(NODES.contains(&(node.name.as_str(), node.id().as_str())), "{} has another id", node.name);
     }
@@ -78,8 +78,8 @@ fn three_released_voters_keep_all_acknowledged_entries() {
 /// Starts the two nodes in the data of `09837065`, which `record.sh` filled and then killed. Node `a` opens
 /// all plain listeners.
 fn start_closed_mesh(user: &User) -> [NodeProcess; 2] {
-    let place = unpacked(user, "09837065");
-    let data = place.join("a").display().to_string();
+    let directory = unpacked(user, "09837065");
+    let data = directory.join("a").display().to_string();
     let args = ["start", "--name", "a", "--listen", "127.0.0.1:0", "-o", "ndjson", "--data-dir", &data];
     let env = [
         ("MACULA_GATEWAY_MQTT", "0"),
@@ -88,7 +88,7 @@ fn start_closed_mesh(user: &User) -> [NodeProcess; 2] {
         ("MACULA_ADMIN_HTTP", "0"),
     ];
     let a = user.launch("a", &args, &env);
-    let b = start(user, &place, "b", Some(&a));
+    let b = start(user, &directory, "b", Some(&a));
     user.wait_for_members("a", 2);
     [a, b]
 }

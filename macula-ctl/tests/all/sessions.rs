@@ -50,11 +50,11 @@ fn node_is_found_from_any_session() {
 #[test]
 fn nodes_with_custom_sockets_are_listed() {
     let user = User::new();
-    let start = |place: &str| {
-        let data = user.home().join(place);
+    let start = |name: &str| {
+        let data = user.home().join(name);
         let mut start = user.command(&[&START[..], &["edge"]].concat());
         start.env_remove("HOME").env("MACULA_ADMIN_SOCKET", data.join("s")).env("MACULA_NODE_DATA_DIR", data);
-        user.launched(place, start)
+        user.launched(name, start)
     };
     let nodes = [start("one"), start("two")];
     let listed = user.json(&["nodes"]);

@@ -67,8 +67,8 @@ impl Dialogue {
 
     /// Waits for the prompt `question`, then types `keys`.
     pub(crate) fn answer(mut self, question: &str, keys: &str) -> Self {
-        let asked = self.screen.len();
-        while !self.screen[asked..].ends_with(question.as_bytes()) {
+        let offset = self.screen.len();
+        while !self.screen[offset..].ends_with(question.as_bytes()) {
             let mut byte = [0];
             let read = self.stdout.read(&mut byte).unwrap();
             assert_eq!(read, 1, "no `{question}` in: {}", String::from_utf8_lossy(&self.screen));

@@ -92,7 +92,7 @@ pub(super) async fn pull(
     let client = request.client()?;
     let pattern = pattern(&options.pattern)?;
     let admitted = hub.admit_durable(client, &name, pattern.as_str())?;
-    let asked = Pull {
+    let params = Pull {
         pattern: options.pattern,
         after: options.after,
         max: options.max.map(|max| usize::try_from(max).unwrap_or(usize::MAX)),
@@ -100,7 +100,7 @@ pub(super) async fn pull(
         ..Pull::default()
     };
     let batch = tokio::select! {
-        batch = durable::pull(&hub.node, hub.node.realm(), admitted.name.as_str(), &asked) => batch,
+        batch = durable::pull(&hub.node, hub.node.realm(), admitted.name.as_str(), &params) => batch,
         forbidden = hub.until_forbidden(client, pattern.as_str()) => Err(forbidden.into()),
         () = client.ended().cancelled() => Err(Error::Closed.into()),
     };
@@ -109,7 +109,7 @@ pub(super) async fn pull(
     let batch = batch?;
 
     let mut response =
-        DurableBatch { messages: Vec::new(), lost: batch.gap, after: asked.after.unwrap_or(0) };
+        DurableBatch { messages: Vec::new(), lost: batch.gap, after: params.after.unwrap_or(0) };
     for message in &batch.messages {
         response.after = message.sequence;
         if may_read(client, message.topic.as_str()) {

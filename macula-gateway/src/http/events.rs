@@ -93,9 +93,10 @@ pub(super) async fn subscribe(
     let last_event_id = request.head.headers.get("last-event-id").filter(|id| !id.is_empty());
     let last = last_event_id.and_then(|id| Position::parse(id.to_str().ok()?));
     let last = last.filter(|last| last.fingerprint == fingerprint);
-    let place = last.as_ref().map(|last| ResumePoint { token: last.token.clone(), after: last.number });
+    let resume_point =
+        last.as_ref().map(|last| ResumePoint { token: last.token.clone(), after: last.number });
     let Session { token, attached, is_resumed } =
-        session::resume(&request.hub, &client, place, Promise::Queued, u16::MAX).await?;
+        session::resume(&request.hub, &client, resume_point, Promise::Queued, u16::MAX).await?;
     if !is_resumed {
         // If a subscription is refused, the client never learns the token.
         attached.expire_after(Duration::ZERO);

@@ -37,11 +37,11 @@ pub(super) struct Session {
 pub(super) async fn resume(
     hub: &Hub,
     client: &Arc<Client>,
-    place: Option<ResumePoint>,
+    resume_point: Option<ResumePoint>,
     promise: Promise,
     in_flight_max: u16,
 ) -> Result<Session, Failure> {
-    let place = place.filter(|place| is_token(&place.token));
+    let resume_point = resume_point.filter(|resume_point| is_token(&resume_point.token));
     let attach = |token: &str| {
         let name = SessionName { user: client.user().clone(), id: session_id(token).into() };
         let options = SessionOptions {
@@ -53,7 +53,7 @@ pub(super) async fn resume(
         };
         hub.sessions.attach(client, name, options)
     };
-    if let Some(ResumePoint { token, after }) = place {
+    if let Some(ResumePoint { token, after }) = resume_point {
         let (attached, resumed) = attach(&token).await?;
         if resumed.was_there {
             attached.taken_up_to(after);

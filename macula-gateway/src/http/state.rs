@@ -49,7 +49,7 @@ pub(super) struct WhichKind {
 }
 
 /// Checks that the client may access the object, and returns its address.
-fn place(request: &Request, name: String, kind: Option<String>) -> Result<StateLocation, Failure> {
+fn location(request: &Request, name: String, kind: Option<String>) -> Result<StateLocation, Failure> {
     request.client()?.may(Right::State, &name)?;
     Ok(StateLocation { name, kind, ..StateLocation::default() })
 }
@@ -59,8 +59,8 @@ pub(super) async fn read(
     Path(name): Path<String>,
     Query(which): Query<WhichKind>,
 ) -> Result<Replicated<Json<StateObject>>, Failure> {
-    let place = place(&request, name, which.kind)?;
-    state::read(&request.hub.node, place).await
+    let location = location(&request, name, which.kind)?;
+    state::read(&request.hub.node, location).await
 }
 
 pub(super) async fn change(
@@ -69,7 +69,7 @@ pub(super) async fn change(
     Query(options): Query<ChangeOptions>,
     Content(payload): Content,
 ) -> Document<StateChanged> {
-    let place = place(&request, name, options.kind)?;
+    let location = location(&request, name, options.kind)?;
     if let Some((name, _)) = payload.headers.iter().next() {
         return Err(Failure::invalid(format!("shared state has no headers: leave out `Macula-{name}`")));
     }
@@ -86,7 +86,7 @@ pub(super) async fn change(
             StateUpdate::Increment(by)
         }
     };
-    json(state::apply(&request.hub.node, &place, update, 0).await?)
+    json(state::apply(&request.hub.node, &location, update, 0).await?)
 }
 
 pub(super) async fn delete(
@@ -94,6 +94,6 @@ pub(super) async fn delete(
     Path(name): Path<String>,
     Query(which): Query<WhichKind>,
 ) -> Document<StateChanged> {
-    let place = place(&request, name, which.kind)?;
-    json(state::delete(&request.hub.node, &place, 0).await?)
+    let location = location(&request, name, which.kind)?;
+    json(state::delete(&request.hub.node, &location, 0).await?)
 }

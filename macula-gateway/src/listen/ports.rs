@@ -46,7 +46,7 @@ struct Listener {
 /// All listeners of the gateway.
 pub(crate) struct Ports {
     hub: Arc<Hub>,
-    places: ConnectionLimits,
+    connection_limits: ConnectionLimits,
     http_tls: Arc<Tls>,
     mqtt_tls: Arc<Tls>,
     open: Mutex<Vec<Listener>>,
@@ -62,7 +62,7 @@ pub(crate) struct Ports {
 impl Ports {
     /// Creates the set with no listener open. Must be called on the gateway's runtime.
     pub(crate) fn new(hub: Arc<Hub>) -> Self {
-        let places = places(&hub.node);
+        let connection_limits = new_connection_limits(&hub.node);
         let node = hub.node.clone();
         let tls = |protocols: &'static [&'static [u8]]| {
             let hub = Arc::downgrade(&hub);
@@ -73,7 +73,7 @@ impl Ports {
         let mqtt_tls = tls(&[]);
         Self {
             hub,
-            places,
+            connection_limits,
             http_tls,
             mqtt_tls,
             open: Mutex::default(),
@@ -84,8 +84,8 @@ impl Ports {
     }
 
     /// Returns the connection limits that all listeners share.
-    pub(crate) const fn places(&self) -> &ConnectionLimits {
-        &self.places
+    pub(crate) const fn connection_limits(&self) -> &ConnectionLimits {
+        &self.connection_limits
     }
 
     /// Returns the open listeners, sorted by configuration key.
@@ -138,7 +138,7 @@ impl Ports {
         self.hub.refresh_unless_deferred();
         let config = self.hub.node.operator().config();
         let (max, of_one) = connection_limits(&self.hub.node);
-        self.places.resize(max, of_one);
+        self.connection_limits.resize(max, of_one);
         let mut troubles = Vec::new();
         for kind in ListenerKind::ALL {
             troubles.extend(self.adjust(kind, kind.wanted(&config.gateway)).await.err());
@@ -228,7 +228,7 @@ impl Ports {
             name: "the gateway",
             plain: kind.plain(),
             tls: tls.clone(),
-            places: self.places.clone(),
+            places: self.connection_limits.clone(),
             stop: stop.clone(),
         };
         report!(hub.events, Info, "door_opened", "listening for clients", at = at, key = key);
@@ -267,7 +267,7 @@ fn bind(addr: SocketAddr) -> io::Result<TcpListener> {
     socket.listen(BACKLOG)
 }
 
-fn places(node: &Node) -> ConnectionLimits {
+fn new_connection_limits(node: &Node) -> ConnectionLimits {
     let (max, of_one) = connection_limits(node);
     ConnectionLimits::new(max, of_one).with_trusted_proxies(node)
 }

@@ -100,7 +100,7 @@ impl Verifier {
             return result;
         }
         let source_turn = self.sources.acquire(source(attempt.from)).await;
-        let _place = self.waiting.try_acquire().map_err(|_| SignInError::Unavailable)?;
+        let _permit = self.waiting.try_acquire().map_err(|_| SignInError::Unavailable)?;
         let core = self.hashing.clone().acquire_owned().await.map_err(|_| SignInError::Unavailable)?;
         if let Some(result) = self.without_hashing(&attempt) {
             return result;

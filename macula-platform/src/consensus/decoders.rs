@@ -154,7 +154,7 @@ fn history() -> History {
     let mut commands = Vec::new();
     let mut answers = Vec::new();
     let mut effects = Effects::default();
-    let mut asked = |request: Request| {
+    let mut submit = |request: Request| {
         let by = NodeId::from_bytes([1; 32]);
         let command = Command::Asked { by, stamp: UnixMillis(commands.len() as u64 + 1), request };
         let answer = objects.apply(LogIndex(commands.len() as u64 + 1), command.clone(), &mut effects);
@@ -163,7 +163,7 @@ fn history() -> History {
         answer
     };
     let ttl = std::time::Duration::from_secs(1);
-    let Answer::SessionOpened { session, .. } = asked(Request::OpenSession { nonce: Nonce(1), ttl }) else {
+    let Answer::SessionOpened { session, .. } = submit(Request::OpenSession { nonce: Nonce(1), ttl }) else {
         return Default::default();
     };
     let (Ok(election), Ok(lock), Ok(log)) =
@@ -171,14 +171,14 @@ fn history() -> History {
     else {
         return Default::default();
     };
-    asked(Request::Campaign { session, election, request: RequestId(1), value: "here".into() });
-    asked(Request::Acquire { session, lock, request: RequestId(2), mode: LockMode::Shared, wait: true });
+    submit(Request::Campaign { session, election, request: RequestId(1), value: "here".into() });
+    submit(Request::Acquire { session, lock, request: RequestId(2), mode: LockMode::Shared, wait: true });
     if let Answer::WriterOpened { writer, .. } =
-        asked(Request::OpenWriter { log: log.clone(), nonce: Nonce(2) })
+        submit(Request::OpenWriter { log: log.clone(), nonce: Nonce(2) })
     {
         let sequence = WriterSequence(1);
         let entries = vec!["one".into(), "two".into()];
-        asked(Request::Append { log, writer, sequence, entries });
+        submit(Request::Append { log, writer, sequence, entries });
     }
     (objects, commands, answers, effects.changes)
 }

@@ -108,12 +108,12 @@ impl<T: Transport> SharedState<T> {
     ) -> Result<Message, DecodeError> {
         self.clear_unverifiable_flags(from, realm, &mut message);
         let is_open = |id: &&ObjectId| id.kind != Kind::Sealed;
-        let asked = match message.object().filter(is_open) {
+        let verdict = match message.object().filter(is_open) {
             Some(id) => self.may_share(from, realm, id),
             None if message.is_anti_entropy() => self.may_keep(from, realm),
             None => Ok(()),
         };
-        if let Err(forbidden) = asked {
+        if let Err(forbidden) = verdict {
             self.inner.gate.refused(&forbidden);
             return Err(DecodeError("sender is not authorized"));
         }

@@ -175,9 +175,9 @@ impl ShardSync {
     fn update_completeness(&mut self, others: &[NodeId]) {
         let synced = others.iter().filter(|node| self.compared.get(*node).is_some_and(|with| with.is_synced));
         let is_agreed = !others.is_empty() && synced.count() >= others.len().min(CONFIRMATIONS_MIN);
-        let were_all_asked =
+        let were_all_queried =
             self.comparison.is_none() && others.iter().all(|node| self.compared.contains_key(node));
-        self.is_complete |= is_agreed && (self.has_synced_with_complete || were_all_asked);
+        self.is_complete |= is_agreed && (self.has_synced_with_complete || were_all_queried);
         self.is_complete &= !self.is_memory_full;
     }
 }

@@ -59,7 +59,7 @@ const EXPIRY_GRACE: Duration = Duration::from_secs(300);
 #[derive(Debug)]
 pub(crate) struct Following {
     at: Option<NodeId>,
-    asked: Timestamp,
+    requested_at: Timestamp,
     /// The local digest at the time of the request.
     digest: u64,
     is_answered: bool,
@@ -89,7 +89,7 @@ impl Following {
     const fn new(now: Timestamp, has_own_changes: bool) -> Self {
         Self {
             at: None,
-            asked: now,
+            requested_at: now,
             digest: 0,
             is_answered: false,
             is_partial: false,
@@ -110,7 +110,7 @@ impl Following {
     }
 
     fn is_answer_old(&self, now: Timestamp) -> bool {
-        now.since(self.asked) >= REFRESH_INTERVAL * 2_u32.pow(self.answers.min(DOUBLINGS_MAX))
+        now.since(self.requested_at) >= REFRESH_INTERVAL * 2_u32.pow(self.answers.min(DOUBLINGS_MAX))
     }
 }
 
@@ -181,7 +181,7 @@ impl Replica {
             .or_insert_with(|| Following::new(now.clock, digest != 0));
         let left = following.at.filter(|old| Some(*old) != at);
         following.at = at;
-        following.asked = now.clock;
+        following.requested_at = now.clock;
         following.tried = tried;
         following.is_answered = false;
         following.is_partial = false;
@@ -358,10 +358,10 @@ impl Replica {
             let following = self.following(id)?;
             let rounds = following.tried / self.placement.others(id.shard()).len().max(1);
             let peer = following.at.and_then(|at| self.peers.get(&at));
-            let is_responsive = peer.is_some_and(|peer| peer.last_heard > following.asked);
+            let is_responsive = peer.is_some_and(|peer| peer.last_heard > following.requested_at);
             let timeout = if is_responsive { ANSWER_TIMEOUT } else { SILENCE_TIMEOUT };
             let timeout = timeout * 2_u32.pow(ROUNDS_MAX.min(rounds as u32));
-            (now.clock.since(following.asked) >= timeout).then(|| (id.clone(), following.tried + 1))
+            (now.clock.since(following.requested_at) >= timeout).then(|| (id.clone(), following.tried + 1))
         };
         for (id, tried) in self.unanswered.iter().filter_map(late).collect::<Vec<_>>() {
             if let Some(following) = self.following[id.shard().index()].get_mut(&id) {
@@ -471,8 +471,8 @@ impl Replica {
             }
             let copies = following.saved_at.iter().filter(|node| replicas.contains(node)).count();
             let tried = following.tried + 1;
-            let is_as_asked = following.digest == digest;
-            if is_as_asked && copies >= COPIES_MIN.min(replicas.len()) {
+            let is_unchanged = following.digest == digest;
+            if is_unchanged && copies >= COPIES_MIN.min(replicas.len()) {
                 self.evict(&id);
             } else {
                 self.request_follow(now, &id, tried);

@@ -131,7 +131,7 @@ impl Outbox {
     }
 
     /// Returns whether `number` belongs to a `Save` request from this outbox.
-    pub(crate) const fn has_asked(&self, number: u64) -> bool {
+    pub(crate) const fn has_requested(&self, number: u64) -> bool {
         number >> 32 == self.save >> 32 && number <= self.save
     }
 

@@ -67,6 +67,6 @@ fn acks_for_an_earlier_outbox_are_ignored() {
     let mut other = Outbox::new(2);
     let early = one.want_saved();
     let late = other.want_saved();
-    assert!(one.has_asked(early) && other.has_asked(late));
-    assert!(!other.has_asked(early) && !one.has_asked(late) && !one.has_asked(early + 1));
+    assert!(one.has_requested(early) && other.has_requested(late));
+    assert!(!other.has_requested(early) && !one.has_requested(late) && !one.has_requested(early + 1));
 }

@@ -28,7 +28,7 @@ struct PendingAcks {
     object: ObjectId,
     change: Delta,
     /// The `Saved` number expected from each replica.
-    asked: BTreeMap<NodeId, u64>,
+    requested: BTreeMap<NodeId, u64>,
     at: BTreeSet<NodeId>,
 }
 
@@ -42,10 +42,10 @@ impl Replica {
     /// Sends a delta to all other replicas and requests acknowledgements from the durable ones. Sealed values
     /// are acknowledged by every replica, since a reader may query any of them.
     pub(super) fn want_copies(&mut self, now: Now, id: &ObjectId, change: &Delta) -> WriteId {
-        let mut asked = BTreeMap::new();
+        let mut requested = BTreeMap::new();
         for replica_node in self.placement.others(id.shard()).to_vec() {
             if self.placement.is_durable(&replica_node) || id.kind == Kind::Sealed {
-                asked.extend(self.copy_to(replica_node, id, change).map(|number| (replica_node, number)));
+                requested.extend(self.copy_to(replica_node, id, change).map(|number| (replica_node, number)));
             } else {
                 self.send_change(replica_node, id, change, true);
             }
@@ -56,7 +56,7 @@ impl Replica {
         let object = id.clone();
         let change = change.clone();
         let at = BTreeSet::new();
-        self.copies.waited.insert(waited, PendingAcks { since, object, change, asked, at });
+        self.copies.waited.insert(waited, PendingAcks { since, object, change, requested, at });
         waited
     }
 
@@ -72,7 +72,7 @@ impl Replica {
             handover.withhold(node, objects);
         }
         for copied in self.copies.waited.values_mut().filter(|copied| objects.contains(&copied.object)) {
-            copied.asked.remove(node);
+            copied.requested.remove(node);
         }
     }
 
@@ -81,7 +81,7 @@ impl Replica {
     pub(crate) fn copies(&self, id: WriteId) -> (usize, usize) {
         let Some(copied) = self.copies.waited.get(&id) else { return (0, 0) };
         let may_come = |node: &&NodeId| copied.at.contains(*node) || self.placement.is_live(node);
-        (copied.at.len(), copied.asked.keys().filter(may_come).count())
+        (copied.at.len(), copied.requested.keys().filter(may_come).count())
     }
 
     /// Returns the number of other durable replicas of an object.
@@ -95,14 +95,14 @@ impl Replica {
     }
 
     pub(super) fn on_saved(&mut self, from: NodeId, number: u64) {
-        let Some(peer) = self.peers.get_mut(&from).filter(|peer| peer.outbox.has_asked(number)) else {
+        let Some(peer) = self.peers.get_mut(&from).filter(|peer| peer.outbox.has_requested(number)) else {
             return;
         };
         peer.saved = peer.saved.max(number);
         for copied in self.copies.waited.values_mut() {
             // The number must match exactly. A peer skips the acknowledgement after rejecting a delta, so a
             // later one does not cover this update.
-            if copied.asked.get(&from) == Some(&number) {
+            if copied.requested.get(&from) == Some(&number) {
                 copied.at.insert(from);
             }
         }
@@ -110,7 +110,7 @@ impl Replica {
 
     /// Resends the updates that `node` has not acknowledged, after messages to it may have been lost.
     pub(super) fn copy_again(&mut self, node: &NodeId) {
-        self.copy_if(*node, |copied| copied.asked.contains_key(node) && !copied.at.contains(node));
+        self.copy_if(*node, |copied| copied.requested.contains_key(node) && !copied.at.contains(node));
     }
 
     /// Sends the pending updates of a shard to the nodes that have just become its replicas.
@@ -121,7 +121,7 @@ impl Replica {
         for replica_node in self.placement.others(shard).to_vec() {
             if self.placement.is_durable(&replica_node) {
                 self.copy_if(replica_node, |copied| {
-                    copied.object.shard() == shard && !copied.asked.contains_key(&replica_node)
+                    copied.object.shard() == shard && !copied.requested.contains_key(&replica_node)
                 });
             }
         }
@@ -132,7 +132,10 @@ impl Replica {
         let lacking = lacking.map(|(waited, copied)| (*waited, copied.object.clone(), copied.change.clone()));
         for (waited, object, change) in lacking.collect::<Vec<_>>() {
             if let Some(number) = self.copy_to(node, &object, &change) {
-                self.copies.waited.entry(waited).and_modify(|copied| _ = copied.asked.insert(node, number));
+                self.copies
+                    .waited
+                    .entry(waited)
+                    .and_modify(|copied| _ = copied.requested.insert(node, number));
             }
         }
     }

@@ -193,7 +193,7 @@ impl World {
         answer
     }
 
-    fn asked(&mut self, client: usize, request: Request) -> Answer {
+    fn submit(&mut self, client: usize, request: Request) -> Answer {
         let by = NodeId::from_bytes([client as u8 + 1; 32]);
         self.apply(Command::Asked { by, stamp: UnixMillis(self.now), request })
     }
@@ -202,7 +202,7 @@ impl World {
         self.clients[client].nonce += 1;
         let nonce = Nonce(self.clients[client].nonce);
         let ttl = Duration::from_secs(1);
-        let answer = self.asked(client, Request::OpenSession { nonce, ttl });
+        let answer = self.submit(client, Request::OpenSession { nonce, ttl });
         let Answer::SessionOpened { session, .. } = answer else { panic!("{answer:?}") };
         self.names += 1;
         let client = &mut self.clients[client];
@@ -212,7 +212,7 @@ impl World {
     fn begin_writer(&mut self, client: usize) {
         self.clients[client].nonce += 1;
         let nonce = Nonce(self.clients[client].nonce);
-        let answer = self.asked(client, Request::OpenWriter { log: "log".parse().expect("a name"), nonce });
+        let answer = self.submit(client, Request::OpenWriter { log: "log".parse().expect("a name"), nonce });
         let Answer::WriterOpened { writer, .. } = answer else { panic!("{answer:?}") };
         (self.clients[client].writer, self.clients[client].sequence) = (writer, 0);
     }
@@ -248,7 +248,7 @@ impl World {
                 request.0 += 32;
             }
         }
-        let answer = self.asked(client, request);
+        let answer = self.submit(client, request);
         let late = matches!(answer, Answer::Refused(Refusal::RequestOver(_) | Refusal::RequestLate(_)));
         self.counts.refused_late += u64::from(late);
         self.counts.repeated += u64::from(matches!(answer, Answer::Appended { repeated: true, .. }));

@@ -62,7 +62,7 @@ impl fmt::Debug for WeakNode {
 /// The location and state of a node's admin socket.
 pub(crate) struct AdminSocket {
     /// The path at which `macula_ctl` expects the socket.
-    place: PathBuf,
+    path: PathBuf,
     open: OnceLock<Open>,
 }
 
@@ -73,8 +73,8 @@ struct Open {
 }
 
 impl AdminSocket {
-    pub(crate) const fn at(place: PathBuf) -> Self {
-        Self { place, open: OnceLock::new() }
+    pub(crate) const fn at(path: PathBuf) -> Self {
+        Self { path, open: OnceLock::new() }
     }
 
     /// Removes the socket if it is open.
@@ -99,7 +99,7 @@ impl<'a> Operator<'a> {
     /// The socket is opened by `macula_ctl start`, or by `NodeBuilder::admin()` from the `macula-console`
     /// crate. Use [`open_admin_socket`](Self::open_admin_socket) to find out whether it is open.
     pub fn admin_socket(self) -> &'a Path {
-        self.node.inner.admin.open.get().map_or(&self.node.inner.admin.place, |open| &open.path)
+        self.node.inner.admin.open.get().map_or(&self.node.inner.admin.path, |open| &open.path)
     }
 
     /// Returns the path of the admin socket if it is open.

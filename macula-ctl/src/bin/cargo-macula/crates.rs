@@ -12,8 +12,8 @@ pub(crate) enum Source {
 
 impl Source {
     /// Returns the directory given with `--source`, or else the origin of this program's own code.
-    pub(crate) fn find(asked: Option<PathBuf>) -> Result<Self, String> {
-        let Some(directory) = asked else { return Self::of(Path::new(env!("CARGO_MANIFEST_DIR"))) };
+    pub(crate) fn find(requested: Option<PathBuf>) -> Result<Self, String> {
+        let Some(directory) = requested else { return Self::of(Path::new(env!("CARGO_MANIFEST_DIR"))) };
         let absolute =
             directory.canonicalize().map_err(|cause| format!("{}: {cause}", directory.display()))?;
         if !has_crates(&absolute) {

@@ -228,10 +228,10 @@ async fn hello(
     };
     let client = sign_in(hub, line, &given, Protocol::WebSocket).await?;
     let after = resume.as_ref().map_or(0, |resume| resume.after);
-    let place = resume.map(|resume| ResumePoint { token: resume.session, after: resume.after });
+    let resume_point = resume.map(|resume| ResumePoint { token: resume.session, after: resume.after });
     // A client that sends no acknowledgements must not block publishers that wait for them.
     let promise = if confirm { Promise::Confirmed } else { Promise::Queued };
-    let session = session::resume(hub, &client, place, promise, IN_FLIGHT_MAX).await?;
+    let session = session::resume(hub, &client, resume_point, promise, IN_FLIGHT_MAX).await?;
     let welcome = Welcome {
         user: client.user().to_string(),
         session: session.token.clone(),

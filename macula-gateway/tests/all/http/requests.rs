@@ -201,14 +201,14 @@ async fn shared_state_replicates_between_nodes() {
         let changed = a.ask(line, &[], content.as_bytes()).await;
         assert_eq!(changed.status, 200, "{line}: {}", String::from_utf8_lossy(&changed.body));
     }
-    for (name, place, value) in [
+    for (name, pointer, value) in [
         ("home.mode", "/payload", json!("away")),
         ("home.guests", "/elements/0/payload", json!("ada")),
         ("home.visits", "/count", json!(1)),
     ] {
         wait_for(&format!("{name} to become {value}"), async || {
             let object = b.ask(&format!("GET /v1/state/{name}"), &[], b"").await.json();
-            if object.pointer(place) == Some(&value) { Ok(()) } else { Err(object) }
+            if object.pointer(pointer) == Some(&value) { Ok(()) } else { Err(object) }
         })
         .await;
     }

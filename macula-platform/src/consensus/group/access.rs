@@ -107,16 +107,17 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     pub(crate) fn may_use(&self, object: Option<Object<'_>>) -> Result<()> {
         let gate = &*self.env.gate;
         let me = self.me();
-        let asked = gate.check_further(self.access(me, Action::Coordinate));
-        let asked = asked.and_then(|()| object.map_or(Ok(()), |it| gate.check_object(me, &self.realm, it)));
-        asked.map_err(|forbidden| CoordinationError::Forbidden(forbidden.to_string()))
+        let verdict = gate.check_further(self.access(me, Action::Coordinate));
+        let verdict =
+            verdict.and_then(|()| object.map_or(Ok(()), |it| gate.check_object(me, &self.realm, it)));
+        verdict.map_err(|forbidden| CoordinationError::Forbidden(forbidden.to_string()))
     }
 
     /// Checks locally that this node may become a voter, so that peers do not have to reject and log each of
     /// its offers.
     pub(crate) fn may_offer(&self) -> Result<()> {
-        let asked = self.env.gate.check(self.access(self.me(), Action::Govern));
-        asked.map_err(|forbidden| CoordinationError::Forbidden(forbidden.to_string()))
+        let verdict = self.env.gate.check(self.access(self.me(), Action::Govern));
+        verdict.map_err(|forbidden| CoordinationError::Forbidden(forbidden.to_string()))
     }
 
     /// Checks locally that this node may send `request`.
@@ -160,8 +161,8 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
             return Interest::default();
         }
         interest.logs.retain(|log| {
-            let asked = gate.check_object(from, &self.realm, Object::Log(log.as_str()));
-            asked.inspect_err(|forbidden| gate.refused(forbidden)).is_ok()
+            let verdict = gate.check_object(from, &self.realm, Object::Log(log.as_str()));
+            verdict.inspect_err(|forbidden| gate.refused(forbidden)).is_ok()
         });
         interest
     }
@@ -197,8 +198,8 @@ impl<R: StreamRx> StreamRx for FromMember<R> {
     async fn recv(&mut self) -> Result<Option<Frame>, StreamError> {
         let frame = self.rx.recv().await?;
         let access = Access { peer: self.from, realm: &self.realm, action: Action::Govern };
-        let asked = self.permit.check(&*self.gate, || self.gate.check_further(access));
-        asked.map(|()| frame).map_err(|_| StreamError::Stopped(ResetCode::UNKNOWN))
+        let verdict = self.permit.check(&*self.gate, || self.gate.check_further(access));
+        verdict.map(|()| frame).map_err(|_| StreamError::Stopped(ResetCode::UNKNOWN))
     }
 
     fn expect_many(&mut self) {

@@ -19,8 +19,8 @@ async fn leadership_transfers_to_the_requested_voter() {
     mesh.until(|mesh| mesh.hosts.iter().filter(|host| votes(host)).count() == 3).await;
     let voters: Vec<usize> = (0..4).filter(|at| votes(&mesh.hosts[*at])).collect();
     // Send the request from every node, including the non-voter.
-    for (asked, to) in (0..4).zip(voters.iter().cycle()) {
-        mesh.manage(asked, Manage::Transfer(Some(mesh.id(*to)))).await;
+    for (requester, to) in (0..4).zip(voters.iter().cycle()) {
+        mesh.manage(requester, Manage::Transfer(Some(mesh.id(*to)))).await;
         mesh.until(|mesh| mesh.group_leader() == Some(*to)).await;
     }
     let before = mesh.group_leader();
@@ -147,12 +147,12 @@ async fn unconfirmed_change_is_reported_as_pending() {
     let last = mesh.hosts[leader].member().unwrap().last;
     let node = mesh.node(leader).clone();
     let removed = Manage::Remove(mesh.id(others[0]));
-    let asked = tokio::spawn(async move { node.manage(&Realm::default(), removed).await });
+    let removal = tokio::spawn(async move { node.manage(&Realm::default(), removed).await });
     mesh.until(|mesh| mesh.hosts[leader].member().is_some_and(|member| member.last > last)).await;
     for other in others {
         mesh.kill(other).await;
     }
-    let error = asked.await.unwrap().unwrap_err().to_string();
+    let error = removal.await.unwrap().unwrap_err().to_string();
     assert!(
         error.contains("may still apply the change") && error.contains("2 of its 3 voters are silent"),
         "{error}"

@@ -241,12 +241,12 @@ async fn late_joiners_are_served_as_clients() {
         // Keep appending until the surplus nodes have dropped their replicas.
         while begun.elapsed() < Duration::from_secs(3) {
             for at in 0..5 {
-                let asked = Instant::now();
+                let started = Instant::now();
                 mesh.log(at).append("entry").await.unwrap();
                 assert!(
-                    asked.elapsed() < Duration::from_millis(500),
+                    started.elapsed() < Duration::from_millis(500),
                     "seed {seed}, node {at}: {:?}",
-                    asked.elapsed()
+                    started.elapsed()
                 );
             }
             tokio::time::sleep(Duration::from_millis(50)).await;

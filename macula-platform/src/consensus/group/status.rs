@@ -62,8 +62,8 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     /// Refreshes the group information from the leader, or from the voters if no leader is known.
     pub(super) async fn refresh_info(&self) {
         let Some(GroupInfo { leader, voters, .. }) = self.info() else { return };
-        let asked = leader.map_or(voters, |leader| vec![leader]).into_iter().map(|voter| voter.node);
-        let others = asked.filter(|node| *node != self.me()).collect();
+        let targets = leader.map_or(voters, |leader| vec![leader]).into_iter().map(|voter| voter.node);
+        let others = targets.filter(|node| *node != self.me()).collect();
         self.discover(others).await;
     }
 

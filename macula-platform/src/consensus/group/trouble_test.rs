@@ -392,10 +392,10 @@ async fn new_leader_answers_keep_alives_immediately() {
         session: crate::consensus::objects::SessionId::default(),
         number: 1,
     };
-    let asked = tokio::spawn(async move { agent.call(RequestBody::KeepAlive(keep_alive), TIMEOUT).await });
+    let pending = tokio::spawn(async move { agent.call(RequestBody::KeepAlive(keep_alive), TIMEOUT).await });
     mesh.until(|mesh| mesh.group_leader().is_some()).await;
     let led = Instant::now();
-    asked.await.unwrap().unwrap();
+    pending.await.unwrap().unwrap();
     assert!(led.elapsed() <= Duration::from_millis(60), "{:?}", led.elapsed());
 }
 

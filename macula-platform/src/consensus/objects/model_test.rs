@@ -89,7 +89,7 @@ struct Model {
     recovering: bool,
     sessions: Vec<(SessionId, u8, u64)>,
     /// The request ids that each session has used.
-    asked: Vec<(SessionId, u64)>,
+    requests: Vec<(SessionId, u64)>,
     elections: BTreeMap<u8, Vec<Claim>>,
     locks: BTreeMap<u8, Vec<Claim>>,
     logs: BTreeMap<u8, ModelLog>,
@@ -97,17 +97,17 @@ struct Model {
 
 impl Model {
     fn highest(&self, session: SessionId) -> u64 {
-        self.asked.iter().filter(|asked| asked.0 == session).map(|asked| asked.1).max().unwrap_or(0)
+        self.requests.iter().filter(|entry| entry.0 == session).map(|entry| entry.1).max().unwrap_or(0)
     }
 
     /// Records a request id. Returns `None` for an unknown session and an error for a duplicate.
     fn note(&mut self, session: SessionId, request: u64) -> Option<Result<(), Refusal>> {
         self.sessions.iter().find(|(id, _, _)| *id == session)?;
-        let noted = match self.asked.contains(&(session, request)) {
+        let noted = match self.requests.contains(&(session, request)) {
             true => Err(Refusal::RequestOver(RequestId(request))),
             false => Ok(()),
         };
-        self.asked.push((session, request));
+        self.requests.push((session, request));
         Some(noted)
     }
 
@@ -352,9 +352,9 @@ impl Pair {
                 self.model.end(&sessions);
                 (Command::Expire { sessions }, Answer::Done)
             }
-            asked => {
+            other => {
                 self.model.place.index = index;
-                let (by, request, expected) = self.ask(asked);
+                let (by, request, expected) = self.ask(other);
                 let by = NodeId::from_bytes([by; 32]);
                 let stamp = UnixMillis(1);
                 (Command::Asked { by, stamp, request }, expected)

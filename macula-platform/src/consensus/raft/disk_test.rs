@@ -98,7 +98,8 @@ impl Appender {
         let sequence = WriterSequence(self.sequence);
         let entries = vec![Bytes::from(vec![self.sequence as u8; 20 * 1024])];
         let answer =
-            Self::insist(mesh, &asked(self.by, Request::Append { log, writer, sequence, entries })).await;
+            Self::insist(mesh, &client_command(self.by, Request::Append { log, writer, sequence, entries }))
+                .await;
         assert!(matches!(answer, Answer::Appended { .. }), "{answer:?}");
     }
 }
@@ -186,7 +187,7 @@ async fn append_refused_on_a_full_disk_is_not_applied_later() {
     let log = log_name();
     let sequence = WriterSequence(1);
     let entries = vec![entry(0)];
-    let append = asked(by, Request::Append { log, writer, sequence, entries });
+    let append = client_command(by, Request::Append { log, writer, sequence, entries });
     disk.set_faults(MemoryFaults { stalls: true, ..MemoryFaults::default() });
     let mut first = pin!(group.propose(&append));
     assert!(first.as_mut().now_or_never().is_none(), "the proposal must wait for the disk");

@@ -77,14 +77,14 @@ pub(super) async fn serve<S: LogStore>(
         if frame.kind() != FrameKind::RAFT_HELD {
             return Err(ServeError::Misplaced(frame.kind()));
         }
-        let asked: wire::RaftHeld = frame.header()?;
-        if asked.storage != storage {
-            return Err(ServeError::OtherStore(asked.storage));
+        let request: wire::RaftHeld = frame.header()?;
+        if request.storage != storage {
+            return Err(ServeError::OtherStore(request.storage));
         }
-        let log = LogId::from_wire(asked.log);
+        let log = LogId::from_wire(request.log);
         let counted = counted.get(&log).copied().unwrap_or(0);
-        let known = log_entries.extend_trusted_end(log, counted.max(asked.from)).min(asked.end);
-        let mut at = asked.from;
+        let known = log_entries.extend_trusted_end(log, counted.max(request.from)).min(request.end);
+        let mut at = request.from;
         let mut read = 0;
         loop {
             let end = contiguous_end(log_entries, log, at, known, &mut read);

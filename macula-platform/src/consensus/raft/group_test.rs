@@ -140,7 +140,7 @@ impl Mesh {
     }
 }
 
-fn asked(by: NodeId, request: Request) -> Command {
+fn client_command(by: NodeId, request: Request) -> Command {
     Command::Asked { by, stamp: UnixMillis(1_000), request }
 }
 
@@ -159,7 +159,7 @@ impl Appender {
     async fn open(mesh: &Mesh) -> Self {
         let by = mesh.members[0].group().me().node;
         let request = Request::OpenWriter { log: log_name(), nonce: Nonce(7) };
-        match Self::insist(mesh, &asked(by, request)).await {
+        match Self::insist(mesh, &client_command(by, request)).await {
             Answer::WriterOpened { writer, .. } => Self { by, writer, sequence: 0 },
             other => panic!("{other:?}"),
         }
@@ -189,7 +189,7 @@ impl Appender {
             sequence: WriterSequence(self.sequence),
             entries: vec![entry(self.sequence - 1)],
         };
-        match Self::insist(mesh, &asked(self.by, request)).await {
+        match Self::insist(mesh, &client_command(self.by, request)).await {
             Answer::Appended { first, .. } => first.0,
             other => panic!("{other:?}"),
         }
@@ -430,7 +430,7 @@ async fn disk_failure_stops_only_its_member() {
     let others: Vec<_> = (0..3).filter(|at| *at != failing).collect();
     let refused = mesh.members[failing]
         .group()
-        .propose(&asked(appender.by, Request::DropLog { log: "x".parse().unwrap() }))
+        .propose(&client_command(appender.by, Request::DropLog { log: "x".parse().unwrap() }))
         .await;
     assert!(matches!(refused, Err(GroupError::Stopped(_))), "{refused:?}");
     assert!(mesh.members[failing].group().status().stopped.is_some());
@@ -467,7 +467,7 @@ async fn write_takes_a_single_round_trip() {
     let group = mesh.members[mesh.leader().await].group();
     let latency = Duration::from_millis(15);
     mesh.network.set_faults(Faults { latency, ..Faults::default() });
-    let drop = asked(group.me().node, Request::DropLog { log: "x".parse().unwrap() });
+    let drop = client_command(group.me().node, Request::DropLog { log: "x".parse().unwrap() });
     group.propose(&drop).await.unwrap();
     for pause in [0, 2, 5, 10, 20, 30] {
         // The client's pause between writes.
@@ -488,7 +488,7 @@ async fn partitioned_leader_serves_no_reads_or_writes() {
     let group = mesh.members[old].group().clone();
     let by = group.me().node;
     let cut_off = tokio::spawn(async move {
-        let drop = asked(by, Request::DropLog { log: "x".parse().unwrap() });
+        let drop = client_command(by, Request::DropLog { log: "x".parse().unwrap() });
         let read = tokio::time::timeout(TIMEOUT, group.read_barrier()).await;
         let written = tokio::time::timeout(TIMEOUT, group.propose(&drop)).await;
         (read, written)
@@ -510,7 +510,7 @@ async fn invalid_command_is_refused_before_it_is_proposed() {
         let sequence = WriterSequence(1);
         let request =
             Request::Append { log: log_name(), writer, sequence, entries: vec![vec![0; bytes].into()] };
-        asked(group.me().node, request)
+        client_command(group.me().node, request)
     };
     assert!(matches!(group.propose(&append(2 * 1024 * 1024)).await, Ok(Answer::Refused(_))));
     assert!(matches!(group.propose(&append(1)).await, Ok(Answer::Refused(_))), "the writer is unknown");

@@ -80,7 +80,8 @@ impl Mesh {
         let writer = appender.writer;
         let sequence = WriterSequence(appender.sequence + 1);
         let entries = vec![Bytes::from(vec![0xff; 20 * 1024]); 10];
-        let append = asked(appender.by, Request::Append { log: log_name(), writer, sequence, entries });
+        let append =
+            client_command(appender.by, Request::Append { log: log_name(), writer, sequence, entries });
         let before = group.status().last;
         let proposing = group.clone();
         tokio::spawn(async move { proposing.propose(&append).await });

@@ -202,8 +202,8 @@ impl Inner {
         batches.into_iter().filter_map(|batch| batch.done).collect()
     }
 
-    fn entries(&self, key: LogKey, asked: Range<u64>, bytes_max: usize) -> Entries {
-        fitting(self.now.page(key, asked, bytes_max).over(std::iter::empty()), bytes_max)
+    fn entries(&self, key: LogKey, range: Range<u64>, bytes_max: usize) -> Entries {
+        fitting(self.now.page(key, range, bytes_max).over(std::iter::empty()), bytes_max)
     }
 }
 

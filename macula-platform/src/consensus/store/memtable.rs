@@ -77,11 +77,11 @@ impl Memtable {
         self.0.get(&group).map(|delta| delta.logs.keys().copied().collect()).unwrap_or_default()
     }
 
-    /// Returns the changes within `asked`, with only as many added entries as a page of `bytes_max` needs.
-    pub(super) fn page(&self, key: LogKey, asked: Range<u64>, bytes_max: usize) -> Span {
+    /// Returns the changes within `range`, with only as many added entries as a page of `bytes_max` needs.
+    pub(super) fn page(&self, key: LogKey, range: Range<u64>, bytes_max: usize) -> Span {
         let delta = self.0.get(&key.group);
         let span = delta.and_then(|delta| delta.logs.get(&key.log));
-        let mut page = Span { left: asked, added: BTreeMap::new() };
+        let mut page = Span { left: range, added: BTreeMap::new() };
         if let Some(Span { left, added }) = span {
             let mut bytes = 0;
             // Include the first entry that does not fit, so that the page ends there instead of continuing

@@ -81,9 +81,9 @@ impl LogKey {
             let (run, error) = run.map_or_else(|error| (Vec::new(), Some(error)), |run| (run, None));
             run.into_iter().map(Ok).chain(error.map(Err))
         });
-        let is_asked =
+        let is_in_range =
             move |found: &EntryResult| found.as_ref().map_or(true, |(number, _)| entries.contains(number));
-        Ok(before.into_iter().map(Ok).chain(behind).filter(is_asked))
+        Ok(before.into_iter().map(Ok).chain(behind).filter(is_in_range))
     }
 
     /// Returns the index of the last entry in a range.

@@ -256,9 +256,9 @@ impl Tables {
         Ok(added.map(|(_, last)| last).max(below).map(|last| (first, last)))
     }
 
-    /// Returns the entries in `asked` that fit in `bytes_max`, always including the first.
-    pub(super) fn entries(&self, key: LogKey, asked: Range<u64>, bytes_max: usize) -> Entries {
-        let (page, below) = self.now(|memtable| memtable.page(key, asked, bytes_max))?;
+    /// Returns the entries in `range` that fit in `bytes_max`, always including the first.
+    pub(super) fn entries(&self, key: LogKey, range: Range<u64>, bytes_max: usize) -> Entries {
+        let (page, below) = self.now(|memtable| memtable.page(key, range, bytes_max))?;
         let table = below.open_table(RUNS).map_err(failure)?;
         let below = key.entries(&table, page.left.clone())?;
         fitting(page.over(below), bytes_max)

@@ -86,8 +86,8 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
                         // The leader is removing itself, so transfer leadership first. The next leader
                         // performs and records the removal.
                         Ok(_) if node == status.me.node => {
-                            let asked_again = Err(GroupError::NotLeader { leader: None });
-                            return self.transfer(None, &status, answer, asked_again);
+                            let retry = Err(GroupError::NotLeader { leader: None });
+                            return self.transfer(None, &status, answer, retry);
                         }
                         step => step.map(|step| Some((node, step))).map_err(ManageError::from),
                     }
@@ -231,11 +231,11 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
 
 /// Returns whether a majority of `voters` responds to this leader within `timeout`.
 async fn has_quorum_of<S: LogStore>(group: &Group<S>, voters: &BTreeSet<VoterId>, timeout: Duration) -> bool {
-    let asked = Instant::now();
+    let started = Instant::now();
     // Trigger a heartbeat instead of waiting for the next one.
     let _ = tokio::time::timeout(timeout, group.next_round(true)).await;
     let is_followed = |_: &GroupStatus| {
-        let since = asked.elapsed();
+        let since = started.elapsed();
         let heard = group.heard();
         let has_answered = |voter: &&VoterId| {
             let age = heard.get(*voter).copied().flatten();
@@ -243,5 +243,5 @@ async fn has_quorum_of<S: LogStore>(group: &Group<S>, voters: &BTreeSet<VoterId>
         };
         voters.iter().filter(has_answered).count() * 2 > voters.len()
     };
-    group.wait_until(timeout.saturating_sub(asked.elapsed()), is_followed).await.is_some()
+    group.wait_until(timeout.saturating_sub(started.elapsed()), is_followed).await.is_some()
 }

@@ -291,14 +291,14 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
             // This member is still the leader but has no quorum. Retry until it gets one or steps down.
             Done::Ready(term, false) if self.leading == Some(term) => self.barrier(term, BARRIER_PAUSE),
             Done::Ready(..) => {}
-            Done::Step(asked, result) => {
+            Done::Step(requester, result) => {
                 self.stepping = false;
                 self.failed_at = result.is_err().then(Instant::now);
                 if let Err(cause) = &result {
                     tracing::debug!(%cause, "failed to change the group membership");
                 }
-                if let Some(asked) = asked {
-                    let _ = asked.send(result.map_err(ManageError::from));
+                if let Some(requester) = requester {
+                    let _ = requester.send(result.map_err(ManageError::from));
                 }
             }
             Done::Missed(node, answer) => self.replace(node, answer),

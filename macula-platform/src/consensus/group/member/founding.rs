@@ -48,9 +48,9 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         if !expects_others || self.group_id().is_some() {
             return self.discovery_targets(DISCOVERY_FANOUT);
         }
-        let mut asked = self.discovery_targets(SEARCH_FANOUT);
-        asked.extend(&self.state.lock().founders);
-        asked
+        let mut targets = self.discovery_targets(SEARCH_FANOUT);
+        targets.extend(&self.state.lock().founders);
+        targets
     }
 
     /// Returns the initial voters if this node should found the group now, or `None` if it is not a founder.

@@ -81,8 +81,8 @@ async fn known_founder_is_queried_again_among_thousands_of_nodes() {
         .lock()
         .known
         .extend(ids.map(|id| NodeId::from_bytes(id.as_flattened().try_into().unwrap())));
-    let asked = mesh.node(0).agent().founder_candidates();
-    assert!(asked.contains(&mesh.node(1).me()) && asked.len() <= 65, "{}", asked.len());
+    let candidates = mesh.node(0).agent().founder_candidates();
+    assert!(candidates.contains(&mesh.node(1).me()) && candidates.len() <= 65, "{}", candidates.len());
 }
 
 /// Starts nodes that cannot found a group, in id order. Returns their ids and warnings.

@@ -212,13 +212,13 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         })
     }
 
-    /// Finds a likely leader of the rival group other than `asked`.
-    async fn other_leader_of(&self, rival: RivalGroup, asked: NodeId) -> NodeId {
+    /// Finds a likely leader of the rival group other than `queried`.
+    async fn other_leader_of(&self, rival: RivalGroup, queried: NodeId) -> NodeId {
         let replies = self.discover(self.discovery_targets(DISCOVERY_FANOUT)).await;
         let is_theirs = |reply: &Reply| reply.info.as_ref().is_some_and(|info| info.group == rival.group);
         let theirs = replies.iter().filter(|(_, reply)| is_theirs(reply));
         let mut leaders = theirs.map(|(node, reply)| reply.leader().unwrap_or(*node));
-        leaders.find(|node| *node != asked).unwrap_or(rival.node)
+        leaders.find(|node| *node != queried).unwrap_or(rival.node)
     }
 
     async fn check_quorum_lost(&self, status: &GroupStatus) -> Result<()> {

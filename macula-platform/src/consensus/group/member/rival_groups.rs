@@ -27,12 +27,12 @@ pub(crate) const RIVAL_SCAN_INTERVAL: Duration = Duration::from_secs(10);
 pub(crate) struct RivalScan {
     at: Timestamp,
     /// Present nodes that have already been queried.
-    asked: BTreeSet<NodeId>,
+    queried: BTreeSet<NodeId>,
 }
 
 impl RivalScan {
     pub(crate) const fn at(at: Timestamp) -> Self {
-        Self { at, asked: BTreeSet::new() }
+        Self { at, queried: BTreeSet::new() }
     }
 }
 
@@ -47,10 +47,10 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         let now = self.env.clock.now();
         let me = self.me();
         let others: BTreeSet<NodeId> = self.env.peers.others(&self.realm).into_iter().collect();
-        last.asked.retain(|node| others.contains(node));
-        let newcomers: Vec<NodeId> = others.difference(&last.asked).copied().collect();
+        last.queried.retain(|node| others.contains(node));
+        let newcomers: Vec<NodeId> = others.difference(&last.queried).copied().collect();
         let newcomers = self.sample(&newcomers, DISCOVERY_FANOUT);
-        last.asked.extend(&newcomers);
+        last.queried.extend(&newcomers);
         // If this member has lost contact, the group may have continued without it.
         let is_alone = !running.has_contact(status);
         let rival_hint = self.state.lock().rival_hint.take();
@@ -62,13 +62,13 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         last.at = now;
         // Query a random node, the leader and one other member. That member may have been recovered into a
         // new group without this node.
-        let mut asked = self.discovery_targets(1);
+        let mut targets = self.discovery_targets(1);
         let members = status.voters.iter().chain(&status.learners).map(|member| member.node);
-        asked.extend(self.sample(&members.filter(|node| *node != me).collect::<Vec<_>>(), 1));
-        asked.extend(status.leader.map(|leader| leader.node));
-        asked.extend(rival_hint.into_iter().chain(rival.map(|rival| rival.node)).chain(newcomers));
-        asked.remove(&me);
-        let replies = self.discover(asked).await;
+        targets.extend(self.sample(&members.filter(|node| *node != me).collect::<Vec<_>>(), 1));
+        targets.extend(status.leader.map(|leader| leader.node));
+        targets.extend(rival_hint.into_iter().chain(rival.map(|rival| rival.node)).chain(newcomers));
+        targets.remove(&me);
+        let replies = self.discover(targets).await;
         let Some(found) = self.rival().filter(|_| rival.is_none()) else { return };
         // Query the rival's voters too, so that they query back and notice the conflict.
         let infos = replies.into_iter().filter_map(|(_, reply)| reply.info);

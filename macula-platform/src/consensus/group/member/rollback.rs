@@ -247,15 +247,15 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
             return Ok(());
         }
         let (replica, is_due) = self.note_start().await?;
-        let is_asked = |voter: &&VoterId| {
+        let is_target = |voter: &&VoterId| {
             let is_met = || self.state.lock().disks.met(&voter.node).is_some();
             **voter != status.me && !self.env.peers.is_gone(&voter.node) && (is_due || !is_met())
         };
-        let asked: BTreeSet<VoterId> = status.voters.iter().filter(is_asked).copied().collect();
-        if asked.is_empty() {
+        let targets: BTreeSet<VoterId> = status.voters.iter().filter(is_target).copied().collect();
+        if targets.is_empty() {
             return Ok(());
         }
-        let states = self.fetch_states(&replica, &asked, COMPARE_TIMEOUT).await?;
+        let states = self.fetch_states(&replica, &targets, COMPARE_TIMEOUT).await?;
         self.check_own_state(states.values()).await.map(drop)
     }
 }

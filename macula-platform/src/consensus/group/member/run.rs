@@ -314,9 +314,9 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
             return Ok(None);
         }
         let may_found = !self.had_replica()?;
-        let asked =
+        let targets =
             if may_found { self.founder_candidates() } else { self.discovery_targets(DISCOVERY_FANOUT) };
-        let replies = self.discover(asked).await;
+        let replies = self.discover(targets).await;
         let Some(known) = self.known() else {
             return match may_found.then(|| self.founders(&replies)).flatten() {
                 Some(Ok(voters)) => self.found(voters).await,
@@ -414,10 +414,10 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     }
 
     /// Asks the given nodes which group they know.
-    pub(crate) async fn discover(&self, asked: BTreeSet<NodeId>) -> Vec<(NodeId, Reply)> {
+    pub(crate) async fn discover(&self, targets: BTreeSet<NodeId>) -> Vec<(NodeId, Reply)> {
         // Include this node's group id, so that a peer in a different group queries this node in return.
         let envelope = RequestEnvelope { group: self.group_id(), ..self.envelope(RequestBody::Discover) };
-        let asking = asked.into_iter().map(|node| {
+        let asking = targets.into_iter().map(|node| {
             let envelope = &envelope;
             async move {
                 let reply = tokio::time::timeout(DISCOVERY_TIMEOUT, self.call_node(node, envelope)).await;

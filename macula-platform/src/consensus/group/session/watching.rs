@@ -60,8 +60,9 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     /// lost contact with the group, and [`ResetCode::OVERLOADED`] if the watcher must resubscribe after
     /// lagging or a policy change.
     async fn stream_changes(&self, from: NodeId, first: Frame, tx: &mut T::Tx, rx: &mut T::Rx) -> ResetCode {
-        let Ok((_, asked, more)) = Interest::from_frame(&first) else { return ResetCode::PROTOCOL };
-        let Some(group) = self.member().map(|member| member.group).filter(|group| group.id() == asked) else {
+        let Ok((_, group_id, more)) = Interest::from_frame(&first) else { return ResetCode::PROTOCOL };
+        let Some(group) = self.member().map(|member| member.group).filter(|group| group.id() == group_id)
+        else {
             return ResetCode::UNKNOWN;
         };
         let mut changes = group.watch();

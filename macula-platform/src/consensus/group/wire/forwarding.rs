@@ -232,7 +232,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
             if may_repeat(&body) { (usize::MAX, Duration::ZERO) } else { (1, PROBE_DELAY) };
         let direct = self.envelope(body.clone());
         let relayed = self.envelope(RequestBody::Forwarded(Box::new(Forwarded { requester: None, body })));
-        let mut asked = FuturesUnordered::new();
+        let mut in_flight = FuturesUnordered::new();
         let mut busy = Vec::new();
         let mut is_reached = false;
         let mut last = None;
@@ -245,7 +245,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
                     is_reached = true;
                     next_way.reset_immediately();
                 }
-                Some((route, reply)) = asked.next() => {
+                Some((route, reply)) = in_flight.next() => {
                     busy.retain(|node| *node != route);
                     if let Ok(reply) = reply
                         && is_from_leader(&leader, &reply)
@@ -265,7 +265,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
                     if let Some(route) = last {
                         busy.push(route);
                         let envelope = if route == leader { &direct } else { &relayed };
-                        asked.push(async move { (route, self.call_node(route, envelope).await) });
+                        in_flight.push(async move { (route, self.call_node(route, envelope).await) });
                     } else if busy.is_empty() {
                         return Err(CoordinationError::Unreachable("the leader does not answer".into()));
                     }

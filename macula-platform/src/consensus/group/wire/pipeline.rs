@@ -57,18 +57,18 @@ impl RequestPipeline {
         frame: Frame,
     ) -> Result<Frame, String> {
         let (reply, answer) = oneshot::channel();
-        let mut asked = PendingRequest { frame, reply };
+        let mut pending = PendingRequest { frame, reply };
         loop {
             let mut using =
                 InFlight { pipeline: self, requests: self.requests(transport, node), is_answered: false };
-            match using.requests.send(asked).await {
+            match using.requests.send(pending).await {
                 Ok(()) => {
                     let answer = answer.await.unwrap_or_else(|_| Err(STREAM_ENDED.into()));
                     using.is_answered = answer.is_ok();
                     return answer;
                 }
                 // The stream has just closed. Retry on a new one.
-                Err(mpsc::error::SendError(back)) => asked = back,
+                Err(mpsc::error::SendError(back)) => pending = back,
             }
         }
     }
@@ -81,8 +81,8 @@ impl RequestPipeline {
         {
             return requests.clone();
         }
-        let (requests, asked) = mpsc::channel(BATCH_MAX);
-        tokio::spawn(drive_stream(transport.clone(), node, asked));
+        let (requests, queue) = mpsc::channel(BATCH_MAX);
+        tokio::spawn(drive_stream(transport.clone(), node, queue));
         *open = Some((node, requests.clone()));
         requests
     }
@@ -108,14 +108,14 @@ impl Drop for InFlight<'_> {
 }
 
 /// Drives one stream until it is idle or fails.
-async fn drive_stream<T: Transport>(transport: T, node: NodeId, mut asked: mpsc::Receiver<PendingRequest>) {
-    let Some(first) = asked.recv().await else { return };
+async fn drive_stream<T: Transport>(transport: T, node: NodeId, mut queue: mpsc::Receiver<PendingRequest>) {
+    let Some(first) = queue.recv().await else { return };
     let (tx, mut rx) = match transport.stream(node, first.frame).await {
         Ok(stream) => stream,
         Err(cause) => {
-            asked.close();
+            queue.close();
             let _ = first.reply.send(Err(cause.to_string()));
-            while let Some(other) = asked.recv().await {
+            while let Some(other) = queue.recv().await {
                 let _ = other.reply.send(Err(cause.to_string()));
             }
             return;
@@ -125,7 +125,7 @@ async fn drive_stream<T: Transport>(transport: T, node: NodeId, mut asked: mpsc:
     let (wait, mut waiting) = mpsc::channel(UNANSWERED_MAX);
     let asking = async {
         if wait.send(first.reply).await.is_ok() {
-            send_all(tx, asked, wait).await;
+            send_all(tx, queue, wait).await;
         }
     };
     let answering = async {
@@ -145,7 +145,7 @@ async fn drive_stream<T: Transport>(transport: T, node: NodeId, mut asked: mpsc:
 /// Sends requests until the stream has been idle for [`LINGER`] or the connection starts draining.
 async fn send_all(
     mut tx: impl StreamTx,
-    mut asked: mpsc::Receiver<PendingRequest>,
+    mut queue: mpsc::Receiver<PendingRequest>,
     wait: mpsc::Sender<ReplySender>,
 ) {
     let draining = tx.draining();
@@ -154,9 +154,9 @@ async fn send_all(
         tokio::select! {
             biased;
             // Checked first, since a steady flow of requests would keep the stream on the old connection.
-            () = draining.cancelled(), if !asked.is_closed() => asked.close(),
-            count = asked.recv_many(&mut together, BATCH_MAX) => if count == 0 { break },
-            () = tokio::time::sleep(LINGER) => asked.close(),
+            () = draining.cancelled(), if !queue.is_closed() => queue.close(),
+            count = queue.recv_many(&mut together, BATCH_MAX) => if count == 0 { break },
+            () = tokio::time::sleep(LINGER) => queue.close(),
         }
         let mut batch = FrameBatch::default();
         for PendingRequest { frame, reply } in together.drain(..) {
@@ -222,7 +222,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         answers.push_back(self.answer(from, first));
         while !(is_over && answers.is_empty()) {
             tokio::select! {
-                asked = rx.recv(), if !is_over && answers.len() < UNANSWERED_MAX => match asked {
+                received = rx.recv(), if !is_over && answers.len() < UNANSWERED_MAX => match received {
                     Ok(Some(frame)) => match RequestEnvelope::from_frame(&frame) {
                         Ok(envelope) if envelope.realm == self.realm => answers.push_back(self.answer(from, envelope)),
                         _ => {

@@ -64,9 +64,9 @@ impl Fixture {
     }
 
     async fn call(&self, words: &str) -> Result<String, String> {
-        let asked =
+        let response =
             self.pipeline.call(&self.here, self.there, saying(FrameKind::GROUP_ASK, words.as_bytes()));
-        Ok(String::from_utf8(asked.await?.payload().to_vec()).unwrap())
+        Ok(String::from_utf8(response.await?.payload().to_vec()).unwrap())
     }
 
     fn streams(&self) -> usize {

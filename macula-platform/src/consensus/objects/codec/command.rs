@@ -34,10 +34,10 @@ impl Command {
 
     pub(super) fn from_wire(command: wire::ObjectCommand) -> Result<Self, CodecError> {
         Ok(match command.kind.ok_or(CodecError::Kind("a command"))? {
-            Kind::Asked(asked) => Self::Asked {
-                by: NodeId::try_from(asked.by.as_ref())?,
-                stamp: UnixMillis(asked.stamp_ms),
-                request: Request::from_wire(decode(asked.request)?)?,
+            Kind::Asked(submitted) => Self::Asked {
+                by: NodeId::try_from(submitted.by.as_ref())?,
+                stamp: UnixMillis(submitted.stamp_ms),
+                request: Request::from_wire(decode(submitted.request)?)?,
             },
             Kind::SessionsExpire(expire) => Self::Expire { sessions: unpack_sessions(&expire.sessions)? },
             Kind::LogsTrim(trim) => Self::Trim { stamp: UnixMillis(trim.stamp_ms) },
