@@ -1,16 +1,16 @@
 //! Iterative lookup (Maymounkov & Mazières 2002, §2.3), with optional disjoint paths (S/Kademlia, §4.4).
 //!
 //! ```text
-//!              poll: ask it             answered
-//!   ┌───────┐ ──────────────► ┌───────┐ ────────► ┌──────────┐
-//!   │ Fresh │                 │ Asked │           │ Answered │
-//!   └───────┘ ◄────────────── └───┬───┘ ◄──┐      └──────────┘
-//!              next page wanted   │ slow   │           ▲
-//!                             ┌───▼───┐    │ answered  │
-//!                             │ Slow  ├────┴───────────┘
-//!                             └───┬───┘  failed   ┌────────┐
-//!                                 └──────────────►│ Failed │
-//!                                                 └────────┘
+//!              poll: query it              answered
+//!   ┌───────┐ ──────────────► ┌──────────┐ ────────► ┌──────────┐
+//!   │ Fresh │                 │ InFlight │           │ Answered │
+//!   └───────┘ ◄────────────── └───┬──────┘ ◄──┐      └──────────┘
+//!              next page wanted   │ slow      │           ▲
+//!                             ┌───▼───┐       │ answered  │
+//!                             │ Slow  ├───────┴───────────┘
+//!                             └───┬───┘  failed      ┌────────┐
+//!                                 └─────────────────►│ Failed │
+//!                                                    └────────┘
 //! ```
 //!
 //! A contact is queried last if all the nodes that referred it are distrusted. See [`ReferrerReputation`].
@@ -30,7 +30,7 @@ use macula_proto::{Contact, Distance, Key, NodeId, Timestamp};
 use super::config::SubnetLimits;
 use super::message::Find;
 use super::record::SignedRecord;
-use path::{AskedSubnets, Path, State, fingerprint};
+use path::{Path, QueriedSubnets, State, fingerprint};
 
 /// The target and limits of a lookup.
 #[derive(Clone, Copy, Debug)]
@@ -83,7 +83,7 @@ pub(super) struct Lookup {
     paths: Vec<Path>,
     /// Contacts already queried by one path, which the other paths must skip.
     taken: BTreeSet<NodeId>,
-    subnets: AskedSubnets,
+    subnets: QueriedSubnets,
     records: BTreeMap<NodeId, Arc<SignedRecord>>,
     estimate: usize,
     requests: usize,
@@ -170,7 +170,7 @@ impl Lookup {
             started: now,
             paths: starts.iter().map(|_| Path::new(params.alpha)).collect(),
             taken: BTreeSet::new(),
-            subnets: AskedSubnets::new(params.subnets),
+            subnets: QueriedSubnets::new(params.subnets),
             records: BTreeMap::new(),
             estimate: 0,
             requests: 0,
@@ -224,7 +224,7 @@ impl Lookup {
     pub(super) fn next_hedge(&self, now: Timestamp, hedge_after: Duration) -> Option<Timestamp> {
         let asked = self.paths.iter().flat_map(|path| path.candidates.values());
         let due = asked.filter_map(|candidate| match candidate.state {
-            State::Asked(at) => Some(at + hedge_after),
+            State::InFlight(at) => Some(at + hedge_after),
             State::Slow(until) | State::Silent(until) => Some(until),
             State::Fresh | State::Answered | State::Failed => None,
         });

@@ -32,12 +32,12 @@ const REFERRERS_MAX: usize = 20;
 /// Number of contacts queried per subnet. Failed queries are not counted, so that an attacker cannot exclude
 /// a node by inventing contacts in its subnet.
 #[derive(Debug)]
-pub(super) struct AskedSubnets {
+pub(super) struct QueriedSubnets {
     pub(super) limits: SubnetLimits,
     asked: SubnetCounts,
 }
 
-impl AskedSubnets {
+impl QueriedSubnets {
     pub(super) fn new(limits: SubnetLimits) -> Self {
         Self { limits, asked: SubnetCounts::default() }
     }
@@ -75,7 +75,7 @@ pub(super) struct Candidate {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum State {
     Fresh,
-    Asked(Timestamp),
+    InFlight(Timestamp),
     /// The peer is slow to respond. If other peers have responded, the lookup waits for it only until the
     /// given time.
     Slow(Timestamp),
@@ -121,19 +121,19 @@ impl Path {
         &mut self,
         distance: &Distance,
         now: Timestamp,
-        subnets: &mut AskedSubnets,
+        subnets: &mut QueriedSubnets,
     ) -> &Candidate {
         let candidate = self.candidates.get_mut(distance).expect("next() found it");
         if candidate.pages == 0 {
             subnets.asked.add(&candidate.subnets);
         }
-        candidate.state = State::Asked(now);
+        candidate.state = State::InFlight(now);
         self.requests += 1;
         candidate
     }
 
     /// Marks a candidate as failed.
-    pub(super) fn fail(&mut self, distance: &Distance, subnets: &mut AskedSubnets) {
+    pub(super) fn fail(&mut self, distance: &Distance, subnets: &mut QueriedSubnets) {
         if let Some(candidate) = self.candidates.get_mut(distance) {
             if !candidate.is_slow() {
                 self.reputation.silent(&candidate.referrers);
@@ -147,11 +147,11 @@ impl Path {
 
     pub(super) fn awaits(&self, distance: &Distance) -> bool {
         let state = self.candidates.get(distance).map(|candidate| candidate.state);
-        matches!(state, Some(State::Asked(_) | State::Slow(_) | State::Silent(_)))
+        matches!(state, Some(State::InFlight(_) | State::Slow(_) | State::Silent(_)))
     }
 
     pub(super) fn in_flight(&self) -> usize {
-        self.candidates.values().filter(|candidate| matches!(candidate.state, State::Asked(_))).count()
+        self.candidates.values().filter(|candidate| matches!(candidate.state, State::InFlight(_))).count()
     }
 
     /// Returns the `want` closest candidates, skipping those that have failed or are slow, untrusted or over
@@ -159,11 +159,11 @@ impl Path {
     fn best_candidates<'a>(
         &'a self,
         want: usize,
-        subnets: &'a AskedSubnets,
+        subnets: &'a QueriedSubnets,
     ) -> impl Iterator<Item = (&'a Distance, &'a Candidate)> {
         let counts = |(_, candidate): &(&Distance, &Candidate)| match candidate.state {
             State::Failed | State::Slow(_) | State::Silent(_) => false,
-            State::Asked(_) | State::Answered => true,
+            State::InFlight(_) | State::Answered => true,
             State::Fresh => !self.is_untrusted(candidate) && candidate.is_allowed(subnets),
         };
         self.candidates.iter().filter(counts).take(want)
@@ -175,7 +175,7 @@ impl Path {
             && !self.reputation.is_good(&candidate.referrers)
     }
 
-    pub(super) fn next(&self, want: usize, subnets: &AskedSubnets) -> Option<Distance> {
+    pub(super) fn next(&self, want: usize, subnets: &QueriedSubnets) -> Option<Distance> {
         let mut count = 0;
         for (distance, candidate) in self.best_candidates(want, subnets) {
             if candidate.state == State::Fresh {
@@ -192,7 +192,7 @@ impl Path {
     pub(super) fn hedge(&mut self, now: Timestamp, hedge_after: Duration) -> usize {
         let mut hedged = 0;
         for candidate in self.candidates.values_mut() {
-            if matches!(candidate.state, State::Asked(at) if at + hedge_after <= now) {
+            if matches!(candidate.state, State::InFlight(at) if at + hedge_after <= now) {
                 candidate.state = State::Slow(now + SLOW_MAX.min(hedge_after * SLOW_FACTOR));
                 self.reputation.silent(&candidate.referrers);
                 hedged += 1;
@@ -210,7 +210,7 @@ impl Path {
         until: Option<Timestamp>,
     ) {
         if let Some(candidate) = self.candidates.get_mut(distance)
-            && matches!(candidate.state, State::Asked(_))
+            && matches!(candidate.state, State::InFlight(_))
         {
             candidate.state = State::Silent(until.unwrap_or(now + SLOW_MAX));
             self.reputation.silent(&candidate.referrers);
@@ -227,7 +227,7 @@ impl Path {
 
     /// Limits the number of candidates by dropping unqueried ones, farthest first. Candidates over the subnet
     /// limit are dropped first, then untrusted ones, then the rest.
-    pub(super) fn trim(&mut self, want: usize, subnets: &AskedSubnets) {
+    pub(super) fn trim(&mut self, want: usize, subnets: &QueriedSubnets) {
         while self.candidates.len() > CANDIDATES_FACTOR * want.max(20) {
             let farthest = |is_next: &dyn Fn(&Candidate) -> bool| {
                 let mut fresh = self.candidates.iter().rev().filter(|(_, it)| it.state == State::Fresh);
@@ -248,14 +248,14 @@ impl Path {
         now: Timestamp,
         want: usize,
         spent: bool,
-        subnets: &AskedSubnets,
+        subnets: &QueriedSubnets,
     ) -> bool {
         let mut answered = 0;
         for (_, candidate) in self.best_candidates(want, subnets) {
             match candidate.state {
                 State::Answered => answered += 1,
                 State::Fresh if spent => {}
-                State::Fresh | State::Asked(_) | State::Slow(_) | State::Silent(_) | State::Failed => {
+                State::Fresh | State::InFlight(_) | State::Slow(_) | State::Silent(_) | State::Failed => {
                     return false;
                 }
             }
@@ -268,7 +268,7 @@ impl Path {
             }
             State::Silent(until) => answered == 0 && now < until,
             State::Fresh => !spent && candidate.is_allowed(subnets),
-            State::Asked(_) | State::Answered | State::Failed => false,
+            State::InFlight(_) | State::Answered | State::Failed => false,
         };
         answered >= want || !self.candidates.values().any(is_worth_it)
     }
@@ -295,7 +295,7 @@ impl Candidate {
     }
 
     /// Returns whether the subnet limit allows a query. Requests for further pages are always allowed.
-    fn is_allowed(&self, subnets: &AskedSubnets) -> bool {
+    fn is_allowed(&self, subnets: &QueriedSubnets) -> bool {
         self.pages > 0 || subnets.has_room(self)
     }
 

@@ -92,7 +92,7 @@ pub(super) struct StoreOp {
     asked: usize,
     holders: BTreeMap<NodeId, Contact>,
     is_holder: bool,
-    told: BTreeSet<NodeId>,
+    notified: BTreeSet<NodeId>,
     lapsed: BTreeSet<NodeId>,
     refusal: Option<Refusal>,
     /// Number of nodes that rejected the record because of a quota.
@@ -282,7 +282,7 @@ impl Node {
     ) {
         let Some(storing) = self.storing.get_mut(&id) else { return };
         storing.waiting -= 1;
-        storing.told.extend(stored.told);
+        storing.notified.extend(stored.told);
         storing.lapsed.extend(stored.lapsed);
         match stored.outcomes.into_iter().next() {
             Some(outcome) if outcome.refusal == Some(Refusal::Outdated) => {
@@ -317,13 +317,13 @@ impl Node {
         &mut self,
         now: Now,
         id: StoreOpId,
-        told: Vec<NodeId>,
+        notified: Vec<NodeId>,
         lapsed: Vec<NodeId>,
         out: &mut Vec<Effect>,
     ) {
         if let Some(storing) = self.storing.get_mut(&id) {
             storing.is_pushing = false;
-            storing.told.extend(told);
+            storing.notified.extend(notified);
             storing.lapsed.extend(lapsed);
             self.settle_storing(now, id, out);
         }
@@ -399,7 +399,7 @@ impl Node {
             asked: 0,
             holders: BTreeMap::new(),
             is_holder: true,
-            told: BTreeSet::new(),
+            notified: BTreeSet::new(),
             lapsed: BTreeSet::new(),
             refusal: None,
             without_room: 0,
@@ -571,8 +571,8 @@ impl StoreOp {
         }
         Done::Announced(Ok(Announced {
             holders,
-            watchers_told: self.told.len(),
-            watchers_lapsed: self.lapsed.difference(&self.told).count(),
+            watchers_told: self.notified.len(),
+            watchers_lapsed: self.lapsed.difference(&self.notified).count(),
         }))
     }
 }

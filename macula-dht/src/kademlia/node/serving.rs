@@ -27,7 +27,7 @@ pub(super) fn may_announce(gate: &dyn Gate, body: &RecordBody) -> bool {
 #[derive(Debug)]
 pub(super) struct Push {
     waiting: BTreeMap<RequestId, NodeId>,
-    told: Vec<NodeId>,
+    notified: Vec<NodeId>,
     lapsed: Vec<NodeId>,
     then: AfterPush,
 }
@@ -114,14 +114,14 @@ impl Node {
         then: AfterPush,
         out: &mut Vec<Effect>,
     ) {
-        let mut told = Vec::new();
+        let mut notified = Vec::new();
         for record in changed {
             // A local watch counts as one notified watcher.
-            if self.apply_to_watch(now, record, out) && told.is_empty() {
-                told.push(self.local.id);
+            if self.apply_to_watch(now, record, out) && notified.is_empty() {
+                notified.push(self.local.id);
             }
         }
-        self.push(now, changed, told, then, out);
+        self.push(now, changed, notified, then, out);
     }
 
     pub(super) fn on_notify(
@@ -182,17 +182,17 @@ impl Node {
         self.gauge();
     }
 
-    /// Pushes changed records to remote watchers, then runs `then`. `told` lists watchers already notified.
+    /// Pushes changed records to remote watchers, then runs `then`. `notified` lists watchers already notified.
     pub(super) fn push(
         &mut self,
         now: Now,
         changed: &[Arc<SignedRecord>],
-        told: Vec<NodeId>,
+        notified: Vec<NodeId>,
         then: AfterPush,
         out: &mut Vec<Effect>,
     ) {
         let id = PushId(self.number());
-        let mut push = Push { waiting: BTreeMap::new(), told, lapsed: Vec::new(), then };
+        let mut push = Push { waiting: BTreeMap::new(), notified, lapsed: Vec::new(), then };
         for record in changed {
             let key = record.body().key;
             for watcher in self.watchers.of(now.at, &key) {
@@ -233,7 +233,7 @@ impl Node {
     ) {
         let Some(push) = self.pushes.get_mut(&id) else { return };
         let Some(watcher) = push.waiting.remove(&request) else { return };
-        let settled = if is_acked { &mut push.told } else { &mut push.lapsed };
+        let settled = if is_acked { &mut push.notified } else { &mut push.lapsed };
         settled.push(watcher);
         if push.waiting.is_empty() {
             self.finish_push(now, id, out);
@@ -251,13 +251,13 @@ impl Node {
         self.metrics.notifies_lapsed.inc_by(push.lapsed.len() as u64);
         match push.then {
             AfterPush::Reply(to, outcomes) => {
-                push.told.truncate(WATCHER_IDS_MAX);
-                push.lapsed.truncate(WATCHER_IDS_MAX - push.told.len());
-                let stored = Stored { outcomes, told: push.told, lapsed: push.lapsed };
+                push.notified.truncate(WATCHER_IDS_MAX);
+                push.lapsed.truncate(WATCHER_IDS_MAX - push.notified.len());
+                let stored = Stored { outcomes, told: push.notified, lapsed: push.lapsed };
                 out.push(Effect::Reply { to, response: Response::Stored(stored) });
             }
             AfterPush::Nothing => {}
-            AfterPush::StoreOp(storing) => self.storing_pushed(now, storing, push.told, push.lapsed, out),
+            AfterPush::StoreOp(storing) => self.storing_pushed(now, storing, push.notified, push.lapsed, out),
         }
     }
 
