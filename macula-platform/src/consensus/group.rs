@@ -4,11 +4,11 @@ mod access;
 mod api;
 mod config;
 mod error;
+mod injected_bug;
 mod leader;
 mod member;
 mod metrics;
 mod peers;
-mod plant;
 mod service;
 mod session;
 mod status;
@@ -19,11 +19,11 @@ pub use api::lock::{Lock, LockGuard};
 pub use api::log::{Log, LogPage, LogTail};
 pub use config::{CoordinationConfig, Founding};
 pub use error::CoordinationError;
+#[cfg(feature = "testing")]
+pub use injected_bug::CoordinationBug;
 pub use member::recover::{GroupLineage, Recovered, RivalGroup};
 pub use metrics::GroupMetrics;
 pub use peers::Peers;
-#[cfg(feature = "testing")]
-pub use plant::CoordinationBug;
 pub use service::{Coordination, CoordinationEnvironment};
 pub use status::RealmStatus;
 pub use wire::message::Manage;

@@ -50,6 +50,12 @@ impl Coordination {
         self.0.log(realm, name).map(Log)
     }
 
+    #[deprecated(since = "0.2.0", note = "use `fetch_status`")]
+    #[doc(hidden)]
+    pub async fn status_asked(&self) -> Vec<RealmStatus> {
+        self.fetch_status().await
+    }
+
     pub fn return_to_mesh(&self) {
         self.0.return_to_mesh();
     }
@@ -69,6 +75,7 @@ impl Coordination {
     forward_async! {
         abandon(realm: &'a Realm) -> Outcome<GroupId>;
         elections(realm: &'a Realm, after: Option<ElectionName>) -> Outcome<Vec<ElectionInfo>>;
+        fetch_status() -> Vec<RealmStatus>;
         leave_mesh() -> ();
         locks(realm: &'a Realm, after: Option<LockName>) -> Outcome<Vec<LockInfo>>;
         logs(realm: &'a Realm, after: Option<LogName>) -> Outcome<Vec<LogInfo>>;
@@ -77,7 +84,6 @@ impl Coordination {
         recover(realm: &'a Realm, force: bool) -> Outcome<Recovered>;
         run(stop: CancellationToken) -> ();
         sessions(realm: &'a Realm, after: Option<SessionId>) -> Outcome<Vec<SessionInfo>>;
-        status_asked() -> Vec<RealmStatus>;
     }
 }
 

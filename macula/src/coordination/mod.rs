@@ -155,7 +155,7 @@ impl Operator<'_> {
     /// # Errors
     /// [`Error::Closed`] if the node is shut down.
     pub fn refresh_groups(self) -> Answer<Vec<RealmStatus>> {
-        self.node.coordinate(|layer| async move { Ok(layer.status_asked().await) })
+        self.node.coordinate(|layer| async move { Ok(layer.fetch_status().await) })
     }
 
     /// Returns whether this node has a copy of a realm's group on disk, even an unusable one.

@@ -37,7 +37,7 @@ const RUSTDOC_FLAGS: &str = "-Zunstable-options --document-private-items --docum
 /// Files whose types may gain fields and variants: wire messages, Raft commands and admin API documents. Readers
 /// ignore unknown fields, and callers fill the remaining fields from `Default`.
 const GROWING: [&str; 4] =
-    ["macula.v1.rs:", "/objects/command.rs:", "/group/plant.rs:", "macula-console/src/api"];
+    ["macula.v1.rs:", "/objects/command.rs:", "/group/injected_bug.rs:", "macula-console/src/api"];
 
 /// Lints that are allowed for the types in [`GROWING`].
 const GROWTH: [&str; 2] = ["constructible_struct_adds_field", "enum_variant_added"];

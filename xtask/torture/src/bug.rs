@@ -30,12 +30,12 @@ impl Bug {
     }
 
     /// Returns the corresponding switch in the library, unless the bug is implemented in this harness.
-    pub(crate) const fn in_product(self) -> Option<macula::testing::Plant> {
+    pub(crate) const fn in_product(self) -> Option<macula_platform::CoordinationBug> {
         match self {
             Self::SkipFsync | Self::IgnoreFence => None,
-            Self::LeaseFromReply => Some(macula::testing::Plant::LeaseFromReply),
-            Self::ReadWithoutRound => Some(macula::testing::Plant::ReadWithoutRound),
-            Self::KeepWithoutRound => Some(macula::testing::Plant::KeepWithoutRound),
+            Self::LeaseFromReply => Some(macula_platform::CoordinationBug::LeaseFromReply),
+            Self::ReadWithoutRound => Some(macula_platform::CoordinationBug::ReadWithoutRound),
+            Self::KeepWithoutRound => Some(macula_platform::CoordinationBug::KeepWithoutRound),
         }
     }
 }

@@ -91,7 +91,7 @@ async fn start(options: &Options, handles: FaultHandles) -> Result<Node, macula:
     let store = move |options, metrics| {
         let store = RedbStore::on_backend(handles.disk, options, metrics)?;
         // Consulting the other members would reveal the lost writes and mask the bug.
-        Ok(if skips_sync { store.unquestioned() } else { store })
+        Ok(if skips_sync { store.without_rollback_check() } else { store })
     };
     let injected = Injected {
         line_faults: Some(handles.lines),

@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use clap::ValueEnum as _;
-use macula_platform::Plant;
+use macula_platform::CoordinationBug;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
@@ -46,7 +46,7 @@ pub(crate) fn seeds(text: &str) -> Result<Range<u64>, String> {
 }
 
 /// Runs all seeds and prints a combined report. Fails as described in [`Report::verdict`].
-pub(crate) fn run(seeds: Range<u64>, jobs: usize, plant: Option<Plant>) -> Result<(), String> {
+pub(crate) fn run(seeds: Range<u64>, jobs: usize, plant: Option<CoordinationBug>) -> Result<(), String> {
     let next = AtomicU64::new(seeds.start);
     let total = Mutex::new(Report::default());
     let work = || {
@@ -74,7 +74,7 @@ pub(crate) fn run(seeds: Range<u64>, jobs: usize, plant: Option<Plant>) -> Resul
     total.verdict()
 }
 
-async fn run_workload(seed: u64, plant: Option<Plant>) -> Report {
+async fn run_workload(seed: u64, plant: Option<CoordinationBug>) -> Report {
     let mut rng = StdRng::seed_from_u64(seed);
     let mut faults = Vec::new();
     let mut problems = Vec::new();

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use macula_proto::NodeId;
 
-use super::plant::CoordinationBug;
+use super::injected_bug::CoordinationBug;
 use crate::consensus::lease::HolderConfig;
 use crate::consensus::raft::Timing;
 

@@ -285,9 +285,15 @@ impl<T: Transport, S: LogStore> Coordination<T, S> {
 
     /// Like [`status`](Self::status), but first asks the leaders which voters are responsive. The cached
     /// information can be a few seconds old.
-    pub async fn status_asked(&self) -> Vec<RealmStatus> {
+    pub async fn fetch_status(&self) -> Vec<RealmStatus> {
         join_all(self.inner.realms.values().map(|client| client.agent.refresh_info())).await;
         self.status()
+    }
+
+    #[deprecated(since = "0.2.0", note = "use `fetch_status`")]
+    #[doc(hidden)]
+    pub async fn status_asked(&self) -> Vec<RealmStatus> {
+        self.fetch_status().await
     }
 
     /// Returns the realms affected by a problem with the local store. Each error includes advice for the
@@ -335,7 +341,7 @@ impl<T: Transport, S: LogStore> Coordination<T, S> {
                 },
                 Err(cause) => garbage(from, &cause),
             },
-            _ => match Group::<S>::asked(&first).and_then(|asked| self.member(asked)) {
+            _ => match Group::<S>::addressed_by(&first).and_then(|id| self.member(id)) {
                 Some((client, _)) if !client.agent.may_govern(from) => ResetCode::UNKNOWN,
                 Some((client, group)) => {
                     let may_answer = Box::pin(client.agent.may_answer(from, &first)).await;

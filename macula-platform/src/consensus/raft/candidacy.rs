@@ -215,8 +215,11 @@ impl Drop for Writing<'_> {
 }
 
 /// Starts a pre-vote, followed by an election if a majority agrees.
-pub(super) async fn campaign<S: LogStore>(raft: &Raft<S>, heard: &ElectionState) -> Result<(), Fatal<Types>> {
-    heard.state.lock().stood = Some(Instant::now());
+pub(super) async fn campaign<S: LogStore>(
+    raft: &Raft<S>,
+    election_state: &ElectionState,
+) -> Result<(), Fatal<Types>> {
+    election_state.state.lock().stood = Some(Instant::now());
     let ballot = raft.server_metrics().borrow_watched().vote;
     // Clear the engine's leader lease, which is longer than this module's.
     raft.handle_transfer_leader(TransferLeaderRequest::new(ballot, NO_NODE, None)).await?.ok();
@@ -226,12 +229,12 @@ pub(super) async fn campaign<S: LogStore>(raft: &Raft<S>, heard: &ElectionState)
 /// Handles a vote request, or a pre-vote if `trial` is set.
 pub(super) async fn vote<S: LogStore>(
     raft: &Raft<S>,
-    heard: &ElectionState,
+    election_state: &ElectionState,
     request: VoteRequest<Types>,
     trial: bool,
 ) -> Result<VoteResponse<Types>, ServeError> {
-    let is_free =
-        (request.leadership_transfer || !heard.trusts_leader(raft)) && heard.may_lead(request.last_log_id);
+    let is_free = (request.leadership_transfer || !election_state.trusts_leader(raft))
+        && election_state.may_lead(request.last_log_id);
     if is_free && !trial {
         // The transfer flag makes the engine ignore its own leader lease.
         return Ok(raft.vote(VoteRequest { leadership_transfer: true, ..request }).await?);
@@ -239,7 +242,7 @@ pub(super) async fn vote<S: LogStore>(
     // This call returns only after the engine has persisted its earlier votes.
     let mine = raft.with_raft_state(|state| *state.vote_ref()).await?;
     let last = raft.data_metrics().borrow_watched().last_log;
-    let would_vote = is_free && !heard.is_election_pending();
+    let would_vote = is_free && !election_state.is_election_pending();
     let granted = would_vote && request.last_log_id >= last && request.vote >= mine;
     Ok(VoteResponse::new(mine, last, granted))
 }
@@ -254,14 +257,14 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn commit_claims_block_shorter_logs_until_they_expire() {
         let position = |index| position_in(wire::RaftPosition { term: 3, index });
-        let heard = ElectionState::new(Timing::LAN);
-        assert!(heard.may_lead(None));
+        let election_state = ElectionState::new(Timing::LAN);
+        assert!(election_state.may_lead(None));
         let of_dead = Claim::new(position(20));
-        heard.note_claims(vec![of_dead]);
-        assert!(!heard.may_lead(Some(position(19))) && heard.may_lead(Some(position(20))));
+        election_state.note_claims(vec![of_dead]);
+        assert!(!election_state.may_lead(Some(position(19))) && election_state.may_lead(Some(position(20))));
         tokio::time::advance(CLAIM_TTL).await;
-        heard.note_claims(vec![of_dead, Claim::new(position(10))]);
-        assert!(heard.may_lead(Some(position(10))), "an expired claim must not block the election");
-        assert!(!heard.may_lead(Some(position(9))), "a fresh claim still applies");
+        election_state.note_claims(vec![of_dead, Claim::new(position(10))]);
+        assert!(election_state.may_lead(Some(position(10))), "an expired claim must not block the election");
+        assert!(!election_state.may_lead(Some(position(9))), "a fresh claim still applies");
     }
 }

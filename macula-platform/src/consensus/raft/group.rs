@@ -158,7 +158,7 @@ pub struct Group<S: LogStore> {
     pub(super) view: Arc<View>,
     pub(super) log: RaftLog<S>,
     pub(super) log_entries: LogEntries<S>,
-    pub(super) heard: ElectionState,
+    pub(super) election_state: ElectionState,
     panicked: PanicCell,
     /// Cancelled on stop. Keeps inbound streams away from the stopped engine, which would log errors.
     pub(super) ending: CancellationToken,
@@ -166,15 +166,15 @@ pub struct Group<S: LogStore> {
 
 impl<S: LogStore> Clone for Group<S> {
     fn clone(&self) -> Self {
-        let Self { id, me, raft, view, log, log_entries, heard, panicked, ending } = self;
+        let Self { id, me, raft, view, log, log_entries, election_state, panicked, ending } = self;
         let raft = raft.clone();
         let view = view.clone();
         let log = log.clone();
         let log_entries = log_entries.clone();
-        let heard = heard.clone();
+        let election_state = election_state.clone();
         let panicked = panicked.clone();
         let ending = ending.clone();
-        Self { id: *id, me: *me, raft, view, log, log_entries, heard, panicked, ending }
+        Self { id: *id, me: *me, raft, view, log, log_entries, election_state, panicked, ending }
     }
 }
 
@@ -245,8 +245,8 @@ impl<S: LogStore> Group<S> {
         store: Arc<S>,
         timing: Timing,
     ) -> Result<Self, GroupError> {
-        let heard = ElectionState::new(timing);
-        let log = RaftLog::open(key, store.clone())?.noting(heard.clone());
+        let election_state = ElectionState::new(timing);
+        let log = RaftLog::open(key, store.clone())?.noting(election_state.clone());
         let state = State::restore(key, store, &log).await?;
         let view = state.view.clone();
         let log_entries = state.log_entries.clone();
@@ -258,15 +258,15 @@ impl<S: LogStore> Group<S> {
             log_entries: log_entries.clone(),
             log_end: log.end(),
             metrics: OnceLock::new(),
-            heard: heard.clone(),
+            election_state: election_state.clone(),
         });
         let config = Arc::new(config(id, timing)?);
         let raft = openraft::Raft::new(me, config, Links(local.clone()), log.clone(), state).await?;
         // Cannot fail, since the engine was just created.
         let _ = local.metrics.set(raft.metrics());
-        let hearing = heard.clone();
+        let hearing = election_state.clone();
         let entries = log_entries.clone();
-        let ticker = Ticker { raft: raft.clone(), heard: hearing, log_entries: entries };
+        let ticker = Ticker { raft: raft.clone(), election_state: hearing, log_entries: entries };
         let panicked = PanicCell::default();
         let ended = panicked.clone();
         let running = raft.clone();
@@ -281,7 +281,7 @@ impl<S: LogStore> Group<S> {
         let entries = log_entries.clone();
         let until = ending.clone();
         tokio::spawn(super::restore::write_images(raft.clone(), entries, image_due, until));
-        Ok(Self { id, me, raft, view, log, log_entries, heard, panicked, ending })
+        Ok(Self { id, me, raft, view, log, log_entries, election_state, panicked, ending })
     }
 
     /// Returns the group's id.
@@ -296,12 +296,12 @@ impl<S: LogStore> Group<S> {
 
     /// Returns the timing in effect.
     pub(crate) fn timing(&self) -> Timing {
-        self.heard.timing()
+        self.election_state.timing()
     }
 
     /// Replaces the timing with a [stretched](Timing::stretched) form of the initial one.
     pub(crate) fn set_timing(&self, timing: Timing) {
-        self.heard.set_timing(timing);
+        self.election_state.set_timing(timing);
     }
 
     /// Initializes the group with `voters`.
@@ -514,7 +514,7 @@ impl<S: LogStore> Group<S> {
             }
             None => {
                 let voters = self.lead().voters;
-                voters.into_iter().map(|voter| (voter, Some(self.heard.silence(&voter)))).collect()
+                voters.into_iter().map(|voter| (voter, Some(self.election_state.silence(&voter)))).collect()
             }
         };
         ages.into_iter().filter(|(member, _)| *member != self.me).collect()
@@ -522,18 +522,18 @@ impl<S: LogStore> Group<S> {
 
     /// Returns the time since the last contact with the leader.
     pub(crate) fn leader_heard(&self) -> Option<Duration> {
-        self.heard.age()
+        self.election_state.age()
     }
 
     /// Sets the commit positions reported by other voters. This member neither leads nor votes for a
     /// candidate whose log does not reach these positions.
     pub(crate) fn note_claims(&self, claims: Vec<Claim>) {
-        self.heard.note_claims(claims);
+        self.election_state.note_claims(claims);
     }
 
     /// Returns whether this member stopped because the leader lacks locally committed entries.
     pub(crate) fn is_contradicted(&self) -> bool {
-        self.heard.is_contradicted()
+        self.election_state.is_contradicted()
     }
 
     /// Returns whether the engine is running. A failed engine's view of the group is frozen.
@@ -548,7 +548,7 @@ impl<S: LogStore> Group<S> {
         let is_alone = || metrics.membership_config.membership().voter_ids().nth(1).is_none();
         match leader(&metrics) {
             _ if metrics.running_state.is_err() => Duration::MAX,
-            leader if leader != Some(self.me) => self.heard.leader_silence(),
+            leader if leader != Some(self.me) => self.election_state.leader_silence(),
             _ if is_alone() => Duration::ZERO,
             _ => metrics.last_quorum_acked.map_or(Duration::ZERO, |acked| acked.elapsed()),
         }

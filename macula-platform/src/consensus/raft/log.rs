@@ -37,7 +37,7 @@ pub(crate) struct RaftLog<S> {
     shared: Arc<Mutex<Shared>>,
     /// The index after the last entry that was appended.
     end: watch::Sender<u64>,
-    heard: ElectionState,
+    election_state: ElectionState,
 }
 
 /// A summary of a member's persisted Raft state.
@@ -70,11 +70,11 @@ struct Recent {
 
 impl<S> Clone for RaftLog<S> {
     fn clone(&self) -> Self {
-        let Self { group, store, shared, end, heard } = self;
+        let Self { group, store, shared, end, election_state } = self;
         let store = store.clone();
         let shared = shared.clone();
-        let heard = heard.clone();
-        Self { group: *group, store, shared, end: end.clone(), heard }
+        let election_state = election_state.clone();
+        Self { group: *group, store, shared, end: end.clone(), election_state }
     }
 }
 
@@ -143,8 +143,8 @@ impl<S: LogStore> RaftLog<S> {
         let end = watch::Sender::new(last.map_or(0, |last: Position| last.index + 1));
         let shared = Shared { ballot, committed, purged, last, recent };
         let shared = Arc::new(Mutex::new(shared));
-        let heard = ElectionState::new(super::Timing::default());
-        Ok(Self { group, store, shared, end, heard })
+        let election_state = ElectionState::new(super::Timing::default());
+        Ok(Self { group, store, shared, end, election_state })
     }
 
     /// Returns the last term, entry and commit position.
@@ -160,9 +160,9 @@ impl<S: LogStore> RaftLog<S> {
         self.end.subscribe()
     }
 
-    /// Reports vote writes to `heard`.
-    pub(super) fn noting(self, heard: ElectionState) -> Self {
-        Self { heard, ..self }
+    /// Reports vote writes to `election_state`.
+    pub(super) fn noting(self, election_state: ElectionState) -> Self {
+        Self { election_state, ..self }
     }
 
     fn write_lazily(&self, writes: Vec<Write>) -> io::Result<()> {
@@ -197,7 +197,7 @@ impl<S: LogStore> RaftLog<S> {
             self.read(at.index, at.index + 1, 0)?.first().is_none_or(|entry| entry.log_id() == at)
         };
         if !is_same {
-            self.heard.note_contradiction();
+            self.election_state.note_contradiction();
         }
         Ok(!is_same)
     }
@@ -285,7 +285,7 @@ impl<S: LogStore> RaftLogStorage<Types> for RaftLog<S> {
 
     async fn save_vote(&mut self, ballot: &Ballot) -> Result<(), io::Error> {
         let bytes = Bytes::from(ballot_out(ballot).encode_to_vec());
-        let _writing = self.heard.write();
+        let _writing = self.election_state.write();
         write_durably(&*self.store, self.group, vec![Write::Set(Slot::Vote, bytes)]).await?;
         self.shared.lock().ballot = Some(*ballot);
         Ok(())

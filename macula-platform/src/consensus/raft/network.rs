@@ -64,7 +64,7 @@ pub(crate) struct LocalMember<T, S> {
     pub(crate) log_end: watch::Receiver<u64>,
     /// The engine's metrics, set once it has started.
     pub(crate) metrics: OnceLock<WatchReceiverOf<Types, RaftMetrics<Types>>>,
-    pub(crate) heard: ElectionState,
+    pub(crate) election_state: ElectionState,
 }
 
 /// Creates a [`Link`] for each other member.
@@ -118,7 +118,7 @@ impl<T: Transport, S: LogStore> Link<T, S> {
     /// Returns the timeout for an append. A heartbeat gives up early, because the next one waits for it and
     /// must arrive before the follower campaigns.
     pub(super) fn append_timeout(&self) -> Duration {
-        if self.is_heartbeat { self.local.heard.timing().election_timeout } else { APPEND_TIMEOUT }
+        if self.is_heartbeat { self.local.election_state.timing().election_timeout } else { APPEND_TIMEOUT }
     }
 
     pub(super) async fn open(&self, first: Frame) -> Rpc<(T::Tx, T::Rx)> {
@@ -160,7 +160,7 @@ impl<T: Transport, S: LogStore> Link<T, S> {
     /// Decodes a follower's response to an append.
     pub(super) fn appended(&self, frame: &Frame) -> Rpc<StreamAppendResult<Types>> {
         let answer: wire::RaftAppended = frame.header().map_err(broken)?;
-        self.local.heard.note_disk(self.to, answer.full);
+        self.local.election_state.note_disk(self.to, answer.full);
         let last = answer.last.map(position_in);
         match answer.outcome() {
             wire::RaftOutcome::Matched => Ok(Ok(last)),
@@ -189,12 +189,12 @@ impl<T: Transport, S: LogStore> Link<T, S> {
             storage: self.to.storage,
         };
         let answer = self.call(RPCTypes::Vote, frame(FrameKind::RAFT_VOTE, &header)?, VOTE_TIMEOUT).await?;
-        let heard = &self.local.heard;
-        heard.note_voter(self.to);
+        let election_state = &self.local.election_state;
+        election_state.note_voter(self.to);
         let answer: wire::RaftVoteAnswer = answer.header().map_err(broken)?;
         Ok(VoteResponse {
             vote: ballot_in(answer.ballot).map_err(broken)?,
-            vote_granted: answer.granted && heard.may_lead(request.last_log_id),
+            vote_granted: answer.granted && election_state.may_lead(request.last_log_id),
             last_log_id: answer.last.map(position_in),
         })
     }

@@ -65,7 +65,7 @@ impl<S: LogStore> Group<S> {
     /// Further entries would use up the space needed to read and trim logs.
     fn lacks_room(&self) -> bool {
         let is_full = self.log_entries.store.is_disk_full();
-        let full = self.heard.full();
+        let full = self.election_state.full();
         if (!is_full && full.is_empty()) || self.leader() != Some(self.me()) {
             return false;
         }

@@ -102,7 +102,7 @@ fn outcome_out(
 
 impl<S: LogStore> Group<S> {
     /// Returns the group that a stream's first frame addresses, or `None` if it is not a Raft frame.
-    pub fn asked(first: &Frame) -> Option<GroupId> {
+    pub fn addressed_by(first: &Frame) -> Option<GroupId> {
         let (FrameKind::RAFT_APPEND
         | FrameKind::RAFT_VOTE
         | FrameKind::RAFT_SNAPSHOT
@@ -115,13 +115,19 @@ impl<S: LogStore> Group<S> {
         Some(group_of(group_high, group_low))
     }
 
+    #[deprecated(since = "0.2.0", note = "use `addressed_by`")]
+    #[doc(hidden)]
+    pub fn asked(first: &Frame) -> Option<GroupId> {
+        Self::addressed_by(first)
+    }
+
     /// Records contact from the leader if `first` is an append, before the stream is served.
     pub(crate) fn hear(&self, from: NodeId, first: &Frame) {
         if first.kind() == FrameKind::RAFT_APPEND
             && let Ok(wire::RaftAppend { ballot, .. }) = first.header()
             && let Ok(ballot) = own_ballot(from, ballot)
         {
-            self.heard.note(&self.raft, &ballot, true);
+            self.election_state.note(&self.raft, &ballot, true);
         }
     }
 
@@ -206,7 +212,7 @@ impl<S: LogStore> Group<S> {
             let vote = own_ballot(from, header.ballot)?;
             let before = header.before.map(position_in);
             let entries = entries_in(frame.into_payload())?;
-            self.heard.note(&self.raft, &vote, true);
+            self.election_state.note(&self.raft, &vote, true);
             let sent = || before.into_iter().chain(entries.iter().map(|entry| entry.log_id));
             self.check_no_conflict(&vote, sent())?;
             let last = sent().last();
@@ -239,7 +245,7 @@ impl<S: LogStore> Group<S> {
             last_log_id: header.last.map(position_in),
             leadership_transfer: header.transfer,
         };
-        let answer = candidacy::vote(&self.raft, &self.heard, request, header.trial).await?;
+        let answer = candidacy::vote(&self.raft, &self.election_state, request, header.trial).await?;
         Ok(wire::RaftVoteAnswer {
             ballot: Some(ballot_out(&answer.vote)),
             granted: answer.vote_granted,
@@ -252,7 +258,7 @@ impl<S: LogStore> Group<S> {
         let header: wire::RaftTransfer = frame.header()?;
         let leader = own_ballot(from, header.ballot)?;
         let to = voter_in(header.to)?;
-        self.heard.note(&self.raft, &leader, false);
+        self.election_state.note(&self.raft, &leader, false);
         self.check_storage_id(to.storage)?;
         let request = TransferLeaderRequest::new(leader, to, header.last.map(position_in));
         Ok(match self.raft.handle_transfer_leader(request).await? {

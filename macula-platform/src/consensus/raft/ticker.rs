@@ -24,7 +24,7 @@ pub(super) type Raft<S> = openraft::Raft<Types, State<S>>;
 /// The timer task of one member.
 pub(super) struct Ticker<S: LogStore> {
     pub(super) raft: Raft<S>,
-    pub(super) heard: ElectionState,
+    pub(super) election_state: ElectionState,
     pub(super) log_entries: LogEntries<S>,
 }
 
@@ -52,7 +52,7 @@ impl<S: LogStore> Ticker<S> {
 
     /// Sends heartbeats. Pauses them while the disk is stalled, so that another voter can take over.
     async fn send_heartbeats(&self) {
-        let mut beats = interval(self.heard.timing().heartbeat);
+        let mut beats = interval(self.election_state.timing().heartbeat);
         beats.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut full_since = None;
         loop {
@@ -73,13 +73,14 @@ impl<S: LogStore> Ticker<S> {
         loop {
             let factor = 1.0 + random_fraction();
             loop {
-                let due = self.heard.due(self.heard.timing().election_timeout.mul_f64(factor));
+                let due =
+                    self.election_state.due(self.election_state.timing().election_timeout.mul_f64(factor));
                 if due <= Instant::now() {
                     break;
                 }
                 sleep_until(due).await;
             }
-            if candidacy::campaign(&self.raft, &self.heard).await.is_err() {
+            if candidacy::campaign(&self.raft, &self.election_state).await.is_err() {
                 return;
             }
         }

@@ -46,7 +46,7 @@ struct Inner {
     unsynced: Vec<Batch>,
     faults: MemoryFaults,
     /// Groups whose data may be stale.
-    doubts: BTreeMap<GroupId, Arc<str>>,
+    suspect_groups: BTreeMap<GroupId, Arc<str>>,
     damage: Damage,
     /// Duration of each sync. Syncs do not overlap.
     sync_time: Duration,
@@ -87,8 +87,8 @@ impl MemoryStore {
     #[cfg(test)]
     pub(crate) fn copy(&self) -> Self {
         let synced = self.inner.lock().synced.clone();
-        let doubts = synced.groups().map(|(group, _)| (group, "a copy".into())).collect();
-        let inner = Inner { now: synced.clone(), synced, doubts, ..Inner::default() };
+        let suspect_groups = synced.groups().map(|(group, _)| (group, "a copy".into())).collect();
+        let inner = Inner { now: synced.clone(), synced, suspect_groups, ..Inner::default() };
         Self { inner: Arc::new(Mutex::new(inner)), ..Self::default() }
     }
 
@@ -96,7 +96,7 @@ impl MemoryStore {
     #[cfg(test)]
     pub(crate) fn snapshot(&self) -> Self {
         let copy = self.copy();
-        copy.inner.lock().doubts.clear();
+        copy.inner.lock().suspect_groups.clear();
         copy
     }
 
@@ -214,11 +214,11 @@ impl LogStore for MemoryStore {
     }
 
     fn doubt(&self, group: GroupId) -> Option<Arc<str>> {
-        self.inner.lock().doubts.get(&group).cloned()
+        self.inner.lock().suspect_groups.get(&group).cloned()
     }
 
     fn trust(&self, group: GroupId) -> Result<(), StoreError> {
-        self.inner.lock().doubts.remove(&group);
+        self.inner.lock().suspect_groups.remove(&group);
         Ok(())
     }
 
@@ -271,7 +271,7 @@ impl LogStore for MemoryStore {
             }
             let urgent = batch.urgent;
             if batch.writes.contains(&Write::Forget) {
-                inner.doubts.remove(&batch.group);
+                inner.suspect_groups.remove(&batch.group);
             }
             inner.now.take((batch.group, batch.writes.clone()));
             self.metrics.batches.inc();

@@ -26,7 +26,7 @@ pub(super) struct OpenStore {
     writer: Mutex<Option<JoinHandle<()>>>,
     /// `None` if the backend has no reserved space.
     pub reserve: Option<Arc<Reserve>>,
-    pub doubts: SuspectGroups,
+    pub suspect_groups: SuspectGroups,
     /// Whether the database file has its final name.
     pub is_named: Arc<AtomicBool>,
 }
@@ -88,7 +88,8 @@ impl OpenStore {
         let watch = location.as_ref().map(|location| FileWatch::new(location, is_named.clone()));
         let watch = watch.transpose().map_err(failure)?;
         let found = location.map(|location| SuspectGroups::find(&tables, &location, end)).transpose()?;
-        let (doubts, stamper) = found.map(|(doubts, stamper)| (doubts, Some(stamper))).unwrap_or_default();
+        let (suspect_groups, stamper) =
+            found.map(|(suspect_groups, stamper)| (suspect_groups, Some(stamper))).unwrap_or_default();
         let queue = Arc::new(Queue::new(options.waiting_bytes_max));
         let writer = Writer {
             queue: queue.clone(),
@@ -103,7 +104,7 @@ impl OpenStore {
         };
         let thread = std::thread::Builder::new().name("macula-store".into());
         let writer = thread.spawn(move || writer.run()).map_err(failure)?;
-        Ok(Self { tables, queue, writer: Mutex::new(Some(writer)), reserve, doubts, is_named })
+        Ok(Self { tables, queue, writer: Mutex::new(Some(writer)), reserve, suspect_groups, is_named })
     }
 
     /// Returns the error that stopped writes, unless the store was closed.
@@ -116,7 +117,7 @@ impl OpenStore {
             return Err(error.clone());
         }
         if batch.writes.iter().any(|write| matches!(write, Write::Forget)) {
-            self.doubts.forget(batch.group);
+            self.suspect_groups.forget(batch.group);
         }
         self.queue.push(batch)
     }

@@ -87,7 +87,7 @@ pub struct RedbStore {
     /// Reopens the store after a failure. `None` if its data does not survive closing.
     reopen: Option<OpenFn>,
     reopen_timeout: Duration,
-    is_questioned: bool,
+    checks_rollback: bool,
 }
 
 pub(super) type OpenFn = Arc<dyn Fn() -> Result<OpenStore, StoreError> + Send + Sync>;
@@ -178,7 +178,7 @@ impl RedbStore {
         let state = Mutex::new(state);
         let damages = Mutex::default();
         let reopen_timeout = REOPEN_TIMEOUT;
-        Self { state, file: None, damages, make, reopen, reopen_timeout, is_questioned: true }
+        Self { state, file: None, damages, make, reopen, reopen_timeout, checks_rollback: true }
     }
 
     /// Flushes queued batches and rejects further ones. Blocks until the data is on disk.
@@ -241,8 +241,15 @@ impl RedbStore {
     /// Stops members from checking their stored state against their peers, for tests whose disk loses
     /// acknowledged data.
     #[cfg(feature = "testing")]
+    pub fn without_rollback_check(self) -> Self {
+        Self { checks_rollback: false, ..self }
+    }
+
+    #[cfg(feature = "testing")]
+    #[deprecated(since = "0.2.0", note = "use `without_rollback_check`")]
+    #[doc(hidden)]
     pub fn unquestioned(self) -> Self {
-        Self { is_questioned: false, ..self }
+        self.without_rollback_check()
     }
 
     /// Wraps an open store, which cannot be reopened.
@@ -449,16 +456,16 @@ impl LogStore for RedbStore {
     }
 
     fn doubt(&self, group: GroupId) -> Option<Arc<str>> {
-        self.opened()?.doubts.of(group)
+        self.opened()?.suspect_groups.of(group)
     }
 
     fn is_questioned(&self) -> bool {
-        self.is_questioned
+        self.checks_rollback
     }
 
     fn trust(&self, group: GroupId) -> Result<(), StoreError> {
         let opened = self.of(group)?;
-        opened.doubts.trust(&opened.tables, group)
+        opened.suspect_groups.trust(&opened.tables, group)
     }
 
     fn is_disk_full(&self) -> bool {

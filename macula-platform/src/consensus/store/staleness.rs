@@ -31,7 +31,7 @@ const BIRTH: TableDefinition<'static, (), u64> = TableDefinition::new("birth");
 const STAMPS: TableDefinition<'static, (), [u64; 5]> = TableDefinition::new("stamps");
 
 /// Suspect groups, each with the reason.
-const DOUBTS: TableDefinition<'static, u128, &'static str> = TableDefinition::new("doubts");
+const SUSPECT_GROUPS: TableDefinition<'static, u128, &'static str> = TableDefinition::new("doubts");
 
 /// The groups whose stored data may lack acknowledged writes.
 #[derive(Debug, Default)]
@@ -53,25 +53,25 @@ impl SuspectGroups {
         // Stores from the first release have no recorded creation time.
         let is_other_file = birth.is_some() && metadata.birth.is_some() && birth != metadata.birth;
         let is_behind = stamp.is_some_and(|stamp| !metadata.stamps.covers(&stamp, end));
-        let mut doubts = metadata.doubts;
+        let mut suspect_groups = metadata.suspect_groups;
         if (is_other_file || is_behind) && !location.is_own {
             let copied = if is_other_file { "is a copy" } else { "was copied over newer files" };
             let path = location.path.display();
             let why: Arc<str> =
                 format!("{path} {copied}, and may lack entries that this node acknowledged").into();
-            doubts.extend(tables.groups()?.into_iter().map(|(group, _)| (group, why.clone())));
+            suspect_groups.extend(tables.groups()?.into_iter().map(|(group, _)| (group, why.clone())));
         }
         let before = stamp.map_or_else(Stamp::default, |found| found.stamp);
         let stamps = AcceptedStamps { before, opening: rand::random(), journal: end.journal };
         write(&database, |transaction| {
-            let mut table = transaction.open_table(DOUBTS).map_err(failure)?;
-            for (group, why) in &doubts {
+            let mut table = transaction.open_table(SUSPECT_GROUPS).map_err(failure)?;
+            for (group, why) in &suspect_groups {
                 table.insert(group.0, &**why).map_err(failure)?;
             }
             transaction.open_table(STAMPS).map_err(failure)?.insert((), stamps.numbers()).map_err(failure)?;
             note(transaction, birth)
         })?;
-        Ok((Self(Mutex::new(doubts)), Stamper::new(&location.path, stamps.opening)))
+        Ok((Self(Mutex::new(suspect_groups)), Stamper::new(&location.path, stamps.opening)))
     }
 
     pub(super) fn of(&self, group: GroupId) -> Option<Arc<str>> {
@@ -93,7 +93,7 @@ impl SuspectGroups {
 
 /// Removes a group from the stored set of suspect groups.
 pub(super) fn remove(transaction: &WriteTransaction, group: GroupId) -> Result<(), StoreError> {
-    transaction.open_table(DOUBTS).map_err(failure)?.remove(group.0).map(drop).map_err(failure)
+    transaction.open_table(SUSPECT_GROUPS).map_err(failure)?.remove(group.0).map(drop).map_err(failure)
 }
 
 /// Records the creation time in a file that this process wrote. This must precede the final rename, or the
@@ -115,21 +115,21 @@ fn birth(file: &Path) -> Option<u64> {
 struct StoreMetadata {
     birth: Option<u64>,
     stamps: AcceptedStamps,
-    doubts: BTreeMap<GroupId, Arc<str>>,
+    suspect_groups: BTreeMap<GroupId, Arc<str>>,
 }
 
 fn read(database: &Database) -> Result<StoreMetadata, StoreError> {
     let transaction = database.begin_read().map_err(failure)?;
     let birth = single(&transaction, BIRTH)?;
     let stamps = single(&transaction, STAMPS)?.map(AcceptedStamps::of);
-    let mut doubts = BTreeMap::new();
-    if let Some(table) = found(transaction.open_table(DOUBTS))? {
+    let mut suspect_groups = BTreeMap::new();
+    if let Some(table) = found(transaction.open_table(SUSPECT_GROUPS))? {
         for row in table.iter().map_err(failure)? {
             let (group, why) = row.map_err(failure)?;
-            doubts.insert(GroupId(group.value()), why.value().into());
+            suspect_groups.insert(GroupId(group.value()), why.value().into());
         }
     }
-    Ok(StoreMetadata { birth, stamps: stamps.unwrap_or_default(), doubts })
+    Ok(StoreMetadata { birth, stamps: stamps.unwrap_or_default(), suspect_groups })
 }
 
 fn write(

@@ -111,7 +111,7 @@ impl Node {
     #[cfg(feature = "coordination")]
     async fn check_quorum(&self) -> Option<CheckupFinding> {
         // Request a fresh status, because the cached one may be several seconds old.
-        let groups = self.inner.groups.layer.status_asked().await;
+        let groups = self.inner.groups.layer.fetch_status().await;
         let platform = self.platform_checks();
         network::quorum(&platform, groups.iter().all(crate::coordination::RealmStatus::has_majority))
     }

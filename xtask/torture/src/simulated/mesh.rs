@@ -5,8 +5,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use macula_platform::{
-    Coordination, CoordinationConfig, CoordinationEnvironment, Founding, MemoryFaults, MemoryStore, Peers,
-    Plant,
+    Coordination, CoordinationBug, CoordinationConfig, CoordinationEnvironment, Founding, MemoryFaults,
+    MemoryStore, Peers,
 };
 use macula_proto::{AllowAll, Frame, Liveness, NodeId, Realm};
 use macula_transport::memory::{Faults, MemoryNetwork, MemoryRx, MemoryTransport, MemoryTx};
@@ -103,11 +103,11 @@ pub(crate) struct Mesh {
     record: Record,
     resource: Resource,
     seed: u64,
-    plant: Option<Plant>,
+    plant: Option<CoordinationBug>,
 }
 
 impl Mesh {
-    pub(crate) fn new(seed: u64, count: usize, plant: Option<Plant>) -> Self {
+    pub(crate) fn new(seed: u64, count: usize, plant: Option<CoordinationBug>) -> Self {
         let network = MemoryNetwork::new(seed);
         network.set_faults(Faults::lan());
         let mut rng = StdRng::seed_from_u64(!seed);

@@ -16,11 +16,11 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::consensus::group::config::Founding;
+use crate::consensus::group::injected_bug::CoordinationBug;
 use crate::consensus::group::leader::manage::{ManageError, ReplySender, TRANSFER_TIMEOUT};
 use crate::consensus::group::leader::planner::{Planner, Presence, Step};
 use crate::consensus::group::leader::silence::{ReachabilityChange, Silence};
 use crate::consensus::group::member::agent::{Agent, Member};
-use crate::consensus::group::plant::CoordinationBug;
 use crate::consensus::group::wire::message::{Manage, RequestBody};
 use crate::consensus::lease::{
     KeepAlive, KeptAlive, LeaseTable, LeaseTableEffect, RoundId, SteadyClock, Ticket,

@@ -15,9 +15,9 @@ use parking_lot::Mutex;
 
 use crate::consensus::LogStore;
 use crate::consensus::group::error::{CoordinationError, Result};
+use crate::consensus::group::injected_bug::CoordinationBug;
 use crate::consensus::group::leader::task::{LeaderRequest, send_to_leader_task};
 use crate::consensus::group::member::agent::{Agent, Member};
-use crate::consensus::group::plant::CoordinationBug;
 use crate::consensus::group::wire::message::{Reply, RequestBody};
 use crate::consensus::objects::{Answer, Command, GroupVersion, Objects, Refusal, Request};
 use crate::consensus::raft::{Group, GroupError};

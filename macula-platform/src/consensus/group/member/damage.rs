@@ -70,7 +70,7 @@ enum Obstacle {
     /// The other voters have no leader with a quorum.
     NoMajority,
     /// This node is not a member of the realm's group.
-    Stranger,
+    NotMember,
     /// The store also holds groups of other realms.
     OtherRealms,
     /// A new store could not be created.
@@ -195,7 +195,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
                 );
                 return Ok(());
             }
-            Err(Obstacle::Alone | Obstacle::Stranger) if self.is_starting_up() => Obstacle::Searching,
+            Err(Obstacle::Alone | Obstacle::NotMember) if self.is_starting_up() => Obstacle::Searching,
             Err(obstacle) => obstacle,
         };
         Err(StoreError::Lost(format!("{cause}. {}", obstacle.remedy(&self.files())).into()))
@@ -219,7 +219,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
             Err(_) => info.voters.iter().chain(&info.silent).any(|member| member.node == self.me()),
         };
         if !is_ours {
-            return Err(Obstacle::Stranger);
+            return Err(Obstacle::NotMember);
         }
         let mut marks = self.other_realms_tombstones()?;
         marks.push((info.group, Replica::tombstone(&self.realm)));
@@ -272,7 +272,7 @@ impl Obstacle {
                                  run `macula_ctl raft recover` on a healthy voter to rebuild the group from \
                                  that voter's data"
                 .into(),
-            Self::Stranger => format!(
+            Self::NotMember => format!(
                 "This node is not a member of the realm's group, and uses it as a client. To discard its \
                  old data and let it become a voter, {move_away}"
             ),

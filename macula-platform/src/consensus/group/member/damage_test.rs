@@ -104,7 +104,7 @@ async fn second_corruption_needs_an_operator_and_shows_as_silent() {
     mesh.until(|mesh| mesh.trouble(at).contains("aside already")).await;
     mesh.log(at).append("served all the same").await.unwrap();
     for other in 0..4 {
-        let status = mesh.node(other).status_asked().await.pop().unwrap();
+        let status = mesh.node(other).fetch_status().await.pop().unwrap();
         let silent: Vec<_> = status.silent.iter().map(|voter| voter.node).collect();
         assert_eq!(silent, [mesh.node(at).me()], "as {other} sees it: {status:?}");
     }

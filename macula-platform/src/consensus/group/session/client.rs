@@ -14,8 +14,8 @@ use tokio_util::sync::CancellationToken;
 
 use crate::consensus::LogStore;
 use crate::consensus::group::error::{CoordinationError, Result};
+use crate::consensus::group::injected_bug::CoordinationBug;
 use crate::consensus::group::member::agent::Agent;
-use crate::consensus::group::plant::CoordinationBug;
 use crate::consensus::group::session::watched::{Campaign, Watched};
 use crate::consensus::group::wire::message::RequestBody;
 use crate::consensus::lease::{Holder, HolderEffect, KeptAlive, Lease};

@@ -5,11 +5,11 @@ use macula_transport::Transport;
 use prost::Message as _;
 
 use crate::consensus::group::config::Founding;
+use crate::consensus::group::injected_bug::CoordinationBug;
 use crate::consensus::group::leader::manage::ManageError;
 use crate::consensus::group::leader::task::{LeaderRequest, send_to_leader_task};
 use crate::consensus::group::member::agent::{Agent, Member};
 use crate::consensus::group::member::replica::NO_STORAGE;
-use crate::consensus::group::plant::CoordinationBug;
 use crate::consensus::group::wire::message::{
     GroupInfo, Manage, Outcome, Reply, RequestBody, RequestEnvelope,
 };
