@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!  configured seeds ────▶ SeedList, Resolver ────┐
-//!  multicast beacons ───▶ NearbyNodes ───────────┼─▶ Joiner ─▶ dials a target, then calls Mesh::sync
+//!  multicast beacons ───▶ MulticastPeers ────────┼─▶ Joiner ─▶ dials a target, then calls Mesh::sync
 //!  the previous run ────▶ PeersFile, TableFile ──┘      ▲
 //!                                                       └─ BootstrapPlan: which target to dial, and when
 //! ```

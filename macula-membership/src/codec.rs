@@ -6,7 +6,9 @@ use bytes::Bytes;
 use macula_proto::wire::swim_update::Kind;
 use macula_proto::{Frame, FrameKind, IdError, NodeId, ProtoError, wire};
 
-use crate::message::{BUCKETS, BucketDigest, DigestEntry, Doubt, PACKET_BYTES_MAX, Packet, PacketKind};
+use crate::message::{
+    BUCKETS, BucketDigest, DigestEntry, PACKET_BYTES_MAX, Packet, PacketKind, UnconfirmedSuspicion,
+};
 use crate::statement::StatementError;
 use crate::{Accusation, Incarnation, MemberState, Statement, SyncMessage, Update};
 
@@ -125,12 +127,12 @@ impl Update {
             Kind::Leave(signed) => Ok(statement(Statement::parse_leave(signed)?)),
             Kind::Suspect(signed) => Ok(Self::Suspect(Arc::new(Accusation::parse(signed)?))),
             Kind::Dead(signed) => Ok(Self::Dead(Arc::new(Accusation::parse(signed)?))),
-            Kind::Doubt(doubt) => Ok(Self::Doubt(Doubt::from_wire(&doubt)?)),
+            Kind::Doubt(doubt) => Ok(Self::Doubt(UnconfirmedSuspicion::from_wire(&doubt)?)),
         }
     }
 }
 
-impl Doubt {
+impl UnconfirmedSuspicion {
     fn to_wire(self) -> wire::SwimDoubt {
         wire::SwimDoubt { id: Bytes::copy_from_slice(self.id.as_bytes()), incarnation: self.incarnation.0 }
     }

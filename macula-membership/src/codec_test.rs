@@ -22,8 +22,8 @@ fn accusation(n: u8) -> Arc<Accusation> {
     Arc::new(Accusation::new(&key(n), key(n + 1).node_id(), Incarnation(u64::MAX)))
 }
 
-fn doubt(n: u8) -> Doubt {
-    Doubt { id: key(n).node_id(), incarnation: Incarnation(u64::MAX) }
+fn doubt(n: u8) -> UnconfirmedSuspicion {
+    UnconfirmedSuspicion { id: key(n).node_id(), incarnation: Incarnation(u64::MAX) }
 }
 
 #[test]
@@ -147,7 +147,7 @@ fn updates() -> impl Strategy<Value = Vec<Update>> {
         match kind {
             0 => Update::Suspect(accusation()),
             1 => Update::Dead(accusation()),
-            _ => Update::Doubt(Doubt { id, incarnation }),
+            _ => Update::Doubt(UnconfirmedSuspicion { id, incarnation }),
         }
     });
     proptest::collection::vec(prop_oneof![statement, hearsay], 0..6)

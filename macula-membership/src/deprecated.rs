@@ -7,6 +7,10 @@ use macula_transport::Transport;
 
 use crate::{Effects, Machine, Member, Swim, SyncError};
 
+#[deprecated(since = "0.2.0", note = "use `UnconfirmedSuspicion`")]
+#[doc(hidden)]
+pub use crate::UnconfirmedSuspicion as Doubt;
+
 #[deprecated(since = "0.2.0", note = "renamed to `fetch_members`")]
 #[doc(hidden)]
 pub async fn look<T: Transport>(

@@ -165,7 +165,8 @@ pub use member::{Incarnation, Member, MemberState, TAGS_BYTES_MAX, TAGS_MAX, Tag
 pub use member_log::MemberLog;
 pub use membership::{Joined, Membership, MembershipError, SeedFailure, SyncError};
 pub use message::{
-    BucketDigest, DigestEntry, Doubt, PACKET_BYTES_MAX, Packet, PacketKind, SyncMessage, Update,
+    BucketDigest, DigestEntry, PACKET_BYTES_MAX, Packet, PacketKind, SyncMessage, UnconfirmedSuspicion,
+    Update,
 };
 pub use metrics::{KindLabel, Refused, RefusedLabel, SwimMetrics};
 pub use queues::Queue;

@@ -14,7 +14,7 @@ use crate::gossip::{GossipQueue, Recipients};
 use crate::health::LocalHealth;
 use crate::leave::Leaving;
 use crate::member::check_tags;
-use crate::message::{Doubt, Packet, PacketKind, Update};
+use crate::message::{Packet, PacketKind, UnconfirmedSuspicion, Update};
 use crate::metrics::{KindCounters, SwimMetrics};
 use crate::overlay::{Overlay, positions};
 use crate::probe::{Probe, Relay};
@@ -415,7 +415,7 @@ impl Machine {
     /// restart.
     pub(crate) fn updates_to_refute(&self, id: &NodeId) -> Vec<Update> {
         let Some(entry) = self.roster.get(id) else { return Vec::new() };
-        let doubt = Update::Doubt(Doubt { id: *id, incarnation: entry.incarnation() });
+        let doubt = Update::Doubt(UnconfirmedSuspicion { id: *id, incarnation: entry.incarnation() });
         match entry.state() {
             MemberState::Alive => Vec::new(),
             MemberState::Suspect => vec![doubt],

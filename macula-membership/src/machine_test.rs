@@ -258,7 +258,7 @@ fn unconfirmed_suspect_is_probed_repeatedly() {
     let out = silence(&mut machine, &mut now, Duration::from_secs(8));
     let doubted = out.iter().filter(|effect| {
         matches!(effect, Effect::Send { to, packet } if *to == id(2)
-            && packet.updates.contains(&Update::Doubt(Doubt { id: id(2), incarnation: Incarnation(5) })))
+            && packet.updates.contains(&Update::Doubt(UnconfirmedSuspicion { id: id(2), incarnation: Incarnation(5) })))
     });
     assert!(doubted.count() > 4);
 }

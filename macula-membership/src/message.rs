@@ -19,7 +19,7 @@ pub(crate) const UPDATES_BYTES_MAX: usize = PACKET_BYTES_MAX - PACKET_OVERHEAD_B
 /// Maximum encoded size of an accusation. Statements are at least this large.
 pub(crate) const ACCUSATION_BYTES_MAX: usize = 153;
 
-/// Maximum encoded size of a [`Doubt`].
+/// Maximum encoded size of an [`UnconfirmedSuspicion`].
 const DOUBT_BYTES_MAX: usize = 49;
 
 /// Number of anti-entropy buckets. A member's bucket is the first byte of its id.
@@ -67,12 +67,12 @@ pub enum Update {
     /// An accusation that the member did not refute a suspicion in time.
     Dead(Arc<Accusation>),
     /// The sender's own view that the member is suspect or dead. Sent to that member and during anti-entropy.
-    Doubt(Doubt),
+    Doubt(UnconfirmedSuspicion),
 }
 
 /// Notice that the sender considers a member suspect or dead. It is never forwarded, so it is not signed.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub struct Doubt {
+pub struct UnconfirmedSuspicion {
     /// Id of the suspected member.
     pub id: NodeId,
     /// The member's incarnation, as known to the sender.

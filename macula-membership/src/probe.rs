@@ -20,7 +20,7 @@ use rand::RngExt as _;
 
 use crate::effect::{Effect, Effects};
 use crate::machine::{Machine, sample};
-use crate::message::{Doubt, PacketKind, Update};
+use crate::message::{PacketKind, UnconfirmedSuspicion, Update};
 use crate::metrics::Refused;
 use crate::roster::Entry;
 use crate::{Incarnation, MemberState};
@@ -357,7 +357,7 @@ impl Machine {
     fn ping(&mut self, target: NodeId, sequence: u64, notice: Option<Incarnation>, out: &mut Effects) {
         let mut updates = self.updates_to_refute(&target);
         if let Some(incarnation) = notice.filter(|_| updates.is_empty()) {
-            updates.push(Update::Doubt(Doubt { id: target, incarnation }));
+            updates.push(Update::Doubt(UnconfirmedSuspicion { id: target, incarnation }));
         }
         self.send(target, PacketKind::Ping, sequence, None, updates, out);
     }

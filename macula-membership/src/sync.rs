@@ -9,7 +9,7 @@ use rand::RngExt as _;
 
 use crate::effect::{Effect, Effects};
 use crate::machine::Machine;
-use crate::message::{BUCKETS, BucketDigest, DigestEntry, Doubt, Update};
+use crate::message::{BUCKETS, BucketDigest, DigestEntry, UnconfirmedSuspicion, Update};
 use crate::roster::Entry;
 use crate::{Incarnation, MemberState, SyncMessage};
 
@@ -226,7 +226,7 @@ impl Machine {
                 Difference::None => {}
                 Difference::RemoteNewer => wants.push(entry.id),
                 Difference::LocalNewer => mine.iter().for_each(|it| self.updates_about(it, &mut lacking)),
-                Difference::RemoteSuspects => self.on_doubt(now, entry.id, entry.incarnation),
+                Difference::RemoteSuspects => self.on_unconfirmed_suspicion(now, entry.id, entry.incarnation),
             }
         }
         wants.sort_unstable();
@@ -261,11 +261,14 @@ impl Machine {
         }
     }
 
-    /// Appends a member's statement, followed by a [`Doubt`] if this node considers it dead.
+    /// Appends a member's statement, followed by an [`UnconfirmedSuspicion`] if this node considers it dead.
     fn updates_about(&self, entry: &Entry, updates: &mut Vec<Update>) {
         updates.push(Update::Statement(entry.statement().clone()));
         if entry.state() == MemberState::Dead {
-            updates.push(Update::Doubt(Doubt { id: entry.id(), incarnation: entry.incarnation() }));
+            updates.push(Update::Doubt(UnconfirmedSuspicion {
+                id: entry.id(),
+                incarnation: entry.incarnation(),
+            }));
         }
     }
 
@@ -278,7 +281,7 @@ impl Machine {
         for update in updates {
             match update {
                 Update::Statement(statement) => self.on_statement(now, Some(from), statement, spread, out),
-                Update::Doubt(doubt) => self.on_doubt(now, doubt.id, doubt.incarnation),
+                Update::Doubt(doubt) => self.on_unconfirmed_suspicion(now, doubt.id, doubt.incarnation),
                 // Accusations are only accepted through gossip.
                 Update::Suspect(_) | Update::Dead(_) => {}
             }
@@ -288,7 +291,7 @@ impl Machine {
     /// Handles a peer's view that a member is dead while this node considers it alive. That view may be stale
     /// after a partition, so it does not start a suspicion. Instead the member is probed, and either refutes
     /// it or fails the probe.
-    fn on_doubt(&mut self, now: Timestamp, id: NodeId, incarnation: Incarnation) {
+    fn on_unconfirmed_suspicion(&mut self, now: Timestamp, id: NodeId, incarnation: Incarnation) {
         if id == self.me {
             self.refute(now, incarnation);
         } else if self

@@ -24,7 +24,7 @@ use self::history::JoinHistory;
 pub use self::history::{Attempt, TargetStatus};
 pub use self::mesh::Mesh;
 pub use self::plan::{BootstrapPlan, BootstrapTarget, MeshState, PlanConfig};
-use crate::multicast::NearbyNodes;
+use crate::multicast::MulticastPeers;
 use crate::{JoinError, Resolver, SavedFiles, Seed, SeedEntry, SeedList, SeedOrigin, first_to_answer};
 
 /// Timeout for joining through a seed, including name resolution.
@@ -58,7 +58,7 @@ pub struct PeerSources {
     /// The resolver for seeds.
     pub resolver: Resolver,
     /// The nodes discovered by multicast.
-    pub nearby: NearbyNodes,
+    pub nearby: MulticastPeers,
     /// Wakes the join loop so that it reads the sources again.
     pub changed: Arc<Notify>,
 }

@@ -1,7 +1,7 @@
 //! Discovery of nodes on the local network through multicast beacons.
 //!
 //! [`MulticastDiscovery`] announces the local node and publishes the addresses that it discovers in
-//! [`NearbyNodes`], where the [`Joiner`](crate::Joiner) picks them up. [`query`] lists nearby nodes without
+//! [`MulticastPeers`], where the [`Joiner`](crate::Joiner) picks them up. [`query`] lists nearby nodes without
 //! starting a local node.
 //!
 //! A beacon is only a hint: its sender is authenticated in the handshake, just like a seed. On the loopback
@@ -82,7 +82,11 @@ pub trait LocalNode: Send + Sync + 'static {
 
 /// The results of multicast discovery. Clones share their state.
 #[derive(Clone, Debug, Default)]
-pub struct NearbyNodes(Arc<NearbyState>);
+pub struct MulticastPeers(Arc<NearbyState>);
+
+#[deprecated(since = "0.2.0", note = "use `MulticastPeers`")]
+#[doc(hidden)]
+pub type NearbyNodes = MulticastPeers;
 
 #[derive(Debug, Default)]
 struct NearbyState {
@@ -92,7 +96,7 @@ struct NearbyState {
     failure: Mutex<Option<String>>,
 }
 
-impl NearbyNodes {
+impl MulticastPeers {
     /// Creates an empty set. Set `is_enabled` only if a [`MulticastDiscovery`] will run, because it makes the
     /// initial join wait for replies to the first beacon.
     pub fn new(is_enabled: bool) -> Self {

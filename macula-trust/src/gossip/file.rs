@@ -21,11 +21,11 @@ const DIGEST_BYTES: usize = 32;
 
 /// A file of notices, stored as wire frames. Loading and saving perform blocking I/O.
 #[derive(Clone, Debug)]
-pub struct NoticesFile {
+pub struct GossipFile {
     path: PathBuf,
 }
 
-impl NoticesFile {
+impl GossipFile {
     /// Creates a handle to the file at `path`, which need not exist.
     pub fn new(path: impl Into<PathBuf>) -> Self {
         Self { path: path.into() }
@@ -83,7 +83,7 @@ mod tests {
     #[test]
     fn notices_round_trip_and_damaged_file_is_quarantined() {
         let place = tempfile::tempdir().unwrap();
-        let file = NoticesFile::new(place.path().join("notices"));
+        let file = GossipFile::new(place.path().join("notices"));
         assert_eq!(file.load(), []);
         let notices = [notice(1), notice(2)];
         file.save(&notices).unwrap();

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!   peers ◀── streams, handshakes ──▶ CertificateGossip ──▶ TrustStore ──▶ status(), admission rules
-//!                                                               └──▶ NoticesFile
+//!                                                               └──▶ GossipFile
 //! ```
 //!
 //! Each item is a signed [`Notice`], so it does not matter which peer forwards it. Nodes synchronize when
@@ -32,11 +32,15 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Notify, watch};
 
 pub use exchange::{Admission, CertificateGossip};
-pub use file::NoticesFile;
+pub use file::GossipFile;
 pub use metrics::{NoticeError, NoticeMetrics};
 pub use notice::Notice;
 pub use statement::{Fingerprint, Statement, fingerprint};
 pub use table::{AdmissionRules, Changes, TrustAnchors};
+
+#[deprecated(since = "0.2.0", note = "use `GossipFile`")]
+#[doc(hidden)]
+pub type NoticesFile = GossipFile;
 
 use crate::certificates::holds_key;
 use crate::{NodeStatus, StatusSource};
@@ -60,7 +64,7 @@ struct Shared {
     wake: Notify,
     metrics: NoticeMetrics,
     clock: Arc<dyn Clock>,
-    file: Option<NoticesFile>,
+    file: Option<GossipFile>,
 }
 
 impl TrustStore {
@@ -68,11 +72,11 @@ impl TrustStore {
     pub fn new(
         anchors: TrustAnchors,
         clock: Arc<dyn Clock>,
-        file: Option<NoticesFile>,
+        file: Option<GossipFile>,
     ) -> Result<Self, TrustError> {
         let mut table = Table::new(anchors)?;
         let now = clock.unix();
-        for notice in file.iter().flat_map(NoticesFile::load) {
+        for notice in file.iter().flat_map(GossipFile::load) {
             // Notices from authorities that are no longer trusted are dropped.
             let _ = table.accept(now, &notice);
         }

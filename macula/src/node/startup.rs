@@ -14,7 +14,7 @@ use macula_dht::KademliaConfig;
 use macula_dht::kademlia::SubnetLimits;
 use macula_diagnostics::events::{EventLog, Layer};
 use macula_diagnostics::probe::runtime::RuntimeProbes;
-use macula_discovery::multicast::NearbyNodes;
+use macula_discovery::multicast::MulticastPeers;
 use macula_discovery::{Resolver, SavedFiles};
 use macula_membership::SwimConfig;
 use macula_proto::{AllowAll, Capabilities, Clock, Contact, Gate, Signer, report};
@@ -24,7 +24,7 @@ use macula_transport::{
     AddressBook, AnyTransport, BindError, Identity, QuicConfig, QuicTransport, TokioClock, Transport as _,
     Trust,
 };
-use macula_trust::gossip::{NoticesFile, TrustStore};
+use macula_trust::gossip::{GossipFile, TrustStore};
 use macula_trust::{CertificateManager, CredentialFiles};
 use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
@@ -300,7 +300,7 @@ fn trust_store(
     data: Option<&DataDir>,
 ) -> Result<TrustStore, StartError> {
     let base = credentials.anchors(identity).map_err(BindError::Trust)?;
-    let file = data.map(|data| NoticesFile::new(data.notices_file()));
+    let file = data.map(|data| GossipFile::new(data.notices_file()));
     Ok(TrustStore::new(base, clock, file).map_err(BindError::Trust)?)
 }
 
@@ -343,7 +343,7 @@ fn discovery(
     let seeds = seeds(config, &core.transport.local());
     let mut discovery = Discovery::new(core.clone(), groups.clone(), clock, seeds, files, seed);
     discovery.resolver = Resolver::new(&config.bootstrap.dns_servers);
-    discovery.nearby = NearbyNodes::new(config.bootstrap.multicast);
+    discovery.nearby = MulticastPeers::new(config.bootstrap.multicast);
     Arc::new(discovery)
 }
 
