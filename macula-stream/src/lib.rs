@@ -30,6 +30,9 @@ mod backlog;
 mod config;
 mod error;
 mod forward;
+#[cfg(feature = "testing")]
+#[doc(hidden)]
+pub mod fuzzing;
 mod interest;
 mod maintenance;
 mod message;

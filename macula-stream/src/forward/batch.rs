@@ -20,7 +20,7 @@ const ENTRIES_MAX: usize = 4_096;
 /// Use the fastest compression level, since embedded boards have limited CPU.
 const DEFLATE_LEVEL: u8 = 1;
 
-pub(super) struct Batch {
+pub(crate) struct Batch {
     bytes: Bytes,
     is_deflated: bool,
 }
@@ -37,7 +37,11 @@ impl Batch {
             };
             entry.encode_length_delimited(&mut bytes).expect("a vector grows as needed");
         }
-        Self { bytes: bytes.into(), is_deflated: false }
+        Self::uncompressed(bytes.into())
+    }
+
+    pub(crate) const fn uncompressed(bytes: Bytes) -> Self {
+        Self { bytes, is_deflated: false }
     }
 
     /// Compresses the batch, unless that would enlarge it.
@@ -85,7 +89,7 @@ impl Batch {
     }
 
     /// Returns the entries, or `None` if the batch is malformed.
-    pub(super) fn decode(self) -> Option<Vec<wire::DurableEntry>> {
+    pub(crate) fn decode(self) -> Option<Vec<wire::DurableEntry>> {
         let mut bytes = match self.is_deflated {
             true => {
                 miniz_oxide::inflate::decompress_to_vec_with_limit(&self.bytes, BATCH_BYTES_MAX).ok()?.into()

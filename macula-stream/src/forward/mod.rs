@@ -18,6 +18,8 @@ mod send;
 use macula_proto::ProtoError;
 use macula_transport::{StreamError, TransportError};
 
+#[cfg(feature = "testing")]
+pub(crate) use self::batch::Batch;
 pub(crate) use self::receive::receive;
 pub(crate) use self::send::run;
 use crate::DurableError;

@@ -58,7 +58,7 @@ impl Announcement {
     }
 
     /// Decodes an announcement without verifying its signature.
-    pub(super) fn parse(received: wire::DurableAnnouncement) -> Option<Self> {
+    pub(crate) fn parse(received: wire::DurableAnnouncement) -> Option<Self> {
         let wire::DurableAnnouncement { signed, absent_secs } = received;
         let envelope: wire::Signed = decode(signed.clone()).ok()?;
         let owner = PublicKey::from_bytes(&envelope.public_key).ok()?.node_id();
@@ -71,7 +71,7 @@ impl Announcement {
         fits.then_some(self)
     }
 
-    pub(super) fn encode(&self) -> Vec<u8> {
+    pub(crate) fn encode(&self) -> Vec<u8> {
         wire::DurableAnnouncement { signed: self.signed.clone(), absent_secs: self.absent_secs }
             .encode_to_vec()
     }

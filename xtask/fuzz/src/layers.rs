@@ -10,6 +10,7 @@ use macula_platform::decoders;
 use macula_proto::{AllowAll, Contact, Domain, Frame, FrameKind, Name, Realm, wire};
 use macula_pubsub::{INTEREST_PATTERNS_MAX, StoredValueReader, fuzzing as pubsub, retained_at};
 use macula_rpc::fuzzing as rpc;
+use macula_stream::fuzzing as stream;
 use macula_transport::fuzzing as transport;
 use prost::Message as _;
 
@@ -28,6 +29,7 @@ pub(crate) const TARGETS: &[Target] = &[
         |input| as_frame(input, |frame| rpc::call(frame) | rpc::answer(frame)),
         || frames(vectors("rpc")),
     ),
+    Target::new("durable", |input| as_frame(input, stream::frame), || frames(vectors("durable"))),
     Target::new("group-records", group, group_samples),
     Target::new(
         "group-frames",
