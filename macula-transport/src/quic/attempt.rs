@@ -122,6 +122,15 @@ impl Attempt {
         }
     }
 
+    /// Opens a tunnel to the first of `addrs`, without trying UDP.
+    pub(crate) async fn only_tunnel(self, addrs: Vec<SocketAddr>) -> Handshaken {
+        let handshaken = match addrs.first() {
+            Some(addr) => self.clone().through_tunnel(*addr, Duration::ZERO).await,
+            None => None,
+        };
+        handshaken.unwrap_or_else(|| Err(self.timed_out(addrs, Duration::ZERO)))
+    }
+
     /// Waits for the first indirect attempt that reaches the peer. Never returns if there is none.
     ///
     /// A wrong peer ends the dial only if no attempt is left, and one has answered for each of the

@@ -38,6 +38,8 @@ pub(crate) enum DialTarget {
     OnBehalf(NodeId),
     /// A new connection to replace the one with the given stable id, on another path.
     Replace(NodeId, usize),
+    /// Like [`DialTarget::Replace`], but only through a tunnel, and only if the old connection stays silent.
+    Tunnel(NodeId, usize),
 }
 
 impl DialTarget {
@@ -47,9 +49,12 @@ impl DialTarget {
 
     const fn peer(&self) -> Option<NodeId> {
         match self {
-            Self::Peer(id) | Self::Retry(id) | Self::Leg(id) | Self::OnBehalf(id) | Self::Replace(id, _) => {
-                Some(*id)
-            }
+            Self::Peer(id)
+            | Self::Retry(id)
+            | Self::Leg(id)
+            | Self::OnBehalf(id)
+            | Self::Replace(id, _)
+            | Self::Tunnel(id, _) => Some(*id),
             Self::Address(_) => None,
         }
     }
@@ -58,7 +63,7 @@ impl DialTarget {
         match self {
             Self::Peer(_) | Self::Retry(_) => Some(RelaySearch::Any),
             Self::OnBehalf(_) => Some(RelaySearch::Advertised),
-            Self::Address(_) | Self::Leg(_) | Self::Replace(..) => None,
+            Self::Address(_) | Self::Leg(_) | Self::Replace(..) | Self::Tunnel(..) => None,
         }
     }
 
@@ -66,7 +71,7 @@ impl DialTarget {
     pub(crate) fn is_met_by(&self, link: &Link) -> bool {
         match self {
             Self::Leg(_) => link.path.kind != PathKind::Relayed,
-            Self::Replace(_, old) => link.connection.stable_id() != *old,
+            Self::Replace(_, old) | Self::Tunnel(_, old) => link.connection.stable_id() != *old,
             _ => true,
         }
     }
@@ -174,8 +179,14 @@ impl Inner {
                 None => std::future::pending().await,
             }
         };
+        let handshake = async {
+            match target {
+                DialTarget::Tunnel(..) => attempt.only_tunnel(addrs).await,
+                _ => attempt.any_path(addrs, target.relays()).await,
+            }
+        };
         let (connection, dialled) = tokio::select! {
-            handshaken = attempt.any_path(addrs, target.relays()) => handshaken?,
+            handshaken = handshake => handshaken?,
             // The peer's own dial may succeed first. Abandoning this dial is then harmless, because it has
             // not sent a hello yet.
             link = dialled_by_peer => return Ok(link),
@@ -184,6 +195,15 @@ impl Inner {
         let id = self.identify(&connection).map_err(|refusal| TransportError::Refused { addr, refusal })?;
         if id == self.id() {
             return Err(self.greet_own_key(&connection, addr).await);
+        }
+        // At the end of an outage, TCP may recover a moment before UDP.
+        let replaced =
+            matches!(target, DialTarget::Tunnel(..)).then(|| self.pool.lock().current(&id)).flatten();
+        if let Some(link) = replaced
+            && link.recovers().await
+        {
+            connection.close(ABANDONED.into(), b"");
+            return Ok(link);
         }
         let _guard = loop {
             if let Some(guard) = self.crossings.begin_dialling(id, || self.link_meeting(target, id).is_some())
@@ -203,7 +223,7 @@ impl Inner {
                 // Record the address that worked, even if the peer does not advertise it. A punched hole is
                 // not worth recording, since it closes with the connection.
                 self.book.learn(&peer.contact);
-                if dialled == addr && !matches!(target, DialTarget::Replace(..)) {
+                if dialled == addr && !matches!(target, DialTarget::Replace(..) | DialTarget::Tunnel(..)) {
                     self.book.learn(&Contact::new(id, addr));
                 }
                 Ok(self.add(reservation, id, connection, peer, Origin::Dialled(dialled)))

@@ -12,6 +12,7 @@ use tokio::time::{sleep, timeout};
 use super::PathKind;
 use super::probe::Prober;
 use super::upkeep::Job;
+use super::verdicts::Distance;
 use crate::quic::dial::DialTarget;
 use crate::quic::link::Link;
 use crate::quic::transport::Inner;
@@ -47,13 +48,19 @@ impl Inner {
         };
         let mut prober = Prober::new(&self.paths.socket, link.id.into(), rand::random());
         let answered = timeout(PROBE_TIME, prober.first_answer(targets)).await.ok();
-        // A tunnel's TCP connection can die silently. Only a new tunnel shows whether the peer is still there.
-        let addr = answered.or(link.dialled.filter(|_| link.path.kind == PathKind::Tunnelled))?;
-        let grace = GRACE_MIN.max(link.connection.rtt() * GRACE_RTTS);
-        if addr == failed || !link.is_silent() || link.answers(grace).await || link.is_closed() {
+        // Probes cannot test a tunnel: an old one may have died silently, or UDP may have become blocked.
+        let (target, addr) = match (answered, link.path.kind) {
+            (Some(addr), _) => (DialTarget::replacing(link), addr),
+            (None, PathKind::Tunnelled) => (DialTarget::replacing(link), link.dialled?),
+            (None, PathKind::Direct) if self.may_need_tunnel(link) => {
+                (DialTarget::Tunnel(link.id, link.connection.stable_id()), failed)
+            }
+            (None, _) => return None,
+        };
+        if answered == Some(failed) || link.recovers().await || link.is_closed() {
             return None;
         }
-        let new = self.dial(DialTarget::replacing(link), vec![addr]).await.ok()?;
+        let new = self.dial(target, vec![addr]).await.ok().filter(|new| !Arc::ptr_eq(new, link))?;
         self.metrics.paths.fallbacks.inc();
         let events = &self.config.events;
         report!(
@@ -65,5 +72,19 @@ impl Inner {
             path = new.path.kind
         );
         Some(())
+    }
+
+    fn may_need_tunnel(&self, link: &Link) -> bool {
+        self.distance_to(link) > Distance::OnLink
+            && !self.is_private_member(link.id)
+            && !self.has_udp_as_far_as(link.remote())
+    }
+}
+
+impl Link {
+    /// Returns whether the peer answers on this connection, now or within a grace period.
+    pub(crate) async fn recovers(&self) -> bool {
+        let grace = GRACE_MIN.max(self.connection.rtt() * GRACE_RTTS);
+        !self.is_closed() && (!self.is_silent() || self.answers(grace).await)
     }
 }

@@ -470,6 +470,15 @@ async fn udp_between_private_subnets_does_not_prevent_a_tunnel() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn direct_connection_moves_to_a_tunnel_when_udp_becomes_blocked() {
+    let (mut internet, relays) = Internet::with_relays(1).await;
+    let home = internet.join(Home, &relays[0]).await;
+    let block = || home.site.change_router(|router| router.blocks = |_| true);
+    assert!(survives(&home, &relays[0], block).await < Duration::from_secs(7));
+    assert_eq!(home.path(&relays[0]), Some(PathKind::Tunnelled));
+}
+
+#[tokio::test(start_paused = true)]
 async fn silently_dead_tunnel_is_replaced() {
     let (mut internet, relays) = Internet::with_relays(1).await;
     let office = internet.join(NoUdp, &relays[0]).await;
