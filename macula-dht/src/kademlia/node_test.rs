@@ -247,6 +247,24 @@ fn failed_watch_recovers_once_peer_is_reported_dead() {
 }
 
 #[test]
+fn watch_does_not_back_off_if_a_peer_returns_during_a_failing_lookup() {
+    for outage_secs in 60..100 {
+        let mut mesh = SimulatedMesh::joined(20, 2);
+        let watcher = mesh.ids[0];
+        let other = mesh.ids[1];
+        mesh.dead.insert(other);
+        mesh.watch(watcher, key(1));
+        mesh.run_for(seconds(outage_secs));
+        mesh.dead.remove(&other);
+        mesh.lose(watcher, other);
+        mesh.back(watcher, other);
+        mesh.meet(watcher, other);
+        mesh.run_for(seconds(10));
+        assert!(mesh.shown[&(watcher, key(1))].is_ok(), "after an outage of {outage_secs} s");
+    }
+}
+
+#[test]
 fn watch_moves_to_new_holders() {
     let mut mesh = SimulatedMesh::joined(6, 80);
     let watcher = mesh.ids[5];

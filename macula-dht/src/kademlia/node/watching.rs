@@ -226,11 +226,14 @@ impl Node {
         // A slow node may have had more records, so repeat the lookup once.
         let is_partial = !outcome.silent.is_empty();
         let was_partial = std::mem::replace(&mut watched.is_partial, is_partial);
-        let again = std::mem::take(&mut watched.is_due_again) || (is_partial && !was_partial);
+        let is_due_again = std::mem::take(&mut watched.is_due_again);
+        let again = is_due_again || (is_partial && !was_partial);
         if outcome.answered == 0 {
             watched.failures += 1;
             let retry = RETRY_INTERVAL_MIN * (1 << watched.failures.min(10));
-            self.timers.set(Timer::Renew(key), now.at + retry.min(cache_ttl));
+            // Don't back off if a holder appeared during the lookup, because it has not been queried yet.
+            let at = if is_due_again { watched.next_lookup(now) } else { now.at + retry.min(cache_ttl) };
+            self.timers.set(Timer::Renew(key), at);
             self.show_failure(now, key, &outcome, out);
             return;
         }
