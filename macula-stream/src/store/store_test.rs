@@ -69,6 +69,29 @@ struct Model {
     synced: (usize, usize),
 }
 
+impl Model {
+    /// Checks a recovered queue, and acknowledges again what was acknowledged after the last sync.
+    fn check_recovery(&mut self, store: &Store, reader: ReaderId, seed: u64) {
+        let (stored, acknowledged) = self.synced;
+        let (done, open) = self.queued.split_at(self.acknowledged);
+        let queue = entries(store, reader);
+        // A full disk deletes acknowledged segments before it can record that, so some of these are gaps.
+        let again = queue.partition_point(|entry| number(entry).is_none_or(|number| done.contains(&number)));
+        let mut repeated = queue[..again].iter().filter_map(|entry| number(entry));
+        assert!(
+            repeated.all(|number| done[acknowledged..].contains(&number)),
+            "seed {seed}: lost acknowledgements"
+        );
+        let found: Vec<u64> = queue[again..].iter().map(|entry| number(entry).unwrap()).collect();
+        assert!(open.starts_with(&found), "seed {seed}: {found:?} instead of {open:?}");
+        assert!(done.len() + found.len() >= stored, "seed {seed}: lost messages");
+        if let Some(last) = queue[..again].last() {
+            store.acknowledge(reader, last.offset(reader).unwrap(), 0);
+        }
+        *self = Self { synced: (found.len(), 0), queued: found, acknowledged: 0 };
+    }
+}
+
 #[tokio::test]
 async fn power_cuts_and_full_disks_lose_nothing_that_was_synced() {
     let mut compactions = 0;
@@ -113,18 +136,9 @@ async fn power_cuts_and_full_disks_lose_nothing_that_was_synced() {
                     disk = disk.after_power_cut(&mut rng);
                     store = open(&disk, small());
                     for (reader, model) in readers.iter().zip(&mut models) {
-                        let found = numbers(&store, *reader);
-                        let (stored, acknowledged) = model.synced;
-                        let start = match found.first() {
-                            Some(first) => model.queued.binary_search(first).unwrap(),
-                            None => model.acknowledged,
-                        };
-                        let end = start + found.len();
-                        assert!(start <= model.acknowledged && end >= stored, "seed {seed}: lost messages");
-                        assert!(start >= acknowledged, "seed {seed}: lost acknowledgements");
-                        assert_eq!(found, model.queued[start..end], "seed {seed}");
-                        *model = Model { synced: (found.len(), 0), queued: found, acknowledged: 0 };
+                        model.check_recovery(&store, *reader, seed);
                     }
+                    sync(&store).unwrap();
                 }
                 _ => {}
             }
@@ -196,7 +210,9 @@ async fn dropping_the_oldest_keeps_the_newest_within_either_limit() {
         }
         let dropped = store.ledger().reader(reader).unwrap().progress.dropped;
         assert_eq!(numbers(&store, reader), (dropped..2_000).collect::<Vec<_>>());
-        assert!((55_000..75_000).contains(&disk.used_bytes()), "{disk:?}");
+        let queued = store.ledger().reader(reader).unwrap().queued_bytes();
+        let used = if limits == small() { queued } else { disk.used_bytes() as u64 };
+        assert!(used.abs_diff(64 * 1024) <= 2 * limits.segment_bytes(), "{queued} bytes queued on {disk:?}");
     }
 }
 

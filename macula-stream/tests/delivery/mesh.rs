@@ -72,6 +72,7 @@ impl Mesh {
 
     pub(crate) fn start_with(&mut self, n: u8, storage: Storage) -> Node {
         let transport = self.network.node(n);
+        self.network.introduce_all();
         let mut config = DurableConfig::default();
         config.storage = storage;
         config.limits = self.limits;
