@@ -272,7 +272,7 @@ impl ClientConnection {
 
     async fn publish(&mut self, publishing: Publishing) {
         let Publishing { message, qos, packet_id, is_repeated } = publishing;
-        if qos != Quality::AtMostOnce && !self.has_joined {
+        if qos != Quality::AtMostOnce && !self.has_joined && !self.goes_to_outbox(&message) {
             // Boxed because the future is large and only needed once.
             Box::pin(self.arrive()).await;
         }
@@ -339,8 +339,13 @@ impl ClientConnection {
         self.begin(ready(Published::new(qos, packet_id, reason)));
     }
 
-    /// Waits for the node to join its mesh. If each message waited separately, they could resume in any
-    /// order.
+    /// Returns whether a message is stored for a durable subscription, which works without an uplink.
+    fn goes_to_outbox(&self, message: &Result<Message, Refused>) -> bool {
+        let Ok(Message { to: Destination::Topic(topic), .. }) = message else { return false };
+        self.hub.node.operator().has_durable_subscribers(&self.hub.node.realm(), topic)
+    }
+
+    /// Waits for the node to join its mesh, since it knows no remote subscribers until then.
     async fn arrive(&mut self) {
         self.has_joined = timeout(JOIN_TIMEOUT, self.hub.node.arrived()).await.is_ok();
         if !self.has_joined {

@@ -70,6 +70,11 @@ impl Operator<'_> {
         self.node.inner.core.durable.backlogs()
     }
 
+    /// Returns whether this node knows a durable subscription whose pattern matches `topic`.
+    pub fn has_durable_subscribers(self, realm: &Realm, topic: &Name) -> bool {
+        self.node.inner.core.durable.may_match(realm, topic.as_str())
+    }
+
     /// Returns whether the outbox survives a restart, which requires a data directory.
     pub fn is_outbox_persistent(self) -> bool {
         self.node.inner.core.durable.is_persistent()
@@ -138,7 +143,8 @@ pub(super) async fn acknowledge(
 ) -> Result<Acknowledged, Error> {
     let Some(recorded) = recorded else { return live.await };
     let (acknowledged, placements) = tokio::join!(live, recorded.stored(within));
-    Ok(merge(acknowledged?, placements?))
+    // Failed lookups would make the caller publish the message again, and it would be stored twice.
+    Ok(merge(Acknowledged { unresolved: 0, ..acknowledged? }, placements?))
 }
 
 /// Lists each node once, with the worst of its outcomes.

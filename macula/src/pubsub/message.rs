@@ -115,7 +115,7 @@ impl Publish {
     /// Holds back an [acknowledged](crate::Node::publish_acknowledged) message until all subscribers have
     /// been looked up, which may take the whole timeout. If
     /// [`unresolved`](crate::pubsub::Acknowledged::unresolved) is not zero, the message was not sent and can
-    /// be published again. Durable subscriptions get it in any case, so give it an [id](Self::id).
+    /// be published again. This has no effect on a message that matches a durable subscription.
     ///
     /// By default the message is sent to the subscribers known at that point, except for nodes with 4 MiB of
     /// unacknowledged messages.

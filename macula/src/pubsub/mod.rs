@@ -288,7 +288,7 @@ impl Node {
     ///
     /// For [durable subscriptions](durable), this waits until the message is on their node's disk or
     /// [in this node's outbox](MissReason::InOutbox). A message that matches one does not wait for the node to
-    /// join.
+    /// join, and does not report [failed lookups](Acknowledged::unresolved) of ordinary subscribers.
     ///
     /// ```no_run
     /// # async fn example(node: macula::Node) -> Result<(), macula::Error> {
@@ -321,6 +321,7 @@ impl Node {
         let recorded = record(inner, &message, mode)?;
         let was_recorded = recorded.is_some();
         let recorded = join_and_record(inner, &message, mode, recorded, joined).await?;
+        let is_recorded = recorded.is_some();
         let left = if was_recorded { within } else { within.saturating_sub(started.elapsed()) };
         let realm = message.realm.unwrap_or_else(|| self.realm());
         let Publish { topic, payload, options, all_or_none, turn, .. } = message;
@@ -328,7 +329,7 @@ impl Node {
         let realm = &realm;
         let topic = &topic;
         let sending = spans::publish(topic.as_str(), payload, |payload| async move {
-            match all_or_none {
+            match all_or_none && !is_recorded {
                 true => pubsub.publish_to_all(realm, topic, payload, options, left).await,
                 false => pubsub.publish_acknowledged(realm, topic, payload, options, left).await,
             }
@@ -416,6 +417,7 @@ impl Node {
             let realm = realm.as_ref().unwrap_or(&inner.realm);
             let topic = &topic;
             let pubsub = inner.core.pubsub.in_turn(turn);
+            let all_or_none = all_or_none && recorded.is_none();
             let live = async {
                 Ok(if all_or_none {
                     pubsub.publish_retained_to_all(realm, topic, payload, options, lifetime, within).await?
