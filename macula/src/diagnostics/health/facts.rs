@@ -8,6 +8,7 @@ use macula_diagnostics::health::{
 };
 use macula_diagnostics::probe::runtime::RuntimeProbe;
 use macula_diagnostics::probe::{descriptors, host};
+use macula_diagnostics::text::count;
 use macula_stream::Backlog;
 use macula_transport::QuicTransport;
 
@@ -103,7 +104,7 @@ impl Node {
         if !troubles.is_empty() || open == 0 {
             return troubles;
         }
-        vec![Finding::ok(GATEWAY, format!("{open} ports are open"))]
+        vec![Finding::ok(GATEWAY, format!("{} open", count(open, "port is", "ports are")))]
     }
 
     fn duplicate_identity(&self) -> Option<DuplicateIdentity> {
