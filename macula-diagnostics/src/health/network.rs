@@ -72,6 +72,10 @@ impl MemberPosition {
         self.info.as_ref().is_some_and(NetworkInfo::is_private)
     }
 
+    fn is_connected_without_relay(&self) -> bool {
+        self.connection.as_ref().is_some_and(|connection| connection.path.kind != PathKind::Relayed)
+    }
+
     fn has_global_addr(&self) -> bool {
         self.addrs.iter().any(|addr| is_global(addr.ip()))
     }
@@ -139,14 +143,20 @@ pub fn all(facts: &NetworkFacts) -> [HealthFinding; 3] {
 fn reachability(facts: &NetworkFacts) -> HealthFinding {
     if facts.status.info.is_private() && facts.relays.is_empty() {
         let others = facts.members.iter().filter(|member| !member.is_self && facts.is_elsewhere(member));
-        let others: Vec<&str> = others.map(|member| &*member.name).collect();
-        if !others.is_empty() {
-            let message = format!(
-                "this node is private and has no relay, so members in other sites cannot reach it: {}",
-                list(&others)
-            );
-            let advice = "run a member of this release at a public address with relaying enabled, or run \
-                          `macula_ctl health` on the public members to see whether they are at their limits";
+        let (connected, cut_off): (Vec<&MemberPosition>, Vec<&MemberPosition>) =
+            others.partition(|member| member.is_connected_without_relay());
+        if !connected.is_empty() || !cut_off.is_empty() {
+            let names: Vec<&str> = cut_off.iter().map(|member| &*member.name).collect();
+            let consequence = if names.is_empty() {
+                "can reach it only while their current connections last".to_owned()
+            } else {
+                format!("cannot reach it: {}", list(&names))
+            };
+            let message =
+                format!("this node is private and has no relay, so members in other sites {consequence}");
+            let advice = "check this node's uplink. If it works, run a member of this release at a public \
+                          address with relaying enabled, or run `macula_ctl health` on the public members to \
+                          see whether they are at their limits";
             return Finding::warning(name::NETWORK, message, advice);
         }
     }

@@ -51,6 +51,17 @@ fn missing_relay_matters_only_with_members_in_other_sites() {
 }
 
 #[test]
+fn connected_member_is_not_listed_as_unable_to_reach_this_node() {
+    let west = connected(member("west", OTHER_HOME, LAN), "198.51.100.2:4000");
+    let finding =
+        reachability(&mesh([member("east", HOME, LAN), west.clone(), member("van", OTHER_HOME, LAN)]));
+    assert!(finding.message.ends_with("cannot reach it: van"), "{finding}");
+
+    let finding = reachability(&mesh([member("east", HOME, LAN), west]));
+    assert!(finding.is_problem() && finding.message.ends_with("current connections last"), "{finding}");
+}
+
+#[test]
 fn relay_warns_at_its_limits() {
     let warns = |reservations, reservations_max, is_throttled| {
         let mut status = NetworkStatus::default();
