@@ -121,6 +121,28 @@ async fn unreachable_seed_is_reported_and_does_not_settle() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn private_address_of_a_saved_peer_does_not_hide_the_unreachable_seed() {
+    let network = MemoryNetwork::new(1);
+    let node = joiner(network.node(1), &[], None);
+    let addr: SocketAddr = "192.168.1.10:4000".parse().unwrap();
+    let expected = NodeId::from_bytes([7; 32]);
+    node.mesh().address_book().learn(&Contact::new(expected, addr));
+    let peer = BootstrapTarget::Peer(expected);
+    let cause = TransportError::WrongPeer { expected, found: NodeId::from_bytes([8; 32]), addr };
+    let wrong_peer = JoinError::Connect { addr: expected.short(), cause };
+    let seed = BootstrapTarget::Seed("198.51.100.1:4000".parse().unwrap());
+    let timed_out = JoinError::Timeout { addr: "198.51.100.1:4000".into(), waited: JOIN_TIMEOUT };
+    let mut plan = BootstrapPlan::new(PlanConfig::default(), 1);
+    plan.add(node.shared.clock.now(), seed.clone());
+
+    node.report_failure(&plan, &peer, &wrong_peer);
+    assert!(matches!(node.failure(), Some(JoinError::Connect { .. })));
+    node.report_failure(&plan, &seed, &timed_out);
+    node.report_failure(&plan, &peer, &wrong_peer);
+    assert!(matches!(node.failure(), Some(JoinError::Timeout { .. })));
+}
+
+#[tokio::test(start_paused = true)]
 async fn node_that_left_rejoins_only_on_request() {
     let network = MemoryNetwork::new(1);
     let first = start_transport(&network, 1).await;

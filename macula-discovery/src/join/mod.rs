@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use macula_proto::{Clock, Contact, Events, NodeId, report};
-use macula_transport::{Target, Transport as _, TransportError};
+use macula_transport::{Target, Transport as _, TransportError, is_global};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
@@ -295,7 +295,8 @@ impl<M: Mesh> Joiner<M> {
         self.shared.progress.borrow().is_settled
     }
 
-    /// Returns the error of the last failed attempt, if none has succeeded since.
+    /// Returns the error of the last failed attempt, if none has succeeded since. Seeds and public peers take
+    /// precedence over saved peers that were not found at their private addresses.
     pub fn failure(&self) -> Option<JoinError> {
         self.shared.progress.borrow().failure.as_ref().map(|(_, error)| error.clone())
     }
@@ -395,6 +396,12 @@ impl<M: Mesh> Joiner<M> {
         };
         match self.mesh().transport().connect(target).await {
             Ok(peer) => self.sync(&addr, peer.id).await,
+            // Sites often use the same private range, so a saved peer can have this node's own address.
+            Err(TransportError::WrongPeer { expected, found, .. })
+                if found == self.mesh().transport().local().id =>
+            {
+                Err(JoinError::Connect { addr, cause: TransportError::NoAddress(expected) })
+            }
             Err(cause) => Err(JoinError::Connect { addr, cause }),
         }
     }
@@ -448,7 +455,7 @@ impl<M: Mesh> Joiner<M> {
                 plan.on_success(now, target);
             }
             Outcome::Failed(error) => {
-                self.report_failure(target, &error);
+                self.report_failure(plan, target, &error);
                 self.record_attempt(plan, target, Some(&error));
                 plan.on_failure(now, target);
             }
@@ -463,7 +470,7 @@ impl<M: Mesh> Joiner<M> {
         }
     }
 
-    fn report_failure(&self, target: &BootstrapTarget, error: &JoinError) {
+    fn report_failure(&self, plan: &BootstrapPlan, target: &BootstrapTarget, error: &JoinError) {
         let Shared { events, progress, is_own_seed, .. } = &*self.shared;
         if matches!(target, BootstrapTarget::Nearby(_)) {
             // A node discovered by multicast may simply belong to another mesh, so do not log a warning.
@@ -485,8 +492,25 @@ impl<M: Mesh> Joiner<M> {
             }
         } else {
             report!(events, Warn, "mesh_join_failed", "could not join; retrying", error = error);
-            progress.send_modify(|progress| progress.failure = Some((target.clone(), error.clone())));
+            let previous = progress.borrow().failure.clone();
+            let has_better_cause = self.is_inconclusive(target, error)
+                && previous.is_some_and(|(failed, cause)| {
+                    failed != *target && plan.has(&failed) && !self.is_inconclusive(&failed, &cause)
+                });
+            if !has_better_cause {
+                progress.send_modify(|progress| progress.failure = Some((target.clone(), error.clone())));
+            }
         }
+    }
+
+    /// Returns whether an attempt only failed to find a saved peer at its private addresses. That is expected
+    /// for a peer in another site, so it does not explain why this node cannot join.
+    fn is_inconclusive(&self, target: &BootstrapTarget, error: &JoinError) -> bool {
+        let (BootstrapTarget::Peer(id), JoinError::Connect { cause, .. }) = (target, error) else {
+            return false;
+        };
+        let addrs = self.mesh().address_book().addrs(id);
+        !matches!(cause, TransportError::Refused { .. }) && !addrs.iter().any(|addr| is_global(addr.ip()))
     }
 
     /// Adds an attempt to the history, unless its target has been removed from the plan.
