@@ -96,7 +96,7 @@ pub(crate) fn backlogs(node: &Node) -> Vec<api::Backlog> {
 }
 
 fn to_api(node: &Node, backlog: Backlog) -> api::Backlog {
-    let state = state(&backlog);
+    let state = state(&backlog, node.operator().is_silent(&backlog.owner));
     api::Backlog {
         name: backlog.name,
         realm: backlog.realm.to_string(),
@@ -115,12 +115,12 @@ fn to_api(node: &Node, backlog: Backlog) -> api::Backlog {
     }
 }
 
-fn state(backlog: &Backlog) -> BacklogState {
+fn state(backlog: &Backlog, is_owner_silent: bool) -> BacklogState {
     if backlog.is_expired() {
         BacklogState::Expired
     } else if backlog.is_full {
         BacklogState::Full
-    } else if backlog.is_active {
+    } else if backlog.is_active && !is_owner_silent {
         BacklogState::Active
     } else if backlog.is_local {
         BacklogState::Idle

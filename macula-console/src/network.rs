@@ -52,6 +52,7 @@ impl<'a> NodePaths<'a> {
             path: path.map(|path| path.kind.to_string()),
             via: path.and_then(|path| path.relay).map(|relay| relay.to_string()),
             rtt_ms: path.map(|path| micros(path.rtt) as f64 / 1000.0),
+            is_silent: self.node.operator().is_silent(id),
             path_reason: path.and_then(|path| path.reason).map(|reason| reason.to_string()),
             version: self.versions.get(id).cloned(),
         }

@@ -180,6 +180,7 @@ export interface Member {
   /** Null if the member is not connected. */
   path?: Path | null;
   via?: string | null;
+  is_silent?: boolean;
   path_reason?: string | null;
   version?: string | null;
 }

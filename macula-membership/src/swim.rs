@@ -37,6 +37,13 @@ const JOIN_ATTEMPTS: u32 = 4;
 /// Maximum time that a sync with one seed waits for a sync with another seed to finish.
 const JOIN_LOCK_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// Number of protocol periods without any message after which a node has lost contact. It exceeds the
+/// slowest probe interval that the default `health_max` allows.
+const SILENT_PERIODS: u32 = 10;
+
+/// Lower bound for that time, so that a short protocol period does not turn a brief stall into an outage.
+const SILENCE_MIN: Duration = Duration::from_secs(10);
+
 /// A [`Membership`] that runs SWIM over a transport. Clones are cheap and refer to the same node.
 ///
 /// The caller must run a [`SwimDriver`] and forward inbound traffic to [`on_datagram`](Self::on_datagram),
@@ -78,6 +85,8 @@ pub(crate) struct Shared<T> {
     joining: tokio::sync::Mutex<()>,
     /// Limits concurrent inbound syncs.
     answering: FairLimiter,
+    /// When another node last sent a membership message or answered a join.
+    last_heard: Mutex<Timestamp>,
 }
 
 /// The members at one version of the member list, in order of id.
@@ -158,6 +167,7 @@ impl<T: Transport> Swim<T> {
             seeds: Mutex::default(),
             joining: tokio::sync::Mutex::default(),
             answering: FairLimiter::new(config.syncs_max, SYNCS_PER_PEER_MAX),
+            last_heard: Mutex::new(clock.now()),
             metrics,
             clock,
             config,
@@ -223,9 +233,25 @@ impl<T: Transport> Swim<T> {
         self.shared.machine.lock().rival(self.shared.clock.now())
     }
 
+    /// Returns the time since this node last heard from any member, once that is at least ten protocol periods
+    /// and 10 s. A node without other members hears nothing either.
+    ///
+    /// The member list shows an outage much later, because a node whose probes all fail assumes that it is at
+    /// fault and slows its failure detector (Lifeguard §IV-A).
+    pub fn silence(&self) -> Option<Duration> {
+        let last_heard = *self.shared.last_heard.lock();
+        let silence = self.shared.clock.now().since(last_heard);
+        (silence >= SILENCE_MIN.max(self.shared.config.protocol_period * SILENT_PERIODS)).then_some(silence)
+    }
+
+    fn note_contact(&self) {
+        *self.shared.last_heard.lock() = self.shared.clock.now();
+    }
+
     /// Queues an inbound membership datagram without blocking. If the queue is full, it is dropped and
     /// counted.
     pub fn on_datagram(&self, from: NodeId, frame: Frame) {
+        self.note_contact();
         if self.shared.inbox.push_datagram(from, frame) {
             self.shared.wake.notify_one();
         } else {
@@ -246,6 +272,7 @@ impl<T: Transport> Swim<T> {
 
     /// Serves an inbound stream whose first frame belongs to this layer. Returns when the stream is finished.
     pub async fn on_stream(&self, from: NodeId, first: Frame, mut tx: T::Tx, mut rx: T::Rx) {
+        self.note_contact();
         let Some(_permit) = self.shared.answering.begin(from) else {
             self.shared.metrics.refuse(Refused::Overloaded);
             tx.reset(ResetCode::OVERLOADED);
@@ -288,6 +315,7 @@ impl<T: Transport> Membership for Swim<T> {
         while let Some(done) = attempts.join_next().await {
             match done {
                 Ok((Ok(()), _)) => {
+                    self.note_contact();
                     attempts.detach_all();
                     return Ok(Joined { seeds: 1, members: self.members().len() });
                 }

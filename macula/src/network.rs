@@ -5,15 +5,19 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;
+use std::time::Duration;
 
 use macula_membership::{Member, Membership as _};
 use macula_proto::NodeId;
 pub use macula_proto::{IdPrefix, NetworkInfo, Reachability};
-use macula_transport::QuicTransport;
 pub use macula_transport::{IndirectReason, NetworkStatus, PathKind, PeerPath};
+use macula_transport::{QuicTransport, Transport as _};
 
 use crate::Operator;
 use crate::node::wiring::tags::version_of;
+
+/// Time without an acknowledgement after which a peer is shown as silent. A change of path takes less.
+const SILENT_AFTER: Duration = Duration::from_secs(3);
 
 /// The [`NetworkInfo`] that a member publishes, with its relays resolved to node ids.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -51,6 +55,18 @@ impl Operator<'_> {
     /// Returns the path to a peer, or `None` if it is not connected or the node has a custom transport.
     pub fn path_to(self, id: &NodeId) -> Option<PeerPath> {
         self.node.inner.core.transport.as_quic()?.path_to(id)
+    }
+
+    /// Returns whether a peer has stopped answering, although it may still be connected and listed as alive.
+    ///
+    /// This is the case if it has acknowledged nothing for 3 s, or if it is a member and this node has lost
+    /// contact with all members.
+    pub fn is_silent(self, id: &NodeId) -> bool {
+        let core = &self.node.inner.core;
+        let has_lost_contact =
+            core.membership.as_swim().is_some_and(|swim| swim.silence().is_some() && swim.is_member(id));
+        let is_overdue = core.transport.silent_for(id).is_some_and(|waited| waited >= SILENT_AFTER);
+        *id != self.node.node_id() && (has_lost_contact || is_overdue)
     }
 
     /// Returns the position of each live member, including this node. Members whose release cannot use relays

@@ -39,6 +39,9 @@ pub struct NodePath {
     pub via: Option<String>,
     /// Smoothed round-trip time in milliseconds. Null if the node is not connected.
     pub rtt_ms: Option<f64>,
+    /// Whether the node has stopped answering. If so, `path`, `via` and `rtt_ms` describe the path that last
+    /// worked.
+    pub is_silent: bool,
     /// The reason why the path is not direct.
     pub path_reason: Option<String>,
     /// The node's software identifier, such as `macula/0.2.0`, if it is known.

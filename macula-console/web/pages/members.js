@@ -48,11 +48,11 @@ const shownTags = (tags) => Object.entries(tags).map(([name, value]) => h('span'
 const textOf = (tags) => Object.entries(tags).map(([name, value]) => `${name}=${value}`).join(' ');
 
 /** Renders the path to a member, with its relay. @param {Member} member */
-const shownPath = ({ path, via }) => (path === 'relayed' && via ? ['relayed via ', node(via)] : path);
+const shownPath = ({ path, via, is_silent }) => (is_silent ? 'silent' : path === 'relayed' && via ? ['relayed via ', node(via)] : path);
 
 /** Renders the path briefly, with the reason for a detour as its tooltip. @param {Member} member */
-const pathCell = ({ path, via, path_reason }) =>
-  path && h('span', { title: path_reason && `${path}: ${path_reason}` }, path === 'relayed' && via ? `via ${nameOf(via)}` : path);
+const pathCell = ({ path, via, path_reason, is_silent }) =>
+  is_silent ? 'silent' : path && h('span', { title: path_reason && `${path}: ${path_reason}` }, path === 'relayed' && via ? `via ${nameOf(via)}` : path);
 
 /** Renders a member's functions in the mesh, then the roles in its certificate. @param {Member} member */
 const shownRoles = ({ duties, granted }) => [

@@ -253,7 +253,7 @@ impl Row for WithPath<Peer> {
             ("id", short(&peer.id)),
             ("remote", peer.remote.clone()),
             ("dir", peer.direction.clone()),
-            ("rtt", micros(peer.rtt_us)),
+            ("rtt", if self.network.is_silent { "-".into() } else { micros(peer.rtt_us) }),
             ("sent", peer.frames_sent.to_string()),
             ("received", peer.frames_received.to_string()),
             ("agent", peer.agent.clone()),

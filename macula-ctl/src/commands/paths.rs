@@ -13,6 +13,7 @@ const NAMED_MAX: usize = 5;
 /// Returns the `path` cell. It is a single word, so that scripts can split rows at spaces.
 pub(super) fn path_cell(network: &NodePath) -> Cell {
     let text = match (&network.via, &network.path) {
+        _ if network.is_silent => "silent".into(),
         (Some(relay), _) => format!("via:{}", names::name_or_prefix(relay)),
         (None, Some(path)) => path.clone(),
         (None, None) => "-".into(),
@@ -21,7 +22,8 @@ pub(super) fn path_cell(network: &NodePath) -> Cell {
 }
 
 pub(super) fn rtt_cell(network: &NodePath) -> Cell {
-    ("rtt", network.rtt_ms.map_or_else(|| "-".into(), |ms| micros((ms * 1_000.0).round() as u64)))
+    let rtt_ms = network.rtt_ms.filter(|_| !network.is_silent);
+    ("rtt", rtt_ms.map_or_else(|| "-".into(), |ms| micros((ms * 1_000.0).round() as u64)))
 }
 
 /// Prints the reasons why paths are not direct, which would make a table too wide.
@@ -35,7 +37,7 @@ pub(super) fn explain<'a>(paths: impl IntoIterator<Item = (&'a String, &'a NodeP
 fn notes<'a>(paths: impl IntoIterator<Item = (&'a String, &'a NodePath)>) -> Vec<String> {
     let mut by_reason: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     for (id, network) in paths {
-        if let Some(reason) = &network.path_reason {
+        if let Some(reason) = network.path_reason.as_ref().filter(|_| !network.is_silent) {
             by_reason.entry(reason).or_default().push(names::name_or_prefix(id));
         }
     }
@@ -66,7 +68,9 @@ pub(super) fn status_facts(network: &Network, peers: &[WithPath<Peer>]) -> Vec<(
         facts.push(("seen as", network.observed.join(", ")));
     }
     let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
-    for path in peers.iter().filter_map(|peer| peer.network.path.as_deref()) {
+    for peer in peers {
+        let Some(path) = peer.network.path.as_deref() else { continue };
+        let path = if peer.network.is_silent { "silent" } else { path };
         *counts.entry(path).or_default() += 1;
     }
     if !counts.is_empty() {
@@ -93,6 +97,13 @@ mod tests {
         let ids = ["a", "b", "c", "d", "e", "f", "g"].map(String::from);
         let notes = notes(ids.iter().map(|id| (id, &path)));
         assert_eq!(notes, ["no direct path to a, b, c, d, e and 2 more: why"]);
+    }
+
+    #[test]
+    fn silent_path_is_not_shown_as_working() {
+        let path: NodePath =
+            from_value(json!({ "path": "direct", "rtt_ms": 1.5, "is_silent": true })).unwrap();
+        assert_eq!([path_cell(&path).1, rtt_cell(&path).1], ["silent", "-"]);
     }
 
     #[test]

@@ -33,7 +33,7 @@ pub(super) fn all(facts: &HealthFacts) -> Vec<HealthFinding> {
         files(facts.descriptor_shortage.as_deref()),
         policy(facts.policy_error.as_deref()),
     ];
-    findings.extend(facts.components.iter().cloned());
+    findings.extend(facts.components.iter().filter(|finding| finding.subject != name::MESH).cloned());
     findings.extend(facts.listener_certificates.iter().map(listener_certificate));
     // A node whose certificate is refused loses contact with all members, which fails other checks too. List
     // the certificate first so that it is reported as the cause.
@@ -153,6 +153,9 @@ fn mesh(facts: &HealthFacts) -> HealthFinding {
     if mesh.has_left {
         return Finding::warning(name::MESH, "this node has left the mesh", REJOIN_ADVICE);
     }
+    if let Some(finding) = facts.components.iter().find(|finding| finding.subject == name::MESH) {
+        return finding.clone();
+    }
     if mesh.members > 1 {
         return Finding::ok(name::MESH, format!("{} members", mesh.members));
     }
@@ -163,6 +166,20 @@ fn mesh(facts: &HealthFacts) -> HealthFinding {
         }
         _ => Finding::ok(name::MESH, "no other member is known"),
     }
+}
+
+/// Warns that the node has heard from no member for `silence`. Pass the result in
+/// [`HealthFacts::components`].
+pub fn lost_contact(silence: Duration, join_failure: Option<&str>) -> HealthFinding {
+    let ago = match silence.as_secs() {
+        secs @ 0..120 => format!("{secs} s"),
+        secs @ 120..7_200 => format!("{} min", secs / 60),
+        secs => format!("{} h", secs / 3_600),
+    };
+    let cause = join_failure.map(|failure| format!(": {failure}")).unwrap_or_default();
+    let advice = "check this node's uplink, and then whether the other members are running; the node keeps \
+                  retrying";
+    Finding::warning(name::MESH, format!("this node lost contact with all members {ago} ago{cause}"), advice)
 }
 
 fn files(shortage: Option<&str>) -> HealthFinding {

@@ -50,7 +50,7 @@ pub struct HealthFacts {
     /// The error that prevented a changed policy file from being loaded, if any.
     pub policy_error: Option<String>,
     /// Findings of optional components, such as Raft, shared state and the gateway. They are reported
-    /// unchanged.
+    /// unchanged. A finding for [`MESH`](super::name::MESH) replaces the one derived from `mesh`.
     pub components: Vec<HealthFinding>,
     /// The configured certificates that admin or gateway listeners use.
     pub listener_certificates: Vec<ListenerCertificate>,

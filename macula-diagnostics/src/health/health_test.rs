@@ -122,6 +122,16 @@ fn join_failure_warns_only_after_grace_period() {
 }
 
 #[test]
+fn lost_contact_replaces_the_member_count() {
+    let facts = HealthFacts { components: vec![lost_contact(Duration::from_secs(55), None)], ..healthy() };
+    let mut findings = evaluate(&facts).findings;
+    findings.retain(|finding| finding.subject == name::MESH);
+    assert_eq!(findings, facts.components);
+    assert_eq!(findings[0].message, "this node lost contact with all members 55 s ago");
+    assert_eq!(live_and_ready(&facts), (true, true));
+}
+
+#[test]
 fn refused_certificate_is_reported_before_its_symptoms() {
     let certificate = CertificateFacts { health: Health::Unhealthy("revoked".into()), is_refused: true };
     let evaluation = evaluate(&HealthFacts { certificate, contacts: 0, ..healthy() });

@@ -14,7 +14,7 @@ pub mod network;
 pub mod placement;
 mod state;
 
-pub use checks::disk;
+pub use checks::{disk, lost_contact};
 pub use durable::{BacklogFacts, durable_delivery};
 pub use facts::{
     CertificateFacts, DuplicateIdentity, HealthFacts, LayerTasks, ListenerCertificate,

@@ -69,8 +69,8 @@ fn problem(state: &StateFacts, is_alone: bool) -> Option<HealthFinding> {
             state.replicas,
             state.replicas_wanted
         );
-        let advice = "restart the failed nodes or add new ones before you stop any more; `macula_ctl check` \
-                      finds unreachable nodes";
+        let advice = "reconnect, restart or replace the unreachable nodes before you stop any more; \
+                      `macula_ctl check` finds them";
         return Some(Finding::warning(name::STATE, message, advice));
     }
     // Warn at 90 %, so that the operator can act before writes are rejected.

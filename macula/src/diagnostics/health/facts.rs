@@ -4,11 +4,12 @@ use macula_diagnostics::Finding;
 use macula_diagnostics::health::name::GATEWAY;
 use macula_diagnostics::health::{
     BacklogFacts, CertificateFacts, DuplicateIdentity, Health, HealthFacts, HealthFinding, LayerTasks,
-    ListenerCertificate, MeshFacts, TaskCondition, durable_delivery, network,
+    ListenerCertificate, MeshFacts, TaskCondition, durable_delivery, lost_contact, network,
 };
 use macula_diagnostics::probe::runtime::RuntimeProbe;
 use macula_diagnostics::probe::{descriptors, host};
 use macula_diagnostics::text::count;
+use macula_membership::MemberState;
 use macula_stream::Backlog;
 use macula_transport::QuicTransport;
 
@@ -29,6 +30,7 @@ impl Node {
         let positions = self.network_facts();
         let network_checks = self.has_paths().then(|| network::all(&positions)).into_iter().flatten();
         let components = network_checks
+            .chain(self.contact_check())
             .chain(self.platform_checks())
             .chain(self.durable_check())
             .chain(self.gateway_checks());
@@ -77,6 +79,19 @@ impl Node {
             has_left: self.operator().has_left(),
             join_failure: self.operator().join_failure().map(|failure| failure.to_string()),
         }
+    }
+
+    /// Returns a warning if the node should be hearing from other members, but is not.
+    fn contact_check(&self) -> Option<HealthFinding> {
+        let swim = self.inner.core.membership.as_swim()?;
+        let silence = swim.silence()?;
+        if swim.members_len() > 1 {
+            return Some(lost_contact(silence, None));
+        }
+        // A node that is not trying to rejoin has simply outlived the other members.
+        let failure = self.operator().join_failure()?.to_string();
+        let has_lost_members = swim.gone().values().any(|state| *state == MemberState::Dead);
+        has_lost_members.then(|| lost_contact(silence, Some(failure.as_str())))
     }
 
     fn durable_check(&self) -> Option<HealthFinding> {

@@ -19,7 +19,7 @@ impl Node {
         let remotes: HashMap<_, _> = operator.peers().iter().map(|peer| (peer.id, peer.remote)).collect();
         let connection = |id: NodeId| {
             let remote = *remotes.get(&id)?;
-            let path = operator.path_to(&id)?;
+            let path = operator.path_to(&id).filter(|_| !operator.is_silent(&id))?;
             Some(ConnectionFacts { remote, relay: path.relay.map(name), path })
         };
         let position = |member: &Member| MemberPosition {
@@ -33,7 +33,7 @@ impl Node {
         };
         let status = operator.network();
         NetworkFacts {
-            relays: status.relays.iter().copied().map(name).collect(),
+            relays: status.relays.iter().copied().filter(|id| !operator.is_silent(id)).map(name).collect(),
             members: core.membership.members().iter().map(position).collect(),
             status,
         }
