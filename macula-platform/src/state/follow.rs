@@ -251,6 +251,14 @@ impl Replica {
         self.is_caught_up(id) && (others == 0 || self.following(id).is_none_or(is_answered))
     }
 
+    /// Returns the nodes from which this node receives an object's updates.
+    pub(super) fn sources_of(&self, id: &ObjectId) -> Vec<NodeId> {
+        match self.following(id).and_then(|following| following.at) {
+            Some(at) => vec![at],
+            None => self.placement.others(id.shard()).to_vec(),
+        }
+    }
+
     /// Returns whether this node is a replica of the shard and has all its objects.
     pub(super) fn is_complete(&self, shard: Shard) -> bool {
         let is_alone = || self.placement.others(shard).is_empty();

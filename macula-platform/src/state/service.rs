@@ -546,7 +546,18 @@ impl<T: Transport> SharedObject<T> {
     /// Returns whether the object's replicas have confirmed the local content. If not, it may lack changes
     /// that were made on other nodes.
     pub fn is_complete(&self) -> bool {
-        !self.state.is_cut_off(&self.realm) && self.realm_state().replica.lock().is_confirmed(&self.id)
+        !self.state.is_cut_off(&self.realm)
+            && !self.are_sources_silent()
+            && self.realm_state().replica.lock().is_confirmed(&self.id)
+    }
+
+    /// Returns whether the nodes that would send this object's updates have stopped acknowledging. The
+    /// transport notices that long before the failure detector does.
+    fn are_sources_silent(&self) -> bool {
+        let transport = &self.state.inner.transport;
+        let mut sources = self.realm_state().replica.lock().sources_of(&self.id);
+        sources.retain(|node| transport.is_connected(node));
+        !sources.is_empty() && sources.iter().all(|node| transport.silent_for(node).is_some())
     }
 
     /// Returns a receiver that is notified of each local or remote change.

@@ -200,6 +200,25 @@ async fn listing_during_an_outage_is_quick_and_marked_incomplete() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn read_is_incomplete_while_the_replicas_are_silent() {
+    // Five of the nodes are replicas of the object, and two follow it.
+    for at in 0..7 {
+        let mesh = Mesh::new(7).await;
+        let object = mesh.open(at, Kind::Counter).await;
+        object.edit(Edit::Count(1), 0).await.unwrap();
+        sleep(Duration::from_secs(1)).await;
+        assert!(object.is_complete(), "node {at}");
+        let others: Vec<_> = (0..7).filter(|other| *other != at).map(|other| mesh.id(other)).collect();
+        mesh.network.partition_sides(&[mesh.id(at)], &others);
+        sleep(Duration::from_secs(2)).await;
+        assert!(!object.is_complete(), "node {at}");
+        mesh.network.heal_all();
+        sleep(TIMEOUT).await;
+        assert!(object.is_complete(), "node {at}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn acknowledged_update_survives_power_loss() {
     let mut mesh = Mesh::new(1).await;
     for count in 1..=10 {

@@ -242,8 +242,15 @@ impl StatePeers for ReplicaRole {
     }
 
     fn is_cut_off(&self) -> bool {
+        let swim = self.peers.membership.as_swim();
+        if swim.is_some_and(|swim| swim.silence().is_some() && swim.members_len() > 1) {
+            return true;
+        }
         if self.is_behind_nat() {
-            return !self.others(&self.peers.membership.members()).any(is_public);
+            let answers = |member: &Member| self.peers.transport.silent_for(&member.id()).is_none();
+            return !self
+                .others(&self.peers.membership.members())
+                .any(|member| is_public(member) && answers(member));
         }
         let discovery = self.discovery.get().and_then(Weak::upgrade);
         let is_joining = discovery.is_some_and(|discovery| !discovery.has_arrived() && discovery.is_alone());
