@@ -26,6 +26,7 @@ pub(crate) struct LinkPath {
     pub(super) token: Option<Token>,
     /// The real address used at connection setup: the peer's address, or its relay's.
     pub(crate) first_hop: SocketAddr,
+    pub(super) opened_at: Timestamp,
     /// Whether a connection on another path has replaced this one. If so, open streams have no drain
     /// deadline.
     pub(crate) is_replaced: AtomicBool,
@@ -71,6 +72,7 @@ impl LinkPath {
             kind: PathKind::of(remote),
             token: token_of(connection).filter(|_| paths.is_enabled && peer.contains(Capabilities::PATHS)),
             first_hop: paths.next_hop(remote),
+            opened_at: paths.socket.clock.now(),
             is_replaced: AtomicBool::new(false),
             is_held: AtomicBool::new(false),
             is_reserved: AtomicBool::new(false),

@@ -479,6 +479,22 @@ async fn direct_connection_moves_to_a_tunnel_when_udp_becomes_blocked() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn reason_does_not_stay_pending_when_attempts_are_forgotten() {
+    let (mut internet, relays, a, b) = pair(1, Symmetric, Symmetric).await;
+    let office = internet.join(NoUdp, &relays[0]).await;
+    for _ in 0..5 {
+        a.reaches(&b).await;
+        sleep(Duration::from_secs(5)).await;
+    }
+    let reason_after_restart = |at: &Host, to: &Host| {
+        at.transport.inner.paths.punches.lock().clear();
+        at.transport.path_to(&to.id()).unwrap().reason
+    };
+    assert_eq!(reason_after_restart(&relays[0], &office), Some(IndirectReason::UdpBlocked));
+    assert_ne!(reason_after_restart(&b, &a), Some(IndirectReason::Pending));
+}
+
+#[tokio::test(start_paused = true)]
 async fn silently_dead_tunnel_is_replaced() {
     let (mut internet, relays) = Internet::with_relays(1).await;
     let office = internet.join(NoUdp, &relays[0]).await;

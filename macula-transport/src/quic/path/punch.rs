@@ -46,6 +46,10 @@ const PREPARE_POLL_INTERVAL: Duration = Duration::from_millis(25);
 const RETRY_MIN: Duration = Duration::from_secs(65);
 const RETRY_MAX: Duration = Duration::from_secs(15 * 60);
 
+/// Time after which a new connection's first attempt must have ended. If none has by then, the dialler is
+/// waiting to retry an attempt that this node has forgotten in a restart.
+const PENDING_TIME_MAX: Duration = Duration::from_secs(20);
+
 /// The TTL of the first probes, for successive attempts. Each additional layer of NAT needs one more hop.
 const HOP_LIMITS: [u32; 3] = [2, 3, 4];
 
@@ -80,7 +84,8 @@ impl fmt::Display for IndirectReason {
 pub(super) struct PunchHistory {
     failures: u32,
     pub(super) retry_at: Timestamp,
-    pub(super) reason: IndirectReason,
+    /// The NAT that the peer reported in its latest offer.
+    peer_nat: Option<Nat>,
 }
 
 impl PunchHistory {
@@ -154,10 +159,25 @@ impl Inner {
             let link = link.clone();
             self.spawn_job(Job::Punch(link.id), move |inner| async move {
                 if inner.punch(&link, hop_limit).await.is_none() {
-                    inner.note_punch(link.id, Err(IndirectReason::NoAnswer));
+                    inner.note_punch(&link, false, None);
                 }
             });
         }
+    }
+
+    /// Returns why `link` is not direct. This node's own NAT is evaluated on each call, because it may have
+    /// changed since the last attempt.
+    pub(super) fn indirect_reason(&self, link: &Link) -> IndirectReason {
+        if link.path.kind == PathKind::Tunnelled {
+            return IndirectReason::UdpBlocked;
+        }
+        let history = self.paths.punches.lock().get(&link.id).copied();
+        if history.is_none() && self.config.clock.now().since(link.path.opened_at) < PENDING_TIME_MAX {
+            return IndirectReason::Pending;
+        }
+        let assumed = if self.is_private_member(link.id) { Nat::PortPreserved } else { Nat::None };
+        let peer = history.and_then(|history| history.peer_nat).unwrap_or(assumed);
+        explain(self.own_nat(&self.observed_addrs()), peer)
     }
 
     /// Runs the initiator's side. Returns `None` if the peer did not take part.
@@ -175,7 +195,7 @@ impl Inner {
         targets.iter().for_each(|target| prober.send(*target));
         let _ = tx.finish();
         let outcome = self.connect_directly(link, prober, targets, own.nat >= peer.nat).await;
-        self.note_punch(link.id, outcome.ok_or(explain(own.nat, peer.nat)));
+        self.note_punch(link, outcome.is_some(), Some(peer.nat));
         Some(())
     }
 
@@ -213,7 +233,7 @@ impl Inner {
         self.spawn_job(Job::PunchResponse(link.id), move |inner| async move {
             let prober = Prober::new(&inner.paths.socket, link.id.into(), request.nonce);
             let outcome = inner.connect_directly(&link, prober, targets, own.nat > peer.nat).await;
-            inner.note_punch(link.id, outcome.ok_or(explain(own.nat, peer.nat)));
+            inner.note_punch(&link, outcome.is_some(), Some(peer.nat));
         });
     }
 
@@ -253,15 +273,20 @@ impl Inner {
         }
     }
 
-    fn offer(&self) -> Offer {
-        let seen = self.observed_addrs();
+    /// Classifies this node's NAT from the addresses at which peers have `seen` it.
+    fn own_nat(&self, seen: &[SocketAddr]) -> Nat {
         let is_private = self.paths.verdicts.lock().conclusion().reachability == Reachability::Private;
-        let nat = match is_private {
+        match is_private {
             _ if self.is_udp_blocked() => Nat::UdpBlocked,
             true if seen.iter().any(|addr| addr.port() != self.bound.port()) => Nat::PortChanged,
             true => Nat::PortPreserved,
             false => Nat::None,
-        };
+        }
+    }
+
+    fn offer(&self) -> Offer {
+        let seen = self.observed_addrs();
+        let nat = self.own_nat(&seen);
         let own = self.advertised_addrs.read();
         Offer { local: first_distinct(own.addrs().into_iter().chain(own.local())), seen, nat }
     }
@@ -275,21 +300,26 @@ impl Inner {
         targets
     }
 
-    fn note_punch(&self, peer: NodeId, outcome: Result<(), IndirectReason>) {
-        self.metrics.paths.punched(outcome.is_ok());
+    /// Records the result of an attempt. `peer_nat` is `None` if the peer did not take part.
+    fn note_punch(&self, link: &Link, is_direct: bool, peer_nat: Option<Nat>) {
+        self.metrics.paths.punched(is_direct);
         let events = &self.config.events;
-        let Err(reason) = outcome else {
+        let peer = link.id;
+        if is_direct {
             self.paths.punches.lock().remove(&peer);
             return report!(events, Debug, "path_direct", "found a direct path", peer = peer);
-        };
+        }
+        {
+            let mut punches = self.paths.punches.lock();
+            let history = punches.entry(peer).or_default();
+            let pause = RETRY_MIN.saturating_mul(1 << history.failures.min(8)).min(RETRY_MAX);
+            *history = PunchHistory {
+                failures: history.failures + 1,
+                retry_at: self.config.clock.now() + pause,
+                peer_nat: peer_nat.or(history.peer_nat),
+            };
+        }
+        let reason = self.indirect_reason(link);
         report!(events, Debug, "path_indirect", "found no direct path", peer = peer, reason = reason);
-        let mut punches = self.paths.punches.lock();
-        let history = punches.entry(peer).or_default();
-        let pause = RETRY_MIN.saturating_mul(1 << history.failures.min(8)).min(RETRY_MAX);
-        *history = PunchHistory {
-            failures: history.failures + 1,
-            retry_at: self.config.clock.now() + pause,
-            reason,
-        };
     }
 }

@@ -64,12 +64,11 @@ impl QuicTransport {
         let link = inner.pool.lock().current(id)?;
         let remote = link.remote();
         let via = inner.paths.socket.table.lock().via(remote);
-        let reason = || inner.paths.punches.lock().get(id).map(|history| history.reason).unwrap_or_default();
         Some(PeerPath {
             kind: link.path.kind,
             relay: via.and_then(|(relay, _)| inner.pool.lock().with_prefix(relay)),
             rtt: link.connection.rtt(),
-            reason: (link.path.kind != PathKind::Direct).then(reason),
+            reason: (link.path.kind != PathKind::Direct).then(|| inner.indirect_reason(&link)),
         })
     }
 
