@@ -162,6 +162,15 @@ pub fn udp(reports: &[PeerReport]) -> CheckupFinding {
     Finding::ok(Subject::Udp, format!("{nodes}, within {range}"))
 }
 
+/// Amends a passed [`udp`] finding if the nodes answered only through tunnels. This causes no warning, because
+/// all features work without UDP.
+pub fn note_tunnels(mut finding: CheckupFinding, is_udp_blocked: bool) -> CheckupFinding {
+    if is_udp_blocked && !finding.is_problem() {
+        finding.message = format!("blocked, so this node tunnels over TCP; {}", finding.message);
+    }
+    finding
+}
+
 /// Reports the node's reachability, and any problem of the other [network checks](crate::health::network).
 pub fn reachability(health: &[HealthFinding]) -> Vec<CheckupFinding> {
     let convert = |finding: &HealthFinding| {
@@ -481,6 +490,13 @@ mod tests {
             assert_eq!(evaluate(ahead), (severity, message.into()));
         }
         assert_eq!(clock(&[unreachable("a")]), None);
+    }
+
+    #[test]
+    fn udp_finding_mentions_tunnels() {
+        let passed = || udp(&[reached("a", 0, 1_500)]);
+        assert!(note_tunnels(passed(), true).message.starts_with("blocked, so this node tunnels over TCP; 1 node"));
+        assert_eq!(note_tunnels(passed(), false).message, passed().message);
     }
 
     #[test]

@@ -56,7 +56,7 @@ impl MeshInspector {
         let mut reports = vec![seed_report];
         reports.extend(probe_all(&self.transport, others.collect()).await);
 
-        findings.push(network::udp(&reports));
+        findings.push(network::note_tunnels(network::udp(&reports), self.transport.network().is_udp_blocked));
         findings.extend(network::mtu(&reports));
         findings.extend(network::clock(&reports));
         findings.extend(network::versions(&reports, LOCAL_BUILD));

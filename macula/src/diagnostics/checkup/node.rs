@@ -35,7 +35,8 @@ impl Node {
                 reports.extend(probed.map(|(_, report)| report));
             }
             reports.extend(self.probe_members(quic).await);
-            findings.push(network::defer_to_certificate(network::udp(&reports), &certificate));
+            let udp = network::note_tunnels(network::udp(&reports), quic.network().is_udp_blocked);
+            findings.push(network::defer_to_certificate(udp, &certificate));
             findings.extend(self.check_paths(&reports));
             findings.extend(network::advertised(quic.local_addr(), &quic.local().addrs));
             findings.extend(network::mtu(&reports));
