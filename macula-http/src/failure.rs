@@ -272,6 +272,11 @@ impl From<SeedError> for Failure {
 
 const DISK_HINT: &str = "run `macula_ctl status` to see the node's disk errors";
 
+const ISSUER_UNREACHABLE_HINT: &str = "a node that holds the authority's key must be running, and its port must be \
+    reachable from here over UDP, or over TCP for a tunnel. If this network allows only port 443, add that port \
+    to `tunnel.listen` on a public member. If it requires a proxy, also set `https_proxy` here; most proxies \
+    allow only port 443 (docs/NETWORKS.md)";
+
 const ADDRESS_HINT: &str = "an address looks like 192.168.1.10:4000";
 
 const OTHER_NODE_HINT: &str =
@@ -372,7 +377,8 @@ fn mesh(error: &MeshError) -> CodeAndHint {
             ErrorCode::Forbidden,
             Some("create a new ticket with `macula_ctl invite` on a node that holds the authority's key"),
         ),
-        E::Unreachable { .. } | E::NoIssuer | E::Answer { .. } => (
+        E::Unreachable { .. } => (ErrorCode::Unreachable, Some(ISSUER_UNREACHABLE_HINT)),
+        E::NoIssuer | E::Answer { .. } => (
             ErrorCode::Unreachable,
             Some(
                 "a node that holds the authority's key must be running, and its UDP port must be reachable from here",
