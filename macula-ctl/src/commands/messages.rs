@@ -1,6 +1,7 @@
 //! `publish` and `subscribe`, and the payload handling shared with other commands.
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::io::Read;
 use std::pin::pin;
 use std::time::Duration;
@@ -109,12 +110,12 @@ async fn publish_acknowledged(client: &Client, message: Publish, within: Duratio
     if acknowledged.complete {
         return Ok(());
     }
-    Err(CliError::new(Kind::Unreachable, not_taken(&acknowledged)))
+    Err(CliError::new(Kind::Unreachable, not_taken(&acknowledged, &names::all(client).await)))
 }
 
 /// Describes which recipients did not acknowledge a message.
-fn not_taken(acknowledged: &Acknowledged) -> String {
-    let missed = acknowledged.missed.iter().map(|missed| format!("{}: {}", missed.node, missed.reason));
+fn not_taken(acknowledged: &Acknowledged, node_names: &BTreeMap<String, String>) -> String {
+    let missed = acknowledged.missed.iter().map(|missed| format!("{}: {}", names::in_error(&missed.node, node_names), missed.reason));
     let unserved =
         acknowledged.unserved.iter().map(|group| format!("queue group {group}: no member acknowledged it"));
     let mut reasons: Vec<String> = missed.chain(unserved).collect();

@@ -78,6 +78,14 @@ pub(super) fn name_or_prefix(id: &str) -> String {
     of(id).unwrap_or_else(|| id_prefix(id))
 }
 
+/// Formats a node for an error message, as in `node xnoiefq2ab (van)`.
+pub(super) fn in_error(id: &str, names: &BTreeMap<String, String>) -> String {
+    match names.get(id) {
+        Some(name) => format!("node {} ({name})", id_prefix(id)),
+        None => format!("node {}", id_prefix(id)),
+    }
+}
+
 /// Returns the id prefix shown in tables.
 pub(super) fn id_prefix(id: &str) -> String {
     id.chars().take(ID_CHARS).collect()
@@ -92,6 +100,13 @@ mod tests {
         let row = r#"{"id":"a","addrs":[],"state":"alive","incarnation":1,"is_self":false,"since_s":1,"tags":{"@name":"edge","zone":"x"}}"#;
         let member = read(serde_json::from_str(row).unwrap());
         assert_eq!((member.name.as_deref(), member.row.tags.len()), (Some("edge"), 1));
+    }
+
+    #[test]
+    fn errors_abbreviate_the_id_and_add_the_name() {
+        let names = BTreeMap::from([("named23456789".to_owned(), "van".to_owned())]);
+        assert_eq!(in_error("named23456789", &names), "node named23456 (van)");
+        assert_eq!(in_error("other23456789", &names), "node other23456");
     }
 
     #[test]
