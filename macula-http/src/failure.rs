@@ -47,11 +47,15 @@ pub struct ErrorInfo {
 
 impl ErrorInfo {
     /// Adds the names that `node` knows to the node ids in the message. The text of a procedure's handler is
-    /// left as it is.
+    /// left as it is. If a call found no provider and `node` is revoked, the hint reports the revocation.
     #[must_use]
     pub fn with_names(mut self, node: &Node) -> Self {
         if self.call.as_deref() != Some("handler_error") {
             self.message = node.operator().with_names(&self.message);
+        }
+        let is_unanswered = matches!(self.code, ErrorCode::Unreachable | ErrorCode::NotFound);
+        if self.call.is_some() && is_unanswered && node.operator().mesh().is_self_revoked() {
+            self.hint = Some(REVOKED_HINT.to_owned());
         }
         self
     }
@@ -276,6 +280,9 @@ const ISSUER_UNREACHABLE_HINT: &str = "a node that holds the authority's key mus
     reachable from here over UDP, or over TCP for a tunnel. If this network allows only port 443, add that port \
     to `tunnel.listen` on a public member. If it requires a proxy, also set `https_proxy` here; most proxies \
     allow only port 443 (docs/NETWORKS.md)";
+
+const REVOKED_HINT: &str = "this node is revoked, so other nodes refuse it; readmit it with a new ticket and \
+    `macula_ctl mesh join TICKET`";
 
 const ADDRESS_HINT: &str = "an address looks like 192.168.1.10:4000";
 

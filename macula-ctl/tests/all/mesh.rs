@@ -146,6 +146,10 @@ fn revoked_node_is_excluded_until_readmitted() {
     ["node", "b"].iter().for_each(|node| user.wait_for_members(node, 2));
     assert!(begun.elapsed() < Duration::from_secs(5), "{:?}", begun.elapsed());
 
+    wait_until("a call names the revocation", || {
+        user.ctl(&["--node", "c", "call", "echo", "x"]).stderr().contains("this node is revoked")
+    });
+
     let id = c.id();
     c.kill();
     let _c = user.start("c", &["--join", &issuer.addr()]);

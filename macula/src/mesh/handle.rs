@@ -342,6 +342,16 @@ impl Mesh {
         matches!(self.store().status(node), NodeStatus::Revoked)
     }
 
+    /// Returns whether this node is revoked. Unlike [`is_revoked`](Self::is_revoked), this also counts a
+    /// peer's refusal, which is often all that a revoked node receives.
+    pub fn is_self_revoked(&self) -> bool {
+        use macula_transport::{CertificateWarning, QuicTransport, Refusal};
+
+        let refusal = self.node.inner.core.transport.as_quic().and_then(QuicTransport::refused_by_peers);
+        matches!(refusal, Some(CertificateWarning::Refused { refusal: Refusal::Revoked, .. }))
+            || self.is_revoked(&self.node.node_id())
+    }
+
     /// Returns whether the mesh has an authority but no certificate is known for `node`.
     pub fn lacks_certificate(&self, node: &NodeId) -> bool {
         match self.store().status(node) {
