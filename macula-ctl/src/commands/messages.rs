@@ -115,7 +115,10 @@ async fn publish_acknowledged(client: &Client, message: Publish, within: Duratio
 
 /// Describes which recipients did not acknowledge a message.
 fn not_taken(acknowledged: &Acknowledged, node_names: &BTreeMap<String, String>) -> String {
-    let missed = acknowledged.missed.iter().map(|missed| format!("{}: {}", names::in_error(&missed.node, node_names), missed.reason));
+    let missed = acknowledged
+        .missed
+        .iter()
+        .map(|missed| format!("{}: {}", names::in_error(&missed.node, node_names), missed.reason));
     let unserved =
         acknowledged.unserved.iter().map(|group| format!("queue group {group}: no member acknowledged it"));
     let mut reasons: Vec<String> = missed.chain(unserved).collect();

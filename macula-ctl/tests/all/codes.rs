@@ -107,7 +107,7 @@ fn unreachable_nodes_differ_from_disk_failures() {
     is(StateError::TooFewKeepers { possible: 0, wanted: 1 }, Unreachable, "members");
     is(StateError::Copies { copies: 0, wanted: 1, waited: WAITED }, Unreachable, "when they reconnect");
     is(MeshError::NoIssuer, Unreachable, "holds the authority's key");
-    let issuer = macula::NodeId::from_bytes([7; 32]);
+    let issuer = node();
     let cause = Box::new(macula::error::TransportError::NoAddress(issuer));
     is(MeshError::Unreachable { issuer, cause }, Unreachable, "`tunnel.listen`");
     is(CoordinationError::NoLeader { election: "boss".parse().unwrap() }, NotFound, "election list");

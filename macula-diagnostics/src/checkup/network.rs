@@ -495,7 +495,11 @@ mod tests {
     #[test]
     fn udp_finding_mentions_tunnels() {
         let passed = || udp(&[reached("a", 0, 1_500)]);
-        assert!(note_tunnels(passed(), true).message.starts_with("blocked, so this node tunnels over TCP; 1 node"));
+        assert!(
+            note_tunnels(passed(), true)
+                .message
+                .starts_with("blocked, so this node tunnels over TCP; 1 node")
+        );
         assert_eq!(note_tunnels(passed(), false).message, passed().message);
     }
 

@@ -5,7 +5,9 @@ use std::sync::Arc;
 
 use macula_membership::Membership as _;
 use macula_proto::{NodeId, Realm, UnixMillis};
-use macula_transport::{CertificateDer, Claims, Transport as _, certificate_name};
+use macula_transport::{
+    CertificateDer, CertificateWarning, Claims, QuicTransport, Refusal, Transport as _, certificate_name,
+};
 use macula_trust::gossip::{TrustStore, fingerprint};
 use macula_trust::{CertificateManager, Invitation, Invite, MeshError, NodeStatus, Ticket};
 
@@ -345,8 +347,6 @@ impl Mesh {
     /// Returns whether this node is revoked. Unlike [`is_revoked`](Self::is_revoked), this also counts a
     /// peer's refusal, which is often all that a revoked node receives.
     pub fn is_self_revoked(&self) -> bool {
-        use macula_transport::{CertificateWarning, QuicTransport, Refusal};
-
         let refusal = self.node.inner.core.transport.as_quic().and_then(QuicTransport::refused_by_peers);
         matches!(refusal, Some(CertificateWarning::Refused { refusal: Refusal::Revoked, .. }))
             || self.is_revoked(&self.node.node_id())
