@@ -34,7 +34,7 @@ impl Mesh for FakeMesh {
     }
 
     fn public_peers(&self) -> Vec<Contact> {
-        let is_public = |peer: &Contact| peer.addrs.iter().any(|addr| macula_transport::is_global(addr.ip()));
+        let is_public = |peer: &Contact| peer.addrs.iter().any(|addr| is_global(addr.ip()));
         self.peers().into_iter().filter(is_public).collect()
     }
 

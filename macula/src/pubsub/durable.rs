@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use macula_proto::{Name, NodeId, Realm};
 pub use macula_pubsub::DurableOptions;
-use macula_pubsub::{Acknowledged, MissReason, Missed, Pattern, Published, Sending};
+use macula_pubsub::{Acknowledged, MissReason, Missed, Pattern, PublishError, Published, Sending};
 pub use macula_stream::{Backlog, Delivery, DurableError, DurableSubscription, Gap};
 use macula_stream::{Placement, Recorded};
 
@@ -118,7 +118,11 @@ pub(super) fn include(sending: Sending<'_>, recorded: Option<Recorded>) -> Sendi
     match sending {
         Sending::Done(published) if !recorded.is_congested() => Sending::Done(count(published, &recorded)),
         sending => Sending::Waits(Box::pin(async move {
-            let published = sending.end().await;
+            let published = match sending.end().await {
+                // An error would make the caller publish the message again, and it would be stored twice.
+                Err(PublishError::Unresolved { published, .. }) => Ok(published),
+                result => result,
+            };
             recorded.uncongested().await;
             Ok(count(published?, &recorded))
         })),
