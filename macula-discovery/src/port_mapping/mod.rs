@@ -5,8 +5,6 @@
 //! transport therefore tests the mapped port before it considers the node public.
 
 mod lease;
-#[cfg(test)]
-mod mock;
 mod router;
 
 use std::net::{IpAddr, SocketAddr};
@@ -174,6 +172,8 @@ async fn remove(lease: Lease) -> Result<(), String> {
     timeout(REMOVE_TIMEOUT, lease.remove()).await.unwrap_or_else(|late| Err(late.to_string()))
 }
 
+#[cfg(test)]
+mod mock;
 #[cfg(test)]
 #[path = "port_mapping_test.rs"]
 mod tests;

@@ -88,7 +88,7 @@ impl Announcement {
 
 impl Table {
     pub(crate) fn load(ledger: &Ledger) -> Self {
-        let stored = ledger.metadata().filter_map(|value| wire::DurableAnnouncement::decode(value).ok());
+        let stored = ledger.metadata().filter_map(|value| decode(Bytes::copy_from_slice(value)).ok());
         let announcements: BTreeMap<NodeId, Announcement> = stored
             .filter_map(Announcement::parse)
             .map(|announcement| (announcement.owner, announcement))
