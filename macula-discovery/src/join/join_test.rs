@@ -103,6 +103,20 @@ async fn joins_through_seed() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn unreachable_second_address_of_a_seed_is_not_a_failure() {
+    let network = MemoryNetwork::new(1);
+    let first = start_transport(&network, 1).await;
+    let ipv6: SocketAddr = "[2001:db8::1]:4000".parse().unwrap();
+    let seeds = [seed_of(&first), ipv6.to_string().parse().unwrap()];
+    let second = joiner(start_transport(&network, 2).await, &seeds, None);
+    tokio::spawn(second.clone().run(CancellationToken::new()));
+    second.settled().await;
+    second.mesh().address_book().learn(&Contact::new(first.local().id, ipv6));
+    sleep(Duration::from_secs(60)).await;
+    assert!(second.targets().iter().all(|status| status.has_joined), "{:?}", second.targets());
+}
+
+#[tokio::test(start_paused = true)]
 async fn node_that_is_its_own_seed_settles_alone() {
     let network = MemoryNetwork::new(1);
     let transport = start_transport(&network, 1).await;

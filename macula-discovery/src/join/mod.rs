@@ -415,14 +415,22 @@ impl<M: Mesh> Joiner<M> {
             Err(error) => return Err(JoinError::Address { addr, cause: error.to_string() }),
         };
         let transport = self.mesh().transport();
-        let seed = match first_to_answer(transport, addrs).await {
+        let seed = match first_to_answer(transport, addrs.clone()).await {
             Ok((socket_addr, peer)) => self.sync_or_redial(&addr, socket_addr, peer.id).await?,
             // The seed is this node's own address, which is normal if all nodes share one seed list. The node
             // already has peers, so report success.
             Err(TransportError::Myself) if !self.is_alone() => transport.local().id,
-            Err(cause) => return Err(JoinError::Connect { addr, cause }),
+            // A ticket lists all addresses of its issuer, and one is enough. The others may be IPv6, for example.
+            Err(cause) => self.connected_peer_at(&addrs).ok_or(JoinError::Connect { addr, cause })?,
         };
         Ok(Joined { seed, members: self.mesh().peer_count() + 1, took: started.elapsed() })
+    }
+
+    /// Returns the connected member that advertises one of `addrs`. Private addresses don't identify a node.
+    fn connected_peer_at(&self, addrs: &[SocketAddr]) -> Option<NodeId> {
+        let is_wanted = |addr: &SocketAddr| is_global(addr.ip()) && addrs.contains(addr);
+        let peers = self.mesh().public_peers().into_iter().filter(|peer| peer.addrs.iter().any(is_wanted));
+        peers.map(|peer| peer.id).find(|id| self.mesh().transport().is_connected(id))
     }
 
     /// Synchronizes with the node at `socket_addr`, and returns its id.
