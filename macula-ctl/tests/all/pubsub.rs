@@ -114,7 +114,11 @@ fn acknowledged_publish_lists_its_recipients() {
         .any(|line| line.starts_with("may miss it") && line.contains("1 remote node"));
     assert!(may_miss, "{}", printed.stderr());
     assert_eq!(silent.code(), 10, "{}", silent.stderr());
-    assert!(silent.stderr().contains(&format!("{}: no answer", nodes[2].id())), "{}", silent.stderr());
+    assert!(
+        silent.stderr().contains(&format!("node {} (c): no answer", &nodes[2].id()[..10])),
+        "{}",
+        silent.stderr()
+    );
     assert_eq!(first.json()["payload"], 2);
     assert!(user.metric("a", "macula_pubsub_acknowledgements_total", "Taken") >= 3.0);
 }
