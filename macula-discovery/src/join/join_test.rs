@@ -113,7 +113,9 @@ async fn unreachable_second_address_of_a_seed_is_not_a_failure() {
     second.settled().await;
     second.mesh().address_book().learn(&Contact::new(first.local().id, ipv6));
     sleep(Duration::from_secs(60)).await;
-    assert!(second.targets().iter().all(|status| status.has_joined), "{:?}", second.targets());
+    for status in second.targets() {
+        assert!(status.last.as_ref().is_some_and(|last| last.failure.is_none()), "{status:?}");
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -24,6 +24,9 @@ use crate::TransportError;
 /// Delay before relays are tried, unless the peer is known to be private.
 const RELAY_DELAY: Duration = Duration::from_millis(500);
 
+/// The same for a peer in this node's LAN, which is more likely to be slow than unreachable.
+const ON_LINK_RELAY_DELAY: Duration = Duration::from_secs(2);
+
 /// Timeout for reaching the peer through a relay once other nodes have answered at all of its addresses.
 const RELAY_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -89,13 +92,19 @@ impl Attempt {
         let is_udp_blocked = inner.is_udp_blocked();
         let direct_failed = CancellationToken::new();
         let mut indirect = JoinSet::new();
+        let interfaces = inner.advertised_addrs.read().interfaces.clone();
         if let Some((id, search)) = relayed {
             addrs.retain(|addr| !is_private || inner.may_lead_to_private(*addr));
-            let delay = if is_private || is_udp_blocked { Duration::ZERO } else { RELAY_DELAY };
+            let delay = if is_private || is_udp_blocked {
+                Duration::ZERO
+            } else if addrs.iter().all(|addr| interfaces.is_on_link(addr.ip())) && !addrs.is_empty() {
+                ON_LINK_RELAY_DELAY
+            } else {
+                RELAY_DELAY
+            };
             indirect.spawn(self.clone().through_relay(id, search, delay, direct_failed.clone()));
         }
         let delay = if is_udp_blocked && relayed.is_none() { Duration::ZERO } else { TUNNEL_DELAY };
-        let interfaces = inner.advertised_addrs.read().interfaces.clone();
         let is_outside = |addr: &&SocketAddr| !is_virtual(**addr) && !interfaces.is_on_link(addr.ip());
         let outside = addrs.iter().filter(|addr| !is_private && is_outside(addr));
         for addr in outside.take(TUNNELS_MAX) {

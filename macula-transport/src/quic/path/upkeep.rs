@@ -107,12 +107,21 @@ impl Inner {
                     self.follow_migration(link);
                 }
             }
+            // The requester repeats its probe.
+            Signal::Dial(_) if self.is_too_busy_to_dial_for_others() => {}
             Signal::Dial(prefix) => {
                 let member = self.paths.members.lock().resolve(prefix);
                 member.into_iter().for_each(|id| self.connect_in_background(DialTarget::OnBehalf(id), id));
             }
             Signal::TunnelClosed => self.paths.changed.notify_one(),
         }
+    }
+
+    /// Returns whether a dial for another node could evict connections or delay this node's own dials. In an
+    /// overloaded mesh, every slow dial asks several relays, and their dials would sustain the overload.
+    fn is_too_busy_to_dial_for_others(&self) -> bool {
+        let is_dialling = !self.dials.lock().is_empty();
+        is_dialling && 2 * self.pool.lock().len() >= self.config.connections_max
     }
 
     fn refresh_interfaces(&self) {
