@@ -1,6 +1,6 @@
 //! Health reports, network checks, events and metrics.
 //!
-//! A running node provides them through [`Operator`](crate::Operator). A [`MeshInspector`] examines a mesh
+//! A running node provides them through [`Operator`]. A [`MeshInspector`] examines a mesh
 //! without joining it, and [`trace`](crate::trace) follows a single message or call.
 
 mod checkup;
