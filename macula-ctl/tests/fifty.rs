@@ -35,6 +35,10 @@ const COMMON: [(&str, &str); 7] = [
 /// Length of a steady-state measurement.
 const WATCHED: Duration = Duration::from_secs(6);
 
+/// Maximum number of measurements until the mesh must be steady. After a change, replicas of shared state compare
+/// their shards, which takes longer on a slow machine.
+const MEASUREMENTS_MAX: usize = 5;
+
 /// Expected dials per node and second: one random member every 16 periods, and one list exchange every 30 s.
 const DIALS_PER_SECOND: f64 = 1.0 / (16.0 * 0.5) + 1.0 / 30.0;
 
@@ -86,19 +90,30 @@ fn sample(mesh: &ProcessMesh) -> Sample {
 fn assert_within_budget(mesh: &ProcessMesh, when: &str, pool: f64) {
     // tidy: allow(sleep): connections opened while joining must reach their idle timeout
     std::thread::sleep(2 * IDLE);
-    let before = sample(mesh);
-    // tidy: allow(sleep): a rate is measured over an interval
-    std::thread::sleep(WATCHED);
-    let after = sample(mesh);
     let count = mesh.nodes.len() as f64;
-    let rate = (after.dials - before.dials) / count / (after.at - before.at).as_secs_f64();
+    let measure = || {
+        let before = sample(mesh);
+        // tidy: allow(sleep): a rate is measured over an interval
+        std::thread::sleep(WATCHED);
+        let after = sample(mesh);
+        ((after.dials - before.dials) / count / (after.at - before.at).as_secs_f64(), after)
+    };
+    let is_steady = |rate: f64| rate <= 1.5 * DIALS_PER_SECOND;
+    let (mut rate, mut after) = measure();
+    for _ in 1..MEASUREMENTS_MAX {
+        if is_steady(rate) {
+            break;
+        }
+        println!("{when}: still settling, at {rate:.3} dials per node and second");
+        (rate, after) = measure();
+    }
     let mean = after.connections.iter().sum::<f64>() / count;
     let most = after.most();
     println!(
         "{when}: {rate:.3} dials per node and second (budget {DIALS_PER_SECOND:.3}), {mean:.1} \
              connections per node (budget {LINKS:.1}), at most {most}"
     );
-    assert!(rate <= 1.5 * DIALS_PER_SECOND, "{when}: {rate:.3} dials per node and second");
+    assert!(is_steady(rate), "{when}: {rate:.3} dials per node and second");
     assert!(mean <= 1.5 * LINKS, "{when}: {mean:.1} connections per node");
     assert!(most <= pool.min(3.0 * LINKS), "{when}: {most} connections on one node");
 }
