@@ -150,6 +150,8 @@ test('shared state and logs can be edited from their pages', async () => {
   await tab.getByLabel('Kind').selectOption('set');
   await tab.getByLabel('First value').fill('ada');
   await press('Create');
+  // The form on the list page also has a label that contains "element".
+  await tab.locator('.elements').getByText('ada').waitFor();
   await tab.getByLabel('Element').fill('bob');
   await press('Add');
   await tab.locator('.elements').getByText('bob').waitFor();
