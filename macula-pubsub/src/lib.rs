@@ -165,6 +165,7 @@ pub use retain::store::{
 };
 pub use retain::values::{Retained, RetainedFound, RetainedMessage};
 pub use send::acknowledged::{Acknowledged, MissReason, Missed};
+pub use send::context::{MissHandler, SendContext};
 pub use send::group::{GROUP_BYTES_MAX, GROUPS_MAX, Group, GroupError};
 pub use send::publish::{Published, SilentNode};
 pub use send::publisher::{Publisher, Sending};

@@ -171,7 +171,16 @@ impl MemoryBus {
         let publisher = self.node.id;
         let epoch = 1;
         let sequence = *order;
-        let content = Content { realm, topic, payload, publisher, epoch, sequence, retained_as: 0 };
+        let content = Content {
+            realm,
+            topic,
+            payload,
+            publisher,
+            epoch,
+            sequence,
+            retained_as: 0,
+            outbox_position: bytes::Bytes::new(),
+        };
         let nodes: Vec<Arc<Node>> = self.network.nodes.read().values().cloned().collect();
         let matching = |node: Arc<Node>| {
             let audience = Audience::of(&node.local, &content);

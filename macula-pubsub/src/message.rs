@@ -97,6 +97,8 @@ pub struct Envelope {
     pub subscription: SubscriptionId,
     /// That subscription's pattern.
     pub pattern: Pattern,
+    /// The message's position in its publisher's outbox, or empty if it is unknown. Opaque to this layer.
+    pub outbox_position: Bytes,
 }
 
 impl Deref for Message {
@@ -256,6 +258,8 @@ pub(crate) struct Content {
     pub(crate) sequence: u64,
     /// Sequence number of the retained value with the same content, or 0 if there is none.
     pub(crate) retained_as: u64,
+    /// See [`Envelope::outbox_position`].
+    pub(crate) outbox_position: Bytes,
 }
 
 impl Content {
@@ -281,6 +285,7 @@ impl Content {
             epoch: self.epoch,
             subscription,
             pattern: pattern.clone(),
+            outbox_position: self.outbox_position.clone(),
         }
     }
 
@@ -332,6 +337,7 @@ impl Content {
             retained: self.retained_as,
             places: positions,
             number: 0,
+            outbox_position: self.outbox_position.clone(),
         }
     }
 }
@@ -451,7 +457,9 @@ impl Incoming {
         let sequence = header.sequence;
         let retained_as = header.retained;
         let number = (header.acknowledge > 0).then_some(AckNumber(header.acknowledge));
-        let content = Content { realm, topic, payload, publisher: from, epoch, sequence, retained_as };
+        let outbox_position = number.map(|_| header.outbox_position).unwrap_or_default();
+        let content =
+            Content { realm, topic, payload, publisher: from, epoch, sequence, retained_as, outbox_position };
         Ok(Self { content, wait, scope, number, positions })
     }
 }
@@ -475,6 +483,7 @@ mod tests {
             epoch: 7,
             sequence: 9,
             retained_as: 5,
+            outbox_position: Bytes::new(),
         }
     }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use macula_proto::{Name, NameError, Realm};
 
 use crate::fanout::tree::TreeConfig;
-use crate::{Filter, FilterError, Group, GroupError};
+use crate::{Filter, FilterError, Group, GroupError, Pattern};
 
 /// Policy for messages that arrive while a subscriber's queue is full.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -75,7 +75,7 @@ impl SubscribeOptions {
     /// # Errors
     /// Returns a [`NameError`] if the name is invalid.
     pub fn durable(self, name: &str) -> Result<DurableOptions, NameError> {
-        Ok(DurableOptions { name: name.parse()?, expiry: None, subscribe: self })
+        Ok(DurableOptions { name: name.parse()?, expiry: None, more_patterns: Vec::new(), subscribe: self })
     }
 }
 
@@ -87,6 +87,8 @@ pub struct DurableOptions {
     pub name: Name,
     /// The [expiry](Self::expiry()), or `None` for the node's default.
     pub expiry: Option<Duration>,
+    /// Patterns that the subscription has [in addition](Self::with_patterns) to its first one.
+    pub more_patterns: Vec<Pattern>,
     /// The filter applies as usual, and a queue group is an error. The limits of the queue are ignored, because
     /// the backlog is on disk.
     pub subscribe: SubscribeOptions,
@@ -98,6 +100,13 @@ impl DurableOptions {
     #[must_use]
     pub const fn expiry(mut self, expiry: Duration) -> Self {
         self.expiry = Some(expiry);
+        self
+    }
+
+    /// Adds further patterns. A message is delivered once, however many of them match.
+    #[must_use]
+    pub fn with_patterns(mut self, patterns: impl IntoIterator<Item = Pattern>) -> Self {
+        self.more_patterns.extend(patterns);
         self
     }
 }

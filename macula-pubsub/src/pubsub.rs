@@ -33,8 +33,8 @@ use crate::send::link::LinkLimits;
 use crate::send::recent::RecentRoutes;
 use crate::{
     Acknowledged, Bus, Headers, LastValues, Pattern, Payload, PubSubConfig, PubSubMetrics, PublishError,
-    PublishOptions, Published, RouteInfo, StoredValueReader, SubscribeError, SubscribeOptions, Subscription,
-    SubscriptionInfo, SubscriptionState, Turn,
+    PublishOptions, Published, RouteInfo, SendContext, StoredValueReader, SubscribeError, SubscribeOptions,
+    Subscription, SubscriptionInfo, SubscriptionState,
 };
 
 /// Number of deduplication window shards. Sharding by publisher reduces contention between connections.
@@ -55,8 +55,8 @@ pub type HeadersObserver = fn(&Name, &NodeId, &Headers);
 /// - call [`replay`](Self::replay) after the directory restarts.
 pub struct PubSub<T: Transport, D: Directory> {
     pub(crate) inner: Arc<Inner<T, D>>,
-    /// The turn of the message that this handle publishes; see [`in_turn`](Self::in_turn).
-    pub(crate) turn: Turn,
+    /// Settings of the message that this handle publishes; see [`with_context`](Self::with_context).
+    pub(crate) context: SendContext,
 }
 
 pub(crate) struct Inner<T: Transport, D: Directory> {
@@ -147,7 +147,7 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
             metrics,
             events: Events::default(),
         };
-        Self { inner: Arc::new(inner), turn: Turn::default() }
+        Self { inner: Arc::new(inner), context: SendContext::default() }
     }
 
     /// Enables [trees](crate::fanout::tree) for both publishing and subscribing. Call it once, before use.
@@ -473,7 +473,7 @@ impl<T: Transport, D: Directory> Bus for PubSub<T, D> {
 
 impl<T: Transport, D: Directory> Clone for PubSub<T, D> {
     fn clone(&self) -> Self {
-        Self { inner: self.inner.clone(), turn: self.turn.clone() }
+        Self { inner: self.inner.clone(), context: self.context.clone() }
     }
 }
 

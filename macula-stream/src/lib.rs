@@ -37,6 +37,7 @@ mod interest;
 mod maintenance;
 mod message;
 mod metrics;
+mod position;
 mod publish;
 mod service;
 mod store;
@@ -48,8 +49,9 @@ pub use error::DurableError;
 pub use interest::SUBSCRIPTIONS_MAX;
 pub use message::Outgoing;
 pub use metrics::DurableMetrics;
+pub use position::{DurableCopy, OutboxPosition};
 pub use publish::{Placement, Recorded};
-pub use service::{Durable, Environment};
+pub use service::{Durable, Environment, GATEWAY_SUBSCRIPTION};
 #[cfg(feature = "testing")]
 pub use store::MemoryDisk;
 pub use subscription::{Delivery, DurableSubscription, Gap};

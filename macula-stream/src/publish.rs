@@ -5,12 +5,13 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use macula_proto::NodeId;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::service::Shared;
 use crate::store::{Entry, Ledger, Reader, ReaderId, Refusal};
-use crate::{DurableError, Outgoing};
+use crate::{DurableError, Outgoing, position};
 
 /// How long an acknowledged publish waits for a subscribing node before falling back to syncing the outbox. The
 /// wait is skipped for nodes whose backlog is older than this.
@@ -23,6 +24,9 @@ pub struct Recorded {
     entry: Option<Arc<Entry>>,
     /// Whether a local subscription already had a message with this id, which may not be on disk yet.
     is_repeated: bool,
+    /// The encoded [`OutboxPosition`](crate::OutboxPosition) for the message's live copies, or empty if it was
+    /// not queued for a gateway.
+    pub position: Bytes,
     /// Number of other nodes for which the message was queued.
     pub peers: usize,
     /// Number of local subscriptions for which the message was queued.
@@ -55,17 +59,20 @@ impl Shared {
             return Err(DurableError::Closed);
         }
         let refusal = |reader: &Reader| ledger.refusal(reader).filter(|_| !reader.is_expired());
-        let mut refusals = readers.iter().filter_map(|id| {
-            let reader = ledger.reader(*id)?;
-            Some(self.describe(refusal(reader)?, reader))
-        });
+        let matching = || readers.iter().filter_map(|id| ledger.reader(*id));
+        let is_dispensable = |reader: &Reader| {
+            // One gateway that stays away must not stop all publishers while others can take the message.
+            self.is_gateway_present(reader) == Some(false)
+                && matching().any(|other| self.is_gateway_present(other) == Some(true))
+        };
+        let mut refusals = matching().filter_map(|reader| Some((refusal(reader)?, reader)));
+        let dropped = refusals.clone().count();
         if message.is_acknowledged
-            && let Some(error) = refusals.next()
+            && let Some((refusal, reader)) = refusals.find(|(_, reader)| !is_dispensable(reader))
         {
             self.metrics.refused.inc();
-            return Err(error);
+            return Err(self.describe(refusal, reader));
         }
-        let dropped = refusals.count();
         // Remote nodes do their own deduplication by message id.
         let matched = readers.len();
         readers.retain(|id| match ledger.reader(*id) {
@@ -80,11 +87,18 @@ impl Shared {
         let entry = ledger.publish(&readers, encoded, self.clock.unix());
 
         let mut owners = Vec::new();
+        let mut ordinals = Vec::new();
         let mut local = 0;
         for tag in entry.iter().flat_map(|entry| &entry.tags) {
-            match ledger.reader(tag.reader).and_then(|reader| reader.destination.remote_owner()) {
+            let Some(destination) = ledger.reader(tag.reader).map(|reader| &reader.destination) else {
+                continue;
+            };
+            match destination.remote_owner() {
                 Some(owner) => {
                     owners.push(owner);
+                    if destination.definition.is_gateway {
+                        ordinals.push((owner, tag.offset.ordinal));
+                    }
                     self.wake_forwarder(tag.reader);
                 }
                 None => local += 1,
@@ -95,7 +109,18 @@ impl Shared {
         self.metrics.stored.inc_by(u64::from(entry.is_some()));
         owners.sort_unstable();
         owners.dedup();
-        Ok(Some(Recorded { shared: self.clone(), entry, is_repeated, peers: owners.len(), local, dropped }))
+        let position = match entry.as_ref().filter(|_| !ordinals.is_empty()) {
+            Some(entry) => position::encode(entry.run, entry.index, &ordinals),
+            None => Bytes::new(),
+        };
+        let peers = owners.len();
+        Ok(Some(Recorded { shared: self.clone(), entry, is_repeated, position, peers, local, dropped }))
+    }
+
+    /// Returns whether the gateway that owns `reader` is online, or `None` for any other subscription.
+    fn is_gateway_present(&self, reader: &Reader) -> Option<bool> {
+        let owner = reader.destination.remote_owner().filter(|_| reader.destination.definition.is_gateway)?;
+        Some(self.liveness.is_present(&owner))
     }
 
     pub(crate) fn wake_forwarder(&self, reader: ReaderId) {
@@ -165,11 +190,16 @@ impl Recorded {
 
         let ledger = store.ledger();
         let is_on_disk = !is_volatile && ledger.synced_index() >= entry.index;
+        let is_gateway = |reader: &Reader| reader.destination.definition.is_gateway;
+        let is_at_a_gateway =
+            self.readers(&ledger, entry).any(|(reader, is_confirmed)| is_confirmed && is_gateway(reader));
         let mut placements = BTreeMap::new();
         for (reader, is_confirmed) in self.readers(&ledger, entry) {
             let placement = match (is_confirmed, is_on_disk) {
                 (true, _) => Placement::Destination,
                 (false, true) => Placement::Outbox,
+                // Gateways replicate each other's sessions, so one that is down does not fail the publish.
+                (false, false) if is_at_a_gateway && is_gateway(reader) => continue,
                 (false, false) => Placement::Memory,
             };
             let owner = reader.destination.remote_owner().unwrap_or(self.shared.me);

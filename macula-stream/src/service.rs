@@ -5,8 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
 
-use macula_proto::{Clock, Events, Frame, FrameKind, Gate, Liveness, Name, NodeId, Realm, Signer, Verifier};
-use macula_pubsub::{DurableOptions, Pattern};
+use macula_proto::{
+    Clock, Events, Frame, FrameKind, Gate, Liveness, Name, NodeId, Realm, Signer, Verifier, wire,
+};
+use macula_pubsub::{DurableOptions, Pattern, SubscribeOptions};
 use macula_transport::{PeerEvent, ResetCode, StreamRx as _, StreamTx as _, Transport};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -16,11 +18,14 @@ use tokio_util::sync::CancellationToken;
 use crate::forward::{self, SessionError};
 use crate::interest::{Announcement, Gossip, Matcher, Table};
 use crate::message::RecentIds;
-use crate::store::{Directory, Disk, Ledger, MemoryDisk, Store};
+use crate::store::{Directory, Disk, Ledger, MemoryDisk, ReaderId, Store};
 use crate::{
     Backlog, DurableConfig, DurableError, DurableMetrics, DurableSubscription, Limits, Outgoing, Recorded,
     Storage,
 };
+
+/// Name of the subscription that holds the messages for a gateway's persistent sessions.
+pub const GATEWAY_SUBSCRIPTION: &str = "gateway-sessions";
 
 /// The durable delivery service of one node. Cheap to clone; clones share their state.
 #[derive(Clone)]
@@ -125,13 +130,61 @@ impl<T: Transport> Durable<T> {
         pattern: Pattern,
         options: DurableOptions,
     ) -> Result<DurableSubscription, DurableError> {
-        let (reader, announcement) = self.shared.define(realm, &pattern, &options)?;
-        let subscription = DurableSubscription::attach(self.shared.clone(), reader, realm, pattern, &options);
+        if options.subscribe.group.is_some() {
+            return Err(DurableError::Group);
+        }
+        let definition = wire::DurableDefinition {
+            name: options.name.to_string(),
+            patterns: [&pattern].into_iter().chain(&options.more_patterns).map(Pattern::to_string).collect(),
+            filter: options.subscribe.filter.as_ref().map(ToString::to_string).unwrap_or_default(),
+            is_gateway: false,
+        };
+        let (reader, announcement) = self.shared.define(realm, definition, options.expiry)?;
+        let subscription = DurableSubscription::attach(self.shared.clone(), reader, realm, pattern, options);
+        self.publish_definition(reader, announcement).await?;
+        Ok(subscription)
+    }
+
+    /// Sets the patterns of the [gateway's subscription](GATEWAY_SUBSCRIPTION), and creates it if necessary. Its
+    /// consumer stays attached.
+    ///
+    /// This subscription gets only the acknowledged messages of other nodes. Their live and durable copies both
+    /// carry an [`OutboxPosition`](crate::OutboxPosition).
+    ///
+    /// # Errors
+    /// As for [`subscribe`](Self::subscribe).
+    pub async fn set_gateway_patterns(
+        &self,
+        realm: &Realm,
+        patterns: &[Pattern],
+    ) -> Result<(), DurableError> {
+        let definition = wire::DurableDefinition {
+            name: GATEWAY_SUBSCRIPTION.into(),
+            patterns: patterns.iter().map(Pattern::to_string).collect(),
+            filter: String::new(),
+            is_gateway: true,
+        };
+        let (reader, announcement) = self.shared.define(realm, definition, None)?;
+        self.publish_definition(reader, announcement).await
+    }
+
+    /// Attaches a consumer to the [gateway's subscription](Self::set_gateway_patterns), if it exists.
+    pub fn attach_gateway(&self, realm: &Realm) -> Option<DurableSubscription> {
+        let options = SubscribeOptions::default().durable(GATEWAY_SUBSCRIPTION).ok()?;
+        let reader = self.shared.find_local(realm, &options.name)?;
+        Some(DurableSubscription::attach(self.shared.clone(), reader, realm, "#".parse().ok()?, options))
+    }
+
+    async fn publish_definition(
+        &self,
+        reader: ReaderId,
+        announcement: Option<Announcement>,
+    ) -> Result<(), DurableError> {
         if announcement.is_some() {
             self.sync_and_spread(announcement).await?;
             self.shared.confirm(reader);
         }
-        Ok(subscription)
+        Ok(())
     }
 
     /// Deletes a durable subscription of this node. All nodes drop their backlogs for it.
@@ -160,9 +213,10 @@ impl<T: Transport> Durable<T> {
         Ok(messages)
     }
 
-    /// Returns `false` if no durable subscription matches `topic`. This takes a few nanoseconds for a recent topic.
-    pub fn may_match(&self, realm: &Realm, topic: &str) -> bool {
-        self.shared.matcher.may_match(realm, topic)
+    /// Returns `false` if no durable subscription matches a plain or acknowledged message on `topic`. This takes a
+    /// few nanoseconds for a recent topic.
+    pub fn may_match(&self, realm: &Realm, topic: &str, is_acknowledged: bool) -> bool {
+        self.shared.matcher.may_match(realm, topic, is_acknowledged)
     }
 
     /// Stores a message for the durable subscriptions that match it, without waiting. Messages are delivered in

@@ -9,11 +9,11 @@ use macula_pubsub::{DurableOptions, Message, Pattern, StoredMessage};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::DurableError;
 use crate::interest::check_subscriber;
 use crate::message::Content;
 use crate::service::Shared;
 use crate::store::{Entry, Offset, Position, ReaderId, Store};
+use crate::{DurableError, position};
 
 /// Target size of each read from the queue, in bytes.
 const READ_BYTES: usize = 256 * 1024;
@@ -26,6 +26,9 @@ pub struct DurableSubscription {
     name: Name,
     realm: Realm,
     pattern: Pattern,
+    more_patterns: Vec<Pattern>,
+    /// Whether this is the gateway's subscription, whose patterns change while it is attached.
+    is_gateway: bool,
     position: Position,
     /// Entries that have been read but not delivered.
     ready: VecDeque<Arc<Entry>>,
@@ -86,7 +89,7 @@ impl DurableSubscription {
         reader: ReaderId,
         realm: &Realm,
         pattern: Pattern,
-        options: &DurableOptions,
+        options: DurableOptions,
     ) -> Self {
         let store = shared.store.clone();
         let signal = Arc::default();
@@ -94,6 +97,8 @@ impl DurableSubscription {
         // A consumer that polls may be gone again before the next maintenance tick.
         store.ledger().set_idle(reader, 0);
         let progress = store.ledger().reader(reader).map(|reader| reader.progress).unwrap_or_default();
+        let is_gateway =
+            store.ledger().reader(reader).is_some_and(|reader| reader.destination.definition.is_gateway);
         let window = Window {
             outstanding: BTreeMap::new(),
             declined: BTreeMap::new(),
@@ -102,7 +107,9 @@ impl DurableSubscription {
         };
         Self {
             shared,
-            name: options.name.clone(),
+            name: options.name,
+            more_patterns: options.more_patterns,
+            is_gateway,
             realm: realm.clone(),
             pattern,
             position: Position::front(reader),
@@ -171,7 +178,10 @@ impl DurableSubscription {
         if store.signal(*reader).is_none_or(|attached| !Arc::ptr_eq(&attached, signal)) {
             return Err(DurableError::TakenOver(self.name.to_string()));
         }
-        Ok(check_subscriber(&*self.shared.gate, self.shared.me, &self.realm, self.pattern.as_str())?)
+        for pattern in [&self.pattern].into_iter().chain(&self.more_patterns).filter(|_| !self.is_gateway) {
+            check_subscriber(&*self.shared.gate, self.shared.me, &self.realm, pattern.as_str())?;
+        }
+        Ok(())
     }
 
     fn next_ready(&mut self) -> Option<Delivery> {
@@ -205,6 +215,13 @@ impl DurableSubscription {
             Some(origin) => (NodeId::try_from(origin.node.as_ref()).ok()?, origin.run),
             None => (self.shared.me, entry.run),
         };
+        let outbox_position = match &entry.origin {
+            Some(origin) => {
+                position::encode(origin.run, origin.sequence, &[(self.shared.me, origin.ordinal)])
+            }
+            None => position::encode(entry.run, entry.index, &[]),
+        };
+        let matching = self.more_patterns.iter().find(|pattern| pattern.matches(&content.topic));
         let stored = StoredMessage {
             realm: self.realm.clone(),
             topic: content.topic,
@@ -212,7 +229,8 @@ impl DurableSubscription {
             publisher,
             epoch,
             sequence: entry.offset(self.acknowledgements.reader)?.ordinal,
-            pattern: self.pattern.clone(),
+            pattern: matching.unwrap_or(&self.pattern).clone(),
+            outbox_position,
             is_last_value: content.is_retained,
             is_awaited: content.is_acknowledged,
         };

@@ -412,6 +412,10 @@ pub struct Publish {
     /// topic alias, 1-1024: defined for this lane if `topic` is set, otherwise used
     #[prost(uint32, tag = "16")]
     pub number: u32,
+    /// Set if the publisher's outbox holds the message for gateways. Big-endian: DurableEntry.run (8 bytes) and
+    /// .sequence (8), 1 if the list is truncated (1), then for up to 16 gateways an id prefix (8) and .ordinal (8).
+    #[prost(bytes = "bytes", tag = "17")]
+    pub outbox_position: ::prost::bytes::Bytes,
 }
 /// The position of a message among its publisher's messages in one tree.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2488,6 +2492,9 @@ pub struct DurableDefinition {
     /// empty: none
     #[prost(string, tag = "3")]
     pub filter: ::prost::alloc::string::String,
+    /// for a gateway's sessions: matches only acknowledged messages of other nodes
+    #[prost(bool, tag = "4")]
+    pub is_gateway: bool,
 }
 /// The payload of DURABLE_ANNOUNCE, whose header is empty.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

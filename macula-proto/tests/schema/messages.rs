@@ -28,7 +28,7 @@ macro_rules! with_all_messages {
             DhtNotify { (1, "sender", false, "TYPE_MESSAGE", "Contact"), (2, "records", true, "TYPE_MESSAGE", "Signed") }
             DhtNotified { (1, "unwatched", true, "TYPE_BYTES", "") }
             DhtTable { (1, "contacts", true, "TYPE_MESSAGE", "Contact") }
-            Publish { (1, "realm", false, "TYPE_STRING", ""), (2, "topic", false, "TYPE_STRING", ""), (3, "publisher", false, "TYPE_BYTES", ""), (4, "epoch", false, "TYPE_UINT64", ""), (5, "sequence", false, "TYPE_UINT64", ""), (6, "content_type", false, "TYPE_STRING", ""), (7, "headers", true, "TYPE_MESSAGE", "PublishHeader"), (8, "wait_millis", false, "TYPE_UINT32", ""), (9, "groups", true, "TYPE_STRING", ""), (10, "grouped", false, "TYPE_BOOL", ""), (11, "handed_over", false, "TYPE_BOOL", ""), (12, "acknowledge", false, "TYPE_UINT64", ""), (14, "retained", false, "TYPE_UINT64", ""), (13, "places", true, "TYPE_MESSAGE", "TreePlace"), (15, "apart", false, "TYPE_BOOL", ""), (16, "number", false, "TYPE_UINT32", "") }
+            Publish { (1, "realm", false, "TYPE_STRING", ""), (2, "topic", false, "TYPE_STRING", ""), (3, "publisher", false, "TYPE_BYTES", ""), (4, "epoch", false, "TYPE_UINT64", ""), (5, "sequence", false, "TYPE_UINT64", ""), (6, "content_type", false, "TYPE_STRING", ""), (7, "headers", true, "TYPE_MESSAGE", "PublishHeader"), (8, "wait_millis", false, "TYPE_UINT32", ""), (9, "groups", true, "TYPE_STRING", ""), (10, "grouped", false, "TYPE_BOOL", ""), (11, "handed_over", false, "TYPE_BOOL", ""), (12, "acknowledge", false, "TYPE_UINT64", ""), (14, "retained", false, "TYPE_UINT64", ""), (13, "places", true, "TYPE_MESSAGE", "TreePlace"), (15, "apart", false, "TYPE_BOOL", ""), (16, "number", false, "TYPE_UINT32", ""), (17, "outbox_position", false, "TYPE_BYTES", "") }
             TreePlace { (1, "pattern", false, "TYPE_STRING", ""), (2, "run", false, "TYPE_FIXED64", ""), (3, "number", false, "TYPE_UINT64", ""), (4, "since", false, "TYPE_UINT64", ""), (5, "continued", false, "TYPE_BOOL", "") }
             TreeMessage { (1, "signed", false, "TYPE_MESSAGE", "Signed"), (2, "hops", false, "TYPE_UINT32", ""), (3, "answer", false, "TYPE_BOOL", "") }
             TreeBody { (1, "place", false, "TYPE_MESSAGE", "TreePlace"), (2, "publish", false, "TYPE_BYTES", ""), (3, "payload_sha256", false, "TYPE_BYTES", "") }
@@ -152,7 +152,7 @@ macro_rules! with_all_messages {
             PathAnswer { (1, "observed", false, "TYPE_BYTES", ""), (2, "refusal", false, "TYPE_UINT32", ""), (3, "reason", false, "TYPE_STRING", "") }
             DurableList { (1, "version", false, "TYPE_UINT64", ""), (2, "entries", true, "TYPE_MESSAGE", "DurableListEntry") }
             DurableListEntry { (1, "id", false, "TYPE_FIXED64", ""), (2, "realm", false, "TYPE_STRING", ""), (3, "expiry_secs", false, "TYPE_FIXED64", ""), (4, "definition", false, "TYPE_BYTES", "") }
-            DurableDefinition { (1, "name", false, "TYPE_STRING", ""), (2, "patterns", true, "TYPE_STRING", ""), (3, "filter", false, "TYPE_STRING", "") }
+            DurableDefinition { (1, "name", false, "TYPE_STRING", ""), (2, "patterns", true, "TYPE_STRING", ""), (3, "filter", false, "TYPE_STRING", ""), (4, "is_gateway", false, "TYPE_BOOL", "") }
             DurableAnnouncement { (1, "signed", false, "TYPE_BYTES", ""), (2, "absent_secs", false, "TYPE_UINT64", "") }
             DurableDigest { (1, "sum", false, "TYPE_FIXED64", "") }
             DurableOpen { (1, "subscription", false, "TYPE_FIXED64", ""), (2, "is_volatile", false, "TYPE_BOOL", "") }

@@ -28,6 +28,7 @@ fn message(sequence: u64, bytes: usize) -> Message {
         epoch: 1,
         sequence,
         retained_as: 0,
+        outbox_position: bytes::Bytes::new(),
     };
     content.to_message(SubscriptionId(1), &"a".parse().unwrap())
 }

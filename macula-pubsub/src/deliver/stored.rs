@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use macula_proto::{Name, NodeId, Realm};
 
 use crate::deliver::receipt::{Outcome, Tracker};
@@ -28,6 +29,8 @@ pub struct StoredMessage {
     pub is_last_value: bool,
     /// Whether the publisher asked for an acknowledgement.
     pub is_awaited: bool,
+    /// The value of [`Envelope::outbox_position`].
+    pub outbox_position: Bytes,
 }
 
 impl StoredMessage {
@@ -36,12 +39,21 @@ impl StoredMessage {
     /// `on_done` is called when its last clone is dropped or acknowledged. The argument is `false` if the
     /// message was [declined](Message::decline) or dropped during a panic.
     pub fn into_message(self, on_done: impl FnOnce(bool) + Send + 'static) -> Message {
-        let Self { realm, topic, payload, publisher, epoch, sequence, pattern, is_last_value, is_awaited } =
-            self;
+        let Self { realm, topic, payload, publisher, epoch, sequence, pattern, .. } = self;
+        let Self { is_last_value, is_awaited, outbox_position, .. } = self;
         let Payload { bytes, content_type, headers } = payload;
         let subscription = SubscriptionId(0);
-        let envelope =
-            Envelope { realm, topic, content_type, headers, publisher, epoch, subscription, pattern };
+        let envelope = Envelope {
+            realm,
+            topic,
+            content_type,
+            headers,
+            publisher,
+            epoch,
+            subscription,
+            pattern,
+            outbox_position,
+        };
         let receipt = Tracker::new(move |outcome| on_done(outcome == Outcome::Taken)).receipt();
         receipt.received();
         Message {

@@ -165,6 +165,7 @@ mod tests {
             epoch,
             sequence,
             retained_as: 0,
+            outbox_position: bytes::Bytes::new(),
         }
     }
 

@@ -99,7 +99,16 @@ impl Claim {
         }
         let realm = realm.clone();
         let topic = topic.clone();
-        let content = Content { realm, topic, payload, publisher, epoch, sequence, retained_as: sequence };
+        let content = Content {
+            realm,
+            topic,
+            payload,
+            publisher,
+            epoch,
+            sequence,
+            retained_as: sequence,
+            outbox_position: Bytes::new(),
+        };
         Some(Self {
             publisher,
             number: epoch.wrapping_add(sequence),

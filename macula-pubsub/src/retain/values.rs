@@ -177,10 +177,10 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         lifetime: Option<Duration>,
     ) -> Result<Retained, RetainError> {
         let inner = &self.inner;
-        self.turn.wait_for_topic(topic).await;
+        self.context.turn.wait_for_topic(topic).await;
         let RetainOutcome { payload, number, holders } = inner.keep(realm, topic, payload, lifetime).await?;
         let terms = SendOptions { retained_as: number, ..options.into() };
-        let published = inner.publish(inner.route(realm, topic), payload, terms, &self.turn).await?;
+        let published = inner.publish(inner.route(realm, topic), payload, terms, &self.context).await?;
         match holders {
             Ok(holders) => Ok(Retained { published, holders }),
             Err(error) => Err(RetainError::Directory { error, published }),
@@ -197,11 +197,11 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         within: Duration,
     ) -> Result<Acknowledged, RetainError> {
         let inner = &self.inner;
-        self.turn.wait_for_topic(topic).await;
+        self.context.turn.wait_for_topic(topic).await;
         let RetainOutcome { payload, number, holders } = inner.keep(realm, topic, payload, lifetime).await?;
         let terms = SendOptions { retained_as: number, ..terms };
         let route = inner.route(realm, topic);
-        let acknowledged = inner.publish_until_taken(route, payload, terms, &self.turn, within).await;
+        let acknowledged = inner.publish_until_taken(route, payload, terms, &self.context, within).await;
         let acknowledged = acknowledged.map_err(PublishError::from)?;
         match holders {
             Ok(_) => Ok(acknowledged),

@@ -28,13 +28,16 @@ use crate::send::dispatch::SendOptions;
 use crate::send::group::{Member, Pick, Scope};
 use crate::send::link::Link;
 use crate::send::progress::{Pending, Progress};
-use crate::{Group, Payload, PayloadError, PublishError, PublishOptions, Turn};
+use crate::{Group, MissHandler, Payload, PayloadError, PublishError, PublishOptions, SendContext};
 
 /// Interval between checks of the connections that have unacknowledged messages.
 const RECONNECT_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Grace period for connecting to a peer that has been declared dead, in case it is still alive.
 const DEAD_PEER_GRACE_PERIOD: Duration = Duration::from_secs(1);
+
+/// Time after which a node without a connection counts as unresponsive.
+const CONNECT_GRACE_PERIOD: Duration = Duration::from_secs(1);
 
 /// Result of an acknowledged publish.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
@@ -128,6 +131,23 @@ pub(crate) struct UnackedCopy {
     outcome: oneshot::Receiver<Outcome>,
 }
 
+/// Reports the lost copies of one message.
+#[derive(Clone)]
+struct Misses {
+    handler: MissHandler,
+    topic: Name,
+}
+
+impl Misses {
+    /// Reports `node` unless it has answered, in which case its subscribers know the outcome.
+    fn report(&self, node: NodeId, outcome: Result<Outcome, MissReason>) {
+        use MissReason::{Forgotten, Full, Silent, Unreachable};
+        if let Err(Silent | Unreachable | Full | Forgotten) = outcome {
+            self.handler.report(&self.topic, Some(node));
+        }
+    }
+}
+
 impl Drop for UnackedCopy {
     fn drop(&mut self) {
         self.link.forget(self.number);
@@ -161,7 +181,7 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         within: Duration,
     ) -> Result<Acknowledged, PublishError> {
         let route = self.inner.route_for(realm, topic, &payload)?;
-        Ok(self.inner.publish_until_taken(route, payload, options.into(), &self.turn, within).await?)
+        Ok(self.inner.publish_until_taken(route, payload, options.into(), &self.context, within).await?)
     }
 
     /// Like [`publish_acknowledged`](Self::publish_acknowledged), but sends the message only once all
@@ -185,7 +205,7 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
     ) -> Result<Acknowledged, PublishError> {
         let route = self.inner.route_for(realm, topic, &payload)?;
         let terms = SendOptions { is_to_all: true, ..options.into() };
-        Ok(self.inner.publish_until_taken(route, payload, terms, &self.turn, within).await?)
+        Ok(self.inner.publish_until_taken(route, payload, terms, &self.context, within).await?)
     }
 }
 
@@ -196,15 +216,19 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         route: Arc<Route>,
         payload: Payload,
         terms: SendOptions,
-        turn: &Turn,
+        context: &SendContext,
         within: Duration,
     ) -> Result<Acknowledged, PayloadError> {
         let now = Instant::now();
         let timeout = if terms.is_to_all { within } else { within.min(self.config.lookup_timeout) };
-        let terms = SendOptions { is_acknowledged: true, ..terms };
-        let (progress, unresolved) = self.look_up(route, payload, terms, turn, now + timeout).await?;
+        let terms = SendOptions { is_acknowledged: true, skips_silent: context.on_miss.is_some(), ..terms };
+        let misses = context.on_miss.clone().map(|handler| Misses { handler, topic: route.topic().clone() });
+        let (progress, unresolved) = self.look_up(route, payload, terms, context, now + timeout).await?;
+        if let Some(Misses { handler, topic }) = misses.as_ref().filter(|_| unresolved > 0) {
+            handler.report(topic, None);
+        }
         let deadline = if terms.is_to_all { Instant::now() } else { now } + within;
-        let acknowledged = self.await_all(progress, terms, deadline).await;
+        let acknowledged = self.await_all(progress, terms, deadline, misses.as_ref()).await;
         self.metrics.acknowledged_seconds.observe(now.elapsed());
         Ok(Acknowledged { unresolved, ..acknowledged })
     }
@@ -218,7 +242,9 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         number: AckNumber,
         terms: SendOptions,
     ) -> Result<UnackedCopy, NodeId> {
-        let outcome = link.send_reliably(number, frame, !terms.is_to_all, &self.transport, &self.tasks);
+        // In these two modes the caller's own concurrency bounds the data, as long as it waits for the peer.
+        let is_bounded = terms.is_to_all || (terms.skips_silent && !self.is_silent(&link.peer()));
+        let outcome = link.send_reliably(number, frame, !is_bounded, &self.transport, &self.tasks);
         let outcome = outcome.ok_or(link.peer())?;
         Ok(UnackedCopy { link: link.clone(), number, outcome })
     }
@@ -233,6 +259,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         progress: Progress,
         terms: SendOptions,
         deadline: Instant,
+        misses: Option<&Misses>,
     ) -> Acknowledged {
         let mut acknowledged =
             Acknowledged { unnamed: progress.published.unnamed, ..Acknowledged::default() };
@@ -240,6 +267,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         let Pending { unacked_copies, full, delivery, outcome: local_outcome, unserved, content, .. } =
             *pending;
         for peer in full {
+            misses.inspect(|misses| misses.report(peer, Err(MissReason::Full)));
             self.note(&mut acknowledged, peer, Err(MissReason::Full));
         }
         let mut groups = JoinSet::new();
@@ -252,9 +280,25 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         self.settle_delivery(delivery, (Instant::now() + terms.options.wait).min(deadline)).await;
         let links: Vec<Arc<Link>> =
             unacked_copies.iter().map(|unacked_copy| unacked_copy.link.clone()).collect();
+        let connect_by = Instant::now() + CONNECT_GRACE_PERIOD;
         for mut unacked_copy in unacked_copies {
-            let outcome = self.outcome(&mut unacked_copy, &links, deadline).await;
-            self.note(&mut acknowledged, unacked_copy.link.peer(), outcome);
+            let peer = unacked_copy.link.peer();
+            let outcome = tokio::select! {
+                biased;
+                outcome = self.outcome(&mut unacked_copy, &links, deadline) => Some(outcome),
+                () = self.unresponsive(peer, connect_by), if misses.is_some() => None,
+            };
+            if let Some(outcome) = outcome {
+                misses.inspect(|misses| misses.report(peer, outcome));
+                self.note(&mut acknowledged, peer, outcome);
+            } else if let Some(misses) = misses.cloned() {
+                acknowledged.note(peer, Err(MissReason::Silent));
+                let inner = self.clone();
+                tokio::spawn(async move {
+                    let (peer, outcome) = inner.trace_copy(unacked_copy, deadline).await;
+                    misses.report(peer, outcome);
+                });
+            }
         }
         if let Some(outcome) = local_outcome {
             let outcome = tokio::time::timeout_at(deadline, outcome).await;
@@ -273,6 +317,13 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         acknowledged.groups.sort_unstable();
         acknowledged.unserved.sort_unstable();
         acknowledged
+    }
+
+    /// Returns once `peer` is silent, or has no connection at or after `connect_by`.
+    async fn unresponsive(&self, peer: NodeId, connect_by: Instant) {
+        while !self.is_silent(&peer) && (self.transport.is_connected(&peer) || Instant::now() < connect_by) {
+            tokio::time::sleep(RECONNECT_INTERVAL).await;
+        }
     }
 
     /// Waits for the outcome of one copy, and returns it with the node's id.

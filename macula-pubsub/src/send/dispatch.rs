@@ -11,6 +11,7 @@ use std::iter::Peekable;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use macula_dht::Directory;
 use macula_proto::{Frame, SeriesBuilder};
 use macula_transport::Transport;
@@ -47,11 +48,14 @@ pub(crate) struct SendOptions {
     /// Whether to send only if all subscribers are known; see
     /// [`publish_to_all`](crate::PubSub::publish_to_all).
     pub(crate) is_to_all: bool,
+    /// Whether copies for unresponsive nodes are left to a background task; see
+    /// [`SendContext::on_miss`](crate::SendContext::on_miss).
+    pub(crate) skips_silent: bool,
 }
 
 impl From<PublishOptions> for SendOptions {
     fn from(options: PublishOptions) -> Self {
-        Self { options, retained_as: 0, is_acknowledged: false, is_to_all: false }
+        Self { options, retained_as: 0, is_acknowledged: false, is_to_all: false, skips_silent: false }
     }
 }
 
@@ -63,6 +67,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         order: &mut Order,
         payload: Payload,
         terms: SendOptions,
+        outbox_position: Bytes,
     ) -> Result<Progress, PayloadError> {
         let plan = self.plan_for(route, &mut order.plan);
         let bytes = payload.bytes.len();
@@ -71,7 +76,10 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         let progress = if plan.is_plain() && !terms.is_acknowledged {
             self.send_plain(plan, terms.options)
         } else {
-            self.send_selective(plan, terms)
+            plan.content.outbox_position = outbox_position;
+            let progress = self.send_selective(plan, terms);
+            plan.content.outbox_position = Bytes::new();
+            progress
         };
         plan.unload();
         if progress.is_ok() {

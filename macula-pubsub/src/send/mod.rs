@@ -11,6 +11,7 @@
 //! ```
 
 pub(crate) mod acknowledged;
+pub(crate) mod context;
 pub(crate) mod dispatch;
 pub(crate) mod group;
 pub(crate) mod link;

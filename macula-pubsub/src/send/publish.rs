@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use macula_dht::Directory;
 use macula_proto::{Action, Name, NameError, NodeId, Realm};
 use macula_transport::Transport;
@@ -16,7 +17,7 @@ use crate::pubsub::{Inner, PubSub};
 use crate::send::dispatch::SendOptions;
 use crate::send::pause;
 use crate::send::progress::Progress;
-use crate::{Payload, PayloadError, PublishError, PublishOptions, Sending, Turn};
+use crate::{Payload, PayloadError, PublishError, PublishOptions, SendContext, Sending};
 
 /// How many nodes and subscriptions a message was handed to. Only
 /// [`publish_acknowledged`](PubSub::publish_acknowledged) confirms delivery.
@@ -125,12 +126,11 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         Ok(self.begin_on(&route, payload, options)?)
     }
 
-    /// Returns a handle for publishing one message, which is sent after the earlier ones of its
-    /// [`Sequence`](crate::Sequence).
-    pub fn in_turn(&self, turn: Turn) -> Cow<'_, Self> {
-        match turn.is_in_sequence() {
-            true => Cow::Owned(Self { inner: self.inner.clone(), turn }),
-            false => Cow::Borrowed(self),
+    /// Returns a handle for publishing one message with these settings.
+    pub fn with_context(&self, context: SendContext) -> Cow<'_, Self> {
+        match context.is_empty() {
+            true => Cow::Borrowed(self),
+            false => Cow::Owned(Self { inner: self.inner.clone(), context }),
         }
     }
 
@@ -151,12 +151,12 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
     ) -> Result<Sending<'_>, PublishError> {
         let inner = &self.inner;
         if route.is_complete()
-            && self.turn.is_due()
+            && self.context.turn.is_due()
             && let Some(mut order) = route.order()
         {
             let is_pause_due = pause::is_due(payload.bytes.len());
-            let progress = inner.dispatch(route, &mut order, payload, options.into())?;
-            self.turn.end();
+            let progress = inner.dispatch(route, &mut order, payload, options.into(), Bytes::new())?;
+            self.context.turn.end();
             return Ok(match inner.sending(progress, options) {
                 Sending::Done(published) if is_pause_due => {
                     let links = &inner.plan_for(route, &mut order.plan).remote.links;
@@ -165,7 +165,7 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
                 sending => sending,
             });
         }
-        Ok(Sending::Waits(Box::pin(inner.publish(route.clone(), payload, options.into(), &self.turn))))
+        Ok(Sending::Waits(Box::pin(inner.publish(route.clone(), payload, options.into(), &self.context))))
     }
 
     /// Returns the subscribers of a recently used topic that have been unresponsive for at least a second,
@@ -250,6 +250,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             epoch: self.epoch,
             sequence: 0,
             retained_as: 0,
+            outbox_position: Bytes::new(),
         }
     }
 
@@ -259,11 +260,11 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         route: Arc<Route>,
         payload: Payload,
         terms: SendOptions,
-        turn: &Turn,
+        context: &SendContext,
     ) -> Result<Published, PublishError> {
         let waited = self.config.lookup_timeout;
         let (progress, unresolved) =
-            self.look_up(route, payload, terms, turn, Instant::now() + waited).await?;
+            self.look_up(route, payload, terms, context, Instant::now() + waited).await?;
         let published = self.settle(progress, terms.options).await;
         if unresolved > 0 {
             self.metrics.unresolved.inc();
@@ -279,11 +280,11 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         mut route: Arc<Route>,
         payload: Payload,
         terms: SendOptions,
-        turn: &Turn,
+        context: &SendContext,
         deadline: Instant,
     ) -> Result<(Progress, usize), PayloadError> {
         // The lookups began when the route was created, and continue meanwhile.
-        turn.wait().await;
+        context.turn.wait().await;
         loop {
             {
                 // Prevents a later message from overtaking this one when the lookups finish.
@@ -297,8 +298,9 @@ impl<T: Transport, D: Directory> Inner<T, D> {
                     return Ok((nothing, unresolved));
                 }
                 if let Some(mut order) = route.order() {
-                    let progress = self.dispatch(&route, &mut order, payload, terms)?;
-                    turn.end();
+                    let position = context.outbox_position.clone();
+                    let progress = self.dispatch(&route, &mut order, payload, terms, position)?;
+                    context.turn.end();
                     return Ok((progress, unresolved));
                 }
             }

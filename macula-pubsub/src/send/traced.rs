@@ -92,7 +92,7 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         let timeout = within.min(inner.config.lookup_timeout);
         let terms = SendOptions { is_acknowledged: true, ..options.into() };
         let (progress, unresolved) =
-            inner.look_up(route, payload, terms, &self.turn, begun + timeout).await?;
+            inner.look_up(route, payload, terms, &self.context, begun + timeout).await?;
         let unnamed = progress.published.unnamed;
         let sent = Instant::now();
         let copies = inner.trace_all(progress, options, sent, begun + within).await;

@@ -212,7 +212,16 @@ fn received(payload: &Payload) -> Payload {
     let topic = "a".parse().unwrap();
     let realm = Realm::default();
     let payload = payload.clone();
-    let content = Content { realm, topic, payload, publisher, epoch: 1, sequence: 1, retained_as: 0 };
+    let content = Content {
+        realm,
+        topic,
+        payload,
+        publisher,
+        epoch: 1,
+        sequence: 1,
+        retained_as: 0,
+        outbox_position: bytes::Bytes::new(),
+    };
     let frame = content.to_frame(Duration::ZERO, &Scope::default()).unwrap();
     Incoming::from_frame(publisher, frame).unwrap().content.payload
 }

@@ -2,8 +2,9 @@
 
 use bytes::Bytes;
 use macula_proto::{Access, Action, Frame, FrameKind, NodeId, Realm, report, wire};
-use macula_pubsub::Pattern;
+use macula_pubsub::Trie;
 use macula_transport::{StreamRx, StreamTx};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::SessionError;
@@ -21,6 +22,8 @@ struct Receiver<'a> {
     /// `from`, in the encoding stored in each entry.
     from_bytes: Bytes,
     is_volatile: bool,
+    /// The subscription's current and recent patterns, as text and as an index.
+    patterns: Mutex<(Vec<String>, Trie<(), ()>)>,
 }
 
 /// Serves a stream whose first frame is `open`.
@@ -84,7 +87,15 @@ impl<'a> Receiver<'a> {
         drop(ledger);
         shared.gate.admit_further(Access { peer: from, realm: &realm, action: Action::Enter }).ok()?;
         let from_bytes = Bytes::copy_from_slice(from.as_bytes());
-        Some(Self { shared, reader, realm, from, from_bytes, is_volatile: open.is_volatile })
+        Some(Self {
+            shared,
+            reader,
+            realm,
+            from,
+            from_bytes,
+            is_volatile: open.is_volatile,
+            patterns: Mutex::default(),
+        })
     }
 
     fn has_room(&self, ledger: &Ledger) -> Result<bool, SessionError> {
@@ -113,9 +124,8 @@ impl<'a> Receiver<'a> {
     /// Stores the new entries of a batch. Returns `false`, and stores nothing, if the queue is full.
     fn store_entries(&self, entries: Vec<wire::DurableEntry>) -> Result<bool, SessionError> {
         let Shared { store, metrics, clock, recent_ids, events, .. } = self.shared;
-        let patterns = self.patterns();
-        let checked: Vec<_> =
-            entries.into_iter().map(|entry| (self.check(&entry.message, &patterns), entry)).collect();
+        self.update_patterns();
+        let checked: Vec<_> = entries.into_iter().map(|entry| (self.check(&entry.message), entry)).collect();
         let now = clock.unix();
         let mut missed = 0;
         let mut ledger = store.ledger();
@@ -165,17 +175,23 @@ impl<'a> Receiver<'a> {
         Ok(true)
     }
 
-    /// Returns the subscription's current and recent patterns.
-    fn patterns(&self) -> Vec<Pattern> {
+    fn update_patterns(&self) {
         let ledger = self.shared.store.ledger();
-        let Some(reader) = ledger.reader(self.reader) else { return Vec::new() };
+        let Some(reader) = ledger.reader(self.reader) else { return };
         let all = reader.destination.definition.patterns.iter().chain(&reader.destination.former_patterns);
-        all.filter_map(|pattern| pattern.parse().ok()).collect()
+        let (texts, index) = &mut *self.patterns.lock();
+        if !all.clone().eq(&*texts) {
+            *texts = all.cloned().collect();
+            *index = Trie::new();
+            for pattern in texts.iter().filter_map(|text| text.parse().ok()) {
+                index.insert(&pattern, (), ());
+            }
+        }
     }
 
-    /// Decodes a message. Returns `None` if it is empty or invalid, if it matches none of `patterns`, or if the
+    /// Decodes a message. Returns `None` if it is empty or invalid, if it matches none of the patterns, or if the
     /// peer is not allowed to publish it.
-    fn check(&self, message: &Bytes, patterns: &[Pattern]) -> Option<Content> {
+    fn check(&self, message: &Bytes) -> Option<Content> {
         let Shared { gate, metrics, .. } = self.shared;
         if message.is_empty() {
             return None;
@@ -185,7 +201,9 @@ impl<'a> Receiver<'a> {
             return None;
         };
         let access = Access { peer: self.from, realm: &self.realm, action: Action::Publish(&content.topic) };
-        if !patterns.iter().any(|pattern| pattern.matches(&content.topic)) || gate.admit(access).is_err() {
+        let mut is_matched = false;
+        self.patterns.lock().1.matching(&content.topic, |(), ()| is_matched = true);
+        if !is_matched || gate.admit(access).is_err() {
             metrics.count_dropped(DropReason::Forbidden, 1);
             return None;
         }

@@ -35,6 +35,8 @@ struct Target {
     owner: Option<NodeId>,
     pattern: Pattern,
     filter: Option<Filter>,
+    /// Whether only acknowledged messages match.
+    is_gateway: bool,
     permit: Permit,
 }
 
@@ -46,6 +48,11 @@ impl Matcher {
             let destination = &reader.destination;
             let realm = Realm::from_wire(&destination.realm).ok().filter(|realm| realms.contains(realm));
             let Some(realm) = realm else { continue };
+            let is_gateway = destination.definition.is_gateway;
+            // A gateway gets this node's own messages live, and refuses those that it cannot store.
+            if (is_gateway && destination.is_local()) || destination.definition.patterns.is_empty() {
+                continue;
+            }
             let trie = tries.entry(realm).or_default();
             // A filter from a later release may not parse. Delivering too much is better than losing messages.
             let filter: Option<Filter> = destination.definition.filter.parse().ok();
@@ -55,6 +62,7 @@ impl Matcher {
                     owner: destination.remote_owner(),
                     pattern: pattern.clone(),
                     filter: filter.clone(),
+                    is_gateway,
                     permit: Permit::default(),
                 };
                 trie.insert(&pattern, id, target);
@@ -67,13 +75,13 @@ impl Matcher {
 
     /// Returns `false` if no pattern matches `topic`.
     #[inline]
-    pub(crate) fn may_match(&self, realm: &Realm, topic: &str) -> bool {
+    pub(crate) fn may_match(&self, realm: &Realm, topic: &str, is_acknowledged: bool) -> bool {
         let generation = self.generation.load(Acquire);
-        generation != 0 && self.matches_any(generation, realm, topic)
+        generation != 0 && self.matches_any(generation, realm, topic, is_acknowledged)
     }
 
-    fn matches_any(&self, generation: u64, realm: &Realm, topic: &str) -> bool {
-        let hash = self.hasher.hash_one((generation, realm.as_str(), topic));
+    fn matches_any(&self, generation: u64, realm: &Realm, topic: &str, is_acknowledged: bool) -> bool {
+        let hash = self.hasher.hash_one((generation, realm.as_str(), topic, is_acknowledged));
         let misses = self.misses.get_or_init(|| (0..MISSES).map(|_| AtomicU64::new(0)).collect());
         let slot = &misses[hash as usize % MISSES];
         if slot.load(Relaxed) == hash {
@@ -83,7 +91,7 @@ impl Matcher {
         let Ok(topic) = topic.parse::<Name>() else { return false };
         let mut is_matched = false;
         if let Some(trie) = self.tries.read().get(realm) {
-            trie.matching(&topic, |_, _| is_matched = true);
+            trie.matching(&topic, |_, target| is_matched |= is_acknowledged || !target.is_gateway);
         }
         if !is_matched {
             slot.store(hash, Relaxed);
@@ -99,7 +107,8 @@ impl Matcher {
                 let check = || {
                     check_subscriber(gate, target.owner.unwrap_or(me), message.realm, target.pattern.as_str())
                 };
-                if target.permit.check(gate, check).is_ok()
+                if (message.is_acknowledged || !target.is_gateway)
+                    && target.permit.check(gate, check).is_ok()
                     && target.filter.as_ref().is_none_or(|filter| filter.accepts(message.payload))
                 {
                     readers.push(*id);

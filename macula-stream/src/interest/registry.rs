@@ -4,10 +4,10 @@
 //! subscriptions, the readers are derived from the announcement.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use bytes::Bytes;
 use macula_proto::{Key, Name, NodeId, Realm, decode, wire};
-use macula_pubsub::{DurableOptions, Pattern};
 use prost::Message as _;
 
 use super::check_subscriber;
@@ -18,7 +18,7 @@ use crate::service::Shared;
 use crate::store::{Destination, Ledger, ReaderId};
 
 /// Number of a subscription's earlier patterns for which messages are still accepted.
-const FORMER_PATTERNS_MAX: usize = 16;
+const FORMER_PATTERNS_MAX: usize = 256;
 /// Number of readers above which forbidden subscriptions get none. Below it they do, because the certificate that
 /// allows a subscription may arrive just after its announcement.
 const FORBIDDEN_READERS_MAX: usize = 10_000;
@@ -31,37 +31,32 @@ impl Shared {
     pub(crate) fn define(
         &self,
         realm: &Realm,
-        pattern: &Pattern,
-        options: &DurableOptions,
+        definition: wire::DurableDefinition,
+        expiry: Option<Duration>,
     ) -> Result<(ReaderId, Option<Announcement>), DurableError> {
         if !self.realms.contains(realm) {
             return Err(DurableError::NotInRealm(realm.clone()));
         }
-        if options.subscribe.group.is_some() {
-            return Err(DurableError::Group);
-        }
         if self.is_volatile {
             return Err(DurableError::NoDataDirectory);
         }
-        check_subscriber(&*self.gate, self.me, realm, pattern.as_str())?;
-        let expiry = options.expiry.unwrap_or_else(|| *self.default_expiry.lock());
+        for pattern in &definition.patterns {
+            check_subscriber(&*self.gate, self.me, realm, pattern)?;
+        }
+        let expiry = expiry.unwrap_or_else(|| *self.default_expiry.lock());
 
         self.update(|table, ledger| {
-            let known = find(ledger, realm, None, &options.name);
+            let known = find(ledger, realm, None, &definition.name);
             let existing = known.and_then(|id| ledger.reader(id)).map(|reader| &reader.destination);
             let destination = Destination {
                 owner: Bytes::new(),
                 subscription: existing.map_or_else(rand::random, |existing| existing.subscription),
                 realm: realm.to_wire(),
-                definition: wire::DurableDefinition {
-                    name: options.name.to_string(),
-                    patterns: vec![pattern.to_string()],
-                    filter: options.subscribe.filter.as_ref().map(ToString::to_string).unwrap_or_default(),
-                },
                 expiry_secs: expiry.as_secs().max(1),
                 former_patterns: existing
-                    .map(|existing| former_patterns(existing, pattern))
+                    .map(|existing| former_patterns(existing, &definition.patterns))
                     .unwrap_or_default(),
+                definition,
             };
             if let Some(id) = known.filter(|_| existing == Some(&destination)) {
                 return Ok((id, table.get(&self.me).filter(|_| table.unconfirmed.contains(&id)).cloned()));
@@ -84,6 +79,11 @@ impl Shared {
         })
     }
 
+    /// Returns the reader of a local subscription.
+    pub(crate) fn find_local(&self, realm: &Realm, name: &Name) -> Option<ReaderId> {
+        find(&self.store.ledger(), realm, None, name.as_str())
+    }
+
     /// Records that a local subscription has been synced and announced.
     pub(crate) fn confirm(&self, reader: ReaderId) {
         self.table.lock().unconfirmed.remove(&reader);
@@ -92,8 +92,8 @@ impl Shared {
     /// Deletes a local subscription, and returns the new announcement.
     pub(crate) fn delete(&self, realm: &Realm, name: &Name) -> Result<Option<Announcement>, DurableError> {
         self.update(|table, ledger| {
-            let id =
-                find(ledger, realm, None, name).ok_or_else(|| DurableError::NotFound(name.to_string()))?;
+            let id = find(ledger, realm, None, name.as_str())
+                .ok_or_else(|| DurableError::NotFound(name.to_string()))?;
             self.remove(ledger, id, DropReason::Deleted);
             Ok(self.announce(table, ledger))
         })
@@ -112,7 +112,8 @@ impl Shared {
     /// Drops the backlog of a remote subscription and marks it as expired. Returns the number of messages.
     pub(crate) fn discard(&self, realm: &Realm, owner: NodeId, name: &Name) -> Result<u64, DurableError> {
         let mut ledger = self.store.ledger();
-        let found = find(&ledger, realm, Some(owner), name).and_then(|id| Some((id, ledger.reader(id)?)));
+        let found =
+            find(&ledger, realm, Some(owner), name.as_str()).and_then(|id| Some((id, ledger.reader(id)?)));
         let (id, reader) = found.ok_or_else(|| DurableError::NotFound(name.to_string()))?;
         let messages = reader.queued_messages();
         let expiry_secs = reader.destination.expiry_secs;
@@ -307,10 +308,11 @@ impl Shared {
     }
 }
 
-/// Returns the earlier patterns of a subscription whose pattern becomes `new`, most recent first.
-fn former_patterns(existing: &Destination, new: &Pattern) -> Vec<String> {
+/// Returns the earlier patterns of a subscription whose patterns become `new`, most recent first.
+fn former_patterns(existing: &Destination, new: &[String]) -> Vec<String> {
+    let new: BTreeSet<&String> = new.iter().collect();
     let all = existing.definition.patterns.iter().chain(&existing.former_patterns);
-    all.filter(|pattern| *pattern != new.as_str()).take(FORMER_PATTERNS_MAX).cloned().collect()
+    all.filter(|pattern| !new.contains(pattern)).take(FORMER_PATTERNS_MAX).cloned().collect()
 }
 
 fn local(ledger: &Ledger) -> impl Iterator<Item = &Destination> {
@@ -318,11 +320,11 @@ fn local(ledger: &Ledger) -> impl Iterator<Item = &Destination> {
 }
 
 /// Finds a subscription by name. `owner` is `None` for a local subscription.
-fn find(ledger: &Ledger, realm: &Realm, owner: Option<NodeId>, name: &Name) -> Option<ReaderId> {
+fn find(ledger: &Ledger, realm: &Realm, owner: Option<NodeId>, name: &str) -> Option<ReaderId> {
     let realm = realm.to_wire();
     let found = ledger.readers().find(|(_, reader)| {
         let destination = &reader.destination;
-        destination.definition.name == name.as_str()
+        destination.definition.name == name
             && destination.realm == realm
             && destination.remote_owner() == owner
     });

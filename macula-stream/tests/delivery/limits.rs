@@ -160,7 +160,7 @@ async fn a_subscription_without_a_consumer_expires_everywhere() {
     drop(consumer);
     wait_until("the publisher forgets it", || publisher.backlogs().is_empty()).await;
     assert_eq!(subscriber.backlogs(), []);
-    assert!(!publisher.may_match(&Realm::default(), "meter"));
+    assert!(!publisher.may_match(&Realm::default(), "meter", true));
 }
 
 #[tokio::test(start_paused = true)]

@@ -128,7 +128,7 @@ pub(crate) fn record(
     is_acknowledged: bool,
 ) -> Result<Option<Recorded>, DurableError> {
     let realm = Realm::default();
-    if !node.may_match(&realm, topic) {
+    if !node.may_match(&realm, topic, true) {
         return Ok(None);
     }
     let topic = topic.parse().unwrap();

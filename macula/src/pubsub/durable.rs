@@ -9,7 +9,10 @@ use std::time::Duration;
 use macula_proto::{Name, NodeId, Realm};
 pub use macula_pubsub::DurableOptions;
 use macula_pubsub::{Acknowledged, MissReason, Missed, Pattern, PublishError, Published, Sending};
-pub use macula_stream::{Backlog, Delivery, DurableError, DurableSubscription, Gap};
+pub use macula_stream::{
+    Backlog, Delivery, DurableCopy, DurableError, DurableSubscription, GATEWAY_SUBSCRIPTION, Gap,
+    OutboxPosition, SUBSCRIPTIONS_MAX,
+};
 use macula_stream::{Placement, Recorded};
 
 use crate::{Answer, Error, Node, Operator};
@@ -70,9 +73,20 @@ impl Operator<'_> {
         self.node.inner.core.durable.backlogs()
     }
 
-    /// Returns whether this node knows a durable subscription whose pattern matches `topic`.
-    pub fn has_durable_subscribers(self, realm: &Realm, topic: &Name) -> bool {
-        self.node.inner.core.durable.may_match(realm, topic.as_str())
+    /// Sets the patterns of the subscription through which a gateway receives the messages for its persistent
+    /// sessions, and creates it if necessary. It matches only acknowledged messages of other nodes.
+    ///
+    /// # Errors
+    /// As for [`Node::subscribe_durable`].
+    pub fn set_gateway_patterns(self, patterns: Vec<Pattern>) -> Answer<()> {
+        let durable = self.node.inner.core.durable.clone();
+        let realm = self.node.realm();
+        self.node.on_node(async move { Ok(durable.set_gateway_patterns(&realm, &patterns).await?) })
+    }
+
+    /// Attaches to the [gateway's subscription](Self::set_gateway_patterns), if it exists.
+    pub fn gateway_subscription(self) -> Option<DurableSubscription> {
+        self.node.inner.core.durable.attach_gateway(&self.node.realm())
     }
 
     /// Returns whether the outbox survives a restart, which requires a data directory.

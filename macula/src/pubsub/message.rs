@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use macula_diagnostics::spans;
 use macula_proto::{Name, Realm};
-use macula_pubsub::{Payload, PublishOptions, Published, Sending, Turn};
+use macula_pubsub::{MissHandler, Payload, PublishOptions, Published, SendContext, Sending, Turn};
 use macula_transport::AnyTransport;
 
 use crate::layers::AnyDirectory;
@@ -23,7 +23,7 @@ pub struct Publish {
     pub(crate) options: PublishOptions,
     pub(crate) lifetime: Option<Duration>,
     pub(crate) all_or_none: bool,
-    pub(crate) turn: Turn,
+    pub(crate) context: SendContext,
 }
 
 impl Publish {
@@ -56,7 +56,7 @@ impl Publish {
             options,
             lifetime: None,
             all_or_none: false,
-            turn: Turn::default(),
+            context: SendContext::default(),
         }
     }
 
@@ -146,7 +146,18 @@ impl Publish {
     /// ```
     #[must_use]
     pub fn turn(mut self, turn: Turn) -> Self {
-        self.turn = turn;
+        self.context.turn = turn;
+        self
+    }
+
+    /// Keeps an [acknowledged](crate::Node::publish_acknowledged) publish from waiting for the rest of the mesh.
+    ///
+    /// The call still waits until the message is stored for all durable subscriptions, and for the subscribers
+    /// that respond. It does not wait for this node to join, or for nodes that are unresponsive. `on_miss` is
+    /// told when ordinary subscribers may have missed the message, possibly after the call has returned.
+    #[must_use]
+    pub fn local_first(mut self, on_miss: MissHandler) -> Self {
+        self.context.on_miss = Some(on_miss);
         self
     }
 }
@@ -234,7 +245,7 @@ impl Publisher {
         payloads: &'a mut (dyn Iterator<Item = Payload> + Send),
     ) -> BoxFuture<'a, Result<Published, Error>> {
         Box::pin(async move {
-            if !self.recorder.durable.may_match(&self.realm, self.topic()) {
+            if !self.recorder.durable.may_match(&self.realm, self.topic(), false) {
                 return Ok(self.inner.publish_many(payloads, self.options).await?);
             }
             let mut total: Option<Published> = None;

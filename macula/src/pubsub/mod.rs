@@ -14,12 +14,12 @@ use macula_proto::{Access, Action, Gate as _, Key, Name, Realm};
 pub use macula_pubsub::tree::LinkInfo;
 pub use macula_pubsub::{
     Acknowledged, Envelope, Feed, FeedHandle, FeedInterest, Filter, FilterError, Group, GroupError, Headers,
-    LagPolicy, MESSAGE_ID, Message, MissReason, Missed, Pattern, PatternError, Payload, PublishError,
-    PublishOptions, Published, RetainError, Retained, RetainedFound, RetainedMessage, RetainedReport,
-    RouteInfo, Sequence, SilentNode, SubscribeError, SubscribeOptions, Subscription, SubscriptionInfo,
-    TreeInfo, Trie, Turn,
+    LagPolicy, MESSAGE_ID, Message, MissHandler, MissReason, Missed, Pattern, PatternError, Payload,
+    PublishError, PublishOptions, Published, RetainError, Retained, RetainedFound, RetainedMessage,
+    RetainedReport, RouteInfo, Sequence, SilentNode, SubscribeError, SubscribeOptions, Subscription,
+    SubscriptionInfo, TreeInfo, Trie, Turn,
 };
-use macula_pubsub::{PubSub, Sending};
+use macula_pubsub::{PubSub, SendContext, Sending};
 use macula_stream::Recorded;
 use macula_transport::AnyTransport;
 
@@ -39,11 +39,19 @@ const OFFLINE_AFTER: Duration = Duration::from_secs(2);
 
 /// Waits until the node can serve retained values. Reads ignore the error, and report a failed lookup.
 async fn wait_for_join(inner: &Inner) -> Result<(), Error> {
-    if inner.groups.works_offline() {
+    if inner.discovery.has_arrived() {
+        return Ok(());
+    }
+    if inner.groups.works_offline(serves_clients(inner)) {
         wait_briefly_for_join(inner).await;
         return Ok(());
     }
     inner.discovery.arrived_within(JOIN_TIMEOUT).await.map(drop)
+}
+
+/// Returns whether the node runs a gateway, whose clients must be served without an uplink.
+fn serves_clients(inner: &Inner) -> bool {
+    inner.gateway.get().is_some_and(|gateway| !gateway.open().is_empty())
 }
 
 async fn wait_briefly_for_join(inner: &Inner) {
@@ -58,8 +66,8 @@ fn record(inner: &Inner, message: &Publish, mode: Mode) -> Result<Option<Recorde
 
 /// Waits until a message may go to the live subscribers, and returns its durable copy.
 ///
-/// A message that is `recorded` already must not wait for the uplink. Any other waits for `joined`, during which
-/// the node may learn of durable subscriptions.
+/// A message that is `recorded` already or is [local first](Publish::local_first) must not wait for the uplink.
+/// Any other waits for `joined`. While it waits, the node may learn of durable subscriptions.
 async fn join_and_record(
     inner: &Inner,
     message: &Publish,
@@ -67,12 +75,24 @@ async fn join_and_record(
     recorded: Option<Recorded>,
     joined: impl Future<Output = Result<(), Error>>,
 ) -> Result<Option<Recorded>, Error> {
-    if recorded.is_some() {
+    let on_miss = message.context.on_miss.as_ref();
+    if recorded.is_some() || on_miss.is_some() {
         wait_briefly_for_join(inner).await;
-        return Ok(recorded);
+    } else {
+        joined.await?;
     }
-    joined.await?;
-    record(inner, message, mode)
+    if let Some(on_miss) = on_miss.filter(|_| !inner.discovery.has_arrived()) {
+        on_miss.report(&message.topic, None);
+    }
+    if recorded.is_some() { Ok(recorded) } else { record(inner, message, mode) }
+}
+
+/// Adds the position of a message's durable copy to its context.
+fn with_position(mut context: SendContext, recorded: Option<&Recorded>) -> SendContext {
+    if let Some(recorded) = recorded {
+        context.outbox_position = recorded.position.clone();
+    }
+    context
 }
 
 /// Publish and subscribe.
@@ -230,7 +250,7 @@ impl Node {
     /// # Errors
     /// [`Error::Publish`] as for [`publish`](Self::publish), or if the node is not in the realm.
     pub async fn publish_with(&self, message: Publish) -> Result<Published, Error> {
-        let pubsub = self.inner.core.pubsub.in_turn(message.turn.clone());
+        let pubsub = self.inner.core.pubsub.with_context(SendContext::new(message.context.turn.clone()));
         Ok(self.begin(&pubsub, message)?.end().await?)
     }
 
@@ -240,7 +260,7 @@ impl Node {
     fn begin_to(&self, topic: &str, payload: Payload) -> Result<Sending<'_>, Error> {
         let pubsub = &self.inner.core.pubsub;
         let realm = &self.inner.realm;
-        if self.inner.core.durable.may_match(realm, topic) {
+        if self.inner.core.durable.may_match(realm, topic, false) {
             return self.begin(pubsub, Publish::to(topic.parse()?, payload));
         }
         spans::publish(topic, payload, |payload| {
@@ -324,8 +344,8 @@ impl Node {
         let is_recorded = recorded.is_some();
         let left = if was_recorded { within } else { within.saturating_sub(started.elapsed()) };
         let realm = message.realm.unwrap_or_else(|| self.realm());
-        let Publish { topic, payload, options, all_or_none, turn, .. } = message;
-        let pubsub = &inner.core.pubsub.in_turn(turn);
+        let Publish { topic, payload, options, all_or_none, context, .. } = message;
+        let pubsub = &inner.core.pubsub.with_context(with_position(context, recorded.as_ref()));
         let realm = &realm;
         let topic = &topic;
         let sending = spans::publish(topic.as_str(), payload, |payload| async move {
@@ -346,7 +366,7 @@ impl Node {
     /// to the topic's key keep it in memory.
     ///
     /// A node with seeds first waits until it has joined, so that the new value counts as later than an
-    /// existing one. A node behind a NAT does not wait, since its uplink may be down.
+    /// existing one. A node that is behind a NAT or runs a gateway does not wait, since its uplink may be down.
     ///
     /// ```no_run
     /// # async fn example(node: macula::Node) -> Result<(), macula::Error> {
@@ -367,9 +387,9 @@ impl Node {
     pub fn publish_retained(&self, message: Publish) -> Answer<Retained> {
         let mode = Mode { is_retained: true, is_acknowledged: false };
         self.retain(message, mode, |inner, message, recorded| async move {
-            let Publish { topic, realm, payload, options, lifetime, turn, .. } = message;
+            let Publish { topic, realm, payload, options, lifetime, context, .. } = message;
             let realm = realm.as_ref().unwrap_or(&inner.realm);
-            let pubsub = inner.core.pubsub.in_turn(turn);
+            let pubsub = inner.core.pubsub.with_context(context);
             let mut retained = match lifetime {
                 Some(lifetime) => {
                     pubsub.publish_retained_for(realm, &topic, payload, options, lifetime).await?
@@ -413,10 +433,10 @@ impl Node {
     pub fn publish_retained_acknowledged(&self, message: Publish, within: Duration) -> Answer<Acknowledged> {
         let mode = Mode { is_retained: true, is_acknowledged: true };
         self.retain(message, mode, move |inner, message, recorded| async move {
-            let Publish { topic, realm, payload, options, lifetime, all_or_none, turn } = message;
+            let Publish { topic, realm, payload, options, lifetime, all_or_none, context } = message;
             let realm = realm.as_ref().unwrap_or(&inner.realm);
             let topic = &topic;
-            let pubsub = inner.core.pubsub.in_turn(turn);
+            let pubsub = inner.core.pubsub.with_context(with_position(context, recorded.as_ref()));
             let all_or_none = all_or_none && recorded.is_none();
             let live = async {
                 Ok(if all_or_none {

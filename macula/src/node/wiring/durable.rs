@@ -54,7 +54,7 @@ impl Recorder {
         payload: &Payload,
         mode: Mode,
     ) -> Result<Option<Recorded>, Error> {
-        if !self.durable.may_match(realm, topic.as_str()) {
+        if !self.durable.may_match(realm, topic.as_str(), mode.is_acknowledged) {
             return Ok(None);
         }
         let Mode { is_retained, is_acknowledged } = mode;

@@ -159,8 +159,8 @@ impl Groups {
     }
 
     /// Returns whether this node serves retained values from its own copies while it cannot join its mesh.
-    pub(crate) fn works_offline(&self) -> bool {
-        self.role.is_behind_nat()
+    pub(crate) fn works_offline(&self, serves_clients: bool) -> bool {
+        serves_clients || self.role.is_behind_nat()
     }
 
     pub(crate) fn register_metrics(&self, registry: &mut Registry) {

@@ -48,8 +48,8 @@ impl Groups {
         None
     }
 
-    pub(crate) const fn works_offline(&self) -> bool {
-        false
+    pub(crate) const fn works_offline(&self, serves_clients: bool) -> bool {
+        serves_clients
     }
 
     pub(crate) const fn register_metrics(&self, _registry: &mut Registry) {}

@@ -1,0 +1,64 @@
+//! Per-message settings that the layers above pass down with a message.
+
+use std::fmt;
+use std::panic::{RefUnwindSafe, UnwindSafe};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use macula_proto::{Name, NodeId};
+
+use crate::Turn;
+
+/// Settings for one message; see [`PubSub::with_context`](crate::PubSub::with_context).
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct SendContext {
+    /// The message's position in its [`Sequence`](crate::Sequence).
+    pub turn: Turn,
+    /// The value of [`Envelope::outbox_position`](crate::Envelope::outbox_position) for an acknowledged
+    /// message.
+    pub outbox_position: Bytes,
+    /// If set, an acknowledged publish does not wait for unresponsive nodes. Their copies are retransmitted in
+    /// the background, and the handler is told about those that are not acknowledged.
+    pub on_miss: Option<MissHandler>,
+}
+
+/// Callback for acknowledged messages that may not have reached a subscribing node.
+#[derive(Clone)]
+pub struct MissHandler(Arc<Callback>);
+
+type Callback = dyn Fn(&Name, Option<NodeId>) + Send + Sync;
+
+impl SendContext {
+    /// Creates a context with only a turn.
+    pub fn new(turn: Turn) -> Self {
+        Self { turn, ..Self::default() }
+    }
+
+    pub(crate) const fn is_empty(&self) -> bool {
+        !self.turn.is_in_sequence() && self.outbox_position.is_empty() && self.on_miss.is_none()
+    }
+}
+
+impl MissHandler {
+    /// Creates a handler. `callback` gets the topic and the node, or `None` if the subscribers are unknown. It
+    /// must not block.
+    pub fn new(callback: impl Fn(&Name, Option<NodeId>) + Send + Sync + 'static) -> Self {
+        Self(Arc::new(callback))
+    }
+
+    /// Invokes the callback.
+    pub fn report(&self, topic: &Name, node: Option<NodeId>) {
+        (self.0)(topic, node);
+    }
+}
+
+// The handler has no state of its own. Without these, types that contain one would lose the traits.
+impl UnwindSafe for MissHandler {}
+impl RefUnwindSafe for MissHandler {}
+
+impl fmt::Debug for MissHandler {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("MissHandler")
+    }
+}

@@ -1,0 +1,94 @@
+//! Lets a gateway match the live and the durable copy of a message.
+//!
+//! The encoding is described at `Publish.outbox_position` in the protocol's schema.
+
+use bytes::{Buf as _, BufMut as _, Bytes};
+use macula_proto::NodeId;
+use macula_pubsub::Message;
+
+/// Maximum number of gateways that one position lists.
+const GATEWAYS_MAX: usize = 16;
+
+/// The position of a message in its publisher's outbox, as seen by one gateway.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct OutboxPosition {
+    /// Random number that changes whenever the publisher restarts.
+    pub run: u64,
+    /// Number that increases within a run.
+    pub sequence: u64,
+    /// Whether the gateway gets a durable copy.
+    pub copy: DurableCopy,
+}
+
+/// Whether a message is queued for a gateway's durable subscription.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DurableCopy {
+    /// It is queued with this ordinal, which counts the publisher's messages for the gateway from 1.
+    Queued(u64),
+    /// It is queued for too many gateways to list them all.
+    Unlisted,
+    /// It is queued for other gateways only.
+    None,
+}
+
+impl OutboxPosition {
+    /// Returns the position of `message` for `gateway`. Every durable delivery has one, and a live message has one
+    /// if it is queued for any gateway.
+    pub fn of(message: &Message, gateway: &NodeId) -> Option<Self> {
+        Self::decode(&message.outbox_position, gateway)
+    }
+
+    fn decode(mut encoded: &[u8], gateway: &NodeId) -> Option<Self> {
+        let run = encoded.try_get_u64().ok()?;
+        let sequence = encoded.try_get_u64().ok()?;
+        let is_truncated = encoded.try_get_u8().ok()? != 0;
+        let listed = encoded.chunks_exact(16).find_map(|entry| entry.strip_prefix(prefix(gateway)));
+        let copy = match listed {
+            Some(mut ordinal) => DurableCopy::Queued(ordinal.get_u64()),
+            None if is_truncated => DurableCopy::Unlisted,
+            None => DurableCopy::None,
+        };
+        Some(Self { run, sequence, copy })
+    }
+}
+
+/// Encodes a position with the message's ordinal for each gateway.
+pub(crate) fn encode(run: u64, sequence: u64, ordinals: &[(NodeId, u64)]) -> Bytes {
+    let mut encoded = Vec::with_capacity(17 + 16 * ordinals.len().min(GATEWAYS_MAX));
+    encoded.put_u64(run);
+    encoded.put_u64(sequence);
+    encoded.put_u8((ordinals.len() > GATEWAYS_MAX).into());
+    for (gateway, ordinal) in ordinals.iter().take(GATEWAYS_MAX) {
+        encoded.put_slice(prefix(gateway));
+        encoded.put_u64(*ordinal);
+    }
+    encoded.into()
+}
+
+fn prefix(node: &NodeId) -> &[u8] {
+    &node.as_bytes()[..8]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn node(number: u8) -> NodeId {
+        NodeId::try_from(&[number; 32][..]).unwrap()
+    }
+
+    #[test]
+    fn each_gateway_finds_its_own_ordinal() {
+        let copy = |gateways: u8, reader: u8| {
+            let ordinals: Vec<_> = (1..=gateways).map(|n| (node(n), u64::from(n) * 10)).collect();
+            let position = OutboxPosition::decode(&encode(7, 9, &ordinals), &node(reader)).unwrap();
+            assert_eq!((position.run, position.sequence), (7, 9));
+            position.copy
+        };
+        assert_eq!(copy(3, 2), DurableCopy::Queued(20));
+        assert_eq!(copy(3, 4), DurableCopy::None);
+        assert_eq!(copy(17, 16), DurableCopy::Queued(160));
+        assert_eq!(copy(17, 17), DurableCopy::Unlisted);
+        assert_eq!(OutboxPosition::decode(&[0; 16], &node(1)), None);
+    }
+}
