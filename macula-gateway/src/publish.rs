@@ -6,7 +6,9 @@ use std::time::Duration;
 use macula::authorization::Right;
 use macula::directory::DirectoryError;
 use macula::pubsub::durable::DurableError;
-use macula::pubsub::{Acknowledged, MissReason, Payload, PublishError, Published, RetainError, Turn};
+use macula::pubsub::{
+    Acknowledged, MissHandler, MissReason, Payload, PublishError, Published, RetainError, Turn,
+};
 use macula::{Error, Name, Node, Publish};
 
 use crate::client::Client;
@@ -59,6 +61,8 @@ pub(crate) struct Reached {
     /// Number of recipients that timed out or had a full queue. A node whose copy is in the outbox is not
     /// missed.
     pub(crate) missed: usize,
+    /// Whether this node is one of those recipients.
+    pub(crate) is_missed_here: bool,
 }
 
 /// The reason a message was not published.
@@ -74,10 +78,10 @@ pub(crate) enum PublishFailure {
     /// The directory lookup of the subscribers timed out.
     #[error("the subscribers could not be looked up, so the message was not sent")]
     Unresolved,
-    /// The message waits for a durable subscription in memory only. It may still be delivered.
+    /// The message waits for a durable subscription or a persistent session in memory only. It may still be
+    /// delivered.
     #[error(
-        "the message could not be stored for a durable subscription, because the gateway has no data directory \
-         or its disk is not responding"
+        "the message could not be stored, because the gateway has no data directory or its disk is failing"
     )]
     NotStored,
 }
@@ -117,19 +121,34 @@ impl Hub {
         client: &Client,
         message: Outgoing,
     ) -> Result<Reached, PublishFailure> {
-        client.count_in(message.payload.bytes.len());
-        client
-            .check_access(Right::Publish, message.topic.as_str())
-            .inspect_err(|_| client.count_refusal())?;
-        publish(&self.node, client.rights(), message).await.inspect_err(|_| client.count_refusal())
+        admit(client, &message)?;
+        publish(&self.node, client.rights(), message, None).await.inspect_err(|_| client.count_refusal())
+    }
+
+    /// Like [`publish`](Self::publish), but does not wait for unreachable nodes; see [`Sessions::publish`].
+    ///
+    /// [`Sessions::publish`]: crate::session::Sessions::publish
+    pub(crate) async fn publish_local_first(
+        &self,
+        client: &Client,
+        message: Outgoing,
+    ) -> Result<Reached, PublishFailure> {
+        admit(client, &message)?;
+        self.sessions.publish(client.rights(), message).await.inspect_err(|_| client.count_refusal())
     }
 }
 
-/// Publishes a message with a user's rights.
+fn admit(client: &Client, message: &Outgoing) -> Result<(), Forbidden> {
+    client.count_in(message.payload.bytes.len());
+    client.check_access(Right::Publish, message.topic.as_str()).inspect_err(|_| client.count_refusal())
+}
+
+/// Publishes a message with a user's rights. With `on_miss`, this is [local first](Publish::local_first).
 pub(crate) async fn publish(
     node: &Node,
     rights: &Rights,
     message: Outgoing,
+    on_miss: Option<MissHandler>,
 ) -> Result<Reached, PublishFailure> {
     let Outgoing { topic, mut payload, retain, lifetime, quality, session, turn } = message;
     rights.check(Right::Publish, topic.as_str())?;
@@ -153,7 +172,14 @@ pub(crate) async fn publish(
     if let Some(lifetime) = lifetime.filter(|_| is_retained) {
         publish = publish.retain_for(lifetime);
     }
-    send(node, publish, quality != Quality::AtMostOnce, is_retained).await
+    let is_awaited = quality != Quality::AtMostOnce;
+    match on_miss.filter(|_| is_awaited) {
+        None => send(node, publish, is_awaited, is_retained).await,
+        Some(on_miss) => {
+            let acknowledged = send_acknowledged(node, publish.local_first(on_miss), is_retained).await?;
+            Reached::of(node, Acknowledged { unresolved: 0, ..acknowledged })
+        }
+    }
 }
 
 /// Hands a message to the mesh. If `is_awaited` is set, it is sent to all subscribers or to none.
@@ -167,9 +193,22 @@ pub(crate) async fn send(
     Ok(match (is_awaited, is_retained) {
         (false, false) => node.publish_with(publish).await?.into(),
         (false, true) => node.publish_retained(publish).await?.published.into(),
-        (true, false) => node.publish_acknowledged(publish, ACK_TIMEOUT).await?.try_into()?,
-        (true, true) => node.publish_retained_acknowledged(publish, ACK_TIMEOUT).await?.try_into()?,
+        (true, _) => Reached::of(node, send_acknowledged(node, publish, is_retained).await?)?,
     })
+}
+
+async fn send_acknowledged(node: &Node, publish: Publish, is_retained: bool) -> Result<Acknowledged, Error> {
+    match is_retained {
+        true => node.publish_retained_acknowledged(publish, ACK_TIMEOUT).await,
+        false => node.publish_acknowledged(publish, ACK_TIMEOUT).await,
+    }
+}
+
+impl Reached {
+    fn of(node: &Node, acknowledged: Acknowledged) -> Result<Self, PublishFailure> {
+        let is_missed_here = acknowledged.missed.iter().any(|missed| missed.node == node.node_id());
+        Ok(Self { is_missed_here, ..acknowledged.try_into()? })
+    }
 }
 
 impl From<Published> for Reached {
@@ -193,7 +232,7 @@ impl TryFrom<Acknowledged> for Reached {
         }
         let in_outbox = missed.iter().filter(|missed| missed.reason == MissReason::InOutbox).count();
         let missed = missed.len() - in_outbox + unserved.len();
-        Ok(Self { recipients: taken.len() + groups.len() + in_outbox + missed, missed })
+        Ok(Self { recipients: taken.len() + groups.len() + in_outbox + missed, missed, ..Self::default() })
     }
 }
 
@@ -215,7 +254,7 @@ mod tests {
             let missed = vec![macula::pubsub::Missed { node, reason }];
             Reached::try_from(Acknowledged { missed, ..Acknowledged::default() })
         };
-        assert_eq!(reached(MissReason::InOutbox).unwrap(), Reached { recipients: 1, missed: 0 });
+        assert_eq!(reached(MissReason::InOutbox).unwrap(), Reached { recipients: 1, ..Reached::default() });
         assert!(reached(MissReason::NotStored).unwrap_err().is_temporary());
     }
 }

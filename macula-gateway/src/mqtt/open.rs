@@ -66,20 +66,13 @@ pub(super) async fn open(
     let name = SessionName { user: client.user().clone(), id: id.into() };
     let (attached, resumed) = match hub.sessions.attach(&client, name, options).await {
         Ok(attached) => attached,
-        Err(error) => {
-            let fault = match &error {
-                // The quota already logs this once a minute.
-                AttachError::Full(exceeded) => {
-                    Fault { reason: Reason::QuotaExceeded, why: exceeded.summary() }
-                }
-                AttachError::Unsure => {
-                    tracing::warn!(client = id, %error, "cannot attach a client to its session");
-                    Fault { reason: Reason::ServerUnavailable, why: "the session cannot be looked up" }
-                }
-            };
+        // The quota already logs this once a minute.
+        Err(AttachError::Full(exceeded)) => {
+            let fault = Fault { reason: Reason::QuotaExceeded, why: exceeded.summary() };
             return refuse(transport, version, fault, takes_reasons).await;
         }
     };
+    attached.reconnect_on_loss();
     let expiry_max = hub.node.operator().config().gateway.session_expiry_max;
     let accepted = Accepted {
         session_present: resumed.was_there && !connect.starts_clean && version != Version::V31,

@@ -40,9 +40,6 @@ const LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// Time for which a SUBSCRIBE waits for the client's earlier messages to be published.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Time for which a QoS 1 or 2 message waits for the node to join its mesh.
-const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
-
 /// Time allowed for flushing the final packets.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -67,8 +64,8 @@ pub(super) struct ClientConnection {
     /// Set when publishing fails temporarily. That message and all later ones stay unacknowledged and the
     /// connection is closed, because clients only resend after reconnecting.
     is_stalled: bool,
-    /// Whether the node is known to have joined its mesh, or to have none to join.
-    has_joined: bool,
+    /// Whether the client has published a message.
+    has_published: bool,
 }
 
 /// The result of publishing a client's message.
@@ -115,7 +112,7 @@ impl ClientConnection {
             calls: None,
             last_logged: None,
             is_stalled: false,
-            has_joined: false,
+            has_published: false,
         }
     }
 
@@ -165,7 +162,9 @@ impl ClientConnection {
                 packet_id = self.received.next() => self.machine.received(packet_id, &mut self.transport.out),
                 packet_id = self.released.next() => self.release(packet_id),
                 count = self.attached.next(&mut deliveries, DELIVERIES_MAX), if has_room => {
-                    if count == 0 {
+                    if count == 0 && self.attached.is_current() {
+                        return Err(CloseReason::Server(Reason::ImplementationSpecific));
+                    } else if count == 0 {
                         return Err(CloseReason::Server(Reason::SessionTakenOver));
                     }
                     self.deliver(&deliveries);
@@ -272,9 +271,9 @@ impl ClientConnection {
 
     async fn publish(&mut self, publishing: Publishing) {
         let Publishing { message, qos, packet_id, is_repeated } = publishing;
-        if qos != Quality::AtMostOnce && !self.has_joined && !self.goes_to_outbox(&message) {
+        if !std::mem::replace(&mut self.has_published, true) {
             // Boxed because the future is large and only needed once.
-            Box::pin(self.arrive()).await;
+            Box::pin(self.attached.taken_over()).await;
         }
         if self.is_stalled {
             return;
@@ -337,21 +336,6 @@ impl ClientConnection {
             }
         };
         self.begin(ready(Published::new(qos, packet_id, reason)));
-    }
-
-    /// Returns whether a message is stored for a durable subscription, which works without an uplink.
-    fn goes_to_outbox(&self, message: &Result<Message, Refused>) -> bool {
-        let Ok(Message { to: Destination::Topic(topic), .. }) = message else { return false };
-        self.hub.node.operator().has_durable_subscribers(&self.hub.node.realm(), topic)
-    }
-
-    /// Waits for the node to join its mesh, since it knows no remote subscribers until then.
-    async fn arrive(&mut self) {
-        self.has_joined = timeout(JOIN_TIMEOUT, self.hub.node.arrived()).await.is_ok();
-        if !self.has_joined {
-            self.log_rejection("this node has not joined its mesh yet");
-            self.stall();
-        }
     }
 
     /// Abandons the in-flight messages, which would otherwise overtake those that the client resends.
@@ -499,7 +483,7 @@ async fn subscribe(attached: &Attached, wanted: Wanted) -> Result<(), Reason> {
 async fn publish(hub: &Hub, client: &Client, outgoing: Outgoing) -> (Reason, Option<String>) {
     // PUBREC only reports acceptance or rejection, never No Matching Subscribers.
     let counts_recipients = outgoing.quality != Quality::ExactlyOnce;
-    match hub.publish(client, outgoing).await {
+    match hub.publish_local_first(client, outgoing).await {
         Ok(reached) if counts_recipients && reached.recipients == 0 => (Reason::NoMatchingSubscribers, None),
         Ok(_) => (Reason::Success, None),
         Err(error) => {

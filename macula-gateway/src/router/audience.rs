@@ -103,6 +103,16 @@ impl Recipient {
         if self.raises_quality { self.quality } else { self.quality.min(published) }
     }
 
+    /// Returns whether the session receives the topic at QoS 1 or 2.
+    pub(crate) fn is_reliable(&self) -> bool {
+        self.quality > Quality::AtMostOnce
+    }
+
+    /// Returns whether the session must get the topic's messages from the gateway's durable subscription.
+    pub(super) fn is_durable(&self) -> bool {
+        self.is_reliable() && self.session.is_persistent()
+    }
+
     pub(super) fn identifiers(&self) -> Arc<[u32]> {
         self.identifiers.clone()
     }

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //!   feed: all patterns of all clients ──► audience of the topic ──► queue of each session
+//!   cursors.rs: the live or the durable copy of a message ──► persistent sessions
 //!   groups.rs: one mesh subscription per shared subscription ──► one member
 //!   retained.rs: retained values for new subscriptions
 //! ```
@@ -9,6 +10,7 @@
 //! A session receives a message once, even if several of its patterns match.
 
 mod audience;
+mod cursors;
 mod groups;
 mod retained;
 mod routed;
@@ -16,20 +18,26 @@ mod similar;
 
 use std::collections::BTreeMap;
 use std::num::NonZeroUsize;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
-use macula::pubsub::{Feed, FeedHandle, FeedInterest, Pattern, SubscribeOptions};
-use macula::{Message, Node};
+use macula::directory::DirectoryError;
+use macula::pubsub::durable::{DurableCopy, OutboxPosition};
+use macula::pubsub::{Feed, FeedHandle, FeedInterest, Pattern, SubscribeError, SubscribeOptions};
+use macula::{Error, Message, Name, Node};
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 use tokio::task::yield_now;
+use tokio::time::{sleep, timeout};
 
 pub(crate) use audience::Recipient;
 pub(crate) use groups::redeliver;
 pub(crate) use retained::RetainedValues;
-pub(crate) use routed::{Form, Origin, QUALITY, Routed, hash, is_shown};
+pub(crate) use routed::{Form, Origin, Position, QUALITY, Routed, hash, is_shown};
 
 use self::audience::Audiences;
+use self::cursors::Cursors;
 use self::groups::{Groups, Membership};
 use self::retained::LookUps;
 use self::similar::SimilarPatterns;
@@ -37,6 +45,13 @@ use crate::session::{Session, Wanted};
 
 /// Number of messages routed before yielding to the connections.
 const BATCH: usize = 256;
+
+/// Time for which a subscription waits to be announced. The announcement then continues in the background, and
+/// the client already gets this node's messages.
+const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Minimum interval between two attempts to announce a subscription.
+const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Queue limits for messages that await routing.
 const FEED: SubscribeOptions = SubscribeOptions {
@@ -57,6 +72,10 @@ pub(crate) struct Router {
     similar: Mutex<SimilarPatterns>,
     groups: Arc<Groups>,
     look_ups: LookUps,
+    /// Locked while a message with a position is queued, so that its two copies cannot interleave.
+    cursors: Mutex<Cursors>,
+    /// Whether a gateway of an older release is in the mesh.
+    pub(crate) has_older: Arc<AtomicBool>,
 }
 
 /// Keeps a mesh subscription alive until it is dropped.
@@ -82,6 +101,8 @@ impl Router {
             similar: Mutex::default(),
             groups: Arc::new(Groups::new(node.clone())),
             look_ups: LookUps::default(),
+            cursors: Mutex::default(),
+            has_older: Arc::default(),
             node,
         });
         tokio::spawn(router.clone().run(feed));
@@ -97,14 +118,77 @@ impl Router {
         }
     }
 
+    /// Returns the sessions that subscribe to `topic`.
+    pub(crate) fn audience(&self, topic: &Name) -> Arc<[Recipient]> {
+        self.audiences.lock().of(topic)
+    }
+
+    /// Routes a live message.
     fn route(&self, message: &Message) {
-        let audience = self.audiences.lock().of(&message.topic);
-        if audience.is_empty() {
+        let audience = self.audience(&message.topic);
+        let me = self.node.node_id();
+        let position = OutboxPosition::of(message, &me);
+        let is_queued =
+            |position: &OutboxPosition| position.copy != DurableCopy::None && message.publisher != me;
+        let Some(position) = position.filter(is_queued) else {
+            let position = position.filter(|_| !self.has_older.load(Relaxed));
+            return self.queue(message, position, audience.iter());
+        };
+        let mut cursors = self.cursors.lock();
+        let is_next =
+            cursors.is_next(&message.publisher, position) && congested(&audience, message).is_none();
+        if is_next {
+            cursors.advance(message.publisher, position);
+        }
+        self.queue(
+            message,
+            Some(position),
+            audience.iter().filter(|recipient| is_next || !recipient.is_durable()),
+        );
+    }
+
+    /// Routes a message from the gateway's durable subscription. Waits for clients that are catching up.
+    pub(crate) async fn route_durable(&self, message: &Message) {
+        let Some(position) = OutboxPosition::of(message, &self.node.node_id()) else { return };
+        while !self.cursors.lock().has_passed(&message.publisher, position) {
+            let audience = self.audience(&message.topic);
+            if let Some(session) = congested(&audience, message) {
+                session.make_room().await;
+                continue;
+            }
+            let mut cursors = self.cursors.lock();
+            if !cursors.has_passed(&message.publisher, position) {
+                cursors.advance(message.publisher, position);
+                self.queue(
+                    message,
+                    Some(position),
+                    audience.iter().filter(|recipient| recipient.is_durable()),
+                );
+            }
+        }
+    }
+
+    /// Forgets the publishers' positions, which start again if the durable subscription is recreated.
+    pub(crate) fn reset_cursors(&self) {
+        *self.cursors.lock() = Cursors::default();
+    }
+
+    fn queue<'a>(
+        &self,
+        message: &Message,
+        position: Option<OutboxPosition>,
+        recipients: impl Iterator<Item = &'a Recipient>,
+    ) {
+        let mut recipients = recipients.peekable();
+        if recipients.peek().is_none() {
             return;
         }
         let (routed, quality) = Routed::of(message);
-        let routed = Arc::new(routed);
-        for recipient in &*audience {
+        let routed = Arc::new(match position {
+            Some(position) => routed.at(position, &self.node.node_id()),
+            None => routed,
+        });
+        for recipient in recipients {
             recipient.session.push(recipient, recipient.incoming(&routed, quality, message), message);
         }
     }
@@ -136,12 +220,13 @@ impl Router {
     /// Subscribes the feed to `pattern` unless it is already subscribed.
     async fn subscribe_feed(&self, pattern: &Pattern) -> Result<Interest, macula::Error> {
         let cell = self.interest(pattern);
-        let begin = || self.node.subscribe_into(&self.feed, self.node.realm(), pattern.as_str());
-        let subscribed = cell.get_or_try_init(begin).await.map(drop);
-        if let Err(error) = subscribed {
-            drop(cell);
-            self.forget(pattern);
-            return Err(error);
+        if !cell.initialized() {
+            let announcing = announce(self.node.clone(), self.feed.clone(), pattern.clone(), cell.clone());
+            if let Ok(Ok(Err(error))) = timeout(ANNOUNCE_TIMEOUT, tokio::spawn(announcing)).await {
+                drop(cell);
+                self.forget(pattern);
+                return Err(error);
+            }
         }
         Ok(Interest::Plain { pattern: pattern.clone(), cell })
     }
@@ -192,4 +277,34 @@ impl Router {
         let look_up = || self.node.retained_for(&self.feed, self.node.realm(), pattern.as_str());
         self.look_ups.find(pattern, look_up).await
     }
+}
+
+/// Returns a session for which the message should wait in the durable subscription.
+fn congested<'a>(audience: &'a [Recipient], message: &Message) -> Option<&'a Session> {
+    let mut sessions = audience.iter().filter(|it| it.is_reliable()).map(|recipient| &*recipient.session);
+    sessions.find(|session| session.is_congested(message.payload.len()))
+}
+
+/// Fills `cell` with the feed's subscription to `pattern`. Retries while the directory is unreachable and a session
+/// still uses the cell.
+async fn announce(
+    node: Node,
+    feed: FeedHandle,
+    pattern: Pattern,
+    cell: Arc<OnceCell<FeedInterest>>,
+) -> Result<(), Error> {
+    let subscribe =
+        || async {
+            loop {
+                // The feed gets local messages only while an attempt is running, so a slow one is repeated at once.
+                let pause = sleep(ANNOUNCE_INTERVAL);
+                match node.subscribe_into(&feed, node.realm(), pattern.as_str()).await {
+                    Err(Error::Subscribe(SubscribeError::Directory(DirectoryError::Unreachable {
+                        ..
+                    }))) if Arc::strong_count(&cell) > 1 => pause.await,
+                    result => return result,
+                }
+            }
+        };
+    cell.get_or_try_init(subscribe).await.map(drop)
 }

@@ -4,6 +4,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
+use macula::pubsub::durable::{DurableCopy, OutboxPosition};
 use macula::pubsub::{Envelope, Headers, MESSAGE_ID, Payload};
 use macula::{Message, Name, NodeId};
 use sha2::{Digest as _, Sha256};
@@ -22,6 +23,8 @@ pub(crate) struct Routed {
     pub(crate) topic: Name,
     pub(crate) payload: Payload,
     pub(crate) origin: Origin,
+    /// Set if the message is in its publisher's outbox, and has arrived in that order.
+    pub(crate) position: Option<Position>,
     /// The shared subscription through which the message was received, if any.
     pub(super) group: Option<Weak<Group>>,
     key: OnceLock<u64>,
@@ -40,6 +43,16 @@ pub(crate) struct Origin {
     pub(crate) epoch: u64,
     /// Sequence number among the publisher's messages on this topic.
     pub(crate) sequence: u64,
+}
+
+/// A message's position in its publisher's outbox, which is the same for all gateways.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Position {
+    /// Hash of the publisher and its run.
+    pub(crate) source: u64,
+    pub(crate) number: u64,
+    /// Whether this node is the publisher. Concurrent messages on different topics may then be reordered.
+    pub(crate) is_local: bool,
 }
 
 /// An encoding of a message that many clients can share.
@@ -63,6 +76,7 @@ impl Routed {
             topic,
             payload,
             origin,
+            position: None,
             group: None,
             key: OnceLock::new(),
             stored: AtomicU64::new(0),
@@ -75,7 +89,8 @@ impl Routed {
     pub(crate) fn of(message: &Message) -> (Self, Quality) {
         let mut payload = Payload::new(message.payload.clone());
         payload.content_type = message.content_type.clone();
-        let published = if message.is_awaited() { Quality::AtLeastOnce } else { Quality::AtMostOnce };
+        let is_reliable = message.is_awaited() || !message.outbox_position.is_empty();
+        let published = if is_reliable { Quality::AtLeastOnce } else { Quality::AtMostOnce };
         if message.headers.iter().all(|(name, _)| is_shown(name)) {
             payload.headers = message.headers.clone();
         } else {
@@ -91,6 +106,19 @@ impl Routed {
             routed.key = OnceLock::from(hash(&[topic.as_str().as_bytes(), &[0], id]));
         }
         (routed, quality_header(headers).unwrap_or(published))
+    }
+
+    /// Identifies the message by its position, which its live and durable copies have in common.
+    pub(super) fn at(mut self, position: OutboxPosition, me: &NodeId) -> Self {
+        let publisher = &self.origin.publisher;
+        let source = hash(&[publisher.as_bytes(), &position.run.to_le_bytes()]);
+        let is_local = publisher == me;
+        let _ = self.key.set(hash(&[&source.to_le_bytes(), &position.sequence.to_le_bytes()]));
+        // A message that is not queued for this gateway may have overtaken a backlog.
+        if is_local || position.copy != DurableCopy::None {
+            self.position = Some(Position { source, number: position.sequence, is_local });
+        }
+        self
     }
 
     /// Gives a shared subscription's copy a distinct key, since a session may also receive the message

@@ -36,6 +36,28 @@ impl Attached {
         Arc::downgrade(&self.session)
     }
 
+    /// Has [`next`](Self::next) end the connection when the client has missed a message, or when its will was
+    /// published by mistake.
+    pub(crate) fn reconnect_on_loss(&self) {
+        if let Some(mut state) = self.state() {
+            state.reconnects_on_loss = true;
+        }
+    }
+
+    /// Returns whether this connection still has the session.
+    pub(crate) fn is_current(&self) -> bool {
+        self.state().is_some()
+    }
+
+    /// Waits briefly until the other gateways have ended the client's earlier connection. Its will could otherwise
+    /// follow the messages of this one.
+    pub(crate) async fn taken_over(&self) {
+        let has_will = self.state().is_some_and(|state| state.will.is_some());
+        if has_will {
+            self.sessions.copies().known_to_all().await;
+        }
+    }
+
     /// Returns the turn of the client's next message.
     pub(crate) fn turn(&self, topic: &Name) -> Turn {
         self.session.state.lock().sequence.turn(topic)
@@ -47,11 +69,19 @@ impl Attached {
         let wanted = Arc::new(wanted);
         self.may_subscribe(&wanted.place())?;
         let interest = self.sessions.router().subscribe(&self.session, &wanted).await?;
-        if let Some(start) = self.subscribed(wanted, interest)? {
-            // It goes on if it takes longer.
-            let _ = tokio::time::timeout(RETAINED_WITHIN, start).await;
-        }
-        self.remembered().await;
+        let start = self.subscribed(wanted.clone(), interest)?;
+        let retained = async {
+            if let Some(start) = start {
+                // The lookup continues if it takes longer.
+                let _ = tokio::time::timeout(RETAINED_WITHIN, start).await;
+            }
+        };
+        let durable = async {
+            if wanted.is_durable() && self.session.is_persistent() {
+                self.sessions.inbox().include(&wanted.pattern).await;
+            }
+        };
+        tokio::join!(retained, durable, self.remembered());
         Ok(())
     }
 
@@ -95,7 +125,8 @@ impl Attached {
         };
         if wants_retained && wanted.group.is_none() {
             let start = state.starts.begin(wanted.pattern.clone());
-            let starting = self.sessions.clone().start(self.session.clone(), start, wanted);
+            let starting =
+                self.sessions.track_lookup(self.sessions.clone().start(self.session.clone(), start, wanted));
             return Ok(Some(tokio::spawn(starting)));
         }
         Ok(None)
@@ -113,7 +144,7 @@ impl Attached {
     }
 
     /// Waits until there are deliveries, and adds them to `into`, at most `max`. Returns how many; 0: another connection has the
-    /// session, or it ended. Cancel-safe.
+    /// session, it ended, or the client [has to reconnect](Self::reconnect_on_loss). Cancel-safe.
     pub(crate) async fn next(&self, into: &mut Vec<Delivery>, max: usize) -> usize {
         loop {
             match self.next_allowed(into, max) {
@@ -126,7 +157,7 @@ impl Attached {
 
     /// Takes deliveries from the queue. Every message passes this check of the policy, whichever way it entered the queue.
     fn next_allowed(&self, into: &mut Vec<Delivery>, max: usize) -> Option<usize> {
-        let mut state = self.checked_state()?;
+        let mut state = self.checked_state().filter(|state| !state.queue.is_at_gap())?;
         let before = into.len();
         while into.len() == before && state.queue.next(into, max) > 0 {
             let is_forbidden = |delivery: &mut Delivery| {

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Delivery, Quality};
+use super::{Delivery, Quality, Spans};
 use crate::router::Routed;
 use crate::session::copies::Snapshot;
 use crate::store::SavedDelivery;
@@ -17,20 +17,39 @@ pub(super) struct Combined {
     pub(super) waiting: Vec<Delivery>,
     /// Keys of messages that the client was done with last.
     pub(super) done: BTreeSet<u64>,
+    /// The unions of the snapshots' [queued](Snapshot::queued) and [completed](Snapshot::completed) positions.
+    pub(super) queued: Spans,
+    pub(super) completed: Spans,
 }
 
 /// Puts the gateway first that knows the session best: the one to which its client came last, and that one before its copies.
 pub(super) fn sort(snapshots: &mut [Snapshot]) {
     snapshots.sort_by_key(|Snapshot { record, is_doubtful, .. }| {
-        (Reverse(record.stamp), *is_doubtful, record.is_copy)
+        (Reverse(record.epoch()), *is_doubtful, record.is_copy)
     });
 }
 
 /// All messages of [sorted](sort) snapshots, each once, but for those that the client was done with. What an earlier run left counts only where
 /// nobody knows what has become of it since.
 pub(super) fn combine(mut snapshots: Vec<Snapshot>) -> Combined {
-    if snapshots.first().is_some_and(|first| !first.is_doubtful) {
-        snapshots.retain(|snapshot| !snapshot.is_doubtful);
+    let mut queued = Spans::default();
+    let mut completed = Spans::default();
+    for snapshot in &snapshots {
+        queued.extend(snapshot.queued.iter());
+        completed.extend(snapshot.completed.iter());
+    }
+    if let Some(first) = snapshots.first().filter(|first| !first.is_doubtful) {
+        // A position shows whether a message was completed, however old it is.
+        let may_lack_some = !first.record.is_original;
+        for stale in snapshots.iter_mut().filter(|snapshot| snapshot.is_doubtful) {
+            stale.queue.retain(|saved| may_lack_some && saved.delivery.message.position.is_some());
+            stale.done.clear();
+        }
+    }
+    for (at, Snapshot { queue, completed: own, .. }) in snapshots.iter_mut().enumerate() {
+        // The first gateway's own ranges include the messages that are still in its queue.
+        let is_completed = |position| completed.contains(position) && (at > 0 || !own.contains(position));
+        queue.retain(|saved| !saved.delivery.message.position.is_some_and(is_completed));
     }
     let done: BTreeSet<u64> = snapshots.iter().flat_map(|snapshot| &snapshot.done).copied().collect();
     let newest = snapshots.first().map_or(0, |first| first.record.stamp);
@@ -69,20 +88,24 @@ pub(super) fn combine(mut snapshots: Vec<Snapshot>) -> Combined {
     }
     waiting.sort_by_key(|(place, _)| *place);
     let waiting = waiting.into_iter().map(|(_, delivery)| delivery).collect();
-    Combined { given, waiting: in_order(waiting), done }
+    Combined { given, waiting: in_order(waiting), done, queued, completed }
 }
 
-/// Deliveries with those of one publisher and topic in its order.
+/// Restores each publisher's order: by position where there is one, and otherwise within each topic.
 fn in_order(deliveries: Vec<Delivery>) -> Vec<Delivery> {
     let mut sources: BTreeMap<_, Vec<usize>> = BTreeMap::new();
     for (at, delivery) in deliveries.iter().enumerate() {
-        let Routed { topic, origin, .. } = &*delivery.message;
-        sources.entry((topic, origin.publisher, origin.epoch)).or_default().push(at);
+        let Routed { topic, origin, position, .. } = &*delivery.message;
+        let source = position.map(|position| position.source).ok_or((topic, origin.publisher, origin.epoch));
+        sources.entry(source).or_default().push(at);
     }
     let mut order: Vec<usize> = (0..deliveries.len()).collect();
     for places in sources.into_values() {
         let mut sorted = places.clone();
-        sorted.sort_by_key(|at| deliveries[*at].message.origin.sequence);
+        sorted.sort_by_key(|at| {
+            let message = &deliveries[*at].message;
+            message.position.map_or(message.origin.sequence, |position| position.number)
+        });
         places.into_iter().zip(sorted).for_each(|(place, at)| order[place] = at);
     }
     order.into_iter().map(|at| deliveries[at].clone()).collect()
@@ -115,7 +138,7 @@ mod tests {
         };
         let record = SavedSession { stamp, ..SavedSession::default() };
         let queue = messages.iter().map(saved).collect();
-        Snapshot { record, is_doubtful: false, is_partial: false, queue, seen: Vec::new(), done: Vec::new() }
+        Snapshot { record, queue, ..Snapshot::default() }
     }
 
     fn sequences<'d>(deliveries: impl IntoIterator<Item = &'d Delivery>) -> Vec<u64> {

@@ -12,8 +12,7 @@ use super::queue::Pushed;
 use super::sessions::Sessions;
 use super::state::{Session, State};
 use super::subscriptions::{Changes, Subscribed};
-use super::{Delivery, Incoming, Promise, Quality, SessionName, Wanted};
-use crate::clock::unix_millis;
+use super::{Delivery, Epoch, Incoming, Promise, Quality, SessionName, Span, Wanted};
 use crate::router::Interest;
 use crate::session::copies::{Note, Of, Snapshot};
 use crate::store::{DONE_MAX, SavedDelivery, SavedSession, SavedWill};
@@ -36,8 +35,14 @@ const RETRY: Duration = Duration::from_secs(1);
 pub(super) struct CopyState {
     /// The gateway that its client uses, or used last; `None`: this one.
     pub(super) home: Option<NodeId>,
-    /// When its client came last, in milliseconds since 1970.
-    pub(super) stamp: u64,
+    /// The epoch of the client's last connection, or a slightly higher one after a change of owner.
+    pub(super) epoch: Epoch,
+    /// The stamp of that connection, if the owner took the session over without the client.
+    pub(super) inherited_from: Option<u64>,
+    /// The time at which the client last connected to this gateway.
+    pub(super) connected_at: Option<Instant>,
+    /// The epoch of the client's clean start at this gateway.
+    pub(super) clean_start: Option<Epoch>,
     /// An earlier run of the gateway left it, and another one may have gone on with it.
     pub(super) is_doubtful: bool,
     /// Other gateways may have messages that are missing here.
@@ -65,7 +70,7 @@ pub(super) struct CopyState {
     /// Others have copies in place of this gateway.
     pub(super) unwanted_since: Option<Instant>,
     /// When this gateway ceased to be the home of a session that others have copies of, and with which stamp.
-    pub(super) left: Option<(Instant, u64)>,
+    pub(super) left: Option<(Instant, Epoch)>,
 }
 
 impl CopyState {
@@ -87,13 +92,21 @@ impl CopyState {
     /// This gateway is the home no longer.
     fn leave(&mut self) {
         if std::mem::take(&mut self.is_shown) {
-            self.left = Some((Instant::now(), self.stamp));
+            self.left = Some((Instant::now(), self.epoch));
         }
     }
 
-    /// A client has come. Its gateways' clocks may differ.
-    pub(super) fn touch(&mut self) {
-        self.stamp = unix_millis().max(self.stamp + 1);
+    /// Records a new connection.
+    pub(super) fn connected(&mut self, epoch: Epoch, clean_start: Option<Epoch>) {
+        self.epoch = epoch.max(clean_start.unwrap_or_default());
+        self.inherited_from = None;
+        self.connected_at = Some(Instant::now());
+        self.clean_start = clean_start.or(self.clean_start);
+    }
+
+    /// Returns the epoch of the client's last connection.
+    pub(super) fn connection_epoch(&self) -> Epoch {
+        Epoch { stamp: self.inherited_from.unwrap_or(self.epoch.stamp), ..self.epoch }
     }
 }
 
@@ -107,9 +120,11 @@ impl Sessions {
                     self.copy_subscription(from, session, wanted, has_ended);
                 }
             }
-            Note::Ended { of, stamp } => {
+            Note::Ended { of, stamp, fraction } => {
+                self.copies().observe_epoch(Epoch { stamp, fraction: fraction.unwrap_or(0) });
+                let epoch = Epoch { stamp, fraction: fraction.unwrap_or(u64::MAX) };
                 let Some(session) = self.known(&of.name()) else { return };
-                let is_over = session.state.lock().forget_if_older(stamp);
+                let is_over = session.state.lock().forget_if_older(epoch);
                 if is_over {
                     self.end_now(&session);
                 }
@@ -120,7 +135,9 @@ impl Sessions {
             Note::Received { of, number } => {
                 self.change_copy(from, &of, |state| _ = state.copy.received.insert(number));
             }
-            Note::Done { of, message } => self.change_copy(from, &of, |state| state.is_done(message)),
+            Note::Done { of, message, span } => {
+                self.change_copy(from, &of, |state| state.is_done(message, span))
+            }
             Note::Seen { of, packet, may_come_again, next } => {
                 self.change_copy(from, &of, |state| state.hear_exchange(packet, may_come_again, next));
             }
@@ -141,11 +158,19 @@ impl Sessions {
         let session = self.known_or_new(&record.name());
         let mut state = session.state.lock();
         let is_home = state.copy.home.is_none();
+        self.copies().observe_epoch(record.epoch());
         if !state.copy.is_doubtful
-            && (state.copy.stamp > record.stamp || (is_home && state.copy.stamp == record.stamp))
+            && (state.copy.epoch > record.epoch() || (is_home && state.copy.epoch == record.epoch()))
         {
             return;
         }
+        let is_mistaken = record.inherited_from.is_some_and(|stamp| stamp <= state.copy.epoch.stamp);
+        if is_mistaken && state.copy.is_home() && state.copy.inherited_from.is_none() {
+            // The sender took this gateway for dead, but the client has not moved.
+            state.copy.epoch.stamp = record.stamp.saturating_add(1);
+            return state.changed();
+        }
+        state.set_original(false);
         let has_moved = state.copy.home != Some(from);
         if is_home {
             state.copy.leave();
@@ -158,7 +183,10 @@ impl Sessions {
             attachment.displace();
             state.queue.detach();
         }
-        (state.copy.home, state.copy.stamp, state.copy.is_doubtful) = (Some(from), record.stamp, false);
+        state.copy.home = Some(from);
+        state.copy.epoch = record.epoch();
+        state.copy.inherited_from = record.inherited_from;
+        state.copy.is_doubtful = false;
         state.expires_after = Duration::from_secs(record.expires_after_secs);
         (state.will, state.timer) = (record.will.as_ref().and_then(SavedWill::read), None);
         state.promise = Promise::Written;
@@ -265,8 +293,19 @@ impl Sessions {
         if !state.copy.is_home() {
             return;
         }
+        if let Some(history) = &mut state.queue.history {
+            history.queued.extend(found.queued.iter());
+        }
         for SavedDelivery { delivery, .. } in found.queue {
             let Delivery { message, quality, retain, identifiers, .. } = delivery;
+            // The original owner gets every message that has a position from its publisher.
+            if message.position.is_some_and(|position| {
+                state.is_original()
+                    || state.queue.has_completed(position)
+                    || found.completed.contains(position)
+            }) {
+                continue;
+            }
             let key = message.key();
             // What is not missing is known.
             let Pushed::Queued { number, .. } =
@@ -345,8 +384,8 @@ impl State {
     }
 
     /// Whether a session has ended that began no later. Its will is not published: its home does that.
-    fn forget_if_older(&mut self, stamp: u64) -> bool {
-        let is_over = self.copy.stamp <= stamp;
+    fn forget_if_older(&mut self, epoch: Epoch) -> bool {
+        let is_over = self.copy.epoch <= epoch;
         if is_over {
             self.will = None;
         }
@@ -354,7 +393,8 @@ impl State {
     }
 
     /// The client is done with a message, at the session's home.
-    fn is_done(&mut self, message: u64) {
+    fn is_done(&mut self, message: u64, span: Option<Span>) {
+        span.into_iter().for_each(|span| self.complete(span));
         self.queue.note_done(message);
         if let Some(number) = self.copy.numbers.remove(&message) {
             self.copy.received.remove(&number);
@@ -379,7 +419,10 @@ impl State {
             }
             saved
         };
+        let history = self.queue.history.as_deref();
         Snapshot {
+            queued: history.map(|history| history.queued.clone()).unwrap_or_default(),
+            completed: history.map(|history| history.completed.clone()).unwrap_or_default(),
             record: self.head(),
             is_doubtful: *is_doubtful,
             is_partial: *is_partial,
@@ -391,6 +434,7 @@ impl State {
 
     /// The client has gone to another gateway. Drop what this returns when the session is not locked.
     pub(super) fn follow_to(&mut self, home: NodeId) -> Vec<Interest> {
+        self.set_original(false);
         let own = self.snapshot();
         self.copy.leave();
         self.release_quotas();
@@ -417,17 +461,22 @@ impl State {
         if let Some(left_over) = left_over.filter(|_| has_forgotten) {
             // The client may be done with them: that is allowed to happen with the others.
             own.queue.retain(|SavedDelivery { delivery, .. }| {
-                delivery.quality != Quality::ExactlyOnce || !left_over.contains(&delivery.message.key())
+                delivery.message.position.is_some()
+                    || delivery.quality != Quality::ExactlyOnce
+                    || !left_over.contains(&delivery.message.key())
             });
         } else if has_missed_some && has_forgotten {
             // Nobody knows what became of those before.
             let is_done = |saved: &SavedDelivery| home.done.contains(&saved.delivery.message.key());
             let from = own.queue.iter().position(is_done).unwrap_or(own.queue.len());
-            own.queue.drain(..from);
+            let _ = own.queue.extract_if(..from, |saved| saved.delivery.message.position.is_none()).count();
         }
         let of_home = home.queue.iter().map(|saved| saved.delivery.message.key());
         let known: BTreeSet<u64> = of_home.chain(home.done.iter().copied()).collect();
-        let has_more = own.queue.iter().any(|saved| !known.contains(&saved.delivery.message.key()));
+        let has_more = own.queue.iter().map(|saved| &saved.delivery.message).any(|message| {
+            let is_covered = |position| home.record.is_original || home.completed.contains(position);
+            !known.contains(&message.key()) && !message.position.is_some_and(is_covered)
+        });
         self.refill(vec![home, own]);
         has_more
     }
@@ -452,7 +501,7 @@ impl State {
         all.push(self.snapshot());
         sort(&mut all);
         let Snapshot { record, is_doubtful, seen, .. } = &all[0];
-        let own = (self.copy.stamp, self.copy.is_doubtful, self.head().is_copy);
+        let own = (self.copy.epoch.stamp, self.copy.is_doubtful, self.head().is_copy);
         let is_known = (record.stamp, *is_doubtful, record.is_copy) == own;
         let changes = if is_known { Changes::default() } else { self.subscribe_as(record.subscriptions()) };
         if !is_known {
@@ -461,7 +510,7 @@ impl State {
         // What the first one says is the latest.
         all.iter().rev().for_each(|snapshot| self.exchanges.hear_ends(&snapshot.record.exchanges));
         self.exchanges.restore(seen.iter().copied(), &record.exchanges);
-        self.copy.stamp = record.stamp + 1;
+        self.copy.epoch = Epoch { stamp: record.stamp.saturating_add(1), fraction: record.fraction };
         (self.copy.home, self.copy.was_copy, self.copy.left) = (None, false, None);
         (self.copy.is_doubtful, self.copy.is_partial, self.copy.is_fetching) = (false, false, false);
         self.copy.left_over = None;
@@ -475,7 +524,9 @@ impl State {
     fn drop_left_over(&mut self) {
         let left_over = self.copy.left_over.replace(BTreeSet::new()).unwrap_or_default();
         let mut own = self.snapshot();
-        own.queue.retain(|saved| !left_over.contains(&saved.delivery.message.key()));
+        own.queue.retain(|SavedDelivery { delivery, .. }| {
+            delivery.message.position.is_some() || !left_over.contains(&delivery.message.key())
+        });
         self.refill(vec![own]);
     }
 
@@ -490,7 +541,11 @@ impl State {
     /// Has what these have in place of what it had.
     fn refill(&mut self, snapshots: Vec<Snapshot>) {
         self.clear();
-        let Combined { mut given, waiting, done } = combine(snapshots);
+        let Combined { mut given, waiting, done, queued, completed } = combine(snapshots);
+        completed.iter().for_each(|span| self.complete(span));
+        if let Some(history) = &mut self.queue.history {
+            history.queued = queued;
+        }
         // A copy gives nobody anything.
         let first = if self.copy.home.is_some() { std::mem::take(&mut given) } else { Vec::new() };
         self.queue.restore(given);

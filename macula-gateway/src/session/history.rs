@@ -1,19 +1,35 @@
-//! Which messages a session has, and had lately. The mesh may bring one again: its publisher could not know that it had been published,
-//! or another gateway passes on what came there.
+//! Detects messages that a session already has or has completed.
+//!
+//! A message can arrive again because its publisher resent it, or because another gateway passes on its own
+//! copy. Recent messages are recognized by their key. Messages from an outbox are also recognized by their
+//! position, however many have followed them.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use super::spans::{Span, Spans};
+use crate::router::Position;
 use crate::store::{DONE_MAX, Done};
 
-/// The messages of a session, by their [keys](crate::router::Routed::key).
+/// Maximum number of sources with an open span. Exceeding it closes all of them.
+const OPEN_MAX: usize = 4_096;
+
+/// The messages of one session.
 #[derive(Debug, Default)]
 pub(super) struct History {
-    /// Those that wait, or are not confirmed.
+    /// [Keys](crate::router::Routed::key) of the queued and unacknowledged messages.
     present: BTreeSet<u64>,
-    /// Those that the client was done with last, at most [`DONE_MAX`].
+    /// Keys of the last [`DONE_MAX`] completed messages.
     done: VecDeque<u64>,
-    /// How many there were ever.
+    /// Total number of completed messages.
     done_count: u64,
+    /// Ranges within which every message for this session has been queued.
+    pub(super) queued: Spans,
+    /// Ranges within which every message is either completed or still in the queue.
+    pub(super) completed: Spans,
+    /// The latest position of each source whose messages have arrived without a gap.
+    open: BTreeMap<u64, u64>,
+    /// Whether this gateway has owned the session since it began. It then cannot lack earlier messages.
+    pub(super) is_original: bool,
 }
 
 impl History {
@@ -21,6 +37,7 @@ impl History {
         Self { present, ..Self::default() }
     }
 
+    /// Returns whether the message with this key is present or was completed recently.
     pub(super) fn knows(&self, message: u64) -> bool {
         self.present.contains(&message) || self.done.contains(&message)
     }
@@ -29,13 +46,37 @@ impl History {
         self.present.insert(message);
     }
 
-    /// A message is not there any more, for whatever reason.
+    /// Records that a message has left the queue.
     pub(super) fn forget(&mut self, message: u64) {
         self.present.remove(&message);
     }
 
     pub(super) fn forget_present(&mut self) {
         self.present.clear();
+    }
+
+    /// Records the next message from its source.
+    pub(super) fn arrived(&mut self, Position { source, number, .. }: Position) {
+        if self.open.len() >= OPEN_MAX {
+            self.open.clear();
+        }
+        let latest = self.open.entry(source).or_insert(number);
+        self.queued.insert(Span { source, first: number.min(*latest), last: number });
+        *latest = number.max(*latest);
+    }
+
+    /// Records that a message was dropped, which another gateway may still have.
+    pub(super) fn dropped(&mut self, position: Position) {
+        self.open.remove(&position.source);
+    }
+
+    /// Returns the positions that count as completed once the client has completed this one.
+    pub(super) fn span_up_to(&self, position: Position) -> Span {
+        let first = match self.is_original {
+            true => 0,
+            false => self.queued.find(position).map_or(position.number, |span| span.first),
+        };
+        Span { source: position.source, first, last: position.number }
     }
 
     pub(super) fn note_done(&mut self, message: u64) -> Done {
@@ -51,9 +92,36 @@ impl History {
         self.done.iter().copied()
     }
 
-    /// Takes what the disk has, in order.
+    /// Restores the completed messages from disk, oldest first.
     pub(super) fn restore(&mut self, done: Vec<Done>) {
         self.done_count = done.last().map_or(0, |last| last.count);
         self.done = done.into_iter().map(|done| done.message).collect();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const fn at(number: u64) -> Position {
+        Position { source: 1, number, is_local: false }
+    }
+
+    #[test]
+    fn completing_a_message_never_covers_one_that_this_gateway_lacks() {
+        let mut history = History::default();
+        history.arrived(at(10));
+        history.arrived(at(14));
+        history.dropped(at(17));
+        history.arrived(at(20));
+        history.arrived(at(25));
+        let range = |history: &History, number| {
+            let span = history.span_up_to(at(number));
+            span.first..=span.last
+        };
+        assert_eq!((range(&history, 14), range(&history, 25)), (10..=14, 20..=25));
+        assert_eq!(range(&history, 3), 3..=3);
+        history.is_original = true;
+        assert_eq!(range(&history, 14), 0..=14);
     }
 }

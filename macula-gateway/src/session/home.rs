@@ -8,8 +8,8 @@ use tokio::time::{Instant, timeout};
 
 use super::sessions::Sessions;
 use super::state::Session;
-use super::{AttachError, SessionName};
-use crate::session::copies::{Note, Of, Part, Snapshot};
+use super::{Promise, SessionName};
+use crate::session::copies::{Claim, Note, Of, Part, Snapshot};
 
 /// How long a client waits for the subscriptions that its session has and this gateway had not. Until they stand, other gateways get its
 /// messages.
@@ -22,33 +22,32 @@ const ATTACHES_WITHIN: Duration = Duration::from_secs(10);
 const MOVED_WITHIN: Duration = Duration::from_secs(30);
 
 impl Sessions {
-    /// A client has come: finds out what other gateways have of its session, unless this one is its home.
-    ///
-    /// # Errors
-    /// [`AttachError::Unsure`]: going on without them would lose what they have.
-    pub(super) async fn bring(&self, name: &SessionName) -> Result<(), AttachError> {
+    /// Fetches a connecting client's session from the other gateways, unless this one owns it. Returns whether
+    /// all of them have answered.
+    pub(super) async fn bring(&self, name: &SessionName) -> bool {
         if self.known(name).is_some_and(|session| session.state.lock().copy.is_settled()) {
-            return Ok(());
+            return true;
         }
-        // It goes on if the client gives up: half a session would be taken for a whole one.
-        let bringing = tokio::spawn(self.clone().bring_now(name.clone()));
-        bringing.await.unwrap_or(Err(AttachError::Unsure))
+        // This must complete even if the client gives up, or half a session would count as a whole one.
+        tokio::spawn(self.clone().bring_now(name.clone())).await.unwrap_or(false)
     }
 
-    async fn bring_now(self, name: SessionName) -> Result<(), AttachError> {
+    async fn bring_now(self, name: SessionName) -> bool {
         let known = self.known(&name);
         let is_whole = known.as_ref().is_some_and(|session| session.state.lock().copy.is_whole_copy());
-        let found = self.copies().find(&name, known.is_some(), is_whole).await.ok_or(AttachError::Unsure)?;
+        let (found, have_all_answered) = self.copies().find(&name, known.is_some(), is_whole).await;
         if found.is_empty() && self.known(&name).is_none() {
-            return Ok(());
+            return have_all_answered;
         }
         let session = self.known_or_new(&name);
         let changes = {
             let mut state = session.state.lock();
             if state.copy.is_settled() {
                 // Another connection of the client was faster.
-                return Ok(());
+                return have_all_answered;
             }
+            state.promise = Promise::Written;
+            state.queue.remember();
             let changes = state.settle(found);
             state.changed();
             // The client may have given up meanwhile.
@@ -62,7 +61,52 @@ impl Sessions {
         self.subscriptions_changed(&session, changes);
         let subscribing = tokio::spawn(self.subscribe_all(vec![session]));
         let _ = timeout(SUBSCRIBED_WITHIN, subscribing).await;
-        Ok(())
+        have_all_answered
+    }
+
+    /// Returns the connections of the last `age_max` whose sessions this gateway still owns.
+    pub(super) fn claims(&self, age_max: Duration) -> Vec<Claim> {
+        let claim = |session: Arc<Session>| {
+            let state = session.state.lock();
+            let is_recent = state.copy.connected_at.is_some_and(|at| at.elapsed() <= age_max);
+            (is_recent && state.copy.is_home()).then(|| Claim {
+                of: Of::from(&session.name),
+                epoch: state.copy.epoch,
+                clean_start: state.copy.clean_start,
+            })
+        };
+        self.all().into_iter().filter_map(claim).collect()
+    }
+
+    /// Gives up a session whose client has connected to `owner` since, and offers it the queued messages.
+    pub(super) fn yield_to(&self, owner: NodeId, claim: &Claim) {
+        let Some(session) = self.known(&claim.of.name()) else { return };
+        let mut state = session.state.lock();
+        if state.copy.connection_epoch() >= claim.epoch {
+            return;
+        }
+        // The will belongs to the earlier connection, and must not follow the messages of the later one.
+        state.will = None;
+        if !state.is_persistent()
+            || claim.clean_start.is_some_and(|epoch| epoch >= state.copy.connection_epoch())
+        {
+            drop(state);
+            return self.end_now(&session);
+        }
+        if state.copy.home.is_some() {
+            return;
+        }
+        if let Some(attachment) = state.attachment.take() {
+            attachment.displace();
+            state.queue.detach();
+        }
+        state.copy.is_doubtful = false;
+        let groups = state.follow_to(owner);
+        state.copy.epoch = claim.epoch;
+        state.copy.inherited_from = None;
+        drop(state);
+        drop(groups);
+        self.compare(session);
     }
 
     /// Goes on with sessions whose home is gone, and ends copies that others have in place of this gateway. `part`: what it is for the
@@ -72,14 +116,16 @@ impl Sessions {
         let mut stuck = Vec::new();
         for session in self.all() {
             let mut state = session.state.lock();
-            if let Some((_, stamp)) = state.copy.left.take_if(|(since, _)| since.elapsed() > MOVED_WITHIN) {
+            if let Some((_, epoch)) = state.copy.left.take_if(|(since, _)| since.elapsed() > MOVED_WITHIN) {
                 // Those that have copies of its later home have a later stamp.
-                self.copies().tell(|| Note::Ended { of: Of::from(&session.name), stamp });
+                self.copies().tell(|| Note::ended(&session.name, epoch));
             }
             let part = state.copy.home.as_ref().map_or(Part::Copy, &part);
             let unwanted_since = match part {
                 Part::Heir => {
+                    let connection = state.copy.connection_epoch().stamp;
                     state.settle(Vec::new());
+                    state.copy.inherited_from = Some(connection);
                     // When the client comes, the others are asked what this one has missed.
                     state.copy.is_partial = true;
                     state.since = Instant::now();
@@ -118,6 +164,15 @@ impl Sessions {
             attachment.displace();
             state.queue.detach();
             self.connection_ended(&mut state, true);
+        }
+        if state.expires_after.is_zero() && !state.copy.is_doubtful {
+            // The session ends with its connection. Its owner publishes the will.
+            if state.copy.home.is_some() {
+                state.will = None;
+            }
+            drop(state);
+            self.end_now(&session);
+            return None;
         }
         let snapshot = Snapshot { record: state.record(), ..state.snapshot() };
         let groups = if state.copy.is_home() { state.follow_to(to) } else { Vec::new() };

@@ -28,18 +28,22 @@ mod attached;
 mod combine;
 mod copies;
 mod copy;
+mod cover;
 mod exchanges;
 mod history;
 mod home;
+mod inbox;
 mod occupancy;
 mod queue;
 mod restore;
 mod revocation;
 mod sequences;
 mod sessions;
+mod spans;
 mod start;
 mod state;
 mod subscriptions;
+mod wills;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -47,16 +51,18 @@ use std::time::Duration;
 use macula::pubsub::Pattern;
 
 pub(crate) use attached::Attached;
+pub(crate) use copies::Epoch;
 pub(crate) use exchanges::{Begun, Ends, Exchange};
 pub(crate) use revocation::Withdrawn;
 pub(crate) use sessions::{SessionInfo, Sessions};
+pub(crate) use spans::{Span, Spans};
 pub(crate) use state::Session;
 pub(crate) use subscriptions::Place;
 
 use crate::error::Forbidden;
 use crate::publish::Outgoing;
 use crate::quota::Exceeded;
-use crate::router::Routed;
+use crate::router::{Routed, hash};
 
 /// Which session, within one run of the gateway.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -68,6 +74,13 @@ pub(crate) struct SessionName {
     pub(crate) user: Arc<str>,
     /// MQTT's client id, or the token of a session by WebSocket.
     pub(crate) id: Arc<str>,
+}
+
+impl SessionName {
+    /// Returns a hash that is the same on all gateways.
+    fn digest(&self) -> u64 {
+        hash(&[self.user.as_bytes(), &[0], self.id.as_bytes()])
+    }
 }
 
 /// How a session behaves. How much waits at most, is configured.
@@ -230,9 +243,6 @@ pub(crate) enum AttachError {
     /// The gateway, the user or the address has too many persistent sessions.
     #[error("there is no room for another session: {0}")]
     Full(Exceeded),
-    /// Other gateways may have more of it, and do not answer.
-    #[error("other gateways, which may have its session, do not answer")]
-    Unsure,
 }
 
 /// Why a session does not subscribe.

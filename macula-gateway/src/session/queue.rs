@@ -15,6 +15,7 @@ use macula::pubsub::Pattern;
 use super::history::History;
 use super::occupancy::Occupancy;
 use super::{Delivery, Incoming, PACKETS, Quality};
+use crate::router::Position;
 use crate::store::{Done, SavedDelivery};
 
 /// See the module.
@@ -41,7 +42,9 @@ pub(crate) struct Queue {
     /// Size of all messages except retained values.
     occupancy: Occupancy,
     /// That of a session which outlives its gateway.
-    history: Option<Box<History>>,
+    pub(super) history: Option<Box<History>>,
+    /// The last delivery that this connection gets, because the message after it was lost.
+    last_before_gap: Option<u64>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -92,6 +95,7 @@ impl Queue {
             last_place: 0,
             occupancy,
             history: None,
+            last_before_gap: None,
         }
     }
 
@@ -144,7 +148,39 @@ impl Queue {
 
     /// Adds a new message like [`push`](Self::push), within the quota for all queues.
     pub(crate) fn offer(&mut self, incoming: Incoming, is_connected: bool) -> Pushed {
-        self.push_if(incoming, |occupancy, incoming| occupancy.admits(&incoming.message, is_connected))
+        let position = incoming.message.position.filter(|_| incoming.quality != Quality::AtMostOnce);
+        let pushed = match position.is_some_and(|position| !position.is_local && self.has_completed(position))
+        {
+            true => Pushed::Known,
+            false => self
+                .push_if(incoming, |occupancy, incoming| occupancy.admits(&incoming.message, is_connected)),
+        };
+        match (self.history.as_mut().zip(position), pushed) {
+            (Some((history, position)), Pushed::Refused) => history.dropped(position),
+            (Some((history, position)), _) => history.arrived(position),
+            (None, _) => {}
+        }
+        pushed
+    }
+
+    /// Returns whether the message at `position` is completed, unless it is still in the queue.
+    pub(crate) fn has_completed(&self, position: Position) -> bool {
+        self.history.as_ref().is_some_and(|history| history.completed.contains(position))
+    }
+
+    /// Marks a gap after the queued messages. Later ones are left for the next connection.
+    pub(crate) fn mark_gap(&mut self) {
+        self.last_before_gap.get_or_insert(self.last_number);
+    }
+
+    /// Leaves all messages for the next connection.
+    pub(crate) const fn interrupt(&mut self) {
+        self.last_before_gap = Some(0);
+    }
+
+    /// Returns whether this connection has completed all the messages that it gets.
+    pub(crate) fn is_at_gap(&self) -> bool {
+        self.last_before_gap.is_some_and(|last| self.to_confirm().all(|(delivery, _)| delivery.number > last))
     }
 
     fn push_if(&mut self, incoming: Incoming, admits: impl Fn(&Occupancy, &Incoming) -> bool) -> Pushed {
@@ -254,7 +290,8 @@ impl Queue {
         let is_near = |(other, _): (&u64, &Given)| number.abs_diff(*other) < PACKETS;
         let has_packet = self.given.first_key_value().is_none_or(is_near)
             && self.given.last_key_value().is_none_or(is_near);
-        let has_room = self.in_flight < usize::from(self.limits.in_flight);
+        let has_room = self.in_flight < usize::from(self.limits.in_flight)
+            && self.last_before_gap.is_none_or(|last| number <= last);
         number == 0
             || (has_room && has_packet && !self.unwritten.contains(&number) && !self.untold.contains(&number))
     }
@@ -454,7 +491,9 @@ impl Queue {
     /// A new connection begins. Returns the numbers of what the client has received, and is not done with.
     pub(crate) fn attach(&mut self, limits: Limits) -> Vec<u64> {
         self.detach();
-        (self.limits, self.in_flight) = (limits, 0);
+        self.limits = limits;
+        self.in_flight = 0;
+        self.last_before_gap = None;
         self.again.clear();
         let mut received = Vec::new();
         for (number, given) in &mut self.given {

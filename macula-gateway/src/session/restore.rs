@@ -67,7 +67,7 @@ impl Sessions {
     }
 
     fn restore_one(&self, loaded: LoadedSession) -> Arc<Session> {
-        let LoadedSession { session, record, queue, seen, done } = loaded;
+        let LoadedSession { session, record, queue, seen, done, completed } = loaded;
         let id = SessionId(session);
         let name = record.name();
         let rights = Arc::new(Rights::new(self.node(), &name.user));
@@ -81,11 +81,21 @@ impl Sessions {
             state.subscription_charge = Some(self.quotas().subscriptions.user(&name.user).charge(0));
         }
         state.queue.remember();
+        if let Some(history) = &mut state.queue.history {
+            history.completed = completed;
+            history.is_original = record.is_original;
+            // A replica's queue may have gaps, which it does not record.
+            let positions = queue.iter().filter_map(|saved| saved.delivery.message.position);
+            positions.filter(|_| !record.is_copy).for_each(|position| history.arrived(position));
+        }
         state.queue.restore(queue);
         state.queue.restore_done(done);
         state.exchanges.restore(seen, &record.exchanges);
         state.promise = Promise::Written;
-        (state.copy.stamp, state.copy.was_copy) = (record.stamp, record.is_copy);
+        self.copies().observe_epoch(record.epoch());
+        state.copy.epoch = record.epoch();
+        state.copy.inherited_from = record.inherited_from;
+        state.copy.was_copy = record.is_copy;
         state.copy.is_doubtful = true;
         let left_over = state.queue.to_confirm().map(|(delivery, _)| delivery.message.key()).collect();
         state.copy.left_over = Some(left_over);
@@ -102,7 +112,10 @@ impl Sessions {
         }
         self.wait_for_client(&session, &mut state, away);
         state.changed();
+        let wanted: Vec<Arc<Wanted>> = state.subscriptions.values().map(|it| it.wanted.clone()).collect();
         drop(state);
+        // The durable subscription delivers its backlog before the live subscriptions are announced.
+        wanted.iter().for_each(|wanted| self.router().put(&session, wanted));
         self.add(session)
     }
 
@@ -119,7 +132,7 @@ impl Sessions {
                 let asked = some.iter().map(|session| {
                     let state = session.state.lock();
                     // Of two that took it over at the same time, none is later.
-                    (Of::from(&session.name), state.copy.stamp + u64::from(!state.copy.is_doubtful))
+                    (Of::from(&session.name), state.copy.epoch.stamp + u64::from(!state.copy.is_doubtful))
                 });
                 let Ok(have_homes) = self.copies().have_homes(asked.collect()).await else { continue };
                 let reclaimed = self.reclaim_some(some.iter().cloned().zip(have_homes), is_first);
@@ -163,7 +176,7 @@ impl Sessions {
     pub(crate) fn is_home(&self, name: &SessionName, stamp: u64) -> bool {
         self.known(name).is_some_and(|session| {
             let state = session.state.lock();
-            state.copy.is_home() && state.copy.stamp >= stamp
+            state.copy.is_home() && state.copy.epoch.stamp >= stamp
         })
     }
 
@@ -171,6 +184,7 @@ impl Sessions {
     pub(super) async fn subscribe_all(self, sessions: Vec<Arc<Session>>) {
         let places = Arc::new(Semaphore::new(ANNOUNCED_AT_ONCE));
         let mut tasks = JoinSet::new();
+        let mut durable = Vec::new();
         for session in sessions {
             let wanted: Vec<Arc<Wanted>> = {
                 let state = session.state.lock();
@@ -178,6 +192,9 @@ impl Sessions {
                 missing.map(|subscribed| subscribed.wanted.clone()).collect()
             };
             for wanted in wanted {
+                if wanted.is_durable() && session.is_persistent() {
+                    durable.push(wanted.pattern.clone());
+                }
                 // It is never closed.
                 let Ok(place) = places.clone().acquire_owned().await else { return };
                 let sessions = self.clone();
@@ -188,7 +205,12 @@ impl Sessions {
                 });
             }
         }
-        while tasks.join_next().await.is_some() {}
+        let durable = async {
+            for pattern in &durable {
+                self.inbox().include(pattern).await;
+            }
+        };
+        tokio::join!(tasks.join_all(), durable);
     }
 
     pub(super) async fn subscribe_again(&self, session: &Arc<Session>, wanted: Arc<Wanted>) {

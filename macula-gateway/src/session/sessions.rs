@@ -9,24 +9,31 @@ use macula::Node;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
+use tokio_util::task::task_tracker::TrackedFuture;
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
 use super::attached::Attached;
+use super::inbox::Inbox;
 use super::occupancy::Occupancy;
 use super::queue::{Limits, Queue};
 use super::sequences::Sequences;
 use super::start::StartId;
 use super::state::{Attachment, Session, State};
 use super::subscriptions::Subscribed;
-use super::{AttachError, Promise, Resumed, SessionId, SessionName, SessionOptions, Wanted, Will};
+use super::wills::Wills;
+use super::{
+    AttachError, Epoch, Promise, Quality, Resumed, SessionId, SessionName, SessionOptions, Wanted, Will,
+};
 use crate::client::Client;
-use crate::clock::unix_millis;
-use crate::publish;
+use crate::publish::{self, Outgoing, PublishFailure, Reached};
 use crate::quota::{Charge, Quotas};
 use crate::router::{RetainedValues, Router, redeliver};
-use crate::session::copies::{Copies, Note, Of};
+use crate::session::copies::{Copies, Note};
 use crate::store::{Keeper, Store};
 use crate::users::{Access, Rights};
+
+/// Time for which a publisher waits for the disk after a local session has failed to acknowledge its message.
+const DISK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// All sessions of a gateway. Cheap to clone.
 #[derive(Clone)]
@@ -48,8 +55,10 @@ struct Inner {
     last_id: AtomicU64,
     /// Messages that sessions lost which are over.
     dropped: AtomicU64,
-    /// Wills that are being published.
-    wills: TaskTracker,
+    wills: Wills,
+    inbox: Inbox,
+    /// The lookups of retained values that began since the last call of [`Sessions::lookups_so_far`].
+    lookups: Mutex<TaskTracker>,
     /// Announces the subscriptions of the last run.
     restoring: TaskTracker,
     /// The gateway's: an operator may end a session from anywhere.
@@ -82,19 +91,22 @@ impl Sessions {
         let store = if earlier.is_some() { OnceLock::from(store) } else { OnceLock::new() };
         let loaded = loaded.unwrap_or_default();
         let last_id = AtomicU64::new(loaded.iter().map(|loaded| loaded.session).max().unwrap_or(0));
+        let router = Router::new(node.clone());
         let sessions = Self(Arc::new(Inner {
             node: node.clone(),
             store,
             has_warned: AtomicBool::new(false),
-            router: Router::new(node.clone()),
-            copies: Copies::new(node.clone()),
+            copies: Copies::new(node.clone(), router.has_older.clone()),
+            router,
             quotas,
             access: Mutex::default(),
             by_name: Mutex::default(),
             sequences: Mutex::default(),
             last_id,
             dropped: AtomicU64::new(0),
-            wills: TaskTracker::new(),
+            wills: Wills::default(),
+            inbox: Inbox::default(),
+            lookups: Mutex::default(),
             restoring: TaskTracker::new(),
             runtime: Handle::current(),
         }));
@@ -107,6 +119,7 @@ impl Sessions {
         let reclaiming = has_groups.then(|| sessions.0.restoring.token());
         sessions.0.restoring.close();
         tokio::spawn(sessions.copies().clone().run(sessions.clone(), reclaiming));
+        tokio::spawn(sessions.clone().run_inbox());
         sessions
     }
 
@@ -126,21 +139,90 @@ impl Sessions {
         self.copies().others()
     }
 
-    /// Returns once the wills are published of all clients that are gone.
-    pub(crate) async fn wills_are_out(&self) {
-        self.0.wills.close();
-        self.0.wills.wait().await;
+    /// Publishes an MQTT client's message. Success means that it is stored for all persistent sessions and durable
+    /// subscriptions. Other clients that miss it are disconnected once their gateway can be reached.
+    pub(crate) async fn publish(
+        &self,
+        rights: &Rights,
+        message: Outgoing,
+    ) -> Result<Reached, PublishFailure> {
+        if message.quality == Quality::AtMostOnce {
+            return publish::publish(self.node(), rights, message, None).await;
+        }
+        let on_miss = self.copies().publishing(&message.topic);
+        let reached = publish::publish(self.node(), rights, message, on_miss).await?;
+        if reached.is_missed_here && tokio::time::timeout(DISK_TIMEOUT, self.is_stored()).await != Ok(true) {
+            return Err(PublishFailure::NotStored);
+        }
+        Ok(reached)
+    }
+
+    /// Waits for the sessions' changes so far to be written, and returns whether that succeeded.
+    pub(super) async fn is_stored(&self) -> bool {
+        match self.store() {
+            Some(store) => store.is_written().await,
+            None => true,
+        }
+    }
+
+    /// Returns whether other nodes store messages for this gateway's persistent sessions.
+    pub(super) fn receives_durably(&self) -> bool {
+        self.inbox().is_in_use()
+    }
+
+    /// Counts messages that the durable subscription has lost, and disconnects the clients that may have missed them.
+    pub(super) fn report_gap(&self, messages: u64) {
+        tracing::warn!(
+            messages,
+            "messages for persistent sessions were dropped before they reached this gateway"
+        );
+        self.0.dropped.fetch_add(messages, Relaxed);
+        for session in self.all().iter().filter(|session| session.is_persistent()) {
+            session.state.lock().missed_message();
+        }
+    }
+
+    /// Includes a lookup of retained values in [`lookups_so_far`](Self::lookups_so_far).
+    pub(super) fn track_lookup<F: Future>(&self, lookup: F) -> TrackedFuture<F> {
+        self.0.lookups.lock().track_future(lookup)
+    }
+
+    /// Returns a tracker for the lookups that began since the previous call.
+    pub(super) fn lookups_so_far(&self) -> TaskTracker {
+        let lookups = std::mem::take(&mut *self.0.lookups.lock());
+        lookups.close();
+        lookups
     }
 
     /// Writes what is not on the disk yet, and closes the file there. Sessions that change later are not written any more.
     pub(crate) async fn close(&self) {
-        if let Some(Some(store)) = self.0.store.get() {
+        if let Some(store) = self.store() {
             store.close().await;
         }
     }
 
     pub(super) fn node(&self) -> &Node {
         &self.0.node
+    }
+
+    pub(super) fn store(&self) -> Option<&Store> {
+        self.0.store.get()?.as_ref()
+    }
+
+    pub(super) fn inbox(&self) -> &Inbox {
+        &self.0.inbox
+    }
+
+    pub(super) fn wills(&self) -> &Wills {
+        &self.0.wills
+    }
+
+    pub(super) fn runtime(&self) -> &Handle {
+        &self.0.runtime
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.by_name.lock().is_empty()
     }
 
     pub(super) fn router(&self) -> &Router {
@@ -219,7 +301,7 @@ impl Sessions {
     ) -> Result<(Attached, Resumed), AttachError> {
         let is_persistent = !options.expires_after.is_zero();
         let charge = is_persistent.then(|| self.charge_session(client, &name)).transpose()?;
-        let (attached, resumed) = self.attach_with(client.rights(), name, options).await?;
+        let (attached, resumed) = self.attach_with(client.rights(), name, options).await;
         let mut state = attached.session.state.lock();
         state.session_charge = charge;
         state.set_credential(Some(client.proof.credential()));
@@ -241,14 +323,16 @@ impl Sessions {
         rights: &Arc<Rights>,
         name: SessionName,
         options: SessionOptions,
-    ) -> Result<(Attached, Resumed), AttachError> {
+    ) -> (Attached, Resumed) {
         let limits = self.limits(options.in_flight_max.max(1));
         // A session that ends with its connection has nothing to go on with.
         let is_over = |session: Arc<Session>| session.state.lock().expires_after.is_zero();
+        let mut clean_start = None;
+        let mut has_asked_all = true;
         if options.starts_clean || self.known(&name).is_some_and(is_over) {
-            self.start_clean(&name).await;
+            clean_start = Some(self.start_clean(&name).await);
         } else if options.promise == Promise::Written {
-            self.bring(&name).await?;
+            has_asked_all = self.bring(&name).await;
         }
         let (session, was_there) = self.find_or_make(name, rights, limits);
         let attachment = Arc::<Attachment>::default();
@@ -265,32 +349,44 @@ impl Sessions {
         state.expires_after = self.allowed_expiry(options.expires_after);
         (state.promise, state.will, state.timer) = (options.promise, options.will.map(Will::named), None);
         state.since = Instant::now();
-        state.copy.touch();
+        state.reconnects_on_loss = false;
+        state.is_slow = false;
+        let epoch = self.copies().next_epoch(state.copy.epoch.stamp);
+        state.copy.connected(epoch, clean_start);
         state.exchanges.attach();
+        if !was_there && options.promise == Promise::Written {
+            state.queue.remember();
+            state.set_original(has_asked_all);
+        }
         let received = state.queue.attach(limits);
         self.keep(&session, &mut state);
         drop(state);
         let attached = Attached { sessions: self.clone(), session, attachment };
-        Ok((attached, Resumed { was_there, received }))
+        (attached, Resumed { was_there, received })
     }
 
-    /// Ends what there is of this name, so that it does not come back.
-    async fn start_clean(&self, name: &SessionName) {
-        let ended = || Note::Ended { of: Of::from(name), stamp: unix_millis() };
-        // Any gateway may have a connection or a session of this name.
-        self.copies().tell_the_rest(ended);
-        let Some(old) = self.0.by_name.lock().remove(name) else { return self.copies().tell(ended) };
+    /// Ends the session of this name on all gateways, and returns the epoch up to which sessions are void.
+    async fn start_clean(&self, name: &SessionName) -> Epoch {
+        let old = self.0.by_name.lock().remove(name);
+        let epoch = self.copies().next_epoch(old.as_ref().map_or(0, |old| old.state.lock().copy.epoch.stamp));
+        self.copies().tell_the_rest(|| Note::ended(name, epoch));
+        let Some(old) = old else {
+            self.copies().tell(|| Note::ended(name, epoch));
+            return epoch;
+        };
         let keeper = {
             let mut state = old.state.lock();
-            // Its home hears of it as well.
-            (state.copy.home, state.copy.is_shown) = (None, true);
-            state.copy.touch();
+            // Ending it as its owner notifies the replicas, among which is the actual owner.
+            state.copy.home = None;
+            state.copy.is_shown = true;
+            state.copy.epoch = epoch;
             state.keeper.clone()
         };
         self.forget(&old);
         if let Some(keeper) = keeper {
             keeper.written().await;
         }
+        epoch
     }
 
     /// The session of this name, and whether it was there.
@@ -360,21 +456,6 @@ impl Sessions {
         } else if is_followed {
             state.will = None;
         }
-    }
-
-    /// Publishes a will after the client's earlier messages, and before those of its next connection.
-    fn publish_will(&self, mut will: Will, state: &State) {
-        will.message.turn = state.sequence.turn(&will.message.topic);
-        let rights = state.rights.clone();
-        let _here = self.0.runtime.enter();
-        let on_its_way = self.0.wills.token();
-        let node = self.0.node.clone();
-        tokio::spawn(async move {
-            if let Err(error) = publish::publish(&node, &rights, will.message.starting_now()).await {
-                tracing::warn!(user = %rights.user(), %error, "could not publish a client's will");
-            }
-            drop(on_its_way);
-        });
     }
 
     /// Waits until a session without a connection is over, and publishes its will in time.

@@ -40,11 +40,11 @@ impl Gateway {
 
     async fn attach(&self, id: &str, options: SessionOptions) -> (Attached, Resumed) {
         let name = SessionName { user: "anna".into(), id: id.into() };
-        self.sessions.attach_with(&self.rights(), name, options).await.unwrap()
+        self.sessions.attach_with(&self.rights(), name, options).await
     }
 
     async fn publish(&self, topic: &str, payload: &str, quality: Quality) -> Reached {
-        publish(&self.node, &self.rights(), outgoing(topic, payload, quality)).await.unwrap()
+        publish(&self.node, &self.rights(), outgoing(topic, payload, quality), None).await.unwrap()
     }
 
     async fn stop(self) {
@@ -129,7 +129,7 @@ async fn a_message_comes_once_with_the_highest_quality_and_all_identifiers() {
     }
     gateway.publish("-_24SYS.load", "hidden", Quality::AtMostOnce).await;
     let reached = gateway.publish("home.kitchen.light", "on", Quality::AtLeastOnce).await;
-    assert_eq!(reached, Reached { recipients: 1, missed: 0 });
+    assert_eq!(reached, Reached { recipients: 1, ..Reached::default() });
     gateway.publish("home.door", "open", Quality::ExactlyOnce).await;
     let deliveries = next(&anna, 2).await;
     let seen: Vec<_> =
@@ -212,7 +212,7 @@ async fn what_a_lasting_session_was_promised_survives_the_gateway() {
     drop(anna);
     for n in 1..4 {
         let reached = gateway.publish("home.door", &n.to_string(), Quality::AtLeastOnce).await;
-        assert_eq!(reached, Reached { recipients: 1, missed: 0 });
+        assert_eq!(reached, Reached { recipients: 1, ..Reached::default() });
     }
     gateway.stop().await;
 
@@ -247,10 +247,10 @@ async fn a_message_that_is_published_again_comes_once_also_after_a_restart() {
     let publish = async |gateway: &Gateway, id: &str| {
         let mut message = outgoing("home.door", id, Quality::ExactlyOnce);
         message.payload = message.payload.id(id);
-        publish(&gateway.node, &gateway.rights(), message).await.unwrap()
+        publish(&gateway.node, &gateway.rights(), message, None).await.unwrap()
     };
     for id in ["taken", "taken", "waits"] {
-        assert_eq!(publish(&gateway, id).await, Reached { recipients: 1, missed: 0 });
+        assert_eq!(publish(&gateway, id).await, Reached { recipients: 1, ..Reached::default() });
     }
     let deliveries = next(&anna, 2).await;
     assert_eq!(texts(&deliveries), ["taken", "waits"]);
@@ -265,7 +265,7 @@ async fn a_message_that_is_published_again_comes_once_also_after_a_restart() {
     let (anna, _) = gateway.attach("a", lasting()).await;
     while publish(&gateway, "taken").await.recipients == 0 {}
     for id in ["waits", "new"] {
-        assert_eq!(publish(&gateway, id).await, Reached { recipients: 1, missed: 0 });
+        assert_eq!(publish(&gateway, id).await, Reached { recipients: 1, ..Reached::default() });
     }
     assert_eq!(texts(&next(&anna, 2).await), ["waits", "new"]);
     gateway.stop().await;
@@ -321,7 +321,7 @@ async fn a_session_does_not_get_what_it_publishes_if_it_does_not_want_to() {
     anna.subscribe(Wanted { no_local: true, ..wanted("home.#", Quality::AtMostOnce) }).await.unwrap();
     for (text, session) in [("own", Some(anna.session())), ("of others", None)] {
         let message = Outgoing { session, ..outgoing("home.door", text, Quality::AtMostOnce) };
-        publish(&gateway.node, &gateway.rights(), message).await.unwrap();
+        publish(&gateway.node, &gateway.rights(), message, None).await.unwrap();
     }
     assert_eq!(texts(&next(&anna, 1).await), ["of others"]);
 }
@@ -342,7 +342,7 @@ async fn what_the_policy_forbids_ends_and_does_not_begin() {
     assert!(matches!(subscribed, Err(SubscribeError::Forbidden(_))));
     anna.subscribe(wanted("garden.#", Quality::AtMostOnce)).await.unwrap();
     let message = outgoing("garden.gate", "open", Quality::AtMostOnce);
-    let published = publish(&gateway.node, &gateway.rights(), message).await;
+    let published = publish(&gateway.node, &gateway.rights(), message, None).await;
     assert!(matches!(published, Err(PublishFailure::Forbidden(_))));
 }
 

@@ -19,7 +19,7 @@ use super::queue::{Pushed, Queue};
 use super::start::{Held, StartId, Starts};
 use super::subscriptions::{Place, Subscribed};
 use super::{
-    Delivery, Incoming, Promise, Quality, SessionId, SessionInfo, SessionName, Wanted, Will, Withdrawn,
+    Delivery, Incoming, Promise, Quality, SessionId, SessionInfo, SessionName, Span, Wanted, Will, Withdrawn,
 };
 use crate::clock::unix_millis;
 use crate::quota::Charge;
@@ -30,6 +30,13 @@ use crate::users::{Credential, Rights};
 
 /// Most messages of a session that its own subscriptions are not to get, and that are on their way to them.
 const OWN_MAX: usize = 1_024;
+
+/// Time for which the gateway's durable subscription waits for a client to reconnect, or to complete a tenth of
+/// its full queue. The other sessions wait too, so a slower client loses messages instead.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Interval at which a full queue is checked for room.
+const CATCH_UP_INTERVAL: Duration = Duration::from_millis(10);
 
 pub(crate) struct Session {
     pub(crate) id: SessionId,
@@ -82,6 +89,10 @@ pub(super) struct State {
     pub(super) lost: u64,
     /// Highest number of a delivery that counts as taken.
     pub(super) last_taken: u64,
+    /// Whether the client can only be told of a lost message by closing its connection.
+    pub(super) reconnects_on_loss: bool,
+    /// Whether the client has exceeded [`CATCH_UP_TIMEOUT`], and has not emptied its queue since.
+    pub(super) is_slow: bool,
 }
 
 /// What tells a connection of news.
@@ -131,6 +142,8 @@ impl Session {
             dropped: 0,
             lost: 0,
             last_taken: 0,
+            reconnects_on_loss: false,
+            is_slow: false,
         };
         Arc::new_cyclic(|me| Self { id, name, state: Mutex::new(state(me)) })
     }
@@ -145,14 +158,38 @@ impl Session {
         state.wake();
     }
 
+    pub(crate) fn is_persistent(&self) -> bool {
+        self.state.lock().is_persistent()
+    }
+
+    /// Returns whether a message of `bytes` does not fit now, but is expected to soon.
+    pub(crate) fn is_congested(&self, bytes: usize) -> bool {
+        let state = self.state.lock();
+        !state.queue.has_room(bytes) && state.is_catching_up()
+    }
+
+    /// Waits until the client has completed a tenth of its queue, or is no longer expected to.
+    pub(crate) async fn make_room(&self) {
+        let deadline = Instant::now() + CATCH_UP_TIMEOUT;
+        let target = self.state.lock().queue.len() * 9 / 10;
+        loop {
+            tokio::time::sleep(CATCH_UP_INTERVAL).await;
+            let mut state = self.state.lock();
+            state.is_slow |= Instant::now() >= deadline;
+            if state.queue.len() <= target || !state.is_catching_up() {
+                return;
+            }
+        }
+    }
+
     /// Takes what another member of a shared subscription has not confirmed.
     pub(crate) fn inherit(&self, incoming: Incoming) {
         let mut state = self.state.lock();
         match state.queue.push(incoming) {
-            Pushed::Refused => state.lose(1, None),
+            Pushed::Refused => state.lose(1),
             Pushed::Known => {}
             Pushed::Queued { number, evicted } => {
-                state.lose(evicted, None);
+                state.lose(evicted);
                 let newest = state.queue.newest().filter(|delivery| delivery.number == number).cloned();
                 if let Some((keeper, delivery)) = state.keeper.as_ref().zip(newest) {
                     keeper.queued(delivery, None, None);
@@ -258,6 +295,57 @@ impl Session {
 }
 
 impl State {
+    /// Returns whether the session outlives its connection and its gateway.
+    pub(super) fn is_persistent(&self) -> bool {
+        self.promise == Promise::Written && !self.expires_after.is_zero()
+    }
+
+    fn is_catching_up(&self) -> bool {
+        let is_expected = self.attachment.is_some() || self.since.elapsed() < CATCH_UP_TIMEOUT;
+        is_expected
+            && !self.is_slow
+            && self.is_persistent()
+            && self.copy.home.is_none()
+            && !self.copy.was_copy
+    }
+
+    /// Has a connected client disconnected after the messages that precede a lost one.
+    pub(super) fn missed_message(&mut self) {
+        if self.reconnects_on_loss && self.attachment.is_some() {
+            self.queue.mark_gap();
+            self.wake();
+        }
+    }
+
+    /// Has a connected client disconnected at once.
+    pub(super) fn force_reconnect(&mut self) {
+        if self.reconnects_on_loss && self.attachment.is_some() {
+            self.queue.interrupt();
+            self.wake();
+        }
+    }
+
+    /// Records completed positions in memory and on disk.
+    pub(super) fn complete(&mut self, span: Span) {
+        let Some(history) = &mut self.queue.history else { return };
+        let evicted = history.completed.insert(span);
+        if let Some(keeper) = &self.keeper {
+            for source in [span.source].into_iter().chain(evicted) {
+                keeper.completed(source, history.completed.of(source));
+            }
+        }
+    }
+
+    pub(super) fn is_original(&self) -> bool {
+        self.queue.history.as_ref().is_some_and(|history| history.is_original)
+    }
+
+    pub(super) fn set_original(&mut self, is_original: bool) {
+        if let Some(history) = &mut self.queue.history {
+            history.is_original = is_original;
+        }
+    }
+
     /// All but its messages.
     pub(super) fn record(&self) -> SavedSession {
         let subscriptions = self.subscriptions.values().map(|known| (&*known.wanted).into()).collect();
@@ -272,7 +360,10 @@ impl State {
             user: self.name.user.to_string(),
             id: self.name.id.to_string(),
             expires_after_secs: self.expires_after.as_millis().div_ceil(1_000) as u64,
-            stamp: self.copy.stamp,
+            stamp: self.copy.epoch.stamp,
+            fraction: self.copy.epoch.fraction,
+            inherited_from: self.copy.inherited_from,
+            is_original: self.is_original(),
             is_copy: self.copy.home.is_some() || self.copy.was_copy,
             is_first: false,
             has_messages: self.queue.len() > 0,
@@ -286,9 +377,10 @@ impl State {
 
     fn take(&mut self, incoming: Incoming, message: &Message) {
         if self.starts.holds(&message.topic) {
+            let quality = incoming.quality;
             let held = Held { incoming, message: message.clone() };
             if !self.starts.hold(held, self.queue.limits.messages) {
-                self.lose(1, Some(message));
+                self.refuse(quality, message);
             }
         } else if !self.starts.has_said(message) {
             self.enqueue(incoming, message);
@@ -299,8 +391,9 @@ impl State {
         if self.attachment.is_none() && incoming.quality == Quality::AtMostOnce {
             return;
         }
+        let quality = incoming.quality;
         match self.queue.offer(incoming, self.attachment.is_some()) {
-            Pushed::Refused => self.lose(1, Some(message)),
+            Pushed::Refused => self.refuse(quality, message),
             // It was published again, or comes late. Its publisher hears of it no sooner than of the first copy.
             Pushed::Known => {
                 if let Some(keeper) = self.keeper.as_ref().filter(|_| message.is_awaited()) {
@@ -308,7 +401,7 @@ impl State {
                 }
             }
             Pushed::Queued { number, evicted } => {
-                self.lose(evicted, None);
+                self.lose(evicted);
                 if number > 0 {
                     self.promise(number, message);
                 }
@@ -420,11 +513,25 @@ impl State {
         is_known
     }
 
-    fn lose(&mut self, count: usize, refused: Option<&Message>) {
+    const fn lose(&mut self, count: usize) {
         self.dropped += count as u64;
         self.lost += count as u64;
-        if let Some(refused) = refused.filter(|refused| refused.is_awaited()) {
-            refused.clone().decline();
+    }
+
+    /// Drops a message for which there is no room.
+    fn refuse(&mut self, quality: Quality, message: &Message) {
+        if self.dropped == 0 && quality > Quality::AtMostOnce && self.copy.home.is_none() {
+            tracing::warn!(
+                user = %self.name.user.escape_debug(), client = %self.name.id.escape_debug(),
+                "dropping messages for a client whose queue is full; see `gateway.queue_messages_max`"
+            );
+        }
+        self.lose(1);
+        if quality > Quality::AtMostOnce {
+            self.missed_message();
+        }
+        if message.is_awaited() {
+            message.clone().decline();
         }
     }
 
@@ -444,6 +551,7 @@ impl State {
         self.promised.remove(&number);
         let Some(taken) = self.queue.taken(number) else { return false };
         self.last_taken = self.last_taken.max(number);
+        self.is_slow &= self.queue.len() > 0;
         self.finish(&taken);
         true
     }
@@ -467,7 +575,10 @@ impl State {
                 (Some(keeper), None) => keeper.taken(number),
                 (None, _) => {}
             }
-            self.tell(|of| Note::Done { of, message });
+            let history = self.queue.history.as_ref().zip(taken.message.position);
+            let span = history.map(|(history, position)| history.span_up_to(position));
+            span.into_iter().for_each(|span| self.complete(span));
+            self.tell(|of| Note::Done { of, message, span });
         }
     }
 
@@ -500,9 +611,7 @@ impl State {
             keeper.end();
         }
         if self.copy.home.is_none() && self.copy.is_shown {
-            let of = Of::from(&self.name);
-            let stamp = self.copy.stamp;
-            self.copies.tell(|| Note::Ended { of, stamp });
+            self.copies.tell(|| Note::ended(&self.name, self.copy.epoch));
         }
         std::mem::take(&mut self.promised).into_values().for_each(|mut message| message.decline());
         if let Some(attachment) = self.attachment.take() {

@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use macula::pubsub::Pattern;
 
-use super::Wanted;
 use super::copies::{Note, Of};
 use super::state::State;
+use super::{Quality, Wanted};
 use crate::router::Interest;
 
 /// Pattern and group of a subscription.
@@ -32,6 +32,11 @@ pub(super) struct Changes {
 impl Wanted {
     pub(crate) fn place(&self) -> Place {
         (self.pattern.clone(), self.group.clone())
+    }
+
+    /// Returns whether a persistent session gets these messages through the gateway's durable subscription.
+    pub(super) fn is_durable(&self) -> bool {
+        self.group.is_none() && self.quality > Quality::AtMostOnce
     }
 
     /// Whether it wants the same from now on.

@@ -20,7 +20,7 @@ pub(crate) use tables::{
 };
 use writer::{Queued, Shared};
 
-use crate::session::{Delivery, Place, Session, SessionId, Wanted};
+use crate::session::{Delivery, Place, Session, SessionId, Span, Wanted};
 
 /// Number of completed messages that are remembered per session, to suppress duplicates.
 pub(crate) const DONE_MAX: u64 = 1_024;
@@ -68,6 +68,17 @@ impl Store {
     /// Returns the handle for a session, which is first written when it reports a [change](Keeper::changed).
     pub(crate) fn keeper(&self, session: SessionId) -> Keeper {
         Keeper { shared: self.0.clone(), session }
+    }
+
+    /// Waits for all changes so far to be written, and returns whether that succeeded.
+    pub(crate) async fn is_written(&self) -> bool {
+        self.0.written().await;
+        self.0.is_writable()
+    }
+
+    /// Writes the [completed positions](Keeper::completed) even if nothing else has changed.
+    pub(crate) fn write_progress(&self) {
+        self.0.change(|pending| pending.is_progress_due = !pending.completed.is_empty());
     }
 
     /// Flushes pending changes and closes the file.
@@ -137,6 +148,13 @@ impl Keeper {
             pending.done.insert((self.session, (done.count % DONE_MAX) as u16), done);
             pending.take((self.session, number))
         });
+    }
+
+    /// Replaces the completed positions of one source. This alone causes no write, since losing it only causes
+    /// duplicates.
+    pub(crate) fn completed(&self, source: u64, spans: &[Span]) {
+        let ranges = spans.iter().map(|span| (span.first, span.last)).collect();
+        self.shared.change(|pending| pending.completed.insert((self.session, source), ranges));
     }
 
     /// Acknowledges `message` to its publisher once all changes so far are on disk.

@@ -8,7 +8,7 @@ use macula::pubsub::{Pattern, Payload, Turn};
 use serde::{Deserialize, Serialize};
 
 use crate::publish::Outgoing;
-use crate::session::{Ends, Quality, RetainedWanted, SessionName, Wanted, Will};
+use crate::session::{Ends, Epoch, Quality, RetainedWanted, SessionName, Wanted, Will};
 use crate::users::Credential;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -21,6 +21,15 @@ pub(crate) struct SavedSession {
     /// later one wins.
     #[serde(default)]
     pub(crate) stamp: u64,
+    /// See [`Epoch::fraction`].
+    #[serde(default)]
+    pub(crate) fraction: u64,
+    /// The stamp of the last connection, if the sender took the session over without its client.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) inherited_from: Option<u64>,
+    /// Whether this gateway has owned the session since it began.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub(crate) is_original: bool,
     /// Whether this is a replica of a session that another gateway owns or owned.
     #[serde(default, skip_serializing_if = "is_false")]
     pub(crate) is_copy: bool,
@@ -90,6 +99,10 @@ const fn is_false(flag: &bool) -> bool {
 impl SavedSession {
     pub(crate) fn name(&self) -> SessionName {
         SessionName { user: self.user.as_str().into(), id: self.id.as_str().into() }
+    }
+
+    pub(crate) const fn epoch(&self) -> Epoch {
+        Epoch { stamp: self.stamp, fraction: self.fraction }
     }
 
     /// Returns the session's subscriptions, skipping invalid ones, which a later version may have written.

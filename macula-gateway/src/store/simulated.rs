@@ -25,7 +25,10 @@ pub(super) async fn write_batches(shared: Arc<Shared>, mut writer: Writer) {
         let batch = {
             let mut pending = shared.pending.lock();
             is_closing = pending.is_closing;
-            let next = Pending { number: pending.number + 1, is_closing, ..Pending::default() };
+            let mut next = Pending { number: pending.number + 1, is_closing, ..Pending::default() };
+            if pending.is_empty() {
+                next.completed = mem::take(&mut pending.completed);
+            }
             mem::replace(&mut *pending, next)
         };
         if batch.is_empty() {

@@ -8,6 +8,7 @@
 //!   messages        message                 ──▶ topic, content type, origin, headers, payload
 //!   seen            session, packet         ──▶ nothing
 //!   done            session, ring slot      ──▶ count, message key
+//!   completed       session, source         ──▶ first and last position of each range
 //! ```
 //!
 //! Numbers are little-endian. A message is stored once for all sessions, and deleted when no queue refers to
@@ -27,8 +28,8 @@ use redb::{
 };
 
 use super::record::{SavedSession, SavedSubscription};
-use crate::router::{Origin, Routed};
-use crate::session::{Delivery, Quality};
+use crate::router::{Origin, Position, Routed};
+use crate::session::{Delivery, Quality, Span, Spans};
 
 pub(super) const SESSIONS: TableDefinition<'static, u64, &[u8]> = TableDefinition::new("sessions");
 pub(super) const SUBSCRIPTIONS: TableDefinition<'static, SubscriptionKey, &[u8]> =
@@ -37,6 +38,8 @@ pub(super) const QUEUES: TableDefinition<'static, (u64, u64), &[u8]> = TableDefi
 pub(super) const MESSAGES: TableDefinition<'static, u64, &[u8]> = TableDefinition::new("messages");
 pub(super) const SEEN: TableDefinition<'static, (u64, u16), ()> = TableDefinition::new("seen");
 pub(super) const DONE: TableDefinition<'static, (u64, u16), (u64, u64)> = TableDefinition::new("done");
+pub(super) const COMPLETED: TableDefinition<'static, (u64, u64), Vec<(u64, u64)>> =
+    TableDefinition::new("completed");
 const FORMAT: TableDefinition<'static, (), u64> = TableDefinition::new("format");
 
 /// Session id, pattern and group.
@@ -58,6 +61,8 @@ pub(crate) struct LoadedSession {
     pub(crate) seen: Vec<u16>,
     /// The messages that the client most recently completed at [`Quality::ExactlyOnce`].
     pub(crate) done: Vec<Done>,
+    /// The positions of all completed messages.
+    pub(crate) completed: Spans,
 }
 
 /// A message that a client has completed.
@@ -143,6 +148,7 @@ fn format(database: &Database) -> Result<u64, Error> {
         transaction.open_table(MESSAGES)?;
         transaction.open_table(SEEN)?;
         transaction.open_table(DONE)?;
+        transaction.open_table(COMPLETED)?;
         found
     };
     transaction.commit()?;
@@ -187,6 +193,7 @@ fn delete_orphans(database: &Database, sessions: &[LoadedSession]) -> Result<(),
     transaction.open_table(QUEUES)?.retain(|(session, _), _| exists(session))?;
     transaction.open_table(SEEN)?.retain(|(session, _), ()| exists(session))?;
     transaction.open_table(DONE)?.retain(|(session, _), _| exists(session))?;
+    transaction.open_table(COMPLETED)?.retain(|(session, _), _| exists(session))?;
     Ok(transaction.commit()?)
 }
 
@@ -206,8 +213,8 @@ fn read(database: &Database) -> Result<(Vec<LoadedSession>, RefCounts), Error> {
         let session = session.value();
         match serde_json::from_slice(record.value()) {
             Ok(record) => {
-                let (queue, seen, done) = Default::default();
-                sessions.insert(session, LoadedSession { session, record, queue, seen, done });
+                let (queue, seen, done, completed) = Default::default();
+                sessions.insert(session, LoadedSession { session, record, queue, seen, done, completed });
             }
             Err(error) => tracing::error!(session, %error, "dropped an unreadable client session"),
         }
@@ -244,6 +251,17 @@ fn read(database: &Database) -> Result<(Vec<LoadedSession>, RefCounts), Error> {
         let (count, message) = done.value();
         if let Some(loaded) = sessions.get_mut(&place.value().0) {
             loaded.done.push(Done { count, message });
+        }
+    }
+    for entry in transaction.open_table(COMPLETED)?.iter()? {
+        let (key, ranges) = entry?;
+        let (session, source) = key.value();
+        if let Some(loaded) = sessions.get_mut(&session) {
+            loaded.completed.extend(ranges.value().into_iter().map(|(first, last)| Span {
+                source,
+                first,
+                last,
+            }));
         }
     }
     sessions.values_mut().for_each(|loaded| loaded.done.sort_unstable());
@@ -299,7 +317,9 @@ pub(crate) fn write_message(message: &Routed) -> Vec<u8> {
     put(message.topic.as_str().as_bytes());
     put(content_type.as_bytes());
     let Origin { publisher, epoch, sequence } = &message.origin;
-    let numbers = [*epoch, *sequence, message.key()].map(u64::to_le_bytes).concat();
+    let position = message.position.iter().flat_map(|position| [position.source, position.number]);
+    let numbers = [*epoch, *sequence, message.key()].into_iter().chain(position);
+    let numbers: Vec<u8> = numbers.flat_map(u64::to_le_bytes).collect();
     put(&[&publisher.as_bytes()[..], &numbers].concat());
     put(&(headers.len() as u32).to_le_bytes());
     for (name, value) in headers.iter() {
@@ -325,6 +345,7 @@ pub(crate) fn read_message(mut bytes: Bytes) -> Option<Routed> {
     let epoch = origin.try_get_u64_le().ok()?;
     let sequence = origin.try_get_u64_le().ok()?;
     let key = origin.try_get_u64_le().ok();
+    let position = origin.try_get_u64_le().ok().zip(origin.try_get_u64_le().ok());
     let headers = take()?.try_get_u32_le().ok()?;
     let mut payload = Payload::default().content_type(&content_type);
     for _ in 0..headers {
@@ -333,7 +354,8 @@ pub(crate) fn read_message(mut bytes: Bytes) -> Option<Routed> {
         payload = payload.header(&name, value);
     }
     payload.bytes = bytes;
-    let routed = Routed::new(topic, payload, Origin { publisher, epoch, sequence });
+    let mut routed = Routed::new(topic, payload, Origin { publisher, epoch, sequence });
+    routed.position = position.map(|(source, number)| Position { source, number, is_local: false });
     Some(if let Some(key) = key { routed.with_key(key) } else { routed })
 }
 

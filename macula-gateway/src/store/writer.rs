@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use std::{mem, thread};
@@ -13,7 +13,7 @@ use redb::{Database, Error, ReadableTable as _, Table, WriteTransaction};
 use tokio::sync::watch;
 
 use super::tables::{
-    DONE, Done, LoadedSession, MESSAGES, OpenError, QUEUES, RECEIVED, RefCounts, SEEN, SESSIONS,
+    COMPLETED, DONE, Done, LoadedSession, MESSAGES, OpenError, QUEUES, RECEIVED, RefCounts, SEEN, SESSIONS,
     SUBSCRIPTIONS, guard_access, message_of, open as open_tables, put_subscription, write_message,
     write_queued,
 };
@@ -46,6 +46,8 @@ pub(super) struct Shared {
     wake_task: tokio::sync::Notify,
     /// Number of the last batch that was written or has failed.
     done: watch::Sender<u64>,
+    /// Whether that batch has failed.
+    has_failed: AtomicBool,
 }
 
 /// The changes since the last batch.
@@ -64,6 +66,10 @@ pub(super) struct Pending {
     pub(super) seen: BTreeMap<(SessionId, u16), bool>,
     /// Completed messages, by session and ring slot.
     pub(super) done: BTreeMap<(SessionId, u16), Done>,
+    /// Ranges of completed positions, by session and source. They are written along with other changes.
+    pub(super) completed: BTreeMap<(SessionId, u64), Vec<(u64, u64)>>,
+    /// Whether `completed` is to be written in any case.
+    pub(super) is_progress_due: bool,
     /// Messages that are acknowledged to their publishers when they are dropped.
     pub(super) promised: Vec<Message>,
     is_closing: bool,
@@ -140,6 +146,11 @@ impl Shared {
         let _ = self.done.subscribe().wait_for(|done| *done >= number).await;
     }
 
+    /// Returns whether the store is open and its last write has succeeded.
+    pub(super) fn is_writable(&self) -> bool {
+        !self.has_failed.load(Relaxed) && !self.pending.lock().is_closing
+    }
+
     /// Flushes pending changes and closes the file.
     pub(super) async fn close(&self) {
         self.begin_to_close();
@@ -184,6 +195,7 @@ impl Shared {
         let waiters = batch.take_waiters();
         let written = guard_access(|| writer.write(&batch));
         writer.log_transition(written.as_ref().err());
+        self.has_failed.store(written.is_err(), Relaxed);
         match &written {
             Ok(()) => drop(batch),
             Err(_) => self.requeue(batch),
@@ -223,7 +235,13 @@ impl Pending {
         let Self { sessions, subscriptions, queues, received, seen, done, promised, .. } = self;
         let has_same_sessions = sessions.is_empty() && subscriptions.is_empty();
         let has_same_queues = queues.is_empty() && received.is_empty();
-        has_same_sessions && has_same_queues && seen.is_empty() && done.is_empty() && promised.is_empty()
+        let has_progress = !self.completed.is_empty() && (self.is_progress_due || self.is_closing);
+        !has_progress
+            && has_same_sessions
+            && has_same_queues
+            && seen.is_empty()
+            && done.is_empty()
+            && promised.is_empty()
     }
 
     /// Removes and returns the sessions to notify after the write, each with its delivery number.
@@ -261,6 +279,7 @@ impl Pending {
         self.received.retain(|(of, _)| *of != session);
         self.seen.retain(|(of, _), _| *of != session);
         self.done.retain(|(of, _), _| *of != session);
+        self.completed.retain(|(of, _), _| *of != session);
         let queued = self.queues.extract_if((session, 0)..=(session, u64::MAX), |_, _| true);
         queued.filter_map(|(_, queued)| queued).collect()
     }
@@ -289,6 +308,11 @@ impl Pending {
         for (key, done) in earlier.done {
             self.done.entry(key).or_insert(done);
         }
+        for (key, ranges) in earlier.completed {
+            self.completed.entry(key).or_insert(ranges);
+        }
+        // Keep retrying, since only a successful write clears the failure.
+        self.is_progress_due |= earlier.is_progress_due;
         let ended: Vec<SessionId> =
             self.sessions.iter().filter(|(_, saved)| saved.is_none()).map(|(session, _)| *session).collect();
         ended.into_iter().flat_map(|session| self.end(session)).collect()
@@ -337,6 +361,7 @@ impl Writer {
         let mut subscriptions = transaction.open_table(SUBSCRIPTIONS)?;
         let mut seen = transaction.open_table(SEEN)?;
         let mut done = transaction.open_table(DONE)?;
+        let mut completed = transaction.open_table(COMPLETED)?;
         let mut queues = transaction.open_table(QUEUES)?;
         let mut messages = transaction.open_table(MESSAGES)?;
         for (SessionId(id), session) in &batch.sessions {
@@ -357,6 +382,7 @@ impl Writer {
                     subscriptions.retain_in((*id, "", None)..(id + 1, "", None), |_, _| false)?;
                     seen.retain_in((*id, 0)..=(*id, u16::MAX), |_, ()| false)?;
                     done.retain_in((*id, 0)..=(*id, u16::MAX), |_, _| false)?;
+                    completed.retain_in((*id, 0)..=(*id, u64::MAX), |_, _| false)?;
                     let numbers = queues.range((*id, 0)..=(*id, u64::MAX))?;
                     let numbers = numbers.map(|entry| Ok::<_, Error>(entry?.0.value().1));
                     for number in numbers.collect::<Result<Vec<u64>, _>>()? {
@@ -373,6 +399,12 @@ impl Writer {
         }
         for ((SessionId(session), key), Done { count, message }) in &batch.done {
             done.insert((*session, *key), (*count, *message))?;
+        }
+        for ((SessionId(session), source), ranges) in &batch.completed {
+            match ranges.is_empty() {
+                true => _ = completed.remove((*session, *source))?,
+                false => _ = completed.insert((*session, *source), ranges)?,
+            }
         }
         Ok(())
     }

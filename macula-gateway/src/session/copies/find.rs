@@ -11,11 +11,17 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use super::note::{Of, Request};
-use super::{Copies, PATIENCE, Snapshot};
+use super::{Copies, PATIENCE, Snapshot, peer};
 use crate::session::SessionName;
 
 /// How long a client waits for gateways without which its session may lack something. Many give up after 15 s.
 const FOUND_WITHIN: Duration = Duration::from_secs(10);
+
+/// Time after its start at which a gateway serves clients even though its node has not joined.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Time after which a gateway that has not sent a session is checked for being reachable at all.
+const PROBE_AFTER: Duration = Duration::from_millis(250);
 
 /// How long a session may take on its way.
 const SENT_WITHIN: Duration = Duration::from_secs(60);
@@ -65,17 +71,24 @@ impl Copies {
         Ok(have_homes)
     }
 
-    /// What each other gateway has of a session to which its client has come; they give it away. `is_known`: this gateway has something of it,
-    /// `is_whole`: and lacks nothing, as far as it knows. `None`: those do not answer without which something may be missing.
+    /// Takes a session over from the other gateways, because its client has connected here. Returns their
+    /// snapshots, and whether all gateways have answered. Those that have not pass their messages on later.
+    ///
+    /// `is_known` says that this gateway has the session, and `is_whole` that its replica is up to date.
     pub(crate) async fn find(
         &self,
         name: &SessionName,
         is_known: bool,
         is_whole: bool,
-    ) -> Option<Vec<Snapshot>> {
+    ) -> (Vec<Snapshot>, bool) {
         let begun = Instant::now();
         let mut looked = self.0.has_looked.subscribe();
-        timeout_at(begun + FOUND_WITHIN, looked.wait_for(|has_looked| *has_looked)).await.ok()?.ok()?;
+        if timeout_at(self.0.started + JOIN_TIMEOUT, self.0.node.arrived()).await.is_err() {
+            return (Vec::new(), false);
+        }
+        let has_looked =
+            timeout_at(begun + FOUND_WITHIN, looked.wait_for(|has_looked| *has_looked)).await.is_ok();
+        let mut unanswered = BTreeSet::new();
         let mut gateways = self.0.gateways.subscribe();
         let mut silent: BTreeSet<NodeId> = gateways.borrow_and_update().iter().copied().collect();
         let mut asked = JoinSet::new();
@@ -92,28 +105,45 @@ impl Copies {
             tokio::select! {
                 Some(Ok((id, answer))) = asked.join_next() => {
                     silent.remove(&id);
-                    found.extend(answer);
+                    match answer {
+                        // A session without an expiry interval ends with its connection.
+                        Ok(answer) => found.extend(answer.filter(|found| found.record.expires_after_secs > 0)),
+                        Err(Unanswered) => _ = unanswered.insert(id),
+                    }
                 }
                 // Some may be gone.
                 Ok(()) = gateways.changed() => {
                     let gateways = gateways.borrow_and_update();
                     silent.retain(|id| gateways.contains(id));
                 }
-                () = sleep_until(begun + patience) => return is_enough.then_some(found),
+                () = sleep_until(begun + patience) => unanswered.append(&mut silent),
             }
         }
-        Some(found)
+        let mut lapses = self.0.lapses.lock();
+        unanswered.iter().for_each(|id| lapses.unanswered(id, self.uptime()));
+        (found, has_looked && unanswered.is_empty() && !lapses.has_absent())
     }
 }
 
-/// Asks for a session until there is an answer.
-async fn take(node: Node, id: NodeId, of: Of) -> (NodeId, Option<Snapshot>) {
+/// Asks for a session until there is an answer, or until the gateway turns out to be unreachable.
+async fn take(node: Node, id: NodeId, of: Of) -> (NodeId, Result<Option<Snapshot>, Unanswered>) {
     let request = Request::Take { of };
-    loop {
-        match ask(&node, id, &request).await {
-            Ok(found) => return (id, found),
-            Err(Unanswered) => sleep(RETRY).await,
+    let answer = async {
+        loop {
+            match ask(&node, id, &request).await {
+                Ok(found) => return found,
+                Err(Unanswered) => sleep(RETRY).await,
+            }
         }
+    };
+    let is_unreachable = async {
+        sleep(PROBE_AFTER).await;
+        !peer::tell(&node, id, &[]).await
+    };
+    let mut answer = std::pin::pin!(answer);
+    tokio::select! {
+        found = &mut answer => (id, Ok(found)),
+        is_unreachable = is_unreachable => (id, if is_unreachable { Err(Unanswered) } else { Ok(answer.await) }),
     }
 }
 

@@ -9,12 +9,15 @@
 //!
 //! Publishers that wait for an acknowledgement wait for the copies, too: each of them has the message on its disk.
 
+mod epoch;
 mod find;
 #[cfg(feature = "testing")]
 mod fuzzing;
+mod lapses;
 mod note;
 mod peer;
 mod ranking;
+mod reconcile;
 mod snapshot;
 mod trust;
 
@@ -25,22 +28,30 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use macula::gateway::SESSIONS_PROCEDURE;
+use macula::network::Reachability;
+use macula::pubsub::MissHandler;
 use macula::rpc::RegisterOptions;
-use macula::{Call, HandlerError, Node, NodeId, Reply};
+use macula::{Call, HandlerError, Name, Node, NodeId, Reply};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
+pub(crate) use epoch::Epoch;
 pub(crate) use note::{Note, Of};
+pub(crate) use reconcile::Claim;
 pub(crate) use snapshot::Snapshot;
 
+use self::epoch::EpochClock;
+use self::lapses::Lapses;
 use self::note::Request;
 use self::peer::{Peer, Written};
 use self::ranking::Ranking;
 use self::trust::Gateway;
-use crate::session::Sessions;
+use crate::clock;
+use crate::session::{SessionName, Sessions};
 
 /// So many other gateways have copies of a gateway's sessions.
 const COPIES: usize = 2;
@@ -62,6 +73,9 @@ const PATIENCE: Duration = Duration::from_secs(2);
 
 /// The same, if it is needed and not known to be dead.
 const NEEDED_WITHIN: Duration = Duration::from_secs(15);
+
+/// Time for which a client's first message waits for the other gateways to end its earlier connection.
+const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Most bytes in one part of a snapshot.
 const PART_BYTES: usize = 256 * 1024;
@@ -96,11 +110,28 @@ struct Inner {
     has_newcomer: Notify,
     /// Whether it was looked who else is a gateway.
     has_looked: watch::Sender<bool>,
+    /// Whether a live gateway runs an older release.
+    has_older: Arc<AtomicBool>,
+    started: Instant,
+    epochs: Mutex<EpochClock>,
+    lapses: Arc<Mutex<Lapses>>,
+    /// Records missed messages in `lapses`.
+    on_miss: MissHandler,
 }
 
 impl Copies {
-    pub(crate) fn new(node: Node) -> Self {
+    pub(crate) fn new(node: Node, has_older: Arc<AtomicBool>) -> Self {
+        let started = Instant::now();
+        let lapses = Arc::<Mutex<Lapses>>::default();
+        let recorder = lapses.clone();
         Self(Arc::new(Inner {
+            has_older,
+            started,
+            epochs: Mutex::new(EpochClock::new(&node.node_id())),
+            lapses,
+            on_miss: MissHandler::new(move |topic, node| {
+                recorder.lock().missed(topic, node, started.elapsed())
+            }),
             node,
             gateways: watch::Sender::default(),
             ranking: Mutex::default(),
@@ -111,6 +142,35 @@ impl Copies {
             has_newcomer: Notify::new(),
             has_looked: watch::Sender::new(false),
         }))
+    }
+
+    fn uptime(&self) -> Duration {
+        self.0.started.elapsed()
+    }
+
+    /// Returns whether a live gateway runs an older release.
+    pub(crate) fn has_older(&self) -> bool {
+        self.0.has_older.load(Relaxed)
+    }
+
+    /// Returns the epoch for a new connection, given the stamp of the client's previous one.
+    pub(crate) fn next_epoch(&self, previous: u64) -> Epoch {
+        self.0.epochs.lock().next(clock::unix(), previous)
+    }
+
+    pub(crate) fn observe_epoch(&self, epoch: Epoch) {
+        self.0.epochs.lock().observe(epoch);
+    }
+
+    /// Records a QoS 1 or 2 message, and returns the handler for its misses. Returns `None` if the message has to
+    /// wait for all subscribers, because the sessions of older gateways only get live messages.
+    pub(crate) fn publishing(&self, topic: &Name) -> Option<MissHandler> {
+        self.0.lapses.lock().published(topic, self.uptime());
+        (!self.has_older()).then(|| self.0.on_miss.clone())
+    }
+
+    pub(crate) fn will_published(&self, name: &SessionName) {
+        self.0.lapses.lock().will_published(name.digest(), self.uptime());
     }
 
     /// Clients may come: this is a gateway.
@@ -145,6 +205,7 @@ impl Copies {
                 tokio::spawn(sessions.clone().reclaim(reclaiming.take()));
                 self.greet();
             }
+            self.reconcile(&sessions);
             tokio::select! {
                 () = closed.cancelled() => {}
                 () = sleep(if has_found { LOOK_EVERY } else { LOOK_AGAIN }) => {}
@@ -183,18 +244,29 @@ impl Copies {
         listed.retain(|id, instance| instances.get(id) == Some(instance));
         let named = providers.into_iter().flatten().map(|provider| provider.contact.id);
         listed.extend(named.filter_map(|id| instances.get(&id).map(|instance| (id, *instance))));
+        listed.remove(&node.node_id());
+        self.0.lapses.lock().update(listed, self.uptime());
         let live = listed.keys().copied().chain([node.node_id()]);
         let gateways = {
             let mut ranking = self.0.ranking.lock();
             ranking.update(live.map(|id| (id, networks.get(&id).cloned())));
+            if self.0.has_older.swap(ranking.has_older(), Relaxed) != ranking.has_older() {
+                sessions.inbox().update();
+            }
             ranking.replicas_for(&node.node_id())
         };
         let (chosen, rest) = gateways.split_at(COPIES.min(gateways.len()));
         self.0.gateways.send_replace(gateways.clone());
         self.choose(chosen, &instances, sessions);
         self.follow(&mut self.0.rest.lock(), rest, &instances, sessions);
+        // A private gateway that has lost all public members has probably lost its uplink instead.
+        let me = node.node_id();
+        let reachability = |id: &NodeId| networks.get(id).map(|network| network.reachability);
+        let is_cut_off = reachability(&me) == Some(Reachability::Private)
+            && !instances.keys().any(|id| reachability(id) == Some(Reachability::Public));
+        let can_tell = |home: &NodeId| !is_cut_off || self.0.ranking.lock().are_neighbours(home, &me);
         sessions.follow_homes(|home| match (instances.contains_key(home), self.rank(home)) {
-            (false, 0) => Part::Heir,
+            (false, 0) if can_tell(home) => Part::Heir,
             (true, COPIES..) => Part::None,
             (..) => Part::Copy,
         });
@@ -288,6 +360,16 @@ impl Copies {
             }
         }
     }
+
+    /// Waits briefly until all other gateways have the notes so far. Those that do not answer get a report later.
+    pub(crate) async fn known_to_all(&self) {
+        let mut peers = self.0.peers.lock().clone();
+        peers.extend(self.0.rest.lock().clone());
+        let known = join_all(peers.values().map(|peer| peer.known(TAKEOVER_TIMEOUT))).await;
+        for (id, _) in peers.keys().zip(known).filter(|(_, is_known)| !is_known) {
+            self.0.lapses.lock().unanswered(id, self.uptime());
+        }
+    }
 }
 
 /// Answers another gateway.
@@ -300,16 +382,25 @@ async fn answer(node: Node, sessions: Sessions, call: Call) -> Result<Reply, Han
     let request = Request::read(&call.payload).map_err(|error| HandlerError::new(error.to_string()))?;
     match request {
         Request::Notes(notes) => {
-            for note in notes {
-                if gateway.may_say(&sessions, &note) {
-                    sessions.hear(call.caller, note);
+            let mut ended = Vec::new();
+            for note in notes.into_iter().filter(|note| gateway.may_say(&sessions, note)) {
+                if let Note::Ended { of, .. } = &note {
+                    ended.push(of.name());
                 }
+                sessions.hear(call.caller, note);
             }
+            sessions.wills_published(&ended).await;
+        }
+        Request::Report(report) => {
+            let took_wills = sessions.copies().on_report(&sessions, &gateway, report);
+            return Ok(Reply::new(took_wills.to_string()));
         }
         Request::Take { of } => {
             let name = of.name();
             let is_allowed = gateway.may_take(&sessions, &name);
-            send(&call, is_allowed.then(|| sessions.give_away(call.caller, &name)).flatten()).await?;
+            let snapshot = is_allowed.then(|| sessions.give_away(call.caller, &name)).flatten();
+            sessions.wills_published(&[name]).await;
+            send(&call, snapshot).await?;
         }
         Request::Copy { of } => {
             let name = of.name();

@@ -2,7 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::session::{Exchange, SessionName};
+use super::Epoch;
+use super::reconcile::Report;
+use crate::session::{Exchange, SessionName, Span};
 use crate::store::{SavedSession, SavedSubscription};
 
 /// A session's name.
@@ -20,13 +22,25 @@ pub(crate) enum Note {
     /// One of its subscriptions has begun, changed or ended.
     Subscription { of: Of, subscription: SavedSubscription, has_ended: bool },
     /// It is over. Newer ones of this name are not.
-    Ended { of: Of, stamp: u64 },
+    Ended {
+        of: Of,
+        stamp: u64,
+        /// See [`Epoch::fraction`]. Older releases send none, and end all sessions of the same stamp.
+        #[serde(default)]
+        fraction: Option<u64>,
+    },
     /// A message that is to be taken once has this number.
     Numbered { of: Of, message: u64, number: u64 },
     /// The client has received it.
     Received { of: Of, number: u64 },
     /// The client is done with a message.
-    Done { of: Of, message: u64 },
+    Done {
+        of: Of,
+        message: u64,
+        /// The positions that are completed as a result.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        span: Option<Span>,
+    },
     /// A message of the client was published that it may send again, or not any more.
     Seen {
         of: Of,
@@ -55,6 +69,14 @@ pub(super) enum Request {
     },
     /// Of which sessions is this gateway the home, since these stamps or later?
     Homes(Vec<(Of, u64)>),
+    /// Events that the receiver may have missed.
+    Report(Report),
+}
+
+impl Note {
+    pub(crate) fn ended(name: &SessionName, epoch: Epoch) -> Self {
+        Self::Ended { of: name.into(), stamp: epoch.stamp, fraction: Some(epoch.fraction) }
+    }
 }
 
 impl From<&SessionName> for Of {

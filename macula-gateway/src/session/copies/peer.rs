@@ -99,19 +99,20 @@ impl Peer {
         self.shared.told.send_replace(u64::MAX);
     }
 
-    /// Returns once it knows all that it was told until now, or is gone, or does not answer in this time.
-    pub(super) async fn known(&self, patience: Duration) {
+    /// Waits up to `limit` until the gateway has all notes so far or is gone, and returns whether it does. Does not
+    /// wait again for a gateway that has not answered within that time before.
+    pub(super) async fn known(&self, limit: Duration) -> bool {
         let (count, waited) = {
             let waiting = self.shared.waiting.lock();
             (waiting.count, waiting.waited)
         };
         let mut told = self.shared.told.subscribe();
-        if patience > waited
-            && tokio::time::timeout(patience, told.wait_for(|told| *told >= count)).await.is_err()
+        if limit > waited && tokio::time::timeout(limit, told.wait_for(|told| *told >= count)).await.is_err()
         {
             let mut waiting = self.shared.waiting.lock();
-            waiting.waited = waiting.waited.max(patience);
+            waiting.waited = waiting.waited.max(limit);
         }
+        *told.borrow() >= count
     }
 }
 
@@ -121,7 +122,7 @@ async fn serve(shared: Arc<Shared>, node: Node, id: NodeId, sessions: Sessions) 
         shared.filled.notified().await;
         tokio::time::sleep(GATHERED).await;
         loop {
-            let (notes, count) = {
+            let (notes, count): (Vec<Arc<Written>>, u64) = {
                 let waiting = shared.waiting.lock();
                 let mut bytes = 0;
                 let fits = |note: &&Arc<Written>| {
@@ -130,8 +131,8 @@ async fn serve(shared: Arc<Shared>, node: Node, id: NodeId, sessions: Sessions) 
                     is_first || bytes <= BATCH_BYTES
                 };
                 let notes: Vec<Arc<Written>> = waiting.notes.iter().take_while(fits).cloned().collect();
-                let is_all = notes.len() == waiting.notes.len();
-                (notes, is_all.then_some(waiting.count))
+                let later = (waiting.notes.len() - notes.len()) as u64;
+                (notes, waiting.count - later)
             };
             if notes.is_empty() {
                 break;
@@ -149,9 +150,7 @@ async fn serve(shared: Arc<Shared>, node: Node, id: NodeId, sessions: Sessions) 
             for note in notes {
                 sessions.is_told(&note.note);
             }
-            if let Some(count) = count {
-                shared.told.send_replace(count);
-            }
+            shared.told.send_modify(|told| *told = count.max(*told));
         }
     }
 }

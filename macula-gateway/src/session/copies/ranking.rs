@@ -67,6 +67,17 @@ impl Ranking {
         self.keys(owner).filter(|other| own.is_none_or(|own| *other < own)).count()
     }
 
+    /// Returns whether a live gateway runs an older release.
+    pub(super) const fn has_older(&self) -> bool {
+        self.has_older
+    }
+
+    /// Returns whether two gateways are known to share an uplink.
+    pub(super) fn are_neighbours(&self, one: &NodeId, other: &NodeId) -> bool {
+        let site = |id| self.gateways.get(id)?.site;
+        site(one).is_some() && site(one) == site(other)
+    }
+
     /// Returns whether `owner` chose its replicas by distance, because it runs an older release or because an
     /// older gateway was live until about its departure.
     fn chose_by_distance(&self, owner: &Location) -> bool {

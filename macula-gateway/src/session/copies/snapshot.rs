@@ -3,10 +3,11 @@
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
+use crate::session::Spans;
 use crate::store::{SavedDelivery, SavedSession, read_message, read_queued, write_message, write_queued};
 
 /// What a gateway has of a session.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Snapshot {
     pub(crate) record: SavedSession,
     /// An earlier run of the gateway left it, and another one may have gone on with it.
@@ -17,6 +18,10 @@ pub(crate) struct Snapshot {
     pub(crate) seen: Vec<u16>,
     /// Keys of the messages that the client was done with last.
     pub(crate) done: Vec<u64>,
+    /// Ranges within which this gateway has queued every message.
+    pub(crate) queued: Spans,
+    /// Ranges within which every message is completed or in `queue`.
+    pub(crate) completed: Spans,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -28,18 +33,22 @@ struct Head {
     is_partial: bool,
     seen: Vec<u16>,
     done: Vec<u64>,
+    #[serde(default)]
+    queued: Spans,
+    #[serde(default)]
+    completed: Spans,
 }
 
 impl Snapshot {
     /// The head, and then number, entry and message of each delivery, each with its length.
     pub(super) fn into_bytes(self) -> Bytes {
-        let Self { record, is_doubtful, is_partial, queue, seen, done } = self;
+        let Self { record, is_doubtful, is_partial, queue, seen, done, queued, completed } = self;
         let mut bytes = BytesMut::new();
         let mut put = |part: &[u8]| {
             bytes.put_u32_le(part.len() as u32);
             bytes.put_slice(part);
         };
-        put(&serde_json::to_vec(&Head { record, is_doubtful, is_partial, seen, done })
+        put(&serde_json::to_vec(&Head { record, is_doubtful, is_partial, seen, done, queued, completed })
             .expect("it has text keys alone"));
         for SavedDelivery { delivery, is_received } in &queue {
             put(&delivery.number.to_le_bytes());
@@ -55,7 +64,8 @@ impl Snapshot {
             let len = bytes.try_get_u32_le().ok()? as usize;
             (len <= bytes.len()).then(|| bytes.split_to(len))
         };
-        let Head { record, is_doubtful, is_partial, seen, done } = serde_json::from_slice(&take()?).ok()?;
+        let Head { record, is_doubtful, is_partial, seen, done, queued, completed } =
+            serde_json::from_slice(&take()?).ok()?;
         let mut queue = Vec::new();
         while let Some(mut number) = take() {
             let entry = take()?;
@@ -64,6 +74,6 @@ impl Snapshot {
             let (_, saved) = read_queued(number.try_get_u64_le().ok()?, &entry, |_| Some(message))?;
             queue.push(saved);
         }
-        Some(Self { record, is_doubtful, is_partial, queue, seen, done })
+        Some(Self { record, is_doubtful, is_partial, queue, seen, done, queued, completed })
     }
 }

@@ -16,7 +16,7 @@ use crate::store::{SavedSession, SavedSubscription, SavedWill};
 /// Another gateway.
 pub(super) struct Gateway {
     node: Node,
-    id: NodeId,
+    pub(super) id: NodeId,
 }
 
 impl Gateway {
@@ -31,6 +31,11 @@ impl Gateway {
     /// Whether there is no policy, or it names the procedure: then all sessions are for this node.
     fn is_trusted(&self) -> bool {
         self.node.operator().policy_generation() == 0 || self.may(Right::Call, SESSIONS_PROCEDURE)
+    }
+
+    /// Returns whether it is trusted with all sessions, or has `right` for `topic` itself.
+    pub(super) fn is_trusted_with(&self, right: Right, topic: &str) -> bool {
+        self.is_trusted() || self.may(right, topic)
     }
 
     /// Whether it may have a session without its messages.
@@ -167,7 +172,7 @@ mod tests {
         );
         node.operator().set_policy(Some(Policy::parse("test", &policy).unwrap()));
         assert!(others.may_hear(&Note::Session(session("home.*", None))));
-        let done = Note::Done { of: Of::from(&session("", None).name()), message: 1 };
+        let done = Note::Done { of: Of::from(&session("", None).name()), message: 1, span: None };
         assert!(others.may_hear(&done));
         for secret in [session("garage.*", None), session("home.*", Some("home.door"))] {
             assert!(!others.may_hear(&Note::Session(secret.clone())), "{secret:?}");

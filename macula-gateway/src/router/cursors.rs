@@ -1,0 +1,77 @@
+//! Chooses between the live and the durable copy of a message for persistent sessions.
+//!
+//! The live copy arrives first, and is used if it directly follows its publisher's previous message. After a
+//! gap, live copies are ignored until the durable ones have caught up, which keeps the publisher's order.
+
+use std::collections::HashMap;
+
+use macula::NodeId;
+use macula::pubsub::durable::{DurableCopy, OutboxPosition};
+
+/// Maximum number of publishers. Exceeding it resets all cursors, after which the sessions detect duplicates.
+const PUBLISHERS_MAX: usize = 65_536;
+
+/// The last message of each publisher that was routed to persistent sessions.
+#[derive(Debug, Default)]
+pub(super) struct Cursors(HashMap<NodeId, OutboxPosition>);
+
+impl Cursors {
+    /// Returns whether a live copy is the next message of its publisher.
+    pub(super) fn is_next(&self, publisher: &NodeId, position: OutboxPosition) -> bool {
+        let last = match self.0.get(publisher).map(|last| last.copy) {
+            Some(DurableCopy::Queued(ordinal)) => ordinal,
+            _ => 0,
+        };
+        position.copy == DurableCopy::Queued(last.wrapping_add(1))
+    }
+
+    /// Returns whether a durable copy has already been routed.
+    pub(super) fn has_passed(&self, publisher: &NodeId, position: OutboxPosition) -> bool {
+        self.0
+            .get(publisher)
+            .is_some_and(|last| last.run == position.run && last.sequence >= position.sequence)
+    }
+
+    pub(super) fn advance(&mut self, publisher: NodeId, position: OutboxPosition) {
+        if self.0.len() >= PUBLISHERS_MAX {
+            self.0.clear();
+        }
+        self.0.insert(publisher, position);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        /// Live copies may be lost, and durable ones lag behind by any amount.
+        #[test]
+        fn each_message_is_routed_once_and_in_order(steps in prop::collection::vec(0..3_u8, 0..200)) {
+            let publisher = NodeId::try_from(&[1; 32][..]).unwrap();
+            let position = |n: u64| OutboxPosition { run: 7, sequence: 3 * n, copy: DurableCopy::Queued(n) };
+            let mut cursors = Cursors::default();
+            let mut routed = Vec::new();
+            let mut published = 0;
+            let mut forwarded = 0;
+            for step in steps.into_iter().chain([2; 200]) {
+                let chosen = if step < 2 {
+                    published += 1;
+                    (step == 0 && cursors.is_next(&publisher, position(published))).then_some(published)
+                } else if forwarded < published {
+                    forwarded += 1;
+                    (!cursors.has_passed(&publisher, position(forwarded))).then_some(forwarded)
+                } else {
+                    None
+                };
+                if let Some(number) = chosen {
+                    cursors.advance(publisher, position(number));
+                    routed.push(number);
+                }
+            }
+            prop_assert_eq!(routed, (1..=published).collect::<Vec<_>>());
+        }
+    }
+}

@@ -1,0 +1,332 @@
+//! Tracks the periods in which other gateways may have missed this one's connections, wills and messages.
+//!
+//! This is a sans-IO state machine. All times are durations since the gateway started.
+
+use std::collections::{BTreeMap, HashMap};
+use std::hash::Hash;
+use std::time::Duration;
+
+use macula::{Name, NodeId};
+use serde::{Deserialize, Serialize};
+
+/// Upper bound on the time between a gateway becoming unreachable and this one noticing.
+const DETECTION_DELAY: Duration = Duration::from_secs(15);
+
+/// Maximum number of keys in a [`Journal`].
+const KEYS_MAX: usize = 4_096;
+
+/// Time after which an absent gateway is forgotten.
+const ABSENCE_MAX: Duration = Duration::from_secs(30 * 24 * 60 * 60);
+
+#[derive(Debug, Default)]
+pub(super) struct Lapses {
+    gateways: BTreeMap<NodeId, Gateway>,
+    /// Topics of all QoS 1 and 2 messages.
+    published: Journal<Name>,
+    /// Topics of those whose subscribers were unknown.
+    unresolved: Journal<Name>,
+    /// Hashed names of the sessions whose wills were published.
+    wills: Journal<u64>,
+}
+
+#[derive(Debug, Default)]
+struct Gateway {
+    instance: u64,
+    absent_since: Option<Duration>,
+    lapse: Lapse,
+    /// Times up to which it has been told of wills and of unresolved messages.
+    wills_reported: Duration,
+    unresolved_reported: Duration,
+    is_reporting: bool,
+}
+
+/// The times since which a gateway has to be told of each kind of event.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+struct Lapse {
+    connections: Option<Duration>,
+    wills: Option<Duration>,
+    messages: Option<Duration>,
+    /// The time since which it has to report to this gateway in turn.
+    request: Option<Duration>,
+}
+
+/// The latest time at which each key occurred.
+#[derive(Debug)]
+struct Journal<K> {
+    times: HashMap<K, Duration>,
+    /// The time at which the journal was full and was emptied.
+    overflowed: Option<Duration>,
+}
+
+/// Keys with their ages in milliseconds.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Excerpt<K> {
+    pub(crate) keys: Vec<(K, u64)>,
+    /// The age up to which any other key may have occurred too.
+    pub(crate) any: Option<u64>,
+}
+
+/// A report that is due. Pass it to [`Lapses::reported`] afterwards.
+#[derive(Debug)]
+pub(super) struct Due {
+    pub(super) gateway: NodeId,
+    /// Connections of at most this age have to be reported.
+    pub(super) connections: Option<Duration>,
+    /// The length of the period for which the gateway has to report in turn.
+    pub(super) request: Option<Duration>,
+    pub(super) wills: Excerpt<u64>,
+    pub(super) topics: Excerpt<String>,
+    lapse: Lapse,
+    at: Duration,
+}
+
+/// The parts of a report that a gateway has processed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Processed {
+    Nothing,
+    AllButWills,
+    All,
+}
+
+impl Lapses {
+    pub(super) fn published(&mut self, topic: &Name, now: Duration) {
+        if !self.gateways.is_empty() {
+            self.published.record(topic, now);
+        }
+    }
+
+    pub(super) fn will_published(&mut self, session: u64, now: Duration) {
+        self.wills.record(&session, now);
+    }
+
+    /// Records that `node`, or any node if it is `None`, may have missed a message.
+    pub(super) fn missed(&mut self, topic: &Name, node: Option<NodeId>, now: Duration) {
+        let Some(node) = node else { return self.unresolved.record(topic, now) };
+        let messages = Some(now.saturating_sub(DETECTION_DELAY));
+        self.extend(&node, Lapse { messages, ..Lapse::default() });
+    }
+
+    /// Records that a client was served although `gateway` did not answer.
+    pub(super) fn unanswered(&mut self, gateway: &NodeId, now: Duration) {
+        let since = Some(now.saturating_sub(DETECTION_DELAY));
+        self.extend(gateway, Lapse { connections: since, request: since, ..Lapse::default() });
+    }
+
+    /// Records that `gateway` asks for a report on the last `period`.
+    pub(super) fn requested(&mut self, gateway: &NodeId, period: Duration, now: Duration) {
+        let since = Some(now.saturating_sub(period));
+        self.extend(gateway, Lapse { connections: since, wills: since, ..Lapse::default() });
+    }
+
+    fn extend(&mut self, gateway: &NodeId, lapse: Lapse) {
+        if let Some(gateway) = self.gateways.get_mut(gateway) {
+            gateway.lapse.extend(lapse);
+        }
+    }
+
+    /// Replaces the live gateways, each given with its instance.
+    pub(super) fn update(&mut self, live: &BTreeMap<NodeId, u64>, now: Duration) {
+        self.gateways.retain(|id, gateway| match live.get(id) {
+            Some(instance) => *instance == gateway.instance,
+            None => now.saturating_sub(*gateway.absent_since.get_or_insert(now)) < ABSENCE_MAX,
+        });
+        for (id, instance) in live {
+            // A new gateway may have been running for a while on the other side of a partition.
+            let lapse = Lapse { request: Some(Duration::ZERO), ..Lapse::default() };
+            let gateway = self.gateways.entry(*id).or_insert_with(|| Gateway {
+                instance: *instance,
+                lapse,
+                ..Gateway::default()
+            });
+            if let Some(absent_since) = gateway.absent_since.take() {
+                let since = Some(absent_since.saturating_sub(DETECTION_DELAY));
+                gateway.lapse.extend(Lapse {
+                    connections: since,
+                    wills: since,
+                    messages: since,
+                    request: since,
+                });
+            }
+        }
+    }
+
+    /// Returns whether a gateway that this one has met is absent.
+    pub(super) fn has_absent(&self) -> bool {
+        self.gateways.values().any(|gateway| gateway.absent_since.is_some())
+    }
+
+    /// Returns the reports to send now. A gateway gets one at a time.
+    pub(super) fn due(&mut self, now: Duration) -> Vec<Due> {
+        let mut due = Vec::new();
+        for (id, gateway) in &mut self.gateways {
+            if gateway.absent_since.is_some() || gateway.is_reporting {
+                continue;
+            }
+            let lapse = std::mem::take(&mut gateway.lapse);
+            let mut topics = self.unresolved.since(Some(gateway.unresolved_reported), now, Name::to_string);
+            if lapse == Lapse::default() && topics.is_empty() {
+                continue;
+            }
+            topics.merge(self.published.since(lapse.messages, now, Name::to_string));
+            let wills = lapse.wills.map(|since| since.max(gateway.wills_reported));
+            gateway.is_reporting = true;
+            due.push(Due {
+                gateway: *id,
+                connections: lapse.connections.map(|since| now.saturating_sub(since)),
+                request: lapse.request.map(|since| now.saturating_sub(since)),
+                wills: self.wills.since(wills, now, |session| *session),
+                topics,
+                lapse,
+                at: now,
+            });
+        }
+        due
+    }
+
+    /// Completes a report. The parts that were not processed become due again.
+    pub(super) fn reported(&mut self, report: &Due, processed: Processed) {
+        let Some(gateway) = self.gateways.get_mut(&report.gateway) else { return };
+        gateway.is_reporting = false;
+        if processed == Processed::Nothing {
+            return gateway.lapse.extend(report.lapse);
+        }
+        gateway.unresolved_reported = report.at;
+        if processed == Processed::AllButWills {
+            gateway.lapse.extend(Lapse { wills: report.lapse.wills, ..Lapse::default() });
+        } else if report.lapse.wills.is_some() {
+            gateway.wills_reported = report.at;
+        }
+    }
+}
+
+impl Lapse {
+    fn extend(&mut self, other: Self) {
+        let earliest = |one: Option<Duration>, other| one.into_iter().chain(other).min();
+        self.connections = earliest(self.connections, other.connections);
+        self.wills = earliest(self.wills, other.wills);
+        self.messages = earliest(self.messages, other.messages);
+        self.request = earliest(self.request, other.request);
+    }
+}
+
+impl<K: Clone + Eq + Hash> Journal<K> {
+    fn record(&mut self, key: &K, now: Duration) {
+        if let Some(time) = self.times.get_mut(key) {
+            *time = now;
+            return;
+        }
+        if self.times.len() >= KEYS_MAX {
+            self.times.clear();
+            self.overflowed = Some(now);
+        }
+        self.times.insert(key.clone(), now);
+    }
+
+    fn since<T>(&self, since: Option<Duration>, now: Duration, convert: impl Fn(&K) -> T) -> Excerpt<T> {
+        let Some(since) = since else { return Excerpt::default() };
+        let age = |time: Duration| (time > since).then(|| now.saturating_sub(time).as_millis() as u64);
+        let keys = self.times.iter().filter_map(|(key, time)| age(*time).map(|age| (convert(key), age)));
+        Excerpt { keys: keys.collect(), any: self.overflowed.and_then(age) }
+    }
+}
+
+impl<K> Excerpt<K> {
+    pub(crate) const fn is_empty(&self) -> bool {
+        self.keys.is_empty() && self.any.is_none()
+    }
+
+    fn merge(&mut self, other: Self) {
+        self.keys.extend(other.keys);
+        self.any = self.any.into_iter().chain(other.any).min();
+    }
+
+    /// Replaces the keys by [`any`](Self::any) if there are more than `keys_max`.
+    pub(super) fn shorten(&mut self, keys_max: usize) {
+        if self.keys.len() > keys_max {
+            self.any = self.keys.drain(..).map(|(_, age)| age).chain(self.any).min();
+        }
+    }
+}
+
+impl<K> Default for Journal<K> {
+    fn default() -> Self {
+        Self { times: HashMap::new(), overflowed: None }
+    }
+}
+
+impl<K> Default for Excerpt<K> {
+    fn default() -> Self {
+        Self { keys: Vec::new(), any: None }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const fn at(secs: u64) -> Duration {
+        Duration::from_secs(secs)
+    }
+
+    fn other() -> NodeId {
+        NodeId::try_from(&[1; 32][..]).unwrap()
+    }
+
+    fn topic(text: &str) -> Name {
+        text.parse().unwrap()
+    }
+
+    /// Returns a machine that has met one other gateway.
+    fn met() -> Lapses {
+        let mut lapses = Lapses::default();
+        lapses.update(&[(other(), 1)].into(), at(1));
+        let [first] = &lapses.due(at(1))[..] else { panic!("expected one report") };
+        assert_eq!((first.request, first.connections), (Some(at(1)), None));
+        lapses.reported(first, Processed::All);
+        assert!(lapses.due(at(2)).is_empty());
+        lapses
+    }
+
+    #[test]
+    fn a_returning_gateway_is_told_what_happened_while_it_was_absent() {
+        let mut lapses = met();
+        lapses.published(&topic("before"), at(50));
+        lapses.update(&BTreeMap::new(), at(100));
+        lapses.published(&topic("during"), at(110));
+        lapses.will_published(7, at(111));
+        assert!(lapses.has_absent() && lapses.due(at(112)).is_empty());
+
+        lapses.update(&[(other(), 1)].into(), at(120));
+        let mut report = |now, processed| {
+            let due = lapses.due(at(now)).pop()?;
+            assert!(lapses.due(at(now)).is_empty());
+            lapses.reported(&due, processed);
+            Some((due.topics.keys, due.wills.keys))
+        };
+        let during = |age| vec![("during".to_owned(), age)];
+        assert_eq!(report(120, Processed::Nothing), Some((during(10_000), vec![(7, 9_000)])));
+        assert_eq!(report(121, Processed::AllButWills), Some((during(11_000), vec![(7, 10_000)])));
+        assert_eq!(report(122, Processed::All), Some((Vec::new(), vec![(7, 11_000)])));
+        assert_eq!(report(123, Processed::All), None);
+
+        // Its own request crosses the report, and must not disconnect the client a second time.
+        lapses.requested(&other(), at(60), at(124));
+        assert!(lapses.due(at(124))[0].wills.is_empty());
+    }
+
+    #[test]
+    fn a_restarted_gateway_has_missed_nothing() {
+        let mut lapses = met();
+        lapses.update(&BTreeMap::new(), at(100));
+        lapses.published(&topic("during"), at(110));
+        lapses.update(&[(other(), 2)].into(), at(120));
+        assert!(!lapses.has_absent() && lapses.due(at(120))[0].topics.is_empty());
+    }
+
+    #[test]
+    fn too_many_topics_are_reported_as_any_topic() {
+        let mut lapses = met();
+        (0..=KEYS_MAX).for_each(|n| lapses.missed(&topic(&format!("t{n}")), None, at(5)));
+        assert_eq!(lapses.due(at(6))[0].topics.any, Some(1_000));
+    }
+}

@@ -1,0 +1,180 @@
+//! Tells another gateway what it missed while the two could not reach each other.
+//!
+//! | Part of the report | Effect on the receiver |
+//! |---|---|
+//! | connections | Gives up the sessions for which it has a lower epoch |
+//! | wills | Disconnects those clients, so that they announce themselves again |
+//! | topics | Disconnects the clients that relied on live delivery of these messages |
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use macula::authorization::Right;
+use macula::gateway::SESSIONS_PROCEDURE;
+use macula::pubsub::durable::GATEWAY_SUBSCRIPTION;
+use macula::rpc::CallError;
+use macula::{CallRequest, Error, Name, Node, NodeId};
+use serde::{Deserialize, Serialize};
+
+use super::lapses::{Due, Excerpt, Processed};
+use super::note::{Of, Request};
+use super::trust::Gateway;
+use super::{Copies, Epoch};
+use crate::session::{Session, Sessions};
+
+/// Maximum number of connections per request.
+const CLAIMS_MAX: usize = 256;
+
+/// Maximum number of topics that are listed individually.
+const TOPICS_MAX: usize = 256;
+
+/// Timeout for one request.
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Age below which a backlog counts as ordinary traffic.
+const BACKLOG_AGE_MAX: Duration = Duration::from_secs(2);
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Report {
+    claims: Vec<Claim>,
+    wills: Excerpt<u64>,
+    topics: Excerpt<String>,
+    /// Asks for a report on this many milliseconds.
+    request_ms: Option<u64>,
+}
+
+/// A connection that the sender has accepted.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Claim {
+    pub(crate) of: Of,
+    pub(crate) epoch: Epoch,
+    /// The epoch of the client's last clean start, which ends all earlier sessions.
+    pub(crate) clean_start: Option<Epoch>,
+}
+
+impl Copies {
+    /// Starts sending the reports that are due.
+    pub(super) fn reconcile(&self, sessions: &Sessions) {
+        let due = self.0.lapses.lock().due(self.uptime());
+        for due in due {
+            let copies = self.clone();
+            let sessions = sessions.clone();
+            tokio::spawn(async move {
+                let processed = send_report(&copies.0.node, &sessions, &due).await;
+                copies.0.lapses.lock().reported(&due, processed);
+            });
+        }
+    }
+
+    /// Applies another gateway's report. Returns `false` if its wills have to be reported again later.
+    pub(super) fn on_report(&self, sessions: &Sessions, sender: &Gateway, report: Report) -> bool {
+        let Report { claims, wills, topics, request_ms } = report;
+        if let Some(period) = request_ms {
+            self.0.lapses.lock().requested(&sender.id, Duration::from_millis(period), self.uptime());
+            self.0.has_newcomer.notify_one();
+        }
+        for claim in claims.iter().filter(|claim| sender.may_change(sessions, &claim.of.name())) {
+            self.observe_epoch(claim.epoch);
+            sessions.yield_to(sender.id, claim);
+        }
+        if !topics.is_empty() {
+            disconnect_subscribers(sessions, sender, &topics);
+        }
+        if wills.is_empty() {
+            return true;
+        }
+        let has_caught_up = has_caught_up(&self.0.node);
+        if has_caught_up {
+            disconnect_after_wills(sessions, sender, &wills, self.uptime());
+        }
+        has_caught_up
+    }
+}
+
+async fn send_report(node: &Node, sessions: &Sessions, due: &Due) -> Processed {
+    let gateway = Gateway::new(node.clone(), due.gateway);
+    let claims = due.connections.map(|age_max| sessions.claims(age_max)).unwrap_or_default();
+    for claims in claims.chunks(CLAIMS_MAX) {
+        if call(node, due.gateway, Report { claims: claims.to_vec(), ..Report::default() }).await.is_none() {
+            return Processed::Nothing;
+        }
+    }
+    let mut topics = due.topics.clone();
+    topics.keys.retain(|(topic, _)| gateway.is_trusted_with(Right::Subscribe, topic));
+    topics.shorten(TOPICS_MAX);
+    let holds_wills_back = !due.wills.is_empty() && !has_caught_up(node);
+    let wills = if holds_wills_back { Excerpt::default() } else { due.wills.clone() };
+    // Without sessions there is nothing to learn, and an idle gateway need not connect to all the others.
+    let request_ms = due.request.filter(|_| !sessions.is_empty()).map(|period| period.as_millis() as u64);
+    let mut took_wills = true;
+    if !topics.is_empty() || !wills.is_empty() || request_ms.is_some() {
+        match call(node, due.gateway, Report { claims: Vec::new(), wills, topics, request_ms }).await {
+            Some(answer) => took_wills = answer,
+            None => return Processed::Nothing,
+        }
+    }
+    if took_wills && !holds_wills_back { Processed::All } else { Processed::AllButWills }
+}
+
+/// Sends a report, and returns the result of [`Copies::on_report`].
+async fn call(node: &Node, to: NodeId, report: Report) -> Option<bool> {
+    let request = CallRequest::new(SESSIONS_PROCEDURE.parse().ok()?).realm(node.realm()).to(to);
+    let request = request.payload(Request::Report(report).to_bytes()).timeout(TIMEOUT);
+    match node.call_with(request).await {
+        Ok(reply) => serde_json::from_slice(&reply.payload).ok(),
+        // An older release does not know this request.
+        Err(Error::Call(CallError::Handler(_))) => Some(true),
+        Err(_) => None,
+    }
+}
+
+/// Returns whether the backlogs for reachable gateways are delivered. Until then, a will may still be on its way,
+/// and would arrive after the client's next announcement.
+fn has_caught_up(node: &Node) -> bool {
+    let mut backlogs = node.operator().backlogs().into_iter();
+    !backlogs.any(|backlog| {
+        backlog.name == GATEWAY_SUBSCRIPTION && backlog.is_active && backlog.age > Some(BACKLOG_AGE_MAX)
+    })
+}
+
+/// Disconnects the clients that have missed a QoS 1 or 2 message on one of `topics`.
+fn disconnect_subscribers(sessions: &Sessions, sender: &Gateway, topics: &Excerpt<String>) {
+    let is_durable = sessions.receives_durably();
+    let disconnect = |session: &Session, age_ms: u64| {
+        let mut state = session.state.lock();
+        if state.since.elapsed() > Duration::from_millis(age_ms) && !(is_durable && state.is_persistent()) {
+            state.missed_message();
+        }
+    };
+    for (topic, age_ms) in &topics.keys {
+        let Ok(name) = topic.parse::<Name>() else { continue };
+        if sender.is_trusted_with(Right::Publish, topic) {
+            let audience = sessions.router().audience(&name);
+            let reliable = audience.iter().filter(|recipient| recipient.is_reliable());
+            reliable.for_each(|recipient| disconnect(&recipient.session, *age_ms));
+        }
+    }
+    let Some(age_ms) = topics.any else { return };
+    for session in sessions.all() {
+        let is_reliable =
+            session.state.lock().subscriptions.values().any(|subscribed| subscribed.wanted.is_durable());
+        if is_reliable && sender.may_change(sessions, &session.name) {
+            disconnect(&session, age_ms);
+        }
+    }
+}
+
+/// Disconnects the clients whose wills the sender has published since this gateway started.
+fn disconnect_after_wills(sessions: &Sessions, sender: &Gateway, wills: &Excerpt<u64>, uptime: Duration) {
+    let is_recent = |age_ms: u64| Duration::from_millis(age_ms) <= uptime;
+    let names: BTreeSet<u64> =
+        wills.keys.iter().filter(|(_, age)| is_recent(*age)).map(|(name, _)| *name).collect();
+    for session in sessions.all() {
+        let is_affected = names.contains(&session.name.digest())
+            || (wills.any.is_some_and(is_recent) && session.state.lock().will.is_some());
+        if is_affected && sender.may_change(sessions, &session.name) {
+            session.state.lock().force_reconnect();
+        }
+    }
+}

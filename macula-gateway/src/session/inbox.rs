@@ -1,0 +1,223 @@
+//! The durable subscription through which persistent sessions get the QoS 1 and 2 messages of other nodes.
+//!
+//! One subscription covers all sessions and replicas of the gateway. Publishers therefore store messages for it
+//! while it is down or unreachable, without knowing its sessions.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use macula::Message;
+use macula::authorization::{Principal, Right};
+use macula::pubsub::Pattern;
+use macula::pubsub::durable::{Delivery, DurableError, DurableSubscription};
+use tokio::sync::{Notify, mpsc, watch};
+use tokio::time::{sleep, timeout};
+use tokio_util::task::TaskTracker;
+
+use super::cover::{cover, includes};
+use super::sessions::Sessions;
+
+/// Interval at which unused patterns are removed and the sessions' progress is written to disk.
+const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Delay before retrying after a failure.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// Maximum number of messages that are acknowledged together.
+const BATCH_MAX: usize = 256;
+
+/// Maximum number of batches that wait for the disk.
+const UNWRITTEN_BATCHES_MAX: usize = 16;
+
+/// The patterns of the durable subscription.
+#[derive(Default)]
+pub(super) struct Inbox {
+    announced: watch::Sender<Announced>,
+    is_outdated: Notify,
+}
+
+#[derive(Default)]
+struct Announced {
+    patterns: BTreeSet<Pattern>,
+    /// Whether the gateway cannot use a durable subscription.
+    is_disabled: bool,
+    /// Number of updates that have begun, and of those that have ended.
+    begun: u64,
+    ended: u64,
+}
+
+/// Routed messages that may not be on disk yet. Dropping them has them delivered again.
+struct Unwritten {
+    messages: Vec<Message>,
+    /// Lookups of retained values, for which sessions may be holding these messages back.
+    lookups: TaskTracker,
+}
+
+impl Inbox {
+    /// Schedules an update of the patterns.
+    pub(super) fn update(&self) {
+        self.is_outdated.notify_one();
+    }
+
+    pub(super) fn is_in_use(&self) -> bool {
+        !self.announced.borrow().patterns.is_empty()
+    }
+
+    /// Waits until the reachable publishers store messages for a pattern that a session has just added.
+    pub(super) async fn include(&self, pattern: &Pattern) {
+        let mut announced = self.announced.subscribe();
+        let awaited = {
+            let now = announced.borrow();
+            // An update in progress may be removing the pattern.
+            if now.begun == now.ended
+                && (now.is_disabled || now.patterns.iter().any(|wider| includes(wider, pattern)))
+            {
+                return;
+            }
+            now.begun + 1
+        };
+        self.update();
+        let _ = announced.wait_for(|announced| announced.ended >= awaited).await;
+    }
+}
+
+impl Sessions {
+    /// Maintains and consumes the durable subscription until the node stops.
+    pub(super) async fn run_inbox(self) {
+        let closed = self.node().closed();
+        let exists = Notify::new();
+        let both = async { tokio::join!(self.announce(&exists), self.consume(&exists)) };
+        closed.run_until_cancelled(both).await;
+        self.inbox().announced.send_modify(|announced| announced.ended = u64::MAX);
+    }
+
+    async fn announce(&self, exists: &Notify) {
+        let operator = self.node().operator();
+        let inbox = self.inbox();
+        let mut was_created = operator.gateway_subscription().is_some();
+        let mut last_problem = None;
+        loop {
+            inbox.announced.send_modify(|announced| announced.begun += 1);
+            // Older gateways identify a message by its live copy, and could not replicate the durable ones.
+            let is_disabled = !operator.is_outbox_persistent() || self.copies().has_older();
+            let (mut patterns, mut problem) =
+                if is_disabled { Default::default() } else { self.durable_patterns() };
+            if was_created || !patterns.is_empty() {
+                match operator.set_gateway_patterns(patterns.iter().cloned().collect()).await {
+                    Ok(()) => exists.notify_one(),
+                    Err(error) => {
+                        patterns.clear();
+                        problem = Some(error.to_string());
+                    }
+                }
+                was_created = true;
+            }
+            if let Some(cause) = problem.as_ref().filter(|_| problem != last_problem) {
+                tracing::warn!(%cause, "persistent sessions may miss messages while this gateway is unreachable");
+            }
+            last_problem = problem;
+            inbox.announced.send_modify(|announced| {
+                announced.patterns = patterns;
+                announced.is_disabled = is_disabled;
+                announced.ended = announced.begun;
+            });
+            if timeout(MAINTENANCE_INTERVAL, inbox.is_outdated.notified()).await.is_err() {
+                self.store().inspect(|store| store.write_progress());
+            }
+        }
+    }
+
+    /// Returns the patterns that the sessions need, and the reason if some had to be left out.
+    fn durable_patterns(&self) -> (BTreeSet<Pattern>, Option<String>) {
+        let operator = self.node().operator();
+        let mut patterns = BTreeSet::new();
+        for session in self.all() {
+            let state = session.state.lock();
+            let wanted = state.subscriptions.values().map(|subscribed| &subscribed.wanted);
+            let durable = wanted.filter(|wanted| wanted.is_durable());
+            patterns.extend(durable.filter(|_| state.is_persistent()).map(|wanted| wanted.pattern.clone()));
+        }
+        let me = Principal::Node(self.node().node_id());
+        let realm = self.node().realm();
+        let is_allowed = |pattern: &Pattern| {
+            let allows = |right| operator.allows(&me, &realm, right, pattern.as_str());
+            allows(Right::Subscribe) && allows(Right::Durable)
+        };
+        let forbidden: Vec<Pattern> = patterns.extract_if(.., |pattern| !is_allowed(pattern)).collect();
+        let problem = forbidden
+            .first()
+            .map(|pattern| format!("the policy denies this node the right `durable` for `{pattern}`"));
+        // Keep wider patterns while they are used, so that the list changes rarely.
+        let announced = self.inbox().announced.borrow().patterns.clone();
+        for wider in announced.into_iter().filter(|pattern| !pattern.is_exact() && is_allowed(pattern)) {
+            if patterns.extract_if(.., |pattern| includes(&wider, pattern)).count() > 0 {
+                patterns.insert(wider);
+            }
+        }
+        (cover(patterns, is_allowed), problem)
+    }
+
+    async fn consume(&self, exists: &Notify) {
+        loop {
+            exists.notified().await;
+            let Some(subscription) = self.node().operator().gateway_subscription() else { continue };
+            self.router().reset_cursors();
+            let (routed, unwritten) = mpsc::channel(UNWRITTEN_BATCHES_MAX);
+            let (error, ()) =
+                tokio::join!(self.route_durable(subscription, routed), self.acknowledge(unwritten));
+            if error == DurableError::Closed {
+                return;
+            }
+            tracing::warn!(%error, "cannot read the messages for persistent sessions; retrying");
+            sleep(RETRY_DELAY).await;
+            self.inbox().update();
+        }
+    }
+
+    async fn route_durable(
+        &self,
+        mut subscription: DurableSubscription,
+        routed: mpsc::Sender<Unwritten>,
+    ) -> DurableError {
+        loop {
+            let mut batch = Unwritten { messages: Vec::new(), lookups: TaskTracker::new() };
+            let mut next = Some(subscription.recv().await);
+            while let Some(delivery) = next.take() {
+                match delivery {
+                    Ok(Delivery::Message(message)) => {
+                        let mut copy = message.clone();
+                        // The batch decides the outcome, not a session that has no room.
+                        copy.acknowledge();
+                        batch.messages.push(message);
+                        self.router().route_durable(&copy).await;
+                    }
+                    Ok(Delivery::Gap(gap)) => self.report_gap(gap.messages),
+                    Err(error) => return error,
+                }
+                if batch.messages.len() < BATCH_MAX {
+                    next = subscription.recv().now_or_never();
+                }
+            }
+            batch.lookups = self.lookups_so_far();
+            let _ = routed.send(batch).await;
+        }
+    }
+
+    /// Acknowledges each batch once the sessions have it on disk.
+    async fn acknowledge(&self, mut unwritten: mpsc::Receiver<Unwritten>) {
+        while let Some(mut batch) = unwritten.recv().await {
+            batch.lookups.wait().await;
+            while !self.is_stored().await {
+                sleep(RETRY_DELAY).await;
+            }
+            batch.messages.clear();
+        }
+    }
+}
+
+impl Drop for Unwritten {
+    fn drop(&mut self) {
+        self.messages.iter_mut().for_each(Message::decline);
+    }
+}

@@ -1,0 +1,69 @@
+//! Publishes the wills of clients whose connections have ended.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use super::sessions::Sessions;
+use super::state::State;
+use super::{SessionName, Will};
+
+/// Maximum time for which a takeover waits for the will of the earlier connection.
+const TAKEOVER_TIMEOUT: Duration = Duration::from_millis(800);
+
+/// The wills that are being published.
+#[derive(Default)]
+pub(super) struct Wills {
+    tasks: TaskTracker,
+    /// Cancelled when the session's latest will is published.
+    latest: Mutex<HashMap<SessionName, CancellationToken>>,
+}
+
+impl Sessions {
+    /// Publishes a will after the client's earlier messages, and before those of its next connection.
+    pub(super) fn publish_will(&self, will: Will, state: &State) {
+        let mut message = will.message.starting_now();
+        message.turn = state.sequence.turn(&message.topic);
+        let rights = state.rights.clone();
+        let name = state.name.clone();
+        let published = CancellationToken::new();
+        self.wills().latest.lock().insert(name.clone(), published.clone());
+        let sessions = self.clone();
+        let publish = async move {
+            sessions.copies().will_published(&name);
+            if let Err(error) = sessions.publish(&rights, message).await {
+                tracing::warn!(user = %rights.user(), %error, "could not publish a client's will");
+            }
+            published.cancel();
+            let mut latest = sessions.wills().latest.lock();
+            if latest.get(&name).is_some_and(CancellationToken::is_cancelled) {
+                latest.remove(&name);
+            }
+        };
+        self.wills().tasks.spawn_on(publish, self.runtime());
+    }
+
+    /// Waits briefly until the wills of these sessions are published, so that they precede the messages that
+    /// their clients send through another gateway.
+    pub(super) async fn wills_published(&self, names: &[SessionName]) {
+        let all = async {
+            for name in names {
+                let published = self.wills().latest.lock().get(name).cloned();
+                if let Some(published) = published {
+                    published.cancelled().await;
+                }
+            }
+        };
+        let _ = timeout(TAKEOVER_TIMEOUT, all).await;
+    }
+
+    /// Waits until the wills of all disconnected clients are published.
+    pub(crate) async fn wills_are_out(&self) {
+        self.wills().tasks.close();
+        self.wills().tasks.wait().await;
+    }
+}
