@@ -1,31 +1,37 @@
 //! Accepts links from other meshes. The dialling side signs in as a client and is subject to the policy.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use macula::authorization::Principal;
 use macula::pubsub::Pattern;
+use macula::pubsub::durable::Backlog;
 use macula::{Name, Node, Realm};
 use parking_lot::Mutex;
+use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
 use super::calls::Procedures;
-use super::endpoint::{LinkEndpoint, LinkScope, SIGNED_OUT};
+use super::endpoint::{LinkContext, LinkEndpoint, LinkScope, SIGNED_OUT};
 use super::frame::{Frame, Hello};
-use super::permit::Permit;
+use super::permit::{Permit, may_store};
 use super::status::Status;
+use super::subscriptions;
 use super::wire::Wire;
-use crate::client::Client;
+use crate::client::{ANONYMOUS, Client};
 use crate::http::WebSocket;
 use crate::hub::Hub;
 use crate::progress::Progress;
+use crate::users::Credential;
 
 /// Time allowed for the dialling side to send its hello.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Time for which messages are queued for a disconnected link.
-const SESSION_EXPIRY: Duration = Duration::from_secs(60);
+/// Time for which a disconnected link is kept if its queue is in memory, or if it has no [id](Hello::link_id)
+/// and so will not be recognized after a restart. Other links are kept for `durable.expiry`.
+const SHORT_EXPIRY: Duration = Duration::from_secs(60 * 60);
 
 /// Maximum number of accepted links, including disconnected ones.
 const LINKS_MAX: usize = 256;
@@ -36,11 +42,23 @@ pub(super) const NAMES_MAX: usize = 256;
 /// Prefix of the internal procedures that gateways call on each other (an escaped `$`).
 const INNER: &str = "-_24";
 
-/// Accepted links, keyed by user and [run](Hello::run).
+/// The links that other meshes have dialled.
 #[derive(Default)]
-pub(super) struct Accepted(Mutex<HashMap<(Arc<str>, u64), AcceptedLink>>);
+pub(super) struct Accepted {
+    /// The running links, by subscription name.
+    links: Mutex<HashMap<String, AcceptedLink>>,
+    /// Removed users whose subscriptions have not been deleted yet.
+    removed_users: Mutex<HashSet<String>>,
+    /// Held while a link is created or a subscription is deleted.
+    changing: tokio::sync::Mutex<()>,
+}
 
+/// A link that runs until this is dropped or it expires.
 struct AcceptedLink {
+    user: Arc<str>,
+    realm: Realm,
+    /// The dialling side's hello, without the fields that vary between connections.
+    settings: Hello,
     arrivals: mpsc::Sender<IncomingConnection>,
     status: Arc<Status>,
 }
@@ -48,8 +66,7 @@ struct AcceptedLink {
 /// A new connection for an accepted link.
 struct IncomingConnection {
     client: Arc<Client>,
-    /// The peer's run id.
-    run: u64,
+    hello: Hello,
     wire: Wire,
     /// Dropped when the connection ends. Its receiver is dropped to force a close.
     over: oneshot::Sender<()>,
@@ -59,7 +76,7 @@ struct IncomingConnection {
 struct LinkRequest {
     realm: Realm,
     scope: LinkScope,
-    permit: Arc<Permit>,
+    permit: Permit,
 }
 
 /// Serves one connection of a link until it closes.
@@ -68,6 +85,11 @@ pub(crate) async fn accept(hub: Arc<Hub>, client: Arc<Client>, socket: WebSocket
     let Ok(Ok(Frame { hello: Some(hello), .. })) = timeout(HELLO_TIMEOUT, wire.reader.next()).await else {
         return;
     };
+    if hello.is_removed {
+        hub.links.accepted.remove(&hub, &subscription_name(&client, &hello)).await;
+        wire.writer.refuse("the link was removed".into()).await;
+        return;
+    }
     let request = LinkRequest::read(&hub.node, &hello, client.user());
     let request = request.and_then(|request| request.permit.check().map(|()| request));
     let request = match request {
@@ -79,7 +101,7 @@ pub(crate) async fn accept(hub: Arc<Hub>, client: Arc<Client>, socket: WebSocket
         }
     };
     let (over, is_over) = oneshot::channel();
-    let arrival = IncomingConnection { client, run: hello.run, wire, over };
+    let arrival = IncomingConnection { client, hello, wire, over };
     if let Err((mut wire, why)) = hub.links.accepted.attach(&hub, request, arrival).await {
         wire.writer.refuse(why).await;
     }
@@ -87,69 +109,148 @@ pub(crate) async fn accept(hub: Arc<Hub>, client: Arc<Client>, socket: WebSocket
     let _ = is_over.await;
 }
 
+fn subscription_name(client: &Client, hello: &Hello) -> String {
+    let id = if hello.link_id == 0 { hello.run } else { hello.link_id };
+    subscriptions::accepted_name(client.user(), id)
+}
+
 impl Accepted {
-    /// Hands a connection to its existing link, or creates the link.
+    /// Hands a connection to its running link, or starts the link.
     async fn attach(
         &self,
         hub: &Arc<Hub>,
         request: LinkRequest,
         arrival: IncomingConnection,
     ) -> Result<(), (Wire, String)> {
-        let user = arrival.client.user().clone();
-        let run = arrival.run;
-        let known = self.0.lock().get(&(user.clone(), run)).map(|known| known.arrivals.clone());
-        let arrival = match known {
+        let _changing = self.changing.lock().await;
+        // A user that was removed and added again must not find its old queue.
+        self.delete_obsolete_locked(hub).await;
+        let name = subscription_name(&arrival.client, &arrival.hello);
+        let settings = Hello { run: 0, is_resumed: false, ..arrival.hello.clone() };
+        let running = self
+            .links
+            .lock()
+            .get(&name)
+            .filter(|link| link.settings == settings)
+            .map(|link| link.arrivals.clone());
+        let arrival = match running {
             None => arrival,
-            Some(known) => match known.send(arrival).await {
+            Some(arrivals) => match arrivals.try_send(arrival) {
                 Ok(()) => return Ok(()),
-                Err(mpsc::error::SendError(arrival)) => arrival,
+                Err(TrySendError::Closed(arrival)) => arrival,
+                Err(TrySendError::Full(arrival)) => {
+                    return Err((arrival.wire, "another connection of this link is being accepted".into()));
+                }
             },
         };
-        let status = Arc::new(Status::new(&user, arrival.client.from.to_string()));
-        let end =
-            LinkEndpoint::open(hub, &request.realm, request.scope, request.permit, status.clone()).await;
-        let end = match end {
-            Ok(end) => end,
-            Err(error) => return Err((arrival.wire, format!("the remote node refused the link: {error}"))),
-        };
-        let (arrivals, arriving) = mpsc::channel(1);
-        {
-            let mut all = self.0.lock();
-            all.retain(|_, known| !known.arrivals.is_closed());
-            if all.len() >= LINKS_MAX {
-                return Err((arrival.wire, format!("the limit of {LINKS_MAX} links has been reached")));
-            }
-            all.insert((user, run), AcceptedLink { arrivals, status });
+        if !self.make_room(&hub.node, &name) {
+            return Err((arrival.wire, format!("the limit of {LINKS_MAX} links has been reached")));
         }
-        tokio::spawn(serve(end, arrival, arriving));
-        Ok(())
+        let user = arrival.client.user().clone();
+        let status = Arc::new(Status::new(&user, arrival.client.from.to_string()));
+        let LinkRequest { realm, scope, permit } = request;
+        let (arrivals, arriving) = mpsc::channel(1);
+        let link = AcceptedLink { user, realm: realm.clone(), settings, arrivals, status: status.clone() };
+        self.links.lock().insert(name.clone(), link);
+        let context = Arc::new(LinkContext { hub: hub.clone(), realm, name, scope, permit, status });
+        match LinkEndpoint::open(&context).await {
+            Ok(end) => {
+                tokio::spawn(serve(end, arrival, arriving));
+                Ok(())
+            }
+            Err(error) => Err((arrival.wire, format!("the remote node refused the link: {error}"))),
+        }
     }
 
-    /// Ends the links of a user, and discards what is queued for them.
+    /// Stops the link `name` if it is running, and returns whether it may start without exceeding the limit.
+    /// Links that have not reconnected since this node started count too.
+    fn make_room(&self, node: &Node, name: &str) -> bool {
+        let stored = subscriptions::local(node).into_iter().map(|backlog| backlog.name);
+        let mut others: HashSet<String> =
+            stored.filter(|name| subscriptions::user_of(name).is_some()).collect();
+        let mut links = self.links.lock();
+        links.retain(|other, link| other != name && !link.arrivals.is_closed());
+        others.extend(links.keys().cloned());
+        others.remove(name);
+        others.len() < LINKS_MAX
+    }
+
+    /// Ends a link that the dialling side has removed, and deletes its queue.
+    async fn remove(&self, hub: &Hub, name: &str) {
+        let _changing = self.changing.lock().await;
+        self.links.lock().remove(name);
+        for realm in hub.node.operator().realms() {
+            subscriptions::delete(hub, &realm, name).await;
+        }
+    }
+
+    /// Ends the links of a removed user. Their queues are deleted before the user can connect again.
     pub(super) fn end(&self, user: &str) {
-        self.0.lock().retain(|(owner, _), _| &**owner != user);
+        self.removed_users.lock().insert(user.into());
+        self.links.lock().retain(|_, link| &*link.user != user);
     }
 
-    /// Returns the status of every link that has not expired.
+    /// Deletes the subscriptions of users that were removed or have lost a right.
+    pub(super) async fn delete_obsolete(&self, hub: &Hub) {
+        // If a change is in progress, the next refresh does this.
+        if let Ok(_changing) = self.changing.try_lock() {
+            self.delete_obsolete_locked(hub).await;
+        }
+    }
+
+    async fn delete_obsolete_locked(&self, hub: &Hub) {
+        let removed_users = std::mem::take(&mut *self.removed_users.lock());
+        for backlog in subscriptions::local(&hub.node) {
+            let Some(user) = subscriptions::user_of(&backlog.name) else { continue };
+            if removed_users.contains(&user) || self.is_obsolete(hub, &user, &backlog) {
+                subscriptions::delete(hub, &backlog.realm, &backlog.name).await;
+            }
+        }
+    }
+
+    fn is_obsolete(&self, hub: &Hub, user: &str, backlog: &Backlog) -> bool {
+        // A running link follows the policy itself.
+        if let Some(link) = self.links.lock().get(&backlog.name).filter(|link| !link.arrivals.is_closed()) {
+            return link.realm != backlog.realm;
+        }
+        let access = hub.users.access();
+        let is_removed = if user == ANONYMOUS {
+            !access.admits(user)
+        } else {
+            // Users with a certificate are not in the users file.
+            hub.node.operator().config().gateway.client_ca_file.is_none()
+                && access.revocation(user, Credential::Listed).is_some()
+        };
+        let principal = Principal::User(user.into());
+        is_removed
+            || !backlog
+                .patterns
+                .iter()
+                .all(|pattern| may_store(&hub.node, &principal, &backlog.realm, pattern))
+    }
+
+    /// Returns the status of every running link.
     pub(super) fn all(&self) -> Vec<Arc<Status>> {
-        let all = self.0.lock();
-        all.values().filter(|known| !known.arrivals.is_closed()).map(|known| known.status.clone()).collect()
+        let links = self.links.lock();
+        links.values().filter(|link| !link.arrivals.is_closed()).map(|link| link.status.clone()).collect()
     }
 }
 
-/// Serves a link across reconnections, until it has been disconnected for [`SESSION_EXPIRY`].
+/// Serves a link across reconnections, until it is stopped or expires.
 async fn serve(
     mut end: LinkEndpoint,
     first: IncomingConnection,
     mut arriving: mpsc::Receiver<IncomingConnection>,
 ) {
+    let link = end.link.clone();
+    let has_id = first.hello.link_id != 0;
     let mut next = Some(first);
-    while let Some(IncomingConnection { client, run, mut wire, mut over }) = next.take() {
-        let hello = Hello { run: end.run, ..Hello::default() };
+    while let Some(IncomingConnection { client, hello: peer, mut wire, mut over }) = next.take() {
+        let hello = end.hello(Hello { wants_echoes: true, ..Hello::default() });
         let mut hello = Frame { hello: Some(hello), ..Frame::default() };
         let talking = async {
             match wire.writer.write(&mut hello).await {
-                Ok(()) => end.exchange(&mut wire, run, client.ended()).await,
+                Ok(()) => end.exchange(&mut wire, &peer, client.ended()).await,
                 Err(why) => why,
             }
         };
@@ -163,16 +264,42 @@ async fn serve(
             }
             why = talking => why,
         };
+        end.inbox.save();
         let why = match client.revocation() {
             Some(revocation) => wire.writer.refuse(revocation.to_string()).await,
             None => why,
         };
-        end.status.down(&why);
+        link.status.down(&why);
         drop((wire, client, over));
-        if next.is_none() {
-            next = end.outbox.while_away(timeout(SESSION_EXPIRY, arriving.recv())).await.ok().flatten();
+        if next.is_some() {
+            continue;
         }
+        let is_persistent = has_id && (end.outbox.is_durable() || link.scope.sent.is_empty());
+        let expiry =
+            if is_persistent { link.hub.node.operator().config().durable.expiry } else { SHORT_EXPIRY };
+        let arrival = link.hub.stop.run_until_cancelled(timeout(expiry, arriving.recv()));
+        let arrival = end.outbox.while_down(arrival).await;
+        next = match arrival {
+            None => return,
+            Some(Ok(arrival)) => arrival,
+            Some(Err(_expired)) => expire(&link, &mut arriving).await,
+        };
     }
+    end.inbox.forget();
+}
+
+/// Deletes the queue of an expired link, unless it has just been replaced or has a new connection to return.
+async fn expire(
+    link: &LinkContext,
+    arriving: &mut mpsc::Receiver<IncomingConnection>,
+) -> Option<IncomingConnection> {
+    let _changing = link.hub.links.accepted.changing.lock().await;
+    let arrival = arriving.try_recv().ok();
+    if arrival.is_none() && !arriving.is_closed() {
+        arriving.close();
+        subscriptions::delete(&link.hub, &link.realm, &link.name).await;
+    }
+    arrival
 }
 
 impl LinkRequest {
@@ -205,7 +332,7 @@ impl LinkRequest {
             procedures: Procedures { used, open },
             ..LinkScope::default()
         };
-        let permit = Arc::new(Permit::new(node, &realm, &scope, Some(user)));
+        let permit = Permit::new(node, &realm, &scope, Some(user));
         Ok(Self { realm, scope, permit })
     }
 }

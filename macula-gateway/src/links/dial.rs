@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use data_encoding::BASE64;
+use macula::Node;
 use macula::tunnel::{Proxy, ProxyError};
 use macula_http::{ErrorBody, Stream};
 use macula_proto::report;
@@ -18,16 +19,17 @@ use tokio_tungstenite::tungstenite::http::{HeaderValue, header::AUTHORIZATION};
 use tokio_tungstenite::tungstenite::protocol::WebSocketConfig;
 use tokio_util::sync::CancellationToken;
 
-use super::endpoint::LinkEndpoint;
+use super::endpoint::{LinkContext, LinkEndpoint};
 use super::file::Link;
 use super::frame::{Frame, Hello};
 use super::permit::Permit;
 use super::status::Status;
-use super::tls;
 use super::wire::Wire;
+use super::{subscriptions, tls};
 use crate::http::UNSENT_BYTES_MAX;
 use crate::hub::Hub;
 use crate::progress::Progress;
+use crate::router::hash;
 
 /// Timeout for connecting and exchanging hellos.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(15);
@@ -44,35 +46,69 @@ const BACKOFF_MAX: Duration = Duration::from_secs(30);
 
 /// Keeps a link connected until the future is dropped.
 pub(super) async fn maintain(hub: Arc<Hub>, link: Link, status: Arc<Status>) {
-    let permit = Arc::new(Permit::new(&hub.node, &link.realm, &link.scope, None));
+    let context = Arc::new(LinkContext {
+        hub: hub.clone(),
+        realm: link.realm.clone(),
+        name: subscriptions::dialled_name(&link.name),
+        scope: link.scope.clone(),
+        permit: Permit::new(&hub.node, &link.realm, &link.scope, None),
+        status: status.clone(),
+    });
     let mut end = loop {
-        match LinkEndpoint::open(&hub, &link.realm, link.scope.clone(), permit.clone(), status.clone()).await
-        {
+        match LinkEndpoint::open(&context).await {
             Ok(end) => break end,
             Err(error) => {
-                note(&hub, &link, &status, &format!("this node lacks a right that the link needs: {error}"));
+                note(
+                    &hub,
+                    &link,
+                    &status,
+                    &format!("this node cannot subscribe to the link's topics: {error}"),
+                );
             }
         }
         sleep(BACKOFF_MAX).await;
     };
     // Messages received before the node has joined would not reach the rest of the mesh.
-    let _ = end.outbox.while_away(timeout(JOIN_TIMEOUT, hub.node.arrived())).await;
+    let _ = end.outbox.while_down(timeout(JOIN_TIMEOUT, hub.node.arrived())).await;
     let mut pause = BACKOFF_MIN;
     loop {
         let began = Instant::now();
-        let hello = link.hello(end.run);
-        let why = match end.outbox.while_away(dial(&link, &permit, hello)).await {
-            Ok((mut wire, run)) => end.exchange(&mut wire, run, &CancellationToken::new()).await,
+        let hello = end.hello(Hello { link_id: link_id(&hub.node, &link), ..link.hello() });
+        let dialling = async {
+            context.permit.check()?;
+            dial(&link, hello).await
+        };
+        let why = match end.outbox.while_down(dialling).await {
+            Ok((mut wire, peer)) => end.exchange(&mut wire, &peer, &CancellationToken::new()).await,
             Err(why) => why,
         };
+        end.inbox.save();
         note(&hub, &link, &status, &why);
         if began.elapsed() > BACKOFF_MAX {
             pause = BACKOFF_MIN;
         }
         // Jitter keeps links that failed together from reconnecting together.
-        end.outbox.while_away(sleep(pause.mul_f64(rand::random_range(0.5..1.0)))).await;
+        end.outbox.while_down(sleep(pause.mul_f64(rand::random_range(0.5..1.0)))).await;
         pause = (pause * 2).min(BACKOFF_MAX);
     }
+}
+
+/// Asks the remote gateway to delete its queue for a removed link. If this fails, the queue expires.
+pub(super) async fn announce_removal(hub: Arc<Hub>, link: Link) {
+    let link_id = link_id(&hub.node, &link);
+    if link_id != 0 {
+        let hello = Hello { link_id, is_removed: true, ..Hello::default() };
+        // The gateway answers with a refusal.
+        let _ = hub.stop.run_until_cancelled(dial(&link, hello)).await;
+    }
+}
+
+/// Returns the link's [id](Hello::link_id). A node without a data directory has no stable identity.
+fn link_id(node: &Node, link: &Link) -> u64 {
+    if node.operator().data_dir().is_none() {
+        return 0;
+    }
+    hash(&[&node.node_id().as_bytes()[..], link.name.as_bytes()])
 }
 
 /// Marks the link as down, and logs the reason if it has changed.
@@ -91,14 +127,13 @@ fn note(hub: &Hub, link: &Link, status: &Status, why: &str) {
     }
 }
 
-/// Connects and exchanges hellos. Returns the connection and the peer's run id.
-async fn dial(link: &Link, permit: &Permit, hello: Hello) -> Result<(Wire, u64), String> {
-    permit.check()?;
+/// Connects and exchanges hellos. Returns the connection and the peer's hello.
+async fn dial(link: &Link, hello: Hello) -> Result<(Wire, Hello), String> {
     let dialling = async {
         let mut wire = connect(link).await?;
         wire.writer.write(&mut Frame { hello: Some(hello), ..Frame::default() }).await?;
         match wire.reader.next().await?.hello {
-            Some(Hello { run, refusal, .. }) if refusal.is_empty() => Ok((wire, run)),
+            Some(peer) if peer.refusal.is_empty() => Ok((wire, peer)),
             Some(Hello { refusal, .. }) => Err(refusal),
             None => Err("the other end does not speak the link protocol".into()),
         }

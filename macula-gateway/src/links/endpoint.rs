@@ -9,10 +9,11 @@ use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
 use super::calls::{Calls, Procedures};
-use super::frame::Frame;
+use super::frame::{Frame, Hello};
 use super::inbox::Inbox;
-use super::outbox::Outbox;
+use super::outbox::{Outbox, SENT_MAX};
 use super::permit::Permit;
+use super::source::BATCH;
 use super::status::Status;
 use super::wire::{HEARTBEAT, Wire};
 use crate::hub::Hub;
@@ -23,8 +24,9 @@ const UNSENT_MAX: usize = 256;
 /// Number of unwritten calls and replies at which fetching them pauses.
 const CALLS_MAX: usize = 16;
 
-/// Number of messages being published locally at which reading pauses.
-const UNFINISHED_MAX: usize = 4_096;
+/// Number of unpublished messages at which reading pauses. A correct peer stays below it, so that its calls and
+/// confirmations are read even while publishing is stalled.
+const UNFINISHED_MAX: usize = SENT_MAX + BATCH;
 
 /// Close reason for a connection whose client was disconnected by the gateway.
 pub(super) const SIGNED_OUT: &str = "the user was signed out or the node is shutting down";
@@ -43,64 +45,57 @@ pub(super) struct LinkScope {
     pub(super) procedures: Procedures,
 }
 
-/// One end of a link, with its queues and status.
-pub(super) struct LinkEndpoint {
-    hub: Arc<Hub>,
-    realm: Realm,
-    procedures: Procedures,
-    /// Random id of this end's message numbering.
-    pub(super) run: u64,
-    pub(super) outbox: Outbox,
-    inbox: Inbox,
-    permit: Arc<Permit>,
+/// The settings and handles that the parts of one link share.
+pub(super) struct LinkContext {
+    pub(super) hub: Arc<Hub>,
+    pub(super) realm: Realm,
+    /// Name of the link's durable subscription, which identifies the link on this node.
+    pub(super) name: String,
+    pub(super) scope: LinkScope,
+    pub(super) permit: Permit,
     pub(super) status: Arc<Status>,
+}
+
+/// One end of a link, with its queues.
+pub(super) struct LinkEndpoint {
+    pub(super) link: Arc<LinkContext>,
+    /// Random id of this end's message numbering.
+    run: u64,
+    pub(super) outbox: Outbox,
+    pub(super) inbox: Inbox,
 }
 
 impl LinkEndpoint {
     /// Subscribes to the topics to send, and starts queueing their messages.
-    pub(super) async fn open(
-        hub: &Arc<Hub>,
-        realm: &Realm,
-        scope: LinkScope,
-        permit: Arc<Permit>,
-        status: Arc<Status>,
-    ) -> Result<Self, Error> {
-        let LinkScope { sent, received, prefix_here, prefix_there, procedures } = scope;
-        let outbox = Outbox::open(&hub.node, realm, &sent, &prefix_there, &permit, &status).await?;
-        let inbox = Inbox::new(&hub.node, realm, received, &prefix_here, &status);
-        Ok(Self {
-            hub: hub.clone(),
-            realm: realm.clone(),
-            procedures,
-            run: rand::random(),
-            outbox,
-            inbox,
-            permit,
-            status,
-        })
+    pub(super) async fn open(link: &Arc<LinkContext>) -> Result<Self, Error> {
+        let outbox = Outbox::open(link).await?;
+        Ok(Self { link: link.clone(), run: rand::random(), outbox, inbox: Inbox::new(link) })
+    }
+
+    /// Adds this end's state to `hello`.
+    pub(super) fn hello(&self, hello: Hello) -> Hello {
+        Hello { run: self.run, is_resumed: self.inbox.is_resumed(), ..hello }
     }
 
     /// Exchanges messages and calls until the connection fails, a right is missing or `signed_out` is
     /// cancelled. Returns the reason.
-    ///
-    /// `run` is the peer's run id.
     pub(super) async fn exchange(
         &mut self,
         Wire { reader, writer }: &mut Wire,
-        run: u64,
+        peer: &Hello,
         signed_out: &CancellationToken,
     ) -> String {
-        let permit = self.permit.clone();
-        let calls = Calls::open(&self.hub, &self.realm, &self.procedures, &self.status).await;
+        let link = self.link.clone();
+        let LinkContext { hub, realm, scope, permit, status, .. } = &*link;
+        let calls = Calls::open(hub, realm, &scope.procedures, status).await;
         let mut calls = match calls {
             Ok(calls) => calls,
             Err(error) => return writer.refuse(format!("cannot register a procedure: {error}")).await,
         };
-        let is_new = self.inbox.follow(run);
-        self.outbox.begin(is_new).await;
-        self.status.up();
-        let link = self.status.name();
-        report!(self.hub.events, Info, "link_up", "a link to another mesh is up", link = link);
+        let is_new_run = self.inbox.begin(peer.run);
+        self.outbox.begin(peer, is_new_run).await;
+        status.up();
+        report!(hub.events, Info, "link_up", "a link to another mesh is up", link = status.name());
         let mut outgoing = Frame::default();
         let mut beats = interval(HEARTBEAT);
         beats.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -124,9 +119,14 @@ impl LinkEndpoint {
                 written = permit.guard(writer.write(&mut outgoing)), if !is_written => if let Err(why) = written {
                     return writer.refuse(why).await;
                 },
-                messages = self.outbox.next(), if outgoing.messages.len() < UNSENT_MAX => outgoing.messages.extend(messages),
+                messages = self.outbox.next(), if outgoing.messages.len() < UNSENT_MAX => match messages {
+                    Ok(messages) => outgoing.messages.extend(messages),
+                    Err(why) => return writer.refuse(permit.check().err().unwrap_or(why)).await,
+                },
                 (number, is_taken) = self.inbox.next() => confirm(&mut outgoing, number, is_taken),
                 further = calls.next(), if outgoing.calls.len() + outgoing.answers.len() < CALLS_MAX => outgoing.add(further),
+                // The next iteration checks whether the queue may stay on disk.
+                () = hub.policy_changed.notified() => {}
                 // Heartbeat. Message numbers start at 1, so this acknowledges nothing.
                 _ = beats.tick() => outgoing.taken.push(0),
             }
@@ -135,7 +135,9 @@ impl LinkEndpoint {
 
     fn handle_frame(&mut self, incoming: Frame, calls: &mut Calls, outgoing: &mut Frame) {
         for message in incoming.messages {
-            if let Some((number, is_taken)) = self.inbox.take(message, |path| self.outbox.came(path)) {
+            if let Some((number, is_taken)) =
+                self.inbox.receive(message, |path| self.outbox.note_remote(path))
+            {
                 confirm(outgoing, number, is_taken);
             }
         }

@@ -330,18 +330,17 @@ impl Link {
         format!("{scheme}://{host}:{}/v1/link", self.port)
     }
 
-    /// Builds the hello that opens a connection.
-    pub(super) fn hello(&self, run: u64) -> Hello {
+    /// Builds the part of the hello that describes the link.
+    pub(super) fn hello(&self) -> Hello {
         let LinkScope { sent, received, prefix_there, procedures: Procedures { used, open }, .. } =
             &self.scope;
         Hello {
-            run,
-            refusal: String::new(),
             realm: self.realm_there.clone(),
             receives: received.iter().map(Pattern::to_string).collect(),
             sends: sent.iter().map(|pattern| format!("{prefix_there}{pattern}")).collect(),
             offers: open.keys().cloned().collect(),
             calls: used.values().cloned().collect(),
+            ..Hello::default()
         }
     }
 }
@@ -366,7 +365,7 @@ mod tests {
         let link = &links[0];
         assert_eq!((&*link.name, &*link.url()), ("garden", "ws://[::1]:8081/v1/link"));
         assert_eq!(link.login, Some(("house".into(), "secret".into())));
-        let hello = link.hello(7);
+        let hello = link.hello();
         assert_eq!((hello.sends, hello.receives), (vec!["house.home.*".into()], vec!["#".into()]));
         let here: Vec<String> = link.scope.procedures.used.keys().map(Name::to_string).collect();
         assert_eq!((here, hello.calls), (vec!["garden.pump.start".into()], vec!["pump.start".into()]));

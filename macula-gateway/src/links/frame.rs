@@ -66,6 +66,18 @@ pub(super) struct Hello {
     /// Procedures that the dialling side will call.
     #[prost(string, repeated, tag = "7")]
     pub(super) calls: Vec<String>,
+    /// Id that the dialling side keeps across restarts, or 0 if it has none.
+    #[prost(uint64, tag = "8")]
+    pub(super) link_id: u64,
+    /// Whether the sender has been connected before, and so has the receiver's earlier retained values.
+    #[prost(bool, tag = "9")]
+    pub(super) is_resumed: bool,
+    /// Whether the sender wants [echoes](LinkMessage::is_echo). Only the accepting side sets it.
+    #[prost(bool, tag = "10")]
+    pub(super) wants_echoes: bool,
+    /// Whether the dialling side has removed the link, and connects only to have its queue deleted.
+    #[prost(bool, tag = "11")]
+    pub(super) is_removed: bool,
 }
 
 /// A message forwarded over a link.
@@ -95,6 +107,10 @@ pub(super) struct LinkMessage {
     /// Whether the topic's retained value was cleared.
     #[prost(bool, tag = "9")]
     pub(super) is_cleared: bool,
+    /// Whether this is the receiver's own change of a retained value, which the sender has applied. The
+    /// receiver applies it again if a concurrent change from the sender has replaced it.
+    #[prost(bool, tag = "10")]
+    pub(super) is_echo: bool,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]

@@ -1,205 +1,355 @@
-//! [`Inbox`]: what comes from the other mesh and is published here.
+//! Publishes the messages of the other mesh.
+//!
+//! A message is confirmed once it has been published, or can never be. After a temporary failure such as a full
+//! disk, it is retried and later messages wait behind it, so the peer keeps them queued.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::pin::Pin;
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker};
+use std::time::Duration;
 
 use bytes::Bytes;
-use macula::pubsub::{Pattern, Payload};
-use macula::{Error, Name, Node, Publish, Realm};
+use macula::pubsub::Payload;
+use macula::{Error, Name, Publish};
 use tokio::sync::Mutex;
 use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep_until};
 
+use super::checkpoint::{Checkpoint, CheckpointFile};
+use super::endpoint::LinkContext;
 use super::frame::LinkMessage;
-use super::path::{self, LocalMarks, Path};
-use super::status::Status;
+use super::path::{self, LocalMarks, Path, Stamp};
 use crate::publish::{PublishFailure, send};
 
-/// How often the subscribers of an awaited message are looked up, for up to 10 s each time, before it is given up.
-const ATTEMPTS_MAX: u32 = 6;
+/// Delay before publishing resumes after a temporary failure.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// The number of a message, and whether all who want it have it.
+/// Maximum number of topics that are remembered as cleared by the link.
+const CLEARED_MAX: usize = 65_536;
+
+/// A message's number, and whether no subscriber missed it.
 pub(super) type Outcome = (u64, bool);
 
-/// See the module.
+/// The incoming half of a link. It outlives connections.
 pub(super) struct Inbox {
-    node: Node,
-    realm: Realm,
-    home: LocalMarks,
-    /// What may come, as it is called there.
-    patterns: Vec<Pattern>,
-    /// Goes in front of topics here.
-    prefix: String,
-    /// The other end's count of its messages, and how far it has got.
-    run: u64,
-    last: u64,
-    publishing: JoinSet<Outcome>,
-    /// The numbers of these.
-    unfinished: HashSet<u64>,
-    /// Retained messages of a topic are published one after the other, and others behind them.
-    turns: HashMap<Name, Weak<Mutex<()>>>,
-    status: Arc<Status>,
+    importer: Arc<Importer>,
+    local_marks: LocalMarks,
+    /// The peer's run id, or `None` before the first connection.
+    run: Option<u64>,
+    /// Highest message number received in this run.
+    last_number: u64,
+    file: Option<CheckpointFile>,
+    /// The checkpoint that was last read or written.
+    saved: Option<Checkpoint>,
+    publishing: JoinSet<Attempt>,
+    /// Messages that failed temporarily, and those behind them.
+    deferred: BTreeMap<u64, Incoming>,
+    retry_at: Instant,
+    /// Numbers of the messages in `publishing` and `deferred`.
+    unfinished: BTreeSet<u64>,
+    /// Locks that order a retained message with the later messages on its topic. Each holds whether a
+    /// message was deferred, in which case those waiting for the lock must not overtake it.
+    topic_locks: HashMap<Name, Weak<Mutex<bool>>>,
+}
+
+/// A message with its local topic.
+struct Incoming {
+    topic: Name,
+    message: LinkMessage,
+}
+
+/// The result of one attempt to publish a message.
+enum Attempt {
+    Finished(Outcome),
+    Deferred(Box<Incoming>),
+}
+
+/// The state that the publishing tasks share.
+struct Importer {
+    link: Arc<LinkContext>,
+    stamp: Stamp,
+    /// Topics whose retained value this link cleared. Unlike a value, a deletion cannot carry the stamp.
+    cleared: parking_lot::Mutex<HashSet<Name>>,
 }
 
 impl Inbox {
-    pub(super) fn new(
-        node: &Node,
-        realm: &Realm,
-        patterns: Vec<Pattern>,
-        prefix: &str,
-        status: &Arc<Status>,
-    ) -> Self {
+    pub(super) fn new(link: &Arc<LinkContext>) -> Self {
+        let importer = Importer {
+            link: link.clone(),
+            stamp: Stamp::of(&link.name),
+            cleared: parking_lot::Mutex::default(),
+        };
+        let file = CheckpointFile::of(link);
         Self {
-            node: node.clone(),
-            realm: realm.clone(),
-            home: LocalMarks::new(node, realm),
-            patterns,
-            prefix: prefix.into(),
-            run: 0,
-            last: 0,
+            importer: Arc::new(importer),
+            local_marks: LocalMarks::new(&link.hub.node, &link.realm),
+            run: None,
+            last_number: 0,
+            saved: file.as_ref().and_then(CheckpointFile::read),
+            file,
             publishing: JoinSet::new(),
-            unfinished: HashSet::new(),
-            turns: HashMap::new(),
-            status: status.clone(),
+            deferred: BTreeMap::new(),
+            retry_at: Instant::now(),
+            unfinished: BTreeSet::new(),
+            topic_locks: HashMap::new(),
         }
     }
 
-    /// The other end counts like this. Returns whether that is new: then it does not know of earlier connections.
-    pub(super) fn follow(&mut self, run: u64) -> bool {
-        let is_new = self.run != run;
-        if is_new {
-            (self.run, self.last) = (run, 0);
-            self.unfinished.clear();
-            // They go on, and nobody waits for what becomes of them.
-            self.publishing.detach_all();
-        }
-        is_new
+    /// Returns whether this end has been connected before, possibly before a restart.
+    pub(super) const fn is_resumed(&self) -> bool {
+        self.run.is_some() || self.saved.is_some()
     }
 
-    /// Publishes a message. Returns what became of it, if that is known at once. `came` is told where it has been.
-    pub(super) fn take(&mut self, passed: LinkMessage, came: impl FnOnce(&Path)) -> Option<Outcome> {
-        let number = passed.number;
-        if number <= self.last {
-            // It was sent again.
+    /// Adopts the peer's run id. Returns whether it differs from that of the last connection.
+    pub(super) fn begin(&mut self, run: u64) -> bool {
+        if self.run.replace(run) == Some(run) {
+            return false;
+        }
+        self.last_number = self.saved.filter(|saved| saved.run == run).map_or(0, |saved| saved.number);
+        // The peer sends unconfirmed messages again under new numbers.
+        self.unfinished.clear();
+        self.deferred.clear();
+        self.publishing.detach_all();
+        self.save();
+        true
+    }
+
+    /// Writes a checkpoint, so that messages whose confirmation was lost are recognized after a restart.
+    pub(super) fn save(&mut self) {
+        let (Some(file), Some(run)) = (&self.file, self.run) else { return };
+        let number = self.unfinished.first().map_or(self.last_number, |first| first - 1);
+        let checkpoint = Checkpoint { run, number };
+        if self.saved.replace(checkpoint) != Some(checkpoint) {
+            file.write(checkpoint);
+        }
+    }
+
+    /// Deletes the checkpoint of a link that will not return.
+    pub(super) fn forget(&mut self) {
+        if let Some(file) = self.file.take() {
+            file.delete();
+        }
+    }
+
+    /// Starts publishing a message, and passes its path to `on_path`. Returns the outcome if it is known at once.
+    pub(super) fn receive(&mut self, message: LinkMessage, on_path: impl FnOnce(&Path)) -> Option<Outcome> {
+        let number = message.number;
+        if number <= self.last_number {
             return (!self.unfinished.contains(&number)).then_some((number, true));
         }
-        self.last = number;
-        let path = passed.headers.iter().find(|header| header.name == path::HEADER);
+        self.last_number = number;
+        let path = message.headers.iter().find(|header| header.name == path::HEADER);
         let path = path.map(|header| Path::read(&header.value)).unwrap_or_default();
-        came(&path);
-        let Some(topic) = self.topic(&passed.topic) else {
-            self.status.refused();
+        on_path(&path);
+        let Some(topic) = self.local_topic(&message.topic) else {
+            self.importer.link.status.refused();
             return Some((number, false));
         };
-        if self.home.has_seen(&path) {
-            return Some((number, true));
-        }
-        self.status.received();
-        let turn = self.turn(&topic, passed.is_retained || passed.is_cleared);
-        let node = self.node.clone();
-        let realm = self.realm.clone();
-        let status = self.status.clone();
-        let mut publishing: Pin<Box<dyn Future<Output = Outcome> + Send>> = Box::pin(async move {
-            let _turn = match &turn {
-                Some(turn) => Some(turn.lock().await),
-                None => None,
-            };
-            let outcome = publish(&node, realm, topic, passed).await;
-            if let Err(error) = &outcome {
-                tracing::debug!(%error, "could not publish a message of another mesh");
-                status.refused();
+        if !message.is_echo {
+            if self.local_marks.has_seen(&path) {
+                return Some((number, true));
             }
-            (number, outcome.unwrap_or(false))
+            self.importer.link.status.received();
+        }
+        self.unfinished.insert(number);
+        let incoming = Incoming { topic, message };
+        if self.deferred.is_empty() {
+            return self.start(incoming);
+        }
+        self.deferred.insert(number, incoming);
+        None
+    }
+
+    /// Returns the number of messages that have not been published yet.
+    pub(super) fn len(&self) -> usize {
+        self.unfinished.len()
+    }
+
+    /// Waits for the outcome of another message, forever if there is none. Cancel-safe.
+    pub(super) async fn next(&mut self) -> Outcome {
+        loop {
+            let has_deferred = !self.deferred.is_empty();
+            let outcome = if has_deferred && self.retry_at <= Instant::now() {
+                self.deferred.pop_first().and_then(|(_, incoming)| self.start(incoming))
+            } else {
+                let retry_at = self.retry_at;
+                let joined = tokio::select! {
+                    Some(joined) = self.publishing.join_next() => joined.ok(),
+                    () = sleep_until(retry_at), if has_deferred => None,
+                    else => std::future::pending().await,
+                };
+                joined.and_then(|attempt| self.settle(attempt))
+            };
+            if let Some(outcome) = outcome {
+                return outcome;
+            }
+        }
+    }
+
+    fn start(&mut self, incoming: Incoming) -> Option<Outcome> {
+        let is_change = incoming.message.is_retained || incoming.message.is_cleared;
+        let lock = self.topic_lock(&incoming.topic, is_change);
+        let importer = self.importer.clone();
+        let mut attempt: Pin<Box<dyn Future<Output = Attempt> + Send>> = Box::pin(async move {
+            let Some(lock) = lock else { return importer.attempt(incoming).await };
+            let mut is_deferred = lock.lock().await;
+            if *is_deferred {
+                return Attempt::Deferred(Box::new(incoming));
+            }
+            let attempt = importer.attempt(incoming).await;
+            *is_deferred = matches!(attempt, Attempt::Deferred(_));
+            attempt
         });
-        // Messages leave in the order in which they came, as each has begun before the next one.
-        match publishing.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
-            Poll::Ready(outcome) => Some(outcome),
+        // Polling each message once before the next one starts keeps them in order.
+        match attempt.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+            Poll::Ready(attempt) => self.settle(attempt),
             Poll::Pending => {
-                self.unfinished.insert(number);
-                self.publishing.spawn(publishing);
+                self.publishing.spawn(attempt);
                 None
             }
         }
     }
 
-    /// What it is called here, if it may come.
-    fn topic(&self, there: &str) -> Option<Name> {
-        let topic = there.parse::<Name>().ok()?;
-        let may_come = self.patterns.iter().any(|pattern| pattern.matches(&topic));
-        let here = if self.prefix.is_empty() { Ok(topic) } else { format!("{}{topic}", self.prefix).parse() };
-        here.ok().filter(|_| may_come)
-    }
-
-    fn turn(&mut self, topic: &Name, is_retained: bool) -> Option<Arc<Mutex<()>>> {
-        let turn = self.turns.get(topic).and_then(Weak::upgrade);
-        if turn.is_some() || !is_retained {
-            return turn;
-        }
-        if self.turns.len().is_power_of_two() {
-            self.turns.retain(|_, turn| turn.strong_count() > 0);
-        }
-        let turn = Arc::default();
-        self.turns.insert(topic.clone(), Arc::downgrade(&turn));
-        Some(turn)
-    }
-
-    /// How many messages are still being published.
-    pub(super) fn len(&self) -> usize {
-        self.unfinished.len()
-    }
-
-    /// What became of another message. Waits for ever if there is none. Cancel-safe.
-    pub(super) async fn next(&mut self) -> Outcome {
-        match self.publishing.join_next().await {
-            Some(Ok(outcome)) => {
+    fn settle(&mut self, attempt: Attempt) -> Option<Outcome> {
+        match attempt {
+            Attempt::Finished(outcome) => {
                 self.unfinished.remove(&outcome.0);
-                outcome
+                Some(outcome)
             }
-            _ => std::future::pending().await,
+            Attempt::Deferred(incoming) => {
+                self.retry_at = Instant::now() + RETRY_DELAY;
+                self.deferred.insert(incoming.message.number, *incoming);
+                None
+            }
         }
+    }
+
+    /// Returns the local name of a remote topic, if the link receives it.
+    fn local_topic(&self, remote: &str) -> Option<Name> {
+        let scope = &self.importer.link.scope;
+        let topic = remote.parse::<Name>().ok()?;
+        if !scope.received.iter().any(|pattern| pattern.matches(&topic)) {
+            return None;
+        }
+        if scope.prefix_here.is_empty() {
+            return Some(topic);
+        }
+        format!("{}{topic}", scope.prefix_here).parse().ok()
+    }
+
+    fn topic_lock(&mut self, topic: &Name, is_change: bool) -> Option<Arc<Mutex<bool>>> {
+        let lock = self.topic_locks.get(topic).and_then(Weak::upgrade);
+        if lock.is_some() || !is_change {
+            return lock;
+        }
+        if self.topic_locks.len().is_power_of_two() {
+            self.topic_locks.retain(|_, lock| lock.strong_count() > 0);
+        }
+        let lock = Arc::default();
+        self.topic_locks.insert(topic.clone(), Arc::downgrade(&lock));
+        Some(lock)
     }
 }
 
-/// Returns whether all who want it have it, as far as its publisher cares.
-async fn publish(
-    node: &Node,
-    realm: Realm,
-    topic: Name,
-    passed: LinkMessage,
-) -> Result<bool, PublishFailure> {
-    let LinkMessage { payload, content_type, headers, is_awaited, is_retained, is_value, is_cleared, .. } =
-        passed;
-    // The frame that it came in may be much larger.
-    let payload = Payload::new(Bytes::copy_from_slice(&payload)).content_type(&content_type);
-    let payload =
-        headers.into_iter().fold(payload, |payload, header| payload.header(&header.name, header.value));
-    if is_value && !is_news(node, &realm, &topic, &payload).await? {
-        return Ok(true);
-    }
-    if is_cleared {
-        node.clear_retained(realm.clone(), topic.as_str()).await?;
-    }
-    let publish = Publish::to(topic, payload).realm(realm);
-    if !is_awaited {
-        return send(node, publish, is_awaited, is_retained).await.map(|_| true);
-    }
-    let mut attempts = 1;
-    loop {
-        match send(node, publish.clone(), is_awaited, is_retained).await {
-            // Nobody has got it, and the other mesh does not send it again.
-            Err(PublishFailure::Unresolved) if attempts < ATTEMPTS_MAX => attempts += 1,
-            reached => return reached.map(|reached| reached.missed == 0),
+impl Drop for Inbox {
+    fn drop(&mut self) {
+        while let Some(joined) = self.publishing.try_join_next() {
+            if let Ok(attempt) = joined {
+                self.settle(attempt);
+            }
         }
+        self.save();
     }
 }
 
-/// Whether a value that the other mesh has is to be the topic's value here: there is none, or one that came by as many links or more.
-async fn is_news(node: &Node, realm: &Realm, topic: &Name, payload: &Payload) -> Result<bool, Error> {
-    let links = |payload: &Payload| {
-        payload.headers.get(path::HEADER).map_or(0, |path| Path::read(path).marks().len())
-    };
-    let found = node.retained(realm.clone(), topic.as_str()).await?.values.pop();
-    Ok(found
-        .is_none_or(|found| found.payload.bytes != payload.bytes && links(&found.payload) >= links(payload)))
+impl Importer {
+    async fn attempt(&self, incoming: Incoming) -> Attempt {
+        let number = incoming.message.number;
+        match self.publish(&incoming.topic, &incoming.message).await {
+            Ok(is_taken) => Attempt::Finished((number, is_taken)),
+            Err(error) if error.is_temporary() => {
+                tracing::debug!(%error, "could not publish a message of another mesh; retrying");
+                Attempt::Deferred(Box::new(incoming))
+            }
+            Err(error) => {
+                tracing::debug!(%error, "could not publish a message of another mesh");
+                self.link.status.refused();
+                Attempt::Finished((number, false))
+            }
+        }
+    }
+
+    /// Publishes a message in the way its publisher did. Returns `false` if a subscriber missed an awaited one.
+    async fn publish(&self, topic: &Name, message: &LinkMessage) -> Result<bool, PublishFailure> {
+        let node = &self.link.hub.node;
+        let realm = &self.link.realm;
+        let payload = self.payload(message);
+        if message.is_value && !self.is_better_value(topic, &payload).await? {
+            return Ok(true);
+        }
+        if message.is_echo && !self.has_crossed(topic, message).await? {
+            self.cleared.lock().remove(topic);
+            return Ok(true);
+        }
+        if message.is_cleared {
+            node.clear_retained(realm.clone(), topic.as_str()).await?;
+            self.note_cleared(topic);
+        }
+        let publish = Publish::to(topic.clone(), payload).realm(realm.clone());
+        let reached = send(node, publish, message.is_awaited, message.is_retained).await?;
+        if message.is_retained {
+            self.cleared.lock().remove(topic);
+        }
+        Ok(!message.is_awaited || reached.missed == 0)
+    }
+
+    fn payload(&self, message: &LinkMessage) -> Payload {
+        // Copy the bytes, because they keep the whole frame alive.
+        let mut payload =
+            Payload::new(Bytes::copy_from_slice(&message.payload)).content_type(&message.content_type);
+        for header in &message.headers {
+            let is_path = header.name == path::HEADER;
+            let value = if is_path { self.stamp.append_to(&header.value) } else { header.value.clone() };
+            payload = payload.header(&header.name, value);
+        }
+        payload
+    }
+
+    /// Returns whether a value that the peer looked up replaces the local one. It does if there is none, or if
+    /// the local one has crossed at least as many links.
+    async fn is_better_value(&self, topic: &Name, payload: &Payload) -> Result<bool, Error> {
+        let links = |payload: &Payload| {
+            payload.headers.get(path::HEADER).map_or(0, |path| Path::read(path).marks().len())
+        };
+        let current = self.retained(topic).await?;
+        Ok(current.is_none_or(|current| current.bytes != payload.bytes && links(&current) >= links(payload)))
+    }
+
+    /// Returns whether the change in `echo` crossed a change of the peer, so that the meshes have swapped values.
+    ///
+    /// The peer sends changes and echoes in the order in which it applied them. If the local state still comes
+    /// from this link, the peer has therefore replaced it with the echoed one.
+    async fn has_crossed(&self, topic: &Name, echo: &LinkMessage) -> Result<bool, Error> {
+        let current = self.retained(topic).await?;
+        Ok(match current {
+            Some(current) => {
+                self.stamp.is_on(&current.headers) && (echo.is_cleared || current.bytes != echo.payload)
+            }
+            None => !echo.is_cleared && self.cleared.lock().contains(topic),
+        })
+    }
+
+    async fn retained(&self, topic: &Name) -> Result<Option<Payload>, Error> {
+        let mut found = self.link.hub.node.retained(self.link.realm.clone(), topic.as_str()).await?;
+        Ok(found.values.pop().map(|value| value.payload))
+    }
+
+    fn note_cleared(&self, topic: &Name) {
+        let mut cleared = self.cleared.lock();
+        if cleared.len() >= CLEARED_MAX {
+            cleared.clear();
+        }
+        cleared.insert(topic.clone());
+    }
 }

@@ -2,17 +2,19 @@
 //!
 //! ```text
 //!   local mesh                                                       remote mesh
-//!   feed ──► outbox ──┐                                         ┌──► inbox ──► publish
+//!   source ─► outbox ─┐                                         ┌──► inbox ──► publish
 //!                     ├─ endpoint ◄── WebSocket ──► endpoint ───┤
-//!   publish ◄── inbox ┘   (dial)                    (accept)    └─── outbox ◄── feed
+//!   publish ◄── inbox ┘   (dial)                    (accept)    └─── outbox ◄── source
 //! ```
 //!
-//! The dialling side is a client of the other mesh. Once connected, both ends behave alike: `outbox` queues
-//! local messages, `inbox` publishes remote ones, and `calls` forwards calls. `path` records the nodes that a
-//! message has passed, to prevent loops.
+//! The dialling side is a client of the other mesh. Once connected, both ends behave alike: `source` queues
+//! local messages in a durable subscription, `outbox` sends them until they are confirmed, `inbox` publishes
+//! remote ones, and `calls` forwards calls. `path` records the nodes that a message has passed, to prevent
+//! loops.
 
 mod accept;
 mod calls;
+mod checkpoint;
 mod dial;
 mod endpoint;
 mod file;
@@ -24,7 +26,9 @@ mod metrics;
 mod outbox;
 mod path;
 mod permit;
+mod source;
 mod status;
+mod subscriptions;
 mod tls;
 mod wire;
 
@@ -55,6 +59,8 @@ pub(crate) struct Links {
 #[derive(Default)]
 struct Dialled {
     links: BTreeMap<String, DialledLink>,
+    /// Links that were removed from the file, and whose remote gateways have not been notified.
+    removed: Vec<Link>,
     /// Stamps of the files when they were last read.
     stamps: Vec<FileStamp>,
     /// The error from the last read of the links file.
@@ -112,10 +118,14 @@ pub(crate) fn refresh(hub: &Arc<Hub>) -> Result<(), String> {
     let configured = hub.node.operator().config().gateway.links_file.clone();
     let own = || Some(hub.node.operator().data_dir()?.join("links.toml")).filter(|path| path.exists());
     let file = configured.or_else(own);
+    let cleaning = hub.clone();
+    tokio::spawn(async move { cleaning.links.accepted.delete_obsolete(&cleaning).await });
     let mut dialled = hub.links.dialled.lock();
     let needed = dialled.links.values().flat_map(|entry| &entry.link.files);
     let stamps: Vec<FileStamp> = file.iter().chain(needed).map(|path| FileStamp::of(path)).collect();
     if stamps == dialled.stamps && dialled.trouble.is_none() {
+        // Queues are deleted only once the file is stable, because it may be empty while an editor saves it.
+        delete_removed(hub, &mut dialled);
         return Ok(());
     }
     let links = match file.map_or(Ok(Vec::new()), |path| file::read(&path, &hub.node.realm())) {
@@ -129,6 +139,10 @@ pub(crate) fn refresh(hub: &Arc<Hub>) -> Result<(), String> {
     };
     dialled.trouble = None;
     dialled.stamps = stamps;
+    let is_listed = |old: &Link| links.iter().any(|link| link.name == old.name);
+    let Dialled { links: running, removed, .. } = &mut *dialled;
+    removed.retain(|link| !is_listed(link));
+    removed.extend(running.values().map(|entry| &entry.link).filter(|link| !is_listed(link)).cloned());
     let is_unchanged = |entry: &DialledLink| links.iter().any(|link| link.is(&entry.link));
     dialled.links.retain(|_, entry| is_unchanged(entry));
     for link in links {
@@ -140,4 +154,20 @@ pub(crate) fn refresh(hub: &Arc<Hub>) -> Result<(), String> {
         });
     }
     Ok(())
+}
+
+/// Deletes the queues of links that are no longer in the links file, on both sides.
+fn delete_removed(hub: &Arc<Hub>, dialled: &mut Dialled) {
+    for link in std::mem::take(&mut dialled.removed) {
+        tokio::spawn(dial::announce_removal(hub.clone(), link));
+    }
+    for backlog in subscriptions::local(&hub.node) {
+        let is_owner = |entry: &DialledLink| {
+            entry.link.realm == backlog.realm && subscriptions::dialled_name(&entry.link.name) == backlog.name
+        };
+        if subscriptions::is_dialled(&backlog.name) && !dialled.links.values().any(is_owner) {
+            let hub = hub.clone();
+            tokio::spawn(async move { subscriptions::delete(&hub, &backlog.realm, &backlog.name).await });
+        }
+    }
 }

@@ -1,294 +1,389 @@
-//! [`Outbox`]: what is published here and is for the other mesh. It outlives connections.
+//! Sends local messages to the other mesh, and holds them until it confirms them.
 //!
 //! ```text
-//!   feed: all patterns ──► waiting, while there is no connection ──► sent ──► taken there
-//!                              │ full: the oldest are dropped          └── sent again on the next connection
+//!   source ──► waiting ──► sent ──► confirmed, and acknowledged to the source
+//!                           └── sent again on the next connection
 //! ```
+//!
+//! While the link is down, a durable source keeps the messages on disk. Those of an in-memory source collect
+//! in `waiting`, up to a limit.
 
 use std::collections::{BTreeMap, HashSet, VecDeque};
 use std::convert::Infallible;
-use std::num::NonZeroUsize;
+use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
-use macula::pubsub::{Feed, FeedInterest, MESSAGE_ID, Pattern, SubscribeOptions};
-use macula::{Error, Message, Node, Realm};
+use futures_util::FutureExt as _;
+use macula::pubsub::{MESSAGE_ID, SubscribeOptions};
+use macula::{Error, Message, Realm};
+use macula_proto::report;
 use tokio::task::JoinHandle;
+use tokio::time::sleep;
 
-use super::frame::{Header, LinkMessage};
-use super::path::{self, Mark, Path};
-use super::permit::Permit;
-use super::status::Status;
+use super::endpoint::LinkContext;
+use super::frame::{Header, Hello, LinkMessage};
+use super::path::{self, Mark, Path, Stamp};
+use super::source::{BATCH, Source, Unconfirmed};
 
-/// Messages that the other end has and has not confirmed, at most.
-const SENT_MAX: usize = 4_096;
+/// Maximum number of messages that are sent and not confirmed. The last batch may exceed it.
+pub(super) const SENT_MAX: usize = 4_096;
 
-/// The same in bytes; the last ones may exceed it.
+/// Maximum size of the messages that are sent and not confirmed. The last message may exceed it.
 const SENT_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// Messages that are taken from the feed at a time.
-const BATCH: usize = 256;
+/// Maximum number of remembered marks of the other mesh.
+const REMOTE_MARKS_MAX: usize = 4_096;
 
-/// Marks of the other mesh that are remembered.
-const THERE_MAX: usize = 4_096;
+/// Interval at which a link that is down checks its subscription.
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
-/// A message that is not there yet.
-struct Held {
-    message: Message,
-    /// As it was published: whoever waited for it may have been told that it is late.
-    is_awaited: bool,
+/// The outgoing half of a link. It outlives connections.
+pub(super) struct Outbox {
+    link: Arc<LinkContext>,
+    source: Source,
+    waiting: VecDeque<Unconfirmed>,
+    waiting_bytes: usize,
+    /// Retained values that are sent once the source has reached `values_position`.
+    values: Vec<Message>,
+    values_position: u64,
+    /// Running lookup of whether the first waiting message's topic has no retained value.
+    lookup: Option<JoinHandle<bool>>,
+    sent: BTreeMap<u64, Sent>,
+    sent_bytes: usize,
+    /// Number of the next message to send again.
+    resend_from: Option<u64>,
+    last_number: u64,
+    /// Marks of nodes in the other mesh. Messages that have passed one of them are not sent.
+    remote_marks: HashSet<Mark>,
+    stamp: Stamp,
+    /// Whether to send [echoes](LinkMessage::is_echo).
+    sends_echoes: bool,
+    /// Whether an overflow has been logged since the link was last up.
+    has_overflowed: bool,
 }
 
-/// See the module.
-pub(super) struct Outbox {
-    node: Node,
-    realm: Realm,
-    feed: Feed,
-    interests: Vec<FeedInterest>,
-    waiting: VecDeque<Held>,
-    waiting_bytes: usize,
-    /// Whether the topic of the first one has no value any more.
-    looking_up: Option<JoinHandle<bool>>,
-    sent: BTreeMap<u64, Held>,
-    sent_bytes: usize,
-    /// Messages from this number on are to be sent again.
-    again: Option<u64>,
-    last: u64,
-    /// Marks of nodes there: what has been there is not sent.
-    there: HashSet<Mark>,
-    /// Goes in front of topics there.
-    prefix: String,
-    permit: Arc<Permit>,
-    status: Arc<Status>,
+struct Sent {
+    original: Unconfirmed,
+    encoded: LinkMessage,
 }
 
 impl Outbox {
-    /// Collects messages from now on.
-    pub(super) async fn open(
-        node: &Node,
-        realm: &Realm,
-        patterns: &[Pattern],
-        prefix: &str,
-        permit: &Arc<Permit>,
-        status: &Arc<Status>,
-    ) -> Result<Self, Error> {
-        let feed = node.feed(&room(node));
-        let mut interests = Vec::new();
-        for pattern in patterns {
-            interests.push(node.subscribe_into(feed.handle(), realm.clone(), pattern.as_str()).await?);
-        }
+    /// Starts queueing messages, or resumes the link's queue on disk.
+    pub(super) async fn open(link: &Arc<LinkContext>) -> Result<Self, Error> {
+        let source = Source::open(link).await?;
         Ok(Self {
-            node: node.clone(),
-            realm: realm.clone(),
-            feed,
-            interests,
+            link: link.clone(),
+            source,
             waiting: VecDeque::new(),
             waiting_bytes: 0,
-            looking_up: None,
+            values: Vec::new(),
+            values_position: 0,
+            lookup: None,
             sent: BTreeMap::new(),
             sent_bytes: 0,
-            again: None,
-            last: 0,
-            there: HashSet::new(),
-            prefix: prefix.into(),
-            permit: permit.clone(),
-            status: status.clone(),
+            resend_from: None,
+            last_number: 0,
+            remote_marks: HashSet::new(),
+            stamp: Stamp::of(&link.name),
+            sends_echoes: false,
+            has_overflowed: false,
         })
     }
 
-    /// There is another connection: what the last one may have lost is sent again. `knows_nothing`: the other end has not been told of
-    /// earlier messages, so it gets the retained values, too.
-    pub(super) async fn begin(&mut self, knows_nothing: bool) {
-        self.again = self.sent.first_key_value().map(|(first, _)| *first);
-        let mut all = Vec::new();
-        for interest in self.interests.iter().filter(|_| knows_nothing) {
-            let feed = self.feed.handle();
-            let pattern = interest.pattern().as_str();
-            if let Ok((values, _)) = self.node.retained_for(feed, self.realm.clone(), pattern).await {
-                all.extend(values);
-            }
-        }
-        self.hold(all);
+    /// Returns whether messages are queued on disk.
+    pub(super) const fn is_durable(&self) -> bool {
+        self.source.is_durable()
     }
 
-    /// Keeps what is published until something else is done, which has no connection.
-    pub(super) async fn while_away<T>(&mut self, away: impl Future<Output = T>) -> T {
-        tokio::select! {
-            done = away => done,
-            never = self.gather() => match never {},
+    /// Prepares for a new connection, on which unconfirmed messages are sent again. `is_new_run` is set if
+    /// either end has restarted since the last one.
+    pub(super) async fn begin(&mut self, peer: &Hello, is_new_run: bool) {
+        self.reopen_if_needed().await;
+        let scope = &self.link.scope;
+        // With a prefix, a topic that crosses the link twice is a different topic.
+        self.sends_echoes =
+            peer.wants_echoes && scope.prefix_here.is_empty() && scope.prefix_there.is_empty();
+        self.has_overflowed = false;
+        self.resend_from = self.sent.first_key_value().map(|(first, _)| *first);
+        // Sending the values needlessly would restore those that the peer has cleared during the outage.
+        let needs_values = if self.is_durable() {
+            !self.source.is_continuous || (is_new_run && !peer.is_resumed)
+        } else {
+            is_new_run
+        };
+        if needs_values {
+            self.values = retained_values(&self.link).await;
+            self.values_position = self.source.backlog_end();
+            self.source.is_continuous = true;
         }
     }
 
-    async fn gather(&mut self) -> Infallible {
-        // Nobody who publishes is to wait for a link that may be down for hours.
-        self.sent.values_mut().chain(&mut self.waiting).for_each(|held| held.message.decline());
-        self.looking_up = None;
+    /// Keeps queueing messages while the link has no connection, until `task` completes.
+    pub(super) async fn while_down<T>(&mut self, task: impl Future<Output = T>) -> T {
+        let hub = self.link.hub.clone();
+        let mut task = pin!(task);
         loop {
-            let count = self.fetch().await;
-            if count == 0 {
-                // The node stops.
-                return std::future::pending().await;
+            let policy_changed = hub.policy_changed.notified();
+            // A link that has been replaced must not take its subscription back.
+            if let Some(output) = task.as_mut().now_or_never() {
+                return output;
             }
-            self.waiting.iter_mut().rev().take(count).for_each(|held| held.message.decline());
-            self.limit();
+            self.reopen_if_needed().await;
+            tokio::select! {
+                output = &mut task => return output,
+                () = policy_changed => {}
+                () = sleep(CHECK_INTERVAL) => {}
+                never = self.collect_in_memory() => match never {},
+            }
         }
     }
 
-    /// Drops the oldest messages beyond what may wait.
-    fn limit(&mut self) {
-        let gateway = &self.node.operator().config().gateway;
+    async fn reopen_if_needed(&mut self) {
+        if self.source.check().is_ok() {
+            return;
+        }
+        let source = match Source::open(&self.link).await {
+            Ok(source) => source,
+            Err(error) => {
+                tracing::debug!(%error, link = %self.link.status.name(), "could not reopen a link's queue");
+                return;
+            }
+        };
+        // Stored messages are either delivered again, or were deleted with their subscription.
+        self.waiting.retain(|waiting| !waiting.is_stored);
+        self.sent.retain(|_, sent| !sent.original.is_stored);
+        self.waiting_bytes = self.waiting.iter().map(|waiting| waiting.message.payload.len()).sum();
+        self.sent_bytes = self.sent.values().map(|sent| sent.encoded.payload.len()).sum();
+        self.lookup = None;
+        self.values_position = 0;
+        let previous = std::mem::replace(&mut self.source, source);
+        self.enqueue(previous.into_remaining());
+    }
+
+    async fn collect_in_memory(&mut self) -> Infallible {
+        self.lookup = None;
+        if self.is_durable() {
+            return std::future::pending().await;
+        }
+        // Publishers must not wait for a link that may be down for hours.
+        let sent = self.sent.values_mut().map(|sent| &mut sent.original);
+        sent.chain(&mut self.waiting).for_each(|held| held.message.decline());
+        loop {
+            let mut fetched = self.source.fetch().await;
+            fetched.iter_mut().for_each(|held| held.message.decline());
+            self.enqueue(fetched);
+            self.drop_excess();
+        }
+    }
+
+    /// Drops the oldest waiting messages that exceed the limits of an in-memory queue.
+    fn drop_excess(&mut self) {
+        let config = self.link.hub.node.operator().config();
+        let gateway = &config.gateway;
         while self.waiting.len() > gateway.queue_messages_max || self.waiting_bytes > gateway.queue_bytes_max
         {
             let Some(oldest) = self.waiting.pop_front() else { break };
             self.waiting_bytes -= oldest.message.payload.len();
-            self.status.dropped(1);
+            self.link.status.dropped(1);
+            if !std::mem::replace(&mut self.has_overflowed, true) {
+                report!(
+                    self.link.hub.events,
+                    Warn,
+                    "link_dropped",
+                    "the in-memory queue of a link is full; dropping its oldest messages",
+                    link = self.link.status.name()
+                );
+            }
         }
-        self.note();
+        self.link.status.set_waiting(self.waiting.len());
     }
 
-    /// The next messages for the other end. Waits while it has as many as it may have. Cancel-safe.
-    pub(super) async fn next(&mut self) -> Vec<LinkMessage> {
-        if let Some(first) = self.again.take() {
-            let again: Vec<(&u64, &Held)> = self.sent.range(first..).take(BATCH).collect();
-            self.again = again.last().map(|(number, _)| **number + 1).filter(|next| *next <= self.last);
-            let passed = again.into_iter().filter_map(|(number, held)| {
-                path_of(&held.message, &self.realm).map(|path| self.passed(*number, held, &path))
-            });
-            return passed.collect();
+    /// Returns the next messages to send, which may be none. Waits while too many are unconfirmed.
+    /// Cancel-safe.
+    ///
+    /// Fails if the subscription must be reopened, which happens between connections.
+    pub(super) async fn next(&mut self) -> Result<Vec<LinkMessage>, String> {
+        self.source.check()?;
+        if let Some(first) = self.resend_from.take() {
+            let again: Vec<LinkMessage> =
+                self.sent.range(first..).take(BATCH).map(|(_, sent)| sent.encoded.clone()).collect();
+            self.resend_from = again.last().map(|message| message.number + 1);
+            return Ok(again);
         }
-        let has_room = self.sent.len() < SENT_MAX && self.sent_bytes < SENT_BYTES_MAX;
-        if !has_room || self.waiting.is_empty() && self.fetch().await == 0 {
+        if self.sent.len() >= SENT_MAX || self.sent_bytes >= SENT_BYTES_MAX {
             return std::future::pending().await;
         }
-        let mut passed = Vec::new();
-        while let Some(Held { message: next, .. }) = self.waiting.front()
+        // The values follow the backlog, which holds older values of the same topics.
+        if !self.values.is_empty() && self.source.position() >= self.values_position {
+            let values = std::mem::take(&mut self.values);
+            self.enqueue(values.into_iter().map(|value| Unconfirmed::new(value, false)).collect());
+        }
+        if self.waiting.is_empty() {
+            let fetched = self.source.fetch().await;
+            self.enqueue(fetched);
+        }
+        let mut batch = Vec::new();
+        while let Some(next) = self.waiting.front()
             && self.sent_bytes < SENT_BYTES_MAX
-            && passed.len() < BATCH
+            && batch.len() < BATCH
         {
-            let may_clear = next.payload.is_empty() && !next.is_last_value();
-            if may_clear && !passed.is_empty() {
+            let may_clear = next.message.payload.is_empty() && !next.message.is_last_value();
+            if may_clear && !batch.is_empty() {
                 break;
             }
             let is_cleared = may_clear && self.has_no_value().await;
-            passed.extend(self.send_next().map(|next| LinkMessage { is_cleared, ..next }));
+            batch.extend(self.send_next(is_cleared));
         }
-        self.status.sent(passed.len() as u64);
-        self.note();
-        passed
+        self.link.status.sent(batch.iter().filter(|message| !message.is_echo).count() as u64);
+        self.link.status.set_waiting(self.waiting.len());
+        Ok(batch)
     }
 
-    /// Has more messages wait. Returns how many; zero stands for the end of the node. Cancel-safe.
-    async fn fetch(&mut self) -> usize {
-        let mut messages = Vec::new();
-        let count = self.feed.recv_many(&mut messages, BATCH).await;
-        self.hold(messages);
-        count
-    }
-
-    fn hold(&mut self, messages: Vec<Message>) {
-        for mut message in messages {
-            // It must not pass even if the right is granted again.
-            if !self.permit.may_queue(&message.topic) {
-                message.decline();
-                self.status.refused();
-                continue;
+    fn enqueue(&mut self, messages: Vec<Unconfirmed>) {
+        for held in messages {
+            let topic = &held.message.topic;
+            // A backlog may hold topics that have since been removed from the link.
+            let is_listed = self.link.scope.sent.iter().any(|pattern| pattern.matches(topic));
+            if is_listed && self.link.permit.may_queue(topic) {
+                self.waiting_bytes += held.message.payload.len();
+                self.waiting.push_back(held);
+            } else {
+                // The message must not cross even if the right is granted again.
+                self.link.status.refused();
+                held.finish(false);
             }
-            self.waiting_bytes += message.payload.len();
-            self.waiting.push_back(Held { is_awaited: message.is_awaited(), message });
         }
     }
 
-    /// Whether the topic of the next message has no value any more: then the message says so. Cancel-safe.
+    /// Returns whether the first waiting message's topic has no retained value. Cancel-safe.
     async fn has_no_value(&mut self) -> bool {
-        let Some(Held { message: next, .. }) = self.waiting.front() else { return false };
-        let look_up = || {
-            let node = self.node.clone();
-            let realm = self.realm.clone();
-            let topic = next.topic.clone();
+        let Some(next) = self.waiting.front() else { return false };
+        let link = &self.link;
+        let lookup = self.lookup.get_or_insert_with(|| {
+            let found = link.hub.node.retained(link.realm.clone(), next.message.topic.as_str());
             tokio::spawn(async move {
-                let found = node.retained(realm, topic.as_str()).await;
-                found.is_ok_and(|found| found.values.is_empty() && found.failed == 0)
+                found.await.is_ok_and(|found| found.values.is_empty() && found.failed == 0)
             })
-        };
-        let has_none = self.looking_up.get_or_insert_with(look_up).await.unwrap_or(false);
-        self.looking_up = None;
+        });
+        let has_none = lookup.await.unwrap_or(false);
+        self.lookup = None;
         has_none
     }
 
-    /// The message that has waited longest, unless it has been there or has taken too many links.
-    fn send_next(&mut self) -> Option<LinkMessage> {
-        let held = self.waiting.pop_front()?;
-        let bytes = held.message.payload.len();
-        self.waiting_bytes -= bytes;
-        let path = path_of(&held.message, &self.realm);
-        self.status.dropped(u64::from(path.is_none()));
-        let path = path.filter(|path| !path.marks().iter().any(|mark| self.there.contains(mark)))?;
-        self.last += 1;
-        let passed = self.passed(self.last, &held, &path);
-        self.sent_bytes += bytes;
-        self.sent.insert(self.last, held);
-        Some(passed)
-    }
-
-    /// As the other end gets it.
-    fn passed(&self, number: u64, Held { message, is_awaited }: &Held, path: &Path) -> LinkMessage {
-        let header = |name: &str, value| Header { name: name.into(), value };
-        let others = message.headers.iter().filter(|(name, _)| *name != path::HEADER);
-        let mut headers: Vec<Header> = others.map(|(name, value)| header(name, value.clone())).collect();
-        headers.push(header(path::HEADER, path.header().into()));
-        // Nodes give their subscriptions a message of this id once, whichever links it comes by.
-        if message.id().is_none() {
-            let publisher = Mark::of(&message.publisher, &self.realm);
-            let id = format!("{publisher}.{:x}.{:x}", message.epoch, message.sequence);
-            headers.push(header(MESSAGE_ID, id.into()));
+    /// Numbers the first waiting message, unless it came from the other mesh or has crossed too many links.
+    fn send_next(&mut self, is_cleared: bool) -> Option<LinkMessage> {
+        let original = self.waiting.pop_front()?;
+        let message = &original.message;
+        self.waiting_bytes -= message.payload.len();
+        let Some(path) = path_of(message, &self.link.realm) else {
+            self.link.status.dropped(1);
+            original.finish(true);
+            return None;
+        };
+        let is_imported = self.stamp.is_on(&message.headers);
+        let is_change = is_cleared || (message.is_last_value() && !message.is_retained);
+        let is_echo = self.sends_echoes && is_imported && is_change;
+        let is_returning = is_imported || path.marks().iter().any(|mark| self.remote_marks.contains(mark));
+        if is_returning && !is_echo {
+            original.finish(true);
+            return None;
         }
-        LinkMessage {
-            number,
-            topic: format!("{}{}", self.prefix, message.topic),
+        self.last_number += 1;
+        let encoded = LinkMessage {
+            number: self.last_number,
+            topic: format!("{}{}", self.link.scope.prefix_there, message.topic),
             payload: message.payload.clone(),
             content_type: message.content_type.to_string(),
-            headers,
-            is_awaited: *is_awaited,
+            headers: headers(&original, &path, is_echo),
+            is_awaited: original.is_awaited,
             is_retained: message.is_last_value(),
             is_value: message.is_retained,
-            is_cleared: false,
-        }
+            is_cleared,
+            is_echo,
+        };
+        self.sent_bytes += encoded.payload.len();
+        self.sent.insert(self.last_number, Sent { original, encoded: encoded.clone() });
+        Some(encoded)
     }
 
-    /// All who want a message there have it, or somebody missed it.
+    /// Handles the peer's confirmation of a message. `is_taken` is set if no subscriber there missed it.
     pub(super) fn confirm(&mut self, number: u64, is_taken: bool) {
-        let Some(Held { mut message, .. }) = self.sent.remove(&number) else { return };
-        self.sent_bytes -= message.payload.len();
-        if !is_taken {
-            message.decline();
-        }
+        let Some(Sent { original, encoded }) = self.sent.remove(&number) else { return };
+        self.sent_bytes -= encoded.payload.len();
+        original.finish(is_taken);
     }
 
-    /// Something that came from the other mesh was published there by the last node of its path.
-    pub(super) fn came(&mut self, path: &Path) {
-        if self.there.len() > THERE_MAX {
-            self.there.clear();
+    /// Records the last node on the path of an incoming message, which belongs to the other mesh.
+    pub(super) fn note_remote(&mut self, path: &Path) {
+        if self.remote_marks.len() > REMOTE_MARKS_MAX {
+            self.remote_marks.clear();
         }
-        self.there.extend(path.marks().last());
-    }
-
-    fn note(&self) {
-        self.status.set_waiting(self.waiting.len(), self.feed.lagged());
+        self.remote_marks.extend(path.marks().last());
     }
 }
 
-/// Where a message has been, the node that published it here included; `None`: too far.
+impl Drop for Outbox {
+    fn drop(&mut self) {
+        let sent = self.sent.values().map(|sent| &sent.original);
+        let messages = sent.chain(&self.waiting).filter(|held| !held.is_stored).count();
+        if messages > 0 {
+            report!(
+                self.link.hub.events,
+                Warn,
+                "link_dropped",
+                "a link ended with unconfirmed messages in memory",
+                link = self.link.status.name(),
+                messages = messages
+            );
+        }
+    }
+}
+
+/// Looks up the retained values of the topics that the link sends.
+async fn retained_values(link: &LinkContext) -> Vec<Message> {
+    let node = &link.hub.node;
+    let feed = node.feed(&SubscribeOptions::default());
+    let mut all = Vec::new();
+    for pattern in &link.scope.sent {
+        if let Ok((values, _)) = node.retained_for(feed.handle(), link.realm.clone(), pattern.as_str()).await
+        {
+            all.extend(values);
+        }
+    }
+    all
+}
+
+/// Returns a message's path including its local publisher, or `None` if that is too long.
 fn path_of(message: &Message, realm: &Realm) -> Option<Path> {
     let path = message.headers.get(path::HEADER).map(|header| Path::read(header)).unwrap_or_default();
     path.and(Mark::of(&message.publisher, realm))
 }
 
-/// As much as may wait for any client.
-fn room(node: &Node) -> SubscribeOptions {
-    let gateway = &node.operator().config().gateway;
-    let number = |number: usize| NonZeroUsize::new(number).unwrap_or(NonZeroUsize::MIN);
-    SubscribeOptions {
-        queue_messages: number(gateway.queue_messages_max),
-        queue_bytes: number(gateway.queue_bytes_max),
-        ..SubscribeOptions::default()
+/// Returns the headers to send, which include the path and a message id.
+fn headers(held: &Unconfirmed, path: &Path, is_echo: bool) -> Vec<Header> {
+    let message = &held.message;
+    // The other mesh has already seen the id of an echo, and would not deliver it again.
+    let keeps_id = message.id().is_some() && !is_echo;
+    let is_copied = |name: &str| name != path::HEADER && (keeps_id || name != MESSAGE_ID);
+    let copied = message.headers.iter().filter(|(name, _)| is_copied(name));
+    let mut headers: Vec<Header> =
+        copied.map(|(name, value)| Header { name: name.into(), value: value.clone() }).collect();
+    headers.push(Header { name: path::HEADER.into(), value: path.header().into() });
+    if !keeps_id {
+        headers.push(Header { name: MESSAGE_ID.into(), value: message_id(held).into() });
+    }
+    headers
+}
+
+/// Returns the id by which the other mesh's nodes recognize further copies of a message.
+fn message_id(held: &Unconfirmed) -> String {
+    let message = &held.message;
+    let publisher = Mark::of(&message.publisher, &message.realm);
+    if held.is_stored {
+        // The sequence number of a stored message counts per subscription, and does not identify it.
+        format!("{publisher}.{:032x}", rand::random::<u128>())
+    } else {
+        format!("{publisher}.{:x}.{:x}", message.epoch, message.sequence)
     }
 }

@@ -6,9 +6,13 @@ use std::collections::HashSet;
 use std::fmt;
 use std::sync::Arc;
 
+use bytes::Bytes;
+use macula::pubsub::Headers;
 use macula::{Member, Node, NodeId, Realm};
 use parking_lot::Mutex;
 use sha2::{Digest as _, Sha256};
+
+use crate::router::hash;
 
 /// The header that carries the path.
 pub(crate) const HEADER: &str = "macula-link";
@@ -64,6 +68,27 @@ impl Path {
     }
 }
 
+/// A suffix of the path header that names the link through which a message entered the local mesh.
+///
+/// It is not a valid mark, so [`Path::read`] skips it and it is never forwarded.
+pub(super) struct Stamp(String);
+
+impl Stamp {
+    /// Returns the stamp of the link with this subscription name.
+    pub(super) fn of(link: &str) -> Self {
+        Self(format!(" @{:016x}", hash(&[link.as_bytes()])))
+    }
+
+    pub(super) fn append_to(&self, header: &[u8]) -> Bytes {
+        [header, self.0.as_bytes()].concat().into()
+    }
+
+    /// Returns whether a message with these headers entered through this link.
+    pub(super) fn is_on(&self, headers: &Headers) -> bool {
+        headers.get(HEADER).is_some_and(|header| header.ends_with(self.0.as_bytes()))
+    }
+}
+
 /// The marks of the local mesh in one realm.
 pub(super) struct LocalMarks {
     node: Node,
@@ -107,6 +132,7 @@ mod tests {
         let mark = |byte| Mark::of(&NodeId::from_bytes([byte; 32]), &realm);
         let path = Path::default().and(mark(1)).and_then(|path| path.and(mark(2))).unwrap();
         assert_eq!(Path::read(path.header().as_bytes()), path);
+        assert_eq!(Path::read(&Stamp::of("garden").append_to(path.header().as_bytes())), path);
         assert_ne!(
             mark(1),
             Mark::of(&NodeId::from_bytes([1; 32]), &"home".parse().unwrap()),

@@ -63,6 +63,19 @@ impl Permit {
                 && self.user.as_deref().is_none_or(|user| allows(Principal::User(user.into())))
     }
 
+    /// Returns whether the node has a data directory, and the policy allows a durable subscription to the
+    /// topics that the link sends.
+    pub(super) fn may_store(&self) -> bool {
+        let node = Principal::Node(self.node.node_id());
+        let user = self.user.as_deref().map(|user| Principal::User(user.into()));
+        self.node.operator().is_outbox_persistent()
+            && self.scope.sent.iter().all(|pattern| {
+                let allows =
+                    |principal: &Principal| may_store(&self.node, principal, &self.realm, pattern.as_str());
+                allows(&node) && user.as_ref().is_none_or(allows)
+            })
+    }
+
     fn check_user(&self) -> Result<(), String> {
         let Some(user) = self.user.as_deref() else { return Ok(()) };
         let principal = Principal::User(user.into());
@@ -96,4 +109,11 @@ impl Permit {
             }
         }
     }
+}
+
+/// Returns whether `principal` may subscribe durably to `pattern`.
+pub(super) fn may_store(node: &Node, principal: &Principal, realm: &Realm, pattern: &str) -> bool {
+    [Right::Subscribe, Right::Durable]
+        .into_iter()
+        .all(|right| node.operator().allows(principal, realm, right, pattern))
 }

@@ -1,10 +1,13 @@
 //! Link status and counters for operators.
 
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
 use macula::gateway::MeshLink;
+use macula::{Node, Realm};
 use parking_lot::Mutex;
 use tokio::time::Instant;
+
+use super::subscriptions;
 
 /// The connection state and counters of one link.
 pub(super) struct Status {
@@ -15,11 +18,20 @@ pub(super) struct Status {
     sent: AtomicU64,
     received: AtomicU64,
     dropped: AtomicU64,
-    /// Messages that the feed dropped before they reached the outbox.
-    lagged: AtomicU64,
+    /// Messages that the durable subscription reported as gaps.
+    missed: AtomicU64,
     refused: AtomicU64,
     calls: AtomicU64,
     waiting: AtomicU64,
+    subscription: Mutex<Option<SubscriptionRef>>,
+    has_warned: AtomicBool,
+}
+
+/// The durable subscription whose backlog is a link's queue.
+pub(super) struct SubscriptionRef {
+    pub(super) node: Node,
+    pub(super) realm: Realm,
+    pub(super) name: String,
 }
 
 struct State {
@@ -32,9 +44,22 @@ impl Status {
     /// Creates the status of a link that has not connected yet.
     pub(super) fn new(name: &str, with: String) -> Self {
         let state = State { since: Instant::now(), trouble: Some("not connected yet".into()) };
-        let [sent, received, dropped, lagged, refused, calls, waiting] = Default::default();
+        let [sent, received, dropped, missed, refused, calls, waiting] = Default::default();
         let state = Mutex::new(state);
-        Self { name: name.into(), with, state, sent, received, dropped, lagged, refused, calls, waiting }
+        Self {
+            name: name.into(),
+            with,
+            state,
+            sent,
+            received,
+            dropped,
+            missed,
+            refused,
+            calls,
+            waiting,
+            subscription: Mutex::default(),
+            has_warned: AtomicBool::new(false),
+        }
     }
 
     pub(super) fn name(&self) -> &str {
@@ -79,22 +104,41 @@ impl Status {
         self.calls.fetch_add(1, Relaxed);
     }
 
-    pub(super) fn set_waiting(&self, count: usize, lagged: u64) {
+    /// Counts the messages of a gap in the durable subscription.
+    pub(super) fn missed(&self, count: u64) {
+        self.missed.fetch_add(count, Relaxed);
+    }
+
+    /// Sets the number of messages that wait in memory.
+    pub(super) fn set_waiting(&self, count: usize) {
         self.waiting.store(count as u64, Relaxed);
-        self.lagged.store(lagged, Relaxed);
+    }
+
+    pub(super) fn set_subscription(&self, subscription: Option<SubscriptionRef>) {
+        *self.subscription.lock() = subscription;
+    }
+
+    /// Returns `true` only on the first call, so that a link warns once about its in-memory queue.
+    pub(super) fn is_first_warning(&self) -> bool {
+        !self.has_warned.swap(true, Relaxed)
     }
 
     pub(super) fn info(&self) -> MeshLink {
+        let subscription = self.subscription.lock();
+        let backlog = subscription.as_ref().and_then(|of| subscriptions::find(&of.node, &of.realm, &of.name));
+        drop(subscription);
+        // The backlog counts its own drops at once. They are reported as gaps only when the link reaches them.
+        let missed = self.missed.load(Relaxed).max(backlog.as_ref().map_or(0, |backlog| backlog.dropped));
         let state = self.state.lock();
         let mut info = MeshLink::new(&self.name, &self.with);
         info.trouble = state.trouble.clone();
         info.since = state.since.elapsed();
         info.sent = self.sent.load(Relaxed);
         info.received = self.received.load(Relaxed);
-        info.dropped = self.dropped.load(Relaxed) + self.lagged.load(Relaxed);
+        info.dropped = self.dropped.load(Relaxed) + missed;
         info.refused = self.refused.load(Relaxed);
         info.calls = self.calls.load(Relaxed);
-        info.waiting = self.waiting.load(Relaxed);
+        info.waiting = backlog.map_or_else(|| self.waiting.load(Relaxed), |backlog| backlog.messages);
         info
     }
 }

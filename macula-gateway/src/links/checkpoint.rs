@@ -1,0 +1,55 @@
+//! The file in which a link records how far it has published the peer's messages.
+//!
+//! An outdated or missing file only causes messages and retained values to be sent again, so it is not synced.
+
+use std::fs;
+use std::path::PathBuf;
+
+use super::endpoint::LinkContext;
+use crate::router::hash;
+
+/// A position in the peer's message numbering.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Checkpoint {
+    pub(super) run: u64,
+    /// All messages up to this number have been published.
+    pub(super) number: u64,
+}
+
+pub(super) struct CheckpointFile {
+    path: PathBuf,
+    /// Hash of the settings that select and rename incoming topics. A checkpoint for others is ignored.
+    settings: u64,
+}
+
+impl CheckpointFile {
+    /// Returns the link's file, or `None` if the node has no data directory or the link receives nothing.
+    pub(super) fn of(link: &LinkContext) -> Option<Self> {
+        let LinkContext { hub, realm, name, scope, .. } = link;
+        let path = hub.node.operator().data_dir()?.join("links").join(name);
+        let patterns: Vec<String> = scope.received.iter().map(ToString::to_string).collect();
+        let settings = format!("{realm} {} {}", scope.prefix_here, patterns.join(" "));
+        (!patterns.is_empty()).then(|| Self { path, settings: hash(&[settings.as_bytes()]) })
+    }
+
+    pub(super) fn read(&self) -> Option<Checkpoint> {
+        let text = fs::read_to_string(&self.path).ok()?;
+        let mut fields = text.strip_suffix('\n')?.split(' ').map(|field| field.parse::<u64>().ok());
+        let settings = fields.next()??;
+        let run = fields.next()??;
+        let number = fields.next()??;
+        (settings == self.settings).then_some(Checkpoint { run, number })
+    }
+
+    pub(super) fn write(&self, Checkpoint { run, number }: Checkpoint) {
+        // The directory usually exists. Any other failure makes the write fail too.
+        let _ = self.path.parent().map(fs::create_dir);
+        if let Err(error) = fs::write(&self.path, format!("{} {run} {number}\n", self.settings)) {
+            tracing::debug!(%error, path = %self.path.display(), "could not write a link's checkpoint");
+        }
+    }
+
+    pub(super) fn delete(self) {
+        let _ = fs::remove_file(self.path);
+    }
+}

@@ -1,0 +1,264 @@
+//! The subscription from which a link takes the messages for the other mesh.
+//!
+//! It is durable if the node has a data directory and the policy allows it. Otherwise it is an ordinary feed.
+
+use std::num::NonZeroUsize;
+use std::sync::Arc;
+
+use futures_util::stream::{self, BoxStream};
+use futures_util::{FutureExt as _, StreamExt as _};
+use macula::pubsub::durable::{Delivery, DurableError, DurableSubscription};
+use macula::pubsub::{Feed, FeedInterest, Pattern, SubscribeOptions};
+use macula::{Error, Message};
+use macula_proto::report;
+
+use super::endpoint::LinkContext;
+use super::status::SubscriptionRef;
+use super::subscriptions;
+
+/// Maximum number of messages fetched at a time.
+pub(super) const BATCH: usize = 256;
+
+/// Size at which a batch from the disk ends.
+const BATCH_BYTES: usize = 1024 * 1024;
+
+/// A message that the other mesh has not confirmed.
+///
+/// Dropping it declines the message, so that a link that stops does not acknowledge anything.
+pub(super) struct Unconfirmed {
+    pub(super) message: Message,
+    /// Whether the publisher asked for an acknowledgement. The message forgets this when it is declined.
+    pub(super) is_awaited: bool,
+    /// Whether the message is in the backlog of the durable subscription.
+    pub(super) is_stored: bool,
+}
+
+/// A link's subscription, which follows changes of the policy.
+pub(super) struct Source {
+    link: Arc<LinkContext>,
+    subscription: Subscription,
+    /// Result of [`Permit::may_store`](super::permit::Permit::may_store) when the subscription was opened.
+    may_store: bool,
+    /// Generation of the policy that `may_store` was last compared with.
+    policy_generation: u64,
+    /// The reason why the subscription must be reopened, if it must.
+    failure: Option<String>,
+    /// Sequence number of the last durable message that was fetched or reported as missing.
+    position: u64,
+    /// Number of messages dropped by the feed that have been counted in the link's status.
+    lagged: u64,
+    /// Whether the durable subscription has recorded every change since the retained values were last sent.
+    pub(super) is_continuous: bool,
+}
+
+enum Subscription {
+    Durable(BoxStream<'static, Result<Delivery, DurableError>>),
+    Memory { feed: Feed, _interests: Vec<FeedInterest> },
+}
+
+impl Source {
+    /// Subscribes to the topics that the link sends, or resumes its durable subscription.
+    pub(super) async fn open(link: &Arc<LinkContext>) -> Result<Self, Error> {
+        let LinkContext { hub, realm, name, scope, permit, status } = &**link;
+        let policy_generation = hub.node.operator().policy_generation();
+        let may_store = permit.may_store();
+        let existed = subscriptions::find(&hub.node, realm, name).is_some();
+        let durable = match scope.sent.split_first() {
+            None => None,
+            Some(_) if !hub.node.operator().is_outbox_persistent() => {
+                warn_not_durable(link, "the node has no data directory");
+                None
+            }
+            Some(_) if !may_store => {
+                warn_not_durable(
+                    link,
+                    "the policy must grant `subscribe` and `durable` for the link's topics",
+                );
+                None
+            }
+            Some((first, others)) => match subscribe_durably(link, first, others).await {
+                Ok(subscription) => Some(subscription),
+                // Later messages must not overtake the backlog.
+                Err(error) if existed => return Err(error),
+                Err(error) => {
+                    warn_not_durable(link, &error.to_string());
+                    None
+                }
+            },
+        };
+        let is_durable = durable.is_some();
+        let subscription = match durable {
+            Some(subscription) => Subscription::Durable(deliveries(subscription)),
+            None => {
+                let subscribed = subscribe_in_memory(link).await;
+                status.dropped(subscriptions::delete(hub, realm, name).await);
+                subscribed?
+            }
+        };
+        status.set_subscription(is_durable.then(|| SubscriptionRef {
+            node: hub.node.clone(),
+            realm: realm.clone(),
+            name: name.clone(),
+        }));
+        Ok(Self {
+            link: link.clone(),
+            subscription,
+            may_store,
+            policy_generation,
+            failure: None,
+            position: 0,
+            lagged: 0,
+            is_continuous: is_durable && existed,
+        })
+    }
+
+    pub(super) const fn is_durable(&self) -> bool {
+        matches!(self.subscription, Subscription::Durable(_))
+    }
+
+    /// Returns the sequence number of the last durable message that was fetched.
+    pub(super) const fn position(&self) -> u64 {
+        self.position
+    }
+
+    /// Returns the position at which the current backlog ends, or 0 if there is none.
+    pub(super) fn backlog_end(&self) -> u64 {
+        let backlog = subscriptions::find(&self.link.hub.node, &self.link.realm, &self.link.name);
+        backlog
+            .filter(|backlog| self.is_durable() && backlog.messages > 0)
+            .map_or(0, |backlog| backlog.matched)
+    }
+
+    /// Fails if the subscription must be opened again, because it broke or the policy has changed.
+    pub(super) fn check(&mut self) -> Result<(), String> {
+        let generation = self.link.hub.node.operator().policy_generation();
+        let has_new_policy = std::mem::replace(&mut self.policy_generation, generation) != generation;
+        if has_new_policy && self.link.permit.may_store() != self.may_store {
+            self.failure = Some("the right to queue the link's messages on disk has changed".into());
+        }
+        self.failure.clone().map_or(Ok(()), Err)
+    }
+
+    /// Waits for more messages. Returns none after a gap or a [failure](Self::check). Cancel-safe.
+    pub(super) async fn fetch(&mut self) -> Vec<Unconfirmed> {
+        let subscription = match &mut self.subscription {
+            Subscription::Durable(subscription) => subscription,
+            Subscription::Memory { feed, .. } => {
+                let mut messages = Vec::new();
+                if feed.recv_many(&mut messages, BATCH).await == 0 {
+                    // The node is shutting down.
+                    return std::future::pending().await;
+                }
+                let lagged = feed.lagged();
+                self.link.status.dropped(lagged - std::mem::replace(&mut self.lagged, lagged));
+                return messages.into_iter().map(|message| Unconfirmed::new(message, false)).collect();
+            }
+        };
+        let mut fetched = Vec::new();
+        let mut next = subscription.next().await;
+        let mut bytes = 0;
+        while let Some(delivery) = next.take() {
+            match delivery {
+                Ok(Delivery::Message(message)) => {
+                    self.position = self.position.max(message.sequence);
+                    bytes += message.payload.len();
+                    fetched.push(Unconfirmed::new(message, true));
+                    if fetched.len() < BATCH && bytes < BATCH_BYTES {
+                        next = subscription.next().now_or_never().flatten();
+                    }
+                }
+                Ok(Delivery::Gap(gap)) => {
+                    self.position += gap.messages;
+                    self.is_continuous = false;
+                    self.link.status.missed(gap.messages);
+                    report!(
+                        self.link.hub.events,
+                        Warn,
+                        "link_dropped",
+                        "messages for another mesh were dropped from a durable queue",
+                        link = self.link.status.name(),
+                        messages = gap.messages
+                    );
+                }
+                Err(error) => self.failure = Some(format!("the link's queue failed: {error}")),
+            }
+        }
+        fetched
+    }
+
+    /// Returns the messages that would be lost with this subscription.
+    pub(super) fn into_remaining(mut self) -> Vec<Unconfirmed> {
+        let mut messages = Vec::new();
+        if let Subscription::Memory { feed, .. } = &mut self.subscription {
+            while feed.recv_many(&mut messages, BATCH).now_or_never().is_some_and(|count| count > 0) {}
+        }
+        messages.into_iter().map(|message| Unconfirmed::new(message, false)).collect()
+    }
+}
+
+impl Unconfirmed {
+    pub(super) fn new(message: Message, is_stored: bool) -> Self {
+        Self { is_awaited: message.is_awaited(), message, is_stored }
+    }
+
+    /// Removes the message from the queue. `is_taken` is reported to a publisher that is still waiting.
+    pub(super) fn finish(mut self, is_taken: bool) {
+        if is_taken || self.is_stored {
+            self.message.acknowledge();
+        }
+    }
+}
+
+impl Drop for Unconfirmed {
+    fn drop(&mut self) {
+        self.message.decline();
+    }
+}
+
+async fn subscribe_durably(
+    link: &LinkContext,
+    first: &Pattern,
+    others: &[Pattern],
+) -> Result<DurableSubscription, Error> {
+    let options = SubscribeOptions::default().durable(&link.name)?.with_patterns(others.iter().cloned());
+    link.hub.node.subscribe_durable(link.realm.clone(), first.as_str(), options).await
+}
+
+/// Wraps a subscription in a stream, which keeps a disk read running when a fetch is cancelled. Otherwise steady
+/// incoming traffic would restart the read forever.
+fn deliveries(subscription: DurableSubscription) -> BoxStream<'static, Result<Delivery, DurableError>> {
+    let next = |mut subscription: DurableSubscription| async move {
+        let delivery = subscription.recv().await;
+        Some((delivery, subscription))
+    };
+    stream::unfold(subscription, next).boxed()
+}
+
+async fn subscribe_in_memory(link: &LinkContext) -> Result<Subscription, Error> {
+    let node = &link.hub.node;
+    let config = node.operator().config();
+    let limit = |limit: usize| NonZeroUsize::new(limit).unwrap_or(NonZeroUsize::MIN);
+    let feed = node.feed(&SubscribeOptions {
+        queue_messages: limit(config.gateway.queue_messages_max),
+        queue_bytes: limit(config.gateway.queue_bytes_max),
+        ..SubscribeOptions::default()
+    });
+    let mut interests = Vec::new();
+    for pattern in &link.scope.sent {
+        interests.push(node.subscribe_into(feed.handle(), link.realm.clone(), pattern.as_str()).await?);
+    }
+    Ok(Subscription::Memory { feed, _interests: interests })
+}
+
+fn warn_not_durable(link: &LinkContext, reason: &str) {
+    if link.status.is_first_warning() {
+        report!(
+            link.hub.events,
+            Warn,
+            "link_not_durable",
+            "a link queues its messages in memory, so a restart or a long outage loses them",
+            link = link.status.name(),
+            reason = reason
+        );
+    }
+}

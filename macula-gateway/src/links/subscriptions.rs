@@ -1,0 +1,99 @@
+//! Names of the durable subscriptions that links own, and their deletion.
+//!
+//! A dialled link owns `macula-link.to.NAME`, and an accepted link owns `macula-link.from.USER.ID`.
+
+use macula::pubsub::durable::Backlog;
+use macula::{Node, Realm};
+use macula_proto::report;
+
+use crate::hub::Hub;
+
+const DIALLED: &str = "macula-link.to.";
+const ACCEPTED: &str = "macula-link.from.";
+
+/// Returns the subscription name of the dialled link `link`.
+pub(super) fn dialled_name(link: &str) -> String {
+    format!("{DIALLED}{}", escape(link))
+}
+
+/// Returns the subscription name of a link that `user` has dialled.
+pub(super) fn accepted_name(user: &str, id: u64) -> String {
+    format!("{ACCEPTED}{}.{id:016x}", escape(user))
+}
+
+/// Returns whether `name` is the subscription of a dialled link.
+pub(super) fn is_dialled(name: &str) -> bool {
+    name.starts_with(DIALLED)
+}
+
+/// Returns the user of an accepted link's subscription, or `None` for any other subscription.
+pub(super) fn user_of(name: &str) -> Option<String> {
+    let (escaped, _id) = name.strip_prefix(ACCEPTED)?.split_once('.')?;
+    let mut parts = escaped.split('_');
+    let mut user = parts.next()?.as_bytes().to_vec();
+    for part in parts {
+        let (hex, rest) = part.split_at_checked(2)?;
+        user.push(u8::from_str_radix(hex, 16).ok()?);
+        user.extend_from_slice(rest.as_bytes());
+    }
+    String::from_utf8(user).ok()
+}
+
+/// Returns the backlogs of this node's own subscriptions.
+pub(super) fn local(node: &Node) -> Vec<Backlog> {
+    let mut backlogs = node.operator().backlogs();
+    backlogs.retain(|backlog| backlog.is_local);
+    backlogs
+}
+
+/// Returns the backlog of one subscription of this node, if the subscription exists.
+pub(super) fn find(node: &Node, realm: &Realm, name: &str) -> Option<Backlog> {
+    local(node).into_iter().find(|backlog| backlog.realm == *realm && backlog.name == name)
+}
+
+/// Deletes a subscription if it exists. Returns the number of messages that it held on this node.
+pub(super) async fn delete(hub: &Hub, realm: &Realm, name: &str) -> u64 {
+    let Some(backlog) = find(&hub.node, realm, name) else { return 0 };
+    let deletion = hub.node.operator().delete_durable(realm.clone(), name);
+    if let Err(error) = deletion.await {
+        tracing::debug!(%error, %name, "could not delete the subscription of a link");
+        return 0;
+    }
+    if backlog.messages > 0 {
+        report!(
+            hub.events,
+            Warn,
+            "link_dropped",
+            "deleted the queue of a link that was removed, has expired or has lost a right",
+            link = name,
+            messages = backlog.messages
+        );
+    }
+    backlog.messages
+}
+
+/// Turns `text` into one name segment. Each byte other than a letter, a digit or `-` becomes `_` and two hex
+/// digits.
+fn escape(text: &str) -> String {
+    let escape = |byte: u8| match byte {
+        b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' => char::from(byte).to_string(),
+        _ => format!("_{byte:02x}"),
+    };
+    text.bytes().map(escape).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn user_is_recovered_from_the_name() {
+        for user in ["house", "a.b", "a_2eb", "_", "jürgen@example.org"] {
+            let name = accepted_name(user, 7);
+            name.parse::<macula::Name>().unwrap();
+            assert_eq!(user_of(&name).as_deref(), Some(user));
+        }
+        assert_eq!(user_of(&dialled_name("house")), None);
+        assert_eq!(user_of("gateway.house.archive"), None);
+    }
+}
