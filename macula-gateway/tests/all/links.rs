@@ -5,7 +5,9 @@ use std::sync::Arc;
 
 use macula::authorization::Policy;
 use macula::diagnostics::NodeEvent;
+use macula::gateway::MeshLink;
 use macula::pubsub::SubscribeOptions;
+use macula::pubsub::durable::{Delivery, DurableSubscription};
 use macula::{Call, Decode as _, HandlerError, Node, Publish, Reply, Subscription, reply};
 use macula_gateway::WithGateway as _;
 use macula_testkit::{TIMEOUT, in_time, reserve_addr, wait_until};
@@ -69,6 +71,96 @@ impl Gateway {
         };
         let links = || format!("no event `{name}`: {:?}", self.node.operator().gateway().unwrap().links());
         timeout(TIMEOUT, nth_event).await.unwrap_or_else(|_| panic!("{}", links()))
+    }
+}
+
+/// The data directory and HTTP address of a single-node mesh that can be restarted.
+struct Site {
+    directory: TempDir,
+    addr: SocketAddr,
+}
+
+impl Site {
+    fn new() -> Self {
+        Self { directory: tempfile::tempdir().unwrap(), addr: reserve_addr() }
+    }
+
+    /// Configures a link to `other`. `what` holds additional lines for the link's table.
+    fn dial(&self, other: &Self, what: &str) {
+        self.write_links(&format!("[other]\nurl = 'http://{}'\n{what}\n", other.addr));
+    }
+
+    fn write_links(&self, text: &str) {
+        std::fs::write(self.directory.path().join("links.toml"), text).unwrap();
+    }
+
+    async fn start(&self) -> Gateway {
+        let addr = self.addr.to_string();
+        let builder = local_node().set("gateway.http", addr.as_str());
+        Gateway::start(builder.data_dir(self.directory.path())).await
+    }
+}
+
+impl Gateway {
+    fn links(&self) -> Vec<MeshLink> {
+        self.node.operator().gateway().unwrap().links()
+    }
+
+    /// Returns the number of durable subscriptions that belong to links.
+    fn link_queues(&self) -> usize {
+        self.node
+            .operator()
+            .backlogs()
+            .iter()
+            .filter(|backlog| backlog.name.starts_with("macula-link."))
+            .count()
+    }
+
+    async fn archive(&self, pattern: &str) -> DurableSubscription {
+        let options = SubscribeOptions::default().durable("archive").unwrap();
+        self.node.subscribe_durable(self.node.realm(), pattern, options).await.unwrap()
+    }
+
+    async fn publish_stored(&self, topic: &str, text: &str) {
+        let message = Publish::new(topic, text.to_owned()).unwrap();
+        assert!(self.node.publish_acknowledged(message, TIMEOUT).await.unwrap().is_complete());
+    }
+
+    /// Sets a retained value, or clears it as the gateway does for an empty retained message.
+    async fn change_value(&self, topic: &str, value: Option<&str>) {
+        if let Some(value) = value {
+            let message = Publish::new(topic, value.to_owned()).unwrap();
+            self.node.publish_retained_acknowledged(message, TIMEOUT).await.unwrap();
+        } else {
+            self.node.clear_retained(self.node.realm(), topic).await.unwrap();
+            self.publish_stored(topic, "").await;
+        }
+    }
+
+    /// Returns the retained values as `TOPIC PAYLOAD`, sorted by topic.
+    async fn values(&self) -> Vec<String> {
+        let found = self.node.retained(self.node.realm(), "#").await.unwrap();
+        let values = found.values.iter();
+        values
+            .map(|value| format!("{} {}", value.topic, String::from_utf8_lossy(&value.payload.bytes)))
+            .collect()
+    }
+}
+
+/// Waits until both ends of a link are up and have had all their messages confirmed.
+async fn drained(a: &Gateway, b: &Gateway) {
+    let is_drained = |gateway: &Gateway| {
+        gateway.links().first().is_some_and(|link| link.trouble.is_none() && link.waiting == 0)
+    };
+    // Confirming a message can queue its echo, so check the first end again.
+    wait_until("the link to drain", || is_drained(a) && is_drained(b) && is_drained(a)).await;
+}
+
+/// Returns the payload of a durable subscription's next message.
+async fn next_stored(subscription: &mut DurableSubscription) -> String {
+    match in_time("a stored message", subscription.recv()).await.unwrap() {
+        Delivery::Message(message) => String::from_utf8(message.payload.to_vec()).unwrap(),
+        Delivery::Gap(gap) => panic!("{gap:?}"),
     }
 }
 
@@ -399,4 +491,131 @@ async fn a_pinned_link_accepts_a_renewed_certificate_and_no_other_key() {
     assert!(down.fields.iter().any(|field| field.1.contains("neither a key nor an issuer")), "{down:?}");
     garden.shutdown().await;
     other.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn both_directions_queue_through_restarts_of_both_sides() {
+    let house = Site::new();
+    let garden = Site::new();
+    house.dial(&garden, "send = ['home.a', 'home.b']\nreceive = ['garden.#']");
+    let b = garden.start().await;
+    let a = house.start().await;
+    drop(a.archive("garden.#").await);
+    drop(b.archive("home.#").await);
+    drained(&a, &b).await;
+
+    b.node.shutdown().await;
+    for number in 0..20 {
+        a.publish_stored(["home.a", "home.b"][number % 2], &number.to_string()).await;
+    }
+    assert_eq!(a.links()[0].waiting, 20);
+    a.node.shutdown().await;
+    let b = garden.start().await;
+    for number in 0..20 {
+        b.publish_stored("garden.pump", &number.to_string()).await;
+    }
+    b.node.shutdown().await;
+
+    let b = garden.start().await;
+    let a = house.start().await;
+    drained(&a, &b).await;
+    a.publish_stored("home.a", "20").await;
+    b.publish_stored("garden.pump", "20").await;
+    for (gateway, pattern) in [(&a, "garden.#"), (&b, "home.#")] {
+        let mut archive = gateway.archive(pattern).await;
+        for number in 0..=20 {
+            assert_eq!(next_stored(&mut archive).await, number.to_string());
+        }
+        assert_eq!(gateway.links()[0].dropped, 0);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn unconfirmed_message_stays_queued_when_its_sender_stops() {
+    let house = Site::new();
+    let garden = Site::new();
+    house.dial(&garden, "send = ['home.#']");
+    let b = garden.start().await;
+    let a = house.start().await;
+    drained(&a, &b).await;
+    let mut there = b.node.subscribe("home.#").await.unwrap();
+    a.publish_stored("home.door", "open").await;
+    let unacknowledged = in_time("a message", there.recv()).await.unwrap();
+    a.node.shutdown().await;
+    drop((unacknowledged, there));
+    b.node.shutdown().await;
+
+    let a = house.start().await;
+    wait_until("the message to be queued", || a.links().first().is_some_and(|link| link.waiting == 1)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn retained_values_converge_after_an_outage() {
+    let house = Site::new();
+    let garden = Site::new();
+    house.dial(&garden, "send = ['#']\nreceive = ['#']");
+    let b = garden.start().await;
+    let a = house.start().await;
+    drained(&a, &b).await;
+    for topic in ["both", "clear-a", "clear-b", "clear-set", "set-a", "set-b", "set-clear"] {
+        a.change_value(topic, Some("old")).await;
+    }
+    drained(&a, &b).await;
+
+    b.node.shutdown().await;
+    for topic in ["both", "set-a", "set-clear"] {
+        a.change_value(topic, Some("a")).await;
+    }
+    for topic in ["clear-a", "clear-set"] {
+        a.change_value(topic, None).await;
+    }
+    a.node.shutdown().await;
+    let b = garden.start().await;
+    for topic in ["both", "set-b", "clear-set"] {
+        b.change_value(topic, Some("b")).await;
+    }
+    for topic in ["clear-b", "set-clear"] {
+        b.change_value(topic, None).await;
+    }
+    let a = house.start().await;
+    drained(&a, &b).await;
+
+    let mut values = a.values().await;
+    assert_eq!(values, b.values().await);
+    // Either change may win against a concurrent deletion.
+    values.retain(|value| !["clear-set b", "set-clear a"].contains(&value.as_str()));
+    assert_eq!(values, ["both b", "set-a a", "set-b b"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn removing_a_link_deletes_its_queues_on_both_sides() {
+    let house = Site::new();
+    let garden = Site::new();
+    house.dial(&garden, "send = ['home.#']\nreceive = ['garden.#']");
+    let b = garden.start().await;
+    let a = house.start().await;
+    drained(&a, &b).await;
+    assert_eq!((a.link_queues(), b.link_queues()), (1, 1));
+    house.write_links("");
+    wait_until("the queues to be deleted", || a.link_queues() + b.link_queues() == 0).await;
+    assert!(a.links().is_empty() && b.links().is_empty());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn link_falls_back_to_memory_without_the_durable_right() {
+    let house = Site::new();
+    let garden = Site::new();
+    house.dial(&garden, "receive = ['garden.#']");
+    let b = garden.start().await;
+    let a = house.start().await;
+    drained(&a, &b).await;
+    assert_eq!(b.link_queues(), 1);
+    let mut here = a.node.subscribe("garden.#").await.unwrap();
+
+    b.allow("subscribe = ['garden.#']");
+    b.nth_event("link_not_durable", 1).await;
+    b.nth_event("link_up", 2).await;
+    assert_eq!(b.link_queues(), 0);
+    b.node.publish("garden.pump", "on").await.unwrap();
+    assert_eq!(next(&mut here).await, "garden.pump on");
 }
