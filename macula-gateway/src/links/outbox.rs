@@ -381,8 +381,8 @@ fn message_id(held: &Unconfirmed) -> String {
     let message = &held.message;
     let publisher = Mark::of(&message.publisher, &message.realm);
     if held.is_stored {
-        // The sequence number of a stored message counts per subscription, and does not identify it.
-        format!("{publisher}.{:032x}", rand::random::<u128>())
+        // The sequence number of a stored message counts per subscription, so it differs between links.
+        format!("{publisher}.{:x}.s{:x}", message.epoch, message.origin_sequence)
     } else {
         format!("{publisher}.{:x}.{:x}", message.epoch, message.sequence)
     }

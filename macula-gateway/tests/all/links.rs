@@ -619,3 +619,26 @@ async fn link_falls_back_to_memory_without_the_durable_right() {
     b.node.publish("garden.pump", "on").await.unwrap();
     assert_eq!(next(&mut here).await, "garden.pump on");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn parallel_durable_links_deliver_each_message_once() {
+    let house = Site::new();
+    let garden = Site::new();
+    let table =
+        |name: &str, send: &str| format!("[{name}]\nurl = 'http://{}'\nsend = ['{send}']\n", garden.addr);
+    house.write_links(&[table("all", "#"), table("home", "home.#")].concat());
+    let b = garden.start().await;
+    let a = house.start().await;
+    a.nth_event("link_up", 2).await;
+    let mut archive = b.archive("home.#").await;
+    // This gives the two queues different sequence numbers.
+    a.publish_stored("cellar.wine", "12").await;
+    for text in ["on", "on", "off"] {
+        a.publish_stored("home.light", text).await;
+    }
+    wait_until("both links to drain", || a.links().iter().all(|link| link.waiting == 0)).await;
+    b.publish_stored("home.light", "last").await;
+    for text in ["on", "on", "off", "last"] {
+        assert_eq!(next_stored(&mut archive).await, text);
+    }
+}
