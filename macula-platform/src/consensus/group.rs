@@ -14,6 +14,8 @@ mod session;
 mod status;
 mod wire;
 
+pub use api::capture::CapturedMessage;
+pub use api::consumer::{Job, JobBatch, JobReceipt};
 pub use api::election::{CallbackId, Election, ElectionChanges, ElectionView};
 pub use api::lock::{Lock, LockGuard};
 pub use api::log::{Log, LogPage, LogTail};

@@ -2,9 +2,11 @@
 
 mod age;
 mod answer;
+mod capture;
 mod change;
 pub(crate) mod codec;
 mod command;
+mod consumer;
 mod duration_counts;
 mod election;
 #[cfg(test)]
@@ -20,6 +22,9 @@ mod model_test;
 mod names;
 mod position;
 mod query;
+mod queue;
+#[cfg(test)]
+mod queue_test;
 pub(crate) mod recovery;
 mod session;
 mod snapshot;
@@ -28,17 +33,20 @@ mod version;
 mod window;
 
 pub use answer::{Answer, Ended, GrantStatus, Refusal};
+pub use capture::CaptureInfo;
 pub use change::{Change, Effects, Leader, LockChange, LogWrite, SessionChange};
 pub use codec::CodecError;
 pub use command::{Command, LockMode, Request, Retention};
+pub use consumer::{ConsumerInfo, ConsumerOptions, Handout};
 pub(crate) use duration_counts::DurationCounts;
 pub use machine::Objects;
-pub use names::{ElectionName, LockName, LogName};
+pub use names::{ConsumerName, ElectionName, LockName, LogName};
 pub use position::{
-    Epoch, FencingToken, LogId, LogIndex, LogOffset, Nonce, ParsePositionError, RequestId, SessionId,
-    WriterId, WriterSequence,
+    ConsumerId, Epoch, FencingToken, LogId, LogIndex, LogOffset, Nonce, ParsePositionError, RequestId,
+    SessionId, WriterId, WriterSequence,
 };
 pub use query::{CandidateInfo, Counts, ElectionInfo, LockInfo, LogInfo, RequestInfo, SessionInfo};
+pub use queue::QueueOperation;
 pub use recovery::LogRecovery;
 pub use snapshot::SnapshotError;
 pub use version::GroupVersion;

@@ -11,10 +11,11 @@ use tokio_util::sync::CancellationToken;
 
 use super::NodeStore;
 use crate::consensus::{
-    self, CallbackId, CandidateInfo, CoordinationConfig, CoordinationEnvironment, CoordinationError,
-    ElectionInfo, ElectionName, ElectionView, FencingToken, GroupId, GroupMetrics, GroupStatus, Leader,
-    LockInfo, LockMode, LockName, LogEntry, LogInfo, LogName, LogOffset, LogPage, Manage, RealmStatus,
-    Recovered, RequestInfo, Retention, SessionId, SessionInfo, Standing, StoreError,
+    self, CallbackId, CandidateInfo, CaptureInfo, ConsumerInfo, ConsumerName, ConsumerOptions,
+    CoordinationConfig, CoordinationEnvironment, CoordinationError, ElectionInfo, ElectionName, ElectionView,
+    FencingToken, GroupId, GroupMetrics, GroupStatus, JobBatch, JobReceipt, Leader, LockInfo, LockMode,
+    LockName, LogEntry, LogInfo, LogName, LogOffset, LogPage, Manage, Nonce, RealmStatus, Recovered,
+    RequestInfo, Retention, SessionId, SessionInfo, Standing, StoreError,
 };
 
 type Outcome<T> = Result<T, CoordinationError>;
@@ -194,13 +195,26 @@ impl Log {
         LogTail(self.0.tail(from))
     }
 
+    pub fn report_uncaptured(&self, messages: u64, cause: &str) {
+        self.0.report_uncaptured(messages, cause);
+    }
+
     forward_async! {
         append_all(entries: Vec<Bytes>) -> Outcome<LogOffset>;
         append_all_fenced(token: FencingToken, entries: Vec<Bytes>) -> Outcome<LogOffset>;
+        capture(nonce: Nonce, first: u64, missed: u64, entries: Vec<Bytes>) -> Outcome<()>;
+        capture_info() -> Outcome<Option<CaptureInfo>>;
+        close_capture(own_only: bool) -> Outcome<bool>;
+        consumers() -> Outcome<Vec<ConsumerInfo>>;
         delete() -> Outcome<()>;
+        delete_consumer(name: &'a ConsumerName) -> Outcome<bool>;
         info() -> Outcome<Option<LogInfo>>;
+        open_capture(nonce: Nonce, floor: u64, pattern: Option<String>) -> Outcome<()>;
+        open_consumer(name: &'a ConsumerName, options: ConsumerOptions) -> Outcome<()>;
+        pull(name: &'a ConsumerName, count: usize, wait: Duration) -> Outcome<JobBatch>;
         read(from: LogOffset) -> Outcome<LogPage>;
         retain(retention: Retention) -> Outcome<()>;
+        settle(receipts: &'a [JobReceipt], is_done: bool) -> Outcome<()>;
     }
 }
 

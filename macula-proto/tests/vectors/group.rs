@@ -38,6 +38,7 @@ fn group_frames() {
         objects: wire::GroupObjects::LogEntries.into(),
         name: "orders".into(),
         from: 7,
+        count: 0,
         list: false,
     };
     let entry = wire::SeenEntry { offset: 7, stamp_ms: 1_000, entry: Bytes::from_static(b"entry") };

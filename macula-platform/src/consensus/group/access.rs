@@ -24,7 +24,7 @@ use crate::consensus::group::member::agent::Agent;
 use crate::consensus::group::session::feed::Interest;
 use crate::consensus::group::session::query::{Query, QueryResult, run_query};
 use crate::consensus::group::wire::message::RequestBody;
-use crate::consensus::objects::{Request, SessionId};
+use crate::consensus::objects::{QueueOperation, Request, SessionId};
 use crate::consensus::raft::{Group, GroupError};
 
 /// For each node, the generation of the access policy under which the leader last checked the node's
@@ -64,6 +64,13 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
             }
         };
         gate.check(self.access(from, Action::Coordinate))?;
+        if let RequestBody::Request(Request::Queue {
+            operation: QueueOperation::DeadLetter { target, .. },
+            ..
+        }) = body
+        {
+            gate.check_object(from, &self.realm, Object::Log(target.as_str()))?;
+        }
         object.map_or(Ok(()), |object| gate.check_object(from, &self.realm, object))
     }
 
@@ -138,6 +145,11 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         query: Query,
     ) -> Result<QueryResult, GroupError> {
         let mut seen = run_query(group, &query)?;
+        if let Query::Log(log) = &query {
+            let now = self.env.clock.unix();
+            seen.consumers = group.with_objects(|objects| objects.consumers(log, now));
+            seen.capture = group.with_objects(|objects| objects.capture(log));
+        }
         if !matches!(query, Query::Logs(_)) {
             return Ok(seen);
         }
@@ -219,6 +231,7 @@ fn request_object(request: &Request) -> Option<Object<'_>> {
         | Request::Append { log, .. }
         | Request::AppendFenced { log, .. }
         | Request::Retain { log, .. }
+        | Request::Queue { log, .. }
         | Request::DropLog { log } => Some(Object::Log(log.as_str())),
         Request::OpenSession { .. }
         | Request::CloseSession { .. }
@@ -230,7 +243,9 @@ fn request_object(request: &Request) -> Option<Object<'_>> {
 
 fn query_object(query: &Query) -> Option<Object<'_>> {
     match query {
-        Query::Log(log) | Query::LogEntries { log, .. } => Some(Object::Log(log.as_str())),
+        Query::Log(log) | Query::LogEntries { log, .. } | Query::LogRange { log, .. } => {
+            Some(Object::Log(log.as_str()))
+        }
         _ => None,
     }
 }

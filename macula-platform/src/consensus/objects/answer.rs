@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::consumer::Handout;
 use super::limits::{Bounded, TTL_MAX, TTL_MIN};
 use super::position::{
     Epoch, FencingToken, LogId, LogOffset, RequestId, SessionId, WriterId, WriterSequence,
@@ -37,6 +38,13 @@ pub enum Answer {
         next: LogOffset,
         /// Whether this was a duplicate of an earlier append.
         repeated: bool,
+    },
+    /// Entries have been handed out to a worker.
+    Pulled {
+        /// The entries, sorted by offset.
+        handouts: Vec<Handout>,
+        /// Number of entries that retention removed before they were processed.
+        missed: u64,
     },
     /// The command succeeded and has no result.
     Done,
@@ -199,4 +207,22 @@ pub enum Refusal {
          {TTL_MAX:?}"
     )]
     Recovering,
+    /// The log has no capture.
+    #[error("the log has no capture")]
+    CaptureUnknown,
+    /// Another node captures into the log.
+    #[error("another node already captures messages into this log: stop that capture first")]
+    CaptureTaken,
+    /// The capture was opened with another nonce since, and must be opened again.
+    #[error("the capture has been opened again since this request was sent")]
+    CaptureReopened,
+    /// The consumer does not exist.
+    #[error("the log has no such consumer")]
+    ConsumerUnknown,
+    /// A consumer's setting is out of range.
+    #[error(
+        "a consumer needs a timeout from 100 ms to 7 days, a retry delay of at most 7 days, and 1 to \
+         1,000,000 attempts"
+    )]
+    ConsumerOptions,
 }

@@ -6,6 +6,7 @@
 
 mod answer;
 mod command;
+mod queue;
 mod request;
 
 use std::time::Duration;

@@ -7,6 +7,7 @@ use macula_proto::{NodeId, UnixMillis};
 
 use super::names::{ElectionName, LockName, LogName};
 use super::position::{Epoch, FencingToken, Nonce, RequestId, SessionId, WriterId, WriterSequence};
+use super::queue::QueueOperation;
 use super::version::GroupVersion;
 
 /// A command in the replicated log. The proposing leader has already resolved everything that depends on time
@@ -208,6 +209,13 @@ pub enum Request {
         /// As in [`Append`](Self::Append).
         entries: Vec<Bytes>,
     },
+    /// Operates on a log's capture or on one of its consumers. Requires group version 3.
+    Queue {
+        /// The log.
+        log: LogName,
+        /// The operation, which determines the answer.
+        operation: QueueOperation,
+    },
 }
 
 /// The mode in which a lock is held.
@@ -223,7 +231,8 @@ impl Request {
     /// Returns the first group version that supports this request.
     pub const fn version(&self) -> GroupVersion {
         match self {
-            Self::AppendFenced { .. } => GroupVersion(2),
+            Self::AppendFenced { .. } => GroupVersion::SECOND,
+            Self::Queue { .. } => GroupVersion::THIRD,
             _ => GroupVersion::FIRST,
         }
     }

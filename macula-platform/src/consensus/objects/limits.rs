@@ -25,6 +25,16 @@ pub const EXPIRE_MAX: usize = 4096;
 /// Maximum number of operator-removed nodes that the group remembers. The oldest is forgotten first.
 pub const DISMISSED_MAX: usize = 256;
 
+/// Maximum number of consumers in the group.
+pub const CONSUMERS_MAX: usize = 1_000;
+
+/// Maximum number of consumers of one log.
+pub const CONSUMERS_OF_LOG_MAX: usize = 64;
+
+/// Maximum number of entries per consumer that have been handed out but not finished. At the limit, workers
+/// receive only redeliveries.
+pub const OPEN_ENTRIES_MAX: usize = 1_024;
+
 macro_rules! bounded {
     ($($(#[$doc:meta])* $name:ident = $number:literal, $text:literal;)*) => {
         /// Identifies a limit.
@@ -86,6 +96,14 @@ bounded! {
     Expired = 15, "sessions in one command";
     /// Total size of all candidate values.
     ValueBytesOfAll = 16, "bytes in the values of all candidates of the realm";
+    /// Consumers in the group.
+    Consumers = 17, "consumers in the realm";
+    /// Consumers per log.
+    ConsumersOfLog = 18, "consumers of this log";
+    /// Entries per acknowledgement.
+    Handouts = 19, "entries in one acknowledgement";
+    /// Size of a capture's pattern.
+    PatternBytes = 20, "bytes in a capture's pattern";
 }
 
 /// Limits on the number and size of objects.

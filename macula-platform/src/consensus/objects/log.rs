@@ -8,13 +8,15 @@ use macula_proto::{NodeId, UnixMillis};
 
 use super::age::AgeClock;
 use super::answer::{Answer, Answered, Ended, Refusal};
+use super::capture::Capture;
 use super::change::{Change, LogWrite};
 use super::codec::millis;
 use super::command::Retention;
+use super::consumer::Consumer;
 use super::duration_counts::DurationCounts;
 use super::limits::{Bounded, Limits};
 use super::machine::{Objects, Step};
-use super::names::LogName;
+use super::names::{ConsumerName, LogName};
 use super::position::{Epoch, FencingToken, LogId, LogOffset, Nonce, WriterId, WriterSequence};
 use super::recovery::{self, LogRecovery};
 use super::usage::within;
@@ -52,6 +54,8 @@ pub(super) struct Log {
     pub(super) recovered: Vec<LogRecovery>,
     /// The newest fencing token of any append.
     pub(super) fence: FencingToken,
+    pub(super) capture: Option<Capture>,
+    pub(super) consumers: BTreeMap<ConsumerName, Consumer>,
 }
 
 /// A run of consecutive entries, with append times according to [`AgeClock`].
@@ -134,15 +138,19 @@ impl Logs {
         if let Some((log, writer)) = self.by_name.get_mut(&name).and_then(known) {
             return Ok(Answer::WriterOpened { log, writer });
         }
-        if !self.by_name.contains_key(&name) {
-            self.create(step, name.clone())?;
-        }
-        let log = self.by_name.get_mut(&name).ok_or(Refusal::LogUnknown)?;
+        let log = self.get_or_create(step, &name)?;
         log.make_room(step.by, step.limits);
         let (first, next, sequence) = Default::default();
         let writer = Writer { owner: step.by, nonce, sequence, first, next, used: step.writer_id() };
         log.writers.insert(step.writer_id(), writer);
         Ok(Answer::WriterOpened { log: log.id, writer: step.writer_id() })
+    }
+
+    pub(super) fn get_or_create(&mut self, step: &mut Step<'_>, name: &LogName) -> Result<&mut Log, Refusal> {
+        if !self.by_name.contains_key(name) {
+            self.create(step, name.clone())?;
+        }
+        self.by_name.get_mut(name).ok_or(Refusal::LogUnknown)
     }
 
     fn create(&mut self, step: &mut Step<'_>, name: LogName) -> Result<(), Refusal> {
@@ -154,8 +162,22 @@ impl Logs {
         let id = LogId::new(step.token.epoch, step.token.index);
         let (first, next, bytes) = Default::default();
         let (chunks, writers, recovered, fence) = Default::default();
+        let (capture, consumers) = Default::default();
         let creator = step.by;
-        let log = Log { id, creator, retention, first, next, bytes, chunks, writers, recovered, fence };
+        let log = Log {
+            id,
+            creator,
+            retention,
+            first,
+            next,
+            bytes,
+            chunks,
+            writers,
+            recovered,
+            fence,
+            capture,
+            consumers,
+        };
         emit_change(step, &name, id, Some(&log));
         self.insert(name, log);
         Ok(())
@@ -201,11 +223,7 @@ impl Logs {
         let first = log.next;
         let next = LogOffset(log.next.0 + append.entries.len() as u64);
         *writer = Writer { sequence: expected, first, next, used: step.writer_id(), ..*writer };
-        for entry in append.entries {
-            log.push(step, entry, self.clock);
-        }
-        log.trim(step, self.clock.counted);
-        emit_change(step, name, log.id, Some(log));
+        log.extend(step, name, append.entries, self.clock);
         Ok(Answer::Appended { first, next, repeated: false })
     }
 
@@ -250,6 +268,21 @@ impl Writer {
 }
 
 impl Log {
+    /// Appends entries, applies the retention policy and notifies watchers.
+    pub(super) fn extend(
+        &mut self,
+        step: &mut Step<'_>,
+        name: &LogName,
+        entries: Vec<Bytes>,
+        clock: AgeClock,
+    ) {
+        for entry in entries {
+            self.push(step, entry, clock);
+        }
+        self.trim(step, clock.counted);
+        emit_change(step, name, self.id, Some(self));
+    }
+
     fn push(&mut self, step: &mut Step<'_>, entry: Bytes, clock: AgeClock) {
         let bytes = entry.len() as u64;
         let now = clock.counted;

@@ -155,6 +155,7 @@ impl Objects {
                 | Request::AppendFenced { .. }
                 | Request::Retain { .. }
                 | Request::DropLog { .. }
+                | Request::Queue { .. }
         );
         if is_for_log {
             self.logs.see(stamp, self.version);
@@ -186,6 +187,7 @@ impl Objects {
             }
             Request::Retain { log, retention } => logs.retain(step, &log, retention),
             Request::DropLog { log } => Ok(logs.drop_log(step, &log)),
+            Request::Queue { log, operation } => logs.operate(step, stamp, &log, operation),
             Request::OpenSession { nonce, ttl } => self.open_session(by, nonce, millis(ttl), out),
             Request::CloseSession { session } => self.close_session(by, session, out),
         }

@@ -75,3 +75,8 @@ name! {
     /// The name of a log.
     LogName
 }
+
+name! {
+    /// The name of a consumer, which is unique within its log.
+    ConsumerName
+}

@@ -108,6 +108,11 @@ place! {
     WriterId
 }
 
+place! {
+    /// Identifies a consumer by the position of the command that created it.
+    ConsumerId
+}
+
 /// A random value that makes opening a session or writer idempotent.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct Nonce(pub u64);

@@ -1,7 +1,7 @@
 //! Group versions, which select the rules for applying commands.
 //!
 //! ```text
-//! version 1 ── all members support version 2, and a feature needs it ──▶ version 2
+//! version 1 ── all members support version 2, and a feature needs it ──▶ version 2 ── likewise ──▶ version 3
 //! ```
 //!
 //! All members must compute the same results, even while some run an older release. The rules therefore
@@ -24,9 +24,15 @@ impl GroupVersion {
     /// The version of a new group.
     pub const FIRST: Self = Self(1);
 
-    /// The newest version that this release supports. It adds unlimited logs, exact entry limits, ages that
-    /// ignore clock jumps, and fenced appends.
-    pub const NEWEST: Self = Self(2);
+    /// The version that adds unlimited logs, exact entry limits, ages that ignore clock jumps, and fenced
+    /// appends.
+    pub const SECOND: Self = Self(2);
+
+    /// The version that adds captures and consumers.
+    pub const THIRD: Self = Self(3);
+
+    /// The newest version that this release supports.
+    pub const NEWEST: Self = Self::THIRD;
 }
 
 impl Default for GroupVersion {
@@ -100,18 +106,20 @@ impl Objects {
 
     pub(super) fn raise_version(&mut self, version: GroupVersion) {
         if version > self.version && version <= GroupVersion::NEWEST {
-            self.version = version;
-            // Turn the stand-in limits into truly unlimited ones.
-            for log in self.logs.by_name.values_mut() {
-                log.retention = log.retention.without_stand_ins();
+            if self.version == GroupVersion::FIRST {
+                // Turn the stand-in limits into truly unlimited ones.
+                for log in self.logs.by_name.values_mut() {
+                    log.retention = log.retention.without_stand_ins();
+                }
             }
+            self.version = version;
         }
     }
 
-    /// Returns whether a log would benefit from an upgrade, because it has an age limit or is unlimited and
+    /// Returns whether a log would benefit from version 2, because it has an age limit or is unlimited and
     /// long.
     pub(crate) fn wants_version(&self) -> bool {
-        self.version < GroupVersion::NEWEST
+        self.version == GroupVersion::FIRST
             && self.logs.by_name.iter().any(|(name, log)| log.retention.age.is_some() || self.is_long(name))
     }
 
@@ -130,12 +138,11 @@ impl Objects {
     /// Returns whether the group must be upgraded, or `request` adapted to the group's version, before it is
     /// proposed.
     pub(crate) fn needs_preparation(&self, request: &Request) -> bool {
-        self.version < GroupVersion::NEWEST
-            && match request {
-                Request::Append { log, .. } => self.is_long(log),
-                Request::Retain { .. } => true,
-                other => other.version() > self.version,
-            }
+        match request {
+            Request::Append { log, .. } => self.version == GroupVersion::FIRST && self.is_long(log),
+            Request::Retain { .. } => self.version == GroupVersion::FIRST,
+            other => other.version() > self.version,
+        }
     }
 
     /// Adapts `request` to the group's current version.

@@ -12,7 +12,7 @@ use super::group::Group;
 use super::network::APPEND_TIMEOUT;
 use super::types::{Proposal, VoterId};
 use crate::consensus::LogStore;
-use crate::consensus::objects::{Answer, Command, Refusal, Request};
+use crate::consensus::objects::{Answer, Command, QueueOperation, Refusal, Request};
 
 impl<S: LogStore> Group<S> {
     /// Commits and applies a command, and returns its answer.
@@ -32,7 +32,13 @@ impl<S: LogStore> Group<S> {
             }
             let is_for_entries = matches!(
                 request,
-                Request::OpenWriter { .. } | Request::Append { .. } | Request::AppendFenced { .. }
+                Request::OpenWriter { .. }
+                    | Request::Append { .. }
+                    | Request::AppendFenced { .. }
+                    | Request::Queue {
+                        operation: QueueOperation::Capture { .. } | QueueOperation::DeadLetter { .. },
+                        ..
+                    }
             );
             if is_for_entries && self.lacks_room() {
                 return self.refuse_entries(*by, request).await;

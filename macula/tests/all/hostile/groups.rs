@@ -29,7 +29,7 @@ async fn group_discovery_sessions_and_logs_are_refused() {
     let open = request(Kind::SessionOpen(wire::SessionOpen { nonce: 1, ttl_ms: 15_000 }));
     let append = request(Kind::LogOpenWriter(wire::LogOpenWriter { log: "orders".into(), nonce: 1 }));
     let objects = wire::GroupObjects::LogEntries.into();
-    let read = wire::GroupLook { objects, name: "orders".into(), from: 0, list: false }.encode_to_vec();
+    let read = wire::GroupLook { objects, name: "orders".into(), ..Default::default() }.encode_to_vec();
     let questions = [
         (Question::Where, Vec::new()),
         (Question::Request, open.clone()),

@@ -15,8 +15,8 @@ use crate::consensus::group::session::query::{Query, QueryResult};
 use crate::consensus::group::session::watched::Bounds;
 use crate::consensus::objects::limits::Bounded;
 use crate::consensus::objects::{
-    Answer, Epoch, FencingToken, LogId, LogInfo, LogName, LogOffset, Nonce, Refusal, Request, Retention,
-    WriterId, WriterSequence,
+    Answer, Epoch, FencingToken, LogId, LogInfo, LogName, LogOffset, Nonce, QueueOperation, Refusal, Request,
+    Retention, WriterId, WriterSequence,
 };
 use crate::consensus::raft::LogEntry;
 use crate::consensus::{GroupId, LogStore};
@@ -24,13 +24,18 @@ use crate::consensus::{GroupId, LogStore};
 /// Interval at which a tail polls for new entries, in case it missed a notification.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
+/// Number of times that a request is repeated while the group's version is too old, and the delay before each.
+/// An upgrade has to wait for any membership change, which is common in a new group.
+const UPGRADE_RETRIES: usize = 3;
+const UPGRADE_RETRY_DELAY: Duration = Duration::from_secs(1);
+
 /// A replicated log. Entries are totally ordered, appended exactly once, and kept according to the log's
 /// [`Retention`].
 ///
 /// Clones share one writer, so their appends are serialized. Separately opened handles append concurrently.
 pub struct Log<T: Transport, S: LogStore> {
-    name: LogName,
-    client: Arc<Client<T, S>>,
+    pub(super) name: LogName,
+    pub(super) client: Arc<Client<T, S>>,
     writer: Arc<Mutex<Option<Writer>>>,
 }
 
@@ -214,8 +219,7 @@ impl<T: Transport, S: LogStore> Log<T, S> {
     /// # Errors
     /// [`CoordinationError`] if the group does not respond.
     pub async fn info(&self) -> Result<Option<LogInfo>> {
-        let seen = self.client.agent.query(Query::Log(self.name.clone()), REQUEST_TIMEOUT).await?;
-        Ok(seen.logs.into_iter().next())
+        Ok(self.describe().await?.logs.into_iter().next())
     }
 
     /// Sets the retention policy. By default a log keeps everything.
@@ -248,6 +252,25 @@ impl<T: Transport, S: LogStore> Log<T, S> {
             .request(Request::DropLog { log: self.name.clone() }, REQUEST_TIMEOUT)
             .await
             .map(drop)
+    }
+
+    /// Carries out an operation on the log's capture or consumers.
+    pub(super) async fn operate(&self, operation: QueueOperation) -> Result<Answer> {
+        let request = Request::Queue { log: self.name.clone(), operation };
+        let mut retries = 0;
+        loop {
+            match self.client.agent.request(request.clone(), REQUEST_TIMEOUT).await {
+                Err(CoordinationError::Refused(Refusal::Version { .. })) if retries < UPGRADE_RETRIES => {}
+                answered => return answered,
+            }
+            retries += 1;
+            tokio::time::sleep(UPGRADE_RETRY_DELAY).await;
+        }
+    }
+
+    /// Fetches the log's bounds together with its capture and consumers.
+    pub(super) async fn describe(&self) -> Result<QueryResult> {
+        self.client.agent.query(Query::Log(self.name.clone()), REQUEST_TIMEOUT).await
     }
 }
 

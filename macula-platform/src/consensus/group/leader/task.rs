@@ -25,7 +25,7 @@ use crate::consensus::group::wire::message::{Manage, RequestBody};
 use crate::consensus::lease::{
     KeepAlive, KeptAlive, LeaseTable, LeaseTableEffect, RoundId, SteadyClock, Ticket,
 };
-use crate::consensus::objects::{Change, Command, Objects, SessionChange, SessionId};
+use crate::consensus::objects::{Change, Command, GroupVersion, Objects, SessionChange, SessionId};
 use crate::consensus::raft::{Group, GroupError};
 use crate::consensus::{LogStore, VoterId};
 
@@ -64,8 +64,8 @@ pub(crate) enum LeaderRequest {
     Manage(Manage, ReplySender),
     /// Removes a node that is leaving the mesh.
     LetGo(NodeId, ReplySender),
-    /// Upgrades the group to the newest version. The reply is whether that succeeded.
-    Upgrade(oneshot::Sender<bool>),
+    /// Upgrades the group to a version. The reply is whether that succeeded.
+    Upgrade(GroupVersion, oneshot::Sender<bool>),
 }
 
 /// The result of a background job.
@@ -81,7 +81,7 @@ pub(super) enum Done {
     /// A proposal finished.
     Proposed(Result<(), GroupError>),
     /// An upgrade attempt finished, successfully or not.
-    Upgraded(bool),
+    Upgraded { before: GroupVersion, wanted: GroupVersion },
 }
 
 /// State of a member's background task.
@@ -110,7 +110,7 @@ pub(crate) struct LeaderTask<T: Transport, S: LogStore> {
     /// Whether a time-driven command (trim or resume) is being proposed.
     deciding: bool,
     /// Callers waiting for a version upgrade.
-    upgrading: Vec<oneshot::Sender<bool>>,
+    upgrading: Vec<(GroupVersion, oneshot::Sender<bool>)>,
     /// Time of the last failed upgrade attempt, usually due to a member that does not support the newest
     /// version.
     outdated_at: Option<Instant>,
@@ -302,15 +302,16 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
                 }
             }
             Done::Missed(node, answer) => self.replace(node, answer),
-            Done::Upgraded(is_newest) => {
+            Done::Upgraded { before, wanted } => {
+                let version = self.group.with_objects(Objects::version);
                 self.stepping = false;
-                self.outdated_at = (!is_newest).then(Instant::now);
-                if is_newest {
+                self.outdated_at = (version < wanted).then(Instant::now);
+                if version > before {
                     // Pending offers may come from nodes that do not support the new version. Nodes that do
                     // support it will offer again.
                     self.planner.forget_offers();
                 }
-                self.notify_upgraded(is_newest);
+                self.notify_upgraded(wanted);
             }
             Done::Proposed(result) => {
                 self.deciding = false;
@@ -390,8 +391,8 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
             }
             LeaderRequest::Manage(manage, answer) => self.manage(manage, answer),
             LeaderRequest::LetGo(node, answer) => self.remove_departing(node, answer),
-            LeaderRequest::Upgrade(answer) => {
-                self.upgrading.push(answer);
+            LeaderRequest::Upgrade(version, answer) => {
+                self.upgrading.push((version, answer));
                 self.upgrade();
             }
         }
@@ -471,25 +472,34 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
         }
     }
 
-    /// Upgrades the group if a feature needs the newest version. Membership changes are blocked during the
+    /// Upgrades the group if a feature needs a newer version. Membership changes are blocked during the
     /// upgrade, because a new member might not support that version.
     fn upgrade(&mut self) {
         let is_outdated = self.outdated_at.is_some_and(|at| at.elapsed() < UPGRADE_RETRY_DELAY);
         if self.leading.is_none() || is_outdated {
-            return self.notify_upgraded(false);
+            return self.notify_upgraded(GroupVersion::NEWEST);
         }
-        let is_wanted = !self.upgrading.is_empty() || self.group.with_objects(Objects::wants_version);
-        if is_wanted && !self.stepping {
+        let for_logs = self.group.with_objects(Objects::wants_version).then_some(GroupVersion::SECOND);
+        let wanted = self.upgrading.iter().map(|(version, _)| *version).chain(for_logs).max();
+        if let Some(wanted) = wanted
+            && !self.stepping
+        {
             self.stepping = true;
             let group = self.group.clone();
             let agent = self.agent.clone();
-            self.work.spawn(async move { Done::Upgraded(agent.upgrade(&group).await) });
+            let before = group.with_objects(Objects::version);
+            self.work.spawn(async move {
+                agent.upgrade(&group, wanted).await;
+                Done::Upgraded { before, wanted }
+            });
         }
     }
 
-    fn notify_upgraded(&mut self, is_newest: bool) {
-        for waiting in self.upgrading.drain(..) {
-            let _ = waiting.send(is_newest);
+    /// Answers the callers that wait for a version up to `attempted`. The others wait for the next attempt.
+    fn notify_upgraded(&mut self, attempted: GroupVersion) {
+        let version = self.group.with_objects(Objects::version);
+        for (needed, waiting) in self.upgrading.extract_if(.., |(needed, _)| *needed <= attempted) {
+            let _ = waiting.send(version >= needed);
         }
     }
 

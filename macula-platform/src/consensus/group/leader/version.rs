@@ -1,9 +1,11 @@
 //! Upgrades a group to the version that a request needs.
 //!
 //! ```text
-//! request needs version 2 ──▶ query all members ── all support it ──▶ upgrade, then propose
+//! request needs version N ──▶ query all members ── all support it ──▶ upgrade, then propose
 //!                               └── otherwise ──▶ refuse, or adapt the request to version 1
 //! ```
+//!
+//! A group is upgraded no further than necessary, so that older releases can remain members.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -84,15 +86,16 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     }
 
     async fn prepare(&self, member: &Member<S>, request: Request) -> Result<Request, GroupError> {
+        let needed = request.version().max(GroupVersion::SECOND);
         // An upgrade exceeds this timeout only during a membership change, which is not worth waiting for.
         let upgraded = tokio::time::timeout(
             VERSION_QUERY_TIMEOUT * 2,
-            send_to_leader_task(member, LeaderRequest::Upgrade),
+            send_to_leader_task(member, |answer| LeaderRequest::Upgrade(needed, answer)),
         )
         .await;
-        let is_newest = matches!(upgraded, Ok(Some(true)));
+        let is_upgraded = matches!(upgraded, Ok(Some(true)));
         if let Request::Append { log, .. } = &request
-            && !is_newest
+            && !is_upgraded
             && let Some(request) = member.group.with_objects(|objects| objects.lengthened(log))
         {
             tracing::warn!(
@@ -138,25 +141,22 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         }
     }
 
-    /// Upgrades the group if all members support the newest version. Returns whether the group now runs it.
-    pub(crate) async fn upgrade(&self, group: &Group<S>) -> bool {
-        let version = self.newest_version();
-        if group.with_objects(Objects::version) >= version {
-            return true;
+    /// Upgrades the group to `wanted`, or to the newest version below it that all members support.
+    pub(crate) async fn upgrade(&self, group: &Group<S>, wanted: GroupVersion) {
+        let present = group.with_objects(Objects::version);
+        let wanted = wanted.min(self.newest_version());
+        if present >= wanted {
+            return;
         }
         let status = group.status();
         let others = status.voters.iter().chain(&status.learners).filter(|member| **member != status.me);
         let known = join_all(others.map(|member| self.version_of(member.node))).await;
-        if known.iter().any(|known| *known < version) {
-            return false;
-        }
-        let raised = group.propose(&Command::RaiseVersion { version }).await;
-        if raised.is_ok() {
+        let version = known.into_iter().fold(wanted, GroupVersion::min);
+        if version > present && group.propose(&Command::RaiseVersion { version }).await.is_ok() {
             tracing::info!(
                 group = %group.id(), %version,
                 "upgraded the group to a newer version that all members support"
             );
         }
-        raised.is_ok()
     }
 }

@@ -1,7 +1,7 @@
 //! Groups in which some members run the first release.
 
 use super::*;
-use crate::consensus::objects::{GroupVersion, Objects, Refusal, Retention};
+use crate::consensus::objects::{ConsumerName, ConsumerOptions, GroupVersion, Objects, Refusal, Retention};
 
 fn first_release() -> CoordinationConfig {
     CoordinationConfig { plant: Some(CoordinationBug::FirstVersion), ..CoordinationConfig::default() }
@@ -52,7 +52,7 @@ async fn outdated_node_is_served_but_cannot_vote() {
     mesh.log(0).retain(newest).await.unwrap();
     assert_eq!(mesh.log(0).info().await.unwrap().unwrap().retention, newest);
     let version = |mesh: &Mesh| mesh.node(0).members()[0].with_objects(Objects::version);
-    assert_eq!(version(&mesh), GroupVersion::NEWEST);
+    assert_eq!(version(&mesh), GroupVersion::SECOND, "retention does not need version 3");
     mesh.add(first_release());
     mesh.log(1).append("from the first release").await.unwrap();
     for _ in 0..2 {
@@ -61,4 +61,23 @@ async fn outdated_node_is_served_but_cannot_vote() {
     mesh.until(|mesh| mesh.hosts[0].voters() == 3).await;
     assert!(!votes(&mesh.hosts[1]));
     assert_eq!(mesh.log(1).append("still served").await.unwrap(), LogOffset(2));
+}
+
+#[tokio::test(start_paused = true)]
+async fn consumers_need_support_from_all_members() {
+    let mut mesh = Mesh::new(42);
+    mesh.add(CoordinationConfig { founding: Founding::Alone, ..CoordinationConfig::default() });
+    mesh.add(CoordinationConfig::default());
+    mesh.add(first_release());
+    mesh.until(|mesh| mesh.hosts.iter().all(|host| votes(host) && host.voters() == 3)).await;
+    let name: ConsumerName = "shipping".parse().unwrap();
+    let options = ConsumerOptions::default();
+    let refused = mesh.log(0).open_consumer(&name, options).await;
+    assert!(matches!(refused, Err(CoordinationError::Refused(Refusal::Version { .. }))), "{refused:?}");
+    mesh.stop(2).await;
+    mesh.hosts[2].config = CoordinationConfig::default();
+    mesh.start(2);
+    wait_for_within(TIMEOUT, "the group upgrades", async || mesh.log(0).open_consumer(&name, options).await)
+        .await;
+    assert_eq!(mesh.log(1).consumers().await.unwrap().len(), 1);
 }

@@ -1,5 +1,6 @@
 //! Read-only queries of a group's objects, and their results.
 
+use std::num::NonZeroU32;
 use std::time::Duration;
 
 use macula_proto::{UnixMillis, wire};
@@ -9,8 +10,9 @@ use crate::consensus::group::wire::message::{MessageError, node_in};
 use crate::consensus::objects::codec::{id_out, millis};
 use crate::consensus::objects::recovery;
 use crate::consensus::objects::{
-    CandidateInfo, ElectionInfo, ElectionName, FencingToken, Leader, LockInfo, LockMode, LockName, LogId,
-    LogInfo, LogName, LogOffset, Objects, RequestId, RequestInfo, Retention, SessionId, SessionInfo,
+    CandidateInfo, CaptureInfo, ConsumerId, ConsumerInfo, ElectionInfo, ElectionName, FencingToken, Leader,
+    LockInfo, LockMode, LockName, LogId, LogInfo, LogName, LogOffset, Objects, RequestId, RequestInfo,
+    Retention, SessionId, SessionInfo,
 };
 use crate::consensus::raft::{Group, GroupError, LogEntry};
 
@@ -32,6 +34,7 @@ pub(crate) enum Query {
     Log(LogName),
     Logs(Option<LogName>),
     LogEntries { log: LogName, from: LogOffset },
+    LogRange { log: LogName, from: LogOffset, count: NonZeroU32 },
     Sessions(Option<SessionId>),
 }
 
@@ -45,16 +48,24 @@ pub(crate) struct QueryResult {
     pub(crate) candidates: Vec<CandidateInfo>,
     pub(crate) requests: Vec<RequestInfo>,
     pub(crate) entries: Vec<LogEntry>,
+    pub(crate) consumers: Vec<ConsumerInfo>,
+    pub(crate) capture: Option<CaptureInfo>,
 }
 
 /// Runs a query against the local state.
 pub(crate) fn run_query<S: LogStore>(group: &Group<S>, query: &Query) -> Result<QueryResult, GroupError> {
-    if let Query::LogEntries { log, from } = query {
+    if let Query::LogEntries { log, from } | Query::LogRange { log, from, .. } = query {
         let Some(log) = group.with_objects(|objects| objects.log(log)) else {
             return Ok(QueryResult::default());
         };
         let from = (*from).max(log.first);
-        let mut entries = group.log_entries(log.id, from, log.next, PAGE_BYTES)?;
+        let end = match query {
+            Query::LogRange { count, .. } => {
+                log.next.min(LogOffset(from.0.saturating_add(count.get().into())))
+            }
+            _ => log.next,
+        };
+        let mut entries = group.log_entries(log.id, from, end, PAGE_BYTES)?;
         entries.truncate(PAGE_MAX);
         return Ok(QueryResult { logs: vec![log], entries, ..QueryResult::default() });
     }
@@ -72,7 +83,7 @@ fn query_objects(objects: &Objects, query: &Query) -> QueryResult {
         Query::LockRequests(name) => seen.requests = objects.lock_requests(name, 0, PAGE_MAX),
         Query::Log(name) => seen.logs = objects.log(name).into_iter().collect(),
         Query::Logs(after) => seen.logs = objects.logs(after.as_ref(), PAGE_MAX),
-        Query::LogEntries { .. } => {}
+        Query::LogEntries { .. } | Query::LogRange { .. } => {}
         Query::Sessions(after) => seen.sessions = objects.sessions(*after, PAGE_MAX),
     }
     seen
@@ -91,16 +102,22 @@ impl Query {
             Self::LockRequests(name) => (Objects::LockRequests, named(name), false, 0),
             Self::Log(name) => (Objects::Logs, named(name), false, 0),
             Self::Logs(after) => (Objects::Logs, after.as_ref().map(ToString::to_string), true, 0),
-            Self::LogEntries { log, from } => (Objects::LogEntries, named(log), false, from.0),
+            Self::LogEntries { log, from } | Self::LogRange { log, from, .. } => {
+                (Objects::LogEntries, named(log), false, from.0)
+            }
             Self::Sessions(after) => (Objects::Sessions, after.as_ref().map(ToString::to_string), true, 0),
         };
-        wire::GroupLook { objects: objects.into(), name: name.unwrap_or_default(), list, from }
+        let count = match self {
+            Self::LogRange { count, .. } => count.get(),
+            _ => 0,
+        };
+        wire::GroupLook { objects: objects.into(), name: name.unwrap_or_default(), list, from, count }
     }
 
     pub(crate) fn from_wire(query: wire::GroupLook) -> Result<Self, MessageError> {
         use wire::GroupObjects as Objects;
         let objects = query.objects();
-        let wire::GroupLook { name, list, from, .. } = query;
+        let wire::GroupLook { name, list, from, count, .. } = query;
         let after = !name.is_empty();
         Ok(match (objects, list) {
             (Objects::Elections, false) => Self::Election(parsed(&name)?),
@@ -111,7 +128,10 @@ impl Query {
             (Objects::LockRequests, _) => Self::LockRequests(parsed(&name)?),
             (Objects::Logs, false) => Self::Log(parsed(&name)?),
             (Objects::Logs, true) => Self::Logs(after.then(|| parsed(&name)).transpose()?),
-            (Objects::LogEntries, _) => Self::LogEntries { log: parsed(&name)?, from: LogOffset(from) },
+            (Objects::LogEntries, _) => match NonZeroU32::new(count) {
+                Some(count) => Self::LogRange { log: parsed(&name)?, from: LogOffset(from), count },
+                None => Self::LogEntries { log: parsed(&name)?, from: LogOffset(from) },
+            },
             (Objects::Sessions, _) => Self::Sessions(after.then(|| parsed(&name)).transpose()?),
             (Objects::Unspecified, _) => {
                 return Err(MessageError::Wrong("unknown kind of query"));
@@ -157,6 +177,8 @@ impl QueryResult {
             candidates: self.candidates.iter().map(candidate_out).collect(),
             requests: self.requests.iter().map(request_out).collect(),
             entries: self.entries.iter().map(entry_out).collect(),
+            consumers: self.consumers.iter().map(consumer_out).collect(),
+            capture: self.capture.as_ref().map(capture_out),
         }
     }
 
@@ -169,6 +191,8 @@ impl QueryResult {
             candidates: seen.candidates.into_iter().map(candidate_in).collect::<Result<_, _>>()?,
             requests: seen.requests.into_iter().map(request_in).collect::<Result<_, _>>()?,
             entries: seen.entries.into_iter().map(entry_in).collect(),
+            consumers: seen.consumers.into_iter().map(consumer_in).collect::<Result<_, _>>()?,
+            capture: seen.capture.map(capture_in).transpose()?,
         })
     }
 }
@@ -299,4 +323,46 @@ fn entry_in(seen: wire::SeenEntry) -> LogEntry {
     let offset = LogOffset(seen.offset);
     let stamp = UnixMillis(seen.stamp_ms);
     LogEntry { offset, stamp, entry: seen.entry }
+}
+
+fn consumer_out(info: &ConsumerInfo) -> wire::SeenConsumer {
+    wire::SeenConsumer {
+        name: info.name.to_string(),
+        id: Some(info.id.to_wire()),
+        position: info.position.0,
+        lag: info.lag,
+        in_flight: info.in_flight,
+        ready: info.ready,
+        dead_letters: info.dead_letters,
+        missed: info.missed,
+        timeout_ms: millis(info.timeout),
+        retry_delay_ms: millis(info.retry_delay),
+        attempts: info.attempts,
+    }
+}
+
+fn consumer_in(seen: wire::SeenConsumer) -> Result<ConsumerInfo, MessageError> {
+    Ok(ConsumerInfo {
+        name: parsed(&seen.name)?,
+        id: ConsumerId::from_wire(seen.id),
+        position: LogOffset(seen.position),
+        lag: seen.lag,
+        in_flight: seen.in_flight,
+        ready: seen.ready,
+        dead_letters: seen.dead_letters,
+        missed: seen.missed,
+        timeout: Duration::from_millis(seen.timeout_ms),
+        retry_delay: Duration::from_millis(seen.retry_delay_ms),
+        attempts: seen.attempts,
+    })
+}
+
+fn capture_out(info: &CaptureInfo) -> wire::SeenCapture {
+    let pattern = info.pattern.clone();
+    wire::SeenCapture { owner: id_out(&info.owner), pattern, stored: info.stored, missed: info.missed }
+}
+
+fn capture_in(seen: wire::SeenCapture) -> Result<CaptureInfo, MessageError> {
+    let owner = node_in(&seen.owner)?;
+    Ok(CaptureInfo { owner, pattern: seen.pattern, stored: seen.stored, missed: seen.missed })
 }

@@ -26,7 +26,7 @@ use crate::consensus::group::error::{CoordinationError, Result};
 use crate::consensus::group::member::agent::{Agent, Member};
 use crate::consensus::group::wire::client::{CHANGE_TIMEOUT, REPLY_TIMEOUT};
 use crate::consensus::group::wire::message::{Forwarded, Outcome, Reply, RequestBody};
-use crate::consensus::objects::Request;
+use crate::consensus::objects::{QueueOperation, Request};
 
 /// Time without a reply after which the direct route is probed.
 const PROBE_DELAY: Duration = Duration::from_millis(100);
@@ -113,7 +113,18 @@ const fn is_forwardable(body: &RequestBody) -> bool {
 const fn may_repeat(body: &RequestBody) -> bool {
     !matches!(
         body,
-        RequestBody::Manage(_) | RequestBody::Request(Request::Retain { .. } | Request::DropLog { .. })
+        RequestBody::Manage(_)
+            | RequestBody::Request(
+                Request::Retain { .. }
+                    | Request::DropLog { .. }
+                    | Request::Queue {
+                        operation: QueueOperation::OpenCapture { .. }
+                            | QueueOperation::CloseCapture { .. }
+                            | QueueOperation::OpenConsumer { .. }
+                            | QueueOperation::DropConsumer { .. },
+                        ..
+                    }
+            )
     )
 }
 

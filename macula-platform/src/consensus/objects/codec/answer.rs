@@ -11,6 +11,7 @@ use super::super::position::{
     Epoch, FencingToken, LogId, LogIndex, LogOffset, RequestId, SessionId, WriterId, WriterSequence,
 };
 use super::super::version::GroupVersion;
+use super::queue::{pack_handouts, unpack_handouts};
 use super::{CodecError, millis};
 
 impl Answer {
@@ -28,6 +29,9 @@ impl Answer {
             }),
             Self::Appended { first, next, repeated } => {
                 Kind::LogAppended(wire::LogAppended { first: first.0, next: next.0, repeated: *repeated })
+            }
+            Self::Pulled { handouts, missed } => {
+                Kind::Pulled(wire::ConsumerPulled { handouts: pack_handouts(handouts), missed: *missed })
             }
             Self::Done => Kind::Done(wire::ObjectDone {}),
             Self::Refused(refusal) => Kind::Refused(refusal.to_wire()),
@@ -52,6 +56,9 @@ impl Answer {
                 next: LogOffset(appended.next),
                 repeated: appended.repeated,
             },
+            Kind::Pulled(pulled) => {
+                Self::Pulled { handouts: unpack_handouts(&pulled.handouts)?, missed: pulled.missed }
+            }
             Kind::Done(wire::ObjectDone {}) => Self::Done,
             Kind::Refused(refusal) => Self::Refused(Refusal::from_wire(&refusal)?),
         })
@@ -121,6 +128,11 @@ impl Refusal {
             Self::Fenced { given, seen } => (18, Some(given.to_wire()), seen.epoch.0, seen.index.0),
             Self::Version { needed, present } => (19, None, needed.0.into(), present.0.into()),
             Self::DiskFull => (20, None, 0, 0),
+            Self::CaptureUnknown => (21, None, 0, 0),
+            Self::CaptureTaken => (22, None, 0, 0),
+            Self::CaptureReopened => (23, None, 0, 0),
+            Self::ConsumerUnknown => (24, None, 0, 0),
+            Self::ConsumerOptions => (25, None, 0, 0),
         };
         wire::ObjectRefusal { code, place, number, bound, of }
     }
@@ -157,6 +169,11 @@ impl Refusal {
                 Self::Version { needed: version(number)?, present: version(bound)? }
             }
             20 => Self::DiskFull,
+            21 => Self::CaptureUnknown,
+            22 => Self::CaptureTaken,
+            23 => Self::CaptureReopened,
+            24 => Self::ConsumerUnknown,
+            25 => Self::ConsumerOptions,
             _ => return Err(unknown),
         })
     }

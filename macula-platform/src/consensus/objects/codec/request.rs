@@ -12,6 +12,7 @@ use super::super::limits::{
     APPEND_BYTES_MAX, APPEND_ENTRIES_MAX, Bounded, TTL_MAX, TTL_MIN, VALUE_BYTES_MAX,
 };
 use super::super::position::{FencingToken, Nonce, RequestId, SessionId, WriterId, WriterSequence};
+use super::super::queue::QueueOperation;
 use super::{CodecError, millis, split_one};
 
 impl Request {
@@ -25,6 +26,7 @@ impl Request {
             Self::Campaign { value, .. } => check_size(Bounded::ValueBytes, value.len(), VALUE_BYTES_MAX),
             Self::Append { entries, .. } | Self::AppendFenced { entries, .. } => check_entries(entries),
             Self::Retain { retention, .. } => retention.check(),
+            Self::Queue { operation, .. } => operation.check(),
             _ => Ok(()),
         }
     }
@@ -86,6 +88,10 @@ impl Request {
                 age_ms: retention.age.map(millis),
             }),
             Self::DropLog { log } => Kind::LogDrop(wire::LogDrop { log: log.as_str().into() }),
+            Self::Queue { log, operation } => Kind::LogQueue(wire::LogQueue {
+                log: log.as_str().into(),
+                operation: Some(operation.into_wire()),
+            }),
         };
         wire::ObjectRequest { kind: Some(kind) }
     }
@@ -140,6 +146,10 @@ impl Request {
                 },
             },
             Kind::LogDrop(log) => Self::DropLog { log: log.log.parse()? },
+            Kind::LogQueue(queue) => Self::Queue {
+                log: queue.log.parse()?,
+                operation: QueueOperation::from_wire(queue.operation)?,
+            },
         })
     }
 
@@ -172,14 +182,14 @@ fn check_ttl(ttl: Duration) -> Result<(), Refusal> {
     if (TTL_MIN..=TTL_MAX).contains(&ttl) { Ok(()) } else { Err(Refusal::Ttl(ttl)) }
 }
 
-fn check_size(of: Bounded, given: usize, bound: usize) -> Result<(), Refusal> {
+pub(super) fn check_size(of: Bounded, given: usize, bound: usize) -> Result<(), Refusal> {
     match given <= bound {
         true => Ok(()),
         false => Err(Refusal::TooLarge { of, given: given as u64, bound: bound as u64 }),
     }
 }
 
-fn check_entries(entries: &[Bytes]) -> Result<(), Refusal> {
+pub(super) fn check_entries(entries: &[Bytes]) -> Result<(), Refusal> {
     if entries.is_empty() {
         return Err(Refusal::Empty);
     }
@@ -188,7 +198,7 @@ fn check_entries(entries: &[Bytes]) -> Result<(), Refusal> {
 }
 
 /// Packs entries with a length prefix each.
-fn pack(entries: &[Bytes]) -> Bytes {
+pub(super) fn pack(entries: &[Bytes]) -> Bytes {
     let mut packed = BytesMut::with_capacity(entries.iter().map(|entry| entry.len() + 4).sum());
     for entry in entries {
         prost::encoding::encode_varint(entry.len() as u64, &mut packed);
@@ -198,7 +208,7 @@ fn pack(entries: &[Bytes]) -> Bytes {
 }
 
 /// Unpacks entries without copying them.
-fn unpack(mut packed: Bytes) -> Result<Vec<Bytes>, CodecError> {
+pub(super) fn unpack(mut packed: Bytes) -> Result<Vec<Bytes>, CodecError> {
     let mut entries = Vec::new();
     while !packed.is_empty() {
         entries.push(split_one(&mut packed).ok_or(CodecError::CutShort("entries"))?);

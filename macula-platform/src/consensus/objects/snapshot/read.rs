@@ -1,15 +1,17 @@
 //! Decodes snapshot records and checks the state's invariants. Ordering is checked by the caller, which
 //! re-encodes the state and compares.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use macula_proto::wire::object_record::Kind;
 use macula_proto::{NodeId, UnixMillis, wire};
 
 use super::super::age::AgeClock;
+use super::super::capture::{Capture, CaptureInfo};
 use super::super::codec::CodecError;
 use super::super::command::{LockMode, Retention};
+use super::super::consumer::{Consumer, OpenEntry, Settings, Worker};
 use super::super::election::{Candidate, Election};
 use super::super::limits::{DISMISSED_MAX, Limits, TTL_MAX, TTL_MIN, VALUE_BYTES_MAX};
 use super::super::lock::{Hold, Lock, Wait};
@@ -17,7 +19,7 @@ use super::super::log::{Chunk, Log, Writer};
 use super::super::machine::Objects;
 use super::super::names::{ElectionName, LockName, LogName};
 use super::super::position::{
-    FencingToken, LogId, LogOffset, Nonce, RequestId, SessionId, WriterId, WriterSequence,
+    ConsumerId, FencingToken, LogId, LogOffset, Nonce, RequestId, SessionId, WriterId, WriterSequence,
 };
 use super::super::recovery::{self, RECOVERIES_MAX};
 use super::super::session::Session;
@@ -100,6 +102,9 @@ impl Reader {
             (Kind::Hold(hold), Part::Lock(_, lock)) => add_hold(lock, &hold),
             (Kind::Chunk(chunk), Part::Log(_, log)) => add_chunk(log, &chunk)?,
             (Kind::Writer(writer), Part::Log(_, log)) => add_writer(log, &writer)?,
+            (Kind::Capture(capture), Part::Log(_, log)) => log.capture = Some(read_capture(capture)?),
+            (Kind::Consumer(consumer), Part::Log(_, log)) => add_consumer(log, &consumer)?,
+            (Kind::OpenEntry(entry), Part::Log(_, log)) => add_open_entry(log, &entry)?,
             (kind, _) => {
                 self.end_part()?;
                 self.part = self.begin(kind)?;
@@ -128,7 +133,13 @@ impl Reader {
             Kind::Lock(lock) => Part::Lock(lock.name.parse()?, Lock::default()),
             Kind::Log(log) => Part::Log(log.name.parse()?, Box::new(read_log(&log)?)),
             Kind::End(_) => Part::End,
-            Kind::Candidate(_) | Kind::Hold(_) | Kind::Chunk(_) | Kind::Writer(_) => {
+            Kind::Candidate(_)
+            | Kind::Hold(_)
+            | Kind::Chunk(_)
+            | Kind::Writer(_)
+            | Kind::Capture(_)
+            | Kind::Consumer(_)
+            | Kind::OpenEntry(_) => {
                 return Err(RecordError::Rule("a sub-record must follow its object"));
             }
         })
@@ -233,6 +244,11 @@ impl Reader {
         let is_first = self.objects.version == GroupVersion::FIRST;
         rule(u64::try_from(all).is_ok() || !is_first, "the sum of the byte limits must not overflow")?;
         rule(log.fence == FencingToken::default() || !is_first, "version 1 does not support fencing tokens")?;
+        let is_plain = log.capture.is_none() && log.consumers.is_empty();
+        rule(
+            is_plain || self.objects.version >= GroupVersion::THIRD,
+            "captures and consumers need version 3",
+        )?;
         self.objects.logs.insert(name, log);
         Ok(())
     }
@@ -287,6 +303,8 @@ fn read_log(record: &wire::RecordLog) -> Result<Log, RecordError> {
         writers,
         recovered: recovery::unpack(&record.recovered)?,
         fence: FencingToken::from_wire(record.fence),
+        capture: None,
+        consumers: BTreeMap::new(),
     })
 }
 
@@ -315,5 +333,45 @@ fn add_writer(log: &mut Log, record: &wire::RecordWriter) -> Result<(), RecordEr
         used: WriterId::from_wire(record.used),
     };
     log.writers.insert(id, writer);
+    Ok(())
+}
+
+fn read_capture(record: wire::RecordCapture) -> Result<Capture, RecordError> {
+    let owner = NodeId::try_from(record.owner.as_ref())?;
+    let info = CaptureInfo { owner, pattern: record.pattern, stored: record.stored, missed: record.missed };
+    Ok(Capture { info, nonce: Nonce(record.nonce), sequence: record.sequence })
+}
+
+fn add_consumer(log: &mut Log, record: &wire::RecordConsumer) -> Result<(), RecordError> {
+    let settings = Settings {
+        timeout_ms: record.timeout_ms,
+        retry_delay_ms: record.retry_delay_ms,
+        attempts: record.attempts,
+    };
+    settings.check()?;
+    rule(record.next <= log.next.0, "a consumer's position must be within its log")?;
+    let consumer = Consumer {
+        id: ConsumerId::from_wire(record.consumer),
+        settings,
+        next: LogOffset(record.next),
+        open: BTreeMap::new(),
+        dead_letters: record.dead_letters,
+        missed: record.missed,
+    };
+    log.consumers.insert(record.name.parse()?, consumer);
+    Ok(())
+}
+
+fn add_open_entry(log: &mut Log, record: &wire::RecordOpenEntry) -> Result<(), RecordError> {
+    let consumer = log.consumers.values_mut().next_back();
+    let consumer = consumer.ok_or(RecordError::Rule("a sub-record must follow its object"))?;
+    rule(record.offset < consumer.next.0, "an open entry must have been handed out")?;
+    let worker = Worker { session: SessionId::from_wire(record.session), request: RequestId(record.request) };
+    let entry = OpenEntry {
+        attempts: record.attempts,
+        since: UnixMillis(record.since_ms),
+        worker: record.session.is_some().then_some(worker),
+    };
+    consumer.open.insert(LogOffset(record.offset), entry);
     Ok(())
 }

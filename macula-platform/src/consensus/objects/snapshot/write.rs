@@ -5,13 +5,15 @@ use macula_proto::wire;
 use macula_proto::wire::object_record::Kind;
 
 use super::super::age::AgeClock;
+use super::super::capture::Capture;
 use super::super::codec::{id_out, millis};
 use super::super::command::LockMode;
+use super::super::consumer::Consumer;
 use super::super::election::{Candidate, Election};
 use super::super::lock::{Lock, Wait};
 use super::super::log::{Log, Writer as LogWriter};
 use super::super::machine::Objects;
-use super::super::names::{ElectionName, LockName, LogName};
+use super::super::names::{ConsumerName, ElectionName, LockName, LogName};
 use super::super::position::{FencingToken, SessionId, WriterId};
 use super::super::recovery;
 use super::super::session::Session;
@@ -115,6 +117,43 @@ impl Writer {
             }));
         }
         log.writers.iter().for_each(|(id, writer)| self.writer(*id, writer));
+        if let Some(capture) = &log.capture {
+            self.capture(capture);
+        }
+        log.consumers.iter().for_each(|(name, consumer)| self.consumer(name, consumer));
+    }
+
+    fn capture(&mut self, capture: &Capture) {
+        self.put(Kind::Capture(wire::RecordCapture {
+            owner: id_out(&capture.info.owner),
+            pattern: capture.info.pattern.clone(),
+            nonce: capture.nonce.0,
+            sequence: capture.sequence,
+            stored: capture.info.stored,
+            missed: capture.info.missed,
+        }));
+    }
+
+    fn consumer(&mut self, name: &ConsumerName, consumer: &Consumer) {
+        self.put(Kind::Consumer(wire::RecordConsumer {
+            name: name.as_str().into(),
+            consumer: Some(consumer.id.to_wire()),
+            timeout_ms: consumer.settings.timeout_ms,
+            retry_delay_ms: consumer.settings.retry_delay_ms,
+            attempts: consumer.settings.attempts,
+            next: consumer.next.0,
+            dead_letters: consumer.dead_letters,
+            missed: consumer.missed,
+        }));
+        for (offset, entry) in &consumer.open {
+            self.put(Kind::OpenEntry(wire::RecordOpenEntry {
+                offset: offset.0,
+                attempts: entry.attempts,
+                since_ms: entry.since.0,
+                session: entry.worker.map(|worker| worker.session.to_wire()),
+                request: entry.worker.map_or(0, |worker| worker.request.0),
+            }));
+        }
     }
 
     fn writer(&mut self, id: WriterId, writer: &LogWriter) {
