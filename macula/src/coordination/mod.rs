@@ -6,6 +6,7 @@
 mod election;
 mod leader_calls;
 mod metrics;
+mod queue;
 mod voting;
 
 use std::mem::ManuallyDrop;
@@ -21,12 +22,18 @@ pub use macula_platform::{
     LockMode, LockName, LogEntry, LogInfo, LogName, LogOffset, LogRecovery, Manage, MemoryFences,
     RealmStatus, Recovered, Refusal, RequestInfo, Retention, RivalGroup, SessionId, SessionInfo, VoterId,
 };
+pub use macula_platform::{
+    CaptureInfo, CapturedMessage, ConsumerId, ConsumerInfo, ConsumerName, ConsumerOptions, Job, JobBatch,
+    JobReceipt,
+};
 pub use macula_platform::{CoordinationError, LogPage};
 use macula_proto::{Name, Realm};
 
+use crate::node::wiring::capture::Target;
 use crate::payload::{CodecError, IntoEntry};
 use crate::{Answer, BoxFuture, Decode, Error, Node, Operator};
 pub use election::{Election, ElectionChanges};
+pub use queue::Consumer;
 
 #[cfg(feature = "testing")]
 impl Node {
@@ -130,7 +137,8 @@ impl Node {
     /// not in.
     pub fn log_in(&self, realm: Realm, name: &str) -> Result<Log, Error> {
         let name = LogName::from(name.parse::<Name>()?);
-        Ok(Log { node: self.clone(), inner: self.inner.groups.layer.log(&realm, name)? })
+        let inner = self.inner.groups.layer.log(&realm, name.clone())?;
+        Ok(Log { node: self.clone(), inner, target: Target { realm, log: name } })
     }
 
     fn coordinate<F, R>(&self, work: impl FnOnce(node::Coordination) -> F) -> Answer<R>
@@ -372,6 +380,7 @@ impl Drop for LockGuard {
 pub struct Log {
     node: Node,
     inner: node::Log,
+    target: Target,
 }
 
 impl Log {

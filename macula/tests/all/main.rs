@@ -17,6 +17,8 @@ mod leader_calls;
 mod metrics;
 mod network_report;
 mod policy;
+#[cfg(feature = "coordination")]
+mod queues;
 mod retained;
 mod runtime;
 mod startup;

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use macula::authorization::Policy;
-use macula::coordination::LockMode;
+use macula::coordination::{ConsumerOptions, LockMode};
 use macula::mesh::Invite;
 use macula::pubsub::SubscribeOptions;
 use macula::rpc::RegisterOptions;
@@ -42,7 +42,7 @@ const LABELLED_METRICS: &str = "
     membership_sent membership_received
     durable_dropped durable_backlog_messages durable_backlog_bytes durable_backlog_age_seconds
     pubsub_dropped pubsub_refused pubsub_filtered pubsub_acknowledgements
-    rpc_calls_completed rpc_calls_refused group_requests refusals_decided supervisor_task_failures supervisor_task_restarts
+    rpc_calls_completed rpc_calls_refused group_queue_entries group_requests refusals_decided supervisor_task_failures supervisor_task_restarts
 ";
 
 fn words(text: &str) -> BTreeSet<String> {
@@ -210,6 +210,9 @@ async fn make_calls(from: &Node, to: &Node) {
 
 async fn coordinate(one: &Node, other: &Node) {
     one.log("orders").unwrap().append("a chair").await.unwrap();
+    let shipping = one.log("orders").unwrap().consumer("shipping").unwrap();
+    wait_for("the consumer is created", async || shipping.open(ConsumerOptions::default()).await).await;
+    assert_eq!(shipping.pull(1, TIMEOUT).await.unwrap().jobs.len(), 1);
     one.lock("stock").unwrap().try_lock(LockMode::Exclusive).await.unwrap().release().await.unwrap();
     one.election("till").unwrap().campaign("here").await.unwrap();
     let visits = one.state().counter("visits").await.unwrap();

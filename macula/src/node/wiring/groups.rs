@@ -23,6 +23,7 @@ use crate::data_dir::DataDir;
 use crate::node::clock::{BootClock, DatedClock};
 use crate::node::core::{Core, PeerView, Platform, Streams, task};
 use crate::node::startup::StartOptions;
+use crate::node::wiring::capture::Captures;
 use crate::node::wiring::discovery::Discovery;
 use crate::node::wiring::state::ReplicaRole;
 use crate::node::wiring::{retained, state};
@@ -33,6 +34,7 @@ use crate::supervisor::{SpawnError, Supervisor};
 pub(crate) struct Groups {
     pub(crate) layer: Coordination,
     pub(crate) state: SharedState,
+    pub(crate) captures: Captures,
     store: Arc<RedbStore>,
     role: Arc<ReplicaRole>,
     /// The failure of the last handover of shared state.
@@ -80,9 +82,11 @@ impl Groups {
         let emulates_first_release = start_options.emulates_first_release;
         let founded_early =
             if settings.founders_expected > 0 { config.node.realms.clone() } else { Vec::new() };
+        let captures = Captures::new(core.durable.clone(), layer.clone());
         Ok(Self {
             layer,
             state,
+            captures,
             store,
             role,
             handover_failure: Arc::default(),
@@ -99,10 +103,12 @@ impl Groups {
         discovery: &Arc<Discovery>,
     ) -> Result<(), SpawnError> {
         let layer = self.layer.clone();
+        let captures = self.captures.clone();
         let multicast = discovery.clone();
         let realms = self.founded_early.clone();
         supervisor.spawn(task::COORDINATION, move |stop| {
             let layer = layer.clone();
+            let captures = captures.clone();
             let discovery = multicast.clone();
             let realms = realms.clone();
             async move {
@@ -114,6 +120,7 @@ impl Groups {
                 tokio::select! {
                     () = layer.run(stop) => {}
                     () = ask_for_groups(&layer, &realms) => {}
+                    () = captures.run() => {}
                 }
             }
         })?;

@@ -1,6 +1,8 @@
 //! Adapters that build each component from the configuration and connect it to the node's layers.
 
 pub(crate) mod authorization;
+#[cfg(feature = "coordination")]
+pub(crate) mod capture;
 pub(crate) mod certificates;
 pub(crate) mod discovery;
 pub(crate) mod durable;

@@ -1,0 +1,327 @@
+//! Connects durable subscriptions to replicated logs.
+//!
+//! A capture is a durable subscription named `_capture.LOG`, which is its only state on this node. Messages
+//! are acknowledged once the group has stored them, and the group skips those that it already has.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use macula_platform::node::{Coordination, Log};
+use macula_platform::objects::limits::{APPEND_BYTES_MAX, APPEND_ENTRIES_MAX};
+use macula_platform::{CapturedMessage, CoordinationError, LogName, Nonce, Refusal};
+use macula_proto::{Name, Realm};
+use macula_pubsub::{Message, Pattern, SubscribeOptions};
+use macula_stream::{Backlog, Delivery, Durable, DurableError, DurableSubscription};
+use macula_transport::AnyTransport;
+use parking_lot::Mutex;
+use tokio::time::{Instant, sleep, timeout_at};
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::Error;
+
+const SUBSCRIPTION_PREFIX: &str = "_capture.";
+
+/// Time for which a batch waits for more messages.
+const LINGER: Duration = Duration::from_millis(2);
+
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// The captures of one node. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Captures {
+    durable: Durable<AnyTransport>,
+    groups: Coordination,
+    table: Arc<Mutex<Table>>,
+    /// Held while a capture is started or ended.
+    changing: Arc<tokio::sync::Mutex<()>>,
+}
+
+#[derive(Default)]
+struct Table {
+    is_running: bool,
+    sources: BTreeMap<Target, Source>,
+    tasks: BTreeMap<Target, AbortOnDropHandle<()>>,
+}
+
+/// A captured log.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Target {
+    pub(crate) realm: Realm,
+    pub(crate) log: LogName,
+}
+
+/// One subscription during one run of the node. See [`macula_platform::QueueOperation::OpenCapture`].
+#[derive(Clone, Copy)]
+struct Source {
+    nonce: Nonce,
+    floor: u64,
+    /// Whether the group has confirmed the capture during this run.
+    is_confirmed: bool,
+}
+
+impl Captures {
+    /// Finds the node's captures. Must be called before the node can receive messages, so that each floor
+    /// reflects what was on the disk.
+    pub(crate) fn new(durable: Durable<AnyTransport>, groups: Coordination) -> Self {
+        let sources = durable.backlogs().into_iter();
+        let sources =
+            sources.filter_map(|backlog| Some((Target::of(&backlog)?, Source::new(backlog.matched))));
+        let table = Table { sources: sources.collect(), ..Table::default() };
+        Self { durable, groups, table: Arc::new(Mutex::new(table)), changing: Arc::default() }
+    }
+
+    /// Runs the captures until the future is dropped.
+    pub(crate) async fn run(&self) {
+        let changing = self.changing.lock().await;
+        let _running = Running::start(self);
+        drop(changing);
+        std::future::pending::<()>().await;
+    }
+
+    /// Starts a capture, or changes its pattern. Must not be cancelled.
+    pub(crate) async fn start(&self, target: &Target, pattern: Pattern) -> Result<(), Error> {
+        let _changing = self.changing.lock().await;
+        let log = self.groups.log(&target.realm, target.log.clone())?;
+        let name = target.subscription()?;
+        self.table.lock().tasks.remove(target);
+        let is_new = self.backlog(target).is_none();
+        let known = self.table.lock().sources.get(target).copied().filter(|_| !is_new);
+        let mut source = known.unwrap_or_else(|| Source::new(0));
+
+        // Subscribe first. If the node crashes in between, the group then has no capture without a subscription.
+        let text = pattern.to_string();
+        let opened = match self.subscribe(target, pattern).await {
+            Ok(_) => log.open_capture(source.nonce, source.floor, Some(text)).await.map_err(Error::from),
+            Err(error) => Err(error),
+        };
+        if opened.is_err() && is_new {
+            self.table.lock().sources.remove(target);
+            let _ = self.durable.delete(&target.realm, &name).await;
+        } else {
+            source.is_confirmed |= opened.is_ok();
+            self.table.lock().sources.insert(target.clone(), source);
+            self.spawn(target.clone(), source);
+        }
+        opened
+    }
+
+    /// Ends a log's capture, which may be on another node. Must not be cancelled.
+    pub(crate) async fn stop(&self, target: &Target) -> Result<(), Error> {
+        let _changing = self.changing.lock().await;
+        let existed = self.groups.log(&target.realm, target.log.clone())?.close_capture(false).await?;
+        if self.backlog(target).is_some() {
+            return self.remove(target).await;
+        }
+        if existed { Ok(()) } else { Err(CoordinationError::from(Refusal::CaptureUnknown).into()) }
+    }
+
+    /// Deletes a capture's subscription and aborts its task.
+    async fn remove(&self, target: &Target) -> Result<(), Error> {
+        let name = target.subscription()?;
+        let deleted = self.durable.delete(&target.realm, &name).await;
+        let mut table = self.table.lock();
+        table.sources.remove(target);
+        table.tasks.remove(target);
+        Ok(deleted?)
+    }
+
+    fn spawn(&self, target: Target, source: Source) {
+        let mut table = self.table.lock();
+        if table.is_running {
+            let task = tokio::spawn(self.clone().drive(target.clone(), source));
+            table.tasks.insert(target, AbortOnDropHandle::new(task));
+        }
+    }
+
+    /// Runs one capture until it is ended in the group or its subscription is deleted.
+    async fn drive(self, target: Target, mut source: Source) {
+        let Ok(log) = self.groups.log(&target.realm, target.log.clone()) else { return };
+        let mut reported = String::new();
+        let cause = loop {
+            let Err(error) = self.store(&target, &log, &mut source).await;
+            match &error {
+                Error::Durable(DurableError::Closed) => return,
+                Error::Durable(DurableError::NotFound(_)) => {
+                    let _changing = self.changing.lock().await;
+                    if log.close_capture(true).await.is_ok() {
+                        break error;
+                    }
+                }
+                // The node may have found the wrong group, which must not cost acknowledged messages.
+                Error::Coordination(CoordinationError::Refused(Refusal::LogUnknown))
+                    if !source.is_confirmed =>
+                {
+                    tracing::warn!(
+                        log = %target.log,
+                        "a captured log does not exist, so its messages are accumulating: run `macula_ctl log \
+                         capture` to create it, or `macula_ctl log stop-capture`"
+                    );
+                    return;
+                }
+                Error::Coordination(CoordinationError::Refused(
+                    Refusal::LogUnknown | Refusal::CaptureUnknown | Refusal::CaptureTaken,
+                )) => break error,
+                _ => {}
+            }
+            let text = error.to_string();
+            if text != reported {
+                tracing::warn!(log = %target.log, %error, "a capture is interrupted, and keeps retrying");
+                reported = text;
+            }
+            sleep(RETRY_DELAY).await;
+        };
+        tracing::warn!(log = %target.log, %cause, "a capture has ended");
+        let _changing = self.changing.lock().await;
+        let _ = self.remove(&target).await;
+    }
+
+    /// Moves messages from the subscription to the log until either fails.
+    async fn store(&self, target: &Target, log: &Log, source: &mut Source) -> Result<Infallible, Error> {
+        let name = target.subscription()?;
+        let pattern = self.backlog(target).and_then(|backlog| backlog.patterns.into_iter().next());
+        let pattern = pattern.ok_or_else(|| DurableError::NotFound(name.to_string()))?.parse::<Pattern>()?;
+        let mut subscription = self.subscribe(target, pattern).await?;
+        log.open_capture(source.nonce, source.floor, None).await?;
+        source.is_confirmed = true;
+        let mut missed = 0;
+        loop {
+            let batch = Batch::receive(&mut subscription, log, &mut missed).await?;
+            log.capture(source.nonce, batch.first, batch.missed, batch.entries).await?;
+            for mut message in batch.messages {
+                message.0.acknowledge();
+            }
+        }
+    }
+
+    async fn subscribe(&self, target: &Target, pattern: Pattern) -> Result<DurableSubscription, Error> {
+        let options = SubscribeOptions::default().durable(target.subscription()?.as_str())?;
+        Ok(self.durable.subscribe(&target.realm, pattern, options).await?)
+    }
+
+    fn backlog(&self, target: &Target) -> Option<Backlog> {
+        self.durable.backlogs().into_iter().find(|backlog| Target::of(backlog).as_ref() == Some(target))
+    }
+}
+
+/// Keeps the captures' tasks running until it is dropped.
+struct Running<'a>(&'a Captures);
+
+impl<'a> Running<'a> {
+    fn start(captures: &'a Captures) -> Self {
+        captures.table.lock().is_running = true;
+        let sources = captures.table.lock().sources.clone();
+        for (target, source) in sources {
+            captures.spawn(target, source);
+        }
+        Self(captures)
+    }
+}
+
+impl Drop for Running<'_> {
+    fn drop(&mut self) {
+        let mut table = self.0.table.lock();
+        table.is_running = false;
+        table.tasks.clear();
+    }
+}
+
+impl Target {
+    /// Returns the log that a subscription captures into, if it is one of this node's captures.
+    fn of(backlog: &Backlog) -> Option<Self> {
+        let log = backlog.name.strip_prefix(SUBSCRIPTION_PREFIX).filter(|_| backlog.is_local)?;
+        Some(Self { realm: backlog.realm.clone(), log: log.parse().ok()? })
+    }
+
+    fn subscription(&self) -> Result<Name, Error> {
+        Ok(format!("{SUBSCRIPTION_PREFIX}{}", self.log).parse::<Name>()?)
+    }
+}
+
+impl Source {
+    fn new(floor: u64) -> Self {
+        Self { nonce: Nonce(rand::random()), floor, is_confirmed: false }
+    }
+}
+
+/// Messages with consecutive sequence numbers that fit into one append.
+#[derive(Default)]
+struct Batch {
+    first: u64,
+    /// Number of messages that were lost just before the first.
+    missed: u64,
+    entries: Vec<Bytes>,
+    messages: Vec<Unstored>,
+}
+
+impl Batch {
+    /// Waits for at least one message. `missed` carries lost messages over to the batch that follows them.
+    async fn receive(
+        subscription: &mut DurableSubscription,
+        log: &Log,
+        missed: &mut u64,
+    ) -> Result<Self, DurableError> {
+        let mut batch = Self::default();
+        let mut bytes = 0;
+        let mut deadline = None;
+        while batch.entries.len() < APPEND_ENTRIES_MAX {
+            let delivery = match deadline {
+                None => Ok(subscription.recv().await),
+                Some(deadline) => timeout_at(deadline, subscription.recv()).await,
+            };
+            let Ok(delivery) = delivery else { break };
+            let mut message = match delivery? {
+                Delivery::Message(message) => Unstored(message),
+                Delivery::Gap(gap) => {
+                    log.report_uncaptured(gap.messages, "a backlog was full or expired, or a disk lost them");
+                    *missed += gap.messages;
+                    continue;
+                }
+            };
+            let entry = message.to_entry();
+            if entry.len() > APPEND_BYTES_MAX {
+                log.report_uncaptured(1, "the message is larger than the largest log entry");
+                *missed += 1;
+                message.0.acknowledge();
+                continue;
+            }
+            if batch.entries.is_empty() {
+                batch.first = message.0.sequence;
+                batch.missed = std::mem::take(missed);
+                deadline = Some(Instant::now() + LINGER);
+            }
+            bytes += entry.len();
+            if bytes > APPEND_BYTES_MAX || message.0.sequence != batch.first + batch.entries.len() as u64 {
+                // Dropping the message declines it, so it starts the next batch.
+                break;
+            }
+            batch.entries.push(entry);
+            batch.messages.push(message);
+        }
+        Ok(batch)
+    }
+}
+
+/// A message that is declined when dropped, unless it was acknowledged. A bare [`Message`] would be
+/// acknowledged, and lost, if its task failed or was aborted.
+struct Unstored(Message);
+
+impl Unstored {
+    fn to_entry(&self) -> Bytes {
+        let message = &self.0;
+        let mut captured =
+            CapturedMessage::new(message.topic.clone(), message.publisher, message.payload.clone());
+        captured.content_type = message.content_type.to_string();
+        captured.headers =
+            message.headers.iter().map(|(name, value)| (name.to_owned(), value.clone())).collect();
+        captured.to_entry()
+    }
+}
+
+impl Drop for Unstored {
+    fn drop(&mut self) {
+        self.0.decline();
+    }
+}
