@@ -28,6 +28,7 @@ mod health;
 mod live;
 mod mesh;
 mod network;
+mod queues;
 mod state;
 mod survey;
 mod topics;
@@ -59,6 +60,10 @@ pub use macula_http::durable::Pull;
 pub use macula_http::{Encoding, ErrorBody, ErrorCode, ErrorInfo, JSON, Payload, PayloadError};
 pub use mesh::*;
 pub use network::{Network, NodePath, StatusWithNetwork, TraceWithPaths, WithPath};
+pub use queues::{
+    Capture, CapturedMessage, Consumer, ConsumerPull, ConsumerSettle, DeleteConsumer, Job, JobBatch,
+    JobReceipt, OpenConsumer, StartCapture, StopCapture,
+};
 pub use state::*;
 pub use survey::{NodeEntry, SurveyEntry, SurveyedNode};
 pub use topics::*;

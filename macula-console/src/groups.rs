@@ -160,7 +160,7 @@ fn election(request: &Request, name: &str, realm: Option<&str>) -> Result<macula
     Ok(request.node.election_in(request.realm(realm)?, name)?)
 }
 
-fn log(request: &Request, name: &str, realm: Option<&str>) -> Result<macula::Log, Failure> {
+pub(crate) fn log(request: &Request, name: &str, realm: Option<&str>) -> Result<macula::Log, Failure> {
     Ok(request.node.log_in(request.realm(realm)?, name)?)
 }
 
@@ -468,12 +468,21 @@ impl From<macula::coordination::LogInfo> for api::Log {
     }
 }
 
-fn entry(entry: &macula::coordination::LogEntry) -> api::LogEntry {
-    api::LogEntry {
-        offset: entry.offset.0,
-        at_ms: entry.stamp.0,
-        entry: api::Payload::show(&entry.entry, ""),
-    }
+pub(crate) fn entry(entry: &macula::coordination::LogEntry) -> api::LogEntry {
+    let offset = entry.offset.0;
+    let at_ms = entry.stamp.0;
+    let Some(message) = entry.message() else {
+        return api::LogEntry { offset, at_ms, message: None, entry: api::Payload::show(&entry.entry, "") };
+    };
+    let payload = api::Payload::show(&message.payload, &message.content_type);
+    let headers = message.headers.into_iter();
+    let message = api::CapturedMessage {
+        topic: message.topic.to_string(),
+        publisher: message.publisher.to_string(),
+        content_type: message.content_type,
+        headers: headers.map(|(name, value)| (name, String::from_utf8_lossy(&value).into_owned())).collect(),
+    };
+    api::LogEntry { offset, at_ms, message: Some(Box::new(message)), entry: payload }
 }
 
 pub(crate) async fn read(

@@ -50,6 +50,7 @@ mod messages;
 mod network;
 mod node;
 mod openapi;
+mod queues;
 mod reconfigure;
 mod request;
 mod routes;

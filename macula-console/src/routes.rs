@@ -27,8 +27,8 @@ use crate::live::{self, Sources};
 use crate::request::Request;
 use crate::serve::{self, Server};
 use crate::{
-    authz, clients, durable, events, groups, health, members, mesh, messages, node, openapi, state, survey,
-    web,
+    authz, clients, durable, events, groups, health, members, mesh, messages, node, openapi, queues, state,
+    survey, web,
 };
 
 /// Maximum request size. JSON escaping can inflate a 1 MiB payload up to sixfold.
@@ -268,6 +268,14 @@ fn coordination_routes() -> Vec<Route> {
         ),
         post("/v1/logs/retain", OPERATOR, groups::retain, "Sets a log's retention limits."),
         post("/v1/logs/delete", OPERATOR, groups::delete_log, "Deletes a log."),
+        get("/v1/logs/captures", VIEWER, queues::captures, "Lists a log's capture, if it has one."),
+        post("/v1/logs/captures", OPERATOR, queues::start_capture, "Stores matching messages in a log."),
+        post("/v1/logs/captures/stop", OPERATOR, queues::stop_capture, "Ends a log's capture."),
+        get("/v1/logs/consumers", VIEWER, queues::consumers, "Lists a log's consumers."),
+        post("/v1/logs/consumers", OPERATOR, queues::open_consumer, "Creates or changes a consumer."),
+        post("/v1/logs/consumers/pull", OPERATOR, queues::pull, "Takes entries from a consumer."),
+        post("/v1/logs/consumers/settle", OPERATOR, queues::settle, "Acknowledges entries, or fails them."),
+        post("/v1/logs/consumers/delete", OPERATOR, queues::delete_consumer, "Deletes a consumer."),
     ]
 }
 

@@ -34,7 +34,9 @@ use clap_complete::Shell;
 pub(crate) use clients::{Clients, ClientsCommand, UserCommand};
 pub(crate) use discovery::{Check, Join, SeedsCommand};
 pub(crate) use durable::{DurableCommand, OutboxArgs, OutboxCommand};
-pub(crate) use groups::{ElectionCommand, LockCommand, LockRun, LogCommand, MemberArgs, Named, RaftCommand};
+pub(crate) use groups::{
+    ElectionCommand, LockCommand, LockRun, LogCommand, LogConsume, MemberArgs, Named, RaftCommand,
+};
 pub(crate) use health::{Health, Metrics};
 use help::no_node;
 use macula_console::api;

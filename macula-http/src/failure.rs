@@ -319,6 +319,16 @@ fn coordination(error: &CoordinationError) -> CodeAndHint {
         E::Refused(Refusal::DiskFull) => {
             (ErrorCode::Overloaded, Some("run `macula_ctl status` on each voter to find the full disk"))
         }
+        E::Refused(Refusal::CaptureUnknown) => {
+            (ErrorCode::NotFound, Some("`macula_ctl log captures` lists the captures"))
+        }
+        E::Refused(Refusal::CaptureTaken) => (
+            ErrorCode::Conflict,
+            Some("`macula_ctl log captures` shows the node; `log stop-capture` ends it"),
+        ),
+        E::Refused(Refusal::ConsumerUnknown) => {
+            (ErrorCode::NotFound, Some("`macula_ctl log consumers` lists the consumers"))
+        }
         E::Refused(Refusal::Fenced { .. }) => (ErrorCode::Conflict, None),
         E::Refused(Refusal::Version { .. }) => (
             ErrorCode::Conflict,

@@ -3,7 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{ErrorInfo, Payload};
+use super::{CapturedMessage, ErrorInfo, Payload};
 
 /// One element of `GET /v1/groups`: a realm's consensus group and this node's role in it.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
@@ -309,7 +309,10 @@ pub struct LogEntry {
     pub offset: u64,
     /// Append time in Unix milliseconds, by the group leader's clock.
     pub at_ms: u64,
-    /// The entry's content.
+    /// The origin of a captured message. Absent for an entry that was appended directly.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub message: Option<Box<CapturedMessage>>,
+    /// The entry's content, or the payload of a captured message.
     #[serde(flatten)]
     pub entry: Payload,
 }

@@ -1,11 +1,12 @@
 //! Arguments of `log`, `raft`, `election` and `lock`.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
 
 use super::RealmArg;
-use super::values::{age, duration, size, text};
+use super::values::{age, duration, path, size, text, wait};
 
 /// Name and realm of an election or log.
 #[derive(Debug, Args)]
@@ -82,6 +83,67 @@ pub(crate) enum LogCommand {
         #[arg(long, value_name = "OFFSET", default_value_t = 0)]
         from: u64,
     },
+    /// Store every message that matches a pattern in a log
+    ///
+    /// The node keeps capturing after this command returns, and resumes after a restart. Each message is stored
+    /// once, even if it was published while either side was offline. A log has one capture; running the command
+    /// again changes its pattern. The node needs a data directory.
+    Capture {
+        #[command(flatten)]
+        named: Named,
+        /// Topic or pattern; `*` matches one segment, `#` matches zero or more
+        pattern: String,
+    },
+    /// List the captures
+    Captures(RealmArg),
+    /// End a log's capture, and drop the messages that it has not stored yet
+    StopCapture(Named),
+    /// Process a log's entries together with other workers, until Ctrl-C
+    ///
+    /// Each entry goes to one of the workers with the same --as name. It is acknowledged once it is printed, or
+    /// when the program exits with 0, and is otherwise delivered again. After the last attempt it moves to the
+    /// log LOG.NAME.dead. Omitted settings of an existing consumer are left unchanged.
+    Consume(LogConsume),
+    /// List the consumers with their positions and backlogs
+    Consumers(RealmArg),
+    /// Delete a consumer and its position
+    DeleteConsumer {
+        #[command(flatten)]
+        named: Named,
+        /// Consumer name
+        consumer: String,
+    },
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct LogConsume {
+    #[command(flatten)]
+    pub(crate) named: Named,
+    /// Consumer name; the consumer is created if it does not exist
+    #[arg(long = "as", value_name = "NAME")]
+    pub(crate) consumer: String,
+    /// Program to run for each entry, with the entry on stdin and $MACULA_OFFSET, $MACULA_ATTEMPT and
+    /// $MACULA_TOPIC set
+    #[arg(long, value_name = "PROGRAM", value_parser = path)]
+    pub(crate) exec: Option<PathBuf>,
+    /// Arguments passed to the program
+    #[arg(last = true, requires = "exec")]
+    pub(crate) args: Vec<String>,
+    /// Time after which an unacknowledged entry is delivered again and its program is killed [default: 30s]
+    #[arg(long, value_parser = duration, value_name = "TIME")]
+    pub(crate) timeout: Option<Duration>,
+    /// Delay before a failed entry is delivered again [default: 1s]
+    #[arg(long, value_parser = wait, value_name = "TIME")]
+    pub(crate) retry_delay: Option<Duration>,
+    /// Maximum number of deliveries of an entry [default: 5]
+    #[arg(long, value_name = "N")]
+    pub(crate) attempts: Option<u32>,
+    /// First offset of a new consumer [default: the oldest entry]
+    #[arg(long, value_name = "OFFSET")]
+    pub(crate) from: Option<u64>,
+    /// Exit after this number of deliveries
+    #[arg(long, value_name = "N")]
+    pub(crate) count: Option<usize>,
 }
 
 /// Arguments that select a member of a Raft group.

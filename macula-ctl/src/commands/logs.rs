@@ -11,10 +11,10 @@ use macula_console::api::{Log, LogEntry, LogLimits, RetainLog, TailLine};
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::append;
 use super::groups::{confirm, refused, warn_of_other_group};
 use super::inspect::pages;
 use super::messages::{millis, shown};
+use super::{append, queues};
 use crate::cli::{LogCommand, Named, RealmArg};
 use crate::client::Client;
 use crate::error::CliError;
@@ -30,6 +30,14 @@ pub(crate) async fn log(client: &Client, command: LogCommand) -> Result<(), CliE
         LogCommand::Append { named, token, entries } => append::run(client, named, token, entries).await,
         LogCommand::Read { named, from, count } => read(client, &named, from, count).await,
         LogCommand::Tail { named, from } => tail(client, &named, from).await,
+        LogCommand::Capture { named, pattern } => queues::capture(client, named, pattern).await,
+        LogCommand::Captures(scope) => queues::captures(client, &scope).await,
+        LogCommand::StopCapture(named) => queues::stop_capture(client, named).await,
+        LogCommand::Consume(args) => queues::consume(client, &args).await,
+        LogCommand::Consumers(scope) => queues::consumers(client, &scope).await,
+        LogCommand::DeleteConsumer { named, consumer } => {
+            queues::delete_consumer(client, named, consumer).await
+        }
         LogCommand::Retain { named, entries, bytes, age, yes } => {
             let limits = LogLimits { entries, bytes, age_ms: age.map(millis) };
             retain(client, &named, limits, yes).await
@@ -50,7 +58,7 @@ pub(crate) async fn log(client: &Client, command: LogCommand) -> Result<(), CliE
     }
 }
 
-async fn all(client: &Client, scope: &RealmArg) -> Result<Vec<Log>, CliError> {
+pub(super) async fn all(client: &Client, scope: &RealmArg) -> Result<Vec<Log>, CliError> {
     pages(client, "/v1/logs", scope, |log: &Log| &log.log).await
 }
 
@@ -61,6 +69,14 @@ async fn find(client: &Client, named: &Named) -> Result<Option<Log>, CliError> {
 
 async fn page(client: &Client, named: &Named, from: u64) -> Result<Vec<LogEntry>, CliError> {
     client.get(&format!("/v1/logs/read?{}&from={from}", named.query())).await
+}
+
+/// Formats an entry's content, preceded by its topic if it is a captured message.
+pub(super) fn content(entry: &LogEntry) -> String {
+    match &entry.message {
+        Some(message) => format!("{}  {}", message.topic, shown(&entry.entry)),
+        None => shown(&entry.entry),
+    }
 }
 
 /// A log entry in the command's output.
@@ -132,7 +148,7 @@ async fn tail(client: &Client, named: &Named, from: u64) -> Result<(), CliError>
             }
             TailLine::Failed { failed } => return Err(CliError::Node(failed)),
         };
-        output::next(&entry, || format!("{}  {}", entry.entry.offset, shown(&entry.entry.entry)))?;
+        output::next(&entry, || format!("{}  {}", entry.entry.offset, content(&entry.entry)))?;
     }
 }
 
@@ -244,6 +260,6 @@ impl Row for Log {
 
 impl Row for Entry {
     fn cells(&self) -> Vec<Cell> {
-        vec![("offset", self.entry.offset.to_string()), ("entry", shown(&self.entry.entry))]
+        vec![("offset", self.entry.offset.to_string()), ("entry", content(&self.entry))]
     }
 }

@@ -27,6 +27,7 @@ mod names;
 mod paths;
 mod program;
 mod program_output;
+mod queues;
 pub(crate) mod remote;
 pub(crate) mod retained;
 mod script;

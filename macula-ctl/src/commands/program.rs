@@ -1,4 +1,4 @@
-//! Runs the `serve` program for one call, and cleans up its child processes.
+//! Runs the program of `serve` or `log consume` once, and cleans up its child processes.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -22,8 +22,8 @@ use super::program_output::ProgramOutput;
 use super::script::{self, is_executable};
 use crate::client::TRACE_VARIABLES;
 use crate::error::{CliError, Kind};
+use crate::output;
 use crate::process::is_group_running;
-use crate::{cli, output};
 
 /// Maximum number of stderr bytes included in an error. The rest is discarded.
 const STDERR_BYTES_MAX: usize = 4 * 1024;
@@ -39,6 +39,8 @@ pub(super) struct Caller {
     /// Node id.
     pub(super) id: String,
     pub(super) headers: BTreeMap<String, String>,
+    /// Further environment variables.
+    pub(super) variables: Vec<(&'static str, String)>,
 }
 
 /// The program that handles calls.
@@ -51,12 +53,12 @@ pub(super) struct Program {
 
 impl Program {
     /// Locates and checks the program, so that errors surface at startup instead of on the first call.
-    pub(super) fn find(args: &cli::Serve) -> Result<Self, CliError> {
-        let path = find(&args.exec, std::env::var_os("PATH").as_deref())?;
+    pub(super) fn find(exec: &Path, args: &[String]) -> Result<Self, CliError> {
+        let path = find(exec, std::env::var_os("PATH").as_deref())?;
         if let Some(defect) = script::defect(&path) {
-            return Err(CliError::new(Kind::Usage, format!("--exec {}: {defect}", args.exec.display())));
+            return Err(CliError::new(Kind::Usage, format!("--exec {}: {defect}", exec.display())));
         }
-        Ok(Self { path, args: args.args.clone(), kill_notice: Once::new() })
+        Ok(Self { path, args: args.to_vec(), kill_notice: Once::new() })
     }
 
     /// Runs the program with `arguments` on stdin. Returns its stdout, or its exit status and stderr on
@@ -153,7 +155,7 @@ struct Run {
 impl Run {
     fn start(program: &Program, caller: &Caller) -> io::Result<Self> {
         let mut command = Command::new(&program.path);
-        command.args(&program.args).env("MACULA_CALLER", &caller.id);
+        command.args(&program.args).env("MACULA_CALLER", &caller.id).envs(caller.variables.iter().cloned());
         // Pass on the call's trace context instead of the one `serve` was started with.
         for (variable, header) in TRACE_VARIABLES {
             match caller.headers.get(header) {

@@ -24,7 +24,7 @@ use crate::{output, signals};
 const GRACE: Duration = Duration::from_secs(1);
 
 pub(crate) async fn serve(client: &Client, args: cli::Serve) -> Result<(), CliError> {
-    let program = Arc::new(Program::find(&args)?);
+    let program = Arc::new(Program::find(&args.exec, &args.args)?);
     let cache = args.cache.map(|cache| format!("&cache_ms={}", cache.as_millis())).unwrap_or_default();
     let path = format!(
         "/v1/serve?procedure={}&concurrency={}&description={}{}{cache}",
@@ -96,7 +96,7 @@ impl Serving {
                 }
             }
             ServeEvent::Call { call, timeout_ms, arguments, headers, caller, streamed, parts: has_parts } => {
-                let caller = Caller { id: caller, headers };
+                let caller = Caller { id: caller, headers, variables: Vec::new() };
                 let client = self.client.clone();
                 let program = self.program.clone();
                 let id = self.id;

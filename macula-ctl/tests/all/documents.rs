@@ -6,13 +6,14 @@ use crate::support::User;
 use serde_json::Value;
 
 /// Commands that do not print a single document, with the reason.
-const OTHERS: [(&str, &str); 16] = [
+const OTHERS: [(&str, &str); 17] = [
     ("start", "one line when ready, which every test reads"),
     ("dev", "one row per node"),
     ("subscribe", "a line for each message"),
     ("serve", "a line once it is registered"),
     ("election-observe", "a line for each change"),
     ("election-campaign", "a line for each change"),
+    ("log-consume", "a line for each entry"),
     ("log-tail", "a line for each entry"),
     ("state-watch", "a line for each change"),
     ("lock-run", "stdout belongs to the program"),
@@ -68,6 +69,11 @@ const COMMANDS: &[&str] = &[
     "log list",
     "log read notes",
     "log retain notes --entries 10",
+    "log capture notes a.b",
+    "log captures",
+    "log stop-capture notes",
+    "log consumers",
+    "log delete-consumer notes none",
     "log delete notes --yes",
     "log read notes",
     "raft status",

@@ -42,6 +42,7 @@ mod operator;
 mod production;
 mod projects;
 mod pubsub;
+mod queues;
 mod quick_start;
 mod recovery;
 mod refusals;
