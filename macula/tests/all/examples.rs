@@ -1,7 +1,5 @@
 //! Runs each program in `examples/` as its README describes, as several processes over real sockets.
 
-use std::io::Write;
-
 use macula_testkit::blocking::wait_until;
 
 use crate::processes::Program;
@@ -147,56 +145,32 @@ fn copies_of(node: &mut Program, key: &str) -> Vec<String> {
 #[test]
 fn event_log() {
     let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("events.log");
-    let file = file.to_str().unwrap();
-    let mut early = Program::start("event_log", &["follow"]);
-    let join = early.join_addr();
-    let keep = ["keep", "--file", file, "--join", &join];
-    let mut recorder = Program::start("event_log", &keep);
-    recorder.expect_prefix("recording ");
-    let publish = |topic: &str| Program::start("event_log", &["publish", "--topic", topic, "--join", &join]);
-    let mut web = publish("events.web");
-    let mut shop = publish("events.shop.north");
-    for n in 0..10 {
-        web.send_line(&format!("web {n}"));
-        web.expect(&format!("published {n}"));
-        shop.send_line(&format!("shop {n}"));
-        shop.expect(&format!("published {n}"));
-    }
-    let event = |offset: usize| match offset % 2 {
-        0 => format!("{offset} events.web web {}", offset / 2),
-        _ => format!("{offset} events.shop.north shop {}", offset / 2),
+    let [log, outbox] = ["log", "web"].map(|name| folder.path().join(name).to_str().unwrap().to_owned());
+    let mut capture = Program::start("event_log", &["capture", "--data", &log]);
+    let join = capture.join_addr();
+    capture.expect("capturing events.#");
+    let mut web = Program::start(
+        "event_log",
+        &["publish", "--topic", "events.web", "--data", &outbox, "--join", &join],
+    );
+    let join = web.join_addr();
+    let mut publish = |numbers: std::ops::Range<u32>| {
+        for n in numbers {
+            web.send_line(&format!("web {n}"));
+            web.expect(&format!("published web {n}"));
+        }
     };
-    (0..20).for_each(|offset| early.expect(&event(offset)));
-    let mut late = Program::start("event_log", &["follow", "--from", "15", "--join", &join]);
-    assert_eq!(late.expect_prefix("1"), event(15), "earlier events should be skipped");
-    (16..20).for_each(|offset| late.expect(&event(offset)));
+    publish(0..10);
+    capture.kill();
+    publish(10..12);
+    let mut capture = Program::start("event_log", &["capture", "--data", &log, "--join", &join]);
+    capture.expect("capturing events.#");
+    publish(12..14);
 
-    // Simulate a crash in the middle of a write. Events published during the outage are stored after the
-    // restart.
-    recorder.kill();
-    web.send_line("web 10");
-    web.expect("waiting for a recorder");
-    std::fs::OpenOptions::new()
-        .append(true)
-        .open(file)
-        .and_then(|mut file| file.write_all(b"{\"off"))
-        .unwrap();
-    let mut recorder = Program::start("event_log", &keep);
-    recorder.expect(&format!("{file} holds 20 events"));
-    web.expect("published 10");
-    shop.send_line("shop 10");
-    shop.expect("published 10");
-    for follower in [&mut early, &mut late] {
-        follower.expect(&event(20));
-        follower.expect(&event(21));
-    }
-    let stored = std::fs::read_to_string(file).unwrap();
-    assert_eq!(stored.lines().count(), 22, "each event should be stored once: {stored}");
-    for publisher in [&mut web, &mut shop] {
-        publisher.close_stdin();
-        assert_eq!(publisher.wait(), Some(0));
-    }
+    let mut worker = Program::start("event_log", &["work", "--join", &join]);
+    (0..14).for_each(|n| worker.expect(&format!("{n} events.web web {n}")));
+    web.close_stdin();
+    assert_eq!(web.wait(), Some(0));
 }
 
 #[test]
