@@ -215,7 +215,7 @@ impl From<Published> for Reached {
     fn from(published: Published) -> Self {
         let Published { peers, local, dropped, failed, groups, unserved, .. } = published;
         let missed = dropped + failed + unserved;
-        Self { recipients: peers + local + groups + missed, missed }
+        Self { recipients: peers + local + groups + missed, missed, ..Self::default() }
     }
 }
 

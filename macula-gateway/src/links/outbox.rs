@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use macula::pubsub::durable::OutboxPosition;
 use macula::pubsub::{MESSAGE_ID, SubscribeOptions};
 use macula::{Error, Message, Realm};
 use macula_proto::report;
@@ -380,9 +381,9 @@ fn headers(held: &Unconfirmed, path: &Path, is_echo: bool) -> Vec<Header> {
 fn message_id(held: &Unconfirmed) -> String {
     let message = &held.message;
     let publisher = Mark::of(&message.publisher, &message.realm);
-    if held.is_stored {
+    if let Some(position) = OutboxPosition::of(message, &message.publisher).filter(|_| held.is_stored) {
         // The sequence number of a stored message counts per subscription, so it differs between links.
-        format!("{publisher}.{:x}.s{:x}", message.epoch, message.origin_sequence)
+        format!("{publisher}.{:x}.s{:x}", position.run, position.sequence)
     } else {
         format!("{publisher}.{:x}.{:x}", message.epoch, message.sequence)
     }

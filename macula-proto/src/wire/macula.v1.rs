@@ -935,7 +935,7 @@ pub struct LogPlace {
 /// A request to a realm's replicated objects. Exactly one kind is set.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ObjectRequest {
-    #[prost(oneof = "object_request::Kind", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11")]
+    #[prost(oneof = "object_request::Kind", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12")]
     pub kind: ::core::option::Option<object_request::Kind>,
 }
 /// Nested message and enum types in `ObjectRequest`.
@@ -965,6 +965,9 @@ pub mod object_request {
         /// in groups of version 2
         #[prost(message, tag = "11")]
         LogAppendFenced(super::LogAppendFenced),
+        /// in groups of version 3
+        #[prost(message, tag = "12")]
+        LogQueue(super::LogQueue),
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1092,6 +1095,141 @@ pub struct LogDrop {
     #[prost(string, tag = "1")]
     pub log: ::prost::alloc::string::String,
 }
+/// An operation on a log's capture or on one of its consumers. Exactly one is set.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LogQueue {
+    #[prost(string, tag = "1")]
+    pub log: ::prost::alloc::string::String,
+    #[prost(oneof = "log_queue::Operation", tags = "2, 3, 4, 5, 6, 7, 8, 9")]
+    pub operation: ::core::option::Option<log_queue::Operation>,
+}
+/// Nested message and enum types in `LogQueue`.
+pub mod log_queue {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Operation {
+        #[prost(message, tag = "2")]
+        CaptureOpen(super::CaptureOpen),
+        #[prost(message, tag = "3")]
+        CaptureAppend(super::CaptureAppend),
+        #[prost(message, tag = "4")]
+        CaptureClose(super::CaptureClose),
+        #[prost(message, tag = "5")]
+        ConsumerOpen(super::ConsumerOpen),
+        #[prost(message, tag = "6")]
+        ConsumerDrop(super::ConsumerDrop),
+        #[prost(message, tag = "7")]
+        ConsumerPull(super::ConsumerPull),
+        #[prost(message, tag = "8")]
+        ConsumerSettle(super::ConsumerSettle),
+        #[prost(message, tag = "9")]
+        ConsumerDeadLetter(super::ConsumerDeadLetter),
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CaptureOpen {
+    /// changes with each start of the node, and with each new subscription
+    #[prost(fixed64, tag = "1")]
+    pub nonce: u64,
+    /// highest sequence number that the subscription had when the nonce was drawn
+    #[prost(uint64, tag = "2")]
+    pub floor: u64,
+    /// starts or changes the capture; absent to resume it
+    #[prost(string, optional, tag = "3")]
+    pub pattern: ::core::option::Option<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CaptureAppend {
+    #[prost(fixed64, tag = "1")]
+    pub nonce: u64,
+    /// sequence number of the first entry; the others follow without gaps
+    #[prost(uint64, tag = "2")]
+    pub first: u64,
+    /// number of messages that were lost just before it
+    #[prost(uint64, tag = "3")]
+    pub missed: u64,
+    /// as in LogAppend
+    #[prost(bytes = "bytes", tag = "4")]
+    pub entries: ::prost::bytes::Bytes,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CaptureClose {
+    /// leave another node's capture in place
+    #[prost(bool, tag = "1")]
+    pub own_only: bool,
+}
+/// The content of a captured entry, after the four bytes FF 4D 43 01.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CapturedEntry {
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    /// 32 bytes
+    #[prost(bytes = "bytes", tag = "2")]
+    pub publisher: ::prost::bytes::Bytes,
+    #[prost(string, tag = "3")]
+    pub content_type: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "4")]
+    pub headers: ::prost::alloc::vec::Vec<PublishHeader>,
+    #[prost(bytes = "bytes", tag = "5")]
+    pub payload: ::prost::bytes::Bytes,
+}
+/// Creates a consumer, or changes the settings that are present.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ConsumerOpen {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(uint64, optional, tag = "2")]
+    pub timeout_ms: ::core::option::Option<u64>,
+    #[prost(uint64, optional, tag = "3")]
+    pub retry_delay_ms: ::core::option::Option<u64>,
+    #[prost(uint32, optional, tag = "4")]
+    pub attempts: ::core::option::Option<u32>,
+    /// first offset of a new consumer
+    #[prost(uint64, optional, tag = "5")]
+    pub from: ::core::option::Option<u64>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ConsumerDrop {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ConsumerPull {
+    /// the position at which the consumer was created
+    #[prost(message, optional, tag = "1")]
+    pub consumer: ::core::option::Option<LogPlace>,
+    #[prost(message, optional, tag = "2")]
+    pub session: ::core::option::Option<LogPlace>,
+    /// number of the request within the session
+    #[prost(uint64, tag = "3")]
+    pub request: u64,
+    /// maximum number of entries
+    #[prost(uint32, tag = "4")]
+    pub count: u32,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ConsumerSettle {
+    #[prost(message, optional, tag = "1")]
+    pub consumer: ::core::option::Option<LogPlace>,
+    /// acknowledge the entries; otherwise they are retried
+    #[prost(bool, tag = "2")]
+    pub is_done: bool,
+    /// at most 1,024 pairs of an offset and an attempt, big-endian, 8 bytes each
+    #[prost(bytes = "bytes", tag = "3")]
+    pub handouts: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ConsumerDeadLetter {
+    #[prost(message, optional, tag = "1")]
+    pub consumer: ::core::option::Option<LogPlace>,
+    #[prost(uint64, tag = "2")]
+    pub offset: u64,
+    /// the dead-letter log
+    #[prost(string, tag = "3")]
+    pub target: ::prost::alloc::string::String,
+    /// the content at `offset`
+    #[prost(bytes = "bytes", tag = "4")]
+    pub entry: ::prost::bytes::Bytes,
+}
 /// A command in the replicated log. Exactly one kind.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ObjectCommand {
@@ -1186,14 +1324,14 @@ pub struct EpochOutgrow {
     pub epoch: u64,
 }
 /// The result of a command. Exactly one kind is set.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ObjectAnswer {
-    #[prost(oneof = "object_answer::Kind", tags = "1, 2, 3, 4, 5, 6, 7")]
+    #[prost(oneof = "object_answer::Kind", tags = "1, 2, 3, 4, 5, 6, 7, 8")]
     pub kind: ::core::option::Option<object_answer::Kind>,
 }
 /// Nested message and enum types in `ObjectAnswer`.
 pub mod object_answer {
-    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Kind {
         #[prost(message, tag = "1")]
         SessionOpened(super::SessionOpened),
@@ -1209,7 +1347,18 @@ pub mod object_answer {
         Done(super::ObjectDone),
         #[prost(message, tag = "7")]
         Refused(super::ObjectRefusal),
+        #[prost(message, tag = "8")]
+        Pulled(super::ConsumerPulled),
     }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ConsumerPulled {
+    /// as in ConsumerSettle; attempt 0 marks an entry for the dead-letter log
+    #[prost(bytes = "bytes", tag = "1")]
+    pub handouts: ::prost::bytes::Bytes,
+    /// number of entries that retention removed before they were processed
+    #[prost(uint64, tag = "2")]
+    pub missed: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SessionOpened {
@@ -1282,7 +1431,7 @@ pub struct ObjectRefusal {
 /// states produce identical snapshots.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ObjectRecord {
-    #[prost(oneof = "object_record::Kind", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10")]
+    #[prost(oneof = "object_record::Kind", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13")]
     pub kind: ::core::option::Option<object_record::Kind>,
 }
 /// Nested message and enum types in `ObjectRecord`.
@@ -1313,11 +1462,20 @@ pub mod object_record {
         Writer(super::RecordWriter),
         #[prost(message, tag = "10")]
         End(super::RecordEnd),
+        /// of the preceding log, after its writers
+        #[prost(message, tag = "11")]
+        Capture(super::RecordCapture),
+        /// of the preceding log, after its capture, sorted by name
+        #[prost(message, tag = "12")]
+        Consumer(super::RecordConsumer),
+        /// of the preceding consumer, sorted by offset
+        #[prost(message, tag = "13")]
+        OpenEntry(super::RecordOpenEntry),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RecordHead {
-    /// the group version, 1 or 2
+    /// the group version, 1 to 3
     #[prost(uint32, tag = "1")]
     pub version: u32,
     /// position of the last command
@@ -1445,6 +1603,59 @@ pub struct RecordWriter {
     pub next: u64,
     #[prost(message, optional, tag = "7")]
     pub used: ::core::option::Option<LogPlace>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RecordCapture {
+    /// 32 bytes
+    #[prost(bytes = "bytes", tag = "1")]
+    pub owner: ::prost::bytes::Bytes,
+    #[prost(string, tag = "2")]
+    pub pattern: ::prost::alloc::string::String,
+    #[prost(fixed64, tag = "3")]
+    pub nonce: u64,
+    /// highest sequence number that has been stored
+    #[prost(uint64, tag = "4")]
+    pub sequence: u64,
+    #[prost(uint64, tag = "5")]
+    pub stored: u64,
+    #[prost(uint64, tag = "6")]
+    pub missed: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RecordConsumer {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub consumer: ::core::option::Option<LogPlace>,
+    #[prost(uint64, tag = "3")]
+    pub timeout_ms: u64,
+    #[prost(uint64, tag = "4")]
+    pub retry_delay_ms: u64,
+    #[prost(uint32, tag = "5")]
+    pub attempts: u32,
+    /// first offset that has never been handed out
+    #[prost(uint64, tag = "6")]
+    pub next: u64,
+    #[prost(uint64, tag = "7")]
+    pub dead_letters: u64,
+    #[prost(uint64, tag = "8")]
+    pub missed: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RecordOpenEntry {
+    #[prost(uint64, tag = "1")]
+    pub offset: u64,
+    #[prost(uint32, tag = "2")]
+    pub attempts: u32,
+    /// time of the last handout or failure
+    #[prost(uint64, tag = "3")]
+    pub since_ms: u64,
+    /// the worker's session; absent after a failure
+    #[prost(message, optional, tag = "4")]
+    pub session: ::core::option::Option<LogPlace>,
+    /// the pull within that session
+    #[prost(uint64, tag = "5")]
+    pub request: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RecordEnd {
@@ -1843,6 +2054,9 @@ pub struct GroupLook {
     pub from: u64,
     #[prost(bool, tag = "4")]
     pub list: bool,
+    /// maximum number of log entries; 0 for a full page
+    #[prost(uint32, tag = "5")]
+    pub count: u32,
 }
 /// The result of a GroupLook. Only the field for the requested kind is filled.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1861,6 +2075,49 @@ pub struct GroupSeen {
     pub requests: ::prost::alloc::vec::Vec<SeenRequest>,
     #[prost(message, repeated, tag = "7")]
     pub entries: ::prost::alloc::vec::Vec<SeenEntry>,
+    /// of a log that was requested by name
+    #[prost(message, repeated, tag = "8")]
+    pub consumers: ::prost::alloc::vec::Vec<SeenConsumer>,
+    /// likewise
+    #[prost(message, optional, tag = "9")]
+    pub capture: ::core::option::Option<SeenCapture>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SeenConsumer {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub id: ::core::option::Option<LogPlace>,
+    #[prost(uint64, tag = "3")]
+    pub position: u64,
+    #[prost(uint64, tag = "4")]
+    pub lag: u64,
+    #[prost(uint64, tag = "5")]
+    pub in_flight: u64,
+    #[prost(uint64, tag = "6")]
+    pub ready: u64,
+    #[prost(uint64, tag = "7")]
+    pub dead_letters: u64,
+    #[prost(uint64, tag = "8")]
+    pub missed: u64,
+    #[prost(uint64, tag = "9")]
+    pub timeout_ms: u64,
+    #[prost(uint64, tag = "10")]
+    pub retry_delay_ms: u64,
+    #[prost(uint32, tag = "11")]
+    pub attempts: u32,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SeenCapture {
+    /// 32 bytes
+    #[prost(bytes = "bytes", tag = "1")]
+    pub owner: ::prost::bytes::Bytes,
+    #[prost(string, tag = "2")]
+    pub pattern: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "3")]
+    pub stored: u64,
+    #[prost(uint64, tag = "4")]
+    pub missed: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SeenElection {
