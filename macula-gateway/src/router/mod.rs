@@ -199,7 +199,7 @@ impl Router {
         &self,
         session: &Arc<Session>,
         wanted: &Arc<Wanted>,
-    ) -> Result<Interest, macula::Error> {
+    ) -> Result<Interest, Error> {
         if let Some(group) = &wanted.group {
             let membership = self.groups.join(group, session, wanted).await?;
             return Ok(Interest::Group { _membership: membership });
@@ -218,7 +218,7 @@ impl Router {
     }
 
     /// Subscribes the feed to `pattern` unless it is already subscribed.
-    async fn subscribe_feed(&self, pattern: &Pattern) -> Result<Interest, macula::Error> {
+    async fn subscribe_feed(&self, pattern: &Pattern) -> Result<Interest, Error> {
         let cell = self.interest(pattern);
         if !cell.initialized() {
             let announcing = announce(self.node.clone(), self.feed.clone(), pattern.clone(), cell.clone());
@@ -273,7 +273,7 @@ impl Router {
     }
 
     /// Looks up the retained values for an active subscription.
-    pub(crate) async fn retained(&self, pattern: &Pattern) -> Result<Arc<RetainedValues>, macula::Error> {
+    pub(crate) async fn retained(&self, pattern: &Pattern) -> Result<Arc<RetainedValues>, Error> {
         let look_up = || self.node.retained_for(&self.feed, self.node.realm(), pattern.as_str());
         self.look_ups.find(pattern, look_up).await
     }

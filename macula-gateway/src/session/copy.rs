@@ -136,7 +136,7 @@ impl Sessions {
                 self.change_copy(from, &of, |state| _ = state.copy.received.insert(number));
             }
             Note::Done { of, message, span } => {
-                self.change_copy(from, &of, |state| state.is_done(message, span))
+                self.change_copy(from, &of, |state| state.is_done(message, span));
             }
             Note::Seen { of, packet, may_come_again, next } => {
                 self.change_copy(from, &of, |state| state.hear_exchange(packet, may_come_again, next));

@@ -300,7 +300,7 @@ mod tests {
             epoch: 7,
             sequence: 9,
             retained_as: 0,
-            outbox_position: bytes::Bytes::new(),
+            outbox_position: Bytes::new(),
         };
         let position = TreePosition { pattern: key().pattern, run: 3, number: 5, since: 2, continued: true };
         let payload_hash = hash(&content.payload.bytes);

@@ -14,7 +14,7 @@ fn content(publisher: u8, sequence: u64, payload: Payload) -> Content {
         epoch: u64::from(publisher) << 40,
         sequence,
         retained_as: 0,
-        outbox_position: bytes::Bytes::new(),
+        outbox_position: Bytes::new(),
     }
 }
 

@@ -73,6 +73,11 @@ impl Operator<'_> {
         self.node.inner.core.durable.backlogs()
     }
 
+    /// Returns whether this node knows a durable subscription whose pattern matches plain messages on `topic`.
+    pub fn has_durable_subscribers(self, realm: &Realm, topic: &Name) -> bool {
+        self.node.inner.core.durable.may_match(realm, topic.as_str(), false)
+    }
+
     /// Sets the patterns of the subscription through which a gateway receives the messages for its persistent
     /// sessions, and creates it if necessary. It matches only acknowledged messages of other nodes.
     ///

@@ -130,7 +130,7 @@ impl Copies {
             epochs: Mutex::new(EpochClock::new(&node.node_id())),
             lapses,
             on_miss: MissHandler::new(move |topic, node| {
-                recorder.lock().missed(topic, node, started.elapsed())
+                recorder.lock().missed(topic, node, started.elapsed());
             }),
             node,
             gateways: watch::Sender::default(),

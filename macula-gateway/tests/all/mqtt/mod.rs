@@ -8,6 +8,7 @@ mod interop;
 mod mosquitto;
 mod needs_mosquitto;
 mod order;
+mod outages;
 mod probe;
 mod simulated;
 mod websocket;

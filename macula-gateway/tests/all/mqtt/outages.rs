@@ -1,0 +1,237 @@
+//! Delivery and wills through partitions and restarts, on the in-memory network with paused time.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use macula::{Node, NodeBuilder};
+use macula_gateway::testing::{TestGateway, TestMesh};
+use macula_testkit::wait_until;
+use tempfile::TempDir;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::probe::{Connect, Probe, block, text};
+
+const SECOND: Duration = Duration::from_secs(1);
+const MINUTE: Duration = Duration::from_secs(60);
+
+/// Gateways with data directories.
+struct Sites {
+    mesh: TestMesh,
+    directory: TempDir,
+    queue_messages_max: u32,
+}
+
+impl Sites {
+    fn new(queue_messages_max: u32) -> Self {
+        Self { mesh: TestMesh::default(), directory: tempfile::tempdir().unwrap(), queue_messages_max }
+    }
+
+    fn builder(&self, index: usize) -> NodeBuilder {
+        let builder = Node::builder().data_dir(self.directory.path().join(index.to_string()));
+        builder.set("gateway.queue_messages_max", self.queue_messages_max.to_string())
+    }
+
+    async fn start<const N: usize>(&self) -> [TestGateway; N] {
+        let mut gateways = Vec::new();
+        for index in 0..N {
+            gateways.push(self.mesh.gateway(self.builder(index)).await);
+        }
+        wait_until("the gateways to meet", || gateways.iter().all(|it| it.other_gateways() + 1 == N)).await;
+        gateways.try_into().unwrap_or_else(|_| unreachable!())
+    }
+
+    /// Partitions the mesh for long enough that each side declares the other dead.
+    async fn split(&self, one: &[&TestGateway], other: &[&TestGateway]) {
+        self.mesh.partition(one, other);
+        sleep(MINUTE).await;
+        assert!(one.iter().all(|gateway| gateway.other_gateways() + 1 == one.len()));
+    }
+}
+
+fn clean(id: &str) -> Connect<'_> {
+    Connect { keep_alive_secs: 0, ..Connect::new(id) }
+}
+
+fn persistent(id: &str) -> Connect<'_> {
+    clean(id).persistent(u32::MAX)
+}
+
+async fn subscriber(gateway: &TestGateway, connect: Connect<'_>) -> Probe {
+    let mut client = connect.to(gateway).await;
+    assert_eq!(client.try_subscribe("n/#").await, 1);
+    client
+}
+
+/// Publishes at QoS 1 on the topics `n/NUMBER`, and waits for each PUBACK.
+async fn publish(client: &mut Probe, numbers: Range<u32>) {
+    for number in numbers {
+        client.send(0x32, &[text(&format!("n/{number}")), vec![0, 7], block(5, &[])].concat()).await;
+        assert_eq!(client.next().await[0], 0x40, "PUBACK for {number}");
+    }
+}
+
+/// Returns the next packet, which may take as long as a partition takes to heal.
+async fn packet(client: &mut Probe) -> Vec<u8> {
+    timeout(5 * MINUTE, client.bytes()).await.expect("a packet").expect("the connection is open")
+}
+
+/// Acknowledges exactly these messages in order.
+async fn expect(client: &mut Probe, numbers: Range<u32>) {
+    for number in numbers {
+        let packet = packet(client).await;
+        assert_eq!(packet[0] >> 4, 3, "expected message {number}, got {}", packet.escape_ascii());
+        let (topic, rest) = packet[4..].split_at(packet[3].into());
+        assert_eq!(topic, format!("n/{number}").as_bytes(), "{}", packet.escape_ascii());
+        client.send(0x40, &rest[..2]).await;
+    }
+}
+
+async fn expect_nothing(client: &mut Probe) {
+    let packet = timeout(2 * MINUTE, client.packet()).await;
+    assert!(packet.is_err(), "expected no packet, got {packet:?}");
+}
+
+async fn expect_disconnect(client: &mut Probe, reason: u8) {
+    assert_eq!(packet(client).await, [0xE0, 1, reason]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn persistent_sessions_on_both_sides_of_a_partition_get_each_message_once() {
+    let sites = Sites::new(10_000);
+    let [a, b, c] = sites.start().await;
+    let mut near = subscriber(&a, persistent("near")).await;
+    let mut far = subscriber(&b, persistent("far")).await;
+    let mut sensor = clean("sensor").to(&a).await;
+    publish(&mut sensor, 0..3).await;
+
+    sites.mesh.partition(&[&a], &[&b, &c]);
+    publish(&mut sensor, 3..6).await;
+    sleep(MINUTE).await;
+    // More than the number of keys by which a session recognizes a message.
+    publish(&mut sensor, 6..1_100).await;
+    expect(&mut near, 0..1_100).await;
+    sites.mesh.network().heal_all();
+    publish(&mut sensor, 1_100..1_103).await;
+
+    expect(&mut far, 0..1_103).await;
+    expect(&mut near, 1_100..1_103).await;
+    expect_nothing(&mut near).await;
+    expect_nothing(&mut far).await;
+    // The replicas have also received the backlog, and must know that it is completed.
+    sites.mesh.crash(a).await;
+    let mut near = persistent("near").to(&c).await;
+    assert!(near.has_session());
+    expect_nothing(&mut near).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_backlog_may_exceed_the_queue_of_a_connected_client() {
+    let sites = Sites::new(20);
+    let [home, server] = sites.start().await;
+    let mut database = subscriber(&server, persistent("database")).await;
+    sleep(SECOND).await;
+    sites.split(&[&home], &[&server]).await;
+    publish(&mut clean("sensor").to(&home).await, 0..300).await;
+    sites.mesh.network().heal_all();
+    expect(&mut database, 0..300).await;
+    expect_nothing(&mut database).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_gateway_that_starts_without_its_uplink_serves_its_clients_at_once() {
+    let sites = Sites::new(10_000);
+    let [home, server] = sites.start().await;
+    let mut database = subscriber(&server, persistent("database")).await;
+    drop(subscriber(&home, persistent("lamp")).await);
+    sleep(SECOND).await;
+    sites.mesh.partition(&[&home], &[&server]);
+    sites.mesh.crash(home).await;
+    let home = sites.mesh.gateway(sites.builder(0)).await;
+    sleep(2 * SECOND).await;
+
+    let start = Instant::now();
+    let mut lamp = persistent("lamp").to(&home).await;
+    assert!(lamp.has_session());
+    publish(&mut persistent("switch").to(&home).await, 0..3).await;
+    expect(&mut lamp, 0..3).await;
+    assert!(start.elapsed() < SECOND, "took {:?}", start.elapsed());
+
+    sites.mesh.network().heal_all();
+    expect(&mut database, 0..3).await;
+    expect_nothing(&mut lamp).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_clean_session_that_missed_a_message_is_disconnected() {
+    let sites = Sites::new(10_000);
+    let [a, b] = sites.start().await;
+    let mut affected = subscriber(&b, clean("affected")).await;
+    let mut unaffected = clean("unaffected").to(&b).await;
+    assert_eq!(unaffected.try_subscribe("other").await, 1);
+    sites.split(&[&a], &[&b]).await;
+    publish(&mut clean("sensor").to(&a).await, 0..1).await;
+    sites.mesh.network().heal_all();
+    expect_disconnect(&mut affected, 0x83).await;
+    expect_nothing(&mut unaffected).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_client_whose_queue_overflows_is_disconnected_at_the_gap() {
+    let sites = Sites::new(5);
+    let [gateway] = sites.start().await;
+    let mut slow = subscriber(&gateway, clean("slow")).await;
+    publish(&mut clean("sensor").to(&gateway).await, 0..6).await;
+    expect(&mut slow, 0..5).await;
+    expect_disconnect(&mut slow, 0x83).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_client_whose_will_was_published_by_mistake_is_disconnected() {
+    let sites = Sites::new(10_000);
+    let [a, b, c] = sites.start().await;
+    let mut watcher = subscriber(&b, clean("watcher")).await;
+    let mut device = Connect { will: Some("n/0"), ..clean("device") }.to(&a).await;
+    sleep(SECOND).await;
+    sites.split(&[&a], &[&b, &c]).await;
+    expect(&mut watcher, 0..1).await;
+    sites.mesh.network().heal_all();
+    expect_disconnect(&mut device, 0x83).await;
+    expect_nothing(&mut Connect { will: Some("n/0"), ..clean("device") }.to(&a).await).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_lower_epoch_is_disconnected_when_a_partition_heals() {
+    let sites = Sites::new(10_000);
+    let [a, b] = sites.start().await;
+    sites.split(&[&a], &[&b]).await;
+    let mut earlier = clean("device").to(&a).await;
+    sleep(SECOND).await;
+    let mut later = clean("device").to(&b).await;
+    sites.mesh.network().heal_all();
+    expect_disconnect(&mut earlier, 0x8E).await;
+    expect_nothing(&mut later).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn queued_messages_follow_a_client_that_moved_during_a_partition() {
+    let sites = Sites::new(10_000);
+    let [a, b] = sites.start().await;
+    sites.split(&[&a], &[&b]).await;
+    drop(subscriber(&a, persistent("van")).await);
+    publish(&mut clean("depot").to(&a).await, 0..3).await;
+    sleep(SECOND).await;
+
+    let mut van = subscriber(&b, persistent("van")).await;
+    assert!(!van.has_session());
+    sites.mesh.network().heal_all();
+    expect(&mut van, 0..3).await;
+    expect_nothing(&mut van).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_clean_session_at_another_gateway_is_not_present() {
+    let [a, b] = TestMesh::default().gateways().await;
+    let mut earlier = subscriber(&a, clean("device")).await;
+    assert!(!persistent("device").to(&b).await.has_session());
+    expect_disconnect(&mut earlier, 0x8E).await;
+}
