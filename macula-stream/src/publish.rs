@@ -63,7 +63,7 @@ impl Shared {
         let is_dispensable = |reader: &Reader| {
             // One gateway that stays away must not stop all publishers while others can take the message.
             self.is_gateway_present(reader) == Some(false)
-                && matching().any(|other| self.is_gateway_present(other) == Some(true))
+                && (self.is_volatile || matching().any(|other| self.is_gateway_present(other) == Some(true)))
         };
         let mut refusals = matching().filter_map(|reader| Some((refusal(reader)?, reader)));
         let dropped = refusals.clone().count();
@@ -190,16 +190,15 @@ impl Recorded {
 
         let ledger = store.ledger();
         let is_on_disk = !is_volatile && ledger.synced_index() >= entry.index;
-        let is_gateway = |reader: &Reader| reader.destination.definition.is_gateway;
-        let is_at_a_gateway =
-            self.readers(&ledger, entry).any(|(reader, is_confirmed)| is_confirmed && is_gateway(reader));
         let mut placements = BTreeMap::new();
         for (reader, is_confirmed) in self.readers(&ledger, entry) {
             let placement = match (is_confirmed, is_on_disk) {
                 (true, _) => Placement::Destination,
                 (false, true) => Placement::Outbox,
-                // Gateways replicate each other's sessions, so one that is down does not fail the publish.
-                (false, false) if is_at_a_gateway && is_gateway(reader) => continue,
+                // Without a disk, a gateway that is down must not stop this node's publishers.
+                (false, false) if *is_volatile && self.shared.is_gateway_present(reader) == Some(false) => {
+                    continue;
+                }
                 (false, false) => Placement::Memory,
             };
             let owner = reader.destination.remote_owner().unwrap_or(self.shared.me);

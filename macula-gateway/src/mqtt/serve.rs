@@ -302,6 +302,7 @@ impl ClientConnection {
                     let content = hash(&[topic.as_str().as_bytes(), &[0], &payload.bytes]);
                     payload = payload.id(&exchange.id(content));
                 }
+                let is_clearing = retain && payload.bytes.is_empty() && qos != Quality::AtMostOnce;
                 let turn = self.attached.turn(&topic);
                 let session = self.attached.session();
                 let attached = Arc::downgrade(&self.attached);
@@ -316,7 +317,7 @@ impl ClientConnection {
                 };
                 let hub = self.hub.clone();
                 let client = self.client.clone();
-                return self.begin(async move {
+                self.begin(async move {
                     let (reason, why) = publish(&hub, &client, outgoing).await;
                     let turn = Some(turn).filter(|_| reason == Reason::ServerBusy);
                     if let Some(exchange) = exchange {
@@ -324,6 +325,11 @@ impl ClientConnection {
                     }
                     Published { turn, qos, packet_id, reason, why }
                 });
+                if is_clearing {
+                    // It enters the outbox only after the value is cleared, and later messages must not overtake it.
+                    Box::pin(self.settle()).await;
+                }
+                return;
             }
             Ok(Message { to: Destination::Procedure(procedure), payload, lifetime, .. }) => {
                 // A repeated call could not be deduplicated, so mark it as published before it starts.

@@ -18,9 +18,13 @@ pub(super) struct Cursors(HashMap<NodeId, OutboxPosition>);
 impl Cursors {
     /// Returns whether a live copy is the next message of its publisher.
     pub(super) fn is_next(&self, publisher: &NodeId, position: OutboxPosition) -> bool {
-        let last = match self.0.get(publisher).map(|last| last.copy) {
-            Some(DurableCopy::Queued(ordinal)) => ordinal,
-            _ => 0,
+        let last = match self.0.get(publisher) {
+            None => 0,
+            Some(OutboxPosition { run, copy: DurableCopy::Queued(ordinal), .. }) if *run == position.run => {
+                *ordinal
+            }
+            // A restarted publisher may use ordinals again.
+            Some(_) => return false,
         };
         position.copy == DurableCopy::Queued(last.wrapping_add(1))
     }
@@ -45,6 +49,17 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    #[test]
+    fn a_new_run_begins_with_a_durable_copy() {
+        let publisher = NodeId::try_from(&[1; 32][..]).unwrap();
+        let position = |run, n| OutboxPosition { run, sequence: n, copy: DurableCopy::Queued(n) };
+        let mut cursors = Cursors::default();
+        cursors.advance(publisher, position(1, 10));
+        assert!(
+            !cursors.is_next(&publisher, position(2, 11)) && !cursors.has_passed(&publisher, position(2, 8))
+        );
+    }
 
     proptest! {
         /// Live copies may be lost, and durable ones lag behind by any amount.

@@ -128,6 +128,11 @@ impl Routed {
         self
     }
 
+    /// Returns a copy that is only recognized by its key.
+    pub(crate) fn without_position(&self) -> Self {
+        Self::new(self.topic.clone(), self.payload.clone(), self.origin).with_key(self.key())
+    }
+
     /// Sets the key of a message that was restored from storage.
     pub(crate) fn with_key(mut self, key: u64) -> Self {
         self.key = OnceLock::from(key);
@@ -187,6 +192,7 @@ pub(crate) fn hash(parts: &[&[u8]]) -> u64 {
 
 fn quality_header(headers: &Headers) -> Option<Quality> {
     match headers.get(QUALITY)?.as_ref() {
+        b"0" => Some(Quality::AtMostOnce),
         b"1" => Some(Quality::AtLeastOnce),
         b"2" => Some(Quality::ExactlyOnce),
         _ => None,

@@ -49,12 +49,13 @@ impl Attached {
         self.state().is_some()
     }
 
-    /// Waits briefly until the other gateways have ended the client's earlier connection. Its will could otherwise
+    /// Waits briefly until all gateways have ended the client's earlier connection. Its will could otherwise
     /// follow the messages of this one.
     pub(crate) async fn taken_over(&self) {
         let has_will = self.state().is_some_and(|state| state.will.is_some());
         if has_will {
-            self.sessions.copies().known_to_all().await;
+            let name = std::slice::from_ref(&self.session.name);
+            tokio::join!(self.sessions.copies().known_to_all(), self.sessions.wills_published(name));
         }
     }
 
@@ -78,7 +79,7 @@ impl Attached {
         };
         let durable = async {
             if wanted.is_durable() && self.session.is_persistent() {
-                self.sessions.inbox().include(&wanted.pattern).await;
+                self.sessions.inbox().include(std::slice::from_ref(&wanted.pattern)).await;
             }
         };
         tokio::join!(retained, durable, self.remembered());

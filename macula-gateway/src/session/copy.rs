@@ -41,6 +41,9 @@ pub(super) struct CopyState {
     pub(super) inherited_from: Option<u64>,
     /// The time at which the client last connected to this gateway.
     pub(super) connected_at: Option<Instant>,
+    /// Whether the owner began its session without knowing of this one. It does not expect this gateway's messages,
+    /// so their positions must not count as completed.
+    pub(super) is_predecessor: bool,
     /// The epoch of the client's clean start at this gateway.
     pub(super) clean_start: Option<Epoch>,
     /// An earlier run of the gateway left it, and another one may have gone on with it.
@@ -169,6 +172,11 @@ impl Sessions {
             // The sender took this gateway for dead, but the client has not moved.
             state.copy.epoch.stamp = record.stamp.saturating_add(1);
             return state.changed();
+        }
+        if record.clean_start.is_some_and(|epoch| epoch >= state.copy.epoch) {
+            state.clear();
+        } else if record.is_original {
+            state.hand_over_as_predecessor();
         }
         state.set_original(false);
         let has_moved = state.copy.home != Some(from);
@@ -333,6 +341,15 @@ impl Sessions {
         }
     }
 
+    /// Delivers the QoS 2 messages that wait for a replica to learn their numbers.
+    pub(crate) fn stop_waiting_for_replicas(&self) {
+        for session in self.all() {
+            let mut state = session.state.lock();
+            state.queue.forget_untold();
+            state.wake();
+        }
+    }
+
     /// Others have copies than before. `tell`: the new ones hear of all sessions.
     pub(crate) fn copies_changed(&self, tell: impl Fn(Note)) {
         for session in self.all() {
@@ -432,6 +449,23 @@ impl State {
         }
     }
 
+    /// Prepares the queue for an owner that began the session anew, if this gateway has served its client before.
+    pub(super) fn hand_over_as_predecessor(&mut self) {
+        if self.copy.home.is_some()
+            || self.copy.was_copy
+            || self.copy.inherited_from.is_some()
+            || !self.is_persistent()
+        {
+            return;
+        }
+        self.copy.is_predecessor = true;
+        let mut own = self.snapshot();
+        for SavedDelivery { delivery, .. } in &mut own.queue {
+            delivery.message = Arc::new(delivery.message.without_position());
+        }
+        self.refill(vec![own]);
+    }
+
     /// The client has gone to another gateway. Drop what this returns when the session is not locked.
     pub(super) fn follow_to(&mut self, home: NodeId) -> Vec<Interest> {
         self.set_original(false);
@@ -514,6 +548,7 @@ impl State {
         (self.copy.home, self.copy.was_copy, self.copy.left) = (None, false, None);
         (self.copy.is_doubtful, self.copy.is_partial, self.copy.is_fetching) = (false, false, false);
         self.copy.left_over = None;
+        self.copy.is_predecessor = false;
         self.refill(all);
         self.copy.numbers.clear();
         self.copy.received.clear();

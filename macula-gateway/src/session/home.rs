@@ -73,6 +73,7 @@ impl Sessions {
                 of: Of::from(&session.name),
                 epoch: state.copy.epoch,
                 clean_start: state.copy.clean_start,
+                is_original: state.is_original(),
             })
         };
         self.all().into_iter().filter_map(claim).collect()
@@ -99,6 +100,9 @@ impl Sessions {
         if let Some(attachment) = state.attachment.take() {
             attachment.displace();
             state.queue.detach();
+        }
+        if claim.is_original {
+            state.hand_over_as_predecessor();
         }
         state.copy.is_doubtful = false;
         let groups = state.follow_to(owner);

@@ -12,7 +12,7 @@ use macula::authorization::{Principal, Right};
 use macula::pubsub::Pattern;
 use macula::pubsub::durable::{Delivery, DurableError, DurableSubscription};
 use tokio::sync::{Notify, mpsc, watch};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::TaskTracker;
 
 use super::cover::{cover, includes};
@@ -23,6 +23,9 @@ const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Delay before retrying after a failure.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// Minimum interval between two gaps that disconnect the clients, since any publisher can cause a gap.
+const GAP_DISCONNECT_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Maximum number of messages that are acknowledged together.
 const BATCH_MAX: usize = 256;
@@ -60,19 +63,24 @@ impl Inbox {
         self.is_outdated.notify_one();
     }
 
+    /// Returns whether the gateway cannot use a durable subscription.
+    pub(super) fn is_disabled(&self) -> bool {
+        self.announced.borrow().is_disabled
+    }
+
     pub(super) fn is_in_use(&self) -> bool {
         !self.announced.borrow().patterns.is_empty()
     }
 
-    /// Waits until the reachable publishers store messages for a pattern that a session has just added.
-    pub(super) async fn include(&self, pattern: &Pattern) {
+    /// Waits until the reachable publishers store messages for patterns that sessions have just added.
+    pub(super) async fn include(&self, patterns: &[Pattern]) {
         let mut announced = self.announced.subscribe();
         let awaited = {
             let now = announced.borrow();
-            // An update in progress may be removing the pattern.
-            if now.begun == now.ended
-                && (now.is_disabled || now.patterns.iter().any(|wider| includes(wider, pattern)))
-            {
+            let is_included =
+                |pattern| now.is_disabled || now.patterns.iter().any(|wider| includes(wider, pattern));
+            // An update in progress may be removing a pattern.
+            if patterns.is_empty() || (now.begun == now.ended && patterns.iter().all(is_included)) {
                 return;
             }
             now.begun + 1
@@ -115,6 +123,10 @@ impl Sessions {
             }
             if let Some(cause) = problem.as_ref().filter(|_| problem != last_problem) {
                 tracing::warn!(%cause, "persistent sessions may miss messages while this gateway is unreachable");
+            }
+            if is_disabled || problem.is_some() {
+                // The replicas may then be the only ones to get a message.
+                self.all().iter().for_each(|session| session.state.lock().set_original(false));
             }
             last_problem = problem;
             inbox.announced.send_modify(|announced| {
@@ -180,6 +192,7 @@ impl Sessions {
         mut subscription: DurableSubscription,
         routed: mpsc::Sender<Unwritten>,
     ) -> DurableError {
+        let mut last_disconnect: Option<Instant> = None;
         loop {
             let mut batch = Unwritten { messages: Vec::new(), lookups: TaskTracker::new() };
             let mut next = Some(subscription.recv().await);
@@ -192,7 +205,13 @@ impl Sessions {
                         batch.messages.push(message);
                         self.router().route_durable(&copy).await;
                     }
-                    Ok(Delivery::Gap(gap)) => self.report_gap(gap.messages),
+                    Ok(Delivery::Gap(gap)) => {
+                        let is_due = last_disconnect.is_none_or(|at| at.elapsed() >= GAP_DISCONNECT_INTERVAL);
+                        if is_due {
+                            last_disconnect = Some(Instant::now());
+                        }
+                        self.report_gap(gap.messages, is_due);
+                    }
                     Err(error) => return error,
                 }
                 if batch.messages.len() < BATCH_MAX {

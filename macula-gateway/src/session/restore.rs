@@ -132,7 +132,10 @@ impl Sessions {
                 let asked = some.iter().map(|session| {
                     let state = session.state.lock();
                     // Of two that took it over at the same time, none is later.
-                    (Of::from(&session.name), state.copy.epoch.stamp + u64::from(!state.copy.is_doubtful))
+                    (
+                        Of::from(&session.name),
+                        state.copy.epoch.stamp.saturating_add((!state.copy.is_doubtful).into()),
+                    )
                 });
                 let Ok(have_homes) = self.copies().have_homes(asked.collect()).await else { continue };
                 let reclaimed = self.reclaim_some(some.iter().cloned().zip(have_homes), is_first);
@@ -205,12 +208,7 @@ impl Sessions {
                 });
             }
         }
-        let durable = async {
-            for pattern in &durable {
-                self.inbox().include(pattern).await;
-            }
-        };
-        tokio::join!(tasks.join_all(), durable);
+        tokio::join!(tasks.join_all(), self.inbox().include(&durable));
     }
 
     pub(super) async fn subscribe_again(&self, session: &Arc<Session>, wanted: Arc<Wanted>) {

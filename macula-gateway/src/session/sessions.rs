@@ -170,14 +170,15 @@ impl Sessions {
         self.inbox().is_in_use()
     }
 
-    /// Counts messages that the durable subscription has lost, and disconnects the clients that may have missed them.
-    pub(super) fn report_gap(&self, messages: u64) {
+    /// Counts messages that the durable subscription has lost. If `disconnects` is set, also disconnects the clients
+    /// that may have missed them.
+    pub(super) fn report_gap(&self, messages: u64, disconnects: bool) {
         tracing::warn!(
             messages,
             "messages for persistent sessions were dropped before they reached this gateway"
         );
         self.0.dropped.fetch_add(messages, Relaxed);
-        for session in self.all().iter().filter(|session| session.is_persistent()) {
+        for session in self.all().iter().filter(|session| disconnects && session.is_persistent()) {
             session.state.lock().missed_message();
         }
     }
@@ -350,13 +351,12 @@ impl Sessions {
         (state.promise, state.will, state.timer) = (options.promise, options.will.map(Will::named), None);
         state.since = Instant::now();
         state.reconnects_on_loss = false;
-        state.is_slow = false;
         let epoch = self.copies().next_epoch(state.copy.epoch.stamp);
         state.copy.connected(epoch, clean_start);
         state.exchanges.attach();
         if !was_there && options.promise == Promise::Written {
             state.queue.remember();
-            state.set_original(has_asked_all);
+            state.set_original(has_asked_all && !self.inbox().is_disabled());
         }
         let received = state.queue.attach(limits);
         self.keep(&session, &mut state);

@@ -63,6 +63,11 @@ impl Starts {
         id
     }
 
+    /// Returns whether any lookup is in progress.
+    pub(super) const fn is_waiting(&self) -> bool {
+        !self.begun.is_empty()
+    }
+
     /// Whether a message of this topic has to wait.
     pub(super) fn holds(&self, topic: &Name) -> bool {
         self.begun.iter().any(|start| start.pattern.matches(topic))
@@ -71,7 +76,8 @@ impl Starts {
     /// Has a message wait. `false`: there are `held_max` already.
     pub(super) fn hold(&mut self, held: Held, held_max: usize) -> bool {
         let topic = &held.message.topic;
-        let start = self.begun.iter_mut().find(|start| start.pattern.matches(topic));
+        let at = self.begun.iter().position(|start| start.pattern.matches(topic));
+        let start = self.begun.get_mut(at.unwrap_or(0));
         let start = start.filter(|start| start.held.len() < held_max);
         start.map(|start| start.held.push(held)).is_some()
     }

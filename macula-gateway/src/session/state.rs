@@ -364,6 +364,7 @@ impl State {
             fraction: self.copy.epoch.fraction,
             inherited_from: self.copy.inherited_from,
             is_original: self.is_original(),
+            clean_start: self.copy.clean_start,
             is_copy: self.copy.home.is_some() || self.copy.was_copy,
             is_first: false,
             has_messages: self.queue.len() > 0,
@@ -375,8 +376,14 @@ impl State {
         }
     }
 
-    fn take(&mut self, incoming: Incoming, message: &Message) {
-        if self.starts.holds(&message.topic) {
+    fn take(&mut self, mut incoming: Incoming, message: &Message) {
+        if self.copy.is_predecessor && incoming.message.position.is_some() {
+            incoming.message = Arc::new(incoming.message.without_position());
+        }
+        // Completing a message also completes the earlier ones of its source, so it must not overtake them.
+        let keeps_order =
+            self.starts.is_waiting() && incoming.message.position.is_some() && self.is_persistent();
+        if keeps_order || self.starts.holds(&message.topic) {
             let quality = incoming.quality;
             let held = Held { incoming, message: message.clone() };
             if !self.starts.hold(held, self.queue.limits.messages) {

@@ -10,7 +10,8 @@ use tokio_util::task::TaskTracker;
 
 use super::sessions::Sessions;
 use super::state::State;
-use super::{SessionName, Will};
+use super::{Quality, SessionName, Will};
+use crate::router::QUALITY;
 
 /// Maximum time for which a takeover waits for the will of the earlier connection.
 const TAKEOVER_TIMEOUT: Duration = Duration::from_millis(800);
@@ -28,6 +29,11 @@ impl Sessions {
     pub(super) fn publish_will(&self, will: Will, state: &State) {
         let mut message = will.message.starting_now();
         message.turn = state.sequence.turn(&message.topic);
+        if message.quality == Quality::AtMostOnce && !self.copies().has_older() {
+            // Only an acknowledged message queues behind the client's earlier ones in the outbox.
+            message.payload = message.payload.header(QUALITY, "0");
+            message.quality = Quality::AtLeastOnce;
+        }
         let rights = state.rights.clone();
         let name = state.name.clone();
         let published = CancellationToken::new();

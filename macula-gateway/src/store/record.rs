@@ -27,6 +27,9 @@ pub(crate) struct SavedSession {
     /// The stamp of the last connection, if the sender took the session over without its client.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) inherited_from: Option<u64>,
+    /// The epoch of the clean start with which the session began, if the sender knows it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) clean_start: Option<Epoch>,
     /// Whether this gateway has owned the session since it began.
     #[serde(default, skip_serializing_if = "is_false")]
     pub(crate) is_original: bool,

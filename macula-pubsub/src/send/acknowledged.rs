@@ -289,7 +289,9 @@ impl<T: Transport, D: Directory> Inner<T, D> {
                 () = self.unresponsive(peer, connect_by), if misses.is_some() => None,
             };
             if let Some(outcome) = outcome {
-                misses.inspect(|misses| misses.report(peer, outcome));
+                // A responsive node has the message, even if one of its subscribers is slow to acknowledge it.
+                let has_arrived = outcome == Err(MissReason::Silent) && self.transport.is_connected(&peer);
+                misses.filter(|_| !has_arrived).inspect(|misses| misses.report(peer, outcome));
                 self.note(&mut acknowledged, peer, outcome);
             } else if let Some(misses) = misses.cloned() {
                 acknowledged.note(peer, Err(MissReason::Silent));

@@ -8,6 +8,12 @@ use serde::{Deserialize, Serialize};
 /// Number of values that break ties between gateways within one microsecond.
 const TIE_BREAKERS: u64 = 1 << 16;
 
+/// Maximum time by which another gateway's epoch may be ahead of a clock that has been set.
+const SKEW_MAX: Duration = Duration::from_secs(10 * 60);
+
+/// Unix time (in 2025) before which the clock has evidently not been set.
+const CLOCK_SET_AFTER: Duration = Duration::from_secs(1_750_000_000);
+
 /// The position of a connection among those of its client id. The highest epoch owns the session.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Epoch {
@@ -30,8 +36,11 @@ impl EpochClock {
         Self { latest: Epoch::default(), tie_breaker }
     }
 
-    pub(super) fn observe(&mut self, epoch: Epoch) {
-        self.latest = self.latest.max(epoch);
+    /// Advances the clock to `epoch`, unless that comes from a clock that is far ahead.
+    pub(super) fn observe(&mut self, unix: Duration, epoch: Epoch) {
+        if unix < CLOCK_SET_AFTER || Duration::from_millis(epoch.stamp) <= unix + SKEW_MAX {
+            self.latest = self.latest.max(epoch);
+        }
     }
 
     /// Returns a new epoch whose stamp is higher than `previous`.
@@ -61,10 +70,18 @@ mod tests {
     }
 
     #[test]
+    fn a_clock_that_is_far_ahead_is_ignored() {
+        let now = Duration::from_secs(1_800_000_000);
+        let mut correct = clock(1);
+        correct.observe(now, clock(9).next(2 * now, 0));
+        assert_eq!(correct.next(now, 0).stamp, 1_800_000_000_000);
+    }
+
+    #[test]
     fn a_slow_clock_overtakes_the_epochs_that_it_has_seen() {
         let earlier = clock(9).next(Duration::from_secs(1_800_000_000), 0);
         let mut slow = clock(1);
-        slow.observe(earlier);
+        slow.observe(Duration::ZERO, earlier);
         let later = slow.next(Duration::ZERO, 0);
         assert!(earlier < later && later < slow.next(Duration::ZERO, 0));
         assert!(slow.next(Duration::ZERO, earlier.stamp).stamp > earlier.stamp);

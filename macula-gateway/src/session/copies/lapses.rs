@@ -21,6 +21,8 @@ const ABSENCE_MAX: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 #[derive(Debug, Default)]
 pub(super) struct Lapses {
     gateways: BTreeMap<NodeId, Gateway>,
+    /// The start of the period in each node's latest request, which may precede the listing of its gateway.
+    requests: BTreeMap<NodeId, Duration>,
     /// Topics of all QoS 1 and 2 messages.
     published: Journal<Name>,
     /// Topics of those whose subscribers were unknown.
@@ -114,6 +116,10 @@ impl Lapses {
 
     /// Records that `gateway` asks for a report on the last `period`.
     pub(super) fn requested(&mut self, gateway: &NodeId, period: Duration, now: Duration) {
+        if self.requests.len() >= KEYS_MAX {
+            self.requests.clear();
+        }
+        self.requests.insert(*gateway, now.saturating_sub(period));
         let since = Some(now.saturating_sub(period));
         self.extend(gateway, Lapse { connections: since, wills: since, ..Lapse::default() });
     }
@@ -132,7 +138,9 @@ impl Lapses {
         });
         for (id, instance) in live {
             // A new gateway may have been running for a while on the other side of a partition.
-            let lapse = Lapse { request: Some(Duration::ZERO), ..Lapse::default() };
+            let since = self.requests.get(id).copied();
+            let lapse =
+                Lapse { request: Some(Duration::ZERO), connections: since, wills: since, messages: None };
             let gateway = self.gateways.entry(*id).or_insert_with(|| Gateway {
                 instance: *instance,
                 lapse,
@@ -321,6 +329,15 @@ mod tests {
         lapses.published(&topic("during"), at(110));
         lapses.update(&[(other(), 2)].into(), at(120));
         assert!(!lapses.has_absent() && lapses.due(at(120))[0].topics.is_empty());
+    }
+
+    #[test]
+    fn a_request_may_precede_the_listing_of_its_gateway() {
+        let mut lapses = met();
+        lapses.will_published(7, at(110));
+        lapses.requested(&other(), at(30), at(120));
+        lapses.update(&[(other(), 2)].into(), at(121));
+        assert_eq!(lapses.due(at(121))[0].wills.keys, [(7, 11_000)]);
     }
 
     #[test]

@@ -159,7 +159,7 @@ impl Copies {
     }
 
     pub(crate) fn observe_epoch(&self, epoch: Epoch) {
-        self.0.epochs.lock().observe(epoch);
+        self.0.epochs.lock().observe(clock::unix(), epoch);
     }
 
     /// Records a QoS 1 or 2 message, and returns the handler for its misses. Returns `None` if the message has to
@@ -338,6 +338,12 @@ impl Copies {
         }
     }
 
+    /// Returns whether `failed` is a replica, and no replica has answered its latest request.
+    fn has_only_failing_replicas(&self, failed: &NodeId) -> bool {
+        let peers = self.0.peers.lock();
+        peers.contains_key(failed) && !peers.values().any(|peer| peer.is_responding())
+    }
+
     /// Whether somebody has copies.
     pub(crate) fn are_kept(&self) -> bool {
         self.0.has_peers.load(Relaxed)
@@ -355,9 +361,7 @@ impl Copies {
         let patience = if is_needed { NEEDED_WITHIN } else { PATIENCE };
         if self.0.has_peers.load(Relaxed) {
             let peers: Vec<Arc<Peer>> = self.0.peers.lock().values().cloned().collect();
-            for peer in peers {
-                peer.known(patience).await;
-            }
+            join_all(peers.iter().map(|peer| peer.known(patience))).await;
         }
     }
 

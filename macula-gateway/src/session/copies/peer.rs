@@ -41,6 +41,8 @@ struct Shared {
     filled: Notify,
     /// How many notes it has been told.
     told: watch::Sender<u64>,
+    /// Whether the latest request has failed.
+    has_failed: watch::Sender<bool>,
 }
 
 /// A note, and how it is sent to whoever is told.
@@ -72,7 +74,7 @@ impl Peer {
         let waiting = Mutex::default();
         let filled = Notify::new();
         let told = watch::Sender::new(0);
-        let shared = Arc::new(Shared { waiting, filled, told });
+        let shared = Arc::new(Shared { waiting, filled, told, has_failed: watch::Sender::new(false) });
         let task = AbortOnDropHandle::new(tokio::spawn(serve(shared.clone(), node, id, sessions)));
         Arc::new(Self { instance, shared, _task: task })
     }
@@ -94,6 +96,10 @@ impl Peer {
         self.shared.filled.notify_one();
     }
 
+    pub(super) fn is_responding(&self) -> bool {
+        !*self.shared.has_failed.borrow()
+    }
+
     /// It is gone: nobody is to wait for it.
     pub(super) fn give_up(&self) {
         self.shared.told.send_replace(u64::MAX);
@@ -107,8 +113,14 @@ impl Peer {
             (waiting.count, waiting.waited)
         };
         let mut told = self.shared.told.subscribe();
-        if limit > waited && tokio::time::timeout(limit, told.wait_for(|told| *told >= count)).await.is_err()
-        {
+        let mut has_failed = self.shared.has_failed.subscribe();
+        let answered = async {
+            tokio::select! {
+                _ = told.wait_for(|told| *told >= count) => {}
+                _ = has_failed.wait_for(|has_failed| *has_failed) => {}
+            }
+        };
+        if limit > waited && tokio::time::timeout(limit, answered).await.is_err() {
             let mut waiting = self.shared.waiting.lock();
             waiting.waited = waiting.waited.max(limit);
         }
@@ -140,8 +152,13 @@ async fn serve(shared: Arc<Shared>, node: Node, id: NodeId, sessions: Sessions) 
             let heard: Vec<&[u8]> =
                 notes.iter().filter(|told| hearing.may_hear(&told.note)).map(|told| &*told.json).collect();
             while !heard.is_empty() && !tell(&node, id, &heard).await {
+                shared.has_failed.send_replace(true);
+                if sessions.copies().has_only_failing_replicas(&id) {
+                    sessions.stop_waiting_for_replicas();
+                }
                 tokio::time::sleep(RETRY).await;
             }
+            shared.has_failed.send_replace(false);
             {
                 let mut waiting = shared.waiting.lock();
                 waiting.notes.drain(..notes.len());

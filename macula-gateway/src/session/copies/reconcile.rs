@@ -51,6 +51,8 @@ pub(crate) struct Claim {
     pub(crate) epoch: Epoch,
     /// The epoch of the client's last clean start, which ends all earlier sessions.
     pub(crate) clean_start: Option<Epoch>,
+    /// Whether the sender began the session without knowing of an earlier one.
+    pub(crate) is_original: bool,
 }
 
 impl Copies {
@@ -84,7 +86,7 @@ impl Copies {
         if wills.is_empty() {
             return true;
         }
-        let has_caught_up = has_caught_up(&self.0.node);
+        let has_caught_up = has_caught_up(&self.0.node, true, BACKLOG_AGE_MAX);
         if has_caught_up {
             disconnect_after_wills(sessions, sender, &wills, self.uptime());
         }
@@ -103,7 +105,9 @@ async fn send_report(node: &Node, sessions: &Sessions, due: &Due) -> Processed {
     let mut topics = due.topics.clone();
     topics.keys.retain(|(topic, _)| gateway.is_trusted_with(Right::Subscribe, topic));
     topics.shorten(TOPICS_MAX);
-    let holds_wills_back = !due.wills.is_empty() && !has_caught_up(node);
+    let latest_will = due.wills.keys.iter().map(|(_, age)| *age).chain(due.wills.any).min();
+    let holds_wills_back =
+        latest_will.is_some_and(|age| !has_caught_up(node, false, Duration::from_millis(age)));
     let wills = if holds_wills_back { Excerpt::default() } else { due.wills.clone() };
     // Without sessions there is nothing to learn, and an idle gateway need not connect to all the others.
     let request_ms = due.request.filter(|_| !sessions.is_empty()).map(|period| period.as_millis() as u64);
@@ -129,13 +133,12 @@ async fn call(node: &Node, to: NodeId, report: Report) -> Option<bool> {
     }
 }
 
-/// Returns whether the backlogs for reachable gateways are delivered. Until then, a will may still be on its way,
-/// and would arrive after the client's next announcement.
-fn has_caught_up(node: &Node) -> bool {
-    let mut backlogs = node.operator().backlogs().into_iter();
-    !backlogs.any(|backlog| {
-        backlog.name == GATEWAY_SUBSCRIPTION && backlog.is_active && backlog.age > Some(BACKLOG_AGE_MAX)
-    })
+/// Returns whether messages older than `age` have left this gateway's own backlog, or else its backlogs for reachable
+/// gateways. A will that is still in one would arrive after the client's next announcement.
+fn has_caught_up(node: &Node, is_local: bool, age: Duration) -> bool {
+    let mut backlogs = node.operator().backlogs().into_iter().filter(|backlog| backlog.is_local == is_local);
+    !backlogs
+        .any(|backlog| backlog.name == GATEWAY_SUBSCRIPTION && backlog.is_active && backlog.age >= Some(age))
 }
 
 /// Disconnects the clients that have missed a QoS 1 or 2 message on one of `topics`.
