@@ -258,24 +258,14 @@ fn restarted_gateway_acknowledges_only_after_resubscribing() {
 }
 
 #[test]
-fn gateway_acknowledges_only_after_joining() {
+fn gateway_serves_local_subscribers_before_joining() {
     let user = User::new();
     let silent = UdpSocket::bind("127.0.0.1:0").unwrap();
     let _a = start(&user, "a", &[("MACULA_BOOTSTRAP_SEEDS", &silent.local_addr().unwrap().to_string())]);
     let gateways = [mqtt(&user, "a")];
-    let b = user.start("b", &[]);
-    let mut program = user.stream(&["--node", "b", "subscribe", "t", "-o", "ndjson"], "subscribed to t");
+    let mut program = user.stream(&["--node", "a", "subscribe", "t", "-o", "ndjson"], "subscribed to t");
     let mut publisher = Client::connect("p", &gateways);
     publisher.publish(0, 1, 7).unwrap();
-    assert_eq!(
-        publisher.next().unwrap_err().kind(),
-        ErrorKind::UnexpectedEof,
-        "the gateway closes without acknowledging"
-    );
-
-    user.json(&["--node", "a", "join", &b.addr()]);
-    publisher.reconnect();
-    publisher.publish(REPEATED, 1, 7).unwrap();
     assert_eq!(publisher.next().unwrap(), (PUBREC, vec![0, 1]));
     assert_eq!(program.json()["payload"], "7");
 }

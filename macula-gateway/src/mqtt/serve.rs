@@ -64,8 +64,6 @@ pub(super) struct ClientConnection {
     /// Set when publishing fails temporarily. That message and all later ones stay unacknowledged and the
     /// connection is closed, because clients only resend after reconnecting.
     is_stalled: bool,
-    /// Whether the client has published a message.
-    has_published: bool,
 }
 
 /// The result of publishing a client's message.
@@ -112,7 +110,6 @@ impl ClientConnection {
             calls: None,
             last_logged: None,
             is_stalled: false,
-            has_published: false,
         }
     }
 
@@ -271,13 +268,7 @@ impl ClientConnection {
 
     async fn publish(&mut self, publishing: Publishing) {
         let Publishing { message, qos, packet_id, is_repeated } = publishing;
-        if !std::mem::replace(&mut self.has_published, true) {
-            // Boxed because the future is large and only needed once.
-            Box::pin(self.attached.taken_over()).await;
-        }
-        if self.is_stalled {
-            return;
-        }
+
         let mut exchange = None;
         if qos == Quality::ExactlyOnce && message.is_ok() {
             exchange = match self.attached.begin(packet_id, is_repeated) {

@@ -74,7 +74,7 @@ const PATIENCE: Duration = Duration::from_secs(2);
 /// The same, if it is needed and not known to be dead.
 const NEEDED_WITHIN: Duration = Duration::from_secs(15);
 
-/// Time for which a client's first message waits for the other gateways to end its earlier connection.
+/// Time for which a new connection waits for the other gateways to end its earlier connection.
 const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Most bytes in one part of a snapshot.
@@ -250,7 +250,9 @@ impl Copies {
         let gateways = {
             let mut ranking = self.0.ranking.lock();
             ranking.update(live.map(|id| (id, networks.get(&id).cloned())));
-            if self.0.has_older.swap(ranking.has_older(), Relaxed) != ranking.has_older() {
+            // On a custom transport, which older releases do not support, no member has a network.
+            let has_older = ranking.has_older() && networks.contains_key(&node.node_id());
+            if self.0.has_older.swap(has_older, Relaxed) != has_older {
                 sessions.inbox().update();
             }
             ranking.replicas_for(&node.node_id())
