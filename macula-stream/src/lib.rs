@@ -47,7 +47,7 @@ pub use backlog::Backlog;
 pub use config::{DurableConfig, Limits, Storage, WhenFull};
 pub use error::DurableError;
 pub use interest::SUBSCRIPTIONS_MAX;
-pub use message::Outgoing;
+pub use message::{Exemption, Outgoing};
 pub use metrics::DurableMetrics;
 pub use position::{DurableCopy, OutboxPosition};
 pub use publish::{Placement, Recorded};

@@ -23,6 +23,17 @@ pub struct Outgoing<'a> {
     pub is_retained: bool,
     /// Whether the publisher waits for an acknowledgement.
     pub is_acknowledged: bool,
+    /// A local subscription that must not cause the message to be refused.
+    pub exemption: Option<&'a Exemption>,
+}
+
+/// Special treatment of one message by the local subscription with the given name.
+#[derive(Clone, Debug)]
+pub enum Exemption {
+    /// The subscription does not get the message.
+    Skipped(String),
+    /// The subscription drops the message and reports a gap if it has no room.
+    BestEffort(String),
 }
 
 /// A decoded and validated message.

@@ -11,13 +11,14 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::service::Shared;
 use crate::store::{Entry, Ledger, Reader, ReaderId, Refusal};
-use crate::{DurableError, Outgoing, position};
+use crate::{DurableError, Exemption, Outgoing, position};
 
 /// How long an acknowledged publish waits for a subscribing node before falling back to syncing the outbox. The
 /// wait is skipped for nodes whose backlog is older than this.
 const PROMPT: Duration = Duration::from_millis(250);
 
 /// A message that [`Durable::record`](crate::Durable::record) has accepted.
+#[derive(Clone)]
 pub struct Recorded {
     shared: Arc<Shared>,
     /// `None` if every subscription dropped the message.
@@ -53,6 +54,13 @@ impl Shared {
         if readers.is_empty() {
             return Ok(None);
         }
+        if let Some(Exemption::Skipped(name)) = message.exemption {
+            let ledger = self.store.ledger();
+            readers.retain(|id| ledger.reader(*id).is_none_or(|reader| !is_local_named(reader, name)));
+            if readers.is_empty() {
+                return Ok(None);
+            }
+        }
         let encoded = message.encode();
         let mut ledger = self.store.ledger();
         if self.store.is_closed() {
@@ -61,6 +69,10 @@ impl Shared {
         let refusal = |reader: &Reader| ledger.refusal(reader).filter(|_| !reader.is_expired());
         let matching = || readers.iter().filter_map(|id| ledger.reader(*id));
         let is_dispensable = |reader: &Reader| {
+            if matches!(message.exemption, Some(Exemption::BestEffort(name)) if is_local_named(reader, name))
+            {
+                return true;
+            }
             // One gateway that stays away must not stop all publishers while others can take the message.
             self.is_gateway_present(reader) == Some(false)
                 && (self.is_volatile || matching().any(|other| self.is_gateway_present(other) == Some(true)))
@@ -227,6 +239,10 @@ impl Recorded {
         reader.destination.remote_owner().is_some_and(|owner| liveness.is_present(&owner))
             && (*is_volatile || age < PROMPT)
     }
+}
+
+fn is_local_named(reader: &Reader, name: &str) -> bool {
+    reader.destination.is_local() && reader.destination.definition.name == name
 }
 
 impl fmt::Debug for Recorded {

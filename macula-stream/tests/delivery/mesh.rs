@@ -138,6 +138,7 @@ pub(crate) fn record(
         payload: &payload,
         is_retained: false,
         is_acknowledged,
+        exemption: None,
     })
 }
 

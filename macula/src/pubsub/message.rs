@@ -1,11 +1,13 @@
 //! Outgoing messages, and the handle for publishing repeatedly.
 
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
 use macula_diagnostics::spans;
 use macula_proto::{Name, Realm};
 use macula_pubsub::{MissHandler, Payload, PublishOptions, Published, SendContext, Sending, Turn};
+use macula_stream::{Exemption, Recorded};
 use macula_transport::AnyTransport;
 
 use crate::layers::AnyDirectory;
@@ -24,6 +26,9 @@ pub struct Publish {
     pub(crate) lifetime: Option<Duration>,
     pub(crate) all_or_none: bool,
     pub(crate) context: SendContext,
+    pub(crate) exemption: Option<Exemption>,
+    /// The stored copy that all clones share, if [`store_once`](Self::store_once) was called.
+    pub(crate) recorded: Option<Arc<Mutex<Option<Recorded>>>>,
 }
 
 impl Publish {
@@ -57,6 +62,8 @@ impl Publish {
             lifetime: None,
             all_or_none: false,
             context: SendContext::default(),
+            exemption: None,
+            recorded: None,
         }
     }
 
@@ -122,6 +129,36 @@ impl Publish {
     #[must_use]
     pub const fn all_or_none(mut self) -> Self {
         self.all_or_none = true;
+        self
+    }
+
+    /// Keeps the message out of this node's durable subscription `name`. A bridge uses this so that its outgoing
+    /// queue neither stores nor refuses the messages that it imports.
+    ///
+    /// Replaces an earlier [`best_effort_for`](Self::best_effort_for).
+    #[must_use]
+    pub fn skip_durable(mut self, name: &str) -> Self {
+        self.exemption = Some(Exemption::Skipped(name.into()));
+        self
+    }
+
+    /// Publishes the message even if this node's durable subscription `name` is full. That subscription then
+    /// reports a gap.
+    ///
+    /// Replaces an earlier [`skip_durable`](Self::skip_durable).
+    #[must_use]
+    pub fn best_effort_for(mut self, name: &str) -> Self {
+        self.exemption = Some(Exemption::BestEffort(name.into()));
+        self
+    }
+
+    /// Makes later clones of an acknowledged or retained message share one copy in the outbox. Publishing such
+    /// a clone after a failure waits for that copy instead of storing another.
+    ///
+    /// The clones must be published unchanged, on the same node and with the same method.
+    #[must_use]
+    pub fn store_once(mut self) -> Self {
+        self.recorded = Some(Arc::default());
         self
     }
 
@@ -235,7 +272,7 @@ impl Publisher {
     fn begin(&self, payload: Payload) -> Result<Sending<'_>, Error> {
         spans::publish(self.topic(), payload, |payload| {
             let recorded =
-                self.recorder.record(&self.realm, self.inner.topic(), &payload, Mode::default())?;
+                self.recorder.record(&self.realm, self.inner.topic(), &payload, Mode::default(), None)?;
             Ok(durable::include(self.inner.begin(payload, self.options)?, recorded))
         })
     }

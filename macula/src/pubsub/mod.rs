@@ -5,7 +5,7 @@
 pub mod durable;
 pub(crate) mod message;
 
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use macula_diagnostics::spans;
@@ -61,7 +61,14 @@ async fn wait_briefly_for_join(inner: &Inner) {
 /// Stores a message for the durable subscriptions that this node knows.
 fn record(inner: &Inner, message: &Publish, mode: Mode) -> Result<Option<Recorded>, Error> {
     let realm = message.realm.as_ref().unwrap_or(&inner.realm);
-    inner.core.recorder.record(realm, &message.topic, &message.payload, mode)
+    let Publish { topic, payload, exemption, .. } = message;
+    let store = || inner.core.recorder.record(realm, topic, payload, mode, exemption.as_ref());
+    let Some(recorded) = &message.recorded else { return store() };
+    let mut recorded = recorded.lock().unwrap_or_else(PoisonError::into_inner);
+    if recorded.is_none() {
+        *recorded = store()?;
+    }
+    Ok(recorded.clone())
 }
 
 /// Waits until a message may go to the live subscribers, and returns its durable copy.
@@ -274,9 +281,15 @@ impl Node {
         message: Publish,
     ) -> Result<Sending<'a>, Error> {
         let realm = message.realm.unwrap_or_else(|| self.realm());
-        let Publish { topic, payload, options, .. } = message;
+        let Publish { topic, payload, options, exemption, .. } = message;
         spans::publish(topic.as_str(), payload, |payload| {
-            let recorded = self.inner.core.recorder.record(&realm, &topic, &payload, Mode::default())?;
+            let recorded = self.inner.core.recorder.record(
+                &realm,
+                &topic,
+                &payload,
+                Mode::default(),
+                exemption.as_ref(),
+            )?;
             Ok(durable::include(pubsub.begin(&realm, &topic, payload, options)?, recorded))
         })
     }
@@ -433,7 +446,7 @@ impl Node {
     pub fn publish_retained_acknowledged(&self, message: Publish, within: Duration) -> Answer<Acknowledged> {
         let mode = Mode { is_retained: true, is_acknowledged: true };
         self.retain(message, mode, move |inner, message, recorded| async move {
-            let Publish { topic, realm, payload, options, lifetime, all_or_none, context } = message;
+            let Publish { topic, realm, payload, options, lifetime, all_or_none, context, .. } = message;
             let realm = realm.as_ref().unwrap_or(&inner.realm);
             let topic = &topic;
             let pubsub = inner.core.pubsub.with_context(with_position(context, recorded.as_ref()));

@@ -3,7 +3,7 @@
 use macula_config::WhenFull;
 use macula_proto::{Name, Realm};
 use macula_pubsub::{Payload, PubSub, RetainError, STORED_PAYLOAD_BYTES_MAX};
-use macula_stream::{Durable, DurableConfig, Limits, Outgoing, Recorded, Storage};
+use macula_stream::{Durable, DurableConfig, Exemption, Limits, Outgoing, Recorded, Storage};
 use macula_transport::AnyTransport;
 
 use crate::Error;
@@ -53,6 +53,7 @@ impl Recorder {
         topic: &Name,
         payload: &Payload,
         mode: Mode,
+        exemption: Option<&Exemption>,
     ) -> Result<Option<Recorded>, Error> {
         if !self.durable.may_match(realm, topic.as_str(), mode.is_acknowledged) {
             return Ok(None);
@@ -65,6 +66,13 @@ impl Recorder {
         if is_retained && payload.bytes.len() > STORED_PAYLOAD_BYTES_MAX {
             return Err(RetainError::TooLarge(payload.bytes.len()).into());
         }
-        Ok(self.durable.record(Outgoing { realm, topic, payload, is_retained, is_acknowledged })?)
+        Ok(self.durable.record(Outgoing {
+            realm,
+            topic,
+            payload,
+            is_retained,
+            is_acknowledged,
+            exemption,
+        })?)
     }
 }
