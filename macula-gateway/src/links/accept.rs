@@ -8,6 +8,7 @@ use macula::authorization::Principal;
 use macula::pubsub::Pattern;
 use macula::pubsub::durable::Backlog;
 use macula::{Name, Node, Realm};
+use macula_proto::report;
 use parking_lot::Mutex;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot};
@@ -35,6 +36,9 @@ const SHORT_EXPIRY: Duration = Duration::from_secs(60 * 60);
 
 /// Maximum number of accepted links, including disconnected ones.
 const LINKS_MAX: usize = 256;
+
+/// Time for which a link must have been down before a new link may replace it.
+const IDLE_MIN: Duration = Duration::from_secs(60);
 
 /// Maximum number of patterns or procedures in each list of a link.
 pub(super) const NAMES_MAX: usize = 256;
@@ -114,6 +118,16 @@ fn subscription_name(client: &Client, hello: &Hello) -> String {
     subscriptions::accepted_name(client.user(), id)
 }
 
+fn belongs_to(name: &str, user: &str) -> bool {
+    subscriptions::user_of(name).as_deref() == Some(user)
+}
+
+/// Returns the maximum number of links of one user, which is a share of those that other users leave free.
+fn user_limit(used_by_others: usize, share_percent: usize) -> usize {
+    let room = LINKS_MAX.saturating_sub(used_by_others);
+    (room * share_percent / 100).max(room.min(1))
+}
+
 impl Accepted {
     /// Hands a connection to its running link, or starts the link.
     async fn attach(
@@ -143,16 +157,18 @@ impl Accepted {
                 }
             },
         };
-        if !self.make_room(&hub.node, &name) {
-            return Err((arrival.wire, format!("the limit of {LINKS_MAX} links has been reached")));
-        }
         let user = arrival.client.user().clone();
+        if let Err(why) = self.make_room(hub, &name, &user).await {
+            return Err((arrival.wire, why));
+        }
+        let is_transient = arrival.hello.link_id == 0;
         let status = Arc::new(Status::new(&user, arrival.client.from.to_string()));
         let LinkRequest { realm, scope, permit } = request;
         let (arrivals, arriving) = mpsc::channel(1);
         let link = AcceptedLink { user, realm: realm.clone(), settings, arrivals, status: status.clone() };
         self.links.lock().insert(name.clone(), link);
-        let context = Arc::new(LinkContext { hub: hub.clone(), realm, name, scope, permit, status });
+        let context =
+            Arc::new(LinkContext { hub: hub.clone(), realm, name, is_transient, scope, permit, status });
         match LinkEndpoint::open(&context).await {
             Ok(end) => {
                 tokio::spawn(serve(end, arrival, arriving));
@@ -162,22 +178,66 @@ impl Accepted {
         }
     }
 
-    /// Stops the link `name` if it is running, and returns whether it may start without exceeding the limit.
-    /// Links that have not reconnected since this node started count too.
-    fn make_room(&self, node: &Node, name: &str) -> bool {
+    /// Stops the link `name` if it is running, and checks that it may start. A new link that exceeds its user's
+    /// share replaces an idle link of that user, if there is one.
+    async fn make_room(&self, hub: &Hub, name: &str, user: &str) -> Result<(), String> {
+        let names = self.names(&hub.node);
+        self.links.lock().remove(name);
+        let used = names.iter().filter(|other| belongs_to(other, user)).count();
+        let limit = user_limit(names.len() - used, hub.node.operator().config().gateway.user_share_percent);
+        if names.contains(name) || used < limit {
+            return Ok(());
+        }
+        let Some(idle) = self.longest_idle(&hub.node, user) else {
+            return Err(format!(
+                "the user has reached its limit of {limit} links, which is its `gateway.user_share_percent` of \
+                 {LINKS_MAX}"
+            ));
+        };
+        report!(
+            hub.events,
+            Warn,
+            "link_dropped",
+            "deleted an idle link to make room for a new one",
+            link = idle.as_str()
+        );
+        self.remove_locked(hub, &idle).await;
+        Ok(())
+    }
+
+    /// Returns the names of all accepted links, including those that have not reconnected since this node started.
+    fn names(&self, node: &Node) -> HashSet<String> {
         let stored = subscriptions::local(node).into_iter().map(|backlog| backlog.name);
-        let mut others: HashSet<String> =
+        let mut names: HashSet<String> =
             stored.filter(|name| subscriptions::user_of(name).is_some()).collect();
         let mut links = self.links.lock();
-        links.retain(|other, link| other != name && !link.arrivals.is_closed());
-        others.extend(links.keys().cloned());
-        others.remove(name);
-        others.len() < LINKS_MAX
+        links.retain(|_, link| !link.arrivals.is_closed());
+        names.extend(links.keys().cloned());
+        names
+    }
+
+    /// Returns the link of `user` that has been down for longest among those without queued messages.
+    fn longest_idle(&self, node: &Node, user: &str) -> Option<String> {
+        let stored = subscriptions::local(node);
+        let links = self.links.lock();
+        let running = links.iter().filter_map(|(name, link)| {
+            let info = link.status.info();
+            (info.trouble.is_some() && info.waiting == 0).then_some((info.since, name))
+        });
+        let stopped =
+            stored.iter().filter(|backlog| backlog.messages == 0 && !links.contains_key(&backlog.name));
+        let idle = running.chain(stopped.map(|backlog| (backlog.idle, &backlog.name)));
+        let longest = idle.filter(|(down, name)| *down >= IDLE_MIN && belongs_to(name, user)).max();
+        longest.map(|(_, name)| name.clone())
     }
 
     /// Ends a link that the dialling side has removed, and deletes its queue.
     async fn remove(&self, hub: &Hub, name: &str) {
         let _changing = self.changing.lock().await;
+        self.remove_locked(hub, name).await;
+    }
+
+    async fn remove_locked(&self, hub: &Hub, name: &str) {
         self.links.lock().remove(name);
         for realm in hub.node.operator().realms() {
             subscriptions::delete(hub, &realm, name).await;
@@ -243,7 +303,6 @@ async fn serve(
     mut arriving: mpsc::Receiver<IncomingConnection>,
 ) {
     let link = end.link.clone();
-    let has_id = first.hello.link_id != 0;
     let mut next = Some(first);
     while let Some(IncomingConnection { client, hello: peer, mut wire, mut over }) = next.take() {
         let hello = end.hello(Hello { wants_echoes: true, ..Hello::default() });
@@ -274,7 +333,7 @@ async fn serve(
         if next.is_some() {
             continue;
         }
-        let is_persistent = has_id && (end.outbox.is_durable() || link.scope.sent.is_empty());
+        let is_persistent = !link.is_transient && (end.outbox.is_durable() || link.scope.sent.is_empty());
         let expiry =
             if is_persistent { link.hub.node.operator().config().durable.expiry } else { SHORT_EXPIRY };
         let arrival = link.hub.stop.run_until_cancelled(timeout(expiry, arriving.recv()));
@@ -334,5 +393,18 @@ impl LinkRequest {
         };
         let permit = Permit::new(node, &realm, &scope, Some(user));
         Ok(Self { realm, scope, permit })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_user_leaves_links_for_others() {
+        assert_eq!(user_limit(0, 90), 230);
+        assert_eq!(user_limit(230, 90), 23);
+        assert_eq!(user_limit(LINKS_MAX - 1, 90), 1);
+        assert_eq!(user_limit(LINKS_MAX, 100), 0);
     }
 }

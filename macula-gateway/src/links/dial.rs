@@ -50,6 +50,7 @@ pub(super) async fn maintain(hub: Arc<Hub>, link: Link, status: Arc<Status>) {
         hub: hub.clone(),
         realm: link.realm.clone(),
         name: subscriptions::dialled_name(&link.name),
+        is_transient: false,
         scope: link.scope.clone(),
         permit: Permit::new(&hub.node, &link.realm, &link.scope, None),
         status: status.clone(),

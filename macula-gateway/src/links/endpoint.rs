@@ -45,12 +45,21 @@ pub(super) struct LinkScope {
     pub(super) procedures: Procedures,
 }
 
+impl LinkScope {
+    /// Returns whether topics are renamed, so that a topic that crosses the link twice is a different topic.
+    pub(super) const fn has_prefix(&self) -> bool {
+        !self.prefix_here.is_empty() || !self.prefix_there.is_empty()
+    }
+}
+
 /// The settings and handles that the parts of one link share.
 pub(super) struct LinkContext {
     pub(super) hub: Arc<Hub>,
     pub(super) realm: Realm,
     /// Name of the link's durable subscription, which identifies the link on this node.
     pub(super) name: String,
+    /// Whether `name` changes when the peer restarts, because the peer has no [link id](Hello::link_id).
+    pub(super) is_transient: bool,
     pub(super) scope: LinkScope,
     pub(super) permit: Permit,
     pub(super) status: Arc<Status>,

@@ -1,7 +1,7 @@
 //! Publishes the messages of the other mesh.
 //!
 //! A message is confirmed once it has been published, or can never be. After a temporary failure such as a full
-//! disk, it is retried and later messages wait behind it, so the peer keeps them queued.
+//! disk, it is retried. Messages that arrive meanwhile wait behind it, so the peer keeps them queued.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::pin::Pin;
@@ -20,6 +20,7 @@ use super::checkpoint::{Checkpoint, CheckpointFile};
 use super::endpoint::LinkContext;
 use super::frame::LinkMessage;
 use super::path::{self, LocalMarks, Path, Stamp};
+use super::subscriptions;
 use crate::publish::{PublishFailure, send};
 
 /// Delay before publishing resumes after a temporary failure.
@@ -57,6 +58,8 @@ pub(super) struct Inbox {
 struct Incoming {
     topic: Name,
     message: LinkMessage,
+    /// Cloned for each attempt, so that all attempts share one copy in the outbox.
+    publish: Publish,
 }
 
 /// The result of one attempt to publish a message.
@@ -153,7 +156,8 @@ impl Inbox {
             self.importer.link.status.received();
         }
         self.unfinished.insert(number);
-        let incoming = Incoming { topic, message };
+        let publish = self.importer.prepare(&topic, &message);
+        let incoming = Incoming { topic, message, publish };
         if self.deferred.is_empty() {
             return self.start(incoming);
         }
@@ -266,7 +270,7 @@ impl Drop for Inbox {
 impl Importer {
     async fn attempt(&self, incoming: Incoming) -> Attempt {
         let number = incoming.message.number;
-        match self.publish(&incoming.topic, &incoming.message).await {
+        match self.publish(&incoming).await {
             Ok(is_taken) => Attempt::Finished((number, is_taken)),
             Err(error) if error.is_temporary() => {
                 tracing::debug!(%error, "could not publish a message of another mesh; retrying");
@@ -281,11 +285,11 @@ impl Importer {
     }
 
     /// Publishes a message in the way its publisher did. Returns `false` if a subscriber missed an awaited one.
-    async fn publish(&self, topic: &Name, message: &LinkMessage) -> Result<bool, PublishFailure> {
+    async fn publish(&self, incoming: &Incoming) -> Result<bool, PublishFailure> {
+        let Incoming { topic, message, publish } = incoming;
         let node = &self.link.hub.node;
         let realm = &self.link.realm;
-        let payload = self.payload(message);
-        if message.is_value && !self.is_better_value(topic, &payload).await? {
+        if message.is_value && !self.is_better_value(topic, &self.payload(message)).await? {
             return Ok(true);
         }
         if message.is_echo && !self.has_crossed(topic, message).await? {
@@ -296,12 +300,21 @@ impl Importer {
             node.clear_retained(realm.clone(), topic.as_str()).await?;
             self.note_cleared(topic);
         }
-        let publish = Publish::to(topic.clone(), payload).realm(realm.clone());
-        let reached = send(node, publish, message.is_awaited, message.is_retained).await?;
+        let reached = send(node, publish.clone(), message.is_awaited, message.is_retained).await?;
         if message.is_retained {
             self.cleared.lock().remove(topic);
         }
         Ok(!message.is_awaited || reached.missed == 0)
+    }
+
+    /// Builds the local message. The link's own queue must never refuse it, because two ends with full queues
+    /// would wait for each other forever.
+    fn prepare(&self, topic: &Name, message: &LinkMessage) -> Publish {
+        let LinkContext { realm, name, scope, .. } = &*self.link;
+        let publish = Publish::to(topic.clone(), self.payload(message)).realm(realm.clone()).store_once();
+        let is_change = message.is_retained || message.is_cleared;
+        let needs_echo = is_change && subscriptions::is_dialled(name) && !scope.has_prefix();
+        if needs_echo { publish.best_effort_for(name) } else { publish.skip_durable(name) }
     }
 
     fn payload(&self, message: &LinkMessage) -> Payload {

@@ -26,6 +26,7 @@ mod metrics;
 mod outbox;
 mod path;
 mod permit;
+mod snapshot;
 mod source;
 mod status;
 mod subscriptions;

@@ -15,16 +15,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
+use macula::pubsub::MESSAGE_ID;
 use macula::pubsub::durable::OutboxPosition;
-use macula::pubsub::{MESSAGE_ID, SubscribeOptions};
-use macula::{Error, Message, Realm};
+use macula::{Error, Message, Name, Realm};
 use macula_proto::report;
-use tokio::task::JoinHandle;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::endpoint::LinkContext;
 use super::frame::{Header, Hello, LinkMessage};
 use super::path::{self, Mark, Path, Stamp};
+use super::snapshot::Snapshot;
 use super::source::{BATCH, Source, Unconfirmed};
 
 /// Maximum number of messages that are sent and not confirmed. The last batch may exceed it.
@@ -39,17 +40,20 @@ const REMOTE_MARKS_MAX: usize = 4_096;
 /// Interval at which a link that is down checks its subscription.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
+/// Delay before an inconclusive lookup of one retained value is repeated.
+const LOOKUP_RETRY_DELAY: Duration = Duration::from_secs(1);
+
 /// The outgoing half of a link. It outlives connections.
 pub(super) struct Outbox {
     link: Arc<LinkContext>,
     source: Source,
     waiting: VecDeque<Unconfirmed>,
     waiting_bytes: usize,
-    /// Retained values that are sent once the source has reached `values_position`.
-    values: Vec<Message>,
+    snapshot: Snapshot,
+    /// Position that the source must reach before the snapshot's values are sent.
     values_position: u64,
     /// Running lookup of whether the first waiting message's topic has no retained value.
-    lookup: Option<JoinHandle<bool>>,
+    lookup: Option<BoxFuture<'static, bool>>,
     sent: BTreeMap<u64, Sent>,
     sent_bytes: usize,
     /// Number of the next message to send again.
@@ -62,6 +66,8 @@ pub(super) struct Outbox {
     sends_echoes: bool,
     /// Whether an overflow has been logged since the link was last up.
     has_overflowed: bool,
+    /// Whether a message that the peer missed has been logged on this connection.
+    has_reported_miss: bool,
 }
 
 struct Sent {
@@ -73,12 +79,12 @@ impl Outbox {
     /// Starts queueing messages, or resumes the link's queue on disk.
     pub(super) async fn open(link: &Arc<LinkContext>) -> Result<Self, Error> {
         let source = Source::open(link).await?;
-        Ok(Self {
+        let mut outbox = Self {
             link: link.clone(),
             source,
             waiting: VecDeque::new(),
             waiting_bytes: 0,
-            values: Vec::new(),
+            snapshot: Snapshot::new(link),
             values_position: 0,
             lookup: None,
             sent: BTreeMap::new(),
@@ -89,7 +95,10 @@ impl Outbox {
             stamp: Stamp::of(&link.name),
             sends_echoes: false,
             has_overflowed: false,
-        })
+            has_reported_miss: false,
+        };
+        outbox.request_values_after_gap();
+        Ok(outbox)
     }
 
     /// Returns whether messages are queued on disk.
@@ -101,22 +110,39 @@ impl Outbox {
     /// either end has restarted since the last one.
     pub(super) async fn begin(&mut self, peer: &Hello, is_new_run: bool) {
         self.reopen_if_needed().await;
-        let scope = &self.link.scope;
-        // With a prefix, a topic that crosses the link twice is a different topic.
-        self.sends_echoes =
-            peer.wants_echoes && scope.prefix_here.is_empty() && scope.prefix_there.is_empty();
+        self.sends_echoes = peer.wants_echoes && !self.link.scope.has_prefix();
         self.has_overflowed = false;
+        self.has_reported_miss = false;
         self.resend_from = self.sent.first_key_value().map(|(first, _)| *first);
         // Sending the values needlessly would restore those that the peer has cleared during the outage.
-        let needs_values = if self.is_durable() {
-            !self.source.is_continuous || (is_new_run && !peer.is_resumed)
-        } else {
-            is_new_run
-        };
-        if needs_values {
-            self.values = retained_values(&self.link).await;
-            self.values_position = self.source.backlog_end();
-            self.source.is_continuous = true;
+        let is_durable = self.is_durable();
+        if is_new_run && !(is_durable && peer.is_resumed) {
+            self.snapshot.request(is_durable);
+        }
+        self.snapshot.restart_lookup();
+        if self.snapshot.lookup_at().is_some() {
+            self.look_up_values().await;
+        }
+    }
+
+    /// Takes a snapshot of the retained values. Cancel-safe.
+    async fn look_up_values(&mut self) {
+        self.snapshot.look_up().await;
+        self.values_position = self.source.backlog_end();
+        self.finish_snapshot_if_confirmed();
+    }
+
+    fn request_values_after_gap(&mut self) {
+        if self.source.take_gap() {
+            self.snapshot.request(self.source.is_durable());
+        }
+    }
+
+    fn finish_snapshot_if_confirmed(&mut self) {
+        let sent = self.sent.values().map(|sent| &sent.original);
+        if self.snapshot.is_queued() && !self.waiting.iter().chain(sent).any(|held| held.message.is_retained)
+        {
+            self.snapshot.finish();
         }
     }
 
@@ -141,7 +167,8 @@ impl Outbox {
     }
 
     async fn reopen_if_needed(&mut self) {
-        if self.source.check().is_ok() {
+        let is_deleted = self.source.is_deleted();
+        if self.source.check().is_ok() && !is_deleted {
             return;
         }
         let source = match Source::open(&self.link).await {
@@ -151,6 +178,15 @@ impl Outbox {
                 return;
             }
         };
+        if is_deleted {
+            report!(
+                self.link.hub.events,
+                Warn,
+                "link_dropped",
+                "the durable queue of a link was deleted; queueing again",
+                link = self.link.status.name()
+            );
+        }
         // Stored messages are either delivered again, or were deleted with their subscription.
         self.waiting.retain(|waiting| !waiting.is_stored);
         self.sent.retain(|_, sent| !sent.original.is_stored);
@@ -160,6 +196,7 @@ impl Outbox {
         self.values_position = 0;
         let previous = std::mem::replace(&mut self.source, source);
         self.enqueue(previous.into_remaining());
+        self.request_values_after_gap();
     }
 
     async fn collect_in_memory(&mut self) -> Infallible {
@@ -215,14 +252,8 @@ impl Outbox {
         if self.sent.len() >= SENT_MAX || self.sent_bytes >= SENT_BYTES_MAX {
             return std::future::pending().await;
         }
-        // The values follow the backlog, which holds older values of the same topics.
-        if !self.values.is_empty() && self.source.position() >= self.values_position {
-            let values = std::mem::take(&mut self.values);
-            self.enqueue(values.into_iter().map(|value| Unconfirmed::new(value, false)).collect());
-        }
         if self.waiting.is_empty() {
-            let fetched = self.source.fetch().await;
-            self.enqueue(fetched);
+            self.refill().await;
         }
         let mut batch = Vec::new();
         while let Some(next) = self.waiting.front()
@@ -238,7 +269,29 @@ impl Outbox {
         }
         self.link.status.sent(batch.iter().filter(|message| !message.is_echo).count() as u64);
         self.link.status.set_waiting(self.waiting.len());
+        self.finish_snapshot_if_confirmed();
         Ok(batch)
+    }
+
+    /// Fills the empty `waiting` queue with retained values or with messages, if there are any. Cancel-safe.
+    async fn refill(&mut self) {
+        if self.snapshot.lookup_at().is_some_and(|at| at <= Instant::now()) {
+            self.look_up_values().await;
+        }
+        // The values follow the backlog, which holds older values of the same topics.
+        if self.source.position() >= self.values_position {
+            let values = self.snapshot.take_values();
+            if !values.is_empty() {
+                self.enqueue(values.into_iter().map(|value| Unconfirmed::new(value, false)).collect());
+                return;
+            }
+        }
+        let fetched = match self.snapshot.lookup_at() {
+            Some(at) => timeout_at(at, self.source.fetch()).await.unwrap_or_default(),
+            None => self.source.fetch().await,
+        };
+        self.request_values_after_gap();
+        self.enqueue(fetched);
     }
 
     fn enqueue(&mut self, messages: Vec<Unconfirmed>) {
@@ -260,14 +313,8 @@ impl Outbox {
     /// Returns whether the first waiting message's topic has no retained value. Cancel-safe.
     async fn has_no_value(&mut self) -> bool {
         let Some(next) = self.waiting.front() else { return false };
-        let link = &self.link;
-        let lookup = self.lookup.get_or_insert_with(|| {
-            let found = link.hub.node.retained(link.realm.clone(), next.message.topic.as_str());
-            tokio::spawn(async move {
-                found.await.is_ok_and(|found| found.values.is_empty() && found.failed == 0)
-            })
-        });
-        let has_none = lookup.await.unwrap_or(false);
+        let lookup = is_without_value(self.link.clone(), next.message.topic.clone());
+        let has_none = self.lookup.get_or_insert_with(|| lookup.boxed()).await;
         self.lookup = None;
         has_none
     }
@@ -277,13 +324,16 @@ impl Outbox {
         let original = self.waiting.pop_front()?;
         let message = &original.message;
         self.waiting_bytes -= message.payload.len();
+        let is_change = is_cleared || (message.is_last_value() && !message.is_retained);
+        if is_change {
+            self.snapshot.supersede(&message.topic);
+        }
         let Some(path) = path_of(message, &self.link.realm) else {
             self.link.status.dropped(1);
             original.finish(true);
             return None;
         };
         let is_imported = self.stamp.is_on(&message.headers);
-        let is_change = is_cleared || (message.is_last_value() && !message.is_retained);
         let is_echo = self.sends_echoes && is_imported && is_change;
         let is_returning = is_imported || path.marks().iter().any(|mark| self.remote_marks.contains(mark));
         if is_returning && !is_echo {
@@ -312,7 +362,26 @@ impl Outbox {
     pub(super) fn confirm(&mut self, number: u64, is_taken: bool) {
         let Some(Sent { original, encoded }) = self.sent.remove(&number) else { return };
         self.sent_bytes -= encoded.payload.len();
+        if !is_taken && original.is_stored && !encoded.is_echo {
+            self.note_missed(&original.message.topic);
+        }
         original.finish(is_taken);
+        self.finish_snapshot_if_confirmed();
+    }
+
+    /// Counts a stored message that the peer missed. Its publisher can no longer be notified.
+    fn note_missed(&mut self, topic: &Name) {
+        self.link.status.dropped(1);
+        if !std::mem::replace(&mut self.has_reported_miss, true) {
+            report!(
+                self.link.hub.events,
+                Warn,
+                "link_dropped",
+                "the other mesh rejected a queued message, or one of its subscribers missed it",
+                link = self.link.status.name(),
+                topic = topic.as_str()
+            );
+        }
     }
 
     /// Records the last node on the path of an incoming message, which belongs to the other mesh.
@@ -341,18 +410,17 @@ impl Drop for Outbox {
     }
 }
 
-/// Looks up the retained values of the topics that the link sends.
-async fn retained_values(link: &LinkContext) -> Vec<Message> {
-    let node = &link.hub.node;
-    let feed = node.feed(&SubscribeOptions::default());
-    let mut all = Vec::new();
-    for pattern in &link.scope.sent {
-        if let Ok((values, _)) = node.retained_for(feed.handle(), link.realm.clone(), pattern.as_str()).await
+/// Returns whether `topic` has no retained value. Retries until the lookup is conclusive, because a wrong guess
+/// would either lose a deletion or delete a value.
+async fn is_without_value(link: Arc<LinkContext>, topic: Name) -> bool {
+    loop {
+        if let Ok(found) = link.hub.node.retained(link.realm.clone(), topic.as_str()).await
+            && (found.failed == 0 || !found.values.is_empty())
         {
-            all.extend(values);
+            return found.values.is_empty();
         }
+        sleep(LOOKUP_RETRY_DELAY).await;
     }
-    all
 }
 
 /// Returns a message's path including its local publisher, or `None` if that is too long.

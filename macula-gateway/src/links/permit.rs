@@ -94,18 +94,24 @@ impl Permit {
         }
     }
 
-    /// Checks the node's right to subscribe. The node authorizes each publish and call itself, but not
-    /// messages that the link has already queued.
+    /// Checks the node's rights to subscribe and to publish. Without the first, queued messages must not be
+    /// sent. Without the second, the peer must keep its messages instead of having each one rejected.
     fn check_node(&self) -> Result<(), String> {
         let principal = Principal::Node(self.node.node_id());
-        let mut sent = self.scope.sent.iter();
-        match sent.find(|pattern| {
-            !self.node.operator().allows(&principal, &self.realm, Right::Subscribe, pattern.as_str())
-        }) {
+        let LinkScope { sent, received, prefix_here, .. } = &self.scope;
+        let sent = sent.iter().map(|pattern| (Right::Subscribe, pattern.to_string()));
+        let received = received.iter().map(|pattern| (Right::Publish, format!("{prefix_here}{pattern}")));
+        let mut required = sent.chain(received);
+        match required
+            .find(|(right, pattern)| !self.node.operator().allows(&principal, &self.realm, *right, pattern))
+        {
             None => Ok(()),
-            Some(pattern) => {
+            Some((right, pattern)) => {
                 let place = if self.user.is_some() { "there" } else { "here" };
-                Err(format!("the policy {place} does not allow the link's node to subscribe `{pattern}`"))
+                Err(format!(
+                    "the policy {place} does not allow the link's node to {} `{pattern}`",
+                    right.key()
+                ))
             }
         }
     }

@@ -47,8 +47,8 @@ pub(super) struct Source {
     position: u64,
     /// Number of messages dropped by the feed that have been counted in the link's status.
     lagged: u64,
-    /// Whether the durable subscription has recorded every change since the retained values were last sent.
-    pub(super) is_continuous: bool,
+    /// Whether changes of retained values may be missing, because the subscription is new or had a gap.
+    has_gap: bool,
 }
 
 enum Subscription {
@@ -59,7 +59,7 @@ enum Subscription {
 impl Source {
     /// Subscribes to the topics that the link sends, or resumes its durable subscription.
     pub(super) async fn open(link: &Arc<LinkContext>) -> Result<Self, Error> {
-        let LinkContext { hub, realm, name, scope, permit, status } = &**link;
+        let LinkContext { hub, realm, name, is_transient, scope, permit, status } = &**link;
         let policy_generation = hub.node.operator().policy_generation();
         let may_store = permit.may_store();
         let existed = subscriptions::find(&hub.node, realm, name).is_some();
@@ -67,6 +67,11 @@ impl Source {
             None => None,
             Some(_) if !hub.node.operator().is_outbox_persistent() => {
                 warn_not_durable(link, "the node has no data directory");
+                None
+            }
+            // A durable subscription would acknowledge messages that the peer cannot ask for after a restart.
+            Some(_) if *is_transient => {
+                warn_not_durable(link, "the dialling node has no data directory, or runs an older release");
                 None
             }
             Some(_) if !may_store => {
@@ -108,12 +113,23 @@ impl Source {
             failure: None,
             position: 0,
             lagged: 0,
-            is_continuous: is_durable && existed,
+            has_gap: !(is_durable && existed),
         })
     }
 
     pub(super) const fn is_durable(&self) -> bool {
         matches!(self.subscription, Subscription::Durable(_))
+    }
+
+    /// Returns whether the durable subscription has been deleted, which otherwise only a fetch notices.
+    pub(super) fn is_deleted(&self) -> bool {
+        self.is_durable()
+            && subscriptions::find(&self.link.hub.node, &self.link.realm, &self.link.name).is_none()
+    }
+
+    /// Returns whether the subscription was created or has reported a gap since the last call.
+    pub(super) fn take_gap(&mut self) -> bool {
+        std::mem::take(&mut self.has_gap)
     }
 
     /// Returns the sequence number of the last durable message that was fetched.
@@ -169,7 +185,7 @@ impl Source {
                 }
                 Ok(Delivery::Gap(gap)) => {
                     self.position += gap.messages;
-                    self.is_continuous = false;
+                    self.has_gap = true;
                     self.link.status.missed(gap.messages);
                     report!(
                         self.link.hub.events,

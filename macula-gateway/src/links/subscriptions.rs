@@ -6,6 +6,7 @@ use macula::pubsub::durable::Backlog;
 use macula::{Node, Realm};
 use macula_proto::report;
 
+use super::snapshot;
 use crate::hub::Hub;
 
 const DIALLED: &str = "macula-link.to.";
@@ -59,6 +60,7 @@ pub(super) async fn delete(hub: &Hub, realm: &Realm, name: &str) -> u64 {
         tracing::debug!(%error, %name, "could not delete the subscription of a link");
         return 0;
     }
+    snapshot::delete_marker(&hub.node, name);
     if backlog.messages > 0 {
         report!(
             hub.events,

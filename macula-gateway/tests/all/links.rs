@@ -642,3 +642,74 @@ async fn parallel_durable_links_deliver_each_message_once() {
         assert_eq!(next_stored(&mut archive).await, text);
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn imported_messages_stay_out_of_the_links_own_queue() {
+    let house = Site::new();
+    let garden = Site::new();
+    house.dial(&garden, "send = ['#']\nreceive = ['#']");
+    let b = garden.start().await;
+    let a = house.start().await;
+    drained(&a, &b).await;
+    a.publish_stored("home.door", "open").await;
+    b.publish_stored("garden.pump", "on").await;
+    drained(&a, &b).await;
+    for gateway in [&a, &b] {
+        let backlogs = gateway.node.operator().backlogs();
+        let queue = backlogs.iter().find(|backlog| backlog.name.starts_with("macula-link.")).unwrap();
+        assert_eq!((queue.matched, gateway.links()[0].received), (1, 1));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn messages_wait_while_the_receiving_node_may_not_publish() {
+    let house = Site::new();
+    let garden = Site::new();
+    house.dial(&garden, "send = ['home.#']");
+    let b = garden.start().await;
+    let policy =
+        format!("[node.{}]\nsubscribe = ['#']\n[user.anonymous]\npublish = ['#']\n", b.node.node_id());
+    b.node.operator().set_policy(Some(Policy::parse("policy.toml", &policy).unwrap()));
+    let mut there = b.node.subscribe("home.#").await.unwrap();
+    let a = house.start().await;
+    let down = a.nth_event("link_down", 1).await;
+    assert!(down.fields.iter().any(|(_, value)| value.contains("node to publish")), "{down:?}");
+    a.publish_stored("home.door", "open").await;
+    b.allow("publish = ['#']");
+    assert_eq!(next(&mut there).await, "home.door open");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn dialler_without_a_link_id_gets_no_durable_queue() {
+    let garden = Site::new();
+    let b = garden.start().await;
+    let a = Gateway::linkable().await;
+    a.dial_at(garden.addr, "receive = ['garden.#']").await;
+    b.nth_event("link_not_durable", 1).await;
+    b.nth_event("link_up", 1).await;
+    assert_eq!(b.link_queues(), 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn retained_values_stay_owed_when_their_sender_restarts() {
+    let house = Site::new();
+    let garden = Site::new();
+    house.dial(&garden, "send = ['home.#']");
+    let b = garden.start().await;
+    let a = house.start().await;
+    drained(&a, &b).await;
+    b.node.shutdown().await;
+    a.nth_event("link_down", 1).await;
+
+    // The change is lost with the queue, which the link creates again while it is down.
+    a.change_value("home.light", Some("on")).await;
+    a.node.operator().delete_durable(a.node.realm(), "macula-link.to.other").await.unwrap();
+    a.nth_event("link_dropped", 1).await;
+    assert_eq!(a.link_queues(), 1);
+    a.node.shutdown().await;
+
+    let b = garden.start().await;
+    let mut there = b.node.subscribe("home.#").await.unwrap();
+    let _a = house.start().await;
+    assert_eq!(next(&mut there).await, "home.light on");
+}

@@ -1,0 +1,138 @@
+//! The retained values that a link sends when its queue does not hold every change.
+//!
+//! The values are owed until the peer has confirmed all those of a complete lookup. A marker file records this
+//! across restarts.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
+use macula::pubsub::SubscribeOptions;
+use macula::{Message, Name, Node};
+use tokio::time::Instant;
+
+use super::endpoint::LinkContext;
+
+/// Bounds of the interval between lookups on one connection. It doubles after each incomplete lookup.
+const INTERVAL_MIN: Duration = Duration::from_secs(5);
+const INTERVAL_MAX: Duration = Duration::from_secs(600);
+
+/// The state of a link's transfer of retained values.
+pub(super) struct Snapshot {
+    link: Arc<LinkContext>,
+    is_owed: bool,
+    needs_lookup: bool,
+    lookup: Option<BoxFuture<'static, Lookup>>,
+    /// Earliest time of the next lookup on this connection.
+    not_before: Instant,
+    interval: Duration,
+    /// Values that have been looked up and not queued yet.
+    values: BTreeMap<Name, Message>,
+}
+
+struct Lookup {
+    values: BTreeMap<Name, Message>,
+    is_complete: bool,
+}
+
+impl Snapshot {
+    /// Resumes a transfer that a restart has interrupted, if there is one.
+    pub(super) fn new(link: &Arc<LinkContext>) -> Self {
+        let is_owed = marker(&link.hub.node, &link.name).is_some_and(|path| path.exists());
+        Self {
+            link: link.clone(),
+            is_owed,
+            needs_lookup: is_owed,
+            lookup: None,
+            not_before: Instant::now(),
+            interval: INTERVAL_MIN,
+            values: BTreeMap::new(),
+        }
+    }
+
+    /// Requests a new lookup. With `is_durable`, the request survives a restart.
+    pub(super) fn request(&mut self, is_durable: bool) {
+        self.is_owed = true;
+        self.needs_lookup = true;
+        let path = marker(&self.link.hub.node, &self.link.name);
+        let Some(path) = path.filter(|path| is_durable && !path.exists()) else { return };
+        // The directory usually exists. Any other failure makes the write fail too.
+        let _ = path.parent().map(fs::create_dir);
+        if let Err(error) = fs::write(&path, "") {
+            tracing::debug!(%error, path = %path.display(), "could not record that a link owes retained values");
+        }
+    }
+
+    /// Returns the time at which the next lookup should start, if one is needed.
+    pub(super) fn lookup_at(&self) -> Option<Instant> {
+        self.needs_lookup.then_some(self.not_before)
+    }
+
+    /// Abandons a lookup that began on an earlier connection, and makes the next one due at once.
+    pub(super) fn restart_lookup(&mut self) {
+        self.lookup = None;
+        self.not_before = Instant::now();
+    }
+
+    /// Replaces the values with the current ones. Cancel-safe.
+    pub(super) async fn look_up(&mut self) {
+        let link = self.link.clone();
+        let running = self.lookup.get_or_insert_with(|| retained_values(link).boxed());
+        let Lookup { values, is_complete } = running.await;
+        self.lookup = None;
+        self.values = values;
+        self.needs_lookup = !is_complete;
+        self.interval = if is_complete { INTERVAL_MIN } else { (self.interval * 2).min(INTERVAL_MAX) };
+        self.not_before = Instant::now() + self.interval;
+    }
+
+    /// Discards the value of a topic for which a change is being sent, so that it cannot overwrite the change.
+    pub(super) fn supersede(&mut self, topic: &Name) {
+        self.values.remove(topic);
+    }
+
+    pub(super) fn take_values(&mut self) -> Vec<Message> {
+        std::mem::take(&mut self.values).into_values().collect()
+    }
+
+    /// Returns whether the transfer lacks only the peer's confirmations.
+    pub(super) fn is_queued(&self) -> bool {
+        self.is_owed && !self.needs_lookup && self.values.is_empty()
+    }
+
+    /// Records that the peer has confirmed all values.
+    pub(super) fn finish(&mut self) {
+        self.is_owed = false;
+        delete_marker(&self.link.hub.node, &self.link.name);
+    }
+}
+
+/// Deletes the marker of the link whose subscription is `name`, if there is one.
+pub(super) fn delete_marker(node: &Node, name: &str) {
+    let _ = marker(node, name).map(fs::remove_file);
+}
+
+fn marker(node: &Node, name: &str) -> Option<PathBuf> {
+    Some(node.operator().data_dir()?.join("links").join(format!("{name}.values-owed")))
+}
+
+/// Looks up the retained values of the topics that the link sends.
+async fn retained_values(link: Arc<LinkContext>) -> Lookup {
+    let node = &link.hub.node;
+    let feed = node.feed(&SubscribeOptions::default());
+    let mut lookup = Lookup { values: BTreeMap::new(), is_complete: true };
+    for pattern in &link.scope.sent {
+        match node.retained_for(feed.handle(), link.realm.clone(), pattern.as_str()).await {
+            Ok((values, failed)) => {
+                lookup.values.extend(values.into_iter().map(|value| (value.topic.clone(), value)));
+                lookup.is_complete &= failed == 0;
+            }
+            Err(_) => lookup.is_complete = false,
+        }
+    }
+    lookup
+}
