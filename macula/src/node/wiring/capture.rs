@@ -29,6 +29,9 @@ const LINGER: Duration = Duration::from_millis(2);
 
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
+/// Interval at which a capture that the group does not know is tried again. Each attempt is a Raft entry.
+const UNKNOWN_RETRY_DELAY: Duration = Duration::from_secs(10);
+
 /// The captures of one node. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Captures {
@@ -60,6 +63,8 @@ struct Source {
     floor: u64,
     /// Whether the group has confirmed the capture during this run.
     is_confirmed: bool,
+    /// Whether the request that creates the capture has an unknown outcome, and must be repeated.
+    is_opening: bool,
 }
 
 impl Captures {
@@ -97,11 +102,12 @@ impl Captures {
             Ok(_) => log.open_capture(source.nonce, source.floor, Some(text)).await.map_err(Error::from),
             Err(error) => Err(error),
         };
-        if opened.is_err() && is_new {
+        if is_new && opened.as_ref().is_err_and(is_definite) {
             self.table.lock().sources.remove(target);
             let _ = self.durable.delete(&target.realm, &name).await;
         } else {
             source.is_confirmed |= opened.is_ok();
+            source.is_opening = opened.is_err() && (is_new || source.is_opening);
             self.table.lock().sources.insert(target.clone(), source);
             self.spawn(target.clone(), source);
         }
@@ -140,6 +146,7 @@ impl Captures {
     async fn drive(self, target: Target, mut source: Source) {
         let Ok(log) = self.groups.log(&target.realm, target.log.clone()) else { return };
         let mut reported = String::new();
+        let mut has_reported_unknown = false;
         let cause = loop {
             let Err(error) = self.store(&target, &log, &mut source).await;
             match &error {
@@ -150,16 +157,20 @@ impl Captures {
                         break error;
                     }
                 }
-                // The node may have found the wrong group, which must not cost acknowledged messages.
-                Error::Coordination(CoordinationError::Refused(Refusal::LogUnknown))
-                    if !source.is_confirmed =>
-                {
-                    tracing::warn!(
-                        log = %target.log,
-                        "a captured log does not exist, so its messages are accumulating: run `macula_ctl log \
-                         capture` to create it, or `macula_ctl log stop-capture`"
-                    );
-                    return;
+                // The node may have found the wrong group, or the group may have lost its state. Neither must
+                // cost acknowledged messages.
+                Error::Coordination(CoordinationError::Refused(
+                    Refusal::LogUnknown | Refusal::CaptureUnknown,
+                )) if !source.is_confirmed => {
+                    if !std::mem::replace(&mut has_reported_unknown, true) {
+                        tracing::warn!(
+                            log = %target.log,
+                            "the group does not know a capture of this node, so its messages are accumulating: run \
+                             `macula_ctl log capture` or `macula_ctl log stop-capture` on this node"
+                        );
+                    }
+                    sleep(UNKNOWN_RETRY_DELAY).await;
+                    continue;
                 }
                 Error::Coordination(CoordinationError::Refused(
                     Refusal::LogUnknown | Refusal::CaptureUnknown | Refusal::CaptureTaken,
@@ -183,9 +194,12 @@ impl Captures {
         let name = target.subscription()?;
         let pattern = self.backlog(target).and_then(|backlog| backlog.patterns.into_iter().next());
         let pattern = pattern.ok_or_else(|| DurableError::NotFound(name.to_string()))?.parse::<Pattern>()?;
+        let opening = source.is_opening.then(|| pattern.to_string());
         let mut subscription = self.subscribe(target, pattern).await?;
-        log.open_capture(source.nonce, source.floor, None).await?;
+        log.open_capture(source.nonce, source.floor, opening).await?;
         source.is_confirmed = true;
+        source.is_opening = false;
+        self.table.lock().sources.entry(target.clone()).and_modify(|known| known.is_opening = false);
         let mut missed = 0;
         loop {
             let batch = Batch::receive(&mut subscription, log, &mut missed).await?;
@@ -204,6 +218,18 @@ impl Captures {
     fn backlog(&self, target: &Target) -> Option<Backlog> {
         self.durable.backlogs().into_iter().find(|backlog| Target::of(backlog).as_ref() == Some(target))
     }
+}
+
+/// Returns whether `error` proves that the group has not opened the capture.
+fn is_definite(error: &Error) -> bool {
+    let Error::Coordination(error) = error else { return true };
+    matches!(
+        error,
+        CoordinationError::Refused(_)
+            | CoordinationError::Forbidden(_)
+            | CoordinationError::NoGroup { .. }
+            | CoordinationError::NotInRealm(_)
+    )
 }
 
 /// Keeps the captures' tasks running until it is dropped.
@@ -242,7 +268,7 @@ impl Target {
 
 impl Source {
     fn new(floor: u64) -> Self {
-        Self { nonce: Nonce(rand::random()), floor, is_confirmed: false }
+        Self { nonce: Nonce(rand::random()), floor, is_confirmed: false, is_opening: false }
     }
 }
 
