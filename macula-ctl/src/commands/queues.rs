@@ -100,12 +100,29 @@ pub(super) async fn consume(client: &Client, args: &LogConsume) -> Result<(), Cl
         outcome = worker.work(&mut unreported) => outcome,
         outcome = stop => outcome,
     };
-    if let Some(body) = unreported {
+    for body in unreported.into_iter().flat_map(Unreported::into_requests) {
         // If this fails, the entries are redelivered after the consumer's timeout.
         let _: Result<Result<Value, _>, _> =
             timeout(EXIT_TIMEOUT, client.send(Method::POST, SETTLE_ROUTE, &body)).await;
     }
     outcome
+}
+
+/// A batch whose outcome the group does not know yet.
+struct Unreported {
+    settle: ConsumerSettle,
+    /// Number of leading entries that were processed successfully.
+    processed: usize,
+}
+
+impl Unreported {
+    /// Returns the requests that acknowledge the processed entries and release the others.
+    fn into_requests(mut self) -> impl Iterator<Item = ConsumerSettle> {
+        let receipts = self.settle.receipts.split_off(self.processed);
+        let failed = ConsumerSettle { done: false, receipts, ..self.settle.clone() };
+        let done = ConsumerSettle { done: true, ..self.settle };
+        [done, failed].into_iter().filter(|request| !request.receipts.is_empty())
+    }
 }
 
 /// The state of one `log consume` command.
@@ -118,7 +135,7 @@ struct Worker<'a> {
 
 impl Worker<'_> {
     /// Processes entries. `unreported` holds the outcome to report if this future fails or is dropped.
-    async fn work(&self, unreported: &mut Option<ConsumerSettle>) -> Result<(), CliError> {
+    async fn work(&self, unreported: &mut Option<Unreported>) -> Result<(), CliError> {
         let log = &self.args.named.name;
         let realm = &self.args.named.scope.realm;
         let consumer = &self.args.consumer;
@@ -139,16 +156,18 @@ impl Worker<'_> {
             if batch.jobs.is_empty() {
                 continue;
             }
-            let settle = unreported.insert(ConsumerSettle {
+            let settle = ConsumerSettle {
                 log: pull.log,
                 realm: pull.realm,
                 consumer: pull.consumer,
                 done: false,
                 receipts: batch.jobs.iter().map(|job| job.receipt.clone()).collect(),
-            });
+            };
+            let Unreported { settle, processed } = unreported.insert(Unreported { settle, processed: 0 });
             let mut is_done = true;
             for job in &batch.jobs {
                 is_done &= self.process(job).await?;
+                *processed += usize::from(is_done);
             }
             settle.done = is_done;
             let _: Value = self.post(SETTLE_ROUTE, &*settle).await?;
