@@ -92,11 +92,13 @@ async fn capture_can_be_stopped_and_ends_with_its_log() {
 
 #[cfg(feature = "testing")]
 mod in_memory {
+    use std::sync::Arc;
     use std::time::Duration;
 
     use macula::NodeBuilder;
     use macula::coordination::ConsumerOptions;
-    use macula::testing::MemoryNetwork;
+    use macula::testing::{Injected, MemoryNetwork};
+    use macula_transport::TokioClock;
     use tokio::time::Instant;
 
     use super::*;
@@ -135,7 +137,10 @@ mod in_memory {
     #[tokio::test(start_paused = true)]
     async fn entry_is_redelivered_until_it_becomes_a_dead_letter() {
         let network = MemoryNetwork::new(2);
-        let (a, b) = pair(&network, |_| Node::builder()).await;
+        // Consumer timeouts use the leader's wall clock, which by default ignores paused time.
+        let clock = TokioClock::default();
+        let injected = || Injected { boot_clock: Some(Arc::new(clock)), ..Injected::default() };
+        let (a, b) = pair(&network, |_| Node::builder().injected(injected())).await;
         a.log("orders").unwrap().append_many(["chair", "table"]).await.unwrap();
         let [on_a, on_b] = [&a, &b].map(|node| node.log("orders").unwrap().consumer("shipping").unwrap());
         let minute = Duration::from_secs(60);
