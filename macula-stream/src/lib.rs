@@ -40,6 +40,7 @@ mod metrics;
 mod position;
 mod publish;
 mod service;
+#[cfg_attr(not(feature = "testing"), expect(unreachable_pub, reason = "tests use its in-memory disk"))]
 mod store;
 mod subscription;
 

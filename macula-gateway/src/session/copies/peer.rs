@@ -124,7 +124,7 @@ impl Peer {
             let mut waiting = self.shared.waiting.lock();
             waiting.waited = waiting.waited.max(limit);
         }
-        *told.borrow() >= count
+        *self.shared.told.borrow() >= count
     }
 }
 
