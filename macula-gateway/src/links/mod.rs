@@ -23,6 +23,7 @@ mod frame;
 mod fuzzing;
 mod inbox;
 mod metrics;
+mod older;
 mod outbox;
 mod path;
 mod permit;

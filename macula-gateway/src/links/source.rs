@@ -14,7 +14,7 @@ use macula_proto::report;
 
 use super::endpoint::LinkContext;
 use super::status::SubscriptionRef;
-use super::subscriptions;
+use super::{older, subscriptions};
 
 /// Maximum number of messages fetched at a time.
 pub(super) const BATCH: usize = 256;
@@ -52,8 +52,14 @@ pub(super) struct Source {
 }
 
 enum Subscription {
-    Durable(BoxStream<'static, Result<Delivery, DurableError>>),
+    Durable(BoxStream<'static, Item>),
     Memory { feed: Feed, _interests: Vec<FeedInterest> },
+}
+
+enum Item {
+    Stored(Result<Delivery, DurableError>),
+    /// A message from a member that has no outbox.
+    Live(Unconfirmed),
 }
 
 impl Source {
@@ -93,11 +99,17 @@ impl Source {
         };
         let is_durable = durable.is_some();
         let subscription = match durable {
-            Some(subscription) => Subscription::Durable(deliveries(subscription)),
+            Some(subscription) => {
+                let live = older::messages(link).map(Item::Live);
+                Subscription::Durable(
+                    stream::select(deliveries(subscription).map(Item::Stored), live).boxed(),
+                )
+            }
             None => {
-                let subscribed = subscribe_in_memory(link).await;
+                let subscribed = subscribe_live(link).await;
                 status.dropped(subscriptions::delete(hub, realm, name).await);
-                subscribed?
+                let (feed, interests) = subscribed?;
+                Subscription::Memory { feed, _interests: interests }
             }
         };
         status.set_subscription(is_durable.then(|| SubscriptionRef {
@@ -175,7 +187,8 @@ impl Source {
         let mut bytes = 0;
         while let Some(delivery) = next.take() {
             match delivery {
-                Ok(Delivery::Message(message)) => {
+                Item::Live(message) => fetched.push(message),
+                Item::Stored(Ok(Delivery::Message(message))) => {
                     self.position = self.position.max(message.sequence);
                     bytes += message.payload.len();
                     fetched.push(Unconfirmed::new(message, true));
@@ -183,7 +196,7 @@ impl Source {
                         next = subscription.next().now_or_never().flatten();
                     }
                 }
-                Ok(Delivery::Gap(gap)) => {
+                Item::Stored(Ok(Delivery::Gap(gap))) => {
                     self.position += gap.messages;
                     self.has_gap = true;
                     self.link.status.missed(gap.messages);
@@ -196,7 +209,7 @@ impl Source {
                         messages = gap.messages
                     );
                 }
-                Err(error) => self.failure = Some(format!("the link's queue failed: {error}")),
+                Item::Stored(Err(error)) => self.failure = Some(format!("the link's queue failed: {error}")),
             }
         }
         fetched
@@ -250,7 +263,8 @@ fn deliveries(subscription: DurableSubscription) -> BoxStream<'static, Result<De
     stream::unfold(subscription, next).boxed()
 }
 
-async fn subscribe_in_memory(link: &LinkContext) -> Result<Subscription, Error> {
+/// Subscribes a new feed to the topics that the link sends.
+pub(super) async fn subscribe_live(link: &LinkContext) -> Result<(Feed, Vec<FeedInterest>), Error> {
     let node = &link.hub.node;
     let config = node.operator().config();
     let limit = |limit: usize| NonZeroUsize::new(limit).unwrap_or(NonZeroUsize::MIN);
@@ -263,7 +277,7 @@ async fn subscribe_in_memory(link: &LinkContext) -> Result<Subscription, Error> 
     for pattern in &link.scope.sent {
         interests.push(node.subscribe_into(feed.handle(), link.realm.clone(), pattern.as_str()).await?);
     }
-    Ok(Subscription::Memory { feed, _interests: interests })
+    Ok((feed, interests))
 }
 
 fn warn_not_durable(link: &LinkContext, reason: &str) {

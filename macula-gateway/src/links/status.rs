@@ -66,6 +66,10 @@ impl Status {
         &self.name
     }
 
+    pub(super) fn is_up(&self) -> bool {
+        self.state.lock().trouble.is_none()
+    }
+
     /// Marks the link as connected.
     pub(super) fn up(&self) {
         *self.state.lock() = State { since: Instant::now(), trouble: None };
