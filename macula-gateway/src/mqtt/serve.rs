@@ -243,7 +243,7 @@ impl ClientConnection {
             Request::Unsubscribe { packet_id, filters } => {
                 let results: Vec<Reason> =
                     filters.into_iter().map(|filter| self.unsubscribe(filter)).collect();
-                self.attached.remembered().await;
+                self.attached.persisted().await;
                 self.machine.unsubscribed(packet_id, &results, &mut self.transport.out);
             }
             Request::Leave { with_will, session_expiry } => {
@@ -289,7 +289,7 @@ impl ClientConnection {
             }
             Ok(Message { to: Destination::Topic(topic), mut payload, retain, lifetime }) => {
                 let has_id = payload.headers.get(MESSAGE_ID).is_some();
-                if let Some(exchange) = exchange.filter(|_| !has_id && self.attached.is_lasting()) {
+                if let Some(exchange) = exchange.filter(|_| !has_id && self.attached.is_persistent()) {
                     let content = hash(&[topic.as_str().as_bytes(), &[0], &payload.bytes]);
                     payload = payload.id(&exchange.id(content));
                 }

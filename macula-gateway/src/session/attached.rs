@@ -21,7 +21,7 @@ use crate::router::Interest;
 const SUBSCRIPTIONS_MAX: usize = 10_000;
 
 /// So long a subscription waits for its retained values. Whoever publishes one after that knows that it comes as a message.
-const RETAINED_WITHIN: Duration = Duration::from_secs(3);
+const RETAINED_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The connection that has a session. Dropping it detaches: the session stays until it expires.
 pub(crate) struct Attached {
@@ -55,7 +55,7 @@ impl Attached {
         let has_will = self.state().is_some_and(|state| state.will.is_some());
         if has_will {
             let name = std::slice::from_ref(&self.session.name);
-            tokio::join!(self.sessions.copies().known_to_all(), self.sessions.wills_published(name));
+            tokio::join!(self.sessions.replication().flush_all(), self.sessions.wills_published(name));
         }
     }
 
@@ -74,7 +74,7 @@ impl Attached {
         let retained = async {
             if let Some(start) = start {
                 // The lookup continues if it takes longer.
-                let _ = tokio::time::timeout(RETAINED_WITHIN, start).await;
+                let _ = tokio::time::timeout(RETAINED_TIMEOUT, start).await;
             }
         };
         let durable = async {
@@ -82,7 +82,7 @@ impl Attached {
                 self.sessions.inbox().include(std::slice::from_ref(&wanted.pattern)).await;
             }
         };
-        tokio::join!(retained, durable, self.remembered());
+        tokio::join!(retained, durable, self.persisted());
         Ok(())
     }
 
@@ -118,7 +118,7 @@ impl Attached {
         };
         let subscribed = Subscribed { wanted: wanted.clone(), interest: Some(interest) };
         let is_new = state.subscribe(subscribed).is_none();
-        state.tell_subscription(&wanted, false);
+        state.notify_subscription(&wanted, false);
         let wants_retained = match wanted.retained {
             RetainedWanted::No => false,
             RetainedWanted::IfNew => is_new,
@@ -133,12 +133,12 @@ impl Attached {
         Ok(None)
     }
 
-    /// Ends a subscription. Returns whether there was one. The client is to hear of it once that is [remembered](Self::remembered).
+    /// Ends a subscription. Returns whether there was one. The client is to hear of it once that is [remembered](Self::persisted).
     pub(crate) fn unsubscribe(&self, pattern: &Pattern, group: Option<&Arc<str>>) -> bool {
         let place = (pattern.clone(), group.cloned());
         let Some(mut state) = self.state() else { return false };
         let Some(Subscribed { wanted, interest }) = state.unsubscribe(&place) else { return false };
-        state.tell_subscription(&wanted, true);
+        state.notify_subscription(&wanted, true);
         drop(state);
         self.sessions.router().unsubscribe(&self.session, &wanted, interest);
         true
@@ -202,7 +202,7 @@ impl Attached {
     /// given to it, once that outlives the gateway: then it may be told to forget the packet identifier.
     pub(crate) async fn received(&self, number: u64) -> bool {
         let is_known = self.confirm(|state| state.receive(number));
-        self.kept(true).await;
+        self.wait_for_persistence(true).await;
         is_known
     }
 
@@ -218,26 +218,26 @@ impl Attached {
     }
 
     /// Whether the session outlives its connection, and its gateway.
-    pub(crate) fn is_lasting(&self) -> bool {
+    pub(crate) fn is_persistent(&self) -> bool {
         self.session.state.lock().promise == Promise::Written
     }
 
     /// Returns once all that has changed outlives the gateway, if the session does. Other gateways have little time for that.
-    pub(crate) async fn remembered(&self) {
-        self.kept(false).await;
+    pub(crate) async fn persisted(&self) {
+        self.wait_for_persistence(false).await;
     }
 
-    /// `is_needed`: see [`known`](crate::session::copies::Copies::known).
-    async fn kept(&self, is_needed: bool) {
-        let (keeper, is_lasting) = {
+    /// `is_needed`: see [`flush`](crate::session::replication::Replication::flush).
+    async fn wait_for_persistence(&self, is_needed: bool) {
+        let (writer, is_persistent) = {
             let state = self.session.state.lock();
-            (state.keeper.clone(), state.promise == Promise::Written)
+            (state.writer.clone(), state.promise == Promise::Written)
         };
-        if let Some(keeper) = keeper {
-            keeper.written().await;
+        if let Some(writer) = writer {
+            writer.written().await;
         }
-        if is_lasting {
-            self.sessions.copies().known(is_needed).await;
+        if is_persistent {
+            self.sessions.replication().flush(is_needed).await;
         }
     }
 
@@ -245,7 +245,7 @@ impl Attached {
     /// gateway: then the client may use the identifier for another message. `false`: another connection has the session.
     pub(crate) async fn released(&self, packet: u16) -> bool {
         let is_ours = self.state().map(|mut state| state.end_exchange(packet)).is_some();
-        self.kept(true).await;
+        self.wait_for_persistence(true).await;
         is_ours
     }
 

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Delivery, Quality, Spans};
 use crate::router::Routed;
-use crate::session::copies::Snapshot;
+use crate::session::replication::Snapshot;
 use crate::store::SavedDelivery;
 
 /// See the module.
@@ -24,8 +24,8 @@ pub(super) struct Combined {
 
 /// Puts the gateway first that knows the session best: the one to which its client came last, and that one before its copies.
 pub(super) fn sort(snapshots: &mut [Snapshot]) {
-    snapshots.sort_by_key(|Snapshot { record, is_doubtful, .. }| {
-        (Reverse(record.epoch()), *is_doubtful, record.is_copy)
+    snapshots.sort_by_key(|Snapshot { record, may_be_stale, .. }| {
+        (Reverse(record.epoch()), *may_be_stale, record.is_copy)
     });
 }
 
@@ -38,10 +38,10 @@ pub(super) fn combine(mut snapshots: Vec<Snapshot>) -> Combined {
         queued.extend(snapshot.queued.iter());
         completed.extend(snapshot.completed.iter());
     }
-    if let Some(first) = snapshots.first().filter(|first| !first.is_doubtful) {
+    if let Some(first) = snapshots.first().filter(|first| !first.may_be_stale) {
         // A position shows whether a message was completed, however old it is.
         let may_lack_some = !first.record.is_original;
-        for stale in snapshots.iter_mut().filter(|snapshot| snapshot.is_doubtful) {
+        for stale in snapshots.iter_mut().filter(|snapshot| snapshot.may_be_stale) {
             stale.queue.retain(|saved| may_lack_some && saved.delivery.message.position.is_some());
             stale.done.clear();
         }
@@ -58,9 +58,9 @@ pub(super) fn combine(mut snapshots: Vec<Snapshot>) -> Combined {
     let mut numbers = BTreeSet::new();
     // Where each message is in the first snapshot. One that is missing there has the place of the one before it.
     let mut places: BTreeMap<u64, usize> = BTreeMap::new();
-    for (at, Snapshot { record, queue, is_doubtful, .. }) in snapshots.into_iter().enumerate() {
+    for (at, Snapshot { record, queue, may_be_stale, .. }) in snapshots.into_iter().enumerate() {
         // A copy that was read from the disk has its own.
-        let has_numbers = record.stamp == newest && !(is_doubtful && record.is_copy);
+        let has_numbers = record.stamp == newest && !(may_be_stale && record.is_copy);
         let mut place = 0;
         for (nth, saved) in queue.into_iter().enumerate() {
             let SavedDelivery { delivery, is_received } = &saved;
@@ -153,12 +153,12 @@ mod tests {
 
     #[test]
     fn a_session_has_what_any_gateway_has_of_it_and_its_client_is_not_done_with() {
-        let mut home = snapshot(7, &[(2, 5), (3, 0)]);
-        home.done = vec![delivery("a", 1).message.key()];
-        let mut copy = snapshot(7, &[(1, 4), (4, 0), (5, 6)]);
+        let mut owner = snapshot(7, &[(2, 5), (3, 0)]);
+        owner.done = vec![delivery("a", 1).message.key()];
+        let mut replica = snapshot(7, &[(1, 4), (4, 0), (5, 6)]);
         let mut earlier = snapshot(3, &[(6, 5), (7, 0)]);
-        (copy.record.is_copy, earlier.is_doubtful) = (true, true);
-        let mut all = vec![earlier, copy, home];
+        (replica.record.is_copy, earlier.may_be_stale) = (true, true);
+        let mut all = vec![earlier, replica, owner];
         sort(&mut all);
         let Combined { given, waiting, .. } = combine(all);
         let numbers: Vec<u64> = given.iter().map(|saved| saved.delivery.number).collect();
@@ -184,9 +184,9 @@ mod tests {
 
     #[test]
     fn numbers_of_a_copy_that_was_read_from_the_disk_mean_nothing() {
-        let mut copy = snapshot(7, &[(1, 4)]);
-        (copy.record.is_copy, copy.is_doubtful) = (true, true);
-        let Combined { given, waiting, .. } = combine(vec![copy]);
+        let mut replica = snapshot(7, &[(1, 4)]);
+        (replica.record.is_copy, replica.may_be_stale) = (true, true);
+        let Combined { given, waiting, .. } = combine(vec![replica]);
         assert_eq!((given.len(), sequences(&waiting)), (0, vec![1]));
     }
 }

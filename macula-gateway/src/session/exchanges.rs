@@ -116,12 +116,12 @@ impl Exchanges {
     }
 
     /// Another gateway, which has the session, says that the message of this packet identifier is published.
-    pub(super) fn hear_published(&mut self, packet: u16) {
+    pub(super) fn apply_published(&mut self, packet: u16) {
         self.under_way.insert(packet, Stage { is_published: true, is_current: false });
     }
 
     /// It says that the packet identifier is free, and what comes next under it.
-    pub(super) fn hear_end(&mut self, next: &Exchange) {
+    pub(super) fn apply_end(&mut self, next: &Exchange) {
         self.under_way.remove(&next.packet);
         if next.session != self.ends.session {
             self.ends = Ends { session: next.session, ..Ends::default() };
@@ -142,11 +142,11 @@ impl Exchanges {
     pub(super) fn restore(&mut self, seen: impl IntoIterator<Item = u16>, ends: &Ends) {
         let stage = Stage { is_published: true, is_current: false };
         self.under_way = seen.into_iter().map(|packet| (packet, stage)).collect();
-        self.hear_ends(ends);
+        self.merge_ends(ends);
     }
 
     /// The same for the numbers alone. Those of one session only grow, so that the highest are the latest.
-    pub(super) fn hear_ends(&mut self, ends: &Ends) {
+    pub(super) fn merge_ends(&mut self, ends: &Ends) {
         if ends.session == self.ends.session {
             self.ends.keep_highest(ends);
         } else if ends.session != 0 {
@@ -222,7 +222,7 @@ mod tests {
         new.attach();
         assert_eq!(id(new.begin(1, true)), first, "the old gateway died before it could say anything");
 
-        new.hear_end(&old.end(1));
+        new.apply_end(&old.end(1));
         let second = id(old.begin(1, false));
         assert_ne!(second, first);
         assert_eq!(id(new.begin(1, true)), second);
@@ -293,13 +293,13 @@ mod tests {
     #[test]
     fn whoever_uses_identifiers_at_random_gets_ids_that_were_never_used() {
         let mut exchanges = Exchanges::new(7);
-        let mut copy = Exchanges::new(7);
+        let mut replica = Exchanges::new(7);
         let mut ids = BTreeSet::new();
         for packet in (0..RUNS_MAX as u16).map(|packet| packet * 5).chain(0..20) {
             assert!(ids.insert(id(exchanges.begin(packet, false))));
-            copy.hear_end(&exchanges.end(packet));
+            replica.apply_end(&exchanges.end(packet));
             assert!(exchanges.ends.runs.len() <= RUNS_MAX);
-            assert_eq!(copy.ends, exchanges.ends);
+            assert_eq!(replica.ends, exchanges.ends);
         }
         assert_ne!(exchanges.ends.session, 7);
     }

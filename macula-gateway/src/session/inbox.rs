@@ -108,7 +108,7 @@ impl Sessions {
         loop {
             inbox.announced.send_modify(|announced| announced.begun += 1);
             // Older gateways identify a message by its live copy, and could not replicate the durable ones.
-            let is_disabled = !operator.is_outbox_persistent() || self.copies().has_older();
+            let is_disabled = !operator.is_outbox_persistent() || self.replication().has_older();
             let (mut patterns, mut problem) =
                 if is_disabled { Default::default() } else { self.durable_patterns() };
             if was_created || !patterns.is_empty() {

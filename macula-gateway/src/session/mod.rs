@@ -26,15 +26,15 @@
 
 mod attached;
 mod combine;
-mod copies;
-mod copy;
 mod cover;
 mod exchanges;
 mod history;
-mod home;
 mod inbox;
 mod occupancy;
+mod ownership;
 mod queue;
+mod replica;
+mod replication;
 mod restore;
 mod revocation;
 mod sequences;
@@ -51,8 +51,8 @@ use std::time::Duration;
 use macula::pubsub::Pattern;
 
 pub(crate) use attached::Attached;
-pub(crate) use copies::Epoch;
 pub(crate) use exchanges::{Begun, Ends, Exchange};
+pub(crate) use replication::Epoch;
 pub(crate) use revocation::Withdrawn;
 pub(crate) use sessions::{SessionInfo, Sessions};
 pub(crate) use spans::{Span, Spans};

@@ -13,7 +13,7 @@ impl Gateway {
         let node = mesh.node(Node::builder()).await;
         node.joined().await.unwrap();
         let gateway = Self::over(node);
-        let replicates = |gateway: &Self| gateway.sessions.copies().are_kept();
+        let replicates = |gateway: &Self| gateway.sessions.replication().has_replicas();
         wait_until("replication to start", || replicates(&gateway) && replicates(other)).await;
         gateway
     }
@@ -26,14 +26,14 @@ impl Gateway {
             gateways.push(Self::beside(&mesh, &gateways[0]).await);
         }
         wait_until("the gateways to discover each other", || {
-            gateways.iter().all(|gateway| gateway.sessions.copies().others() == count - 1)
+            gateways.iter().all(|gateway| gateway.sessions.replication().others() == count - 1)
         })
         .await;
         gateways
     }
 
     /// Returns whether the gateway has a replica of anna's session with an active subscription.
-    fn has_copy(&self, id: &str) -> bool {
+    fn has_replica(&self, id: &str) -> bool {
         let name = SessionName { user: "anna".into(), id: id.into() };
         self.sessions.known(&name).is_some_and(|session| {
             let state = session.state.lock();
@@ -47,18 +47,18 @@ impl Gateway {
     }
 
     /// How much of anna's session waits there; `None`: it has no copy that lacks nothing.
-    fn copied(&self, id: &str) -> Option<usize> {
+    fn replica_len(&self, id: &str) -> Option<usize> {
         let session = self.sessions.known(&SessionName { user: "anna".into(), id: id.into() })?;
         let state = session.state.lock();
-        state.copy.is_whole_copy().then(|| state.queue.len())
+        state.replica.is_complete_replica().then(|| state.queue.len())
     }
 }
 
 /// Waits until a session with so many messages is at as many gateways as it should.
-async fn until_copied(gateways: &[Gateway], id: &str, messages: usize) {
-    let copies = 2.min(gateways.len() - 1);
+async fn until_replicated(gateways: &[Gateway], id: &str, messages: usize) {
+    let replicas = 2.min(gateways.len() - 1);
     wait_until("the replicas", || {
-        gateways.iter().filter(|gateway| gateway.copied(id) == Some(messages)).count() >= copies
+        gateways.iter().filter(|gateway| gateway.replica_len(id) == Some(messages)).count() >= replicas
     })
     .await;
 }
@@ -66,11 +66,11 @@ async fn until_copied(gateways: &[Gateway], id: &str, messages: usize) {
 #[tokio::test(start_paused = true)]
 async fn a_client_goes_on_at_gateways_that_never_heard_of_it() {
     let mut gateways = Gateway::many(5).await;
-    let (mut anna, _) = gateways[0].attach("a", lasting()).await;
+    let (mut anna, _) = gateways[0].attach("a", persistent()).await;
     anna.subscribe(wanted("home.#", Quality::AtLeastOnce)).await.unwrap();
-    let mut home = 0;
+    let mut owner = 0;
     for round in 0..4 {
-        until_copied(&gateways, "a", round.min(1)).await;
+        until_replicated(&gateways, "a", round.min(1)).await;
         for n in 0..2 {
             let reached =
                 gateways[0].publish("home.door", &format!("{round} {n}"), Quality::AtLeastOnce).await;
@@ -78,9 +78,9 @@ async fn a_client_goes_on_at_gateways_that_never_heard_of_it() {
         }
         // Its last gateway is gone without a word of the session, and the next one has no copy, if there is such a one.
         std::mem::forget(anna);
-        gateways.remove(home).node.shutdown().await;
-        home = gateways.iter().position(|gateway| !gateway.knows("a")).unwrap_or(0);
-        let (next_anna, resumed) = gateways[home].attach("a", lasting()).await;
+        gateways.remove(owner).node.shutdown().await;
+        owner = gateways.iter().position(|gateway| !gateway.knows("a")).unwrap_or(0);
+        let (next_anna, resumed) = gateways[owner].attach("a", persistent()).await;
         anna = next_anna;
         assert!(resumed.was_there, "round {round}");
         let earlier = (round > 0).then(|| format!("{} 1", round - 1));
@@ -97,16 +97,16 @@ async fn a_client_goes_on_at_gateways_that_never_heard_of_it() {
 async fn a_gateway_that_comes_later_gets_what_waits() {
     let mesh = TestMesh::default();
     let here = Gateway::over(mesh.node(Node::builder()).await);
-    let (anna, _) = here.attach("a", lasting()).await;
+    let (anna, _) = here.attach("a", persistent()).await;
     anna.subscribe(wanted("home.#", Quality::AtLeastOnce)).await.unwrap();
     drop(anna);
     for n in 0..3 {
         here.publish("home.door", &n.to_string(), Quality::AtLeastOnce).await;
     }
     let there = Gateway::beside(&mesh, &here).await;
-    wait_until("the replica", || there.copied("a") == Some(3)).await;
+    wait_until("the replica", || there.replica_len("a") == Some(3)).await;
     here.node.shutdown().await;
-    let (anna, resumed) = there.attach("a", lasting()).await;
+    let (anna, resumed) = there.attach("a", persistent()).await;
     assert!(resumed.was_there);
     assert_eq!(texts(&next(&anna, 3).await), ["0", "1", "2"]);
 }
@@ -115,11 +115,11 @@ async fn a_gateway_that_comes_later_gets_what_waits() {
 async fn a_session_that_moves_leaves_its_groups_behind() {
     let gateways = Gateway::many(2).await;
     let [here, there] = &gateways[..] else { unreachable!("two") };
-    let (anna, _) = here.attach("a", lasting()).await;
+    let (anna, _) = here.attach("a", persistent()).await;
     let shared = Wanted { group: Some("workers".into()), ..wanted("jobs.#", Quality::AtLeastOnce) };
     anna.subscribe(shared).await.unwrap();
-    wait_until("the replica", || there.copied("a") == Some(0)).await;
-    let (anna, _) = there.attach("a", lasting()).await;
+    wait_until("the replica", || there.replica_len("a") == Some(0)).await;
+    let (anna, _) = there.attach("a", persistent()).await;
     for n in 0..10 {
         here.publish("jobs.new", &n.to_string(), Quality::AtLeastOnce).await;
     }
@@ -133,9 +133,9 @@ async fn a_clean_start_ends_the_connection_of_its_name_at_any_gateway() {
     let gateways = Gateway::many(5).await;
     for (at, next) in gateways.iter().enumerate().skip(1) {
         let id = format!("device{at}");
-        let clean = || SessionOptions { starts_clean: true, ..lasting() };
+        let clean = || SessionOptions { starts_clean: true, ..persistent() };
         let (earlier, _) = gateways[0].attach(&id, clean()).await;
-        until_copied(&gateways, &id, 0).await;
+        until_replicated(&gateways, &id, 0).await;
         let _later = next.attach(&id, clean()).await;
         wait_until("the earlier connection to end", || earlier.displaced().is_cancelled()).await;
     }
@@ -147,7 +147,7 @@ async fn disk_and_copy_follow_each_change_of_a_subscription() {
     let mesh = TestMesh::default();
     let here = Gateway::over(mesh.node(Node::builder().data_dir(dir.path())).await);
     let there = Gateway::beside(&mesh, &here).await;
-    let (anna, _) = here.attach("a", lasting()).await;
+    let (anna, _) = here.attach("a", persistent()).await;
     for n in 0..20 {
         anna.subscribe(wanted(&format!("room.{n}"), Quality::AtLeastOnce)).await.unwrap();
     }
@@ -161,11 +161,12 @@ async fn disk_and_copy_follow_each_change_of_a_subscription() {
     };
     let expected = subscriptions(&here);
     assert_eq!(expected.as_ref().map(Vec::len), Some(2));
-    wait_until("the replica", || subscriptions(&there) == expected && there.copied("a") == Some(0)).await;
+    wait_until("the replica", || subscriptions(&there) == expected && there.replica_len("a") == Some(0))
+        .await;
     for topic in ["room.0", "room.1", "room.2"] {
         here.publish(topic, topic, Quality::AtLeastOnce).await;
     }
-    wait_until("the replica", || there.copied("a") == Some(2)).await;
+    wait_until("the replica", || there.replica_len("a") == Some(2)).await;
 
     // The connection does not end first, which would tell of the whole session.
     std::mem::forget(anna);
@@ -181,7 +182,7 @@ async fn a_session_that_is_over_leaves_no_subscription_on_the_disk() {
     let dir = tempfile::tempdir().unwrap();
     let gateway = Gateway::over(TestMesh::default().node(Node::builder().data_dir(dir.path())).await);
     for id in ["a", "b"] {
-        let (anna, _) = gateway.attach(id, lasting()).await;
+        let (anna, _) = gateway.attach(id, persistent()).await;
         anna.subscribe(wanted(id, Quality::AtLeastOnce)).await.unwrap();
     }
     assert_eq!(gateway.sessions.end("anna", Some("a")), 1);
@@ -195,20 +196,20 @@ async fn a_session_that_is_over_leaves_no_subscription_on_the_disk() {
 async fn a_message_that_only_a_copy_has_reaches_the_client() {
     let gateways = Gateway::many(2).await;
     let [here, there] = &gateways[..] else { unreachable!("two") };
-    let (anna, _) = here.attach("a", lasting()).await;
+    let (anna, _) = here.attach("a", persistent()).await;
     anna.subscribe(wanted("home.#", Quality::ExactlyOnce)).await.unwrap();
-    wait_until("the replica", || there.has_copy("a") && there.copied("a") == Some(0)).await;
+    wait_until("the replica", || there.has_replica("a") && there.replica_len("a") == Some(0)).await;
     // As if the home had been too slow for its publisher.
     let origin = Origin { publisher: there.node.node_id(), epoch: 1, sequence: 1 };
     let message = Arc::new(Routed::new("home.door".parse().unwrap(), Payload::new("open"), origin));
-    let copy = there.sessions.known(&SessionName { user: "anna".into(), id: "a".into() }).unwrap();
-    copy.inherit(Incoming {
+    let replica = there.sessions.known(&SessionName { user: "anna".into(), id: "a".into() }).unwrap();
+    replica.inherit(Incoming {
         message,
         quality: Quality::ExactlyOnce,
         retain: false,
         identifiers: Arc::default(),
     });
-    there.sessions.compare(copy);
+    there.sessions.compare(replica);
     wait_until("the message to be queued", || anna.session.state.lock().queue.len() == 1).await;
     assert_eq!(texts(&next(&anna, 1).await), ["open"]);
 }
@@ -218,16 +219,16 @@ async fn a_client_goes_on_at_another_gateway() {
     let mesh = TestMesh::default();
     let here = Gateway::over(mesh.node(Node::builder()).await);
     let there = Gateway::beside(&mesh, &here).await;
-    let (anna, _) = here.attach("a", lasting()).await;
+    let (anna, _) = here.attach("a", persistent()).await;
     anna.subscribe(wanted("home.#", Quality::ExactlyOnce)).await.unwrap();
-    wait_until("the replica", || there.has_copy("a")).await;
+    wait_until("the replica", || there.has_replica("a")).await;
     for n in 0..4 {
         here.publish("home.door", &n.to_string(), Quality::ExactlyOnce).await;
     }
     let deliveries = next(&anna, 4).await;
     assert!(anna.received(deliveries[0].number).await && anna.taken(deliveries[0].number));
     assert!(anna.received(deliveries[1].number).await);
-    let (again, resumed) = there.attach("a", lasting()).await;
+    let (again, resumed) = there.attach("a", persistent()).await;
     assert_eq!(resumed, Resumed { was_there: true, received: vec![deliveries[1].number] });
     let rest = next(&again, 2).await;
     assert_eq!((texts(&rest), rest[0].packet()), (vec!["2", "3"], deliveries[2].packet()));
@@ -245,9 +246,9 @@ async fn nothing_is_lost_when_the_gateway_of_a_client_is_gone() {
     let (watcher, _) = there.attach("w", brief()).await;
     watcher.subscribe(wanted("status.*", Quality::AtMostOnce)).await.unwrap();
     let will = Will { message: outgoing("status.a", "gone", Quality::AtMostOnce), delay: Duration::ZERO };
-    let (anna, _) = here.attach("a", SessionOptions { will: Some(will), ..lasting() }).await;
+    let (anna, _) = here.attach("a", SessionOptions { will: Some(will), ..persistent() }).await;
     anna.subscribe(wanted("home.#", Quality::ExactlyOnce)).await.unwrap();
-    wait_until("the replica", || there.has_copy("a")).await;
+    wait_until("the replica", || there.has_replica("a")).await;
     for n in 0..3 {
         there.publish("home.door", &n.to_string(), Quality::ExactlyOnce).await;
     }
@@ -258,7 +259,7 @@ async fn nothing_is_lost_when_the_gateway_of_a_client_is_gone() {
     here.node.shutdown().await;
     assert_eq!(texts(&next(&watcher, 1).await), ["gone"]);
     there.publish("home.door", "3", Quality::AtLeastOnce).await;
-    let (anna, resumed) = there.attach("a", lasting()).await;
+    let (anna, resumed) = there.attach("a", persistent()).await;
     assert_eq!(resumed, Resumed { was_there: true, received: vec![deliveries[0].number] });
     let rest = next(&anna, 3).await;
     assert_eq!((texts(&rest), rest[0].packet()), (vec!["1", "2", "3"], deliveries[1].packet()));

@@ -27,11 +27,11 @@ pub(crate) struct Queue {
     /// What nobody confirms, with its place among all that came.
     plain: VecDeque<(u64, Delivery)>,
     /// What is to be confirmed.
-    kept: VecDeque<(u64, Delivery)>,
+    reliable: VecDeque<(u64, Delivery)>,
     /// Numbers of what must not be given before the disk has it.
     unwritten: BTreeSet<u64>,
     /// Numbers of what must not be given before another gateway knows them.
-    untold: BTreeSet<u64>,
+    unreplicated: BTreeSet<u64>,
     given: BTreeMap<u64, Given>,
     /// What an earlier connection was given, and this one is to be given again.
     again: VecDeque<u64>,
@@ -85,9 +85,9 @@ impl Queue {
             limits,
             first: VecDeque::new(),
             plain: VecDeque::new(),
-            kept: VecDeque::new(),
+            reliable: VecDeque::new(),
             unwritten: BTreeSet::new(),
-            untold: BTreeSet::new(),
+            unreplicated: BTreeSet::new(),
             given: BTreeMap::new(),
             again: VecDeque::new(),
             in_flight: 0,
@@ -131,7 +131,7 @@ impl Queue {
 
     /// How many messages wait or are not confirmed, retained values aside.
     pub(crate) fn len(&self) -> usize {
-        self.plain.len() + self.kept.len() + self.given.len()
+        self.plain.len() + self.reliable.len() + self.given.len()
     }
 
     /// Of their payloads.
@@ -203,7 +203,7 @@ impl Queue {
         let delivery = self.number(incoming);
         self.occupancy.add(&delivery);
         let number = delivery.number;
-        let queue = if number == 0 { &mut self.plain } else { &mut self.kept };
+        let queue = if number == 0 { &mut self.plain } else { &mut self.reliable };
         queue.push_back((self.last_place, delivery));
         Pushed::Queued { number, evicted }
     }
@@ -258,7 +258,7 @@ impl Queue {
         }
         if let Some((_, delivery)) = self.first.front()
             // Numbers grow, so that a client can confirm all up to one.
-            && self.kept.front().is_none_or(|(_, kept)| delivery.number < kept.number)
+            && self.reliable.front().is_none_or(|(_, reliable)| delivery.number < reliable.number)
         {
             if !self.may_give(delivery.number) {
                 return None;
@@ -266,15 +266,15 @@ impl Queue {
             let (_, delivery) = self.first.pop_front()?;
             return Some(self.give(delivery, false));
         }
-        let kept = self.kept.front().filter(|(_, delivery)| self.may_give(delivery.number));
-        let is_kept_next = match (kept, self.plain.front()) {
-            (Some((kept, _)), Some((plain, _))) => kept < plain,
-            (kept, _) => kept.is_some(),
+        let reliable = self.reliable.front().filter(|(_, delivery)| self.may_give(delivery.number));
+        let is_reliable_next = match (reliable, self.plain.front()) {
+            (Some((reliable, _)), Some((plain, _))) => reliable < plain,
+            (reliable, _) => reliable.is_some(),
         };
-        if !is_kept_next {
+        if !is_reliable_next {
             return self.next_plain();
         }
-        let (_, delivery) = self.kept.pop_front()?;
+        let (_, delivery) = self.reliable.pop_front()?;
         Some(self.give(delivery, true))
     }
 
@@ -293,7 +293,10 @@ impl Queue {
         let has_room = self.in_flight < usize::from(self.limits.in_flight)
             && self.last_before_gap.is_none_or(|last| number <= last);
         number == 0
-            || (has_room && has_packet && !self.unwritten.contains(&number) && !self.untold.contains(&number))
+            || (has_room
+                && has_packet
+                && !self.unwritten.contains(&number)
+                && !self.unreplicated.contains(&number))
     }
 
     fn give(&mut self, delivery: Delivery, is_counted: bool) -> Delivery {
@@ -319,7 +322,7 @@ impl Queue {
 
     /// What is to be confirmed and came last.
     pub(crate) fn newest(&self) -> Option<&Delivery> {
-        self.kept.back().map(|(_, delivery)| delivery)
+        self.reliable.back().map(|(_, delivery)| delivery)
     }
 
     /// Does not give a delivery before the disk has it.
@@ -333,18 +336,18 @@ impl Queue {
     }
 
     /// Does not give a delivery before another gateway knows its number.
-    pub(crate) fn hold_untold(&mut self, number: u64) {
-        self.untold.insert(number);
+    pub(crate) fn hold_unreplicated(&mut self, number: u64) {
+        self.unreplicated.insert(number);
     }
 
     /// Another gateway knows the number of a delivery.
-    pub(crate) fn told(&mut self, number: u64) {
-        self.untold.remove(&number);
+    pub(crate) fn replicated(&mut self, number: u64) {
+        self.unreplicated.remove(&number);
     }
 
     /// Nobody is to be waited for.
-    pub(crate) fn forget_untold(&mut self) {
-        self.untold.clear();
+    pub(crate) fn release_unreplicated(&mut self) {
+        self.unreplicated.clear();
     }
 
     /// Adds what an earlier run of the gateway may have given, in order of number.
@@ -366,20 +369,20 @@ impl Queue {
     /// Takes out all that is to be confirmed, in order of number.
     pub(crate) fn take_all(&mut self) -> Vec<SavedDelivery> {
         let counted = self.given.values().filter(|given| given.is_counted).map(|given| &given.delivery);
-        for delivery in counted.chain(self.kept.iter().map(|(_, delivery)| delivery)) {
+        for delivery in counted.chain(self.reliable.iter().map(|(_, delivery)| delivery)) {
             self.occupancy.remove(delivery);
         }
         let given = std::mem::take(&mut self.given).into_values();
         let given = given.map(|Given { delivery, is_received, .. }| SavedDelivery { delivery, is_received });
         let first = std::mem::take(&mut self.first).into_iter().map(|(_, delivery)| delivery);
-        let kept = std::mem::take(&mut self.kept).into_iter().map(|(_, delivery)| delivery);
-        let waiting = first.chain(kept).filter(|delivery| delivery.number > 0);
+        let reliable = std::mem::take(&mut self.reliable).into_iter().map(|(_, delivery)| delivery);
+        let waiting = first.chain(reliable).filter(|delivery| delivery.number > 0);
         let waiting = waiting.map(|delivery| SavedDelivery { delivery, is_received: false });
         let mut all: Vec<SavedDelivery> = given.chain(waiting).collect();
         all.sort_by_key(|saved| saved.delivery.number);
         self.again.clear();
         self.unwritten.clear();
-        self.untold.clear();
+        self.unreplicated.clear();
         if let Some(history) = &mut self.history {
             history.forget_present();
         }
@@ -398,7 +401,7 @@ impl Queue {
             !is_unwanted
         };
         self.first.retain(|(_, delivery)| keep(delivery));
-        for waiting in [&mut self.plain, &mut self.kept] {
+        for waiting in [&mut self.plain, &mut self.reliable] {
             waiting.retain(|(_, delivery)| {
                 let stays = keep(delivery);
                 if !stays {
@@ -417,7 +420,7 @@ impl Queue {
         self.again.retain(|number| self.given.contains_key(number));
         for delivery in discarded.iter().filter(|delivery| delivery.number > 0) {
             self.unwritten.remove(&delivery.number);
-            self.untold.remove(&delivery.number);
+            self.unreplicated.remove(&delivery.number);
             self.forget(delivery);
         }
         discarded
@@ -425,8 +428,8 @@ impl Queue {
 
     /// Takes out a message that waits, whatever its number. Returns its delivery.
     pub(crate) fn take_message(&mut self, key: u64) -> Option<Delivery> {
-        if let Some(at) = self.kept.iter().position(|(_, delivery)| delivery.message.key() == key) {
-            let (_, delivery) = self.kept.remove(at)?;
+        if let Some(at) = self.reliable.iter().position(|(_, delivery)| delivery.message.key() == key) {
+            let (_, delivery) = self.reliable.remove(at)?;
             self.forget(&delivery);
             self.occupancy.remove(&delivery);
             return Some(delivery);
@@ -440,7 +443,7 @@ impl Queue {
     pub(crate) fn to_confirm(&self) -> impl Iterator<Item = (&Delivery, bool)> {
         let given = self.given.values().map(|given| (&given.delivery, given.is_received));
         let first = self.first.iter().map(|(_, delivery)| delivery);
-        let waiting = first.chain(self.kept.iter().map(|(_, delivery)| delivery));
+        let waiting = first.chain(self.reliable.iter().map(|(_, delivery)| delivery));
         given.chain(waiting.filter(|delivery| delivery.number > 0).map(|delivery| (delivery, false)))
     }
 

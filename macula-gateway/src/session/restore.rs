@@ -17,18 +17,18 @@ use super::state::Session;
 use super::subscriptions::Subscribed;
 use super::{Promise, SessionId, SessionName, Wanted};
 use crate::clock::unix_millis;
-use crate::session::copies::Of;
+use crate::session::replication::Of;
 use crate::store::{LoadedSession, SavedWill};
 use crate::users::Rights;
 
 /// By then a gateway that went on with a session has said so.
-const ELSEWHERE: Duration = Duration::from_secs(30);
+const RESTORED_WILL_DELAY: Duration = Duration::from_secs(30);
 
 /// How often other gateways are asked for sessions of which nobody has said anything.
-const ASK_EVERY: Duration = Duration::from_secs(10);
+const RECLAIM_INTERVAL: Duration = Duration::from_secs(10);
 
 /// So many sessions are asked for at once.
-const ASKED_AT_ONCE: usize = 200;
+const RECLAIM_BATCH_MAX: usize = 200;
 
 /// What a gateway had so long ago may still be missing elsewhere. Older messages come from others alone: a client does not want them again.
 const RECENT: Duration = Duration::from_secs(300);
@@ -37,7 +37,7 @@ const RECENT: Duration = Duration::from_secs(300);
 const RETRY: Duration = Duration::from_secs(1);
 
 /// So many subscriptions are announced at once.
-const ANNOUNCED_AT_ONCE: usize = 64;
+const CONCURRENT_SUBSCRIBES_MAX: usize = 64;
 
 /// Sessions with a longer expiry interval are never deleted on the evidence of the wall clock alone.
 const SHORT_EXPIRY_MAX: Duration = Duration::from_secs(60 * 60);
@@ -60,7 +60,7 @@ impl Sessions {
     pub(super) fn restore(&self, loaded: Vec<LoadedSession>, age: Duration) -> Vec<Arc<Session>> {
         let sessions: Vec<Arc<Session>> = loaded.into_iter().map(|loaded| self.restore_one(loaded)).collect();
         for session in &sessions {
-            session.state.lock().copy.is_recent = age < RECENT;
+            session.state.lock().replica.is_recent = age < RECENT;
         }
         tracing::info!(sessions = sessions.len(), "took over the sessions of clients from the disk");
         sessions
@@ -92,23 +92,23 @@ impl Sessions {
         state.queue.restore_done(done);
         state.exchanges.restore(seen, &record.exchanges);
         state.promise = Promise::Written;
-        self.copies().observe_epoch(record.epoch());
-        state.copy.epoch = record.epoch();
-        state.copy.inherited_from = record.inherited_from;
-        state.copy.was_copy = record.is_copy;
-        state.copy.is_doubtful = true;
+        self.replication().observe_epoch(record.epoch());
+        state.replica.epoch = record.epoch();
+        state.replica.inherited_from = record.inherited_from;
+        state.replica.was_replica = record.is_copy;
+        state.replica.may_be_stale = true;
         let left_over = state.queue.to_confirm().map(|(delivery, _)| delivery.message.key()).collect();
-        state.copy.left_over = Some(left_over);
+        state.replica.left_over = Some(left_over);
         state.expires_after = expires_after;
         state.since = Instant::now().checked_sub(away).unwrap_or_else(Instant::now);
         state.will = record.will.as_ref().and_then(SavedWill::read);
         for wanted in record.subscriptions() {
             state.subscribe(Subscribed { wanted: Arc::new(wanted), interest: None });
         }
-        state.keeper = self.keeper(id);
+        state.writer = self.writer(id);
         if let Some(will) = &mut state.will {
             // Another gateway may have published it: it says so first.
-            will.delay = will.delay.max(away + ELSEWHERE);
+            will.delay = will.delay.max(away + RESTORED_WILL_DELAY);
         }
         self.wait_for_client(&session, &mut state, away);
         state.changed();
@@ -128,45 +128,45 @@ impl Sessions {
         let mut is_first = true;
         while !closed.is_cancelled() {
             let open: Vec<Arc<Session>> = self.all().into_iter().filter(is_open).collect();
-            for some in open.chunks(ASKED_AT_ONCE) {
+            for some in open.chunks(RECLAIM_BATCH_MAX) {
                 let asked = some.iter().map(|session| {
                     let state = session.state.lock();
                     // Of two that took it over at the same time, none is later.
                     (
                         Of::from(&session.name),
-                        state.copy.epoch.stamp.saturating_add((!state.copy.is_doubtful).into()),
+                        state.replica.epoch.stamp.saturating_add((!state.replica.may_be_stale).into()),
                     )
                 });
-                let Ok(have_homes) = self.copies().have_homes(asked.collect()).await else { continue };
-                let reclaimed = self.reclaim_some(some.iter().cloned().zip(have_homes), is_first);
+                let Ok(have_owners) = self.replication().have_owners(asked.collect()).await else { continue };
+                let reclaimed = self.reclaim_some(some.iter().cloned().zip(have_owners), is_first);
                 self.clone().subscribe_all(reclaimed).await;
             }
             is_first = false;
             drop(first_round.take());
-            tokio::time::sleep(ASK_EVERY).await;
+            tokio::time::sleep(RECLAIM_INTERVAL).await;
         }
     }
 
-    /// Each with whether another gateway has it. `may_be_told`: it may have to say yet that this one is to have a copy.
+    /// Each with whether another gateway has it. `may_become_replica`: it may have to say yet that this one is to have a copy.
     /// Returns those of which this gateway is the home again.
     fn reclaim_some(
         &self,
         sessions: impl Iterator<Item = (Arc<Session>, bool)>,
-        may_be_told: bool,
+        may_become_replica: bool,
     ) -> Vec<Arc<Session>> {
         let mut reclaimed = Vec::new();
         for (session, is_gone) in sessions {
             let mut state = session.state.lock();
-            if !state.is_abandoned() || (is_gone && may_be_told) {
+            if !state.is_abandoned() || (is_gone && may_become_replica) {
                 continue;
             }
             if is_gone {
                 state.will = None;
                 drop(state);
                 self.end_now(&session);
-            } else if state.copy.is_doubtful && !state.copy.was_copy {
+            } else if state.replica.may_be_stale && !state.replica.was_replica {
                 // When the client comes, the others are asked what this one has missed.
-                (state.copy.is_doubtful, state.copy.is_partial) = (false, true);
+                (state.replica.may_be_stale, state.replica.is_partial) = (false, true);
                 state.changed();
                 drop(state);
                 reclaimed.push(session);
@@ -176,16 +176,16 @@ impl Sessions {
     }
 
     /// Whether this gateway is the home of a session whose client came then or later.
-    pub(crate) fn is_home(&self, name: &SessionName, stamp: u64) -> bool {
+    pub(crate) fn is_owner(&self, name: &SessionName, stamp: u64) -> bool {
         self.known(name).is_some_and(|session| {
             let state = session.state.lock();
-            state.copy.is_home() && state.copy.epoch.stamp >= stamp
+            state.replica.is_owner() && state.replica.epoch.stamp >= stamp
         })
     }
 
     /// Has the mesh send what sessions want and do not get yet.
     pub(super) async fn subscribe_all(self, sessions: Vec<Arc<Session>>) {
-        let places = Arc::new(Semaphore::new(ANNOUNCED_AT_ONCE));
+        let places = Arc::new(Semaphore::new(CONCURRENT_SUBSCRIBES_MAX));
         let mut tasks = JoinSet::new();
         let mut durable = Vec::new();
         for session in sessions {
@@ -217,7 +217,7 @@ impl Sessions {
             // `enforce_policy` ends it.
             return;
         }
-        if wanted.group.is_some() && !session.state.lock().copy.is_home() {
+        if wanted.group.is_some() && !session.state.lock().replica.is_owner() {
             // It may have a member of the group already, at its home.
             return;
         }

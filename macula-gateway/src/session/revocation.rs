@@ -38,7 +38,7 @@ impl Sessions {
                 None => {}
                 // The user still exists, and resumes the session with the new password.
                 Some(Revocation::PasswordChanged) => {
-                    let is_owned_here = state.copy.home.is_none();
+                    let is_owned_here = state.replica.owner.is_none();
                     let discarded_will = state.will.take_if(|_| is_owned_here);
                     if discarded_will.is_some() {
                         state.changed();
@@ -80,8 +80,8 @@ impl Sessions {
         if !discarded.is_empty() {
             tracing::warn!(%user, messages = discarded.len(), "discarded queued messages that the policy forbids");
         }
-        let is_home = session.state.lock().copy.home.is_none();
-        discarded.iter().filter(|delivery| is_home && delivery.may_pass_on()).for_each(redeliver);
+        let is_owner = session.state.lock().replica.owner.is_none();
+        discarded.iter().filter(|delivery| is_owner && delivery.may_pass_on()).for_each(redeliver);
     }
 }
 
@@ -96,7 +96,7 @@ impl State {
         let mut ended = Vec::new();
         for (place, error) in forbidden {
             let Some(subscribed) = self.unsubscribe(&place) else { continue };
-            self.tell_subscription(&subscribed.wanted, true);
+            self.notify_subscription(&subscribed.wanted, true);
             // Only MQTT has such sessions, and it has no packet for this notice.
             if self.promise != Promise::Written {
                 let identifier = subscribed.wanted.identifier;

@@ -28,8 +28,8 @@ use crate::client::Client;
 use crate::publish::{self, Outgoing, PublishFailure, Reached};
 use crate::quota::{Charge, Quotas};
 use crate::router::{RetainedValues, Router, redeliver};
-use crate::session::copies::{Copies, Note};
-use crate::store::{Keeper, Store};
+use crate::session::replication::{Note, Replication};
+use crate::store::{SessionWriter, Store};
 use crate::users::{Access, Rights};
 
 /// Time for which a publisher waits for the disk after a local session has failed to acknowledge its message.
@@ -46,7 +46,7 @@ struct Inner {
     /// The log has said that sessions are lost with the node.
     has_warned: AtomicBool,
     router: Arc<Router>,
-    copies: Copies,
+    replication: Replication,
     quotas: Arc<Quotas>,
     /// The users as last [enforced](Sessions::enforce_access).
     access: Mutex<Option<Access>>,
@@ -96,7 +96,7 @@ impl Sessions {
             node: node.clone(),
             store,
             has_warned: AtomicBool::new(false),
-            copies: Copies::new(node.clone(), router.has_older.clone()),
+            replication: Replication::new(node.clone(), router.has_older.clone()),
             router,
             quotas,
             access: Mutex::default(),
@@ -118,7 +118,7 @@ impl Sessions {
         let has_groups = sessions.all().iter().any(|session| session.state.lock().has_groups());
         let reclaiming = has_groups.then(|| sessions.0.restoring.token());
         sessions.0.restoring.close();
-        tokio::spawn(sessions.copies().clone().run(sessions.clone(), reclaiming));
+        tokio::spawn(sessions.replication().clone().run(sessions.clone(), reclaiming));
         tokio::spawn(sessions.clone().run_inbox());
         sessions
     }
@@ -130,13 +130,13 @@ impl Sessions {
 
     /// A port is open: from now on, this gateway and others keep copies of each other's sessions.
     pub(crate) fn expect_clients(&self) {
-        self.copies().begin();
+        self.replication().begin();
     }
 
     /// Returns the number of other gateways that this one knows.
     #[cfg(feature = "testing")]
     pub(crate) fn other_gateways(&self) -> usize {
-        self.copies().others()
+        self.replication().others()
     }
 
     /// Publishes an MQTT client's message. Success means that it is stored for all persistent sessions and durable
@@ -149,7 +149,7 @@ impl Sessions {
         if message.quality == Quality::AtMostOnce {
             return publish::publish(self.node(), rights, message, None).await;
         }
-        let on_miss = self.copies().publishing(&message.topic);
+        let on_miss = self.replication().publishing(&message.topic);
         let reached = publish::publish(self.node(), rights, message, on_miss).await?;
         if reached.is_missed_here && tokio::time::timeout(DISK_TIMEOUT, self.is_stored()).await != Ok(true) {
             return Err(PublishFailure::NotStored);
@@ -230,8 +230,8 @@ impl Sessions {
         &self.0.router
     }
 
-    pub(super) fn copies(&self) -> &Copies {
-        &self.0.copies
+    pub(super) fn replication(&self) -> &Replication {
+        &self.0.replication
     }
 
     pub(super) fn quotas(&self) -> &Quotas {
@@ -268,12 +268,12 @@ impl Sessions {
     ) -> Arc<Session> {
         let queue = Queue::new(limits, Occupancy::new(&self.quotas().queue_bytes, &name.user));
         let sequence = self.0.sequences.lock().of(name);
-        Session::new(id, name.clone(), rights, queue, self.copies().clone(), sequence)
+        Session::new(id, name.clone(), rights, queue, self.replication().clone(), sequence)
     }
 
-    pub(super) fn keeper(&self, session: SessionId) -> Option<Keeper> {
+    pub(super) fn writer(&self, session: SessionId) -> Option<SessionWriter> {
         let open = || self.node().operator().data_dir().and_then(Store::open).map(|(store, _)| store);
-        Some(self.0.store.get_or_init(open).as_ref()?.keeper(session))
+        Some(self.0.store.get_or_init(open).as_ref()?.writer(session))
     }
 
     /// Returns the one that has this name already, if there is one.
@@ -333,7 +333,7 @@ impl Sessions {
         if options.starts_clean || self.known(&name).is_some_and(is_over) {
             clean_start = Some(self.start_clean(&name).await);
         } else if options.promise == Promise::Written {
-            has_asked_all = self.bring(&name).await;
+            has_asked_all = self.acquire(&name).await;
         }
         let (session, was_there) = self.find_or_make(name, rights, limits);
         let attachment = Arc::<Attachment>::default();
@@ -351,15 +351,15 @@ impl Sessions {
         (state.promise, state.will, state.timer) = (options.promise, options.will.map(Will::named), None);
         state.since = Instant::now();
         state.reconnects_on_loss = false;
-        let epoch = self.copies().next_epoch(state.copy.epoch.stamp);
-        state.copy.connected(epoch, clean_start);
+        let epoch = self.replication().next_epoch(state.replica.epoch.stamp);
+        state.replica.connected(epoch, clean_start);
         state.exchanges.attach();
         if !was_there && options.promise == Promise::Written {
             state.queue.remember();
             state.set_original(has_asked_all && !self.inbox().is_disabled());
         }
         let received = state.queue.attach(limits);
-        self.keep(&session, &mut state);
+        self.update_persistence(&session, &mut state);
         drop(state);
         let attached = Attached { sessions: self.clone(), session, attachment };
         (attached, Resumed { was_there, received })
@@ -368,23 +368,24 @@ impl Sessions {
     /// Ends the session of this name on all gateways, and returns the epoch up to which sessions are void.
     async fn start_clean(&self, name: &SessionName) -> Epoch {
         let old = self.0.by_name.lock().remove(name);
-        let epoch = self.copies().next_epoch(old.as_ref().map_or(0, |old| old.state.lock().copy.epoch.stamp));
-        self.copies().tell_the_rest(|| Note::ended(name, epoch));
+        let epoch =
+            self.replication().next_epoch(old.as_ref().map_or(0, |old| old.state.lock().replica.epoch.stamp));
+        self.replication().notify_non_replicas(|| Note::ended(name, epoch));
         let Some(old) = old else {
-            self.copies().tell(|| Note::ended(name, epoch));
+            self.replication().notify(|| Note::ended(name, epoch));
             return epoch;
         };
-        let keeper = {
+        let writer = {
             let mut state = old.state.lock();
             // Ending it as its owner notifies the replicas, among which is the actual owner.
-            state.copy.home = None;
-            state.copy.is_shown = true;
-            state.copy.epoch = epoch;
-            state.keeper.clone()
+            state.replica.owner = None;
+            state.replica.is_replicated = true;
+            state.replica.epoch = epoch;
+            state.writer.clone()
         };
         self.forget(&old);
-        if let Some(keeper) = keeper {
-            keeper.written().await;
+        if let Some(writer) = writer {
+            writer.written().await;
         }
         epoch
     }
@@ -401,17 +402,17 @@ impl Sessions {
     }
 
     /// Has the disk keep a session that is to outlive the gateway, and no other.
-    fn keep(&self, session: &Session, state: &mut State) {
+    fn update_persistence(&self, session: &Session, state: &mut State) {
         if state.promise != Promise::Written {
-            if let Some(keeper) = state.keeper.take() {
-                keeper.end();
+            if let Some(writer) = state.writer.take() {
+                writer.end();
             }
-            return state.tell_record();
+            return state.replicate_record();
         }
         state.queue.remember();
-        if state.keeper.is_none() {
-            state.keep_with(self.keeper(session.id));
-            if state.keeper.is_none() && !self.0.has_warned.swap(true, Relaxed) {
+        if state.writer.is_none() {
+            state.persist_with(self.writer(session.id));
+            if state.writer.is_none() && !self.0.has_warned.swap(true, Relaxed) {
                 tracing::warn!(
                     "clients want sessions that outlive this node, and it has no data directory: they will be lost when it stops"
                 );
@@ -524,8 +525,8 @@ impl Sessions {
 
     /// All sessions of which this gateway is the home, in order of name.
     pub(crate) fn list(&self) -> Vec<SessionInfo> {
-        let is_at_home = |session: &Arc<Session>| session.state.lock().copy.home.is_none();
-        self.all().into_iter().filter(is_at_home).map(|session| session.info()).collect()
+        let is_owned_here = |session: &Arc<Session>| session.state.lock().replica.owner.is_none();
+        self.all().into_iter().filter(is_owned_here).map(|session| session.info()).collect()
     }
 
     /// Ends the sessions of a user, or the one with this id. Returns how many there were.

@@ -30,7 +30,7 @@ impl Gateway {
 
     fn over(node: Node) -> Self {
         let sessions = Sessions::open(&node, Quotas::new(&node.operator().config().gateway));
-        sessions.copies().begin();
+        sessions.replication().begin();
         Self { node, sessions }
     }
 
@@ -77,7 +77,7 @@ fn brief() -> SessionOptions {
     }
 }
 
-fn lasting() -> SessionOptions {
+fn persistent() -> SessionOptions {
     SessionOptions { expires_after: Duration::from_secs(3_600), promise: Promise::Written, ..brief() }
 }
 
@@ -174,14 +174,14 @@ async fn retained_values_come_first_and_nothing_comes_twice() {
 #[tokio::test]
 async fn a_session_goes_on_with_the_next_connection_and_ends_the_last_one() {
     let gateway = Gateway::new().await;
-    let (first, _) = gateway.attach("a", lasting()).await;
+    let (first, _) = gateway.attach("a", persistent()).await;
     first.subscribe(wanted("home.#", Quality::ExactlyOnce)).await.unwrap();
     for n in 0..3 {
         gateway.publish("home.door", &n.to_string(), Quality::ExactlyOnce).await;
     }
     let deliveries = next(&first, 3).await;
     assert!(first.received(deliveries[0].number).await);
-    let (second, resumed) = gateway.attach("a", lasting()).await;
+    let (second, resumed) = gateway.attach("a", persistent()).await;
     assert_eq!(resumed, Resumed { was_there: true, received: vec![deliveries[0].number] });
     assert!(first.displaced().is_cancelled());
     assert_eq!(first.next(&mut Vec::new(), 1).await, 0);
@@ -190,9 +190,9 @@ async fn a_session_goes_on_with_the_next_connection_and_ends_the_last_one() {
     assert_eq!((texts(&again), again[0].packet()), (vec!["1", "2"], deliveries[1].packet()));
     drop((first, second));
     gateway.publish("home.door", "3", Quality::AtLeastOnce).await;
-    let (third, _) = gateway.attach("a", lasting()).await;
+    let (third, _) = gateway.attach("a", persistent()).await;
     assert_eq!(texts(&next(&third, 3).await), ["1", "2", "3"]);
-    let clean = SessionOptions { starts_clean: true, ..lasting() };
+    let clean = SessionOptions { starts_clean: true, ..persistent() };
     assert!(!gateway.attach("a", clean).await.1.was_there);
 }
 
@@ -200,12 +200,12 @@ async fn a_session_goes_on_with_the_next_connection_and_ends_the_last_one() {
 async fn what_a_lasting_session_was_promised_survives_the_gateway() {
     let dir = tempfile::tempdir().unwrap();
     let gateway = Gateway::at(dir.path()).await;
-    let (anna, _) = gateway.attach("a", lasting()).await;
+    let (anna, _) = gateway.attach("a", persistent()).await;
     anna.subscribe(wanted("home.#", Quality::ExactlyOnce)).await.unwrap();
     let [published, unanswered, released] = [7, 8, 9].map(|packet| exchange(anna.begin(packet, false)));
     anna.published(&published);
     assert!(anna.released(9).await);
-    anna.remembered().await;
+    anna.persisted().await;
     let publishing = gateway.publish("home.door", "0", Quality::ExactlyOnce);
     let (_, deliveries) = tokio::join!(publishing, next(&anna, 1));
     anna.received(deliveries[0].number).await;
@@ -220,7 +220,7 @@ async fn what_a_lasting_session_was_promised_survives_the_gateway() {
     let next_dir = tempfile::tempdir().unwrap();
     std::fs::copy(dir.path().join("gateway.redb"), next_dir.path().join("gateway.redb")).unwrap();
     let gateway = Gateway::at(next_dir.path()).await;
-    let (anna, resumed) = gateway.attach("a", lasting()).await;
+    let (anna, resumed) = gateway.attach("a", persistent()).await;
     assert_eq!(resumed, Resumed { was_there: true, received: vec![deliveries[0].number] });
     assert_eq!(anna.begin(7, true), Some(Begun::Known), "it was published before");
     assert_eq!(
@@ -242,7 +242,7 @@ async fn what_a_lasting_session_was_promised_survives_the_gateway() {
 async fn a_message_that_is_published_again_comes_once_also_after_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let gateway = Gateway::at(dir.path()).await;
-    let (anna, _) = gateway.attach("a", lasting()).await;
+    let (anna, _) = gateway.attach("a", persistent()).await;
     anna.subscribe(wanted("home.#", Quality::ExactlyOnce)).await.unwrap();
     let publish = async |gateway: &Gateway, id: &str| {
         let mut message = outgoing("home.door", id, Quality::ExactlyOnce);
@@ -255,14 +255,14 @@ async fn a_message_that_is_published_again_comes_once_also_after_a_restart() {
     let deliveries = next(&anna, 2).await;
     assert_eq!(texts(&deliveries), ["taken", "waits"]);
     assert!(anna.received(deliveries[0].number).await && anna.taken(deliveries[0].number));
-    anna.remembered().await;
+    anna.persisted().await;
     drop(anna);
     gateway.stop().await;
 
     let next_dir = tempfile::tempdir().unwrap();
     std::fs::copy(dir.path().join("gateway.redb"), next_dir.path().join("gateway.redb")).unwrap();
     let gateway = Gateway::at(next_dir.path()).await;
-    let (anna, _) = gateway.attach("a", lasting()).await;
+    let (anna, _) = gateway.attach("a", persistent()).await;
     while publish(&gateway, "taken").await.recipients == 0 {}
     for id in ["waits", "new"] {
         assert_eq!(publish(&gateway, id).await, Reached { recipients: 1, ..Reached::default() });
@@ -305,10 +305,10 @@ async fn a_will_is_published_when_its_client_is_gone_and_not_when_it_left() {
         gateway.attach("a", SessionOptions { will: will("no", Duration::ZERO), ..brief() }).await;
     leaves.drop_will();
     drop(leaves);
-    let late = SessionOptions { will: will("no", Duration::from_secs(60)), ..lasting() };
+    let late = SessionOptions { will: will("no", Duration::from_secs(60)), ..persistent() };
     drop(gateway.attach("a", late).await);
     // Whoever is back in time has no old will, and a session that ends has its will published, however late it was to be.
-    let late = SessionOptions { will: will("ended", Duration::from_secs(60)), ..lasting() };
+    let late = SessionOptions { will: will("ended", Duration::from_secs(60)), ..persistent() };
     drop(gateway.attach("a", late).await);
     assert_eq!(gateway.sessions.end("anna", Some("a")), 1);
     assert_eq!(texts(&next(&watcher, 1).await), ["ended"]);

@@ -16,14 +16,14 @@ use tokio::time::Instant;
 use super::Incoming;
 
 /// A message that says the same as a retained value comes no later than this: its publisher has the value kept first, and then sends it.
-const SAID_MAX: Duration = Duration::from_secs(60);
+const DEDUPLICATION_WINDOW: Duration = Duration::from_secs(60);
 
 /// See the module.
 #[derive(Debug, Default)]
 pub(super) struct Starts {
     begun: Vec<Start>,
     last: u64,
-    said: Vec<Said>,
+    delivered: Vec<DeliveredValues>,
 }
 
 /// Which beginning.
@@ -46,7 +46,7 @@ pub(super) struct Held {
 
 /// Values that the client was given.
 #[derive(Debug)]
-struct Said {
+struct DeliveredValues {
     at: Instant,
     /// In order of topic.
     values: Arc<[Message]>,
@@ -83,12 +83,12 @@ impl Starts {
     }
 
     /// Whether the client has a retained value that says the same as this message.
-    pub(super) fn has_said(&mut self, message: &Message) -> bool {
-        if self.said.is_empty() {
+    pub(super) fn was_delivered(&mut self, message: &Message) -> bool {
+        if self.delivered.is_empty() {
             return false;
         }
-        self.said.retain(|said| said.at.elapsed() < SAID_MAX);
-        self.said.iter().any(|said| said.says(message))
+        self.delivered.retain(|delivered| delivered.at.elapsed() < DEDUPLICATION_WINDOW);
+        self.delivered.iter().any(|delivered| delivered.covers(message))
     }
 
     /// The values are there, in order of topic. Returns the places of those to be given to the client, and what waited.
@@ -99,7 +99,7 @@ impl Starts {
         let (left_out, given): (Vec<usize>, Vec<usize>) =
             (0..values.len()).partition(|at| !held.is_empty() && is_brought(&values[*at]));
         if !given.is_empty() {
-            self.said.push(Said { at: Instant::now(), values: values.clone(), left_out });
+            self.delivered.push(DeliveredValues { at: Instant::now(), values: values.clone(), left_out });
         }
         (given, held)
     }
@@ -112,8 +112,8 @@ fn brings(message: &Message, value: &Message) -> bool {
         && (message.is_last_value() || is_of_source && message.sequence <= value.sequence)
 }
 
-impl Said {
-    fn says(&self, message: &Message) -> bool {
+impl DeliveredValues {
+    fn covers(&self, message: &Message) -> bool {
         let at = self.values.binary_search_by(|value| value.topic.cmp(&message.topic));
         at.is_ok_and(|at| message.is_covered_by(&self.values[at]) && !self.left_out.contains(&at))
     }

@@ -13,9 +13,9 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::copy::CopyState;
 use super::exchanges::{Exchange, Exchanges};
 use super::queue::{Pushed, Queue};
+use super::replica::ReplicaState;
 use super::start::{Held, StartId, Starts};
 use super::subscriptions::{Place, Subscribed};
 use super::{
@@ -24,8 +24,8 @@ use super::{
 use crate::clock::unix_millis;
 use crate::quota::Charge;
 use crate::router::{Recipient, RetainedValues};
-use crate::session::copies::{Copies, Note, Of};
-use crate::store::{Keeper, SavedDelivery, SavedSession, SavedSubscription, SavedWill};
+use crate::session::replication::{Note, Of, Replication};
+use crate::store::{SavedDelivery, SavedSession, SavedSubscription, SavedWill, SessionWriter};
 use crate::users::{Credential, Rights};
 
 /// Most messages of a session that its own subscriptions are not to get, and that are on their way to them.
@@ -47,8 +47,8 @@ pub(crate) struct Session {
 pub(super) struct State {
     me: Weak<Session>,
     pub(super) name: SessionName,
-    pub(super) copies: Copies,
-    pub(super) copy: CopyState,
+    pub(super) replication: Replication,
+    pub(super) replica: ReplicaState,
     pub(super) rights: Arc<Rights>,
     /// How its client last authenticated; `None` if this gateway does not know its user.
     pub(super) credential: Option<Credential>,
@@ -63,7 +63,7 @@ pub(super) struct State {
     pub(super) queue: Queue,
     pub(super) promise: Promise,
     /// Its part of the disk, if it outlives the gateway.
-    pub(super) keeper: Option<Keeper>,
+    pub(super) writer: Option<SessionWriter>,
     /// What publishers wait for, until the client has confirmed it.
     promised: BTreeMap<u64, Message>,
     pub(super) subscriptions: BTreeMap<Place, Subscribed>,
@@ -109,15 +109,15 @@ impl Session {
         name: SessionName,
         rights: Arc<Rights>,
         queue: Queue,
-        copies: Copies,
+        replication: Replication,
         sequence: Arc<Sequence>,
     ) -> Arc<Self> {
         let of = name.clone();
         let state = |me: &Weak<Self>| State {
             me: me.clone(),
             name: of,
-            copies,
-            copy: CopyState::default(),
+            replication,
+            replica: ReplicaState::default(),
             rights,
             credential: None,
             policy_generation: 0,
@@ -126,7 +126,7 @@ impl Session {
             subscription_charge: None,
             queue,
             promise: Promise::Queued,
-            keeper: None,
+            writer: None,
             promised: BTreeMap::new(),
             subscriptions: BTreeMap::new(),
             starts: Starts::default(),
@@ -191,8 +191,8 @@ impl Session {
             Pushed::Queued { number, evicted } => {
                 state.lose(evicted);
                 let newest = state.queue.newest().filter(|delivery| delivery.number == number).cloned();
-                if let Some((keeper, delivery)) = state.keeper.as_ref().zip(newest) {
-                    keeper.queued(delivery, None, None);
+                if let Some((writer, delivery)) = state.writer.as_ref().zip(newest) {
+                    writer.queued(delivery, None, None);
                 }
             }
         }
@@ -207,13 +207,13 @@ impl Session {
     /// Its record on the disk; `None`: it need not.
     pub(crate) fn record(&self) -> Option<SavedSession> {
         let state = self.state.lock();
-        state.keeper.as_ref().map(|_| SavedSession { credential: state.credential, ..state.head() })
+        state.writer.as_ref().map(|_| SavedSession { credential: state.credential, ..state.head() })
     }
 
     /// Another gateway knows the number of a delivery that must not be given before.
-    pub(super) fn told(&self, number: u64) {
+    pub(super) fn replicated(&self, number: u64) {
         let mut state = self.state.lock();
-        state.queue.told(number);
+        state.queue.replicated(number);
         state.wake();
     }
 
@@ -228,10 +228,10 @@ impl Session {
     pub(crate) fn published(&self, exchange: &Exchange) {
         let mut state = self.state.lock();
         if let Some(packet) = state.exchanges.published(exchange) {
-            if let Some(keeper) = &state.keeper {
-                keeper.seen(packet, true);
+            if let Some(writer) = &state.writer {
+                writer.seen(packet, true);
             }
-            state.tell(|of| Note::Seen { of, packet, may_come_again: true, next: None });
+            state.notify(|of| Note::Seen { of, packet, may_come_again: true, next: None });
         }
     }
 
@@ -261,7 +261,7 @@ impl Session {
         let (given, held) = state.starts.end(start, &found.marks);
         // A client that does not confirm them may subscribe again and again.
         for number in state.queue.drop_retained(&wanted.pattern) {
-            state.keeper.iter().for_each(|keeper| keeper.taken(number));
+            state.writer.iter().for_each(|writer| writer.taken(number));
         }
         let identifiers: Arc<[u32]> = wanted.identifier.into_iter().collect();
         for (message, quality) in given.into_iter().map(|at| &found.values[at]) {
@@ -270,8 +270,8 @@ impl Session {
             let identifiers = identifiers.clone();
             let value = Incoming { message, quality, retain: true, identifiers };
             let delivery = state.queue.push_retained(&wanted.pattern, value).clone();
-            if let Some(keeper) = state.keeper.as_ref().filter(|_| delivery.number > 0) {
-                keeper.queued(delivery, None, None);
+            if let Some(writer) = state.writer.as_ref().filter(|_| delivery.number > 0) {
+                writer.queued(delivery, None, None);
             }
         }
         for Held { incoming, message } in held {
@@ -305,8 +305,8 @@ impl State {
         is_expected
             && !self.is_slow
             && self.is_persistent()
-            && self.copy.home.is_none()
-            && !self.copy.was_copy
+            && self.replica.owner.is_none()
+            && !self.replica.was_replica
     }
 
     /// Has a connected client disconnected after the messages that precede a lost one.
@@ -329,9 +329,9 @@ impl State {
     pub(super) fn complete(&mut self, span: Span) {
         let Some(history) = &mut self.queue.history else { return };
         let evicted = history.completed.insert(span);
-        if let Some(keeper) = &self.keeper {
+        if let Some(writer) = &self.writer {
             for source in [span.source].into_iter().chain(evicted) {
-                keeper.completed(source, history.completed.of(source));
+                writer.completed(source, history.completed.of(source));
             }
         }
     }
@@ -360,12 +360,12 @@ impl State {
             user: self.name.user.to_string(),
             id: self.name.id.to_string(),
             expires_after_secs: self.expires_after.as_millis().div_ceil(1_000) as u64,
-            stamp: self.copy.epoch.stamp,
-            fraction: self.copy.epoch.fraction,
-            inherited_from: self.copy.inherited_from,
+            stamp: self.replica.epoch.stamp,
+            fraction: self.replica.epoch.fraction,
+            inherited_from: self.replica.inherited_from,
             is_original: self.is_original(),
-            clean_start: self.copy.clean_start,
-            is_copy: self.copy.home.is_some() || self.copy.was_copy,
+            clean_start: self.replica.clean_start,
+            is_copy: self.replica.owner.is_some() || self.replica.was_replica,
             is_first: false,
             has_messages: self.queue.len() > 0,
             away_since,
@@ -377,7 +377,7 @@ impl State {
     }
 
     fn take(&mut self, mut incoming: Incoming, message: &Message) {
-        if self.copy.is_predecessor && incoming.message.position.is_some() {
+        if self.replica.is_predecessor && incoming.message.position.is_some() {
             incoming.message = Arc::new(incoming.message.without_position());
         }
         // Completing a message also completes the earlier ones of its source, so it must not overtake them.
@@ -389,7 +389,7 @@ impl State {
             if !self.starts.hold(held, self.queue.limits.messages) {
                 self.refuse(quality, message);
             }
-        } else if !self.starts.has_said(message) {
+        } else if !self.starts.was_delivered(message) {
             self.enqueue(incoming, message);
         }
     }
@@ -403,8 +403,8 @@ impl State {
             Pushed::Refused => self.refuse(quality, message),
             // It was published again, or comes late. Its publisher hears of it no sooner than of the first copy.
             Pushed::Known => {
-                if let Some(keeper) = self.keeper.as_ref().filter(|_| message.is_awaited()) {
-                    keeper.promise(message.clone());
+                if let Some(writer) = self.writer.as_ref().filter(|_| message.is_awaited()) {
+                    writer.promise(message.clone());
                 }
             }
             Pushed::Queued { number, evicted } => {
@@ -430,81 +430,81 @@ impl State {
         }
         let Some(delivery) = self.queue.newest().cloned() else { return };
         // The client must find it under this number, even if the gateway is killed.
-        let is_numbered = delivery.quality == Quality::ExactlyOnce && self.copy.home.is_none();
-        if is_numbered && self.copies.are_kept() {
-            self.queue.hold_untold(number);
+        let is_numbered = delivery.quality == Quality::ExactlyOnce && self.replica.owner.is_none();
+        if is_numbered && self.replication.has_replicas() {
+            self.queue.hold_unreplicated(number);
             let message = delivery.message.key();
-            self.copies.tell(|| Note::Numbered { of: Of::from(&self.name), message, number });
+            self.replication.notify(|| Note::Numbered { of: Of::from(&self.name), message, number });
         }
-        if let Some(keeper) = &self.keeper {
+        if let Some(writer) = &self.writer {
             if is_numbered {
                 self.queue.hold(number);
             }
-            keeper.queued(delivery, promised, is_numbered.then(|| self.me.clone()));
+            writer.queued(delivery, promised, is_numbered.then(|| self.me.clone()));
         }
     }
 
     /// From now on the disk has the session, if there is a disk.
-    pub(super) fn keep_with(&mut self, keeper: Option<Keeper>) {
-        self.keeper = keeper;
-        let Some((keeper, me)) = self.keeper.as_ref().zip(self.me.upgrade()) else { return };
-        keeper.changed(&me);
+    pub(super) fn persist_with(&mut self, writer: Option<SessionWriter>) {
+        self.writer = writer;
+        let Some((writer, me)) = self.writer.as_ref().zip(self.me.upgrade()) else { return };
+        writer.changed(&me);
         for (delivery, is_received) in self.queue.to_confirm() {
-            keeper.moved(SavedDelivery { delivery: delivery.clone(), is_received });
+            writer.moved(SavedDelivery { delivery: delivery.clone(), is_received });
         }
     }
 
     /// Has the disk and other gateways know of changes of options. The other gateways get all subscriptions, too.
     pub(super) fn changed(&mut self) {
-        if let Some((keeper, me)) = self.keeper.as_ref().zip(self.me.upgrade()) {
-            keeper.changed(&me);
+        if let Some((writer, me)) = self.writer.as_ref().zip(self.me.upgrade()) {
+            writer.changed(&me);
         }
-        self.tell_record();
+        self.replicate_record();
     }
 
     /// Tells other gateways of a session that is to outlive this one, or whose will is.
-    pub(super) fn tell_record(&mut self) {
-        if self.is_to_be_shown() {
-            self.copy.is_shown = true;
-            self.copies.tell(|| Note::Session(self.record()));
+    pub(super) fn replicate_record(&mut self) {
+        if self.needs_replication() {
+            self.replica.is_replicated = true;
+            self.replication.notify(|| Note::Session(self.record()));
         }
     }
 
     /// Tells them of anything else.
-    fn tell(&self, note: impl FnOnce(Of) -> Note) {
-        if self.copy.home.is_none() && !self.copy.is_doubtful && self.promise == Promise::Written {
-            self.copies.tell(|| note(Of::from(&self.name)));
+    fn notify(&self, note: impl FnOnce(Of) -> Note) {
+        if self.replica.owner.is_none() && !self.replica.may_be_stale && self.promise == Promise::Written {
+            self.replication.notify(|| note(Of::from(&self.name)));
         }
     }
 
     /// The client will not send the message of this packet identifier again.
     pub(super) fn end_exchange(&mut self, packet: u16) {
         let next = self.exchanges.end(packet);
-        self.keep_end(packet);
-        self.tell(|of| Note::Seen { of, packet, may_come_again: false, next: Some(next) });
+        self.persist_end(packet);
+        self.notify(|of| Note::Seen { of, packet, may_come_again: false, next: Some(next) });
     }
 
     /// The home of the session says that a message of the client was published, or will not come again.
-    pub(super) fn hear_exchange(&mut self, packet: u16, may_come_again: bool, next: Option<Exchange>) {
+    pub(super) fn apply_exchange(&mut self, packet: u16, may_come_again: bool, next: Option<Exchange>) {
         if may_come_again {
-            self.exchanges.hear_published(packet);
-            if let Some(keeper) = &self.keeper {
-                keeper.seen(packet, true);
+            self.exchanges.apply_published(packet);
+            if let Some(writer) = &self.writer {
+                writer.seen(packet, true);
             }
             return;
         }
         match next {
-            Some(next) => self.exchanges.hear_end(&next),
+            Some(next) => self.exchanges.apply_end(&next),
             // A gateway of an earlier version does not count.
             None => _ = self.exchanges.end(packet),
         }
-        self.keep_end(packet);
+        self.persist_end(packet);
     }
 
-    fn keep_end(&self, packet: u16) {
-        if let Some((keeper, me)) = self.keeper.as_ref().zip(self.me.upgrade()) {
-            keeper.seen(packet, false);
-            keeper.changed(&me);
+    fn persist_end(&self, packet: u16) {
+        if let Some((writer, me)) = self.writer.as_ref().zip(self.me.upgrade()) {
+            writer.seen(packet, false);
+            writer.changed(&me);
         }
     }
 
@@ -512,10 +512,10 @@ impl State {
     pub(super) fn receive(&mut self, number: u64) -> bool {
         let is_known = self.queue.received(number);
         if is_known {
-            if let Some(keeper) = &self.keeper {
-                keeper.received(number);
+            if let Some(writer) = &self.writer {
+                writer.received(number);
             }
-            self.tell(|of| Note::Received { of, number });
+            self.notify(|of| Note::Received { of, number });
         }
         is_known
     }
@@ -527,7 +527,7 @@ impl State {
 
     /// Drops a message for which there is no room.
     fn refuse(&mut self, quality: Quality, message: &Message) {
-        if self.dropped == 0 && quality > Quality::AtMostOnce && self.copy.home.is_none() {
+        if self.dropped == 0 && quality > Quality::AtMostOnce && self.replica.owner.is_none() {
             tracing::warn!(
                 user = %self.name.user.escape_debug(), client = %self.name.id.escape_debug(),
                 "dropping messages for a client whose queue is full; see `gateway.queue_messages_max`"
@@ -577,23 +577,23 @@ impl State {
         if self.promise == Promise::Written {
             let message = taken.message.key();
             let done = self.queue.note_done(message).filter(|_| taken.quality == Quality::ExactlyOnce);
-            match (&self.keeper, done) {
-                (Some(keeper), Some(done)) => keeper.done(number, done),
-                (Some(keeper), None) => keeper.taken(number),
+            match (&self.writer, done) {
+                (Some(writer), Some(done)) => writer.done(number, done),
+                (Some(writer), None) => writer.taken(number),
                 (None, _) => {}
             }
             let history = self.queue.history.as_ref().zip(taken.message.position);
             let span = history.map(|(history, position)| history.span_up_to(position));
             span.into_iter().for_each(|span| self.complete(span));
-            self.tell(|of| Note::Done { of, message, span });
+            self.notify(|of| Note::Done { of, message, span });
         }
     }
 
     pub(super) fn set_credential(&mut self, credential: Option<Credential>) {
         if std::mem::replace(&mut self.credential, credential) != credential
-            && let Some((keeper, me)) = self.keeper.as_ref().zip(self.me.upgrade())
+            && let Some((writer, me)) = self.writer.as_ref().zip(self.me.upgrade())
         {
-            keeper.changed(&me);
+            writer.changed(&me);
         }
     }
 
@@ -606,7 +606,7 @@ impl State {
     /// What others of a shared subscription may get when the session is over: at QoS 2 nobody may (section 4.8.2).
     pub(super) fn unconfirmed(&self) -> Vec<Delivery> {
         let may_pass = |(delivery, is_received): &(&Delivery, bool)| !is_received && delivery.may_pass_on();
-        let is_here = self.copy.home.is_none();
+        let is_here = self.replica.owner.is_none();
         let deliveries = self.queue.to_confirm().filter(|delivery| is_here && may_pass(delivery));
         deliveries.map(|(delivery, _)| delivery.clone()).collect()
     }
@@ -614,11 +614,11 @@ impl State {
     /// Nobody will get what waits.
     pub(super) fn give_up(&mut self) {
         self.release_quotas();
-        if let Some(keeper) = self.keeper.take() {
-            keeper.end();
+        if let Some(writer) = self.writer.take() {
+            writer.end();
         }
-        if self.copy.home.is_none() && self.copy.is_shown {
-            self.copies.tell(|| Note::ended(&self.name, self.copy.epoch));
+        if self.replica.owner.is_none() && self.replica.is_replicated {
+            self.replication.notify(|| Note::ended(&self.name, self.replica.epoch));
         }
         std::mem::take(&mut self.promised).into_values().for_each(|mut message| message.decline());
         if let Some(attachment) = self.attachment.take() {

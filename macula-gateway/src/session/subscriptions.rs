@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use macula::pubsub::Pattern;
 
-use super::copies::{Note, Of};
+use super::replication::{Note, Of};
 use super::state::State;
 use super::{Quality, Wanted};
 use crate::router::Interest;
@@ -49,8 +49,8 @@ impl State {
     /// Adds a subscription, here and on the disk. Returns the one that it replaces.
     pub(super) fn subscribe(&mut self, subscribed: Subscribed) -> Option<Subscribed> {
         self.has_no_local |= subscribed.wanted.no_local;
-        if let Some(keeper) = &self.keeper {
-            keeper.subscribed(&subscribed.wanted);
+        if let Some(writer) = &self.writer {
+            writer.subscribed(&subscribed.wanted);
         }
         let place = subscribed.wanted.place();
         self.withdrawn.remove(&place);
@@ -62,8 +62,8 @@ impl State {
     /// Takes a subscription out, here and on the disk.
     pub(super) fn unsubscribe(&mut self, place: &Place) -> Option<Subscribed> {
         let removed = self.subscriptions.remove(place)?;
-        if let Some(keeper) = &self.keeper {
-            keeper.unsubscribed(place);
+        if let Some(writer) = &self.writer {
+            writer.unsubscribed(place);
         }
         self.count_subscriptions();
         Some(removed)
@@ -76,10 +76,14 @@ impl State {
     }
 
     /// Tells the gateways with copies that a subscription has begun or ended.
-    pub(super) fn tell_subscription(&self, wanted: &Wanted, has_ended: bool) {
-        if self.is_to_be_shown() {
+    pub(super) fn notify_subscription(&self, wanted: &Wanted, has_ended: bool) {
+        if self.needs_replication() {
             let of = || Of::from(&self.name);
-            self.copies.tell(|| Note::Subscription { of: of(), subscription: wanted.into(), has_ended });
+            self.replication.notify(|| Note::Subscription {
+                of: of(),
+                subscription: wanted.into(),
+                has_ended,
+            });
         }
     }
 

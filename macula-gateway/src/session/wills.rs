@@ -29,7 +29,7 @@ impl Sessions {
     pub(super) fn publish_will(&self, will: Will, state: &State) {
         let mut message = will.message.starting_now();
         message.turn = state.sequence.turn(&message.topic);
-        if message.quality == Quality::AtMostOnce && !self.copies().has_older() {
+        if message.quality == Quality::AtMostOnce && !self.replication().has_older() {
             // Only an acknowledged message queues behind the client's earlier ones in the outbox.
             message.payload = message.payload.header(QUALITY, "0");
             message.quality = Quality::AtLeastOnce;
@@ -40,7 +40,7 @@ impl Sessions {
         self.wills().latest.lock().insert(name.clone(), published.clone());
         let sessions = self.clone();
         let publish = async move {
-            sessions.copies().will_published(&name);
+            sessions.replication().will_published(&name);
             if let Err(error) = sessions.publish(&rights, message).await {
                 tracing::warn!(user = %rights.user(), %error, "could not publish a client's will");
             }

@@ -33,7 +33,7 @@ pub(crate) struct Store(Arc<Shared>);
 
 /// Handle through which one session persists its changes.
 #[derive(Clone)]
-pub(crate) struct Keeper {
+pub(crate) struct SessionWriter {
     shared: Arc<Shared>,
     session: SessionId,
 }
@@ -65,9 +65,9 @@ impl Store {
         data_dir.join(FILE).exists()
     }
 
-    /// Returns the handle for a session, which is first written when it reports a [change](Keeper::changed).
-    pub(crate) fn keeper(&self, session: SessionId) -> Keeper {
-        Keeper { shared: self.0.clone(), session }
+    /// Returns the handle for a session, which is first written when it reports a [change](SessionWriter::changed).
+    pub(crate) fn writer(&self, session: SessionId) -> SessionWriter {
+        SessionWriter { shared: self.0.clone(), session }
     }
 
     /// Waits for all changes so far to be written, and returns whether that succeeded.
@@ -76,7 +76,7 @@ impl Store {
         self.0.is_writable()
     }
 
-    /// Writes the [completed positions](Keeper::completed) even if nothing else has changed.
+    /// Writes the [completed positions](SessionWriter::completed) even if nothing else has changed.
     pub(crate) fn write_progress(&self) {
         self.0.change(|pending| pending.is_progress_due = !pending.completed.is_empty());
     }
@@ -93,7 +93,7 @@ impl Drop for Store {
     }
 }
 
-impl Keeper {
+impl SessionWriter {
     /// Schedules the session's record to be written.
     pub(crate) fn changed(&self, session: &Arc<Session>) {
         let session = Some(Arc::downgrade(session));

@@ -252,7 +252,7 @@ impl Requests {
         let session = self.session.clone();
         self.start(id, async move {
             let was_there = session.unsubscribe(&wanted, group.as_ref());
-            session.remembered().await;
+            session.persisted().await;
             Ok(json!({ "was_there": was_there }))
         })
         .await?;

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use super::lapses::{Due, Excerpt, Processed};
 use super::note::{Of, Request};
 use super::trust::Gateway;
-use super::{Copies, Epoch};
+use super::{Epoch, Replication};
 use crate::session::{Session, Sessions};
 
 /// Maximum number of connections per request.
@@ -55,16 +55,16 @@ pub(crate) struct Claim {
     pub(crate) is_original: bool,
 }
 
-impl Copies {
+impl Replication {
     /// Starts sending the reports that are due.
     pub(super) fn reconcile(&self, sessions: &Sessions) {
         let due = self.0.lapses.lock().due(self.uptime());
         for due in due {
-            let copies = self.clone();
+            let replication = self.clone();
             let sessions = sessions.clone();
             tokio::spawn(async move {
-                let processed = send_report(&copies.0.node, &sessions, &due).await;
-                copies.0.lapses.lock().reported(&due, processed);
+                let processed = send_report(&replication.0.node, &sessions, &due).await;
+                replication.0.lapses.lock().reported(&due, processed);
             });
         }
     }
@@ -121,7 +121,7 @@ async fn send_report(node: &Node, sessions: &Sessions, due: &Due) -> Processed {
     if took_wills && !holds_wills_back { Processed::All } else { Processed::AllButWills }
 }
 
-/// Sends a report, and returns the result of [`Copies::on_report`].
+/// Sends a report, and returns the result of [`Replication::on_report`].
 async fn call(node: &Node, to: NodeId, report: Report) -> Option<bool> {
     let request = CallRequest::new(SESSIONS_PROCEDURE.parse().ok()?).realm(node.realm()).to(to);
     let request = request.payload(Request::Report(report).to_bytes()).timeout(TIMEOUT);

@@ -11,11 +11,11 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use super::note::{Of, Request};
-use super::{Copies, PATIENCE, Snapshot, peer};
+use super::{PEER_TIMEOUT, Replication, Snapshot, peer};
 use crate::session::SessionName;
 
 /// How long a client waits for gateways without which its session may lack something. Many give up after 15 s.
-const FOUND_WITHIN: Duration = Duration::from_secs(10);
+const FIND_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Time after its start at which a gateway serves clients even though its node has not joined.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(2);
@@ -24,7 +24,7 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(2);
 const PROBE_AFTER: Duration = Duration::from_millis(250);
 
 /// How long a session may take on its way.
-const SENT_WITHIN: Duration = Duration::from_secs(60);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Pause before a gateway is asked again.
 const RETRY: Duration = Duration::from_millis(200);
@@ -33,32 +33,33 @@ const RETRY: Duration = Duration::from_millis(200);
 #[derive(Debug)]
 pub(crate) struct Unanswered;
 
-impl Copies {
+impl Replication {
     /// What the home of a session has of it.
     pub(crate) async fn fetch(
         &self,
-        home: NodeId,
+        owner: NodeId,
         name: &SessionName,
     ) -> Result<Option<Snapshot>, Unanswered> {
-        ask(&self.0.node, home, &Request::Copy { of: Of::from(name) }).await
+        ask(&self.0.node, owner, &Request::Copy { of: Of::from(name) }).await
     }
 
     /// Tells the home of a session that this gateway has messages which are missing there. If it does not hear that, it is told again later.
-    pub(crate) async fn offer(&self, home: NodeId, name: &SessionName) {
+    pub(crate) async fn offer(&self, owner: NodeId, name: &SessionName) {
         let request = Request::More { of: Of::from(name) }.to_bytes().into();
-        let request = request_to(&self.0.node, home, request).timeout(SENT_WITHIN);
+        let request = request_to(&self.0.node, owner, request).timeout(TRANSFER_TIMEOUT);
         if let Err(error) = self.0.node.call_with(request).await {
             tracing::debug!(%error, "a client's gateway does not know what it has missed");
         }
     }
 
     /// Whether other gateways are the home of these sessions, since these stamps or later.
-    pub(crate) async fn have_homes(&self, sessions: Vec<(Of, u64)>) -> Result<Vec<bool>, Unanswered> {
-        let mut have_homes = vec![false; sessions.len()];
+    pub(crate) async fn have_owners(&self, sessions: Vec<(Of, u64)>) -> Result<Vec<bool>, Unanswered> {
+        let mut have_owners = vec![false; sessions.len()];
         let request = Bytes::from(Request::Homes(sessions).to_bytes());
         let gateways = self.0.gateways.borrow().clone();
         for id in gateways {
-            let request = request_to(&self.0.node, id, request.clone()).timeout(SENT_WITHIN).idempotent(true);
+            let request =
+                request_to(&self.0.node, id, request.clone()).timeout(TRANSFER_TIMEOUT).idempotent(true);
             let reply = match self.0.node.call_with(request).await {
                 Ok(reply) => reply,
                 // An earlier version does not know the question.
@@ -66,28 +67,30 @@ impl Copies {
                 Err(_) => return Err(Unanswered),
             };
             let answer: Vec<bool> = serde_json::from_slice(&reply.payload).map_err(|_| Unanswered)?;
-            have_homes.iter_mut().zip(answer).for_each(|(has_home, is_there)| *has_home |= is_there);
+            have_owners.iter_mut().zip(answer).for_each(|(has_owner, is_there)| *has_owner |= is_there);
         }
-        Ok(have_homes)
+        Ok(have_owners)
     }
 
     /// Takes a session over from the other gateways, because its client has connected here. Returns their
     /// snapshots, and whether all gateways have answered. Those that have not pass their messages on later.
     ///
-    /// `is_known` says that this gateway has the session, and `is_whole` that its replica is up to date.
+    /// `is_known` says that this gateway has the session, and `is_complete` that its replica is up to date.
     pub(crate) async fn find(
         &self,
         name: &SessionName,
         is_known: bool,
-        is_whole: bool,
+        is_complete: bool,
     ) -> (Vec<Snapshot>, bool) {
         let begun = Instant::now();
-        let mut looked = self.0.has_looked.subscribe();
+        let mut discovered = self.0.has_discovered.subscribe();
         if timeout_at(self.0.started + JOIN_TIMEOUT, self.0.node.arrived()).await.is_err() {
             return (Vec::new(), false);
         }
-        let has_looked =
-            timeout_at(begun + FOUND_WITHIN, looked.wait_for(|has_looked| *has_looked)).await.is_ok();
+        let has_discovered =
+            timeout_at(begun + FIND_TIMEOUT, discovered.wait_for(|has_discovered| *has_discovered))
+                .await
+                .is_ok();
         let mut unanswered = BTreeSet::new();
         let mut gateways = self.0.gateways.subscribe();
         let mut silent: BTreeSet<NodeId> = gateways.borrow_and_update().iter().copied().collect();
@@ -99,9 +102,10 @@ impl Copies {
         while !silent.is_empty() {
             // Each session is at three gateways: if it is unknown here and to all others but one, there is none.
             let is_nowhere = !is_known && found.is_empty() && silent.len() == 1;
-            let is_enough =
-                is_whole || is_nowhere || found.iter().any(|found| !found.is_doubtful && !found.is_partial);
-            let patience = if is_enough { PATIENCE } else { FOUND_WITHIN };
+            let is_enough = is_complete
+                || is_nowhere
+                || found.iter().any(|found| !found.may_be_stale && !found.is_partial);
+            let time_limit = if is_enough { PEER_TIMEOUT } else { FIND_TIMEOUT };
             tokio::select! {
                 Some(Ok((id, answer))) = asked.join_next() => {
                     silent.remove(&id);
@@ -116,12 +120,12 @@ impl Copies {
                     let gateways = gateways.borrow_and_update();
                     silent.retain(|id| gateways.contains(id));
                 }
-                () = sleep_until(begun + patience) => unanswered.append(&mut silent),
+                () = sleep_until(begun + time_limit) => unanswered.append(&mut silent),
             }
         }
         let mut lapses = self.0.lapses.lock();
         unanswered.iter().for_each(|id| lapses.unanswered(id, self.uptime()));
-        (found, has_looked && unanswered.is_empty() && !lapses.has_absent())
+        (found, has_discovered && unanswered.is_empty() && !lapses.has_absent())
     }
 }
 
@@ -138,7 +142,7 @@ async fn take(node: Node, id: NodeId, of: Of) -> (NodeId, Result<Option<Snapshot
     };
     let is_unreachable = async {
         sleep(PROBE_AFTER).await;
-        !peer::tell(&node, id, &[]).await
+        !peer::notify(&node, id, &[]).await
     };
     let mut answer = std::pin::pin!(answer);
     tokio::select! {
@@ -154,7 +158,7 @@ fn request_to(node: &Node, id: NodeId, payload: Bytes) -> CallRequest {
 
 /// Asks a gateway for a session. `None`: it has none of this name.
 async fn ask(node: &Node, id: NodeId, request: &Request) -> Result<Option<Snapshot>, Unanswered> {
-    let request = request_to(node, id, request.to_bytes().into()).timeout(SENT_WITHIN);
+    let request = request_to(node, id, request.to_bytes().into()).timeout(TRANSFER_TIMEOUT);
     let mut parts = node.call_stream(request).await.map_err(|_| Unanswered)?;
     let mut bytes = Vec::new();
     while let Some(part) = parts.next().await.map_err(|_| Unanswered)? {

@@ -1,4 +1,4 @@
-//! Sessions of which this gateway has a copy: see `copies/mod.rs`.
+//! Sessions of which this gateway has a copy: see `replication/mod.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,27 +14,27 @@ use super::state::{Session, State};
 use super::subscriptions::{Changes, Subscribed};
 use super::{Delivery, Epoch, Incoming, Promise, Quality, SessionName, Span, Wanted};
 use crate::router::Interest;
-use crate::session::copies::{Note, Of, Snapshot};
+use crate::session::replication::{Note, Of, Snapshot};
 use crate::store::{DONE_MAX, SavedDelivery, SavedSession, SavedWill};
 use crate::users::Rights;
 
 /// By then publishers have given up what this gateway did not take.
-const STILL_COMING: Duration = Duration::from_secs(12);
+const IN_TRANSIT_GRACE: Duration = Duration::from_secs(12);
 
 /// Whoever's oldest message has waited for so long looks whether its home has it.
-const WAITS_LONG: Duration = Duration::from_secs(20);
+const STUCK_AFTER: Duration = Duration::from_secs(20);
 
 /// By then a client that came to another gateway before this one took its session over was found there.
-const TAKEN_LATELY: Duration = Duration::from_secs(60);
+const RECENT_TAKEOVER: Duration = Duration::from_secs(60);
 
 /// Pause before a home is asked again that did not answer.
 const RETRY: Duration = Duration::from_secs(1);
 
 /// What a gateway knows of a session besides what it would know of its own.
 #[derive(Debug, Default)]
-pub(super) struct CopyState {
+pub(super) struct ReplicaState {
     /// The gateway that its client uses, or used last; `None`: this one.
-    pub(super) home: Option<NodeId>,
+    pub(super) owner: Option<NodeId>,
     /// The epoch of the client's last connection, or a slightly higher one after a change of owner.
     pub(super) epoch: Epoch,
     /// The stamp of that connection, if the owner took the session over without the client.
@@ -47,7 +47,7 @@ pub(super) struct CopyState {
     /// The epoch of the client's clean start at this gateway.
     pub(super) clean_start: Option<Epoch>,
     /// An earlier run of the gateway left it, and another one may have gone on with it.
-    pub(super) is_doubtful: bool,
+    pub(super) may_be_stale: bool,
     /// Other gateways may have messages that are missing here.
     pub(super) is_partial: bool,
     /// That was not long ago.
@@ -59,9 +59,9 @@ pub(super) struct CopyState {
     /// The home has told of a subscription since that began.
     wants_more: bool,
     /// That earlier run had it as a copy.
-    pub(super) was_copy: bool,
+    pub(super) was_replica: bool,
     /// Other gateways have been told of it.
-    pub(super) is_shown: bool,
+    pub(super) is_replicated: bool,
     /// Which numbers the home has given messages that are taken once.
     numbers: BTreeMap<u64, u64>,
     /// Numbers of those that the client has received.
@@ -76,25 +76,25 @@ pub(super) struct CopyState {
     pub(super) left: Option<(Instant, Epoch)>,
 }
 
-impl CopyState {
+impl ReplicaState {
     /// Whether this gateway is the session's home, and no other one may know more of it.
     pub(super) const fn is_settled(&self) -> bool {
-        self.is_home() && !self.is_partial
+        self.is_owner() && !self.is_partial
     }
 
     /// Whether its client uses this gateway, or used it last.
-    pub(super) const fn is_home(&self) -> bool {
-        self.home.is_none() && !self.is_doubtful
+    pub(super) const fn is_owner(&self) -> bool {
+        self.owner.is_none() && !self.may_be_stale
     }
 
     /// Whether this is a copy that lacks nothing.
-    pub(super) const fn is_whole_copy(&self) -> bool {
-        self.home.is_some() && !self.is_partial
+    pub(super) const fn is_complete_replica(&self) -> bool {
+        self.owner.is_some() && !self.is_partial
     }
 
     /// This gateway is the home no longer.
     fn leave(&mut self) {
-        if std::mem::take(&mut self.is_shown) {
+        if std::mem::take(&mut self.is_replicated) {
             self.left = Some((Instant::now(), self.epoch));
         }
     }
@@ -115,16 +115,16 @@ impl CopyState {
 
 /// What the home says.
 impl Sessions {
-    pub(crate) fn hear(&self, from: NodeId, note: Note) {
+    pub(crate) fn apply_note(&self, from: NodeId, note: Note) {
         match note {
-            Note::Session(record) => self.copy(from, &record),
+            Note::Session(record) => self.update_replica(from, &record),
             Note::Subscription { of, subscription, has_ended } => {
                 if let Some((session, wanted)) = self.known(&of.name()).zip(subscription.read()) {
-                    self.copy_subscription(from, session, wanted, has_ended);
+                    self.replicate_subscription(from, session, wanted, has_ended);
                 }
             }
             Note::Ended { of, stamp, fraction } => {
-                self.copies().observe_epoch(Epoch { stamp, fraction: fraction.unwrap_or(0) });
+                self.replication().observe_epoch(Epoch { stamp, fraction: fraction.unwrap_or(0) });
                 let epoch = Epoch { stamp, fraction: fraction.unwrap_or(u64::MAX) };
                 let Some(session) = self.known(&of.name()) else { return };
                 let is_over = session.state.lock().forget_if_older(epoch);
@@ -133,84 +133,84 @@ impl Sessions {
                 }
             }
             Note::Numbered { of, message, number } => {
-                self.change_copy(from, &of, |state| _ = state.copy.numbers.insert(message, number));
+                self.change_replica(from, &of, |state| _ = state.replica.numbers.insert(message, number));
             }
             Note::Received { of, number } => {
-                self.change_copy(from, &of, |state| _ = state.copy.received.insert(number));
+                self.change_replica(from, &of, |state| _ = state.replica.received.insert(number));
             }
             Note::Done { of, message, span } => {
-                self.change_copy(from, &of, |state| state.is_done(message, span));
+                self.change_replica(from, &of, |state| state.is_done(message, span));
             }
             Note::Seen { of, packet, may_come_again, next } => {
-                self.change_copy(from, &of, |state| state.hear_exchange(packet, may_come_again, next));
+                self.change_replica(from, &of, |state| state.apply_exchange(packet, may_come_again, next));
             }
         }
     }
 
-    fn change_copy(&self, from: NodeId, of: &Of, change: impl FnOnce(&mut State)) {
+    fn change_replica(&self, from: NodeId, of: &Of, change: impl FnOnce(&mut State)) {
         if let Some(session) = self.known(&of.name()) {
             let mut state = session.state.lock();
-            if state.copy.home == Some(from) {
+            if state.replica.owner == Some(from) {
                 change(&mut state);
             }
         }
     }
 
     /// Makes or changes a copy.
-    fn copy(&self, from: NodeId, record: &SavedSession) {
+    fn update_replica(&self, from: NodeId, record: &SavedSession) {
         let session = self.known_or_new(&record.name());
         let mut state = session.state.lock();
-        let is_home = state.copy.home.is_none();
-        self.copies().observe_epoch(record.epoch());
-        if !state.copy.is_doubtful
-            && (state.copy.epoch > record.epoch() || (is_home && state.copy.epoch == record.epoch()))
+        let is_owner = state.replica.owner.is_none();
+        self.replication().observe_epoch(record.epoch());
+        if !state.replica.may_be_stale
+            && (state.replica.epoch > record.epoch() || (is_owner && state.replica.epoch == record.epoch()))
         {
             return;
         }
-        let is_mistaken = record.inherited_from.is_some_and(|stamp| stamp <= state.copy.epoch.stamp);
-        if is_mistaken && state.copy.is_home() && state.copy.inherited_from.is_none() {
+        let is_mistaken = record.inherited_from.is_some_and(|stamp| stamp <= state.replica.epoch.stamp);
+        if is_mistaken && state.replica.is_owner() && state.replica.inherited_from.is_none() {
             // The sender took this gateway for dead, but the client has not moved.
-            state.copy.epoch.stamp = record.stamp.saturating_add(1);
+            state.replica.epoch.stamp = record.stamp.saturating_add(1);
             return state.changed();
         }
-        if record.clean_start.is_some_and(|epoch| epoch >= state.copy.epoch) {
+        if record.clean_start.is_some_and(|epoch| epoch >= state.replica.epoch) {
             state.clear();
         } else if record.is_original {
             state.hand_over_as_predecessor();
         }
         state.set_original(false);
-        let has_moved = state.copy.home != Some(from);
-        if is_home {
-            state.copy.leave();
+        let has_moved = state.replica.owner != Some(from);
+        if is_owner {
+            state.replica.leave();
             state.release_quotas();
         }
-        if state.copy.is_doubtful && !state.copy.is_recent {
+        if state.replica.may_be_stale && !state.replica.is_recent {
             state.drop_left_over();
         }
         if let Some(attachment) = state.attachment.take() {
             attachment.displace();
             state.queue.detach();
         }
-        state.copy.home = Some(from);
-        state.copy.epoch = record.epoch();
-        state.copy.inherited_from = record.inherited_from;
-        state.copy.is_doubtful = false;
+        state.replica.owner = Some(from);
+        state.replica.epoch = record.epoch();
+        state.replica.inherited_from = record.inherited_from;
+        state.replica.may_be_stale = false;
         state.expires_after = Duration::from_secs(record.expires_after_secs);
         (state.will, state.timer) = (record.will.as_ref().and_then(SavedWill::read), None);
         state.promise = Promise::Written;
         state.queue.remember();
-        state.exchanges.hear_ends(&record.exchanges);
-        if state.keeper.is_none() && !state.expires_after.is_zero() {
-            state.keep_with(self.keeper(session.id));
+        state.exchanges.merge_ends(&record.exchanges);
+        if state.writer.is_none() && !state.expires_after.is_zero() {
+            state.persist_with(self.writer(session.id));
         }
         let changes = state.subscribe_as(record.subscriptions());
         let has_any = record.has_messages || state.queue.len() > 0 || state.exchanges.seen().next().is_some();
-        let is_left_over = state.copy.is_partial && (has_moved || !state.copy.is_fetching);
+        let is_left_over = state.replica.is_partial && (has_moved || !state.replica.is_fetching);
         let may_lack_some = changes.are_new || is_left_over || ((has_moved || record.is_first) && has_any);
-        state.copy.is_partial |= may_lack_some;
-        state.copy.is_fetching |= may_lack_some;
-        state.copy.fetches += u64::from(may_lack_some);
-        let fetch = state.copy.fetches;
+        state.replica.is_partial |= may_lack_some;
+        state.replica.is_fetching |= may_lack_some;
+        state.replica.fetches += u64::from(may_lack_some);
+        let fetch = state.replica.fetches;
         let groups = state.leave_groups();
         state.changed();
         drop(state);
@@ -222,10 +222,10 @@ impl Sessions {
     }
 
     /// Begins or ends one subscription of a copy.
-    fn copy_subscription(&self, from: NodeId, session: Arc<Session>, wanted: Wanted, has_ended: bool) {
+    fn replicate_subscription(&self, from: NodeId, session: Arc<Session>, wanted: Wanted, has_ended: bool) {
         let mut state = session.state.lock();
         let mut changes = Changes::default();
-        if state.copy.home != Some(from) {
+        if state.replica.owner != Some(from) {
             return;
         }
         match has_ended {
@@ -233,9 +233,10 @@ impl Sessions {
             false => state.subscribe_too(wanted, &mut changes),
         }
         // One fetch serves all subscriptions that come while it is under way.
-        let must_fetch = changes.are_new && !state.copy.is_fetching;
+        let must_fetch = changes.are_new && !state.replica.is_fetching;
         if changes.are_new {
-            (state.copy.is_partial, state.copy.is_fetching, state.copy.wants_more) = (true, true, true);
+            (state.replica.is_partial, state.replica.is_fetching, state.replica.wants_more) =
+                (true, true, true);
         }
         drop(state);
         self.subscriptions_changed(&session, changes);
@@ -246,46 +247,46 @@ impl Sessions {
 
     /// Has a copy compared with its home again.
     pub(super) fn compare(&self, session: Arc<Session>) {
-        let (home, fetch) = {
+        let (owner, fetch) = {
             let mut state = session.state.lock();
-            state.copy.fetches += 1;
-            (state.copy.home, state.copy.fetches)
+            state.replica.fetches += 1;
+            (state.replica.owner, state.replica.fetches)
         };
-        if let Some(home) = home {
-            tokio::spawn(self.clone().fetch(session, home, fetch, false));
+        if let Some(owner) = owner {
+            tokio::spawn(self.clone().fetch(session, owner, fetch, false));
         }
     }
 
     /// Gets what the home has of a session, as soon as nothing is missed that comes later. For `has_missed_some`, see
     /// [`follow`](State::follow).
-    async fn fetch(self, session: Arc<Session>, home: NodeId, fetch: u64, has_missed_some: bool) {
-        let is_wanted = |state: &State| state.copy.home == Some(home) && state.copy.fetches == fetch;
+    async fn fetch(self, session: Arc<Session>, owner: NodeId, fetch: u64, has_missed_some: bool) {
+        let is_wanted = |state: &State| state.replica.owner == Some(owner) && state.replica.fetches == fetch;
         loop {
             {
                 let mut state = session.state.lock();
                 if !is_wanted(&state) {
                     return;
                 }
-                state.copy.wants_more = false;
+                state.replica.wants_more = false;
             }
             self.clone().subscribe_all(vec![session.clone()]).await;
-            if session.state.lock().copy.wants_more {
+            if session.state.lock().replica.wants_more {
                 continue;
             }
-            let Ok(found) = self.copies().fetch(home, &session.name).await else {
+            let Ok(found) = self.replication().fetch(owner, &session.name).await else {
                 tokio::time::sleep(RETRY).await;
                 continue;
             };
             let has_more = {
                 let mut state = session.state.lock();
-                if !is_wanted(&state) || state.copy.wants_more {
+                if !is_wanted(&state) || state.replica.wants_more {
                     continue;
                 }
-                (state.copy.is_fetching, state.copy.is_partial) = (false, found.is_none());
+                (state.replica.is_fetching, state.replica.is_partial) = (false, found.is_none());
                 found.is_some_and(|found| state.follow(found, has_missed_some))
             };
             if has_more {
-                self.copies().offer(home, &session.name).await;
+                self.replication().offer(owner, &session.name).await;
             }
             return;
         }
@@ -293,12 +294,12 @@ impl Sessions {
 
     /// A copy has messages that this gateway lacks, though it is the session's home: it was too slow for their publishers, or somebody thought that
     /// it was gone.
-    pub(crate) async fn complete(self, copy: NodeId, name: SessionName) {
-        tokio::time::sleep(STILL_COMING).await;
-        let Ok(Some(found)) = self.copies().fetch(copy, &name).await else { return };
+    pub(crate) async fn complete(self, replica: NodeId, name: SessionName) {
+        tokio::time::sleep(IN_TRANSIT_GRACE).await;
+        let Ok(Some(found)) = self.replication().fetch(replica, &name).await else { return };
         let Some(session) = self.known(&name) else { return };
         let mut state = session.state.lock();
-        if !state.copy.is_home() {
+        if !state.replica.is_owner() {
             return;
         }
         if let Some(history) = &mut state.queue.history {
@@ -321,23 +322,23 @@ impl Sessions {
             else {
                 continue;
             };
-            if quality == Quality::ExactlyOnce && self.copies().are_kept() {
-                state.queue.hold_untold(number);
-                self.copies().tell(|| Note::Numbered { of: Of::from(&name), message: key, number });
+            if quality == Quality::ExactlyOnce && self.replication().has_replicas() {
+                state.queue.hold_unreplicated(number);
+                self.replication().notify(|| Note::Numbered { of: Of::from(&name), message: key, number });
             }
-            if let Some((keeper, delivery)) = state.keeper.as_ref().zip(state.queue.newest().cloned()) {
-                keeper.moved(SavedDelivery { delivery, is_received: false });
+            if let Some((writer, delivery)) = state.writer.as_ref().zip(state.queue.newest().cloned()) {
+                writer.moved(SavedDelivery { delivery, is_received: false });
             }
         }
         state.wake();
     }
 
     /// A note has arrived at somebody who has copies.
-    pub(crate) fn is_told(&self, note: &Note) {
+    pub(crate) fn on_note_acked(&self, note: &Note) {
         if let Note::Numbered { of, number, .. } = note
             && let Some(session) = self.known(&of.name())
         {
-            session.told(*number);
+            session.replicated(*number);
         }
     }
 
@@ -345,20 +346,20 @@ impl Sessions {
     pub(crate) fn stop_waiting_for_replicas(&self) {
         for session in self.all() {
             let mut state = session.state.lock();
-            state.queue.forget_untold();
+            state.queue.release_unreplicated();
             state.wake();
         }
     }
 
-    /// Others have copies than before. `tell`: the new ones hear of all sessions.
-    pub(crate) fn copies_changed(&self, tell: impl Fn(Note)) {
+    /// Others have copies than before. `notify`: the new ones hear of all sessions.
+    pub(crate) fn replicas_changed(&self, notify: impl Fn(Note)) {
         for session in self.all() {
             let mut state = session.state.lock();
             // Whoever was to know their numbers may be gone.
-            state.queue.forget_untold();
-            if state.is_to_be_shown() {
-                state.copy.is_shown = true;
-                tell(Note::Session(SavedSession { is_first: true, ..state.record() }));
+            state.queue.release_unreplicated();
+            if state.needs_replication() {
+                state.replica.is_replicated = true;
+                notify(Note::Session(SavedSession { is_first: true, ..state.record() }));
             }
             state.wake();
         }
@@ -382,7 +383,7 @@ impl Sessions {
         self.known(name).unwrap_or_else(|| {
             let rights = Arc::new(Rights::new(self.node(), &name.user));
             let session = self.make(name, rights, self.limits(u16::MAX));
-            session.state.lock().copy.is_doubtful = true;
+            session.state.lock().replica.may_be_stale = true;
             self.add(session)
         })
     }
@@ -390,19 +391,20 @@ impl Sessions {
 
 impl State {
     /// Whether other gateways are to know of it: it outlives this one, or its will does.
-    pub(super) fn is_to_be_shown(&self) -> bool {
-        self.copy.is_home() && (self.promise == Promise::Written || self.will.is_some())
+    pub(super) fn needs_replication(&self) -> bool {
+        self.replica.is_owner() && (self.promise == Promise::Written || self.will.is_some())
     }
 
     /// Whether its client may be at another gateway, which says nothing by itself.
     pub(super) fn is_abandoned(&self) -> bool {
-        let was_taken = self.copy.is_home() && self.copy.is_partial && self.since.elapsed() < TAKEN_LATELY;
-        self.attachment.is_none() && (self.copy.is_doubtful || was_taken)
+        let was_taken =
+            self.replica.is_owner() && self.replica.is_partial && self.since.elapsed() < RECENT_TAKEOVER;
+        self.attachment.is_none() && (self.replica.may_be_stale || was_taken)
     }
 
     /// Whether a session has ended that began no later. Its will is not published: its home does that.
     fn forget_if_older(&mut self, epoch: Epoch) -> bool {
-        let is_over = self.copy.epoch <= epoch;
+        let is_over = self.replica.epoch <= epoch;
         if is_over {
             self.will = None;
         }
@@ -413,22 +415,22 @@ impl State {
     fn is_done(&mut self, message: u64, span: Option<Span>) {
         span.into_iter().for_each(|span| self.complete(span));
         self.queue.note_done(message);
-        if let Some(number) = self.copy.numbers.remove(&message) {
-            self.copy.received.remove(&number);
+        if let Some(number) = self.replica.numbers.remove(&message) {
+            self.replica.received.remove(&number);
         }
         if let Some(delivery) = self.queue.take_message(message)
-            && let Some(keeper) = &self.keeper
+            && let Some(writer) = &self.writer
         {
-            keeper.taken(delivery.number);
+            writer.taken(delivery.number);
         }
     }
 
     /// All that this gateway has of the session but its subscriptions. Messages have the numbers under which the client may have received them.
     pub(super) fn snapshot(&self) -> Snapshot {
-        let CopyState { home, is_doubtful, is_partial, numbers, received, .. } = &self.copy;
+        let ReplicaState { owner, may_be_stale, is_partial, numbers, received, .. } = &self.replica;
         let saved = |(delivery, is_received): (&Delivery, bool)| {
             let mut saved = SavedDelivery { delivery: delivery.clone(), is_received };
-            if home.is_some() {
+            if owner.is_some() {
                 let number = numbers.get(&delivery.message.key());
                 saved.delivery.repeated = number.is_some();
                 saved.delivery.number = number.copied().unwrap_or(delivery.number);
@@ -441,7 +443,7 @@ impl State {
             queued: history.map(|history| history.queued.clone()).unwrap_or_default(),
             completed: history.map(|history| history.completed.clone()).unwrap_or_default(),
             record: self.head(),
-            is_doubtful: *is_doubtful,
+            may_be_stale: *may_be_stale,
             is_partial: *is_partial,
             queue: self.queue.to_confirm().map(saved).collect(),
             seen: self.exchanges.seen().collect(),
@@ -451,14 +453,14 @@ impl State {
 
     /// Prepares the queue for an owner that began the session anew, if this gateway has served its client before.
     pub(super) fn hand_over_as_predecessor(&mut self) {
-        if self.copy.home.is_some()
-            || self.copy.was_copy
-            || self.copy.inherited_from.is_some()
+        if self.replica.owner.is_some()
+            || self.replica.was_replica
+            || self.replica.inherited_from.is_some()
             || !self.is_persistent()
         {
             return;
         }
-        self.copy.is_predecessor = true;
+        self.replica.is_predecessor = true;
         let mut own = self.snapshot();
         for SavedDelivery { delivery, .. } in &mut own.queue {
             delivery.message = Arc::new(delivery.message.without_position());
@@ -467,12 +469,12 @@ impl State {
     }
 
     /// The client has gone to another gateway. Drop what this returns when the session is not locked.
-    pub(super) fn follow_to(&mut self, home: NodeId) -> Vec<Interest> {
+    pub(super) fn follow_to(&mut self, owner: NodeId) -> Vec<Interest> {
         self.set_original(false);
         let own = self.snapshot();
-        self.copy.leave();
+        self.replica.leave();
         self.release_quotas();
-        (self.copy.home, self.timer, self.will) = (Some(home), None, None);
+        (self.replica.owner, self.timer, self.will) = (Some(owner), None, None);
         self.follow(own, false);
         self.changed();
         self.leave_groups()
@@ -480,18 +482,18 @@ impl State {
 
     /// As a copy, has what the home has, and what has not come there yet. Returns whether there is any of that. `has_missed_some`: the client
     /// may have been done with messages without a word of it.
-    fn follow(&mut self, home: Snapshot, has_missed_some: bool) -> bool {
+    fn follow(&mut self, owner: Snapshot, has_missed_some: bool) -> bool {
         let are_once = |saved: &&SavedDelivery| saved.delivery.quality == Quality::ExactlyOnce;
-        for SavedDelivery { delivery, is_received } in home.queue.iter().filter(are_once) {
-            self.copy.numbers.insert(delivery.message.key(), delivery.number);
+        for SavedDelivery { delivery, is_received } in owner.queue.iter().filter(are_once) {
+            self.replica.numbers.insert(delivery.message.key(), delivery.number);
             if *is_received {
-                self.copy.received.insert(delivery.number);
+                self.replica.received.insert(delivery.number);
             }
         }
-        self.exchanges.restore(home.seen.iter().copied(), &home.record.exchanges);
+        self.exchanges.restore(owner.seen.iter().copied(), &owner.record.exchanges);
         let mut own = self.snapshot();
-        let left_over = self.copy.left_over.take();
-        let has_forgotten = home.done.len() as u64 >= DONE_MAX;
+        let left_over = self.replica.left_over.take();
+        let has_forgotten = owner.done.len() as u64 >= DONE_MAX;
         if let Some(left_over) = left_over.filter(|_| has_forgotten) {
             // The client may be done with them: that is allowed to happen with the others.
             own.queue.retain(|SavedDelivery { delivery, .. }| {
@@ -501,26 +503,26 @@ impl State {
             });
         } else if has_missed_some && has_forgotten {
             // Nobody knows what became of those before.
-            let is_done = |saved: &SavedDelivery| home.done.contains(&saved.delivery.message.key());
+            let is_done = |saved: &SavedDelivery| owner.done.contains(&saved.delivery.message.key());
             let from = own.queue.iter().position(is_done).unwrap_or(own.queue.len());
             let _ = own.queue.extract_if(..from, |saved| saved.delivery.message.position.is_none()).count();
         }
-        let of_home = home.queue.iter().map(|saved| saved.delivery.message.key());
-        let known: BTreeSet<u64> = of_home.chain(home.done.iter().copied()).collect();
+        let of_owner = owner.queue.iter().map(|saved| saved.delivery.message.key());
+        let known: BTreeSet<u64> = of_owner.chain(owner.done.iter().copied()).collect();
         let has_more = own.queue.iter().map(|saved| &saved.delivery.message).any(|message| {
-            let is_covered = |position| home.record.is_original || home.completed.contains(position);
+            let is_covered = |position| owner.record.is_original || owner.completed.contains(position);
             !known.contains(&message.key()) && !message.position.is_some_and(is_covered)
         });
-        self.refill(vec![home, own]);
+        self.refill(vec![owner, own]);
         has_more
     }
 
     /// Whether the oldest message of a copy has waited for long. Says so once.
     pub(super) fn is_stuck(&mut self) -> bool {
         let oldest = self.queue.to_confirm().next().map(|(delivery, _)| delivery.message.key());
-        match &mut self.copy.oldest {
+        match &mut self.replica.oldest {
             Some((known, since)) if Some(*known) == oldest => {
-                since.take_if(|since| since.elapsed() > WAITS_LONG).is_some()
+                since.take_if(|since| since.elapsed() > STUCK_AFTER).is_some()
             }
             known => {
                 *known = oldest.map(|oldest| (oldest, Some(Instant::now())));
@@ -534,30 +536,31 @@ impl State {
         let mut all = found;
         all.push(self.snapshot());
         sort(&mut all);
-        let Snapshot { record, is_doubtful, seen, .. } = &all[0];
-        let own = (self.copy.epoch.stamp, self.copy.is_doubtful, self.head().is_copy);
-        let is_known = (record.stamp, *is_doubtful, record.is_copy) == own;
+        let Snapshot { record, may_be_stale, seen, .. } = &all[0];
+        let own = (self.replica.epoch.stamp, self.replica.may_be_stale, self.head().is_copy);
+        let is_known = (record.stamp, *may_be_stale, record.is_copy) == own;
         let changes = if is_known { Changes::default() } else { self.subscribe_as(record.subscriptions()) };
         if !is_known {
             self.expires_after = Duration::from_secs(record.expires_after_secs);
         }
         // What the first one says is the latest.
-        all.iter().rev().for_each(|snapshot| self.exchanges.hear_ends(&snapshot.record.exchanges));
+        all.iter().rev().for_each(|snapshot| self.exchanges.merge_ends(&snapshot.record.exchanges));
         self.exchanges.restore(seen.iter().copied(), &record.exchanges);
-        self.copy.epoch = Epoch { stamp: record.stamp.saturating_add(1), fraction: record.fraction };
-        (self.copy.home, self.copy.was_copy, self.copy.left) = (None, false, None);
-        (self.copy.is_doubtful, self.copy.is_partial, self.copy.is_fetching) = (false, false, false);
-        self.copy.left_over = None;
-        self.copy.is_predecessor = false;
+        self.replica.epoch = Epoch { stamp: record.stamp.saturating_add(1), fraction: record.fraction };
+        (self.replica.owner, self.replica.was_replica, self.replica.left) = (None, false, None);
+        (self.replica.may_be_stale, self.replica.is_partial, self.replica.is_fetching) =
+            (false, false, false);
+        self.replica.left_over = None;
+        self.replica.is_predecessor = false;
         self.refill(all);
-        self.copy.numbers.clear();
-        self.copy.received.clear();
+        self.replica.numbers.clear();
+        self.replica.received.clear();
         changes
     }
 
     /// Forgets the messages that an earlier run left, and keeps those that have come since.
     fn drop_left_over(&mut self) {
-        let left_over = self.copy.left_over.replace(BTreeSet::new()).unwrap_or_default();
+        let left_over = self.replica.left_over.replace(BTreeSet::new()).unwrap_or_default();
         let mut own = self.snapshot();
         own.queue.retain(|SavedDelivery { delivery, .. }| {
             delivery.message.position.is_some() || !left_over.contains(&delivery.message.key())
@@ -568,8 +571,8 @@ impl State {
     /// Forgets all that is to be confirmed.
     fn clear(&mut self) {
         let old = self.queue.take_all();
-        if let Some(keeper) = &self.keeper {
-            old.iter().for_each(|saved| keeper.taken(saved.delivery.number));
+        if let Some(writer) = &self.writer {
+            old.iter().for_each(|saved| writer.taken(saved.delivery.number));
         }
     }
 
@@ -582,19 +585,19 @@ impl State {
             history.queued = queued;
         }
         // A copy gives nobody anything.
-        let first = if self.copy.home.is_some() { std::mem::take(&mut given) } else { Vec::new() };
+        let first = if self.replica.owner.is_some() { std::mem::take(&mut given) } else { Vec::new() };
         self.queue.restore(given);
         for Delivery { message, quality, retain, identifiers, .. } in
             first.into_iter().map(|saved| saved.delivery).chain(waiting)
         {
             self.queue.push(Incoming { message, quality, retain, identifiers });
         }
-        if let Some(keeper) = &self.keeper {
+        if let Some(writer) = &self.writer {
             let saved = |(delivery, is_received): (&Delivery, bool)| SavedDelivery {
                 delivery: delivery.clone(),
                 is_received,
             };
-            self.queue.to_confirm().map(saved).for_each(|saved| keeper.moved(saved));
+            self.queue.to_confirm().map(saved).for_each(|saved| writer.moved(saved));
         }
         for message in done {
             if !self.queue.has_had(message) {

@@ -11,7 +11,7 @@ use crate::store::{SavedDelivery, SavedSession, read_message, read_queued, write
 pub(crate) struct Snapshot {
     pub(crate) record: SavedSession,
     /// An earlier run of the gateway left it, and another one may have gone on with it.
-    pub(crate) is_doubtful: bool,
+    pub(crate) may_be_stale: bool,
     /// Other gateways may have messages that are missing in it.
     pub(crate) is_partial: bool,
     pub(crate) queue: Vec<SavedDelivery>,
@@ -42,14 +42,22 @@ struct Head {
 impl Snapshot {
     /// The head, and then number, entry and message of each delivery, each with its length.
     pub(super) fn into_bytes(self) -> Bytes {
-        let Self { record, is_doubtful, is_partial, queue, seen, done, queued, completed } = self;
+        let Self { record, may_be_stale, is_partial, queue, seen, done, queued, completed } = self;
         let mut bytes = BytesMut::new();
         let mut put = |part: &[u8]| {
             bytes.put_u32_le(part.len() as u32);
             bytes.put_slice(part);
         };
-        put(&serde_json::to_vec(&Head { record, is_doubtful, is_partial, seen, done, queued, completed })
-            .expect("it has text keys alone"));
+        put(&serde_json::to_vec(&Head {
+            record,
+            is_doubtful: may_be_stale,
+            is_partial,
+            seen,
+            done,
+            queued,
+            completed,
+        })
+        .expect("it has text keys alone"));
         for SavedDelivery { delivery, is_received } in &queue {
             put(&delivery.number.to_le_bytes());
             put(&write_queued(delivery, *is_received, 0));
@@ -64,7 +72,7 @@ impl Snapshot {
             let len = bytes.try_get_u32_le().ok()? as usize;
             (len <= bytes.len()).then(|| bytes.split_to(len))
         };
-        let Head { record, is_doubtful, is_partial, seen, done, queued, completed } =
+        let Head { record, is_doubtful: may_be_stale, is_partial, seen, done, queued, completed } =
             serde_json::from_slice(&take()?).ok()?;
         let mut queue = Vec::new();
         while let Some(mut number) = take() {
@@ -74,6 +82,6 @@ impl Snapshot {
             let (_, saved) = read_queued(number.try_get_u64_le().ok()?, &entry, |_| Some(message))?;
             queue.push(saved);
         }
-        Some(Self { record, is_doubtful, is_partial, queue, seen, done, queued, completed })
+        Some(Self { record, may_be_stale, is_partial, queue, seen, done, queued, completed })
     }
 }

@@ -61,7 +61,7 @@ impl Gateway {
     }
 
     /// Whether it may say this of a session: it is the session's home, or may have what is known of it here.
-    pub(super) fn may_say(&self, sessions: &Sessions, note: &Note) -> bool {
+    pub(super) fn may_send(&self, sessions: &Sessions, note: &Note) -> bool {
         let (name, is_fit) = match note {
             Note::Session(record) => (record.name(), self.may_have(record)),
             Note::Ended { of, .. } => (of.name(), true),
@@ -81,10 +81,10 @@ impl Gateway {
         }
         let Some(known) = sessions.known(name) else { return true };
         let state = known.state.lock();
-        let is_home = state.copy.home == Some(self.id);
+        let is_owner = state.replica.owner == Some(self.id);
         let record = state.record();
         drop(state);
-        is_home || self.may_have(&record)
+        is_owner || self.may_have(&record)
     }
 
     /// Whether it may have a session with its messages, if there is one.
@@ -101,19 +101,19 @@ impl Gateway {
 }
 
 /// Tells what a gateway may hear.
-pub(super) struct Hearing {
+pub(super) struct NoteFilter {
     gateway: Gateway,
     /// Sessions that it must not know, until it may have one whole again.
     withheld: BTreeSet<SessionName>,
 }
 
-impl Hearing {
+impl NoteFilter {
     pub(super) fn of(gateway: Gateway) -> Self {
         Self { gateway, withheld: BTreeSet::new() }
     }
 
     /// Whether it may hear this. Ask for each note, in order.
-    pub(super) fn may_hear(&mut self, note: &Note) -> bool {
+    pub(super) fn allows(&mut self, note: &Note) -> bool {
         match note {
             Note::Session(record) if self.gateway.may_have(record) => {
                 self.withheld.remove(&record.name());
@@ -163,32 +163,32 @@ mod tests {
         let node = Node::builder().listen("127.0.0.1:0").start().await.unwrap();
         let other = NodeId::from_bytes([1; 32]);
         let full = NodeId::from_bytes([2; 32]);
-        let hearing = |id| Hearing::of(Gateway::new(node.clone(), id));
-        let mut others = hearing(other);
-        assert!(others.may_hear(&Note::Session(session("#", Some("a")))), "there is no policy");
+        let filter = |id| NoteFilter::of(Gateway::new(node.clone(), id));
+        let mut others = filter(other);
+        assert!(others.allows(&Note::Session(session("#", Some("a")))), "there is no policy");
 
         let policy = format!(
             "[everybody]\nsubscribe = [\"home.#\"]\n[node.{full}]\ncall = [\"{SESSIONS_PROCEDURE}\"]\n"
         );
         node.operator().set_policy(Some(Policy::parse("test", &policy).unwrap()));
-        assert!(others.may_hear(&Note::Session(session("home.*", None))));
+        assert!(others.allows(&Note::Session(session("home.*", None))));
         let done = Note::Done { of: Of::from(&session("", None).name()), message: 1, span: None };
-        assert!(others.may_hear(&done));
+        assert!(others.allows(&done));
         for secret in [session("garage.*", None), session("home.*", Some("home.door"))] {
-            assert!(!others.may_hear(&Note::Session(secret.clone())), "{secret:?}");
-            assert!(!others.may_hear(&done), "nor anything else of it");
-            assert!(hearing(full).may_hear(&Note::Session(secret)), "the policy trusts it");
+            assert!(!others.allows(&Note::Session(secret.clone())), "{secret:?}");
+            assert!(!others.allows(&done), "nor anything else of it");
+            assert!(filter(full).allows(&Note::Session(secret)), "the policy trusts it");
         }
-        assert!(others.may_hear(&Note::Session(session("home.*", None))) && others.may_hear(&done));
+        assert!(others.allows(&Note::Session(session("home.*", None))) && others.allows(&done));
         let one_more = |pattern| {
             let mut session = session(pattern, None);
             let of = Of::from(&session.name());
             let subscription = session.subscriptions.remove(0);
             Note::Subscription { of, subscription, has_ended: false }
         };
-        assert!(others.may_hear(&one_more("home.door")));
-        assert!(!others.may_hear(&one_more("garage.door")));
-        assert!(!others.may_hear(&one_more("home.window")) && !others.may_hear(&done));
+        assert!(others.allows(&one_more("home.door")));
+        assert!(!others.allows(&one_more("garage.door")));
+        assert!(!others.allows(&one_more("home.window")) && !others.allows(&done));
         node.shutdown().await;
     }
 }

@@ -9,40 +9,41 @@ use tokio::time::{Instant, timeout};
 use super::sessions::Sessions;
 use super::state::Session;
 use super::{Promise, SessionName};
-use crate::session::copies::{Claim, Note, Of, Part, Snapshot};
+use crate::session::replication::{Claim, Note, Of, Role, Snapshot};
 
 /// How long a client waits for the subscriptions that its session has and this gateway had not. Until they stand, other gateways get its
 /// messages.
-const SUBSCRIBED_WITHIN: Duration = Duration::from_secs(3);
+const SUBSCRIBE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// By then a client that waits for its session has it.
-const ATTACHES_WITHIN: Duration = Duration::from_secs(10);
+const ATTACH_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// By then a session has copies at the gateways that are to have them.
-const MOVED_WITHIN: Duration = Duration::from_secs(30);
+const HANDOVER_GRACE: Duration = Duration::from_secs(30);
 
 impl Sessions {
     /// Fetches a connecting client's session from the other gateways, unless this one owns it. Returns whether
     /// all of them have answered.
-    pub(super) async fn bring(&self, name: &SessionName) -> bool {
-        if self.known(name).is_some_and(|session| session.state.lock().copy.is_settled()) {
+    pub(super) async fn acquire(&self, name: &SessionName) -> bool {
+        if self.known(name).is_some_and(|session| session.state.lock().replica.is_settled()) {
             return true;
         }
         // This must complete even if the client gives up, or half a session would count as a whole one.
-        tokio::spawn(self.clone().bring_now(name.clone())).await.unwrap_or(false)
+        tokio::spawn(self.clone().acquire_now(name.clone())).await.unwrap_or(false)
     }
 
-    async fn bring_now(self, name: SessionName) -> bool {
+    async fn acquire_now(self, name: SessionName) -> bool {
         let known = self.known(&name);
-        let is_whole = known.as_ref().is_some_and(|session| session.state.lock().copy.is_whole_copy());
-        let (found, have_all_answered) = self.copies().find(&name, known.is_some(), is_whole).await;
+        let is_complete =
+            known.as_ref().is_some_and(|session| session.state.lock().replica.is_complete_replica());
+        let (found, have_all_answered) = self.replication().find(&name, known.is_some(), is_complete).await;
         if found.is_empty() && self.known(&name).is_none() {
             return have_all_answered;
         }
         let session = self.known_or_new(&name);
         let changes = {
             let mut state = session.state.lock();
-            if state.copy.is_settled() {
+            if state.replica.is_settled() {
                 // Another connection of the client was faster.
                 return have_all_answered;
             }
@@ -52,7 +53,7 @@ impl Sessions {
             state.changed();
             // The client may have given up meanwhile.
             if let Some(will) = &mut state.will {
-                will.delay = will.delay.max(ATTACHES_WITHIN);
+                will.delay = will.delay.max(ATTACH_TIMEOUT);
             }
             state.since = Instant::now();
             self.wait_for_client(&session, &mut state, Duration::ZERO);
@@ -60,7 +61,7 @@ impl Sessions {
         };
         self.subscriptions_changed(&session, changes);
         let subscribing = tokio::spawn(self.subscribe_all(vec![session]));
-        let _ = timeout(SUBSCRIBED_WITHIN, subscribing).await;
+        let _ = timeout(SUBSCRIBE_TIMEOUT, subscribing).await;
         have_all_answered
     }
 
@@ -68,11 +69,11 @@ impl Sessions {
     pub(super) fn claims(&self, age_max: Duration) -> Vec<Claim> {
         let claim = |session: Arc<Session>| {
             let state = session.state.lock();
-            let is_recent = state.copy.connected_at.is_some_and(|at| at.elapsed() <= age_max);
-            (is_recent && state.copy.is_home()).then(|| Claim {
+            let is_recent = state.replica.connected_at.is_some_and(|at| at.elapsed() <= age_max);
+            (is_recent && state.replica.is_owner()).then(|| Claim {
                 of: Of::from(&session.name),
-                epoch: state.copy.epoch,
-                clean_start: state.copy.clean_start,
+                epoch: state.replica.epoch,
+                clean_start: state.replica.clean_start,
                 is_original: state.is_original(),
             })
         };
@@ -83,18 +84,18 @@ impl Sessions {
     pub(super) fn yield_to(&self, owner: NodeId, claim: &Claim) {
         let Some(session) = self.known(&claim.of.name()) else { return };
         let mut state = session.state.lock();
-        if state.copy.connection_epoch() >= claim.epoch {
+        if state.replica.connection_epoch() >= claim.epoch {
             return;
         }
         // The will belongs to the earlier connection, and must not follow the messages of the later one.
         state.will = None;
         if !state.is_persistent()
-            || claim.clean_start.is_some_and(|epoch| epoch >= state.copy.connection_epoch())
+            || claim.clean_start.is_some_and(|epoch| epoch >= state.replica.connection_epoch())
         {
             drop(state);
             return self.end_now(&session);
         }
-        if state.copy.home.is_some() {
+        if state.replica.owner.is_some() {
             return;
         }
         if let Some(attachment) = state.attachment.take() {
@@ -104,50 +105,52 @@ impl Sessions {
         if claim.is_original {
             state.hand_over_as_predecessor();
         }
-        state.copy.is_doubtful = false;
+        state.replica.may_be_stale = false;
         let groups = state.follow_to(owner);
-        state.copy.epoch = claim.epoch;
-        state.copy.inherited_from = None;
+        state.replica.epoch = claim.epoch;
+        state.replica.inherited_from = None;
         drop(state);
         drop(groups);
         self.compare(session);
     }
 
-    /// Goes on with sessions whose home is gone, and ends copies that others have in place of this gateway. `part`: what it is for the
+    /// Goes on with sessions whose home is gone, and ends copies that others have in place of this gateway. `role`: what it is for the
     /// sessions of a home.
-    pub(crate) fn follow_homes(&self, part: impl Fn(&NodeId) -> Part) {
+    pub(crate) fn follow_owners(&self, role: impl Fn(&NodeId) -> Role) {
         let mut taken = Vec::<Arc<Session>>::new();
         let mut stuck = Vec::new();
         for session in self.all() {
             let mut state = session.state.lock();
-            if let Some((_, epoch)) = state.copy.left.take_if(|(since, _)| since.elapsed() > MOVED_WITHIN) {
+            if let Some((_, epoch)) =
+                state.replica.left.take_if(|(since, _)| since.elapsed() > HANDOVER_GRACE)
+            {
                 // Those that have copies of its later home have a later stamp.
-                self.copies().tell(|| Note::ended(&session.name, epoch));
+                self.replication().notify(|| Note::ended(&session.name, epoch));
             }
-            let part = state.copy.home.as_ref().map_or(Part::Copy, &part);
-            let unwanted_since = match part {
-                Part::Heir => {
-                    let connection = state.copy.connection_epoch().stamp;
+            let role = state.replica.owner.as_ref().map_or(Role::Replica, &role);
+            let unwanted_since = match role {
+                Role::Successor => {
+                    let connection = state.replica.connection_epoch().stamp;
                     state.settle(Vec::new());
-                    state.copy.inherited_from = Some(connection);
+                    state.replica.inherited_from = Some(connection);
                     // When the client comes, the others are asked what this one has missed.
-                    state.copy.is_partial = true;
+                    state.replica.is_partial = true;
                     state.since = Instant::now();
                     self.wait_for_client(&session, &mut state, Duration::ZERO);
                     state.changed();
                     taken.push(session.clone());
                     None
                 }
-                Part::Copy => {
-                    if state.copy.is_whole_copy() && state.is_stuck() {
+                Role::Replica => {
+                    if state.replica.is_complete_replica() && state.is_stuck() {
                         stuck.push(session.clone());
                     }
                     None
                 }
-                Part::None => state.copy.unwanted_since.or_else(|| Some(Instant::now())),
+                Role::None => state.replica.unwanted_since.or_else(|| Some(Instant::now())),
             };
-            state.copy.unwanted_since = unwanted_since;
-            if unwanted_since.is_some_and(|since| since.elapsed() > MOVED_WITHIN) {
+            state.replica.unwanted_since = unwanted_since;
+            if unwanted_since.is_some_and(|since| since.elapsed() > HANDOVER_GRACE) {
                 state.will = None;
                 drop(state);
                 self.end_now(&session);
@@ -161,7 +164,7 @@ impl Sessions {
     }
 
     /// What this gateway has of a session whose client has come to another one. From now on this is a copy.
-    pub(crate) fn give_away(&self, to: NodeId, name: &SessionName) -> Option<Snapshot> {
+    pub(crate) fn hand_over(&self, to: NodeId, name: &SessionName) -> Option<Snapshot> {
         let session = self.known(name)?;
         let mut state = session.state.lock();
         if let Some(attachment) = state.attachment.take() {
@@ -169,9 +172,9 @@ impl Sessions {
             state.queue.detach();
             self.connection_ended(&mut state, true);
         }
-        if state.expires_after.is_zero() && !state.copy.is_doubtful {
+        if state.expires_after.is_zero() && !state.replica.may_be_stale {
             // The session ends with its connection. Its owner publishes the will.
-            if state.copy.home.is_some() {
+            if state.replica.owner.is_some() {
                 state.will = None;
             }
             drop(state);
@@ -179,7 +182,7 @@ impl Sessions {
             return None;
         }
         let snapshot = Snapshot { record: state.record(), ..state.snapshot() };
-        let groups = if state.copy.is_home() { state.follow_to(to) } else { Vec::new() };
+        let groups = if state.replica.is_owner() { state.follow_to(to) } else { Vec::new() };
         drop(state);
         drop(groups);
         Some(snapshot)

@@ -12,9 +12,9 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::PATIENCE;
+use super::PEER_TIMEOUT;
 use super::note::{Note, Request};
-use super::trust::{Gateway, Hearing};
+use super::trust::{Gateway, NoteFilter};
 use crate::session::Sessions;
 
 /// Most bytes of notes that are told at once.
@@ -24,7 +24,7 @@ const BATCH_BYTES: usize = 512 * 1024;
 const WAITING_MAX: usize = 100_000;
 
 /// So long more is gathered.
-const GATHERED: Duration = Duration::from_millis(1);
+const BATCH_DELAY: Duration = Duration::from_millis(1);
 
 const RETRY: Duration = Duration::from_millis(200);
 
@@ -40,20 +40,20 @@ struct Shared {
     waiting: Mutex<Waiting>,
     filled: Notify,
     /// How many notes it has been told.
-    told: watch::Sender<u64>,
+    acked: watch::Sender<u64>,
     /// Whether the latest request has failed.
     has_failed: watch::Sender<bool>,
 }
 
 /// A note, and how it is sent to whoever is told.
-pub(super) struct Written {
+pub(super) struct EncodedNote {
     pub(super) note: Note,
     pub(super) json: Vec<u8>,
 }
 
 #[derive(Default)]
 struct Waiting {
-    notes: VecDeque<Arc<Written>>,
+    notes: VecDeque<Arc<EncodedNote>>,
     /// How many there were ever.
     count: u64,
     /// There was no room for some.
@@ -62,7 +62,7 @@ struct Waiting {
     waited: Duration,
 }
 
-impl From<Note> for Written {
+impl From<Note> for EncodedNote {
     fn from(note: Note) -> Self {
         let json = serde_json::to_vec(&note).expect("it has text keys alone");
         Self { note, json }
@@ -73,18 +73,18 @@ impl Peer {
     pub(super) fn new(node: Node, id: NodeId, instance: u64, sessions: Sessions) -> Arc<Self> {
         let waiting = Mutex::default();
         let filled = Notify::new();
-        let told = watch::Sender::new(0);
-        let shared = Arc::new(Shared { waiting, filled, told, has_failed: watch::Sender::new(false) });
+        let acked = watch::Sender::new(0);
+        let shared = Arc::new(Shared { waiting, filled, acked, has_failed: watch::Sender::new(false) });
         let task = AbortOnDropHandle::new(tokio::spawn(serve(shared.clone(), node, id, sessions)));
         Arc::new(Self { instance, shared, _task: task })
     }
 
     /// Whether it is told all, and in this run.
-    pub(super) fn is_good(&self, instance: Option<u64>) -> bool {
+    pub(super) fn is_usable(&self, instance: Option<u64>) -> bool {
         instance == Some(self.instance) && !self.shared.waiting.lock().has_lost_some
     }
 
-    pub(super) fn tell(&self, note: Arc<Written>) {
+    pub(super) fn notify(&self, note: Arc<EncodedNote>) {
         let mut waiting = self.shared.waiting.lock();
         if waiting.notes.len() < WAITING_MAX {
             waiting.notes.push_back(note);
@@ -102,21 +102,21 @@ impl Peer {
 
     /// It is gone: nobody is to wait for it.
     pub(super) fn give_up(&self) {
-        self.shared.told.send_replace(u64::MAX);
+        self.shared.acked.send_replace(u64::MAX);
     }
 
     /// Waits up to `limit` until the gateway has all notes so far or is gone, and returns whether it does. Does not
     /// wait again for a gateway that has not answered within that time before.
-    pub(super) async fn known(&self, limit: Duration) -> bool {
+    pub(super) async fn flush(&self, limit: Duration) -> bool {
         let (count, waited) = {
             let waiting = self.shared.waiting.lock();
             (waiting.count, waiting.waited)
         };
-        let mut told = self.shared.told.subscribe();
+        let mut acked = self.shared.acked.subscribe();
         let mut has_failed = self.shared.has_failed.subscribe();
         let answered = async {
             tokio::select! {
-                _ = told.wait_for(|told| *told >= count) => {}
+                _ = acked.wait_for(|acked| *acked >= count) => {}
                 _ = has_failed.wait_for(|has_failed| *has_failed) => {}
             }
         };
@@ -124,36 +124,36 @@ impl Peer {
             let mut waiting = self.shared.waiting.lock();
             waiting.waited = waiting.waited.max(limit);
         }
-        *self.shared.told.borrow() >= count
+        *acked.borrow() >= count
     }
 }
 
 async fn serve(shared: Arc<Shared>, node: Node, id: NodeId, sessions: Sessions) {
-    let mut hearing = Hearing::of(Gateway::new(node.clone(), id));
+    let mut filter = NoteFilter::of(Gateway::new(node.clone(), id));
     loop {
         shared.filled.notified().await;
-        tokio::time::sleep(GATHERED).await;
+        tokio::time::sleep(BATCH_DELAY).await;
         loop {
-            let (notes, count): (Vec<Arc<Written>>, u64) = {
+            let (notes, count): (Vec<Arc<EncodedNote>>, u64) = {
                 let waiting = shared.waiting.lock();
                 let mut bytes = 0;
-                let fits = |note: &&Arc<Written>| {
+                let fits = |note: &&Arc<EncodedNote>| {
                     let is_first = bytes == 0;
                     bytes += note.json.len();
                     is_first || bytes <= BATCH_BYTES
                 };
-                let notes: Vec<Arc<Written>> = waiting.notes.iter().take_while(fits).cloned().collect();
+                let notes: Vec<Arc<EncodedNote>> = waiting.notes.iter().take_while(fits).cloned().collect();
                 let later = (waiting.notes.len() - notes.len()) as u64;
                 (notes, waiting.count - later)
             };
             if notes.is_empty() {
                 break;
             }
-            let heard: Vec<&[u8]> =
-                notes.iter().filter(|told| hearing.may_hear(&told.note)).map(|told| &*told.json).collect();
-            while !heard.is_empty() && !tell(&node, id, &heard).await {
+            let allowed: Vec<&[u8]> =
+                notes.iter().filter(|it| filter.allows(&it.note)).map(|it| &*it.json).collect();
+            while !allowed.is_empty() && !notify(&node, id, &allowed).await {
                 shared.has_failed.send_replace(true);
-                if sessions.copies().has_only_failing_replicas(&id) {
+                if sessions.replication().has_only_failing_replicas(&id) {
                     sessions.stop_waiting_for_replicas();
                 }
                 tokio::time::sleep(RETRY).await;
@@ -165,15 +165,15 @@ async fn serve(shared: Arc<Shared>, node: Node, id: NodeId, sessions: Sessions) 
                 waiting.waited = Duration::ZERO;
             }
             for note in notes {
-                sessions.is_told(&note.note);
+                sessions.on_note_acked(&note.note);
             }
-            shared.told.send_modify(|told| *told = count.max(*told));
+            shared.acked.send_modify(|acked| *acked = count.max(*acked));
         }
     }
 }
 
 /// Returns whether the notes need not be told again.
-pub(super) async fn tell(node: &Node, id: NodeId, notes: &[&[u8]]) -> bool {
+pub(super) async fn notify(node: &Node, id: NodeId, notes: &[&[u8]]) -> bool {
     let payload = Request::of_notes(notes.iter().copied());
     if payload.len() > PAYLOAD_BYTES_MAX {
         tracing::warn!(
@@ -184,7 +184,7 @@ pub(super) async fn tell(node: &Node, id: NodeId, notes: &[&[u8]]) -> bool {
     }
     let Ok(procedure) = SESSIONS_PROCEDURE.parse() else { return true };
     let request = CallRequest::new(procedure).realm(node.realm()).to(id).payload(payload);
-    let told = node.call_with(request.timeout(PATIENCE).idempotent(true)).await;
+    let result = node.call_with(request.timeout(PEER_TIMEOUT).idempotent(true)).await;
     // Notes that another version cannot read do not become better.
-    matches!(told, Ok(_) | Err(Error::Call(CallError::Handler(_))))
+    matches!(result, Ok(_) | Err(Error::Call(CallError::Handler(_))))
 }

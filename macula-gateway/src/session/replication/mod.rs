@@ -47,32 +47,32 @@ pub(crate) use snapshot::Snapshot;
 use self::epoch::EpochClock;
 use self::lapses::Lapses;
 use self::note::Request;
-use self::peer::{Peer, Written};
+use self::peer::{EncodedNote, Peer};
 use self::ranking::Ranking;
 use self::trust::Gateway;
 use crate::clock;
 use crate::session::{SessionName, Sessions};
 
 /// So many other gateways have copies of a gateway's sessions.
-const COPIES: usize = 2;
+const REPLICAS: usize = 2;
 
 /// How often it is looked who else is a gateway.
-const LOOK_EVERY: Duration = Duration::from_secs(5);
+const DISCOVERY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// How often, as long as the directory does not answer.
-const LOOK_AGAIN: Duration = Duration::from_secs(1);
+const DISCOVERY_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The pause before a look for a newcomer: the directory tells of it meanwhile, and no peer can cause more looks than ten a second.
-const LOOK_PAUSE: Duration = Duration::from_millis(100);
+const DISCOVERY_DELAY: Duration = Duration::from_millis(100);
 
 /// A gateway that has met nobody by then goes on alone.
-const ARRIVES_WITHIN: Duration = Duration::from_secs(15);
+const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// How long it is waited for a gateway that does not answer, if it is not needed.
-const PATIENCE: Duration = Duration::from_secs(2);
+const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The same, if it is needed and not known to be dead.
-const NEEDED_WITHIN: Duration = Duration::from_secs(15);
+const REQUIRED_PEER_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Time for which a new connection waits for the other gateways to end its earlier connection.
 const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -81,18 +81,18 @@ const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(1);
 const PART_BYTES: usize = 256 * 1024;
 
 /// What this gateway is for the sessions of another one.
-pub(crate) enum Part {
+pub(crate) enum Role {
     /// It goes on with them: the other one is gone.
-    Heir,
+    Successor,
     /// It has copies.
-    Copy,
+    Replica,
     /// Others have copies.
     None,
 }
 
 /// The other gateways. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct Copies(Arc<Inner>);
+pub(crate) struct Replication(Arc<Inner>);
 
 struct Inner {
     node: Node,
@@ -109,7 +109,7 @@ struct Inner {
     /// A node that is not among `gateways` has spoken as one.
     has_newcomer: Notify,
     /// Whether it was looked who else is a gateway.
-    has_looked: watch::Sender<bool>,
+    has_discovered: watch::Sender<bool>,
     /// Whether a live gateway runs an older release.
     has_older: Arc<AtomicBool>,
     started: Instant,
@@ -119,7 +119,7 @@ struct Inner {
     on_miss: MissHandler,
 }
 
-impl Copies {
+impl Replication {
     pub(crate) fn new(node: Node, has_older: Arc<AtomicBool>) -> Self {
         let started = Instant::now();
         let lapses = Arc::<Mutex<Lapses>>::default();
@@ -140,7 +140,7 @@ impl Copies {
             rest: Mutex::default(),
             is_wanted: Notify::new(),
             has_newcomer: Notify::new(),
-            has_looked: watch::Sender::new(false),
+            has_discovered: watch::Sender::new(false),
         }))
     }
 
@@ -193,40 +193,40 @@ impl Copies {
         if let Err(error) = &registered {
             tracing::warn!(%error, "other gateways cannot take over the sessions of this one's clients");
         }
-        let _ = timeout(ARRIVES_WITHIN, node.arrived()).await;
+        let _ = timeout(ARRIVAL_TIMEOUT, node.arrived()).await;
         let closed = node.closed();
         let mut events = node.member_events();
         let begun = Instant::now();
         let mut listed = BTreeMap::new();
         while !closed.is_cancelled() {
-            let has_found = self.look(&sessions, &mut listed).await;
-            let may_begin = has_found || begun.elapsed() > ARRIVES_WITHIN;
-            if may_begin && !self.0.has_looked.send_replace(true) {
+            let has_found = self.discover(&sessions, &mut listed).await;
+            let may_begin = has_found || begun.elapsed() > ARRIVAL_TIMEOUT;
+            if may_begin && !self.0.has_discovered.send_replace(true) {
                 tokio::spawn(sessions.clone().reclaim(reclaiming.take()));
-                self.greet();
+                self.announce_self();
             }
             self.reconcile(&sessions);
             tokio::select! {
                 () = closed.cancelled() => {}
-                () = sleep(if has_found { LOOK_EVERY } else { LOOK_AGAIN }) => {}
+                () = sleep(if has_found { DISCOVERY_INTERVAL } else { DISCOVERY_RETRY_INTERVAL }) => {}
                 _ = events.recv() => {}
-                () = self.0.has_newcomer.notified() => sleep(LOOK_PAUSE).await,
+                () = self.0.has_newcomer.notified() => sleep(DISCOVERY_DELAY).await,
             }
         }
     }
 
-    /// Makes this gateway known to those of whose sessions it is to have copies. One that does not hear it finds out within [`LOOK_EVERY`].
-    fn greet(&self) {
+    /// Makes this gateway known to those of whose sessions it is to have copies. One that does not hear it finds out within [`DISCOVERY_INTERVAL`].
+    fn announce_self(&self) {
         let gateways = self.0.gateways.borrow().clone();
-        for id in gateways.into_iter().filter(|id| self.rank(id) < COPIES) {
+        for id in gateways.into_iter().filter(|id| self.rank(id) < REPLICAS) {
             let node = self.0.node.clone();
-            tokio::spawn(async move { peer::tell(&node, id, &[]).await });
+            tokio::spawn(async move { peer::notify(&node, id, &[]).await });
         }
     }
 
     /// Finds out which other gateways there are, who is new and who is gone. Returns whether the directory said so. `listed`: those that it has
     /// named, with the run of their node. When another node goes, it may not name all for a moment, so they count as long as they live.
-    async fn look(&self, sessions: &Sessions, listed: &mut BTreeMap<NodeId, u64>) -> bool {
+    async fn discover(&self, sessions: &Sessions, listed: &mut BTreeMap<NodeId, u64>) -> bool {
         let node = &self.0.node;
         // A member without a network counts as an older release. Read the networks on both sides of the member
         // list, so that they cover a member that dies or joins at this moment.
@@ -257,7 +257,7 @@ impl Copies {
             }
             ranking.replicas_for(&node.node_id())
         };
-        let (chosen, rest) = gateways.split_at(COPIES.min(gateways.len()));
+        let (chosen, rest) = gateways.split_at(REPLICAS.min(gateways.len()));
         self.0.gateways.send_replace(gateways.clone());
         self.choose(chosen, &instances, sessions);
         self.follow(&mut self.0.rest.lock(), rest, &instances, sessions);
@@ -266,11 +266,12 @@ impl Copies {
         let reachability = |id: &NodeId| networks.get(id).map(|network| network.reachability);
         let is_cut_off = reachability(&me) == Some(Reachability::Private)
             && !instances.keys().any(|id| reachability(id) == Some(Reachability::Public));
-        let can_tell = |home: &NodeId| !is_cut_off || self.0.ranking.lock().are_neighbours(home, &me);
-        sessions.follow_homes(|home| match (instances.contains_key(home), self.rank(home)) {
-            (false, 0) if can_tell(home) => Part::Heir,
-            (true, COPIES..) => Part::None,
-            (..) => Part::Copy,
+        let can_detect_failure =
+            |owner: &NodeId| !is_cut_off || self.0.ranking.lock().are_neighbours(owner, &me);
+        sessions.follow_owners(|owner| match (instances.contains_key(owner), self.rank(owner)) {
+            (false, 0) if can_detect_failure(owner) => Role::Successor,
+            (true, REPLICAS..) => Role::None,
+            (..) => Role::Replica,
         });
         has_found
     }
@@ -282,9 +283,9 @@ impl Copies {
         self.0.has_peers.store(!peers.is_empty(), Relaxed);
         drop(peers);
         if has_lost_some || !new.is_empty() {
-            sessions.copies_changed(|note| {
-                let note = Arc::new(Written::from(note));
-                new.iter().for_each(|peer| peer.tell(note.clone()));
+            sessions.replicas_changed(|note| {
+                let note = Arc::new(EncodedNote::from(note));
+                new.iter().for_each(|peer| peer.notify(note.clone()));
             });
         }
     }
@@ -299,11 +300,11 @@ impl Copies {
     ) -> (bool, Vec<Arc<Peer>>) {
         let before = peers.len();
         peers.retain(|id, peer| {
-            let is_good = chosen.contains(id) && peer.is_good(instances.get(id).copied());
-            if !is_good {
+            let is_usable = chosen.contains(id) && peer.is_usable(instances.get(id).copied());
+            if !is_usable {
                 peer.give_up();
             }
-            is_good
+            is_usable
         });
         let has_lost_some = peers.len() < before;
         let mut new = Vec::new();
@@ -317,26 +318,26 @@ impl Copies {
         (has_lost_some, new)
     }
 
-    /// Returns this gateway's rank for the sessions of `home`. The first [`COPIES`] gateways replicate them,
-    /// and the very first takes them over when `home` is gone.
-    fn rank(&self, home: &NodeId) -> usize {
-        self.0.ranking.lock().rank(home, &self.0.node.node_id())
+    /// Returns this gateway's rank for the sessions of `owner`. The first [`REPLICAS`] gateways replicate them,
+    /// and the very first takes them over when `owner` is gone.
+    fn rank(&self, owner: &NodeId) -> usize {
+        self.0.ranking.lock().rank(owner, &self.0.node.node_id())
     }
 
     /// Tells those that have copies. `note` is made if there is one.
-    pub(crate) fn tell(&self, note: impl FnOnce() -> Note) {
+    pub(crate) fn notify(&self, note: impl FnOnce() -> Note) {
         if self.0.has_peers.load(Relaxed) {
-            let note = Arc::new(Written::from(note()));
-            self.0.peers.lock().values().for_each(|peer| peer.tell(note.clone()));
+            let note = Arc::new(EncodedNote::from(note()));
+            self.0.peers.lock().values().for_each(|peer| peer.notify(note.clone()));
         }
     }
 
     /// Tells the gateways that have no copies. `note` is made if there is one.
-    pub(crate) fn tell_the_rest(&self, note: impl FnOnce() -> Note) {
+    pub(crate) fn notify_non_replicas(&self, note: impl FnOnce() -> Note) {
         let rest = self.0.rest.lock();
         if !rest.is_empty() {
-            let note = Arc::new(Written::from(note()));
-            rest.values().for_each(|peer| peer.tell(note.clone()));
+            let note = Arc::new(EncodedNote::from(note()));
+            rest.values().for_each(|peer| peer.notify(note.clone()));
         }
     }
 
@@ -347,7 +348,7 @@ impl Copies {
     }
 
     /// Whether somebody has copies.
-    pub(crate) fn are_kept(&self) -> bool {
+    pub(crate) fn has_replicas(&self) -> bool {
         self.0.has_peers.load(Relaxed)
     }
 
@@ -359,19 +360,19 @@ impl Copies {
 
     /// Returns once those that have copies know all that they were told until now, or are gone, or do not answer. `is_needed`: what a client does
     /// next would be wrong with a copy that does not know.
-    pub(crate) async fn known(&self, is_needed: bool) {
-        let patience = if is_needed { NEEDED_WITHIN } else { PATIENCE };
+    pub(crate) async fn flush(&self, is_needed: bool) {
+        let time_limit = if is_needed { REQUIRED_PEER_TIMEOUT } else { PEER_TIMEOUT };
         if self.0.has_peers.load(Relaxed) {
             let peers: Vec<Arc<Peer>> = self.0.peers.lock().values().cloned().collect();
-            join_all(peers.iter().map(|peer| peer.known(patience))).await;
+            join_all(peers.iter().map(|peer| peer.flush(time_limit))).await;
         }
     }
 
     /// Waits briefly until all other gateways have the notes so far. Those that do not answer get a report later.
-    pub(crate) async fn known_to_all(&self) {
+    pub(crate) async fn flush_all(&self) {
         let mut peers = self.0.peers.lock().clone();
         peers.extend(self.0.rest.lock().clone());
-        let known = join_all(peers.values().map(|peer| peer.known(TAKEOVER_TIMEOUT))).await;
+        let known = join_all(peers.values().map(|peer| peer.flush(TAKEOVER_TIMEOUT))).await;
         for (id, _) in peers.keys().zip(known).filter(|(_, is_known)| !is_known) {
             self.0.lapses.lock().unanswered(id, self.uptime());
         }
@@ -380,31 +381,31 @@ impl Copies {
 
 /// Answers another gateway.
 async fn answer(node: Node, sessions: Sessions, call: Call) -> Result<Reply, HandlerError> {
-    let copies = &sessions.copies().0;
-    if !copies.gateways.borrow().contains(&call.caller) {
-        copies.has_newcomer.notify_one();
+    let replication = &sessions.replication().0;
+    if !replication.gateways.borrow().contains(&call.caller) {
+        replication.has_newcomer.notify_one();
     }
     let gateway = Gateway::new(node, call.caller);
     let request = Request::read(&call.payload).map_err(|error| HandlerError::new(error.to_string()))?;
     match request {
         Request::Notes(notes) => {
             let mut ended = Vec::new();
-            for note in notes.into_iter().filter(|note| gateway.may_say(&sessions, note)) {
+            for note in notes.into_iter().filter(|note| gateway.may_send(&sessions, note)) {
                 if let Note::Ended { of, .. } = &note {
                     ended.push(of.name());
                 }
-                sessions.hear(call.caller, note);
+                sessions.apply_note(call.caller, note);
             }
             sessions.wills_published(&ended).await;
         }
         Request::Report(report) => {
-            let took_wills = sessions.copies().on_report(&sessions, &gateway, report);
+            let took_wills = sessions.replication().on_report(&sessions, &gateway, report);
             return Ok(Reply::new(took_wills.to_string()));
         }
         Request::Take { of } => {
             let name = of.name();
             let is_allowed = gateway.may_take(&sessions, &name);
-            let snapshot = is_allowed.then(|| sessions.give_away(call.caller, &name)).flatten();
+            let snapshot = is_allowed.then(|| sessions.hand_over(call.caller, &name)).flatten();
             sessions.wills_published(&[name]).await;
             send(&call, snapshot).await?;
         }
@@ -420,7 +421,7 @@ async fn answer(node: Node, sessions: Sessions, call: Call) -> Result<Reply, Han
         }
         Request::Homes(of) => {
             let are_here: Vec<bool> =
-                of.iter().map(|(of, stamp)| sessions.is_home(&of.name(), *stamp)).collect();
+                of.iter().map(|(of, stamp)| sessions.is_owner(&of.name(), *stamp)).collect();
             return Ok(Reply::new(serde_json::to_vec(&are_here).unwrap_or_default()));
         }
     }
