@@ -1,4 +1,4 @@
-//! The connection that has a session.
+//! A connection's handle to its session.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -17,13 +17,14 @@ use super::subscriptions::{Place, Subscribed};
 use super::{Begun, Delivery, Exchange, Promise, RetainedWanted, SubscribeError, Wanted, Withdrawn};
 use crate::router::Interest;
 
-/// Most subscriptions of a session.
+/// Maximum number of subscriptions per session.
 const SUBSCRIPTIONS_MAX: usize = 10_000;
 
-/// So long a subscription waits for its retained values. Whoever publishes one after that knows that it comes as a message.
+/// Maximum time for which subscribing waits for retained values. A value that is published afterwards arrives as a live
+/// message.
 const RETAINED_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The connection that has a session. Dropping it detaches: the session stays until it expires.
+/// A connection's handle to its session. Dropping it detaches the connection, and the session remains until it expires.
 pub(crate) struct Attached {
     pub(super) sessions: Sessions,
     pub(super) session: Arc<Session>,
@@ -31,12 +32,12 @@ pub(crate) struct Attached {
 }
 
 impl Attached {
-    /// The session, for what it [publishes](crate::publish::Outgoing::session).
+    /// Returns the session, to identify the origin of [published messages](crate::publish::Outgoing::session).
     pub(crate) fn session(&self) -> Weak<Session> {
         Arc::downgrade(&self.session)
     }
 
-    /// Has [`next`](Self::next) end the connection when the client has missed a message, or when its will was
+    /// Makes [`next`](Self::next) end the connection when the client has missed a message, or when its will was
     /// published by mistake.
     pub(crate) fn reconnect_on_loss(&self) {
         if let Some(mut state) = self.state() {
@@ -64,8 +65,10 @@ impl Attached {
         self.session.state.lock().sequence.turn(topic)
     }
 
-    /// Subscribes, in place of an earlier subscription to the same pattern in the same group. Returns once nothing is missed that is
-    /// published from then on. Retained values come as soon as they are found, before all else that matches.
+    /// Subscribes, replacing any subscription with the same pattern and group.
+    ///
+    /// Messages published after this returns are not missed. Retained values are delivered as soon as they are found,
+    /// ahead of other matching messages.
     pub(crate) async fn subscribe(&self, wanted: Wanted) -> Result<(), SubscribeError> {
         let wanted = Arc::new(wanted);
         self.may_subscribe(&wanted.place())?;
@@ -101,13 +104,13 @@ impl Attached {
         }
     }
 
-    /// The mesh knows of a subscription. Returns the look-up of its retained values, if it has one.
+    /// Records a subscription that the mesh has accepted. Returns the task that looks up its retained values, if any.
     fn subscribed(
         &self,
         wanted: Arc<Wanted>,
         interest: Interest,
     ) -> Result<Option<JoinHandle<()>>, SubscribeError> {
-        // The policy may have changed, or the quota run out, while the mesh was asked.
+        // The policy may have changed, or the quota run out, during the request to the mesh.
         let allowed = self.may_subscribe(&wanted.place());
         let mut state = match allowed.and_then(|()| self.state().ok_or(SubscribeError::Displaced)) {
             Ok(state) => state,
@@ -133,7 +136,8 @@ impl Attached {
         Ok(None)
     }
 
-    /// Ends a subscription. Returns whether there was one. The client is to hear of it once that is [remembered](Self::persisted).
+    /// Removes a subscription, and returns whether it existed. Wait for [`persisted`](Self::persisted) before
+    /// acknowledging this to the client.
     pub(crate) fn unsubscribe(&self, pattern: &Pattern, group: Option<&Arc<str>>) -> bool {
         let place = (pattern.clone(), group.cloned());
         let Some(mut state) = self.state() else { return false };
@@ -144,8 +148,10 @@ impl Attached {
         true
     }
 
-    /// Waits until there are deliveries, and adds them to `into`, at most `max`. Returns how many; 0: another connection has the
-    /// session, it ended, or the client [has to reconnect](Self::reconnect_on_loss). Cancel-safe.
+    /// Waits for deliveries, appends up to `max` of them to `into`, and returns their number. Cancel-safe.
+    ///
+    /// Returns 0 if the session has ended or was taken over, or if the client [has to
+    /// reconnect](Self::reconnect_on_loss).
     pub(crate) async fn next(&self, into: &mut Vec<Delivery>, max: usize) -> usize {
         loop {
             match self.next_allowed(into, max) {
@@ -156,7 +162,8 @@ impl Attached {
         }
     }
 
-    /// Takes deliveries from the queue. Every message passes this check of the policy, whichever way it entered the queue.
+    /// Takes deliveries from the queue. Every message passes this check of the policy, whichever way it entered the
+    /// queue.
     fn next_allowed(&self, into: &mut Vec<Delivery>, max: usize) -> Option<usize> {
         let mut state = self.checked_state().filter(|state| !state.queue.is_at_gap())?;
         let before = into.len();
@@ -185,12 +192,12 @@ impl Attached {
         }
     }
 
-    /// The client is done with a delivery. Returns whether it was given to it.
+    /// Completes a delivery. Returns whether it had been sent to the client.
     pub(crate) fn taken(&self, number: u64) -> bool {
         self.confirm(|state| state.confirm(number))
     }
 
-    /// The client is done with a delivery and all before it.
+    /// Completes all sent deliveries up to and including `number`.
     pub(crate) fn taken_up_to(&self, number: u64) {
         self.confirm(|state| {
             let numbers = state.queue.given_up_to(number);
@@ -198,36 +205,39 @@ impl Attached {
         });
     }
 
-    /// The client has received a delivery of [`Quality::ExactlyOnce`](super::Quality): it is not given to it again. Returns whether it was
-    /// given to it, once that outlives the gateway: then it may be told to forget the packet identifier.
+    /// Records that the client has received a [QoS 2](super::Quality) delivery, so that it is not resent. Returns
+    /// whether it had been sent.
+    ///
+    /// Waits until the change is persisted. Only then may the client be asked to release the packet identifier.
     pub(crate) async fn received(&self, number: u64) -> bool {
         let is_known = self.confirm(|state| state.receive(number));
         self.wait_for_persistence(true).await;
         is_known
     }
 
-    /// The client sends a message that is to be taken exactly once. `is_repeated`: it says that it has sent it before. `None`: another
-    /// connection has the session.
+    /// Begins a QoS 2 exchange for a message from the client, where `is_repeated` is the DUP flag. Returns `None` if
+    /// the session was taken over.
     pub(crate) fn begin(&self, packet: u16, is_repeated: bool) -> Option<Begun> {
         self.state().map(|mut state| state.exchanges.begin(packet, is_repeated))
     }
 
-    /// A message is published: it need not be again, even if this gateway is gone.
+    /// Records that a message was published, so that it need not be republished even if this gateway fails.
     pub(crate) fn published(&self, exchange: &Exchange) {
         self.session.published(exchange);
     }
 
-    /// Whether the session outlives its connection, and its gateway.
+    /// Returns whether the session is meant to outlive its connection and its gateway.
     pub(crate) fn is_persistent(&self) -> bool {
         self.session.state.lock().promise == Promise::Written
     }
 
-    /// Returns once all that has changed outlives the gateway, if the session does. Other gateways have little time for that.
+    /// Waits until all changes to a persistent session are on disk and replicated. Replicas get only a short timeout.
     pub(crate) async fn persisted(&self) {
         self.wait_for_persistence(false).await;
     }
 
-    /// `is_needed`: see [`flush`](crate::session::replication::Replication::flush).
+    /// Waits for the disk and the replicas. For `is_needed`, see
+    /// [`flush`](crate::session::replication::Replication::flush).
     async fn wait_for_persistence(&self, is_needed: bool) {
         let (writer, is_persistent) = {
             let state = self.session.state.lock();
@@ -241,15 +251,17 @@ impl Attached {
         }
     }
 
-    /// The client will not send the message of this packet identifier again, or was told that it is not taken. Returns once that outlives the
-    /// gateway: then the client may use the identifier for another message. `false`: another connection has the session.
+    /// Ends a QoS 2 exchange that the client has released or the gateway has rejected. Returns `false` if the session
+    /// was taken over.
+    ///
+    /// Waits until the change is persisted. Only then may the client reuse the packet identifier.
     pub(crate) async fn released(&self, packet: u16) -> bool {
         let is_ours = self.state().map(|mut state| state.end_exchange(packet)).is_some();
         self.wait_for_persistence(true).await;
         is_ours
     }
 
-    /// Messages that found no room, or made some for others, since this was asked last.
+    /// Returns the number of messages that were refused or evicted since the previous call.
     pub(crate) fn lost(&self) -> u64 {
         self.state().map_or(0, |mut state| std::mem::take(&mut state.lost))
     }
@@ -264,13 +276,13 @@ impl Attached {
         self.session.state.lock().last_taken
     }
 
-    /// Is cancelled when another connection takes the session, or it ends.
+    /// Returns a token that is cancelled when the session ends or is taken over.
     #[cfg(test)]
     pub(crate) fn displaced(&self) -> &CancellationToken {
         &self.attachment.displaced
     }
 
-    /// How long the session stays without a connection, from now on.
+    /// Changes the session expiry interval.
     pub(crate) fn expire_after(&self, expires_after: Duration) {
         if let Some(mut state) = self.state() {
             state.expires_after = self.sessions.allowed_expiry(expires_after);
@@ -278,7 +290,7 @@ impl Attached {
         }
     }
 
-    /// The client leaves properly: its will is not published.
+    /// Discards the will, because the client is disconnecting gracefully.
     pub(crate) fn drop_will(&self) {
         if let Some(mut state) = self.state() {
             state.will = None;
@@ -289,7 +301,7 @@ impl Attached {
     fn confirm(&self, confirm: impl FnOnce(&mut State) -> bool) -> bool {
         let Some(mut state) = self.state() else { return false };
         let is_known = confirm(&mut state);
-        // There may be room for further ones.
+        // The in-flight window may have room again.
         state.wake();
         is_known
     }
@@ -305,7 +317,7 @@ impl Attached {
         self.state()
     }
 
-    /// `None`: another connection has the session, or it ended.
+    /// Locks the session. Returns `None` if it has ended or was taken over.
     fn state(&self) -> Option<MutexGuard<'_, State>> {
         Some(self.session.state.lock()).filter(|state| state.is_of(&self.attachment))
     }

@@ -1,4 +1,4 @@
-//! What several gateways have of one session, as one: without I/O.
+//! Merges several gateways' snapshots of one session. Performs no I/O.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -8,29 +8,30 @@ use crate::router::Routed;
 use crate::session::replication::Snapshot;
 use crate::store::SavedDelivery;
 
-/// See the module.
+/// The result of merging snapshots.
 #[derive(Debug, Default)]
 pub(super) struct Combined {
-    /// What the client was given and is not done with, under the numbers by which it knows them.
+    /// Deliveries that were sent but not completed, under the numbers that the client knows.
     pub(super) given: Vec<SavedDelivery>,
-    /// The rest, with the messages of each publisher and topic in its order.
+    /// All other deliveries, in publishing order for each publisher and topic.
     pub(super) waiting: Vec<Delivery>,
-    /// Keys of messages that the client was done with last.
+    /// Keys of recently completed messages.
     pub(super) done: BTreeSet<u64>,
     /// The unions of the snapshots' [queued](Snapshot::queued) and [completed](Snapshot::completed) positions.
     pub(super) queued: Spans,
     pub(super) completed: Spans,
 }
 
-/// Puts the gateway first that knows the session best: the one to which its client came last, and that one before its copies.
+/// Sorts snapshots with the most authoritative first: by latest epoch, then current before stale, then owner before
+/// replica.
 pub(super) fn sort(snapshots: &mut [Snapshot]) {
     snapshots.sort_by_key(|Snapshot { record, may_be_stale, .. }| {
         (Reverse(record.epoch()), *may_be_stale, record.is_copy)
     });
 }
 
-/// All messages of [sorted](sort) snapshots, each once, but for those that the client was done with. What an earlier run left counts only where
-/// nobody knows what has become of it since.
+/// Merges [sorted](sort) snapshots, omitting duplicates and completed messages. Messages from a stale snapshot count
+/// only if no current snapshot can show whether they were completed.
 pub(super) fn combine(mut snapshots: Vec<Snapshot>) -> Combined {
     let mut queued = Spans::default();
     let mut completed = Spans::default();
@@ -56,10 +57,10 @@ pub(super) fn combine(mut snapshots: Vec<Snapshot>) -> Combined {
     let mut given = Vec::new();
     let mut waiting = Vec::new();
     let mut numbers = BTreeSet::new();
-    // Where each message is in the first snapshot. One that is missing there has the place of the one before it.
+    // Index of each message in the first snapshot. A message that is missing there gets its predecessor's index.
     let mut places: BTreeMap<u64, usize> = BTreeMap::new();
     for (at, Snapshot { record, queue, may_be_stale, .. }) in snapshots.into_iter().enumerate() {
-        // A copy that was read from the disk has its own.
+        // A replica that was restored from disk has its own numbering.
         let has_numbers = record.stamp == newest && !(may_be_stale && record.is_copy);
         let mut place = 0;
         for (nth, saved) in queue.into_iter().enumerate() {
@@ -70,7 +71,7 @@ pub(super) fn combine(mut snapshots: Vec<Snapshot>) -> Combined {
                 place = *known;
                 continue;
             }
-            // The client may have taken it, and its later gateway would know.
+            // The client may have completed it, which only its later gateway would know.
             let is_once = delivery.quality == Quality::ExactlyOnce;
             if done.contains(&key) || (at > 0 && was_given && is_once && !has_numbers) {
                 continue;
@@ -130,7 +131,7 @@ mod tests {
         Delivery { number: 0, message, quality, retain: false, repeated: false, identifiers }
     }
 
-    /// Of these messages, with the numbers under which the client was given them; 0: it was not.
+    /// Builds a snapshot from pairs of sequence and delivery number. Number 0 marks an unsent message.
     fn snapshot(stamp: u64, messages: &[(u64, u64)]) -> Snapshot {
         let saved = |&(sequence, number): &(u64, u64)| {
             let delivery = Delivery { number, repeated: number > 0, ..delivery("a", sequence) };
@@ -146,32 +147,29 @@ mod tests {
     }
 
     #[test]
-    fn messages_of_one_source_are_in_its_order_and_others_stay_where_they_are() {
+    fn messages_are_reordered_only_within_their_source() {
         let mixed = [("a", 11), ("b", 2), ("a", 12), ("a", 3), ("b", 1)].map(|(topic, n)| delivery(topic, n));
         assert_eq!(sequences(&in_order(mixed.into())), [3, 1, 11, 12, 2]);
     }
 
     #[test]
-    fn a_session_has_what_any_gateway_has_of_it_and_its_client_is_not_done_with() {
+    fn merging_keeps_the_uncompleted_messages_of_all_gateways() {
         let mut owner = snapshot(7, &[(2, 5), (3, 0)]);
         owner.done = vec![delivery("a", 1).message.key()];
         let mut replica = snapshot(7, &[(1, 4), (4, 0), (5, 6)]);
         let mut earlier = snapshot(3, &[(6, 5), (7, 0)]);
-        (replica.record.is_copy, earlier.may_be_stale) = (true, true);
+        replica.record.is_copy = true;
+        earlier.may_be_stale = true;
         let mut all = vec![earlier, replica, owner];
         sort(&mut all);
         let Combined { given, waiting, .. } = combine(all);
         let numbers: Vec<u64> = given.iter().map(|saved| saved.delivery.number).collect();
         assert_eq!((sequences(given.iter().map(|saved| &saved.delivery)), numbers), (vec![2, 5], vec![5, 6]));
-        assert_eq!(
-            sequences(&waiting),
-            [3, 4],
-            "a gateway that was away does not know what became of 6 and 7"
-        );
+        assert_eq!(sequences(&waiting), [3, 4], "a stale gateway cannot know whether 6 and 7 were completed");
     }
 
     #[test]
-    fn what_the_first_gateway_missed_goes_where_others_have_it() {
+    fn missed_messages_are_inserted_in_the_order_of_other_snapshots() {
         let of = |topics: &[&str]| {
             let queue = topics.iter().map(|topic| delivery(topic, 1));
             let queue = queue.map(|delivery| SavedDelivery { delivery, is_received: false }).collect();
@@ -183,9 +181,10 @@ mod tests {
     }
 
     #[test]
-    fn numbers_of_a_copy_that_was_read_from_the_disk_mean_nothing() {
+    fn delivery_numbers_of_a_restored_replica_are_ignored() {
         let mut replica = snapshot(7, &[(1, 4)]);
-        (replica.record.is_copy, replica.may_be_stale) = (true, true);
+        replica.record.is_copy = true;
+        replica.may_be_stale = true;
         let Combined { given, waiting, .. } = combine(vec![replica]);
         assert_eq!((given.len(), sequences(&waiting)), (0, vec![1]));
     }

@@ -1,24 +1,25 @@
-//! What a client publishes exactly once: which message it means by a packet identifier. A machine without I/O.
+//! Tracks the QoS 2 messages that a client publishes, by packet identifier. A sans-IO state machine.
 //!
 //! ```text
-//!   PUBLISH ── begin ──► under way ── published ──► published ── end ──► the identifier is free
-//!      ▲                     │                                  PUBREL
-//!      └── again, the same ──┘
+//!   PUBLISH ── begin ──► in progress ── published ──► published ── end ──► identifier released
+//!      ▲                     │                                    PUBREL
+//!      └── retransmission ───┘
 //! ```
 //!
-//! A gateway that dies may have published a message without telling the client, which sends it again, to this gateway or another one. That
-//! one publishes it under the same id, and subscribers leave out what they have. Clients use a packet identifier again at once, often for
-//! the same content. So the id of a message also says how often its identifier was free before. Both gateways know that number, as the client
-//! is told that an identifier is free (PUBCOMP) once the disk and other gateways know it.
+//! A gateway can fail after publishing a message but before acknowledging it. The client then resends it, possibly
+//! to another gateway, which publishes it under the same id so that subscribers can drop the duplicate. Clients
+//! reuse packet identifiers immediately, often for the same content, so the id includes how many times the
+//! identifier has been released. Both gateways know that count, because PUBCOMP is only sent once the count is on
+//! disk and replicated.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-/// Most runs of [`Ends`]. Clients count their packet identifiers up, which takes two or three.
+/// Maximum number of runs in [`Ends`]. Sequential packet identifiers need only two or three.
 const RUNS_MAX: usize = 1_024;
 
-/// See the module.
+/// The QoS 2 exchanges of one session.
 #[derive(Debug)]
 pub(super) struct Exchanges {
     under_way: BTreeMap<u16, Stage>,
@@ -28,47 +29,46 @@ pub(super) struct Exchanges {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Stage {
     is_published: bool,
-    /// The present connection has sent it.
+    /// Whether the current connection has sent the message.
     is_current: bool,
 }
 
-/// A message that the client wants to be taken once.
+/// The identity of one QoS 2 message from a client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Exchange {
     packet: u16,
-    /// How often the packet identifier was free before.
+    /// Number of times that the packet identifier was released before.
     ends: u32,
     session: u64,
 }
 
-/// What is to be done with a client's message.
+/// The action to take for a client's QoS 2 message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Begun {
-    /// Publish it, under the [id](Exchange::id) that it also had if it was published before.
+    /// Publish it. Its [id](Exchange::id) is the same as in any earlier attempt.
     Publish(Exchange),
-    /// It was published, or this connection is about to.
+    /// Skip it, because it was published or this connection is publishing it.
     Known,
 }
 
-/// How often each packet identifier was free again.
+/// Run-length encoded release counts of all packet identifiers.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Ends {
-    /// Drawn when the session begins: an earlier one may have had its name.
+    /// A random number that distinguishes the session from earlier ones of the same name.
     #[serde(default)]
     session: u64,
-    /// From this identifier on, up to the next one that is named here. Before the first: never.
+    /// The count from each key up to the next key. Identifiers before the first key have count 0.
     #[serde(default)]
     runs: BTreeMap<u16, u32>,
 }
 
 impl Exchange {
-    /// The packet identifier.
     pub(crate) const fn packet(&self) -> u16 {
         self.packet
     }
 
-    /// The id under which the message is published, at whatever gateway. `content`: a hash of topic and payload, by which the message of a
-    /// client that has forgotten what it sent before differs from that.
+    /// Returns the message's id, which is the same on all gateways. `content` is a hash of topic and payload. It
+    /// distinguishes a new message from a client that has lost its state and reuses an identifier.
     pub(crate) fn id(&self, content: u64) -> String {
         let Self { packet, ends, session } = self;
         format!("{session:x}-{packet}-{ends}-{content:x}")
@@ -76,18 +76,18 @@ impl Exchange {
 }
 
 impl Exchanges {
-    /// Those of a new session. `session` is a random number.
+    /// Creates the state for a new session. `session` must be random.
     pub(super) fn new(session: u64) -> Self {
         Self { under_way: BTreeMap::new(), ends: Ends { session, runs: BTreeMap::new() } }
     }
 
-    /// There is another connection.
+    /// Records that a new connection has attached.
     pub(super) fn attach(&mut self) {
         self.under_way.values_mut().for_each(|stage| stage.is_current = false);
     }
 
-    /// The client sends a message. `is_repeated`: it says that it has sent it before. Some do not say so, and others have lost their memory and
-    /// mean a new message. Subscribers tell these apart by the content.
+    /// Handles a PUBLISH, where `is_repeated` is the DUP flag. Some clients omit the flag when resending, and others
+    /// have lost their state and mean a new message. Subscribers distinguish these cases by content.
     pub(super) fn begin(&mut self, packet: u16, is_repeated: bool) -> Begun {
         let found = self.under_way.get(&packet).copied();
         let is_published = match found {
@@ -99,7 +99,8 @@ impl Exchanges {
         if is_published { Begun::Known } else { Begun::Publish(self.ends.next(packet)) }
     }
 
-    /// A message is published. Returns its packet identifier, unless that is known or stands for another message by now.
+    /// Marks a message as published. Returns its packet identifier, unless it was already marked or the identifier has
+    /// been reused.
     pub(super) fn published(&mut self, exchange: &Exchange) -> Option<u16> {
         let is_this = self.ends.of(exchange.packet) == exchange.ends;
         let stage =
@@ -108,19 +109,19 @@ impl Exchanges {
         Some(exchange.packet)
     }
 
-    /// The client will not send the message of this packet identifier again. Returns what comes next under it.
+    /// Releases a packet identifier, and returns the next exchange that will use it.
     pub(super) fn end(&mut self, packet: u16) -> Exchange {
         self.under_way.remove(&packet);
         self.ends.count(packet);
         self.ends.next(packet)
     }
 
-    /// Another gateway, which has the session, says that the message of this packet identifier is published.
+    /// Applies the owner's note that the message with this packet identifier was published.
     pub(super) fn apply_published(&mut self, packet: u16) {
         self.under_way.insert(packet, Stage { is_published: true, is_current: false });
     }
 
-    /// It says that the packet identifier is free, and what comes next under it.
+    /// Applies the owner's note that a packet identifier was released.
     pub(super) fn apply_end(&mut self, next: &Exchange) {
         self.under_way.remove(&next.packet);
         if next.session != self.ends.session {
@@ -129,7 +130,7 @@ impl Exchanges {
         self.ends.set(next.packet, next.ends);
     }
 
-    /// Packet identifiers of messages that were published, and that the client may send again.
+    /// Returns the packet identifiers of published messages that the client may resend.
     pub(super) fn seen(&self) -> impl Iterator<Item = u16> {
         self.under_way.iter().filter(|(_, stage)| stage.is_published).map(|(packet, _)| *packet)
     }
@@ -138,14 +139,14 @@ impl Exchanges {
         &self.ends
     }
 
-    /// What the disk has, or another gateway.
+    /// Restores the state from disk or from another gateway.
     pub(super) fn restore(&mut self, seen: impl IntoIterator<Item = u16>, ends: &Ends) {
         let stage = Stage { is_published: true, is_current: false };
         self.under_way = seen.into_iter().map(|packet| (packet, stage)).collect();
         self.merge_ends(ends);
     }
 
-    /// The same for the numbers alone. Those of one session only grow, so that the highest are the latest.
+    /// Merges release counts. Within one session they only grow, so the highest is the latest.
     pub(super) fn merge_ends(&mut self, ends: &Ends) {
         if ends.session == self.ends.session {
             self.ends.keep_highest(ends);
@@ -176,7 +177,7 @@ impl Ends {
             self.begin_run(after, of_after, ends);
         }
         if self.runs.len() > RUNS_MAX {
-            // Ids that were never used. A message that is under way comes twice if the gateway dies right now.
+            // Switch to unused ids. A message in flight is duplicated if the gateway fails at this moment.
             self.session = self.session.wrapping_add(1);
             self.runs.clear();
         }
@@ -208,19 +209,19 @@ mod tests {
     fn id(begun: Begun) -> String {
         match begun {
             Begun::Publish(exchange) => exchange.id(0),
-            Begun::Known => panic!("it is known"),
+            Begun::Known => panic!("expected a new message"),
         }
     }
 
     #[test]
-    fn a_repetition_has_its_id_at_any_gateway_and_the_next_message_another_one() {
+    fn a_retransmission_keeps_its_id_across_gateways_and_a_new_message_gets_another() {
         let mut old = Exchanges::new(7);
         let mut new = Exchanges::new(8);
         new.restore([], old.ends());
         let first = id(old.begin(1, false));
         assert_eq!(old.begin(1, true), Begun::Known, "this connection has sent it");
         new.attach();
-        assert_eq!(id(new.begin(1, true)), first, "the old gateway died before it could say anything");
+        assert_eq!(id(new.begin(1, true)), first, "the old gateway failed before replicating");
 
         new.apply_end(&old.end(1));
         let second = id(old.begin(1, false));
@@ -231,28 +232,28 @@ mod tests {
     }
 
     #[test]
-    fn what_was_published_is_not_again_unless_it_may_be_another_message() {
+    fn a_message_is_republished_only_if_it_may_be_a_new_one() {
         let mut exchanges = Exchanges::new(7);
-        let Begun::Publish(first) = exchanges.begin(1, false) else { panic!("it is new") };
+        let Begun::Publish(first) = exchanges.begin(1, false) else { panic!("expected a new message") };
         assert_eq!((exchanges.published(&first), exchanges.published(&first)), (Some(1), None));
         exchanges.attach();
         assert_eq!(exchanges.begin(1, true), Begun::Known);
         exchanges.attach();
         let Begun::Publish(second) = exchanges.begin(1, false) else {
-            panic!("the client does not say what it is")
+            panic!("a message without the DUP flag must be published")
         };
         assert_eq!(second.id(7), first.id(7), "it is the same");
-        assert_ne!(second.id(8), first.id(7), "the client has lost its memory");
+        assert_ne!(second.id(8), first.id(7), "the client has lost its state");
         assert_eq!(exchanges.published(&second), Some(1));
         assert_eq!(exchanges.seen().collect::<Vec<_>>(), [1]);
         exchanges.end(1);
-        let Begun::Publish(third) = exchanges.begin(1, false) else { panic!("it is new") };
-        assert_eq!(exchanges.published(&second), None, "that was the one before");
+        let Begun::Publish(third) = exchanges.begin(1, false) else { panic!("expected a new message") };
+        assert_eq!(exchanges.published(&second), None, "the identifier has been reused");
         assert_ne!(third.id(7), second.id(7));
     }
 
     #[test]
-    fn a_gateway_that_missed_something_does_not_go_back() {
+    fn merging_never_lowers_release_counts() {
         let mut ahead = Exchanges::new(7);
         let mut behind = Exchanges::new(7);
         for packet in [1, 2, 3, 1] {
@@ -266,7 +267,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn runs_count_as_a_number_for_each_identifier_would(packets in proptest::collection::vec(0..12_u16, 0..200)) {
+        fn runs_match_a_counter_per_identifier(packets in proptest::collection::vec(0..12_u16, 0..200)) {
             let mut ends = Ends::default();
             let mut counts = [0; 13];
             for packet in packets {
@@ -278,10 +279,10 @@ mod tests {
     }
 
     #[test]
-    fn clients_that_count_up_take_little_room() {
+    fn sequential_identifiers_need_few_runs() {
         for under_way in [0, 1, 3] {
             let mut ends = Ends::default();
-            // They do not end in order.
+            // Exchanges end out of order.
             for packet in (0..3).flat_map(|_| 1..=u16::MAX) {
                 ends.count(packet ^ under_way);
                 assert!(ends.runs.len() < 12, "{:?}", ends.runs);
@@ -291,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_uses_identifiers_at_random_gets_ids_that_were_never_used() {
+    fn scattered_identifiers_never_reuse_a_message_id() {
         let mut exchanges = Exchanges::new(7);
         let mut replica = Exchanges::new(7);
         let mut ids = BTreeSet::new();

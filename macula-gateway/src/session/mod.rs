@@ -1,4 +1,4 @@
-//! Sessions: what clients subscribe to, and what they have not got or confirmed yet. All protocols share them.
+//! Client sessions: subscriptions, and pending and unacknowledged messages. All protocols share them.
 //!
 //! ```text
 //!   connection ── Sessions::attach ──► Attached ── subscribe, next, taken ──► Session ◄── push ── router
@@ -6,23 +6,31 @@
 //!                                         └── the session stays until it expires ┘
 //! ```
 //!
-//! A session has one connection at a time: the latest one. Who owns what of it:
+//! A session has at most one connection, and the latest one wins. Indentation below shows ownership:
 //!
 //! ```text
-//!   Sessions              sessions.rs    which there are, how they begin and end, their wills
-//!     └ Session           state.rs       one of them, and what comes in; subscriptions.rs: what it wants
-//!         ├ Queue         queue.rs       what waits for the client, and what it has not confirmed
-//!         │   └ History   history.rs     which messages it has or had, so that none comes twice
-//!         ├ Exchanges     exchanges.rs   what the client publishes exactly once
-//!         ├ Starts        start.rs       subscriptions that begin with retained values
-//!         ├ CopyState     copy.rs        which gateway the client uses, and what that one says; home.rs: when it changes
-//!         │   └           combine.rs     what several gateways have of it, as one
-//!         └ Keeper        ../store       its part of the disk
-//!   Copies                copies/        what gateways tell each other of all sessions
-//!   Attached              attached.rs    the connection's way to its session
+//!   Attached                attached.rs       a connection's handle to its session
+//!   Sessions                sessions.rs       registry: creation, attachment and expiry
+//!     │                     restore.rs        sessions from an earlier run
+//!     │                     revocation.rs     changes of users and of the policy
+//!     ├ Wills               wills.rs          wills that are being published
+//!     ├ Sequences           sequences.rs      publishing order across connections
+//!     ├ Inbox               inbox.rs          the durable subscription; cover.rs merges its patterns
+//!     ├ Replication         replication/      the protocol between gateways
+//!     └ Session             state.rs          one session and its incoming messages
+//!         │                 subscriptions.rs  its subscriptions
+//!         ├ Queue           queue.rs          pending and unacknowledged deliveries
+//!         │   ├ History     history.rs        duplicate detection; spans.rs stores ranges of positions
+//!         │   └ Occupancy   occupancy.rs      memory accounting
+//!         ├ Exchanges       exchanges.rs      QoS 2 messages from the client
+//!         ├ Starts          start.rs          subscriptions that wait for retained values
+//!         ├ ReplicaState    replica.rs        the session's owner, and updates from it
+//!         │                 ownership.rs      changes of owner
+//!         │                 combine.rs        merging of snapshots
+//!         └ SessionWriter   ../store          persistence
 //! ```
 //!
-//! Queue, History, Exchanges and Starts are machines without I/O. `state.rs` tells disk and other gateways what they decide.
+//! Queue, History, Exchanges and Starts are sans-IO state machines. `state.rs` persists and replicates their changes.
 
 mod attached;
 mod combine;
@@ -64,15 +72,15 @@ use crate::publish::Outgoing;
 use crate::quota::Exceeded;
 use crate::router::{Routed, hash};
 
-/// Which session, within one run of the gateway.
+/// A session's identifier, unique within one run of the gateway.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct SessionId(pub(crate) u64);
 
-/// A session's name. Sessions of different users never meet.
+/// A session's name. Each user has a separate namespace.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct SessionName {
     pub(crate) user: Arc<str>,
-    /// MQTT's client id, or the token of a session by WebSocket.
+    /// The MQTT client id, or the token of a WebSocket session.
     pub(crate) id: Arc<str>,
 }
 
@@ -83,72 +91,73 @@ impl SessionName {
     }
 }
 
-/// How a session behaves. How much waits at most, is configured.
+/// Options that a client sets when attaching. Queue limits come from the configuration.
 #[derive(Debug, Clone)]
 pub(crate) struct SessionOptions {
-    /// Forget what there is of this name.
+    /// Whether to discard any existing session of this name.
     pub(crate) starts_clean: bool,
-    /// How long it stays without a connection. Zero: it ends with its connection.
+    /// Session expiry interval. If zero, the session ends with its connection.
     pub(crate) expires_after: Duration,
-    /// When publishers hear that its client has taken their messages.
+    /// The point at which messages are acknowledged to their publishers.
     pub(crate) promise: Promise,
-    /// Most deliveries that the client has and has not confirmed: MQTT's receive maximum.
+    /// Maximum number of unacknowledged deliveries (MQTT's Receive Maximum).
     pub(crate) in_flight_max: u16,
-    /// What is published when the connection ends without [`Attached::drop_will`].
+    /// Message to publish if the connection ends without [`Attached::drop_will`].
     pub(crate) will: Option<Will>,
 }
 
-/// When a message counts as taken by a client, for a publisher that waits for that.
+/// The point at which a session acknowledges a message to its publisher.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Promise {
     /// When it is in the session's queue.
     Queued,
-    /// When it is on the disk, or the client has confirmed it. Such a session outlives the gateway.
+    /// When it is on disk, or the client has acknowledged it. Such a session outlives the gateway.
     Written,
-    /// When the client has confirmed it.
+    /// When the client has acknowledged it.
     Confirmed,
 }
 
-/// What is published for a client that is gone.
+/// A message that is published when a client disconnects unexpectedly.
 #[derive(Debug, Clone)]
 pub(crate) struct Will {
     pub(crate) message: Outgoing,
-    /// So long after the connection ended, unless there is another one by then; at the latest when the session expires.
+    /// Delay after the connection ends, capped by the session's expiry. Reconnecting in time cancels the will.
     pub(crate) delay: Duration,
 }
 
 impl Will {
-    /// With an id of its own: it comes once, though several gateways may publish it.
+    /// Assigns a unique id, so that the will is delivered once even if several gateways publish it.
     fn named(mut self) -> Self {
         self.message.payload = self.message.payload.id(&format!("will-{:x}", rand::random::<u128>()));
         self
     }
 }
 
-/// What an attached connection finds of its session.
+/// The state in which a new connection finds its session.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Resumed {
-    /// The session was there before, with its subscriptions.
+    /// Whether the session and its subscriptions already existed.
     pub(crate) was_there: bool,
-    /// Deliveries that the client has [received](Attached::received) and not [taken](Attached::taken), in order: what is missing of QoS 2.
+    /// QoS 2 deliveries that the client has [received](Attached::received) but not [completed](Attached::taken), in
+    /// order.
     pub(crate) received: Vec<u64>,
 }
 
-/// How surely a message arrives: MQTT's quality of service.
-#[expect(clippy::enum_variant_names, reason = "MQTT calls them so")]
+/// A delivery guarantee (MQTT's quality of service).
+#[expect(clippy::enum_variant_names, reason = "these are MQTT's names")]
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub(crate) enum Quality {
-    /// It is lost with the connection.
+    /// QoS 0: may be lost with the connection.
     #[default]
     AtMostOnce,
-    /// It comes again until the client confirms it.
+    /// QoS 1: resent until the client acknowledges it.
     AtLeastOnce,
-    /// The same, in two steps, so that the client takes it once.
+    /// QoS 2: acknowledged in two steps, so that the client processes it once.
     ExactlyOnce,
 }
 
 impl Quality {
-    /// As in MQTT.
+    /// Returns the MQTT QoS level.
     pub(crate) const fn number(self) -> u8 {
         self as u8
     }
@@ -168,7 +177,7 @@ impl Quality {
 pub(crate) enum RetainedWanted {
     #[default]
     No,
-    /// Unless the session has this subscription already.
+    /// Only if the session does not have this subscription yet.
     IfNew,
     Always,
 }
@@ -177,39 +186,40 @@ pub(crate) enum RetainedWanted {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Wanted {
     pub(crate) pattern: Pattern,
-    /// Of all subscriptions to this pattern in this group, at whatever node, one gets each message.
+    /// The shared subscription group. Each message goes to one subscriber of this pattern and group in the mesh.
     pub(crate) group: Option<Arc<str>>,
-    /// The highest quality that messages are delivered with.
+    /// Maximum QoS of deliveries.
     pub(crate) quality: Quality,
-    /// Messages have this quality even if they were published with a lower one.
+    /// Whether messages published with a lower QoS are upgraded to `quality`.
     pub(crate) raises_quality: bool,
-    /// Not what this very session publishes.
+    /// Whether to skip the session's own messages.
     pub(crate) no_local: bool,
     pub(crate) retained: RetainedWanted,
-    /// [`Delivery::retain`] says of later messages, too, whether they were published to be retained.
+    /// Whether live messages keep their publisher's flag in [`Delivery::retain`].
     pub(crate) keeps_retain_flag: bool,
-    /// Comes with each delivery.
+    /// The subscription identifier, which is included in each delivery.
     pub(crate) identifier: Option<u32>,
 }
 
 /// A message for a client.
 #[derive(Debug, Clone)]
 pub(crate) struct Delivery {
-    /// From 1 on in each session, and growing; 0 for [`Quality::AtMostOnce`], which nobody confirms. Of those that a client has and has not
-    /// confirmed, no two have the same [`packet`](Self::packet).
+    /// A number that increases from 1 within the session, or 0 for [`Quality::AtMostOnce`], which is not acknowledged.
+    /// Deliveries in flight never share a [`packet`](Self::packet).
     pub(crate) number: u64,
     pub(crate) message: Arc<Routed>,
     pub(crate) quality: Quality,
-    /// It is a retained value, or was published as one and the subscription [asks](Wanted::keeps_retain_flag).
+    /// Whether it is a retained value, or was published as one and the subscription [keeps the
+    /// flag](Wanted::keeps_retain_flag).
     pub(crate) retain: bool,
-    /// An earlier connection may have delivered it.
+    /// Whether an earlier connection may have delivered it.
     pub(crate) repeated: bool,
-    /// Those of all subscriptions that match.
+    /// Identifiers of all matching subscriptions.
     pub(crate) identifiers: Arc<[u32]>,
 }
 
 impl Delivery {
-    /// MQTT's packet identifier, which is the same each time that it is delivered.
+    /// Returns the MQTT packet identifier, which stays the same on redelivery.
     pub(crate) const fn packet(&self) -> u16 {
         packet_of(self.number)
     }
@@ -220,15 +230,15 @@ impl Delivery {
     }
 }
 
-/// The packet identifier of a delivery's number.
+/// Returns the packet identifier for a delivery number.
 pub(crate) const fn packet_of(number: u64) -> u16 {
     (number.wrapping_sub(1) % PACKETS) as u16 + 1
 }
 
-/// So many packet identifiers there are.
+/// Number of valid packet identifiers.
 const PACKETS: u64 = 65_535;
 
-/// What comes to a session, before it has a number.
+/// A message for a session, before it is assigned a delivery number.
 #[derive(Debug, Clone)]
 pub(crate) struct Incoming {
     pub(crate) message: Arc<Routed>,
@@ -237,7 +247,7 @@ pub(crate) struct Incoming {
     pub(crate) identifiers: Arc<[u32]>,
 }
 
-/// Why a client gets no session.
+/// An error from attaching to a session.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum AttachError {
     /// The gateway, the user or the address has too many persistent sessions.
@@ -245,21 +255,20 @@ pub(crate) enum AttachError {
     Full(Exceeded),
 }
 
-/// Why a session does not subscribe.
+/// An error from subscribing.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SubscribeError {
     #[error(transparent)]
     Forbidden(#[from] Forbidden),
-    /// There is no room for another subscription.
+    /// The session has too many subscriptions.
     #[error("a session has at most {0} subscriptions")]
     Full(usize),
     /// The gateway or the user has too many subscriptions.
     #[error("there is no room for another subscription: {0}")]
     Quota(Exceeded),
-    /// The mesh does not take it.
+    /// The mesh rejected the subscription.
     #[error(transparent)]
     Mesh(#[from] macula::Error),
-    /// Another connection has taken the session over.
     #[error("another connection has taken the session over")]
     Displaced,
 }

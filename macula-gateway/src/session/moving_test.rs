@@ -41,12 +41,12 @@ impl Gateway {
         })
     }
 
-    /// Whether it knows of anna's session.
+    /// Returns whether the gateway has anna's session in any role.
     fn knows(&self, id: &str) -> bool {
         self.sessions.known(&SessionName { user: "anna".into(), id: id.into() }).is_some()
     }
 
-    /// How much of anna's session waits there; `None`: it has no copy that lacks nothing.
+    /// Returns the queue length of anna's session, or `None` if the gateway has no complete replica.
     fn replica_len(&self, id: &str) -> Option<usize> {
         let session = self.sessions.known(&SessionName { user: "anna".into(), id: id.into() })?;
         let state = session.state.lock();
@@ -54,7 +54,7 @@ impl Gateway {
     }
 }
 
-/// Waits until a session with so many messages is at as many gateways as it should.
+/// Waits until enough gateways have a replica that holds `messages` messages.
 async fn until_replicated(gateways: &[Gateway], id: &str, messages: usize) {
     let replicas = 2.min(gateways.len() - 1);
     wait_until("the replicas", || {
@@ -64,7 +64,7 @@ async fn until_replicated(gateways: &[Gateway], id: &str, messages: usize) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_client_goes_on_at_gateways_that_never_heard_of_it() {
+async fn a_client_resumes_at_gateways_without_a_replica() {
     let mut gateways = Gateway::many(5).await;
     let (mut anna, _) = gateways[0].attach("a", persistent()).await;
     anna.subscribe(wanted("home.#", Quality::AtLeastOnce)).await.unwrap();
@@ -76,7 +76,7 @@ async fn a_client_goes_on_at_gateways_that_never_heard_of_it() {
                 gateways[0].publish("home.door", &format!("{round} {n}"), Quality::AtLeastOnce).await;
             assert_eq!(reached.missed, 0);
         }
-        // Its last gateway is gone without a word of the session, and the next one has no copy, if there is such a one.
+        // Stop the owner without a handover, and resume at a gateway without a replica if there is one.
         std::mem::forget(anna);
         gateways.remove(owner).node.shutdown().await;
         owner = gateways.iter().position(|gateway| !gateway.knows("a")).unwrap_or(0);
@@ -94,7 +94,7 @@ async fn a_client_goes_on_at_gateways_that_never_heard_of_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_gateway_that_comes_later_gets_what_waits() {
+async fn a_new_gateway_receives_the_queued_messages() {
     let mesh = TestMesh::default();
     let here = Gateway::over(mesh.node(Node::builder()).await);
     let (anna, _) = here.attach("a", persistent()).await;
@@ -142,7 +142,7 @@ async fn a_clean_start_ends_the_connection_of_its_name_at_any_gateway() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn disk_and_copy_follow_each_change_of_a_subscription() {
+async fn disk_and_replica_follow_each_change_of_a_subscription() {
     let dir = tempfile::tempdir().unwrap();
     let mesh = TestMesh::default();
     let here = Gateway::over(mesh.node(Node::builder().data_dir(dir.path())).await);
@@ -168,7 +168,7 @@ async fn disk_and_copy_follow_each_change_of_a_subscription() {
     }
     wait_until("the replica", || there.replica_len("a") == Some(2)).await;
 
-    // The connection does not end first, which would tell of the whole session.
+    // Keep the connection open, because closing it would write the whole session.
     std::mem::forget(anna);
     here.sessions.close().await;
     let next_dir = tempfile::tempdir().unwrap();
@@ -178,7 +178,7 @@ async fn disk_and_copy_follow_each_change_of_a_subscription() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_session_that_is_over_leaves_no_subscription_on_the_disk() {
+async fn an_ended_session_leaves_no_subscription_on_disk() {
     let dir = tempfile::tempdir().unwrap();
     let gateway = Gateway::over(TestMesh::default().node(Node::builder().data_dir(dir.path())).await);
     for id in ["a", "b"] {
@@ -193,13 +193,13 @@ async fn a_session_that_is_over_leaves_no_subscription_on_the_disk() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_message_that_only_a_copy_has_reaches_the_client() {
+async fn a_message_that_only_a_replica_has_reaches_the_client() {
     let gateways = Gateway::many(2).await;
     let [here, there] = &gateways[..] else { unreachable!("two") };
     let (anna, _) = here.attach("a", persistent()).await;
     anna.subscribe(wanted("home.#", Quality::ExactlyOnce)).await.unwrap();
     wait_until("the replica", || there.has_replica("a") && there.replica_len("a") == Some(0)).await;
-    // As if the home had been too slow for its publisher.
+    // Simulate an owner that was too slow for the publisher.
     let origin = Origin { publisher: there.node.node_id(), epoch: 1, sequence: 1 };
     let message = Arc::new(Routed::new("home.door".parse().unwrap(), Payload::new("open"), origin));
     let replica = there.sessions.known(&SessionName { user: "anna".into(), id: "a".into() }).unwrap();
@@ -215,7 +215,7 @@ async fn a_message_that_only_a_copy_has_reaches_the_client() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_client_goes_on_at_another_gateway() {
+async fn a_client_resumes_at_another_gateway() {
     let mesh = TestMesh::default();
     let here = Gateway::over(mesh.node(Node::builder()).await);
     let there = Gateway::beside(&mesh, &here).await;
@@ -254,7 +254,7 @@ async fn nothing_is_lost_when_the_gateway_of_a_client_is_gone() {
     }
     let deliveries = next(&anna, 3).await;
     assert!(anna.received(deliveries[0].number).await);
-    // As if the process were killed: nothing is said to anybody by the session itself.
+    // Simulate a killed process: the session notifies no other gateway.
     std::mem::forget(anna);
     here.node.shutdown().await;
     assert_eq!(texts(&next(&watcher, 1).await), ["gone"]);

@@ -39,7 +39,8 @@ impl Occupancy {
 
     /// Checks whether the quota has room for `message`.
     ///
-    /// Backlogs and offline clients each stop short of the user's limit, so that they cannot starve connected clients that keep up.
+    /// Backlogs and offline clients each stop short of the user's limit, so that they cannot starve connected clients
+    /// that keep up.
     pub(super) fn admits(&self, message: &Routed, is_connected: bool) -> bool {
         let Some(Charges { user, .. }) = &self.charges else { return true };
         let percent = match (is_connected, user.amount() > BACKLOG_BYTES) {

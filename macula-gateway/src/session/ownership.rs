@@ -1,4 +1,4 @@
-//! How this gateway becomes the home of a session: its client comes, or its home is gone.
+//! Transfers ownership of a session when its client moves or its owner fails.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,14 +11,14 @@ use super::state::Session;
 use super::{Promise, SessionName};
 use crate::session::replication::{Claim, Note, Of, Role, Snapshot};
 
-/// How long a client waits for the subscriptions that its session has and this gateway had not. Until they stand, other gateways get its
-/// messages.
+/// Maximum time for which a client waits for this gateway to establish the subscriptions of a transferred session.
+/// Until then, other gateways receive its messages.
 const SUBSCRIBE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// By then a client that waits for its session has it.
+/// Time allowed for a waiting client to attach to its transferred session.
 const ATTACH_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// By then a session has copies at the gateways that are to have them.
+/// Time allowed for a session to reach its new replicas.
 const HANDOVER_GRACE: Duration = Duration::from_secs(30);
 
 impl Sessions {
@@ -44,7 +44,7 @@ impl Sessions {
         let changes = {
             let mut state = session.state.lock();
             if state.replica.is_settled() {
-                // Another connection of the client was faster.
+                // Another connection of the client got here first.
                 return have_all_answered;
             }
             state.promise = Promise::Written;
@@ -114,8 +114,8 @@ impl Sessions {
         self.compare(session);
     }
 
-    /// Goes on with sessions whose home is gone, and ends copies that others have in place of this gateway. `role`: what it is for the
-    /// sessions of a home.
+    /// Takes over the sessions whose owner is gone, and drops the replicas that other gateways now hold instead. `role`
+    /// returns this gateway's role for an owner.
     pub(crate) fn follow_owners(&self, role: impl Fn(&NodeId) -> Role) {
         let mut taken = Vec::<Arc<Session>>::new();
         let mut stuck = Vec::new();
@@ -124,7 +124,7 @@ impl Sessions {
             if let Some((_, epoch)) =
                 state.replica.left.take_if(|(since, _)| since.elapsed() > HANDOVER_GRACE)
             {
-                // Those that have copies of its later home have a later stamp.
+                // The new owner's replicas have a later stamp, so this does not end them.
                 self.replication().notify(|| Note::ended(&session.name, epoch));
             }
             let role = state.replica.owner.as_ref().map_or(Role::Replica, &role);
@@ -133,7 +133,7 @@ impl Sessions {
                     let connection = state.replica.connection_epoch().stamp;
                     state.settle(Vec::new());
                     state.replica.inherited_from = Some(connection);
-                    // When the client comes, the others are asked what this one has missed.
+                    // Ask the other gateways for missed messages when the client connects.
                     state.replica.is_partial = true;
                     state.since = Instant::now();
                     self.wait_for_client(&session, &mut state, Duration::ZERO);
@@ -158,12 +158,12 @@ impl Sessions {
         }
         stuck.into_iter().for_each(|session| self.compare(session));
         if !taken.is_empty() {
-            tracing::info!(sessions = taken.len(), "went on with sessions of clients whose gateway is gone");
+            tracing::info!(sessions = taken.len(), "took over the sessions of a departed gateway");
             tokio::spawn(self.clone().subscribe_all(taken));
         }
     }
 
-    /// What this gateway has of a session whose client has come to another one. From now on this is a copy.
+    /// Returns a snapshot of a session whose client has connected to `to`, and keeps the session as a replica.
     pub(crate) fn hand_over(&self, to: NodeId, name: &SessionName) -> Option<Snapshot> {
         let session = self.known(name)?;
         let mut state = session.state.lock();

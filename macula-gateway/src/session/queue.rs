@@ -1,12 +1,12 @@
-//! What waits for one client, and what it has not confirmed: a machine without I/O.
+//! One client's pending and unacknowledged deliveries. A sans-IO state machine.
 //!
 //! ```text
 //!   push ──► waiting ── next ──► given ── taken ──► gone
-//!                                  │ received (exactly once alone)
+//!                                  │ received (QoS 2 only)
 //!                                  └──► received ── taken ──► gone
 //! ```
 //!
-//! When a new connection attaches, what was given and not received is given again, first and in order.
+//! A new connection first gets the deliveries that were sent but not received, in their original order.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -18,30 +18,30 @@ use super::{Delivery, Incoming, PACKETS, Quality};
 use crate::router::Position;
 use crate::store::{Done, SavedDelivery};
 
-/// See the module.
+/// A session's delivery queue.
 #[derive(Debug)]
 pub(crate) struct Queue {
     pub(crate) limits: Limits,
-    /// Retained values, with the subscription that they are for: they take no room, and come before what is newer.
+    /// Retained values with their subscription's pattern. They are exempt from the limits and precede newer messages.
     first: VecDeque<(Pattern, Delivery)>,
-    /// What nobody confirms, with its place among all that came.
+    /// Pending QoS 0 deliveries, with their arrival order.
     plain: VecDeque<(u64, Delivery)>,
-    /// What is to be confirmed.
+    /// Pending QoS 1 and 2 deliveries, with their arrival order.
     reliable: VecDeque<(u64, Delivery)>,
-    /// Numbers of what must not be given before the disk has it.
+    /// Numbers of the deliveries that are held until they are on disk.
     unwritten: BTreeSet<u64>,
-    /// Numbers of what must not be given before another gateway knows them.
+    /// Numbers of the deliveries that are held until a replica knows their number.
     unreplicated: BTreeSet<u64>,
     given: BTreeMap<u64, Given>,
-    /// What an earlier connection was given, and this one is to be given again.
+    /// Numbers of the deliveries that an earlier connection sent and this one has to resend.
     again: VecDeque<u64>,
-    /// What this connection was given and has not confirmed.
+    /// Number of unacknowledged deliveries on this connection.
     in_flight: usize,
     last_number: u64,
     last_place: u64,
     /// Size of all messages except retained values.
     occupancy: Occupancy,
-    /// That of a session which outlives its gateway.
+    /// Duplicate detection, for persistent sessions only.
     pub(super) history: Option<Box<History>>,
     /// The last delivery that this connection gets, because the message after it was lost.
     last_before_gap: Option<u64>,
@@ -49,33 +49,33 @@ pub(crate) struct Queue {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Limits {
-    /// Most messages, those that are not confirmed included.
+    /// Maximum number of messages, including unacknowledged ones.
     pub(crate) messages: usize,
-    /// Most bytes of their payloads. A larger message finds room in an empty queue.
+    /// Maximum total payload size. An empty queue accepts a larger message.
     pub(crate) bytes: usize,
-    /// Most deliveries that the client has and has not confirmed.
+    /// Maximum number of unacknowledged deliveries.
     pub(crate) in_flight: u16,
 }
 
 #[derive(Debug)]
 struct Given {
     delivery: Delivery,
-    /// The client has received it, and is not done with it.
+    /// Whether the client has received it, but not yet completed it.
     is_received: bool,
-    /// By this connection.
+    /// Whether it was sent on the current connection.
     is_current: bool,
     /// Whether it is part of the occupancy.
     is_counted: bool,
 }
 
-/// What became of a message that was pushed.
+/// The outcome of pushing a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Pushed {
-    /// It waits. So many older ones had to go for it.
+    /// It was queued, and `evicted` older messages were dropped to make room.
     Queued { number: u64, evicted: usize },
-    /// There is no room for it.
+    /// The queue is full.
     Refused,
-    /// It is here, or the client was done with it.
+    /// It is a duplicate of a queued or completed message.
     Known,
 }
 
@@ -99,7 +99,7 @@ impl Queue {
         }
     }
 
-    /// From now on, each message that is to be confirmed comes once, however often it is [pushed](Self::push).
+    /// Enables duplicate detection for [pushed](Self::push) QoS 1 and 2 messages.
     pub(crate) fn remember(&mut self) {
         if self.history.is_none() {
             let messages = self.to_confirm().map(|(delivery, _)| delivery.message.key()).collect();
@@ -107,39 +107,39 @@ impl Queue {
         }
     }
 
-    /// Whether a message waits, is not confirmed, or is one of those that the client was done with last.
+    /// Returns whether a message is pending, unacknowledged or recently completed.
     pub(crate) fn has_had(&self, message: u64) -> bool {
         self.history.as_ref().is_some_and(|history| history.knows(message))
     }
 
-    /// Remembers that the client was done with a message.
+    /// Records that the client has completed a message.
     pub(crate) fn note_done(&mut self, message: u64) -> Option<Done> {
         self.history.as_mut().map(|history| history.note_done(message))
     }
 
-    /// What the client was done with last, the oldest first.
+    /// Returns the keys of recently completed messages, oldest first.
     pub(crate) fn done(&self) -> impl Iterator<Item = u64> {
         self.history.iter().flat_map(|history| history.done())
     }
 
-    /// What an earlier run of the gateway knew the client to be done with.
+    /// Restores the completed messages of an earlier run.
     pub(crate) fn restore_done(&mut self, done: Vec<Done>) {
         if let Some(history) = &mut self.history {
             history.restore(done);
         }
     }
 
-    /// How many messages wait or are not confirmed, retained values aside.
+    /// Returns the number of pending and unacknowledged messages, excluding pending retained values.
     pub(crate) fn len(&self) -> usize {
         self.plain.len() + self.reliable.len() + self.given.len()
     }
 
-    /// Of their payloads.
+    /// Returns the total payload size, excluding retained values.
     pub(crate) const fn bytes(&self) -> usize {
         self.occupancy.payload_bytes()
     }
 
-    /// Adds a message. The oldest that nobody would confirm make room for it.
+    /// Adds a message, evicting the oldest QoS 0 messages if necessary.
     ///
     /// This ignores the quota for all queues, so use it only for messages that were already acknowledged.
     pub(crate) fn push(&mut self, incoming: Incoming) -> Pushed {
@@ -208,7 +208,7 @@ impl Queue {
         Pushed::Queued { number, evicted }
     }
 
-    /// Whether a message of so many bytes would push out nothing.
+    /// Returns whether a payload of `bytes` fits without eviction.
     pub(crate) fn has_room(&self, bytes: usize) -> bool {
         let len = self.len();
         len == 0 || (len < self.limits.messages && self.bytes() + bytes <= self.limits.bytes)
@@ -221,7 +221,7 @@ impl Queue {
         &self.first[self.first.len() - 1].1
     }
 
-    /// Takes out the retained values that still wait for a subscription which is made again. Returns their numbers.
+    /// Removes the pending retained values of a subscription that is being replaced, and returns their numbers.
     pub(crate) fn drop_retained(&mut self, of: &Pattern) -> Vec<u64> {
         let dropped = self.first.iter().filter(|(pattern, _)| pattern == of);
         let numbers = dropped.map(|(_, delivery)| delivery.number).filter(|number| *number > 0).collect();
@@ -237,8 +237,8 @@ impl Queue {
         Delivery { number, message, quality, retain, repeated: false, identifiers }
     }
 
-    /// Adds the next deliveries to `into`, at most `max`, in order. Returns how many. Those to be confirmed wait while the client has too many
-    /// of them.
+    /// Appends up to `max` deliveries to `into`, in order, and returns their number. QoS 1 and 2 deliveries wait while
+    /// the in-flight window is full.
     pub(crate) fn next(&mut self, into: &mut Vec<Delivery>, max: usize) -> usize {
         let before = into.len();
         while into.len() - before < max {
@@ -252,12 +252,12 @@ impl Queue {
         if let Some(&number) = self.again.front() {
             return match self.in_flight < usize::from(self.limits.in_flight) {
                 true => self.give_again(number),
-                // What nobody confirms need not wait.
+                // QoS 0 is not subject to the in-flight window.
                 false => self.next_plain(),
             };
         }
         if let Some((_, delivery)) = self.first.front()
-            // Numbers grow, so that a client can confirm all up to one.
+            // Send in order of number, so that a client can acknowledge cumulatively.
             && self.reliable.front().is_none_or(|(_, reliable)| delivery.number < reliable.number)
         {
             if !self.may_give(delivery.number) {
@@ -284,9 +284,9 @@ impl Queue {
         Some(delivery)
     }
 
-    /// Whether the client may have one more of this number.
+    /// Returns whether the delivery with this number may be sent now.
     fn may_give(&self, number: u64) -> bool {
-        // Two of one packet identifier must not be under way.
+        // Deliveries in flight must not share a packet identifier.
         let is_near = |(other, _): (&u64, &Given)| number.abs_diff(*other) < PACKETS;
         let has_packet = self.given.first_key_value().is_none_or(is_near)
             && self.given.last_key_value().is_none_or(is_near);
@@ -301,7 +301,7 @@ impl Queue {
 
     fn give(&mut self, delivery: Delivery, is_counted: bool) -> Delivery {
         if delivery.number > 0 {
-            // Next time it is a repetition.
+            // Any later transmission is a duplicate.
             let again = Delivery { repeated: true, ..delivery.clone() };
             let given = Given { delivery: again, is_received: false, is_current: true, is_counted };
             self.given.insert(delivery.number, given);
@@ -320,37 +320,37 @@ impl Queue {
         Some(delivery)
     }
 
-    /// What is to be confirmed and came last.
+    /// Returns the newest pending QoS 1 or 2 delivery.
     pub(crate) fn newest(&self) -> Option<&Delivery> {
         self.reliable.back().map(|(_, delivery)| delivery)
     }
 
-    /// Does not give a delivery before the disk has it.
+    /// Holds a delivery back until it is on disk.
     pub(crate) fn hold(&mut self, number: u64) {
         self.unwritten.insert(number);
     }
 
-    /// The disk has a delivery.
+    /// Releases a delivery that is now on disk.
     pub(crate) fn written(&mut self, number: u64) {
         self.unwritten.remove(&number);
     }
 
-    /// Does not give a delivery before another gateway knows its number.
+    /// Holds a delivery back until a replica knows its number.
     pub(crate) fn hold_unreplicated(&mut self, number: u64) {
         self.unreplicated.insert(number);
     }
 
-    /// Another gateway knows the number of a delivery.
+    /// Releases a delivery whose number a replica now knows.
     pub(crate) fn replicated(&mut self, number: u64) {
         self.unreplicated.remove(&number);
     }
 
-    /// Nobody is to be waited for.
+    /// Releases all deliveries that are waiting for a replica.
     pub(crate) fn release_unreplicated(&mut self) {
         self.unreplicated.clear();
     }
 
-    /// Adds what an earlier run of the gateway may have given, in order of number.
+    /// Adds deliveries that an earlier run may have sent, in order of number.
     pub(crate) fn restore(&mut self, saved: Vec<SavedDelivery>) {
         for SavedDelivery { delivery, is_received } in saved {
             let number = delivery.number;
@@ -366,7 +366,7 @@ impl Queue {
         }
     }
 
-    /// Takes out all that is to be confirmed, in order of number.
+    /// Removes and returns all QoS 1 and 2 deliveries, in order of number.
     pub(crate) fn take_all(&mut self) -> Vec<SavedDelivery> {
         let counted = self.given.values().filter(|given| given.is_counted).map(|given| &given.delivery);
         for delivery in counted.chain(self.reliable.iter().map(|(_, delivery)| delivery)) {
@@ -426,7 +426,7 @@ impl Queue {
         discarded
     }
 
-    /// Takes out a message that waits, whatever its number. Returns its delivery.
+    /// Removes and returns the delivery of the message with this key.
     pub(crate) fn take_message(&mut self, key: u64) -> Option<Delivery> {
         if let Some(at) = self.reliable.iter().position(|(_, delivery)| delivery.message.key() == key) {
             let (_, delivery) = self.reliable.remove(at)?;
@@ -439,7 +439,7 @@ impl Queue {
         self.taken(number)
     }
 
-    /// All that is to be confirmed, and whether the client has received it.
+    /// Returns all QoS 1 and 2 deliveries, each with whether the client has received it.
     pub(crate) fn to_confirm(&self) -> impl Iterator<Item = (&Delivery, bool)> {
         let given = self.given.values().map(|given| (&given.delivery, given.is_received));
         let first = self.first.iter().map(|(_, delivery)| delivery);
@@ -447,7 +447,7 @@ impl Queue {
         given.chain(waiting.filter(|delivery| delivery.number > 0).map(|delivery| (delivery, false)))
     }
 
-    /// The client has received a delivery, and would not take it again. `false`: it has none of this number.
+    /// Marks a delivery as received, so that it is not resent. Returns `false` if it is not in flight.
     pub(crate) fn received(&mut self, number: u64) -> bool {
         let Some(given) = self.given.get_mut(&number) else { return false };
         given.is_received = true;
@@ -457,7 +457,7 @@ impl Queue {
         true
     }
 
-    /// The client is done with a delivery. `None`: it has none of this number.
+    /// Completes and returns a delivery, or returns `None` if it is not in flight.
     pub(crate) fn taken(&mut self, number: u64) -> Option<Delivery> {
         let given = self.given.remove(&number)?;
         if given.is_counted {
@@ -471,19 +471,19 @@ impl Queue {
         Some(given.delivery)
     }
 
-    /// A message is not here any more.
+    /// Records in the history that a message has left the queue.
     fn forget(&mut self, delivery: &Delivery) {
         if let Some(history) = &mut self.history {
             history.forget(delivery.message.key());
         }
     }
 
-    /// The numbers of all that the client has and has not confirmed, up to this one.
+    /// Returns the numbers of the unacknowledged deliveries up to and including `number`.
     pub(crate) fn given_up_to(&self, number: u64) -> Vec<u64> {
         self.given.range(..=number).map(|(number, _)| *number).collect()
     }
 
-    /// The connection is gone, and with it what nobody would confirm.
+    /// Drops the QoS 0 deliveries, because the connection has ended.
     pub(crate) fn detach(&mut self) {
         for (_, delivery) in std::mem::take(&mut self.plain) {
             self.occupancy.remove(&delivery);
@@ -491,7 +491,7 @@ impl Queue {
         self.first.retain(|(_, delivery)| delivery.number > 0);
     }
 
-    /// A new connection begins. Returns the numbers of what the client has received, and is not done with.
+    /// Prepares for a new connection. Returns the numbers of the deliveries that are received but not completed.
     pub(crate) fn attach(&mut self, limits: Limits) -> Vec<u64> {
         self.detach();
         self.limits = limits;

@@ -1,4 +1,4 @@
-//! Laws of the queue, with a client that loses its connection at any time.
+//! Properties of the queue, with a client that may disconnect at any time.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -24,15 +24,15 @@ fn content(delivery: &Delivery) -> usize {
     std::str::from_utf8(&delivery.message.payload.bytes).unwrap().parse().unwrap()
 }
 
-/// What happens next.
+/// One step of a generated scenario.
 #[derive(Debug, Clone, Copy)]
 enum Step {
     Push(Quality),
-    /// The client is given up to so many.
+    /// Sends up to this number of deliveries.
     Give(usize),
-    /// The client confirms the first thing that it may, or another one.
+    /// Acknowledges the first eligible delivery, or another one.
     Confirm(usize),
-    /// A new connection.
+    /// Reconnects the client.
     Attach,
 }
 
@@ -48,11 +48,11 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     proptest::collection::vec(step, 0..200)
 }
 
-/// A client as MQTT has it: it keeps the packet identifiers of what it received, until it is told that they are released.
+/// A model MQTT client, which keeps received packet identifiers until they are released.
 #[derive(Default)]
 struct Client {
     taken: Vec<(Quality, usize)>,
-    /// To be confirmed, and whether the first half is done.
+    /// Unacknowledged deliveries, each with whether its first QoS 2 step is done.
     open: Vec<(u64, Quality, bool)>,
     packets: BTreeSet<u16>,
 }
@@ -99,7 +99,7 @@ impl Client {
 
 proptest! {
     #[test]
-    fn nothing_is_lost_or_out_of_order_and_nothing_comes_twice_that_must_not(steps in steps()) {
+    fn deliveries_are_complete_ordered_and_unique_at_qos_2(steps in steps()) {
         let mut queue = Queue::new(LIMITS, Occupancy::default());
         let mut client = Client::default();
         let mut pushed = Vec::new();
@@ -122,7 +122,7 @@ proptest! {
         prop_assert_eq!((queue.len(), queue.bytes(), queue.in_flight), (0, 0, 0));
         let all = |wanted| (0..pushed.len()).filter(|n| pushed[*n] == wanted).collect::<Vec<_>>();
         prop_assert_eq!(client.of(Quality::ExactlyOnce), all(Quality::ExactlyOnce));
-        // Repetitions aside, the same holds for what comes at least once.
+        // Apart from duplicates, the same holds for QoS 1.
         let mut seen = BTreeSet::new();
         let mut once = client.of(Quality::AtLeastOnce);
         once.retain(|n| seen.insert(*n));
@@ -133,7 +133,7 @@ proptest! {
 }
 
 #[test]
-fn what_nobody_confirms_makes_room_and_what_is_promised_stays() {
+fn only_qos_0_messages_are_evicted() {
     let mut queue = Queue::new(Limits { messages: 3, ..LIMITS }, Occupancy::default());
     for (n, quality) in
         [Quality::AtMostOnce, Quality::AtLeastOnce, Quality::AtMostOnce].into_iter().enumerate()
@@ -155,12 +155,12 @@ fn what_nobody_confirms_makes_room_and_what_is_promised_stays() {
 }
 
 #[test]
-fn a_message_comes_once_while_it_is_remembered() {
+fn duplicates_are_dropped_while_in_the_history() {
     let mut queue = Queue::new(LIMITS, Occupancy::default());
     queue.push(incoming(0, Quality::AtLeastOnce));
     queue.remember();
     let push = |n, queue: &mut Queue| queue.push(incoming(n, Quality::ExactlyOnce)) != Pushed::Known;
-    assert!(!push(0, &mut queue), "it waits since before");
+    assert!(!push(0, &mut queue), "it was already queued");
     assert!(push(1, &mut queue) && !push(1, &mut queue));
     queue.next(&mut Vec::new(), 10);
     assert!(!push(1, &mut queue), "the client has it");
@@ -168,17 +168,17 @@ fn a_message_comes_once_while_it_is_remembered() {
         let message = queue.taken(number).unwrap().message.key();
         queue.note_done(message);
     }
-    assert!(!push(0, &mut queue) && !push(1, &mut queue), "the client was done with them");
+    assert!(!push(0, &mut queue) && !push(1, &mut queue), "the client has completed them");
     for n in 0..DONE_MAX {
         queue.note_done(1_000_000 + n);
     }
-    assert!(push(1, &mut queue), "that was long ago");
+    assert!(push(1, &mut queue), "it has left the history");
     queue.take_all();
-    assert!(push(1, &mut queue), "it is not here any more");
+    assert!(push(1, &mut queue), "it has left the queue");
 }
 
 #[test]
-fn numbers_grow_though_retained_values_come_first() {
+fn numbers_increase_although_retained_values_come_first() {
     let mut queue = Queue::new(LIMITS, Occupancy::default());
     queue.push(incoming(0, Quality::AtLeastOnce));
     queue.push_retained(&"a".parse().unwrap(), incoming(1, Quality::AtLeastOnce));
@@ -191,7 +191,7 @@ fn numbers_grow_though_retained_values_come_first() {
 }
 
 #[test]
-fn a_subscription_that_is_made_again_begins_again_with_its_retained_values() {
+fn resubscribing_replaces_pending_retained_values() {
     let mut queue = Queue::new(LIMITS, Occupancy::default());
     let [pattern, other]: [Pattern; 2] = ["a", "#"].map(|pattern| pattern.parse().unwrap());
     for of in [&pattern, &other, &pattern] {
@@ -203,14 +203,14 @@ fn a_subscription_that_is_made_again_begins_again_with_its_retained_values() {
 }
 
 #[test]
-fn a_large_message_finds_room_in_an_empty_queue_alone() {
+fn an_oversized_message_fits_only_an_empty_queue() {
     let mut queue = Queue::new(Limits { bytes: 1, ..LIMITS }, Occupancy::default());
     assert!(matches!(queue.push(incoming(100, Quality::AtLeastOnce)), Pushed::Queued { .. }));
     assert_eq!(queue.push(incoming(100, Quality::AtLeastOnce)), Pushed::Refused);
 }
 
 #[test]
-fn packet_identifiers_begin_anew_and_two_of_one_are_never_under_way() {
+fn packet_identifiers_wrap_around_and_are_unique_in_flight() {
     let mut queue =
         Queue::new(Limits { messages: 100_000, in_flight: u16::MAX, ..LIMITS }, Occupancy::default());
     for n in 0..70_000 {

@@ -1,4 +1,4 @@
-//! Sessions of which this gateway has a copy: see `replication/mod.rs`.
+//! Maintains this gateway's replicas of other gateways' sessions. See `replication/mod.rs` for an overview.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,22 +18,22 @@ use crate::session::replication::{Note, Of, Snapshot};
 use crate::store::{DONE_MAX, SavedDelivery, SavedSession, SavedWill};
 use crate::users::Rights;
 
-/// By then publishers have given up what this gateway did not take.
+/// Time after which publishers have stopped retrying a message that this gateway did not accept.
 const IN_TRANSIT_GRACE: Duration = Duration::from_secs(12);
 
-/// Whoever's oldest message has waited for so long looks whether its home has it.
+/// Age of a replica's oldest message at which the replica is compared with its owner.
 const STUCK_AFTER: Duration = Duration::from_secs(20);
 
-/// By then a client that came to another gateway before this one took its session over was found there.
+/// Time after a takeover within which a client that had already moved to another gateway is found there.
 const RECENT_TAKEOVER: Duration = Duration::from_secs(60);
 
-/// Pause before a home is asked again that did not answer.
+/// Delay before retrying an owner that did not answer.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// What a gateway knows of a session besides what it would know of its own.
+/// A session's ownership and replication state.
 #[derive(Debug, Default)]
 pub(super) struct ReplicaState {
-    /// The gateway that its client uses, or used last; `None`: this one.
+    /// The gateway that the client uses or used last, or `None` for this one.
     pub(super) owner: Option<NodeId>,
     /// The epoch of the client's last connection, or a slightly higher one after a change of owner.
     pub(super) epoch: Epoch,
@@ -46,53 +46,53 @@ pub(super) struct ReplicaState {
     pub(super) is_predecessor: bool,
     /// The epoch of the client's clean start at this gateway.
     pub(super) clean_start: Option<Epoch>,
-    /// An earlier run of the gateway left it, and another one may have gone on with it.
+    /// Whether it was restored from an earlier run, so that another gateway may have resumed it since.
     pub(super) may_be_stale: bool,
-    /// Other gateways may have messages that are missing here.
+    /// Whether other gateways may have messages that this one lacks.
     pub(super) is_partial: bool,
-    /// That was not long ago.
+    /// Whether the earlier run ended recently.
     pub(super) is_recent: bool,
-    /// Keys of the messages that the earlier run left, until it is known what the home has. The client may be done with them.
+    /// Keys of the restored messages, until they are compared with the owner's. The client may have completed them.
     pub(super) left_over: Option<BTreeSet<u64>>,
-    /// That is on its way.
+    /// Whether a fetch from the owner is in progress.
     is_fetching: bool,
-    /// The home has told of a subscription since that began.
+    /// Whether the owner has added a subscription since that fetch began.
     wants_more: bool,
-    /// That earlier run had it as a copy.
+    /// Whether the session was a replica in the earlier run.
     pub(super) was_replica: bool,
-    /// Other gateways have been told of it.
+    /// Whether the session has been sent to other gateways.
     pub(super) is_replicated: bool,
-    /// Which numbers the home has given messages that are taken once.
+    /// Delivery numbers that the owner assigned to QoS 2 messages, by message key.
     numbers: BTreeMap<u64, u64>,
-    /// Numbers of those that the client has received.
+    /// Numbers of the QoS 2 deliveries that the client has received.
     received: BTreeSet<u64>,
-    /// The oldest message that waits, and since when it is the oldest, until somebody has looked why.
+    /// Key of the oldest queued message, and the time it became the oldest. The time is cleared once reported.
     oldest: Option<(u64, Option<Instant>)>,
-    /// Counts what began to be fetched from the home.
+    /// Number of fetches started, which identifies the current one.
     fetches: u64,
-    /// Others have copies in place of this gateway.
+    /// The time since which other gateways replicate the session instead of this one.
     pub(super) unwanted_since: Option<Instant>,
-    /// When this gateway ceased to be the home of a session that others have copies of, and with which stamp.
+    /// The time and epoch at which this gateway gave up ownership of a replicated session.
     pub(super) left: Option<(Instant, Epoch)>,
 }
 
 impl ReplicaState {
-    /// Whether this gateway is the session's home, and no other one may know more of it.
+    /// Returns whether this gateway owns the session and lacks none of its messages.
     pub(super) const fn is_settled(&self) -> bool {
         self.is_owner() && !self.is_partial
     }
 
-    /// Whether its client uses this gateway, or used it last.
+    /// Returns whether the client uses this gateway, or used it last.
     pub(super) const fn is_owner(&self) -> bool {
         self.owner.is_none() && !self.may_be_stale
     }
 
-    /// Whether this is a copy that lacks nothing.
+    /// Returns whether this is a replica that lacks no messages.
     pub(super) const fn is_complete_replica(&self) -> bool {
         self.owner.is_some() && !self.is_partial
     }
 
-    /// This gateway is the home no longer.
+    /// Records that this gateway has given up ownership.
     fn leave(&mut self) {
         if std::mem::take(&mut self.is_replicated) {
             self.left = Some((Instant::now(), self.epoch));
@@ -113,7 +113,7 @@ impl ReplicaState {
     }
 }
 
-/// What the home says.
+/// Handling of notes from a session's owner.
 impl Sessions {
     pub(crate) fn apply_note(&self, from: NodeId, note: Note) {
         match note {
@@ -156,7 +156,7 @@ impl Sessions {
         }
     }
 
-    /// Makes or changes a copy.
+    /// Creates or updates a replica from the owner's record.
     fn update_replica(&self, from: NodeId, record: &SavedSession) {
         let session = self.known_or_new(&record.name());
         let mut state = session.state.lock();
@@ -196,7 +196,8 @@ impl Sessions {
         state.replica.inherited_from = record.inherited_from;
         state.replica.may_be_stale = false;
         state.expires_after = Duration::from_secs(record.expires_after_secs);
-        (state.will, state.timer) = (record.will.as_ref().and_then(SavedWill::read), None);
+        state.will = record.will.as_ref().and_then(SavedWill::read);
+        state.timer = None;
         state.promise = Promise::Written;
         state.queue.remember();
         state.exchanges.merge_ends(&record.exchanges);
@@ -221,7 +222,7 @@ impl Sessions {
         }
     }
 
-    /// Begins or ends one subscription of a copy.
+    /// Adds or removes one subscription of a replica.
     fn replicate_subscription(&self, from: NodeId, session: Arc<Session>, wanted: Wanted, has_ended: bool) {
         let mut state = session.state.lock();
         let mut changes = Changes::default();
@@ -235,8 +236,9 @@ impl Sessions {
         // One fetch serves all subscriptions that come while it is under way.
         let must_fetch = changes.are_new && !state.replica.is_fetching;
         if changes.are_new {
-            (state.replica.is_partial, state.replica.is_fetching, state.replica.wants_more) =
-                (true, true, true);
+            state.replica.is_partial = true;
+            state.replica.is_fetching = true;
+            state.replica.wants_more = true;
         }
         drop(state);
         self.subscriptions_changed(&session, changes);
@@ -245,7 +247,7 @@ impl Sessions {
         }
     }
 
-    /// Has a copy compared with its home again.
+    /// Starts another comparison of a replica with its owner.
     pub(super) fn compare(&self, session: Arc<Session>) {
         let (owner, fetch) = {
             let mut state = session.state.lock();
@@ -257,7 +259,7 @@ impl Sessions {
         }
     }
 
-    /// Gets what the home has of a session, as soon as nothing is missed that comes later. For `has_missed_some`, see
+    /// Subscribes so that no later message is missed, and then merges the owner's snapshot. For `has_missed_some`, see
     /// [`follow`](State::follow).
     async fn fetch(self, session: Arc<Session>, owner: NodeId, fetch: u64, has_missed_some: bool) {
         let is_wanted = |state: &State| state.replica.owner == Some(owner) && state.replica.fetches == fetch;
@@ -282,7 +284,8 @@ impl Sessions {
                 if !is_wanted(&state) || state.replica.wants_more {
                     continue;
                 }
-                (state.replica.is_fetching, state.replica.is_partial) = (false, found.is_none());
+                state.replica.is_fetching = false;
+                state.replica.is_partial = found.is_none();
                 found.is_some_and(|found| state.follow(found, has_missed_some))
             };
             if has_more {
@@ -292,8 +295,8 @@ impl Sessions {
         }
     }
 
-    /// A copy has messages that this gateway lacks, though it is the session's home: it was too slow for their publishers, or somebody thought that
-    /// it was gone.
+    /// Fetches the messages that a replica has and this gateway, the owner, lacks. That happens when the owner was too
+    /// slow for their publishers, or was presumed dead.
     pub(crate) async fn complete(self, replica: NodeId, name: SessionName) {
         tokio::time::sleep(IN_TRANSIT_GRACE).await;
         let Ok(Some(found)) = self.replication().fetch(replica, &name).await else { return };
@@ -316,7 +319,7 @@ impl Sessions {
                 continue;
             }
             let key = message.key();
-            // What is not missing is known.
+            // The queue rejects duplicates.
             let Pushed::Queued { number, .. } =
                 state.queue.push(Incoming { message, quality, retain, identifiers })
             else {
@@ -333,7 +336,7 @@ impl Sessions {
         state.wake();
     }
 
-    /// A note has arrived at somebody who has copies.
+    /// Handles a replica's acknowledgement of a note.
     pub(crate) fn on_note_acked(&self, note: &Note) {
         if let Note::Numbered { of, number, .. } = note
             && let Some(session) = self.known(&of.name())
@@ -351,11 +354,11 @@ impl Sessions {
         }
     }
 
-    /// Others have copies than before. `notify`: the new ones hear of all sessions.
+    /// Handles a change of replicas. Passes the record of every replicated session to `notify`, for the new ones.
     pub(crate) fn replicas_changed(&self, notify: impl Fn(Note)) {
         for session in self.all() {
             let mut state = session.state.lock();
-            // Whoever was to know their numbers may be gone.
+            // The replica that was to acknowledge their numbers may be gone.
             state.queue.release_unreplicated();
             if state.needs_replication() {
                 state.replica.is_replicated = true;
@@ -365,12 +368,12 @@ impl Sessions {
         }
     }
 
-    /// What this gateway has of a session, without its subscriptions.
+    /// Returns a snapshot of a session, without its subscriptions.
     pub(crate) fn snapshot(&self, name: &SessionName) -> Option<Snapshot> {
         Some(self.known(name)?.state.lock().snapshot())
     }
 
-    /// After a session was [changed](State::subscribe_as) to what another gateway says.
+    /// Updates the router after a session has [adopted](State::subscribe_as) another gateway's subscriptions.
     pub(super) fn subscriptions_changed(&self, session: &Arc<Session>, changes: Changes) {
         changes.other.iter().for_each(|wanted| self.router().put(session, wanted));
         for Subscribed { wanted, interest } in changes.gone {
@@ -378,7 +381,7 @@ impl Sessions {
         }
     }
 
-    /// One that is new is doubtful until somebody says what it is.
+    /// Returns the named session, or creates one that counts as stale until its state is known.
     pub(super) fn known_or_new(&self, name: &SessionName) -> Arc<Session> {
         self.known(name).unwrap_or_else(|| {
             let rights = Arc::new(Rights::new(self.node(), &name.user));
@@ -390,19 +393,19 @@ impl Sessions {
 }
 
 impl State {
-    /// Whether other gateways are to know of it: it outlives this one, or its will does.
+    /// Returns whether this gateway has to replicate the session, because it is persistent or has a will.
     pub(super) fn needs_replication(&self) -> bool {
         self.replica.is_owner() && (self.promise == Promise::Written || self.will.is_some())
     }
 
-    /// Whether its client may be at another gateway, which says nothing by itself.
+    /// Returns whether the client may have moved to a gateway that will not notify this one.
     pub(super) fn is_abandoned(&self) -> bool {
         let was_taken =
             self.replica.is_owner() && self.replica.is_partial && self.since.elapsed() < RECENT_TAKEOVER;
         self.attachment.is_none() && (self.replica.may_be_stale || was_taken)
     }
 
-    /// Whether a session has ended that began no later. Its will is not published: its home does that.
+    /// Returns whether the end of `epoch` also ends this session. If so, drops the will, which the owner publishes.
     fn forget_if_older(&mut self, epoch: Epoch) -> bool {
         let is_over = self.replica.epoch <= epoch;
         if is_over {
@@ -411,7 +414,7 @@ impl State {
         is_over
     }
 
-    /// The client is done with a message, at the session's home.
+    /// Removes a message that the client has completed at the owner.
     fn is_done(&mut self, message: u64, span: Option<Span>) {
         span.into_iter().for_each(|span| self.complete(span));
         self.queue.note_done(message);
@@ -425,7 +428,7 @@ impl State {
         }
     }
 
-    /// All that this gateway has of the session but its subscriptions. Messages have the numbers under which the client may have received them.
+    /// Returns a snapshot without subscriptions. Deliveries carry the numbers that the client may have seen.
     pub(super) fn snapshot(&self) -> Snapshot {
         let ReplicaState { owner, may_be_stale, is_partial, numbers, received, .. } = &self.replica;
         let saved = |(delivery, is_received): (&Delivery, bool)| {
@@ -451,7 +454,7 @@ impl State {
         }
     }
 
-    /// Prepares the queue for an owner that began the session anew, if this gateway has served its client before.
+    /// Prepares the queue for an owner that started a new session, if this gateway has served its client before.
     pub(super) fn hand_over_as_predecessor(&mut self) {
         if self.replica.owner.is_some()
             || self.replica.was_replica
@@ -468,20 +471,22 @@ impl State {
         self.refill(vec![own]);
     }
 
-    /// The client has gone to another gateway. Drop what this returns when the session is not locked.
+    /// Turns the session into a replica of `owner`. Drop the result only after unlocking the session.
     pub(super) fn follow_to(&mut self, owner: NodeId) -> Vec<Interest> {
         self.set_original(false);
         let own = self.snapshot();
         self.replica.leave();
         self.release_quotas();
-        (self.replica.owner, self.timer, self.will) = (Some(owner), None, None);
+        self.replica.owner = Some(owner);
+        self.timer = None;
+        self.will = None;
         self.follow(own, false);
         self.changed();
         self.leave_groups()
     }
 
-    /// As a copy, has what the home has, and what has not come there yet. Returns whether there is any of that. `has_missed_some`: the client
-    /// may have been done with messages without a word of it.
+    /// Merges the owner's snapshot into this replica, and returns whether the replica has messages that the owner
+    /// lacks. `has_missed_some` means that the client may have completed messages without this replica being notified.
     fn follow(&mut self, owner: Snapshot, has_missed_some: bool) -> bool {
         let are_once = |saved: &&SavedDelivery| saved.delivery.quality == Quality::ExactlyOnce;
         for SavedDelivery { delivery, is_received } in owner.queue.iter().filter(are_once) {
@@ -495,14 +500,14 @@ impl State {
         let left_over = self.replica.left_over.take();
         let has_forgotten = owner.done.len() as u64 >= DONE_MAX;
         if let Some(left_over) = left_over.filter(|_| has_forgotten) {
-            // The client may be done with them: that is allowed to happen with the others.
+            // The client may have completed these, and only QoS 2 forbids a duplicate.
             own.queue.retain(|SavedDelivery { delivery, .. }| {
                 delivery.message.position.is_some()
                     || delivery.quality != Quality::ExactlyOnce
                     || !left_over.contains(&delivery.message.key())
             });
         } else if has_missed_some && has_forgotten {
-            // Nobody knows what became of those before.
+            // There is no record of whether the earlier messages were completed.
             let is_done = |saved: &SavedDelivery| owner.done.contains(&saved.delivery.message.key());
             let from = own.queue.iter().position(is_done).unwrap_or(own.queue.len());
             let _ = own.queue.extract_if(..from, |saved| saved.delivery.message.position.is_none()).count();
@@ -517,7 +522,7 @@ impl State {
         has_more
     }
 
-    /// Whether the oldest message of a copy has waited for long. Says so once.
+    /// Returns whether a replica's oldest message has waited longer than [`STUCK_AFTER`], once per message.
     pub(super) fn is_stuck(&mut self) -> bool {
         let oldest = self.queue.to_confirm().next().map(|(delivery, _)| delivery.message.key());
         match &mut self.replica.oldest {
@@ -531,7 +536,7 @@ impl State {
         }
     }
 
-    /// This gateway is the session's home from now on, with all that it and others have of it.
+    /// Makes this gateway the owner, and merges its own state with the snapshots in `found`.
     pub(super) fn settle(&mut self, found: Vec<Snapshot>) -> Changes {
         let mut all = found;
         all.push(self.snapshot());
@@ -543,13 +548,16 @@ impl State {
         if !is_known {
             self.expires_after = Duration::from_secs(record.expires_after_secs);
         }
-        // What the first one says is the latest.
+        // The first snapshot is the most recent, so apply it last.
         all.iter().rev().for_each(|snapshot| self.exchanges.merge_ends(&snapshot.record.exchanges));
         self.exchanges.restore(seen.iter().copied(), &record.exchanges);
         self.replica.epoch = Epoch { stamp: record.stamp.saturating_add(1), fraction: record.fraction };
-        (self.replica.owner, self.replica.was_replica, self.replica.left) = (None, false, None);
-        (self.replica.may_be_stale, self.replica.is_partial, self.replica.is_fetching) =
-            (false, false, false);
+        self.replica.owner = None;
+        self.replica.was_replica = false;
+        self.replica.left = None;
+        self.replica.may_be_stale = false;
+        self.replica.is_partial = false;
+        self.replica.is_fetching = false;
         self.replica.left_over = None;
         self.replica.is_predecessor = false;
         self.refill(all);
@@ -558,7 +566,7 @@ impl State {
         changes
     }
 
-    /// Forgets the messages that an earlier run left, and keeps those that have come since.
+    /// Drops the messages restored from an earlier run, and keeps those that have arrived since.
     fn drop_left_over(&mut self) {
         let left_over = self.replica.left_over.replace(BTreeSet::new()).unwrap_or_default();
         let mut own = self.snapshot();
@@ -568,7 +576,7 @@ impl State {
         self.refill(vec![own]);
     }
 
-    /// Forgets all that is to be confirmed.
+    /// Removes all QoS 1 and 2 messages from the queue and the disk.
     fn clear(&mut self) {
         let old = self.queue.take_all();
         if let Some(writer) = &self.writer {
@@ -576,7 +584,7 @@ impl State {
         }
     }
 
-    /// Has what these have in place of what it had.
+    /// Replaces the queue's contents with the merged `snapshots`.
     fn refill(&mut self, snapshots: Vec<Snapshot>) {
         self.clear();
         let Combined { mut given, waiting, done, queued, completed } = combine(snapshots);
@@ -584,7 +592,7 @@ impl State {
         if let Some(history) = &mut self.queue.history {
             history.queued = queued;
         }
-        // A copy gives nobody anything.
+        // A replica has no deliveries in flight.
         let first = if self.replica.owner.is_some() { std::mem::take(&mut given) } else { Vec::new() };
         self.queue.restore(given);
         for Delivery { message, quality, retain, identifiers, .. } in

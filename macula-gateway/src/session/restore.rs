@@ -1,4 +1,4 @@
-//! Sessions of an earlier run of the gateway.
+//! Restores the sessions of an earlier run of the gateway.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,22 +21,23 @@ use crate::session::replication::Of;
 use crate::store::{LoadedSession, SavedWill};
 use crate::users::Rights;
 
-/// By then a gateway that went on with a session has said so.
+/// Minimum delay for a restored will, which lets a gateway that has resumed the session report that first.
 const RESTORED_WILL_DELAY: Duration = Duration::from_secs(30);
 
-/// How often other gateways are asked for sessions of which nobody has said anything.
+/// Interval between queries for the owners of sessions whose ownership is uncertain.
 const RECLAIM_INTERVAL: Duration = Duration::from_secs(10);
 
-/// So many sessions are asked for at once.
+/// Maximum number of sessions per query.
 const RECLAIM_BATCH_MAX: usize = 200;
 
-/// What a gateway had so long ago may still be missing elsewhere. Older messages come from others alone: a client does not want them again.
+/// Maximum downtime after which restored messages may still be missing elsewhere. After a longer one, only other
+/// gateways' messages are used, to avoid redelivering old ones.
 const RECENT: Duration = Duration::from_secs(300);
 
-/// The pause before a subscription is announced again that no holder answered.
+/// Delay before retrying a subscription while the directory is unreachable.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// So many subscriptions are announced at once.
+/// Maximum number of subscriptions that are announced concurrently.
 const CONCURRENT_SUBSCRIBES_MAX: usize = 64;
 
 /// Sessions with a longer expiry interval are never deleted on the evidence of the wall clock alone.
@@ -44,8 +45,9 @@ const SHORT_EXPIRY_MAX: Duration = Duration::from_secs(60 * 60);
 
 /// Returns how much of a restored session's expiry interval has passed. Both times are in milliseconds since 1970.
 ///
-/// A stored session had not expired when the node stopped. If it seems to have now, the clock may be wrong, or may have been wrong
-/// when `away_since` was written: boards without a real-time clock start in 1970. A long interval then starts again.
+/// A stored session had not expired when the node stopped. If it seems to have now, the clock may be wrong, or may have
+/// been wrong when `away_since` was written: boards without a real-time clock start in 1970. A long interval then
+/// starts again.
 fn time_offline(away_since: Option<u64>, now: u64, expires_after: Duration) -> Duration {
     // A client that was connected lost its connection when the gateway stopped.
     let offline = Duration::from_millis(away_since.map_or(0, |since| now.saturating_sub(since)));
@@ -56,13 +58,14 @@ fn time_offline(away_since: Option<u64>, now: u64, expires_after: Duration) -> D
 }
 
 impl Sessions {
-    /// Takes over what the disk has, which is `age` old. The sessions get no messages until they [subscribe](Self::subscribe_all).
+    /// Restores sessions from a store that is `age` old. They get no messages until they
+    /// [subscribe](Self::subscribe_all).
     pub(super) fn restore(&self, loaded: Vec<LoadedSession>, age: Duration) -> Vec<Arc<Session>> {
         let sessions: Vec<Arc<Session>> = loaded.into_iter().map(|loaded| self.restore_one(loaded)).collect();
         for session in &sessions {
             session.state.lock().replica.is_recent = age < RECENT;
         }
-        tracing::info!(sessions = sessions.len(), "took over the sessions of clients from the disk");
+        tracing::info!(sessions = sessions.len(), "restored client sessions from disk");
         sessions
     }
 
@@ -107,7 +110,7 @@ impl Sessions {
         }
         state.writer = self.writer(id);
         if let Some(will) = &mut state.will {
-            // Another gateway may have published it: it says so first.
+            // Give another gateway time to report that it has already published the will.
             will.delay = will.delay.max(away + RESTORED_WILL_DELAY);
         }
         self.wait_for_client(&session, &mut state, away);
@@ -119,9 +122,10 @@ impl Sessions {
         self.add(session)
     }
 
-    /// Finds out whether other gateways went on with sessions of which this one may be the home: it left them in an earlier run, or took them
-    /// over. Those that have copies elsewhere say nothing by themselves. `first_round` is dropped once all were asked for, and
-    /// those subscribe again that stay here.
+    /// Periodically asks whether other gateways own the sessions that this one has restored or taken over. An owner
+    /// whose replicas are elsewhere would not notify this gateway.
+    ///
+    /// `first_round` is dropped once all sessions have been queried and the reclaimed ones have subscribed again.
     pub(crate) async fn reclaim(self, mut first_round: Option<TaskTrackerToken>) {
         let is_open = |session: &Arc<Session>| session.state.lock().is_abandoned();
         let closed = self.node().closed();
@@ -131,7 +135,7 @@ impl Sessions {
             for some in open.chunks(RECLAIM_BATCH_MAX) {
                 let asked = some.iter().map(|session| {
                     let state = session.state.lock();
-                    // Of two that took it over at the same time, none is later.
+                    // If two gateways took it over simultaneously, neither counts as later.
                     (
                         Of::from(&session.name),
                         state.replica.epoch.stamp.saturating_add((!state.replica.may_be_stale).into()),
@@ -147,8 +151,11 @@ impl Sessions {
         }
     }
 
-    /// Each with whether another gateway has it. `may_become_replica`: it may have to say yet that this one is to have a copy.
-    /// Returns those of which this gateway is the home again.
+    /// Applies the answers to a query, given as each session with whether another gateway owns it. Returns the sessions
+    /// that this gateway owns again.
+    ///
+    /// With `may_become_replica`, sessions owned elsewhere are kept, since their owner may still choose this gateway as
+    /// a replica.
     fn reclaim_some(
         &self,
         sessions: impl Iterator<Item = (Arc<Session>, bool)>,
@@ -165,8 +172,9 @@ impl Sessions {
                 drop(state);
                 self.end_now(&session);
             } else if state.replica.may_be_stale && !state.replica.was_replica {
-                // When the client comes, the others are asked what this one has missed.
-                (state.replica.may_be_stale, state.replica.is_partial) = (false, true);
+                // Ask the other gateways for missed messages when the client connects.
+                state.replica.may_be_stale = false;
+                state.replica.is_partial = true;
                 state.changed();
                 drop(state);
                 reclaimed.push(session);
@@ -175,7 +183,7 @@ impl Sessions {
         reclaimed
     }
 
-    /// Whether this gateway is the home of a session whose client came then or later.
+    /// Returns whether this gateway owns the session with at least this stamp.
     pub(crate) fn is_owner(&self, name: &SessionName, stamp: u64) -> bool {
         self.known(name).is_some_and(|session| {
             let state = session.state.lock();
@@ -183,7 +191,7 @@ impl Sessions {
         })
     }
 
-    /// Has the mesh send what sessions want and do not get yet.
+    /// Announces all subscriptions of `sessions` that the mesh does not know yet.
     pub(super) async fn subscribe_all(self, sessions: Vec<Arc<Session>>) {
         let places = Arc::new(Semaphore::new(CONCURRENT_SUBSCRIBES_MAX));
         let mut tasks = JoinSet::new();
@@ -198,7 +206,7 @@ impl Sessions {
                 if wanted.is_durable() && session.is_persistent() {
                     durable.push(wanted.pattern.clone());
                 }
-                // It is never closed.
+                // The semaphore is never closed.
                 let Ok(place) = places.clone().acquire_owned().await else { return };
                 let sessions = self.clone();
                 let session = session.clone();
@@ -218,21 +226,21 @@ impl Sessions {
             return;
         }
         if wanted.group.is_some() && !session.state.lock().replica.is_owner() {
-            // It may have a member of the group already, at its home.
+            // The owner may already be a member of the group for this session.
             return;
         }
-        // What the mesh sends from the first moment on has somebody to go to.
+        // Add the route first, so that the earliest messages have a recipient.
         self.router().put(session, &wanted);
         let interest = loop {
             match self.router().subscribe(session, &wanted).await {
                 Ok(interest) => break interest,
-                // Those that do not answer come back, or are found to be dead.
+                // Unreachable nodes eventually recover or are declared dead.
                 Err(Error::Subscribe(SubscribeError::Directory(DirectoryError::Unreachable { .. }))) => {
                     tokio::time::sleep(RETRY).await;
                 }
                 Err(error) => {
                     let pattern = &wanted.pattern;
-                    tracing::warn!(%pattern, %error, "a client that is away gets no messages of one of its subscriptions");
+                    tracing::warn!(%pattern, %error, "could not restore a subscription of an offline client");
                     return;
                 }
             }

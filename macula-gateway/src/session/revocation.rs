@@ -24,7 +24,8 @@ pub(crate) struct Withdrawn {
 }
 
 impl Sessions {
-    /// Deletes the sessions of users that lost their access, and drops wills that were set with a password that has changed since.
+    /// Deletes the sessions of users that lost their access, and drops wills that were set with a password that has
+    /// changed since.
     pub(crate) fn enforce_access(&self, access: &Access) {
         self.set_access(access.clone());
         for session in self.all() {
@@ -74,7 +75,7 @@ impl Sessions {
         drop(state);
         let user = session.name.user.escape_debug();
         for Subscribed { wanted, interest } in ended {
-            tracing::warn!(%user, pattern = %wanted.pattern, "the policy forbids a client's subscription: it ended");
+            tracing::warn!(%user, pattern = %wanted.pattern, "ended a client's subscription that the policy forbids");
             self.router().unsubscribe(session, &wanted, interest);
         }
         if !discarded.is_empty() {

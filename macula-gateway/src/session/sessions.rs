@@ -1,4 +1,4 @@
-//! All sessions of a gateway: who has which, and how long they stay.
+//! The registry of a gateway's sessions: creation, attachment and expiry.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -41,9 +41,9 @@ pub(crate) struct Sessions(Arc<Inner>);
 
 struct Inner {
     node: Node,
-    /// Opened when there is something to keep.
+    /// Opened lazily, when the first session has to be persisted.
     store: OnceLock<Option<Store>>,
-    /// The log has said that sessions are lost with the node.
+    /// Whether the warning about a missing data directory has been logged.
     has_warned: AtomicBool,
     router: Arc<Router>,
     replication: Replication,
@@ -53,7 +53,7 @@ struct Inner {
     by_name: Mutex<BTreeMap<SessionName, Arc<Session>>>,
     sequences: Mutex<Sequences>,
     last_id: AtomicU64,
-    /// Messages that sessions lost which are over.
+    /// Number of dropped messages that no live session accounts for.
     dropped: AtomicU64,
     wills: Wills,
     inbox: Inbox,
@@ -61,29 +61,29 @@ struct Inner {
     lookups: Mutex<TaskTracker>,
     /// Announces the subscriptions of the last run.
     restoring: TaskTracker,
-    /// The gateway's: an operator may end a session from anywhere.
+    /// The gateway's runtime, since an operator may end a session from any thread.
     runtime: Handle,
 }
 
-/// A session, for operators.
+/// A summary of a session for operators.
 #[derive(Debug, Clone)]
 pub(crate) struct SessionInfo {
     pub(crate) name: SessionName,
-    /// It has a connection.
     pub(crate) is_attached: bool,
-    /// For how long it has had one, or none.
+    /// Time since the client connected or disconnected.
     pub(crate) since: Duration,
-    /// Messages that wait, or are not confirmed.
+    /// Number of pending and unacknowledged messages.
     pub(crate) queued: u64,
-    /// Bytes of their payloads.
+    /// Total size of their payloads.
     pub(crate) queued_bytes: u64,
-    /// Messages that found no room, or made some for others.
+    /// Number of messages that were refused or evicted.
     pub(crate) dropped: u64,
     pub(crate) subscriptions: usize,
 }
 
 impl Sessions {
-    /// Those that outlived the last run, if there are any. Call it on the gateway's runtime. It blocks for as long as the disk takes.
+    /// Creates the registry and restores any stored sessions. Blocks on disk I/O, and must be called on the gateway's
+    /// runtime.
     pub(crate) fn open(node: &Node, quotas: Arc<Quotas>) -> Self {
         let earlier = node.operator().data_dir().filter(|data_dir| Store::is_in(data_dir));
         let age = earlier.and_then(Store::age).unwrap_or_default();
@@ -114,7 +114,7 @@ impl Sessions {
             let restored = sessions.restore(loaded, age);
             sessions.0.restoring.spawn(sessions.clone().subscribe_all(restored));
         }
-        // Shared subscriptions stand only once it is known that no other gateway has gone on with them.
+        // Shared subscriptions are restored only once it is known that no other gateway has resumed them.
         let has_groups = sessions.all().iter().any(|session| session.state.lock().has_groups());
         let reclaiming = has_groups.then(|| sessions.0.restoring.token());
         sessions.0.restoring.close();
@@ -123,12 +123,12 @@ impl Sessions {
         sessions
     }
 
-    /// Returns once the sessions of the last run miss nothing that is published.
+    /// Waits until the restored sessions receive all newly published messages.
     pub(crate) async fn restored(&self) {
         self.0.restoring.wait().await;
     }
 
-    /// A port is open: from now on, this gateway and others keep copies of each other's sessions.
+    /// Starts replicating sessions with other gateways. Called when a listener opens.
     pub(crate) fn expect_clients(&self) {
         self.replication().begin();
     }
@@ -195,7 +195,7 @@ impl Sessions {
         lookups
     }
 
-    /// Writes what is not on the disk yet, and closes the file there. Sessions that change later are not written any more.
+    /// Flushes and closes the store. Later changes are not persisted.
     pub(crate) async fn close(&self) {
         if let Some(store) = self.store() {
             store.close().await;
@@ -250,7 +250,7 @@ impl Sessions {
         self.0.by_name.lock().values().cloned().collect()
     }
 
-    /// A session that is not among them yet.
+    /// Creates a session without registering it.
     pub(super) fn make(&self, name: &SessionName, rights: Arc<Rights>, limits: Limits) -> Arc<Session> {
         let id = SessionId(self.0.last_id.fetch_add(1, Relaxed) + 1);
         let session = self.make_with_id(id, name, rights, limits);
@@ -276,7 +276,7 @@ impl Sessions {
         Some(self.0.store.get_or_init(open).as_ref()?.writer(session))
     }
 
-    /// Returns the one that has this name already, if there is one.
+    /// Registers and returns `session`, or returns the existing session of that name.
     pub(super) fn add(&self, session: Arc<Session>) -> Arc<Session> {
         self.0.by_name.lock().entry(session.name.clone()).or_insert(session).clone()
     }
@@ -288,12 +288,12 @@ impl Sessions {
         Limits { messages, bytes, in_flight }
     }
 
-    /// How long a session may stay without a connection, of what its client asks for.
+    /// Caps a requested expiry interval at the configured maximum.
     pub(super) fn allowed_expiry(&self, asked: Duration) -> Duration {
         asked.min(self.0.node.operator().config().gateway.session_expiry_max)
     }
 
-    /// Gives a client its session, which is taken from an earlier connection.
+    /// Attaches a client to its session, displacing any earlier connection.
     pub(crate) async fn attach(
         &self,
         client: &Client,
@@ -326,7 +326,7 @@ impl Sessions {
         options: SessionOptions,
     ) -> (Attached, Resumed) {
         let limits = self.limits(options.in_flight_max.max(1));
-        // A session that ends with its connection has nothing to go on with.
+        // A session that ends with its connection cannot be resumed.
         let is_over = |session: Arc<Session>| session.state.lock().expires_after.is_zero();
         let mut clean_start = None;
         let mut has_asked_all = true;
@@ -348,7 +348,9 @@ impl Sessions {
         let subscriptions = self.quotas().subscriptions.user(rights.user());
         state.subscription_charge = Some(subscriptions.charge(state.subscriptions.len() as u64));
         state.expires_after = self.allowed_expiry(options.expires_after);
-        (state.promise, state.will, state.timer) = (options.promise, options.will.map(Will::named), None);
+        state.promise = options.promise;
+        state.will = options.will.map(Will::named);
+        state.timer = None;
         state.since = Instant::now();
         state.reconnects_on_loss = false;
         let epoch = self.replication().next_epoch(state.replica.epoch.stamp);
@@ -390,7 +392,7 @@ impl Sessions {
         epoch
     }
 
-    /// The session of this name, and whether it was there.
+    /// Returns the named session, creating it if necessary, and whether it existed.
     fn find_or_make(&self, name: SessionName, rights: &Arc<Rights>, limits: Limits) -> (Arc<Session>, bool) {
         let mut by_name = self.0.by_name.lock();
         if let Some(known) = by_name.get(&name) {
@@ -401,7 +403,7 @@ impl Sessions {
         (session, false)
     }
 
-    /// Has the disk keep a session that is to outlive the gateway, and no other.
+    /// Starts or stops persisting a session, according to its promise.
     fn update_persistence(&self, session: &Session, state: &mut State) {
         if state.promise != Promise::Written {
             if let Some(writer) = state.writer.take() {
@@ -414,14 +416,14 @@ impl Sessions {
             state.persist_with(self.writer(session.id));
             if state.writer.is_none() && !self.0.has_warned.swap(true, Relaxed) {
                 tracing::warn!(
-                    "clients want sessions that outlive this node, and it has no data directory: they will be lost when it stops"
+                    "persistent sessions will be lost when this node stops, because it has no data directory"
                 );
             }
         }
         state.changed();
     }
 
-    /// A connection is gone: its session goes, too, or stays for a while.
+    /// Detaches a connection, and ends its session or starts the expiry timer.
     pub(super) fn detach(&self, session: &Arc<Session>, attachment: &Arc<Attachment>) {
         let mut state = session.state.lock();
         if !state.is_of(attachment) {
@@ -440,7 +442,7 @@ impl Sessions {
         state.changed();
     }
 
-    /// Begins to wait for another connection, of a session that has had none for a while.
+    /// Starts the will and expiry timer of a session that has been disconnected for `away`.
     pub(super) fn wait_for_client(&self, session: &Arc<Session>, state: &mut State, away: Duration) {
         let left = state.expires_after.saturating_sub(away);
         let will_after = state.will.as_ref().map(|will| will.delay.saturating_sub(away));
@@ -448,7 +450,8 @@ impl Sessions {
         state.timer = Some(AbortOnDropHandle::new(tokio::spawn(waiting)));
     }
 
-    /// Publishes the will of a connection that ended, unless it is for later. `is_followed`: there is another connection.
+    /// Publishes the will of an ended connection, unless it is delayed. `is_followed` means that a new connection
+    /// replaces it, which cancels a delayed will.
     pub(super) fn connection_ended(&self, state: &mut State, is_followed: bool) {
         let is_due = |will: &mut Will| will.delay.is_zero() || state.expires_after.is_zero();
         let due = state.will.take_if(is_due);
@@ -459,7 +462,7 @@ impl Sessions {
         }
     }
 
-    /// Waits until a session without a connection is over, and publishes its will in time.
+    /// Publishes a disconnected session's will when it is due, and ends the session when it expires.
     async fn wait(self, session: Arc<Session>, will_after: Option<Duration>, expires_after: Duration) {
         let will_after = will_after.unwrap_or(expires_after).min(expires_after);
         tokio::time::sleep(will_after).await;
@@ -467,18 +470,18 @@ impl Sessions {
             let mut state = session.state.lock();
             if let Some(will) = state.will.take() {
                 self.publish_will(will, &state);
-                // Otherwise the next run of this gateway publishes it again, or the session's next home.
+                // Otherwise the next run or the next owner would publish it again.
                 state.changed();
             }
         }
         tokio::time::sleep(expires_after - will_after).await;
-        // This very task is aborted with the timer.
+        // Dropping the timer aborts this task, so hold it until the end.
         let timer = session.state.lock().timer.take();
         self.end_now(&session);
         drop(timer);
     }
 
-    /// Ends a session, unless its name is another one's.
+    /// Ends a session. A newer session of the same name stays registered.
     pub(super) fn end_now(&self, session: &Arc<Session>) {
         let mut by_name = self.0.by_name.lock();
         if by_name.get(&session.name).is_some_and(|current| Arc::ptr_eq(current, session)) {
@@ -488,7 +491,7 @@ impl Sessions {
         self.forget(session);
     }
 
-    /// Nothing comes to a session any more, and its connection is told.
+    /// Tears down a session's subscriptions and state, and notifies its connection.
     fn forget(&self, session: &Arc<Session>) {
         let mut state = session.state.lock();
         if let Some(will) = state.will.take() {
@@ -507,7 +510,7 @@ impl Sessions {
         drop(timer);
     }
 
-    /// Looks retained values up for a subscription that stands, and gives them to its session.
+    /// Looks up the retained values for an established subscription, and queues them.
     pub(super) async fn start(self, session: Arc<Session>, start: StartId, wanted: Arc<Wanted>) {
         let found = self.router().retained(&wanted.pattern).await.unwrap_or_else(|error| {
             tracing::warn!(pattern = %wanted.pattern, %error, "could not look up retained values for a client");
@@ -516,14 +519,14 @@ impl Sessions {
         session.start(start, &wanted, &found);
     }
 
-    /// Messages that found no room in a session, or made some for others, since the gateway began.
+    /// Returns the number of messages that sessions have dropped since the gateway started.
     pub(crate) fn dropped(&self) -> u64 {
         let dropped = |session: &Arc<Session>| session.state.lock().dropped;
         let now: u64 = self.0.by_name.lock().values().map(dropped).sum();
         now + self.0.dropped.load(Relaxed)
     }
 
-    /// All sessions of which this gateway is the home, in order of name.
+    /// Returns the sessions that this gateway owns, sorted by name.
     pub(crate) fn list(&self) -> Vec<SessionInfo> {
         let is_owned_here = |session: &Arc<Session>| session.state.lock().replica.owner.is_none();
         self.all().into_iter().filter(is_owned_here).map(|session| session.info()).collect()

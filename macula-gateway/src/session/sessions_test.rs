@@ -1,4 +1,4 @@
-//! Sessions over a real node.
+//! Tests of sessions on a real node.
 
 use std::path::Path;
 
@@ -13,7 +13,7 @@ use crate::session::{Begun, Delivery, Exchange, Quality, RetainedWanted, Subscri
 #[path = "moving_test.rs"]
 mod moving;
 
-/// A gateway's sessions, without its ports.
+/// A gateway's sessions, without listeners.
 struct Gateway {
     node: Node,
     sessions: Sessions,
@@ -154,7 +154,7 @@ async fn retained_values_come_first_and_nothing_comes_twice() {
     let deliveries = next(&anna, 21).await;
     assert!(deliveries[..20].iter().all(|delivery| delivery.retain) && !deliveries[20].retain);
     assert_eq!(texts(&deliveries)[20], "later");
-    // Values that are published while others look them up come one way or the other.
+    // A value published during the lookup arrives either as a retained value or as a live message.
     let publishing = async {
         for n in 0..50 {
             let retained = Publish::new("office.door", n.to_string()).unwrap();
@@ -172,7 +172,7 @@ async fn retained_values_come_first_and_nothing_comes_twice() {
 }
 
 #[tokio::test]
-async fn a_session_goes_on_with_the_next_connection_and_ends_the_last_one() {
+async fn a_new_connection_resumes_the_session_and_displaces_the_old_one() {
     let gateway = Gateway::new().await;
     let (first, _) = gateway.attach("a", persistent()).await;
     first.subscribe(wanted("home.#", Quality::ExactlyOnce)).await.unwrap();
@@ -197,7 +197,7 @@ async fn a_session_goes_on_with_the_next_connection_and_ends_the_last_one() {
 }
 
 #[tokio::test]
-async fn what_a_lasting_session_was_promised_survives_the_gateway() {
+async fn acknowledged_messages_of_a_persistent_session_survive_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let gateway = Gateway::at(dir.path()).await;
     let (anna, _) = gateway.attach("a", persistent()).await;
@@ -232,14 +232,14 @@ async fn what_a_lasting_session_was_promised_survives_the_gateway() {
     let deliveries = next(&anna, 3).await;
     assert_eq!(texts(&deliveries), ["1", "2", "3"]);
     deliveries.iter().for_each(|delivery| assert!(anna.taken(delivery.number)));
-    // The subscription is there again, too.
+    // The subscription is restored too.
     while gateway.publish("home.door", "4", Quality::AtLeastOnce).await.recipients == 0 {}
     assert_eq!(texts(&next(&anna, 1).await), ["4"]);
     gateway.stop().await;
 }
 
 #[tokio::test]
-async fn a_message_that_is_published_again_comes_once_also_after_a_restart() {
+async fn a_republished_message_is_delivered_once_even_after_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let gateway = Gateway::at(dir.path()).await;
     let (anna, _) = gateway.attach("a", persistent()).await;
@@ -292,7 +292,7 @@ async fn a_shared_subscription_gives_each_message_to_one_member() {
 }
 
 #[tokio::test]
-async fn a_will_is_published_when_its_client_is_gone_and_not_when_it_left() {
+async fn a_will_is_published_only_after_an_unexpected_disconnect() {
     let gateway = Gateway::new().await;
     let (watcher, _) = gateway.attach("w", brief()).await;
     watcher.subscribe(wanted("status.*", Quality::AtMostOnce)).await.unwrap();
@@ -307,7 +307,7 @@ async fn a_will_is_published_when_its_client_is_gone_and_not_when_it_left() {
     drop(leaves);
     let late = SessionOptions { will: will("no", Duration::from_secs(60)), ..persistent() };
     drop(gateway.attach("a", late).await);
-    // Whoever is back in time has no old will, and a session that ends has its will published, however late it was to be.
+    // Reconnecting in time cancels the will. Ending the session publishes it regardless of its delay.
     let late = SessionOptions { will: will("ended", Duration::from_secs(60)), ..persistent() };
     drop(gateway.attach("a", late).await);
     assert_eq!(gateway.sessions.end("anna", Some("a")), 1);
@@ -315,7 +315,7 @@ async fn a_will_is_published_when_its_client_is_gone_and_not_when_it_left() {
 }
 
 #[tokio::test]
-async fn a_session_does_not_get_what_it_publishes_if_it_does_not_want_to() {
+async fn no_local_filters_out_the_sessions_own_messages() {
     let gateway = Gateway::new().await;
     let (anna, _) = gateway.attach("a", brief()).await;
     anna.subscribe(Wanted { no_local: true, ..wanted("home.#", Quality::AtMostOnce) }).await.unwrap();
@@ -327,7 +327,7 @@ async fn a_session_does_not_get_what_it_publishes_if_it_does_not_want_to() {
 }
 
 #[tokio::test]
-async fn what_the_policy_forbids_ends_and_does_not_begin() {
+async fn forbidden_subscriptions_are_ended_and_refused() {
     let gateway = Gateway::new().await;
     let (anna, _) = gateway.attach("a", brief()).await;
     anna.subscribe(wanted("home.#", Quality::AtMostOnce)).await.unwrap();
@@ -347,7 +347,7 @@ async fn what_the_policy_forbids_ends_and_does_not_begin() {
 }
 
 #[tokio::test]
-async fn nobody_waits_for_a_client_that_is_away() {
+async fn publishers_do_not_wait_for_an_offline_client() {
     let gateway = Gateway::new().await;
     let options =
         || SessionOptions { promise: Promise::Confirmed, expires_after: Duration::from_secs(60), ..brief() };
@@ -355,7 +355,8 @@ async fn nobody_waits_for_a_client_that_is_away() {
     anna.subscribe(wanted("home.#", Quality::AtLeastOnce)).await.unwrap();
     drop(anna);
     let publishing = gateway.publish("home.door", "open", Quality::AtLeastOnce);
-    let reached = tokio::time::timeout(Duration::from_secs(5), publishing).await.expect("it does not wait");
+    let reached =
+        tokio::time::timeout(Duration::from_secs(5), publishing).await.expect("publishing does not block");
     assert_eq!(reached.missed, 1);
     let (anna, resumed) = gateway.attach("a", options()).await;
     assert!(resumed.was_there);

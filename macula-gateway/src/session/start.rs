@@ -1,10 +1,11 @@
-//! Subscriptions that begin with retained values: a machine without I/O.
+//! Orders a new subscription's retained values before its live messages. A sans-IO state machine.
 //!
 //! ```text
-//!   begin ── messages that match wait ──► end: the values first, then what waited
+//!   begin ── matching messages are held ──► end: retained values, then the held messages
 //! ```
 //!
-//! A value that is published while it is looked up comes once: as a message if that came since the subscription stands, else as a value.
+//! A value that is published during the lookup is delivered once: as a live message if that arrived after the
+//! subscription was established, and otherwise as a retained value.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,10 +16,10 @@ use tokio::time::Instant;
 
 use super::Incoming;
 
-/// A message that says the same as a retained value comes no later than this: its publisher has the value kept first, and then sends it.
+/// Maximum time by which a live message can trail its retained value. Publishers store the value before sending it.
 const DEDUPLICATION_WINDOW: Duration = Duration::from_secs(60);
 
-/// See the module.
+/// A session's lookups of retained values.
 #[derive(Debug, Default)]
 pub(super) struct Starts {
     begun: Vec<Start>,
@@ -26,7 +27,7 @@ pub(super) struct Starts {
     delivered: Vec<DeliveredValues>,
 }
 
-/// Which beginning.
+/// The identifier of one lookup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct StartId(u64);
 
@@ -37,25 +38,25 @@ struct Start {
     held: Vec<Held>,
 }
 
-/// A message that waits for retained values.
+/// A message that is held until a lookup ends.
 #[derive(Debug)]
 pub(super) struct Held {
     pub(super) incoming: Incoming,
     pub(super) message: Message,
 }
 
-/// Values that the client was given.
+/// The retained values that one lookup delivered.
 #[derive(Debug)]
 struct DeliveredValues {
     at: Instant,
-    /// In order of topic.
+    /// Sorted by topic.
     values: Arc<[Message]>,
-    /// Places of those that it was not given.
+    /// Indices of the values that were not delivered.
     left_out: Vec<usize>,
 }
 
 impl Starts {
-    /// From now on, messages that match wait.
+    /// Starts holding the messages that match `pattern`.
     pub(super) fn begin(&mut self, pattern: Pattern) -> StartId {
         self.last += 1;
         let id = StartId(self.last);
@@ -68,12 +69,12 @@ impl Starts {
         !self.begun.is_empty()
     }
 
-    /// Whether a message of this topic has to wait.
+    /// Returns whether messages on `topic` have to be held.
     pub(super) fn holds(&self, topic: &Name) -> bool {
         self.begun.iter().any(|start| start.pattern.matches(topic))
     }
 
-    /// Has a message wait. `false`: there are `held_max` already.
+    /// Holds a message. Returns `false` if `held_max` are already held.
     pub(super) fn hold(&mut self, held: Held, held_max: usize) -> bool {
         let topic = &held.message.topic;
         let at = self.begun.iter().position(|start| start.pattern.matches(topic));
@@ -82,7 +83,7 @@ impl Starts {
         start.map(|start| start.held.push(held)).is_some()
     }
 
-    /// Whether the client has a retained value that says the same as this message.
+    /// Returns whether a delivered retained value makes this message a duplicate.
     pub(super) fn was_delivered(&mut self, message: &Message) -> bool {
         if self.delivered.is_empty() {
             return false;
@@ -91,7 +92,8 @@ impl Starts {
         self.delivered.iter().any(|delivered| delivered.covers(message))
     }
 
-    /// The values are there, in order of topic. Returns the places of those to be given to the client, and what waited.
+    /// Ends a lookup with its `values`, sorted by topic. Returns the indices of those to deliver, and the held
+    /// messages.
     pub(super) fn end(&mut self, id: StartId, values: &Arc<[Message]>) -> (Vec<usize>, Vec<Held>) {
         let Some(at) = self.begun.iter().position(|start| start.id == id) else { return Default::default() };
         let held = self.begun.remove(at).held;
@@ -105,7 +107,7 @@ impl Starts {
     }
 }
 
-/// Whether what a value says, or something in its place, comes as a message since the subscription stands.
+/// Returns whether the live stream that contains `message` also delivers or supersedes `value`.
 fn brings(message: &Message, value: &Message) -> bool {
     let is_of_source = message.publisher == value.publisher && message.epoch == value.epoch;
     message.topic == value.topic

@@ -1,4 +1,4 @@
-//! A session, and how messages come to it.
+//! A session's state, and the handling of its incoming messages.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Weak};
@@ -28,7 +28,7 @@ use crate::session::replication::{Note, Of, Replication};
 use crate::store::{SavedDelivery, SavedSession, SavedSubscription, SavedWill, SessionWriter};
 use crate::users::{Credential, Rights};
 
-/// Most messages of a session that its own subscriptions are not to get, and that are on their way to them.
+/// Maximum number of a session's own messages that are tracked in transit for `no_local`.
 const OWN_MAX: usize = 1_024;
 
 /// Time for which the gateway's durable subscription waits for a client to reconnect, or to complete a tenth of
@@ -62,40 +62,40 @@ pub(super) struct State {
     pub(super) subscription_charge: Option<Charge>,
     pub(super) queue: Queue,
     pub(super) promise: Promise,
-    /// Its part of the disk, if it outlives the gateway.
+    /// The handle to the store, if the session is persisted.
     pub(super) writer: Option<SessionWriter>,
-    /// What publishers wait for, until the client has confirmed it.
+    /// Messages whose publishers wait for the client's acknowledgement, by delivery number.
     promised: BTreeMap<u64, Message>,
     pub(super) subscriptions: BTreeMap<Place, Subscribed>,
     pub(super) starts: Starts,
     /// Orders the client's messages and its will.
     pub(super) sequence: Arc<Sequence>,
-    /// What the client publishes exactly once.
+    /// QoS 2 messages from the client.
     pub(super) exchanges: Exchanges,
-    /// A subscription does not want what the session publishes.
+    /// Whether any subscription has set `no_local`.
     pub(super) has_no_local: bool,
-    /// What this session published and must not get.
+    /// The session's own messages that `no_local` has to filter out.
     own: VecDeque<(Name, Bytes)>,
     pub(super) expires_after: Duration,
     pub(super) will: Option<Will>,
-    /// Publishes the will and ends the session, in time.
+    /// The task that publishes the will and expires the session.
     pub(super) timer: Option<AbortOnDropHandle<()>>,
     pub(super) attachment: Option<Arc<Attachment>>,
-    /// When its connection came, or went.
+    /// The time at which the client last connected or disconnected.
     pub(super) since: Instant,
-    /// Messages that found no room, or made some for others.
+    /// Number of messages that were refused or evicted.
     pub(super) dropped: u64,
-    /// Of these, those of which the client was not told.
+    /// Number of those that have not been reported to the client.
     pub(super) lost: u64,
     /// Highest number of a delivery that counts as taken.
     pub(super) last_taken: u64,
-    /// Whether the client can only be told of a lost message by closing its connection.
+    /// Whether closing the connection is the only way to notify the client of a lost message.
     pub(super) reconnects_on_loss: bool,
     /// Whether the client has exceeded [`CATCH_UP_TIMEOUT`], and has not emptied its queue since.
     pub(super) is_slow: bool,
 }
 
-/// What tells a connection of news.
+/// Signals from a session to its connection.
 #[derive(Debug, Default)]
 pub(super) struct Attachment {
     pub(super) filled: Notify,
@@ -148,7 +148,7 @@ impl Session {
         Arc::new_cyclic(|me| Self { id, name, state: Mutex::new(state(me)) })
     }
 
-    /// Takes a message that matches, as one of its subscriptions wants it.
+    /// Queues a message that matches one of the session's subscriptions.
     pub(crate) fn push(&self, recipient: &Recipient, incoming: Incoming, message: &Message) {
         let mut state = self.state.lock();
         if !state.own.is_empty() && state.is_own(message) && recipient.no_local {
@@ -182,7 +182,7 @@ impl Session {
         }
     }
 
-    /// Takes what another member of a shared subscription has not confirmed.
+    /// Queues a message that another member of a shared subscription left unacknowledged.
     pub(crate) fn inherit(&self, incoming: Incoming) {
         let mut state = self.state.lock();
         match state.queue.push(incoming) {
@@ -199,32 +199,31 @@ impl Session {
         state.wake();
     }
 
-    /// All that it subscribes to.
     pub(crate) fn subscriptions(&self) -> Vec<SavedSubscription> {
         self.state.lock().record().subscriptions
     }
 
-    /// Its record on the disk; `None`: it need not.
+    /// Returns the record to store, or `None` if the session is not persisted.
     pub(crate) fn record(&self) -> Option<SavedSession> {
         let state = self.state.lock();
         state.writer.as_ref().map(|_| SavedSession { credential: state.credential, ..state.head() })
     }
 
-    /// Another gateway knows the number of a delivery that must not be given before.
+    /// Releases a delivery whose number a replica now knows.
     pub(super) fn replicated(&self, number: u64) {
         let mut state = self.state.lock();
         state.queue.replicated(number);
         state.wake();
     }
 
-    /// The disk has a delivery that must not be given before.
+    /// Releases a delivery that is now on disk.
     pub(crate) fn written(&self, number: u64) {
         let mut state = self.state.lock();
         state.queue.written(number);
         state.wake();
     }
 
-    /// A message of the client is published: it need not be again, even if this gateway is gone.
+    /// Records that a client's message was published, so that it need not be republished even if this gateway fails.
     pub(crate) fn published(&self, exchange: &Exchange) {
         let mut state = self.state.lock();
         if let Some(packet) = state.exchanges.published(exchange) {
@@ -235,7 +234,6 @@ impl Session {
         }
     }
 
-    /// For operators.
     pub(super) fn info(&self) -> SessionInfo {
         let state = self.state.lock();
         SessionInfo {
@@ -249,17 +247,18 @@ impl Session {
         }
     }
 
-    /// Whether it has room for a message, and somebody is there to get it: smaller is better.
+    /// Returns a sort key for load balancing: whether the queue is full, whether the client is offline, and the queue
+    /// length. Lower is better.
     pub(crate) fn load(&self) -> (bool, bool, usize) {
         let state = self.state.lock();
         (!state.queue.has_room(0), state.attachment.is_none(), state.queue.len())
     }
 
-    /// The retained values for a subscription are there: they come first, and then what came meanwhile.
+    /// Queues a subscription's retained values, followed by the messages that were held during the lookup.
     pub(super) fn start(&self, start: StartId, wanted: &Wanted, found: &RetainedValues) {
         let mut state = self.state.lock();
         let (given, held) = state.starts.end(start, &found.marks);
-        // A client that does not confirm them may subscribe again and again.
+        // Otherwise a client could grow the queue by resubscribing without acknowledging.
         for number in state.queue.drop_retained(&wanted.pattern) {
             state.writer.iter().for_each(|writer| writer.taken(number));
         }
@@ -280,7 +279,7 @@ impl Session {
         state.wake();
     }
 
-    /// The session publishes this. If it must not get it itself, it is remembered.
+    /// Records a message that the session publishes, if a `no_local` subscription has to filter it out.
     pub(crate) fn publishes(&self, topic: &Name, payload: &Bytes) {
         let mut state = self.state.lock();
         let is_unwanted =
@@ -309,7 +308,7 @@ impl State {
             && !self.replica.was_replica
     }
 
-    /// Has a connected client disconnected after the messages that precede a lost one.
+    /// Disconnects a connected client after the messages that precede a lost one.
     pub(super) fn missed_message(&mut self) {
         if self.reconnects_on_loss && self.attachment.is_some() {
             self.queue.mark_gap();
@@ -317,7 +316,7 @@ impl State {
         }
     }
 
-    /// Has a connected client disconnected at once.
+    /// Disconnects a connected client immediately.
     pub(super) fn force_reconnect(&mut self) {
         if self.reconnects_on_loss && self.attachment.is_some() {
             self.queue.interrupt();
@@ -346,13 +345,13 @@ impl State {
         }
     }
 
-    /// All but its messages.
+    /// Returns the session's record, including its subscriptions.
     pub(super) fn record(&self) -> SavedSession {
         let subscriptions = self.subscriptions.values().map(|known| (&*known.wanted).into()).collect();
         SavedSession { subscriptions, ..self.head() }
     }
 
-    /// All but its messages and subscriptions.
+    /// Returns the session's record without its subscriptions.
     pub(super) fn head(&self) -> SavedSession {
         let away_since =
             self.attachment.is_none().then(|| unix_millis().saturating_sub(millis(self.since.elapsed())));
@@ -401,7 +400,7 @@ impl State {
         let quality = incoming.quality;
         match self.queue.offer(incoming, self.attachment.is_some()) {
             Pushed::Refused => self.refuse(quality, message),
-            // It was published again, or comes late. Its publisher hears of it no sooner than of the first copy.
+            // A resent or late duplicate must not be acknowledged before the original is on disk.
             Pushed::Known => {
                 if let Some(writer) = self.writer.as_ref().filter(|_| message.is_awaited()) {
                     writer.promise(message.clone());
@@ -416,12 +415,12 @@ impl State {
         }
     }
 
-    /// Holds a message that its publisher waits for until the session can answer for it.
+    /// Defers the acknowledgement to the publisher until the session's [`Promise`] is met.
     fn promise(&mut self, number: u64, message: &Message) {
         let promised = message.is_awaited().then(|| message.clone());
         match self.promise {
             Promise::Queued => return,
-            // Nobody who publishes waits for a client that may not come back.
+            // Publishers must not wait for a client that may never return.
             Promise::Confirmed if self.attachment.is_none() => {
                 return promised.into_iter().for_each(|mut message| message.decline());
             }
@@ -429,7 +428,7 @@ impl State {
             Promise::Written => {}
         }
         let Some(delivery) = self.queue.newest().cloned() else { return };
-        // The client must find it under this number, even if the gateway is killed.
+        // A QoS 2 delivery must keep its number even if the gateway is killed.
         let is_numbered = delivery.quality == Quality::ExactlyOnce && self.replica.owner.is_none();
         if is_numbered && self.replication.has_replicas() {
             self.queue.hold_unreplicated(number);
@@ -444,7 +443,7 @@ impl State {
         }
     }
 
-    /// From now on the disk has the session, if there is a disk.
+    /// Starts persisting the session and its queue, if there is a `writer`.
     pub(super) fn persist_with(&mut self, writer: Option<SessionWriter>) {
         self.writer = writer;
         let Some((writer, me)) = self.writer.as_ref().zip(self.me.upgrade()) else { return };
@@ -454,7 +453,7 @@ impl State {
         }
     }
 
-    /// Has the disk and other gateways know of changes of options. The other gateways get all subscriptions, too.
+    /// Persists and replicates changed options. Replicas also receive all subscriptions.
     pub(super) fn changed(&mut self) {
         if let Some((writer, me)) = self.writer.as_ref().zip(self.me.upgrade()) {
             writer.changed(&me);
@@ -462,7 +461,7 @@ impl State {
         self.replicate_record();
     }
 
-    /// Tells other gateways of a session that is to outlive this one, or whose will is.
+    /// Sends the session's record to the replicas, if it is persistent or has a will.
     pub(super) fn replicate_record(&mut self) {
         if self.needs_replication() {
             self.replica.is_replicated = true;
@@ -470,21 +469,21 @@ impl State {
         }
     }
 
-    /// Tells them of anything else.
+    /// Sends a note to the replicas, if this gateway owns the session and it is persistent.
     fn notify(&self, note: impl FnOnce(Of) -> Note) {
         if self.replica.owner.is_none() && !self.replica.may_be_stale && self.promise == Promise::Written {
             self.replication.notify(|| note(Of::from(&self.name)));
         }
     }
 
-    /// The client will not send the message of this packet identifier again.
+    /// Releases the packet identifier of a QoS 2 message from the client.
     pub(super) fn end_exchange(&mut self, packet: u16) {
         let next = self.exchanges.end(packet);
         self.persist_end(packet);
         self.notify(|of| Note::Seen { of, packet, may_come_again: false, next: Some(next) });
     }
 
-    /// The home of the session says that a message of the client was published, or will not come again.
+    /// Applies the owner's note that a client's message was published or released.
     pub(super) fn apply_exchange(&mut self, packet: u16, may_come_again: bool, next: Option<Exchange>) {
         if may_come_again {
             self.exchanges.apply_published(packet);
@@ -495,7 +494,7 @@ impl State {
         }
         match next {
             Some(next) => self.exchanges.apply_end(&next),
-            // A gateway of an earlier version does not count.
+            // Older releases do not send the release count.
             None => _ = self.exchanges.end(packet),
         }
         self.persist_end(packet);
@@ -508,7 +507,7 @@ impl State {
         }
     }
 
-    /// The client has received a delivery, and is not done with it.
+    /// Marks a QoS 2 delivery as received. Returns whether it was in flight.
     pub(super) fn receive(&mut self, number: u64) -> bool {
         let is_known = self.queue.received(number);
         if is_known {
@@ -542,7 +541,8 @@ impl State {
         }
     }
 
-    /// Whether this very message was published by the session. Who publishes and who subscribes here share its bytes, so these tell.
+    /// Returns whether this session published `message`. Local publishers and subscribers share the payload buffer, so
+    /// its address identifies the message.
     fn is_own(&mut self, message: &Message) -> bool {
         let is_it = |(topic, payload): &(Name, Bytes)| {
             payload.as_ptr() == message.payload.as_ptr()
@@ -553,7 +553,7 @@ impl State {
         at.is_some_and(|at| self.own.remove(at).is_some())
     }
 
-    /// The client is done with a delivery.
+    /// Completes a delivery. Returns whether it was in flight.
     pub(super) fn confirm(&mut self, number: u64) -> bool {
         self.promised.remove(&number);
         let Some(taken) = self.queue.taken(number) else { return false };
@@ -603,7 +603,8 @@ impl State {
         self.subscription_charge = None;
     }
 
-    /// What others of a shared subscription may get when the session is over: at QoS 2 nobody may (section 4.8.2).
+    /// Returns the deliveries to pass to other members of a shared subscription when the session ends. QoS 2 forbids
+    /// that (section 4.8.2).
     pub(super) fn unconfirmed(&self) -> Vec<Delivery> {
         let may_pass = |(delivery, is_received): &(&Delivery, bool)| !is_received && delivery.may_pass_on();
         let is_here = self.replica.owner.is_none();
@@ -611,7 +612,7 @@ impl State {
         deliveries.map(|(delivery, _)| delivery.clone()).collect()
     }
 
-    /// Nobody will get what waits.
+    /// Deletes the session from the disk and the replicas, declines the awaited messages and ends the connection.
     pub(super) fn give_up(&mut self) {
         self.release_quotas();
         if let Some(writer) = self.writer.take() {
@@ -638,7 +639,7 @@ impl State {
 }
 
 impl Attachment {
-    /// Another connection has the session, or it ended.
+    /// Signals that the session has ended or was taken over.
     pub(super) fn displace(&self) {
         self.displaced.cancel();
         self.filled.notify_one();
@@ -646,7 +647,7 @@ impl Attachment {
 }
 
 impl Wanted {
-    /// With which quality a message of this one is delivered.
+    /// Returns the QoS with which this subscription delivers a message that was published with `published`.
     pub(crate) fn quality_of(&self, published: Quality) -> Quality {
         if self.raises_quality { self.quality } else { self.quality.min(published) }
     }

@@ -1,4 +1,5 @@
-//! A session's subscriptions. Disk and copies hear of each change by itself, so that it costs the same however many there are.
+//! A session's subscriptions. Each change is persisted and replicated individually, so that its cost does not depend on
+//! the number of subscriptions.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,16 +16,16 @@ pub(crate) type Place = (Pattern, Option<Arc<str>>);
 
 pub(super) struct Subscribed {
     pub(super) wanted: Arc<Wanted>,
-    /// Has the mesh send what matches; `None` until it does.
+    /// The registration with the mesh, or `None` until it is established.
     pub(super) interest: Option<Interest>,
 }
 
-/// What another gateway has changed about a session's subscriptions.
+/// Changes that another gateway has made to a session's subscriptions.
 #[derive(Default)]
 pub(super) struct Changes {
-    /// There are some that the mesh does not know of.
+    /// Whether some subscriptions still have to be announced to the mesh.
     pub(super) are_new: bool,
-    /// They stand, with other options.
+    /// Established subscriptions whose options have changed.
     pub(super) other: Vec<Arc<Wanted>>,
     pub(super) gone: Vec<Subscribed>,
 }
@@ -39,14 +40,14 @@ impl Wanted {
         self.group.is_none() && self.quality > Quality::AtMostOnce
     }
 
-    /// Whether it wants the same from now on.
+    /// Returns whether the two are equal apart from their handling of retained values.
     fn is_like(&self, other: &Self) -> bool {
         Self { retained: other.retained, ..self.clone() } == *other
     }
 }
 
 impl State {
-    /// Adds a subscription, here and on the disk. Returns the one that it replaces.
+    /// Adds and persists a subscription. Returns the one that it replaces.
     pub(super) fn subscribe(&mut self, subscribed: Subscribed) -> Option<Subscribed> {
         self.has_no_local |= subscribed.wanted.no_local;
         if let Some(writer) = &self.writer {
@@ -59,7 +60,7 @@ impl State {
         replaced
     }
 
-    /// Takes a subscription out, here and on the disk.
+    /// Removes a subscription from memory and from disk.
     pub(super) fn unsubscribe(&mut self, place: &Place) -> Option<Subscribed> {
         let removed = self.subscriptions.remove(place)?;
         if let Some(writer) = &self.writer {
@@ -75,7 +76,7 @@ impl State {
         }
     }
 
-    /// Tells the gateways with copies that a subscription has begun or ended.
+    /// Notifies the replicas that a subscription was added or removed.
     pub(super) fn notify_subscription(&self, wanted: &Wanted, has_ended: bool) {
         if self.needs_replication() {
             let of = || Of::from(&self.name);
@@ -87,7 +88,7 @@ impl State {
         }
     }
 
-    /// Wants these subscriptions and no others. They do not begin with retained values.
+    /// Replaces all subscriptions, without looking up retained values.
     pub(super) fn subscribe_as(&mut self, wanted: impl Iterator<Item = Wanted>) -> Changes {
         let mut unwanted: BTreeSet<Place> = self.subscriptions.keys().cloned().collect();
         let mut changes = Changes::default();
@@ -99,7 +100,7 @@ impl State {
         changes
     }
 
-    /// Wants one more, as another gateway says.
+    /// Adds or updates a subscription on behalf of another gateway.
     pub(super) fn subscribe_too(&mut self, wanted: Wanted, changes: &mut Changes) {
         let place = wanted.place();
         let wanted = Arc::new(wanted);
@@ -122,12 +123,13 @@ impl State {
         self.subscribe(Subscribed { wanted, interest });
     }
 
-    /// Whether it has shared subscriptions.
+    /// Returns whether the session has shared subscriptions.
     pub(super) fn has_groups(&self) -> bool {
         self.subscriptions.keys().any(|(_, group)| group.is_some())
     }
 
-    /// Only the home has a member in each group. Drop what this returns when the session is not locked.
+    /// Leaves all shared subscription groups, which only the owner joins. Drop the result only after unlocking the
+    /// session.
     pub(super) fn leave_groups(&mut self) -> Vec<Interest> {
         let groups = self.subscriptions.values_mut().filter(|subscribed| subscribed.wanted.group.is_some());
         groups.filter_map(|subscribed| subscribed.interest.take()).collect()

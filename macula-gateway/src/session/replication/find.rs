@@ -1,4 +1,4 @@
-//! What other gateways have of a session.
+//! Fetches sessions from other gateways.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -14,7 +14,8 @@ use super::note::{Of, Request};
 use super::{PEER_TIMEOUT, Replication, Snapshot, peer};
 use crate::session::SessionName;
 
-/// How long a client waits for gateways without which its session may lack something. Many give up after 15 s.
+/// Maximum time for which a client waits for gateways that may hold part of its session. Many clients give up after 15
+/// s.
 const FIND_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Time after its start at which a gateway serves clients even though its node has not joined.
@@ -23,10 +24,10 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time after which a gateway that has not sent a session is checked for being reachable at all.
 const PROBE_AFTER: Duration = Duration::from_millis(250);
 
-/// How long a session may take on its way.
+/// Timeout for transferring a session.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Pause before a gateway is asked again.
+/// Delay before retrying a request.
 const RETRY: Duration = Duration::from_millis(200);
 
 /// A gateway did not answer.
@@ -34,7 +35,7 @@ const RETRY: Duration = Duration::from_millis(200);
 pub(crate) struct Unanswered;
 
 impl Replication {
-    /// What the home of a session has of it.
+    /// Fetches a snapshot of a session from its owner.
     pub(crate) async fn fetch(
         &self,
         owner: NodeId,
@@ -43,16 +44,16 @@ impl Replication {
         ask(&self.0.node, owner, &Request::Copy { of: Of::from(name) }).await
     }
 
-    /// Tells the home of a session that this gateway has messages which are missing there. If it does not hear that, it is told again later.
+    /// Notifies the owner that this gateway has messages that it lacks. A failed offer is repeated later.
     pub(crate) async fn offer(&self, owner: NodeId, name: &SessionName) {
         let request = Request::More { of: Of::from(name) }.to_bytes().into();
         let request = request_to(&self.0.node, owner, request).timeout(TRANSFER_TIMEOUT);
         if let Err(error) = self.0.node.call_with(request).await {
-            tracing::debug!(%error, "a client's gateway does not know what it has missed");
+            tracing::debug!(%error, "could not offer missed messages to a session's owner");
         }
     }
 
-    /// Whether other gateways are the home of these sessions, since these stamps or later.
+    /// Returns, for each session, whether another gateway owns it with at least the given stamp.
     pub(crate) async fn have_owners(&self, sessions: Vec<(Of, u64)>) -> Result<Vec<bool>, Unanswered> {
         let mut have_owners = vec![false; sessions.len()];
         let request = Bytes::from(Request::Homes(sessions).to_bytes());
@@ -62,7 +63,7 @@ impl Replication {
                 request_to(&self.0.node, id, request.clone()).timeout(TRANSFER_TIMEOUT).idempotent(true);
             let reply = match self.0.node.call_with(request).await {
                 Ok(reply) => reply,
-                // An earlier version does not know the question.
+                // An older release does not know this request.
                 Err(Error::Call(CallError::Handler(_))) => continue,
                 Err(_) => return Err(Unanswered),
             };
@@ -100,7 +101,7 @@ impl Replication {
         }
         let mut found: Vec<Snapshot> = Vec::new();
         while !silent.is_empty() {
-            // Each session is at three gateways: if it is unknown here and to all others but one, there is none.
+            // Each session is on three gateways, so it does not exist if all but one lack it.
             let is_nowhere = !is_known && found.is_empty() && silent.len() == 1;
             let is_enough = is_complete
                 || is_nowhere
@@ -115,7 +116,7 @@ impl Replication {
                         Err(Unanswered) => _ = unanswered.insert(id),
                     }
                 }
-                // Some may be gone.
+                // Stop waiting for gateways that have left.
                 Ok(()) = gateways.changed() => {
                     let gateways = gateways.borrow_and_update();
                     silent.retain(|id| gateways.contains(id));
@@ -152,11 +153,11 @@ async fn take(node: Node, id: NodeId, of: Of) -> (NodeId, Result<Option<Snapshot
 }
 
 fn request_to(node: &Node, id: NodeId, payload: Bytes) -> CallRequest {
-    let procedure = SESSIONS_PROCEDURE.parse().expect("it is a name");
+    let procedure = SESSIONS_PROCEDURE.parse().expect("the procedure name is valid");
     CallRequest::new(procedure).realm(node.realm()).to(id).payload(payload)
 }
 
-/// Asks a gateway for a session. `None`: it has none of this name.
+/// Requests a snapshot from a gateway. Returns `None` if it has no such session.
 async fn ask(node: &Node, id: NodeId, request: &Request) -> Result<Option<Snapshot>, Unanswered> {
     let request = request_to(node, id, request.to_bytes().into()).timeout(TRANSFER_TIMEOUT);
     let mut parts = node.call_stream(request).await.map_err(|_| Unanswered)?;

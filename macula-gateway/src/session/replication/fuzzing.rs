@@ -1,4 +1,4 @@
-//! The decoders of sessions, from other gateways and from the disk, as fuzzing calls them.
+//! Fuzzing entry points for the decoders of replicated and stored sessions.
 
 use bytes::Bytes;
 
@@ -8,7 +8,7 @@ use crate::fuzzing::Decoders;
 use crate::store::{SavedSession, SavedWill};
 
 impl Decoders {
-    /// What gateways tell each other settles on one encoding.
+    /// Checks that re-encoding a request between gateways is stable.
     pub fn session_request(input: &[u8]) -> bool {
         let Ok(request) = Request::read(input) else { return false };
         let once = request.to_bytes();
@@ -25,7 +25,7 @@ impl Decoders {
         true
     }
 
-    /// So does a session with its messages, whose parts are those on the disk.
+    /// Checks that re-encoding a snapshot is stable. Its parts use the on-disk formats.
     pub fn session_snapshot(input: &[u8]) -> bool {
         let Some(snapshot) = Snapshot::read(Bytes::copy_from_slice(input)) else { return false };
         restore(&snapshot.record);

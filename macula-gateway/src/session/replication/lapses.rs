@@ -36,13 +36,13 @@ struct Gateway {
     instance: u64,
     absent_since: Option<Duration>,
     lapse: Lapse,
-    /// Times up to which it has been told of wills and of unresolved messages.
+    /// Times up to which it has been notified of wills and of unresolved messages.
     wills_reported: Duration,
     unresolved_reported: Duration,
     is_reporting: bool,
 }
 
-/// The times since which a gateway has to be told of each kind of event.
+/// The times since which a gateway has to be notified of each kind of event.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 struct Lapse {
     connections: Option<Duration>,
@@ -296,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn a_returning_gateway_is_told_what_happened_while_it_was_absent() {
+    fn a_returning_gateway_is_notified_of_the_events_during_its_absence() {
         let mut lapses = met();
         lapses.published(&topic("before"), at(50));
         lapses.update(&BTreeMap::new(), at(100));

@@ -1,13 +1,13 @@
-//! Copies of sessions at other gateways, so that clients go on there when this one is gone.
+//! Replicates sessions to other gateways, so that clients can resume there when this one fails.
 //!
 //! ```text
-//!   home: the gateway that a client uses, or used last
-//!     │ notes: subscriptions, and what the client is done with
+//!   owner: the gateway that the client uses, or used last
+//!     │ notes: subscriptions and completed messages
 //!     ▼
-//!   two other gateways, which subscribe as well ──► one of them becomes the home when the first is gone, or the client comes to it
+//!   two replicas, which also subscribe ──► one becomes the owner when the owner fails or the client connects to it
 //! ```
 //!
-//! Publishers that wait for an acknowledgement wait for the copies, too: each of them has the message on its disk.
+//! A publisher that waits for an acknowledgement also waits until each replica has the message on disk.
 
 mod epoch;
 mod find;
@@ -53,44 +53,45 @@ use self::trust::Gateway;
 use crate::clock;
 use crate::session::{SessionName, Sessions};
 
-/// So many other gateways have copies of a gateway's sessions.
+/// Number of other gateways that replicate a gateway's sessions.
 const REPLICAS: usize = 2;
 
-/// How often it is looked who else is a gateway.
+/// Interval between lookups of the other gateways.
 const DISCOVERY_INTERVAL: Duration = Duration::from_secs(5);
 
-/// How often, as long as the directory does not answer.
+/// Interval between lookups while the directory does not answer.
 const DISCOVERY_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The pause before a look for a newcomer: the directory tells of it meanwhile, and no peer can cause more looks than ten a second.
+/// Delay before looking up a new gateway. It lets the directory catch up, and limits the lookups that peers can trigger
+/// to ten per second.
 const DISCOVERY_DELAY: Duration = Duration::from_millis(100);
 
-/// A gateway that has met nobody by then goes on alone.
+/// Time after which a gateway that has found no other node continues alone.
 const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// How long it is waited for a gateway that does not answer, if it is not needed.
+/// Timeout for a gateway whose answer is optional.
 const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The same, if it is needed and not known to be dead.
+/// Timeout for a gateway whose answer is required, unless it is declared dead first.
 const REQUIRED_PEER_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Time for which a new connection waits for the other gateways to end its earlier connection.
 const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Most bytes in one part of a snapshot.
+/// Maximum size of one chunk of a snapshot.
 const PART_BYTES: usize = 256 * 1024;
 
-/// What this gateway is for the sessions of another one.
+/// This gateway's role for the sessions of another gateway.
 pub(crate) enum Role {
-    /// It goes on with them: the other one is gone.
+    /// Takes the sessions over, because their owner is gone.
     Successor,
-    /// It has copies.
+    /// Replicates the sessions.
     Replica,
-    /// Others have copies.
+    /// Leaves replication to other gateways.
     None,
 }
 
-/// The other gateways. Cheap to clone.
+/// Handle for replicating sessions to and from the other gateways. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Replication(Arc<Inner>);
 
@@ -99,16 +100,16 @@ struct Inner {
     /// All other gateways, in order of preference for this one's sessions.
     gateways: watch::Sender<Vec<NodeId>>,
     ranking: Mutex<Ranking>,
-    /// Those that have copies of this one's sessions.
+    /// The gateways that replicate this one's sessions.
     peers: Mutex<BTreeMap<NodeId, Arc<Peer>>>,
     has_peers: AtomicBool,
-    /// The other ones, which hear only that a client starts clean.
+    /// The remaining gateways, which are only notified of clean starts.
     rest: Mutex<BTreeMap<NodeId, Arc<Peer>>>,
-    /// There are clients, or may be.
+    /// Signalled once clients can connect.
     is_wanted: Notify,
-    /// A node that is not among `gateways` has spoken as one.
+    /// Signalled by a request from a node that is not in `gateways`.
     has_newcomer: Notify,
-    /// Whether it was looked who else is a gateway.
+    /// Whether the first lookup of the other gateways has finished.
     has_discovered: watch::Sender<bool>,
     /// Whether a live gateway runs an older release.
     has_older: Arc<AtomicBool>,
@@ -173,12 +174,12 @@ impl Replication {
         self.0.lapses.lock().will_published(name.digest(), self.uptime());
     }
 
-    /// Clients may come: this is a gateway.
+    /// Starts replication, because clients can now connect.
     pub(crate) fn begin(&self) {
         self.0.is_wanted.notify_one();
     }
 
-    /// Serves other gateways, and follows which there are, until the node stops. For `reclaiming`, see [`Sessions::reclaim`].
+    /// Serves and tracks the other gateways until the node stops. For `reclaiming`, see [`Sessions::reclaim`].
     pub(crate) async fn run(self, sessions: Sessions, mut reclaiming: Option<TaskTrackerToken>) {
         let node = &self.0.node;
         tokio::select! {
@@ -191,7 +192,7 @@ impl Replication {
         let handler = move |call: Call| answer(asked.0.clone(), asked.1.clone(), call);
         let registered = node.register_in(node.realm(), SESSIONS_PROCEDURE, options, handler).await;
         if let Err(error) = &registered {
-            tracing::warn!(%error, "other gateways cannot take over the sessions of this one's clients");
+            tracing::warn!(%error, "could not register the procedure for session takeover");
         }
         let _ = timeout(ARRIVAL_TIMEOUT, node.arrived()).await;
         let closed = node.closed();
@@ -215,7 +216,8 @@ impl Replication {
         }
     }
 
-    /// Makes this gateway known to those of whose sessions it is to have copies. One that does not hear it finds out within [`DISCOVERY_INTERVAL`].
+    /// Contacts the gateways whose sessions this one should replicate. If that fails, they discover it within
+    /// [`DISCOVERY_INTERVAL`].
     fn announce_self(&self) {
         let gateways = self.0.gateways.borrow().clone();
         for id in gateways.into_iter().filter(|id| self.rank(id) < REPLICAS) {
@@ -224,8 +226,10 @@ impl Replication {
         }
     }
 
-    /// Finds out which other gateways there are, who is new and who is gone. Returns whether the directory said so. `listed`: those that it has
-    /// named, with the run of their node. When another node goes, it may not name all for a moment, so they count as long as they live.
+    /// Updates the set of gateways, and returns whether the directory answered.
+    ///
+    /// `listed` holds the gateways that the directory has named, with their instances. They stay listed while they are
+    /// alive, because the directory may briefly omit some when another node leaves.
     async fn discover(&self, sessions: &Sessions, listed: &mut BTreeMap<NodeId, u64>) -> bool {
         let node = &self.0.node;
         // A member without a network counts as an older release. Read the networks on both sides of the member
@@ -276,7 +280,7 @@ impl Replication {
         has_found
     }
 
-    /// These are to have copies of this gateway's sessions.
+    /// Makes `chosen` the replicas of this gateway's sessions.
     fn choose(&self, chosen: &[NodeId], instances: &BTreeMap<NodeId, u64>, sessions: &Sessions) {
         let mut peers = self.0.peers.lock();
         let (has_lost_some, new) = self.follow(&mut peers, chosen, instances, sessions);
@@ -290,7 +294,8 @@ impl Replication {
         }
     }
 
-    /// Has `peers` be the present runs of the `chosen`. Returns whether some were given up, and the new ones.
+    /// Updates `peers` to the current instances of `chosen`. Returns whether any were removed, and those that were
+    /// added.
     fn follow(
         &self,
         peers: &mut BTreeMap<NodeId, Arc<Peer>>,
@@ -324,7 +329,7 @@ impl Replication {
         self.0.ranking.lock().rank(owner, &self.0.node.node_id())
     }
 
-    /// Tells those that have copies. `note` is made if there is one.
+    /// Sends a note to the replicas. Calls `note` only if there are any.
     pub(crate) fn notify(&self, note: impl FnOnce() -> Note) {
         if self.0.has_peers.load(Relaxed) {
             let note = Arc::new(EncodedNote::from(note()));
@@ -332,7 +337,7 @@ impl Replication {
         }
     }
 
-    /// Tells the gateways that have no copies. `note` is made if there is one.
+    /// Sends a note to the gateways that are not replicas. Calls `note` only if there are any.
     pub(crate) fn notify_non_replicas(&self, note: impl FnOnce() -> Note) {
         let rest = self.0.rest.lock();
         if !rest.is_empty() {
@@ -347,19 +352,19 @@ impl Replication {
         peers.contains_key(failed) && !peers.values().any(|peer| peer.is_responding())
     }
 
-    /// Whether somebody has copies.
     pub(crate) fn has_replicas(&self) -> bool {
         self.0.has_peers.load(Relaxed)
     }
 
-    /// How many other gateways there are.
+    /// Returns the number of other gateways.
     #[cfg(feature = "testing")]
     pub(crate) fn others(&self) -> usize {
         self.0.gateways.borrow().len()
     }
 
-    /// Returns once those that have copies know all that they were told until now, or are gone, or do not answer. `is_needed`: what a client does
-    /// next would be wrong with a copy that does not know.
+    /// Waits until each replica has acknowledged all notes so far, has left, or has timed out.
+    ///
+    /// `is_needed` selects the longer timeout, for when an outdated replica would mishandle the client's next action.
     pub(crate) async fn flush(&self, is_needed: bool) {
         let time_limit = if is_needed { REQUIRED_PEER_TIMEOUT } else { PEER_TIMEOUT };
         if self.0.has_peers.load(Relaxed) {
@@ -379,7 +384,7 @@ impl Replication {
     }
 }
 
-/// Answers another gateway.
+/// Handles a request from another gateway.
 async fn answer(node: Node, sessions: Sessions, call: Call) -> Result<Reply, HandlerError> {
     let replication = &sessions.replication().0;
     if !replication.gateways.borrow().contains(&call.caller) {

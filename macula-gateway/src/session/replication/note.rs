@@ -1,4 +1,4 @@
-//! What gateways say to each other: JSON, so that later versions can add to it.
+//! Messages between gateways. They are JSON, so that later releases can add fields.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,21 +7,21 @@ use super::reconcile::Report;
 use crate::session::{Exchange, SessionName, Span};
 use crate::store::{SavedSession, SavedSubscription};
 
-/// A session's name.
+/// A session's name on the wire.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Of {
     user: String,
     id: String,
 }
 
-/// What the home of a session tells those that have copies.
+/// An update from a session's owner to its replicas.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Note {
-    /// The session as it is, without its messages.
+    /// The session's current state, without its messages.
     Session(SavedSession),
-    /// One of its subscriptions has begun, changed or ended.
+    /// A subscription was added, changed or removed.
     Subscription { of: Of, subscription: SavedSubscription, has_ended: bool },
-    /// It is over. Newer ones of this name are not.
+    /// The session has ended. Newer sessions of the same name are unaffected.
     Ended {
         of: Of,
         stamp: u64,
@@ -29,11 +29,11 @@ pub(crate) enum Note {
         #[serde(default)]
         fraction: Option<u64>,
     },
-    /// A message that is to be taken once has this number.
+    /// A QoS 2 message was assigned a delivery number.
     Numbered { of: Of, message: u64, number: u64 },
-    /// The client has received it.
+    /// The client has received a QoS 2 delivery.
     Received { of: Of, number: u64 },
-    /// The client is done with a message.
+    /// The client has completed a message.
     Done {
         of: Of,
         message: u64,
@@ -41,12 +41,12 @@ pub(crate) enum Note {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         span: Option<Span>,
     },
-    /// A message of the client was published that it may send again, or not any more.
+    /// A QoS 2 message from the client was published, or its packet identifier was released.
     Seen {
         of: Of,
         packet: u16,
         may_come_again: bool,
-        /// What the packet identifier stands for then.
+        /// The next exchange that will use the packet identifier.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         next: Option<Exchange>,
     },
@@ -55,19 +55,19 @@ pub(crate) enum Note {
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Request {
     Notes(Vec<Note>),
-    /// A client has come to the gateway that asks.
+    /// Takes a session over, because its client has connected to the sender.
     Take {
         of: Of,
     },
-    /// The gateway that asks is to have a copy.
+    /// Requests a snapshot without changing the owner.
     Copy {
         of: Of,
     },
-    /// The gateway that asks has a copy with messages that the home lacks.
+    /// Reports that the sender's replica has messages that the owner lacks.
     More {
         of: Of,
     },
-    /// Of which sessions is this gateway the home, since these stamps or later?
+    /// Asks which of these sessions the receiver owns with at least the given stamp.
     Homes(Vec<(Of, u64)>),
     /// Events that the receiver may have missed.
     Report(Report),
@@ -92,7 +92,7 @@ impl Of {
 }
 
 impl Request {
-    /// Notes that were written one by one.
+    /// Encodes a `Notes` request from individually serialized notes.
     pub(super) fn of_notes<'n>(notes: impl Iterator<Item = &'n [u8]>) -> Vec<u8> {
         let notes = notes.collect::<Vec<_>>().join(&b',');
         [&br#"{"Notes":["#[..], &notes, b"]}"].concat()
@@ -103,6 +103,6 @@ impl Request {
     }
 
     pub(super) fn to_bytes(&self) -> Vec<u8> {
-        serde_json::to_vec(self).expect("it has text keys alone")
+        serde_json::to_vec(self).expect("all map keys serialize as strings")
     }
 }

@@ -1,4 +1,4 @@
-//! Another gateway that has copies of this one's sessions: what it is to be told, in order.
+//! The ordered stream of notes to another gateway.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -17,20 +17,20 @@ use super::note::{Note, Request};
 use super::trust::{Gateway, NoteFilter};
 use crate::session::Sessions;
 
-/// Most bytes of notes that are told at once.
+/// Maximum size of the notes in one request.
 const BATCH_BYTES: usize = 512 * 1024;
 
-/// Notes that wait for a peer that does not answer. If there are more, another [`Peer`] takes the place of this one.
+/// Maximum number of notes queued for an unresponsive peer. On overflow, the [`Peer`] is replaced by a new one.
 const WAITING_MAX: usize = 100_000;
 
-/// So long more is gathered.
+/// Time for which notes are collected before a batch is sent.
 const BATCH_DELAY: Duration = Duration::from_millis(1);
 
 const RETRY: Duration = Duration::from_millis(200);
 
-/// What one run of another gateway is told.
+/// The sender of notes to one instance of another gateway.
 pub(super) struct Peer {
-    /// Which run: see [`macula::Member::instance`].
+    /// See [`macula::Member::instance`].
     instance: u64,
     shared: Arc<Shared>,
     _task: AbortOnDropHandle<()>,
@@ -39,13 +39,13 @@ pub(super) struct Peer {
 struct Shared {
     waiting: Mutex<Waiting>,
     filled: Notify,
-    /// How many notes it has been told.
+    /// Number of notes that the gateway has acknowledged.
     acked: watch::Sender<u64>,
     /// Whether the latest request has failed.
     has_failed: watch::Sender<bool>,
 }
 
-/// A note, and how it is sent to whoever is told.
+/// A note with its encoding, which all recipients share.
 pub(super) struct EncodedNote {
     pub(super) note: Note,
     pub(super) json: Vec<u8>,
@@ -54,17 +54,17 @@ pub(super) struct EncodedNote {
 #[derive(Default)]
 struct Waiting {
     notes: VecDeque<Arc<EncodedNote>>,
-    /// How many there were ever.
+    /// Total number of notes submitted.
     count: u64,
-    /// There was no room for some.
+    /// Whether the queue has overflowed.
     has_lost_some: bool,
-    /// So long somebody waited for it in vain: nobody does so again until it answers.
+    /// Longest timeout that has expired since the last answer. Waits up to this length are skipped.
     waited: Duration,
 }
 
 impl From<Note> for EncodedNote {
     fn from(note: Note) -> Self {
-        let json = serde_json::to_vec(&note).expect("it has text keys alone");
+        let json = serde_json::to_vec(&note).expect("all map keys serialize as strings");
         Self { note, json }
     }
 }
@@ -79,7 +79,7 @@ impl Peer {
         Arc::new(Self { instance, shared, _task: task })
     }
 
-    /// Whether it is told all, and in this run.
+    /// Returns whether this peer belongs to `instance` and has dropped no notes.
     pub(super) fn is_usable(&self, instance: Option<u64>) -> bool {
         instance == Some(self.instance) && !self.shared.waiting.lock().has_lost_some
     }
@@ -100,7 +100,7 @@ impl Peer {
         !*self.shared.has_failed.borrow()
     }
 
-    /// It is gone: nobody is to wait for it.
+    /// Releases all waiters, because the gateway is gone.
     pub(super) fn give_up(&self) {
         self.shared.acked.send_replace(u64::MAX);
     }
@@ -172,19 +172,16 @@ async fn serve(shared: Arc<Shared>, node: Node, id: NodeId, sessions: Sessions) 
     }
 }
 
-/// Returns whether the notes need not be told again.
+/// Sends a batch of notes. Returns `false` if it has to be retried.
 pub(super) async fn notify(node: &Node, id: NodeId, notes: &[&[u8]]) -> bool {
     let payload = Request::of_notes(notes.iter().copied());
     if payload.len() > PAYLOAD_BYTES_MAX {
-        tracing::warn!(
-            bytes = payload.len(),
-            "a client's session has too many subscriptions for a copy of it"
-        );
+        tracing::warn!(bytes = payload.len(), "a session has too many subscriptions to be replicated");
         return true;
     }
     let Ok(procedure) = SESSIONS_PROCEDURE.parse() else { return true };
     let request = CallRequest::new(procedure).realm(node.realm()).to(id).payload(payload);
     let result = node.call_with(request.timeout(PEER_TIMEOUT).idempotent(true)).await;
-    // Notes that another version cannot read do not become better.
+    // Retrying does not help if another release cannot parse the notes.
     matches!(result, Ok(_) | Err(Error::Call(CallError::Handler(_))))
 }

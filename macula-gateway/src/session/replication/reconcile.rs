@@ -1,4 +1,4 @@
-//! Tells another gateway what it missed while the two could not reach each other.
+//! Reports to another gateway the events that it missed while the two could not reach each other.
 //!
 //! | Part of the report | Effect on the receiver |
 //! |---|---|

@@ -1,4 +1,4 @@
-//! A session on its way from one gateway to another.
+//! The format in which sessions are transferred between gateways.
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
@@ -6,17 +6,17 @@ use serde::{Deserialize, Serialize};
 use crate::session::Spans;
 use crate::store::{SavedDelivery, SavedSession, read_message, read_queued, write_message, write_queued};
 
-/// What a gateway has of a session.
+/// One gateway's state of a session.
 #[derive(Debug, Default)]
 pub(crate) struct Snapshot {
     pub(crate) record: SavedSession,
-    /// An earlier run of the gateway left it, and another one may have gone on with it.
+    /// Whether it was restored from an earlier run, so that another gateway may have resumed it since.
     pub(crate) may_be_stale: bool,
-    /// Other gateways may have messages that are missing in it.
+    /// Whether other gateways may have messages that it lacks.
     pub(crate) is_partial: bool,
     pub(crate) queue: Vec<SavedDelivery>,
     pub(crate) seen: Vec<u16>,
-    /// Keys of the messages that the client was done with last.
+    /// Keys of recently completed messages.
     pub(crate) done: Vec<u64>,
     /// Ranges within which this gateway has queued every message.
     pub(crate) queued: Spans,
@@ -40,7 +40,7 @@ struct Head {
 }
 
 impl Snapshot {
-    /// The head, and then number, entry and message of each delivery, each with its length.
+    /// Encodes the head, followed by the number, entry and message of each delivery. Every part is length-prefixed.
     pub(super) fn into_bytes(self) -> Bytes {
         let Self { record, may_be_stale, is_partial, queue, seen, done, queued, completed } = self;
         let mut bytes = BytesMut::new();
@@ -57,7 +57,7 @@ impl Snapshot {
             queued,
             completed,
         })
-        .expect("it has text keys alone"));
+        .expect("all map keys serialize as strings"));
         for SavedDelivery { delivery, is_received } in &queue {
             put(&delivery.number.to_le_bytes());
             put(&write_queued(delivery, *is_received, 0));
@@ -66,7 +66,7 @@ impl Snapshot {
         bytes.freeze()
     }
 
-    /// `None`: it is none, or not whole.
+    /// Decodes a snapshot. Returns `None` if it is malformed or truncated.
     pub(super) fn read(mut bytes: Bytes) -> Option<Self> {
         let mut take = || {
             let len = bytes.try_get_u32_le().ok()? as usize;

@@ -1,7 +1,7 @@
-//! What another gateway may know and say of sessions.
+//! Authorizes other gateways to read and modify sessions.
 //!
-//! No policy has to name the procedure by which gateways talk. Instead, each session is for those nodes alone that may do themselves all
-//! that it does: by having it, they learn and do nothing new.
+//! The policy need not grant the procedure that gateways use. Instead, a session is shared only with nodes that have
+//! all the rights it exercises, so holding it gives them no new access.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +13,7 @@ use super::note::{Note, Of};
 use crate::session::{Session, SessionName, Sessions, Wanted};
 use crate::store::{SavedSession, SavedSubscription, SavedWill};
 
-/// Another gateway.
+/// Another gateway, as the subject of policy checks.
 pub(super) struct Gateway {
     node: Node,
     pub(super) id: NodeId,
@@ -28,7 +28,7 @@ impl Gateway {
         self.node.operator().allows(&Principal::Node(self.id), &self.node.realm(), right, names)
     }
 
-    /// Whether there is no policy, or it names the procedure: then all sessions are for this node.
+    /// Returns whether it may hold any session, because there is no policy or the policy grants it the procedure.
     fn is_trusted(&self) -> bool {
         self.node.operator().policy_generation() == 0 || self.may(Right::Call, SESSIONS_PROCEDURE)
     }
@@ -38,7 +38,7 @@ impl Gateway {
         self.is_trusted() || self.may(right, topic)
     }
 
-    /// Whether it may have a session without its messages.
+    /// Returns whether it may hold a session without its messages.
     fn may_have(&self, session: &SavedSession) -> bool {
         let will = session.will.as_ref().and_then(SavedWill::read);
         self.is_trusted()
@@ -51,7 +51,7 @@ impl Gateway {
         self.is_trusted() || subscription.read().is_none_or(may_have)
     }
 
-    /// Whether it may have a session with its messages.
+    /// Returns whether it may hold a session including its messages.
     fn may_have_all(&self, session: &Session) -> bool {
         let state = session.state.lock();
         let patterns = state.subscriptions.keys().map(|(pattern, _)| pattern.as_str());
@@ -60,12 +60,12 @@ impl Gateway {
         self.may_have(&state.head()) && patterns.chain(topics).all(|names| self.may(Right::Subscribe, names))
     }
 
-    /// Whether it may say this of a session: it is the session's home, or may have what is known of it here.
+    /// Returns whether to accept `note` from this gateway, which must own the session or be allowed to hold it.
     pub(super) fn may_send(&self, sessions: &Sessions, note: &Note) -> bool {
         let (name, is_fit) = match note {
             Note::Session(record) => (record.name(), self.may_have(record)),
             Note::Ended { of, .. } => (of.name(), true),
-            // These count only if they come from the home.
+            // These are applied only if they come from the owner.
             Note::Subscription { subscription, .. } => return self.may_have_subscription(subscription),
             Note::Numbered { .. } | Note::Received { .. } | Note::Done { .. } | Note::Seen { .. } => {
                 return true;
@@ -74,7 +74,7 @@ impl Gateway {
         is_fit && self.may_change(sessions, &name)
     }
 
-    /// Whether it is the session's home, or may have what is known of it here.
+    /// Returns whether it owns the session, or may hold the local state of it.
     pub(super) fn may_change(&self, sessions: &Sessions, name: &SessionName) -> bool {
         if self.is_trusted() {
             return true;
@@ -87,23 +87,26 @@ impl Gateway {
         is_owner || self.may_have(&record)
     }
 
-    /// Whether it may have a session with its messages, if there is one.
+    /// Returns whether it may fetch the session with its messages. Returns `true` for an unknown session.
     pub(super) fn may_take(&self, sessions: &Sessions, name: &SessionName) -> bool {
         let is_allowed =
             self.is_trusted() || sessions.known(name).is_none_or(|session| self.may_have_all(&session));
         if !is_allowed {
             let gateway = self.id.short();
             let user = name.user.escape_debug();
-            tracing::info!(%gateway, %user, "the policy does not let another gateway go on with a client's session: its node may not do all that the client does");
+            tracing::info!(
+                %gateway, %user,
+                "refused to transfer a session: the other gateway lacks rights that the session uses"
+            );
         }
         is_allowed
     }
 }
 
-/// Tells what a gateway may hear.
+/// Withholds the notes that a gateway is not authorized to receive.
 pub(super) struct NoteFilter {
     gateway: Gateway,
-    /// Sessions that it must not know, until it may have one whole again.
+    /// Sessions that are withheld until the gateway may receive a full record of them.
     withheld: BTreeSet<SessionName>,
 }
 
@@ -112,7 +115,7 @@ impl NoteFilter {
         Self { gateway, withheld: BTreeSet::new() }
     }
 
-    /// Whether it may hear this. Ask for each note, in order.
+    /// Returns whether `note` may be sent. Must be called for every note, in order.
     pub(super) fn allows(&mut self, note: &Note) -> bool {
         match note {
             Note::Session(record) if self.gateway.may_have(record) => {
@@ -159,7 +162,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_session_is_for_nodes_that_may_do_all_that_it_does() {
+    async fn a_session_is_shared_only_with_nodes_that_have_its_rights() {
         let node = Node::builder().listen("127.0.0.1:0").start().await.unwrap();
         let other = NodeId::from_bytes([1; 32]);
         let full = NodeId::from_bytes([2; 32]);
@@ -176,7 +179,7 @@ mod tests {
         assert!(others.allows(&done));
         for secret in [session("garage.*", None), session("home.*", Some("home.door"))] {
             assert!(!others.allows(&Note::Session(secret.clone())), "{secret:?}");
-            assert!(!others.allows(&done), "nor anything else of it");
+            assert!(!others.allows(&done), "later notes are withheld too");
             assert!(filter(full).allows(&Note::Session(secret)), "the policy trusts it");
         }
         assert!(others.allows(&Note::Session(session("home.*", None))) && others.allows(&done));
