@@ -16,6 +16,7 @@ pub(crate) struct Of {
 
 /// An update from a session's owner to its replicas.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(clippy::large_enum_variant, reason = "queued notes are behind an `Arc` already")]
 pub(crate) enum Note {
     /// The session's current state, without its messages.
     Session(SavedSession),

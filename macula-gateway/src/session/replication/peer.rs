@@ -124,7 +124,7 @@ impl Peer {
             let mut waiting = self.shared.waiting.lock();
             waiting.waited = waiting.waited.max(limit);
         }
-        *acked.borrow() >= count
+        *self.shared.acked.borrow() >= count
     }
 }
 
