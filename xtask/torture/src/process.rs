@@ -98,7 +98,7 @@ impl NodeProcess {
         let text = serde_json::to_string(request).map_err(|cause| cause.to_string())?;
         let number = self.number;
         writeln!(self.pipes()?.input, "{text}").map_err(|cause| format!("node {number}: {cause}"))?;
-        let response = self.line()?;
+        let response = self.line().map_err(|cause| format!("{cause}, after the request {text}"))?;
         serde_json::from_str(&response).map_err(|cause| format!("node {number}: `{response}`: {cause}"))
     }
 
