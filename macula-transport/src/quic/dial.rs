@@ -123,6 +123,8 @@ impl Inner {
         }
         let (sender, outcome) = watch::channel(None);
         pending.push(PendingDial { addrs: addrs.clone(), outcome: outcome.clone() });
+        // A runtime that has shut down drops the task inside `spawn`, and `DialDone` takes this lock.
+        drop(dials);
         let done = DialDone { inner: self.clone(), target: target.clone(), outcome: outcome.clone() };
         let inner = self.clone();
         let dial = async move {
