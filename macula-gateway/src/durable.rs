@@ -55,7 +55,7 @@ impl Hub {
         Ok(Admitted { name, backlog, reservations })
     }
 
-    /// Waits until the policy does not allow the client to subscribe durably to `pattern`.
+    /// Waits until the policy no longer allows the client to subscribe durably to `pattern`.
     pub(crate) async fn until_forbidden(&self, client: &Client, pattern: &str) -> Forbidden {
         loop {
             let changed = self.policy_changed.notified();

@@ -109,7 +109,8 @@ impl Gateway {
         let _ = timeout(WILL_TIMEOUT, self.hub.sessions.wills_are_out()).await;
         self.hub.sessions.close().await;
         self.over.cancel();
-        // The rest of the node's shutdown needs its tunnels, whose sockets are tied to this runtime.
+        // Keep this runtime alive for the tunnels. Their sockets are tied to it, and the node needs them to
+        // finish shutting down.
         self.hub.tunnels.close();
         self.hub.tunnels.wait().await;
     }

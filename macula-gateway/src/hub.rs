@@ -24,7 +24,7 @@ use crate::session::Sessions;
 use crate::throttle::Rate;
 use crate::users::{Access, Users};
 
-/// Time for which a sign-in waits for stored sessions to be restored. Many clients time out after 15 s.
+/// How long a sign-in waits for stored sessions to be restored. Many clients time out after 15 s.
 const RESTORE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// State shared by all listeners and connections.
@@ -138,7 +138,7 @@ impl Hub {
             self.users.reload();
         }
         let (user, proof) = self.identify(login).await?;
-        // Any web page can make its own host name resolve to this machine, and send any user name.
+        // Guard against DNS rebinding: any web page can point its host name at this machine and send any user name.
         if login.peer.has_unknown_host && matches!(proof, Authentication::Anonymous { .. }) {
             return Err(SignInError::UnknownHost);
         }
@@ -156,7 +156,7 @@ impl Hub {
             ended: self.stop.child_token(),
         };
         let client = self.clients.add(new, connection);
-        // The password may have changed while it was being hashed. From here on, `refresh` sees the client.
+        // Check again, since the password may have changed during hashing. `refresh` handles any later change.
         if matches!(client.proof, Authentication::Password(_)) && !self.is_still_valid(&user, &client.proof) {
             return Err(SignInError::Wrong);
         }

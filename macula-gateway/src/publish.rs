@@ -19,7 +19,7 @@ use crate::router::QUALITY;
 use crate::session::{Quality, Session};
 use crate::users::Rights;
 
-/// Time for which a QoS 1 or 2 publish waits for subscribers to acknowledge.
+/// How long a QoS 1 or 2 publish waits for subscribers to acknowledge.
 const ACK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Header that holds a message's expiry as Unix time in seconds.
@@ -38,7 +38,7 @@ pub(crate) struct Outgoing {
     pub(crate) quality: Quality,
     /// The publishing session, whose `no_local` subscriptions skip the message.
     pub(crate) session: Option<Weak<Session>>,
-    /// The message's position among those of its client.
+    /// The message's slot in its client's publish order.
     pub(crate) turn: Turn,
 }
 
@@ -78,7 +78,7 @@ pub(crate) enum PublishFailure {
     /// The directory lookup of the subscribers timed out.
     #[error("the subscribers could not be looked up, so the message was not sent")]
     Unresolved,
-    /// The message waits for a durable subscription or a persistent session in memory only. It may still be
+    /// The message is queued only in memory for a durable subscription or persistent session. It may still be
     /// delivered.
     #[error(
         "the message could not be stored, because the gateway has no data directory or its disk is failing"

@@ -278,7 +278,7 @@ impl Account {
         let Some(parent) = &self.parent else { return self.pool.max.load(Relaxed) };
         let others = parent.used().saturating_sub(self.used());
         let room = parent.limit().saturating_sub(others);
-        // The last unit must not be lost to rounding.
+        // Allow at least one unit, so that rounding down does not make the last one unusable.
         (room * self.pool.share_percent.load(Relaxed) / 100).max(room.min(1))
     }
 

@@ -46,7 +46,7 @@ impl Rate {
 /// The part of its [`Rate`] that a client has used.
 #[derive(Clone, Copy, Debug, Default)]
 struct RateBudget {
-    /// Time of the first message, from which the limiters' timestamps count.
+    /// Time of the first message. The limiters' timestamps are relative to it.
     start: Option<Instant>,
     messages: RateLimiter,
     bytes: RateLimiter,
@@ -60,7 +60,7 @@ impl RateBudget {
         self.bytes.charge(rate.bytes, bytes as u64, now);
     }
 
-    /// Returns the time for which the client must pause, if any.
+    /// Returns how long the client must pause, if at all.
     fn wait(&self, rate: Rate, now: Instant) -> Option<Duration> {
         let now = self.timestamp(now);
         self.messages.delay(rate.messages, now).max(self.bytes.delay(rate.bytes, now))

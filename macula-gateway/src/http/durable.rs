@@ -104,7 +104,7 @@ pub(super) async fn pull(
         forbidden = hub.until_forbidden(client, pattern.as_str()) => Err(forbidden.into()),
         () = client.ended().cancelled() => Err(Error::Closed.into()),
     };
-    // This comes first, so that a revoked client learns the reason.
+    // Check rights first, so that a revoked client is told why.
     check_rights(client, pattern.as_str())?;
     let batch = batch?;
 

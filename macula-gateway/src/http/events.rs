@@ -98,7 +98,8 @@ pub(super) async fn subscribe(
     let Session { token, attached, is_resumed } =
         session::resume(&request.hub, &client, resume_point, Promise::Queued, u16::MAX).await?;
     if !is_resumed {
-        // If a subscription is refused, the client never learns the token.
+        // Expire a new session on disconnect until all subscriptions succeed. If one fails, the client never
+        // receives the token and cannot resume.
         attached.expire_after(Duration::ZERO);
     }
     let is_session_lost = last_event_id.is_some() && !is_resumed;

@@ -16,7 +16,7 @@ use macula_http::{ConnectionInfo, Failure};
 
 use crate::hub::Hub;
 
-/// Time for which a browser may cache a preflight response, in seconds.
+/// How long a browser may cache a preflight response, in seconds.
 const PREFLIGHT_MAX_AGE: &str = "600";
 
 /// Rejects requests from origins that are not allowed, and marks requests for unknown hosts.

@@ -11,7 +11,7 @@ use crate::client::Client;
 use crate::hub::Hub;
 use crate::session::{Attached, Promise, SessionName, SessionOptions};
 
-/// Time for which a session is retained after its client disconnects.
+/// How long a session is kept after its client disconnects.
 pub(super) const SESSION_EXPIRY: Duration = Duration::from_secs(60);
 
 /// The point from which a client wants to resume its session.

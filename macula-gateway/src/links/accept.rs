@@ -30,14 +30,14 @@ use crate::users::Credential;
 /// Time allowed for the dialling side to send its hello.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Time for which a disconnected link is kept if its queue is in memory, or if it has no [id](Hello::link_id)
-/// and so will not be recognized after a restart. Other links are kept for `durable.expiry`.
+/// How long a disconnected link is kept if its queue is in memory, or if it has no [id](Hello::link_id) and
+/// so cannot be recognized after a restart. Other links are kept for `durable.expiry`.
 const SHORT_EXPIRY: Duration = Duration::from_secs(60 * 60);
 
 /// Maximum number of accepted links, including disconnected ones.
 const LINKS_MAX: usize = 256;
 
-/// Time for which a link must have been down before a new link may replace it.
+/// How long a link must be down before a new link may replace it.
 const IDLE_MIN: Duration = Duration::from_secs(60);
 
 /// Maximum number of patterns or procedures in each list of a link.
@@ -46,7 +46,7 @@ pub(super) const NAMES_MAX: usize = 256;
 /// Prefix of the internal procedures that gateways call on each other (an escaped `$`).
 const INNER: &str = "-_24";
 
-/// The links that other meshes have dialled.
+/// Inbound links from other meshes.
 #[derive(Default)]
 pub(super) struct Accepted {
     /// The running links, by subscription name.
@@ -57,7 +57,7 @@ pub(super) struct Accepted {
     changing: tokio::sync::Mutex<()>,
 }
 
-/// A link that runs until this is dropped or it expires.
+/// Handle to a running link. The link stops when the handle is dropped or the link expires.
 struct AcceptedLink {
     user: Arc<str>,
     realm: Realm,
@@ -122,7 +122,7 @@ fn belongs_to(name: &str, user: &str) -> bool {
     subscriptions::user_of(name).as_deref() == Some(user)
 }
 
-/// Returns the maximum number of links of one user, which is a share of those that other users leave free.
+/// Returns the per-user link limit: `share_percent` of the capacity not used by other users.
 fn user_limit(used_by_others: usize, share_percent: usize) -> usize {
     let room = LINKS_MAX.saturating_sub(used_by_others);
     (room * share_percent / 100).max(room.min(1))
@@ -137,7 +137,7 @@ impl Accepted {
         arrival: IncomingConnection,
     ) -> Result<(), (Wire, String)> {
         let _changing = self.changing.lock().await;
-        // A user that was removed and added again must not find its old queue.
+        // Delete obsolete queues first, so that a user who was removed and re-added does not inherit the old queue.
         self.delete_obsolete_locked(hub).await;
         let name = subscription_name(&arrival.client, &arrival.hello);
         let settings = Hello { run: 0, is_resumed: false, ..arrival.hello.clone() };
@@ -216,7 +216,7 @@ impl Accepted {
         names
     }
 
-    /// Returns the link of `user` that has been down for longest among those without queued messages.
+    /// Returns the link of `user` that has been down the longest, ignoring links with queued messages.
     fn longest_idle(&self, node: &Node, user: &str) -> Option<String> {
         let stored = subscriptions::local(node);
         let links = self.links.lock();
@@ -252,7 +252,7 @@ impl Accepted {
 
     /// Deletes the subscriptions of users that were removed or have lost a right.
     pub(super) async fn delete_obsolete(&self, hub: &Hub) {
-        // If a change is in progress, the next refresh does this.
+        // Skip the cleanup if a change is in progress. The next refresh retries it.
         if let Ok(_changing) = self.changing.try_lock() {
             self.delete_obsolete_locked(hub).await;
         }
@@ -269,7 +269,7 @@ impl Accepted {
     }
 
     fn is_obsolete(&self, hub: &Hub, user: &str, backlog: &Backlog) -> bool {
-        // A running link follows the policy itself.
+        // A running link enforces the policy itself, so only check its realm.
         if let Some(link) = self.links.lock().get(&backlog.name).filter(|link| !link.arrivals.is_closed()) {
             return link.realm != backlog.realm;
         }
@@ -347,7 +347,8 @@ async fn serve(
     end.inbox.forget();
 }
 
-/// Deletes the queue of an expired link, unless it has just been replaced or has a new connection to return.
+/// Deletes an expired link's queue, unless the link has just been replaced or a new connection has arrived.
+/// Returns the new connection, if any.
 async fn expire(
     link: &LinkContext,
     arriving: &mut mpsc::Receiver<IncomingConnection>,

@@ -114,7 +114,7 @@ impl Calls {
         self.callers.spawn(async move {
             tokio::select! {
                 outcome = replied => {
-                    // If the link was lost, dropping `answer` reports a stopped handler to the caller.
+                    // If the link was lost, just drop `answer`. The caller then gets a "handler stopped" error.
                     if let Ok(outcome) = outcome {
                         let _ = answer.send(outcome);
                     }

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use super::endpoint::LinkContext;
 use crate::router::hash;
 
-/// A position in the peer's message numbering.
+/// A position in the peer's message sequence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Checkpoint {
     pub(super) run: u64,
@@ -18,7 +18,7 @@ pub(super) struct Checkpoint {
 
 pub(super) struct CheckpointFile {
     path: PathBuf,
-    /// Hash of the settings that select and rename incoming topics. A checkpoint for others is ignored.
+    /// Hash of the settings that select and rename incoming topics. A checkpoint with a different hash is ignored.
     settings: u64,
 }
 
@@ -42,7 +42,7 @@ impl CheckpointFile {
     }
 
     pub(super) fn write(&self, Checkpoint { run, number }: Checkpoint) {
-        // The directory usually exists. Any other failure makes the write fail too.
+        // Ignore errors: the directory usually exists already, and any other failure also fails the write below.
         let _ = self.path.parent().map(fs::create_dir);
         if let Err(error) = fs::write(&self.path, format!("{} {run} {number}\n", self.settings)) {
             tracing::debug!(%error, path = %self.path.display(), "could not write a link's checkpoint");

@@ -69,7 +69,7 @@ pub(super) async fn maintain(hub: Arc<Hub>, link: Link, status: Arc<Status>) {
         }
         sleep(BACKOFF_MAX).await;
     };
-    // Messages received before the node has joined would not reach the rest of the mesh.
+    // Wait for the node to join first. Messages received before then would not reach the rest of the mesh.
     let _ = end.outbox.while_down(timeout(JOIN_TIMEOUT, hub.node.arrived())).await;
     let mut pause = BACKOFF_MIN;
     loop {
@@ -99,7 +99,7 @@ pub(super) async fn announce_removal(hub: Arc<Hub>, link: Link) {
     let link_id = link_id(&hub.node, &link);
     if link_id != 0 {
         let hello = Hello { link_id, is_removed: true, ..Hello::default() };
-        // The gateway answers with a refusal.
+        // Ignore the result, since the gateway always responds with a refusal.
         let _ = hub.stop.run_until_cancelled(dial(&link, hello)).await;
     }
 }
@@ -173,8 +173,8 @@ async fn connect(link: &Link) -> Result<Wire, String> {
     Ok(Wire::new(socket, progress))
 }
 
-/// Connects through the proxy if there is one, and directly if that fails. Proxies often forbid the gateway's
-/// port or cannot reach the LAN, and the variable may have been set for other programs.
+/// Connects through the proxy, if any, and falls back to a direct connection. Proxies often block the
+/// gateway's port or cannot reach the LAN, and the proxy variable may be meant for other programs.
 async fn connect_tcp(
     host: &str,
     port: u16,

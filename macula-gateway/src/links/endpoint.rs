@@ -24,8 +24,8 @@ const UNSENT_MAX: usize = 256;
 /// Number of unwritten calls and replies at which fetching them pauses.
 const CALLS_MAX: usize = 16;
 
-/// Number of unpublished messages at which reading pauses. A correct peer stays below it, so that its calls and
-/// confirmations are read even while publishing is stalled.
+/// Number of unpublished messages at which reading pauses. A well-behaved peer never reaches it, so its calls
+/// and confirmations are still read while publishing is stalled.
 const UNFINISHED_MAX: usize = SENT_MAX + BATCH;
 
 /// Close reason for a connection whose client was disconnected by the gateway.
@@ -46,7 +46,8 @@ pub(super) struct LinkScope {
 }
 
 impl LinkScope {
-    /// Returns whether topics are renamed, so that a topic that crosses the link twice is a different topic.
+    /// Returns whether either side adds a prefix. If so, a message that makes a round trip returns on a
+    /// different topic.
     pub(super) const fn has_prefix(&self) -> bool {
         !self.prefix_here.is_empty() || !self.prefix_there.is_empty()
     }
@@ -68,7 +69,7 @@ pub(super) struct LinkContext {
 /// One end of a link, with its queues.
 pub(super) struct LinkEndpoint {
     pub(super) link: Arc<LinkContext>,
-    /// Random id of this end's message numbering.
+    /// Random id for this end's message sequence, which lets the peer detect a restart.
     run: u64,
     pub(super) outbox: Outbox,
     pub(super) inbox: Inbox,
@@ -86,8 +87,8 @@ impl LinkEndpoint {
         Hello { run: self.run, is_resumed: self.inbox.is_resumed(), ..hello }
     }
 
-    /// Exchanges messages and calls until the connection fails, a right is missing or `signed_out` is
-    /// cancelled. Returns the reason.
+    /// Exchanges messages and calls until the connection fails, a permission check fails or `signed_out` is
+    /// cancelled. Returns the close reason.
     pub(super) async fn exchange(
         &mut self,
         Wire { reader, writer }: &mut Wire,
@@ -109,8 +110,8 @@ impl LinkEndpoint {
         let mut beats = interval(HEARTBEAT);
         beats.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
-            // Other threads sign users out and change the policy, so either can happen between iterations
-            // even without an await.
+            // Recheck on every iteration. Other threads can sign the user out or change the policy even if
+            // this task never yields.
             if signed_out.is_cancelled() {
                 return SIGNED_OUT.into();
             }

@@ -52,7 +52,7 @@ fn names(each: Rule) -> Kind {
     Kind::List { each, items_min: 0, items_max: NAMES_MAX }
 }
 
-/// Returns the keys of a link, in the order of the manual.
+/// Returns the valid keys of a link table, in the order the manual lists them.
 fn keys() -> [(&'static str, Kind); 12] {
     [
         ("url", Kind::Text(URL)),
@@ -234,7 +234,7 @@ impl Values {
         items.iter().filter_map(|item| item.parse().ok()).collect()
     }
 
-    /// Returns the file that a key names. A relative path starts at the directory of `links_file`.
+    /// Returns the path configured under `key`. Relative paths are resolved against the directory of `links_file`.
     fn path(&self, key: &str, links_file: &Path) -> Result<Option<PathBuf>, String> {
         let Some(written) = self.text(key) else { return Ok(None) };
         let directory = links_file.parent().unwrap_or(Path::new(""));

@@ -41,11 +41,11 @@ pub(super) struct Frame {
     pub(super) cancelled: Vec<u64>,
 }
 
-/// The link handshake. The dialling side states what it needs, and the accepting side replies with `run` or
-/// `refusal`.
+/// The link handshake. The dialling side sends the link's settings, and the accepting side replies with
+/// either [`run`](Self::run) or [`refusal`](Self::refusal) set.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct Hello {
-    /// Id of the sender's message numbering. It persists across reconnections but not restarts.
+    /// Identifies the sender's message sequence. It stays the same across reconnections and changes on restart.
     #[prost(uint64, tag = "1")]
     pub(super) run: u64,
     /// Reason for refusing or closing the link.
@@ -69,7 +69,7 @@ pub(super) struct Hello {
     /// Id that the dialling side keeps across restarts, or 0 if it has none.
     #[prost(uint64, tag = "8")]
     pub(super) link_id: u64,
-    /// Whether the sender has been connected before, and so has the receiver's earlier retained values.
+    /// Whether the sender has connected before, and so already has the receiver's earlier retained values.
     #[prost(bool, tag = "9")]
     pub(super) is_resumed: bool,
     /// Whether the sender wants [echoes](LinkMessage::is_echo). Only the accepting side sets it.
@@ -83,7 +83,7 @@ pub(super) struct Hello {
 /// A message forwarded over a link.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct LinkMessage {
-    /// Sequence number, starting at 1 in each [run](Hello::run).
+    /// Sequence number. Restarts from 1 whenever [`Hello::run`] changes.
     #[prost(uint64, tag = "1")]
     pub(super) number: u64,
     #[prost(string, tag = "2")]
@@ -92,7 +92,7 @@ pub(super) struct LinkMessage {
     pub(super) payload: Bytes,
     #[prost(string, tag = "4")]
     pub(super) content_type: String,
-    /// Headers, including the message id and the path.
+    /// Headers, including the message id and the loop detection path.
     #[prost(message, repeated, tag = "5")]
     pub(super) headers: Vec<Header>,
     /// Whether the publisher waits for all subscribers to acknowledge.
@@ -107,8 +107,8 @@ pub(super) struct LinkMessage {
     /// Whether the topic's retained value was cleared.
     #[prost(bool, tag = "9")]
     pub(super) is_cleared: bool,
-    /// Whether this is the receiver's own change of a retained value, which the sender has applied. The
-    /// receiver applies it again if a concurrent change from the sender has replaced it.
+    /// Whether this echoes a retained-value update that the receiver sent and the sender has applied. The
+    /// receiver reapplies the update if a concurrent one from the sender has overwritten it.
     #[prost(bool, tag = "10")]
     pub(super) is_echo: bool,
 }
@@ -132,7 +132,7 @@ pub(super) struct LinkCall {
     pub(super) payload: Bytes,
     #[prost(string, tag = "4")]
     pub(super) content_type: String,
-    /// Headers, including the path.
+    /// Headers, including the loop detection path.
     #[prost(btree_map = "string, string", tag = "5")]
     pub(super) headers: BTreeMap<String, String>,
     /// Time remaining until the caller's deadline.

@@ -1,7 +1,7 @@
-//! Publishes the messages of the other mesh.
+//! Publishes messages received from the remote mesh.
 //!
-//! A message is confirmed once it has been published, or can never be. After a temporary failure such as a full
-//! disk, it is retried. Messages that arrive meanwhile wait behind it, so the peer keeps them queued.
+//! A message is confirmed once it has been published or has failed permanently. Temporary failures, such as a
+//! full disk, are retried. Later messages wait behind the failed one, so the peer keeps them queued.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::pin::Pin;
@@ -26,30 +26,30 @@ use crate::publish::{PublishFailure, send};
 /// Delay before publishing resumes after a temporary failure.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Maximum number of topics that are remembered as cleared by the link.
+/// Maximum number of topics tracked in [`Importer::cleared`].
 const CLEARED_MAX: usize = 65_536;
 
-/// A message's number, and whether no subscriber missed it.
+/// A message's sequence number, and whether it reached all subscribers.
 pub(super) type Outcome = (u64, bool);
 
 /// The incoming half of a link. It outlives connections.
 pub(super) struct Inbox {
     importer: Arc<Importer>,
     local_marks: LocalMarks,
-    /// The peer's run id, or `None` before the first connection.
+    /// The id of the peer's message sequence, which changes when it restarts. `None` before the first connection.
     run: Option<u64>,
-    /// Highest message number received in this run.
+    /// Highest sequence number received since `run` last changed.
     last_number: u64,
     file: Option<CheckpointFile>,
     /// The checkpoint that was last read or written.
     saved: Option<Checkpoint>,
     publishing: JoinSet<Attempt>,
-    /// Messages that failed temporarily, and those behind them.
+    /// Messages awaiting a retry, and the messages queued behind them.
     deferred: BTreeMap<u64, Incoming>,
     retry_at: Instant,
     /// Numbers of the messages in `publishing` and `deferred`.
     unfinished: BTreeSet<u64>,
-    /// Locks that order a retained message with the later messages on its topic. Each holds whether a
+    /// Per-topic locks that keep later messages from overtaking a retained message. The flag is set if a
     /// message was deferred, in which case those waiting for the lock must not overtake it.
     topic_locks: HashMap<Name, Weak<Mutex<bool>>>,
 }
@@ -72,7 +72,8 @@ enum Attempt {
 struct Importer {
     link: Arc<LinkContext>,
     stamp: Stamp,
-    /// Topics whose retained value this link cleared. Unlike a value, a deletion cannot carry the stamp.
+    /// Topics whose retained value this link cleared. Tracked here because a deletion has no header to carry
+    /// a [`Stamp`].
     cleared: parking_lot::Mutex<HashSet<Name>>,
 }
 
@@ -104,13 +105,13 @@ impl Inbox {
         self.run.is_some() || self.saved.is_some()
     }
 
-    /// Adopts the peer's run id. Returns whether it differs from that of the last connection.
+    /// Records the id of the peer's message sequence. Returns whether it has changed since the last connection.
     pub(super) fn begin(&mut self, run: u64) -> bool {
         if self.run.replace(run) == Some(run) {
             return false;
         }
         self.last_number = self.saved.filter(|saved| saved.run == run).map_or(0, |saved| saved.number);
-        // The peer sends unconfirmed messages again under new numbers.
+        // Discard unfinished messages. The peer resends them with new sequence numbers.
         self.unfinished.clear();
         self.deferred.clear();
         self.publishing.detach_all();
@@ -128,7 +129,7 @@ impl Inbox {
         }
     }
 
-    /// Deletes the checkpoint of a link that will not return.
+    /// Deletes the checkpoint of a link that will not reconnect.
     pub(super) fn forget(&mut self) {
         if let Some(file) = self.file.take() {
             file.delete();
@@ -170,7 +171,7 @@ impl Inbox {
         self.unfinished.len()
     }
 
-    /// Waits for the outcome of another message, forever if there is none. Cancel-safe.
+    /// Waits for the next message to finish publishing. Stays pending if none is in progress. Cancel-safe.
     pub(super) async fn next(&mut self) -> Outcome {
         loop {
             let has_deferred = !self.deferred.is_empty();
@@ -284,7 +285,8 @@ impl Importer {
         }
     }
 
-    /// Publishes a message in the way its publisher did. Returns `false` if a subscriber missed an awaited one.
+    /// Publishes a message with the original publisher's delivery mode. Returns `false` if the publisher is
+    /// waiting for acknowledgements and a subscriber missed the message.
     async fn publish(&self, incoming: &Incoming) -> Result<bool, PublishFailure> {
         let Incoming { topic, message, publish } = incoming;
         let node = &self.link.hub.node;
@@ -318,7 +320,7 @@ impl Importer {
     }
 
     fn payload(&self, message: &LinkMessage) -> Payload {
-        // Copy the bytes, because they keep the whole frame alive.
+        // Copy the payload, since a slice would keep the whole frame's buffer alive.
         let mut payload =
             Payload::new(Bytes::copy_from_slice(&message.payload)).content_type(&message.content_type);
         for header in &message.headers {
@@ -329,8 +331,8 @@ impl Importer {
         payload
     }
 
-    /// Returns whether a value that the peer looked up replaces the local one. It does if there is none, or if
-    /// the local one has crossed at least as many links.
+    /// Returns whether a retained value from the peer's snapshot should replace the local one. It should if
+    /// there is no local value, or if the local value has crossed at least as many links.
     async fn is_better_value(&self, topic: &Name, payload: &Payload) -> Result<bool, Error> {
         let links = |payload: &Payload| {
             payload.headers.get(path::HEADER).map_or(0, |path| Path::read(path).marks().len())
@@ -339,10 +341,11 @@ impl Importer {
         Ok(current.is_none_or(|current| current.bytes != payload.bytes && links(&current) >= links(payload)))
     }
 
-    /// Returns whether the change in `echo` crossed a change of the peer, so that the meshes have swapped values.
+    /// Returns whether the update in `echo` raced with an update from the peer, leaving each mesh with the
+    /// other's value.
     ///
-    /// The peer sends changes and echoes in the order in which it applied them. If the local state still comes
-    /// from this link, the peer has therefore replaced it with the echoed one.
+    /// The peer sends updates and echoes in the order it applied them. So if the current local value came
+    /// from this link, the peer has since overwritten it with the echoed one.
     async fn has_crossed(&self, topic: &Name, echo: &LinkMessage) -> Result<bool, Error> {
         let current = self.retained(topic).await?;
         Ok(match current {

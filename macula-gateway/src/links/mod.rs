@@ -63,13 +63,13 @@ struct Dialled {
     links: BTreeMap<String, DialledLink>,
     /// Links that were removed from the file, and whose remote gateways have not been notified.
     removed: Vec<Link>,
-    /// Stamps of the files when they were last read.
+    /// File metadata from the last read, for detecting changes.
     stamps: Vec<FileStamp>,
     /// The error from the last read of the links file.
     trouble: Option<String>,
 }
 
-/// A link that stays connected until this is dropped.
+/// Handle to an outbound link. Dropping it disconnects the link.
 struct DialledLink {
     link: Link,
     status: Arc<Status>,

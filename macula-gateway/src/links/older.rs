@@ -1,6 +1,7 @@
-//! Queues the messages of members whose release has no outbox, which a link's durable subscription does not get.
+//! Forwards messages from members running an older release without an outbox. A link's durable subscription
+//! does not receive their messages.
 //!
-//! They are received live and queued in memory. Nothing is subscribed until such a member appears.
+//! These messages are received live and queued in memory. The subscription is only created once such a member appears.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -50,7 +51,7 @@ async fn collect(link: Arc<LinkContext>, queue: mpsc::Sender<Unconfirmed>) {
         for message in messages.drain(..).filter(|message| !current.contains(&message.publisher)) {
             let mut message = Unconfirmed::new(message, false);
             if !link.status.is_up() {
-                // The publisher must not wait for a link that may be down for hours.
+                // Decline right away, so that the publisher does not wait for a link that may be down for hours.
                 message.message.decline();
             }
             if queue.try_send(message).is_err() {
@@ -60,7 +61,7 @@ async fn collect(link: Arc<LinkContext>, queue: mpsc::Sender<Unconfirmed>) {
     }
 }
 
-/// Returns the members that have an outbox, which are those that also publish their network.
+/// Returns the members that have an outbox. They are identified by the network information they advertise.
 fn current_members(node: &Node) -> BTreeSet<NodeId> {
     node.operator().member_networks().into_keys().collect()
 }

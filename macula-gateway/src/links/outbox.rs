@@ -1,11 +1,11 @@
-//! Sends local messages to the other mesh, and holds them until it confirms them.
+//! Sends local messages to the remote mesh and holds them until they are confirmed.
 //!
 //! ```text
 //!   source ──► waiting ──► sent ──► confirmed, and acknowledged to the source
 //!                           └── sent again on the next connection
 //! ```
 //!
-//! While the link is down, a durable source keeps the messages on disk. Those of an in-memory source collect
+//! While the link is down, a durable source keeps messages on disk. With an in-memory source, they accumulate
 //! in `waiting`, up to a limit.
 
 use std::collections::{BTreeMap, HashSet, VecDeque};
@@ -28,16 +28,16 @@ use super::path::{self, Mark, Path, Stamp};
 use super::snapshot::Snapshot;
 use super::source::{BATCH, Source, Unconfirmed};
 
-/// Maximum number of messages that are sent and not confirmed. The last batch may exceed it.
+/// Maximum number of unconfirmed messages in flight. The last batch may exceed it.
 pub(super) const SENT_MAX: usize = 4_096;
 
-/// Maximum size of the messages that are sent and not confirmed. The last message may exceed it.
+/// Maximum total size of the unconfirmed messages in flight. The last message may exceed it.
 const SENT_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// Maximum number of remembered marks of the other mesh.
+/// Maximum number of remote node hashes remembered for loop detection.
 const REMOTE_MARKS_MAX: usize = 4_096;
 
-/// Interval at which a link that is down checks its subscription.
+/// How often a disconnected link checks its subscription.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Delay before an inconclusive lookup of one retained value is repeated.
@@ -52,21 +52,21 @@ pub(super) struct Outbox {
     snapshot: Snapshot,
     /// Position that the source must reach before the snapshot's values are sent.
     values_position: u64,
-    /// Running lookup of whether the first waiting message's topic has no retained value.
+    /// Pending lookup for the first waiting message. Resolves to `true` if its topic has no retained value.
     lookup: Option<BoxFuture<'static, bool>>,
     sent: BTreeMap<u64, Sent>,
     sent_bytes: usize,
     /// Number of the next message to send again.
     resend_from: Option<u64>,
     last_number: u64,
-    /// Marks of nodes in the other mesh. Messages that have passed one of them are not sent.
+    /// Hashed ids of nodes in the remote mesh. Messages that have passed through one of them are not sent back.
     remote_marks: HashSet<Mark>,
     stamp: Stamp,
     /// Whether to send [echoes](LinkMessage::is_echo).
     sends_echoes: bool,
     /// Whether an overflow has been logged since the link was last up.
     has_overflowed: bool,
-    /// Whether a message that the peer missed has been logged on this connection.
+    /// Whether a missed delivery in the remote mesh has already been logged for this connection.
     has_reported_miss: bool,
 }
 
@@ -114,7 +114,8 @@ impl Outbox {
         self.has_overflowed = false;
         self.has_reported_miss = false;
         self.resend_from = self.sent.first_key_value().map(|(first, _)| *first);
-        // Sending the values needlessly would restore those that the peer has cleared during the outage.
+        // Send retained values only when necessary, since doing so restores any that the peer cleared during
+        // the outage.
         let is_durable = self.is_durable();
         if is_new_run && !(is_durable && peer.is_resumed) {
             self.snapshot.request(is_durable);
@@ -152,7 +153,7 @@ impl Outbox {
         let mut task = pin!(task);
         loop {
             let policy_changed = hub.policy_changed.notified();
-            // A link that has been replaced must not take its subscription back.
+            // Check for completion before reopening, so that a replaced link does not reclaim its subscription.
             if let Some(output) = task.as_mut().now_or_never() {
                 return output;
             }
@@ -187,7 +188,7 @@ impl Outbox {
                 link = self.link.status.name()
             );
         }
-        // Stored messages are either delivered again, or were deleted with their subscription.
+        // Drop stored messages. They will either be redelivered or were deleted along with their subscription.
         self.waiting.retain(|waiting| !waiting.is_stored);
         self.sent.retain(|_, sent| !sent.original.is_stored);
         self.waiting_bytes = self.waiting.iter().map(|waiting| waiting.message.payload.len()).sum();
@@ -204,7 +205,7 @@ impl Outbox {
         if self.is_durable() {
             return std::future::pending().await;
         }
-        // Publishers must not wait for a link that may be down for hours.
+        // Decline held messages, so that publishers do not wait for a link that may be down for hours.
         let sent = self.sent.values_mut().map(|sent| &mut sent.original);
         sent.chain(&mut self.waiting).for_each(|held| held.message.decline());
         loop {
@@ -278,7 +279,7 @@ impl Outbox {
         if self.snapshot.lookup_at().is_some_and(|at| at <= Instant::now()) {
             self.look_up_values().await;
         }
-        // The values follow the backlog, which holds older values of the same topics.
+        // Send the snapshot after the backlog, which may contain older values for the same topics.
         if self.source.position() >= self.values_position {
             let values = self.snapshot.take_values();
             if !values.is_empty() {
@@ -297,13 +298,13 @@ impl Outbox {
     fn enqueue(&mut self, messages: Vec<Unconfirmed>) {
         for held in messages {
             let topic = &held.message.topic;
-            // A backlog may hold topics that have since been removed from the link.
+            // Recheck the topic, since it may have been removed from the link after the message was queued.
             let is_listed = self.link.scope.sent.iter().any(|pattern| pattern.matches(topic));
             if is_listed && self.link.permit.may_queue(topic) {
                 self.waiting_bytes += held.message.payload.len();
                 self.waiting.push_back(held);
             } else {
-                // The message must not cross even if the right is granted again.
+                // Drop the message, so that it is not forwarded even if permission is restored later.
                 self.link.status.refused();
                 held.finish(false);
             }
@@ -319,7 +320,8 @@ impl Outbox {
         has_none
     }
 
-    /// Numbers the first waiting message, unless it came from the other mesh or has crossed too many links.
+    /// Dequeues the next message and assigns it a sequence number. Skips it if it came from the remote mesh
+    /// or has crossed too many links.
     fn send_next(&mut self, is_cleared: bool) -> Option<LinkMessage> {
         let original = self.waiting.pop_front()?;
         let message = &original.message;
@@ -358,7 +360,7 @@ impl Outbox {
         Some(encoded)
     }
 
-    /// Handles the peer's confirmation of a message. `is_taken` is set if no subscriber there missed it.
+    /// Handles the peer's confirmation of a message. `is_taken` means that it reached all remote subscribers.
     pub(super) fn confirm(&mut self, number: u64, is_taken: bool) {
         let Some(Sent { original, encoded }) = self.sent.remove(&number) else { return };
         self.sent_bytes -= encoded.payload.len();
@@ -432,7 +434,7 @@ fn path_of(message: &Message, realm: &Realm) -> Option<Path> {
 /// Returns the headers to send, which include the path and a message id.
 fn headers(held: &Unconfirmed, path: &Path, is_echo: bool) -> Vec<Header> {
     let message = &held.message;
-    // The other mesh has already seen the id of an echo, and would not deliver it again.
+    // Give echoes a new id. The remote mesh has already seen the original id and would drop them as duplicates.
     let keeps_id = message.id().is_some() && !is_echo;
     let is_copied = |name: &str| name != path::HEADER && (keeps_id || name != MESSAGE_ID);
     let copied = message.headers.iter().filter(|(name, _)| is_copied(name));
@@ -445,12 +447,13 @@ fn headers(held: &Unconfirmed, path: &Path, is_echo: bool) -> Vec<Header> {
     headers
 }
 
-/// Returns the id by which the other mesh's nodes recognize further copies of a message.
+/// Returns the id that nodes in the remote mesh use to deduplicate a message.
 fn message_id(held: &Unconfirmed) -> String {
     let message = &held.message;
     let publisher = Mark::of(&message.publisher, &message.realm);
     if let Some(position) = OutboxPosition::of(message, &message.publisher).filter(|_| held.is_stored) {
-        // The sequence number of a stored message counts per subscription, so it differs between links.
+        // Use the outbox position. A stored message's own sequence number is per subscription, so it differs
+        // between links.
         format!("{publisher}.{:x}.s{:x}", position.run, position.sequence)
     } else {
         format!("{publisher}.{:x}.{:x}", message.epoch, message.sequence)

@@ -1,6 +1,6 @@
-//! Loop detection. Messages and calls carry a mark for each node that published them in a mesh.
+//! Loop detection. Messages and calls carry a hashed id (a [`Mark`]) for each node that has published them in a mesh.
 //!
-//! Marks are hashes, so they do not reveal the node ids of another mesh. Each mesh can recognize its own.
+//! Hashing hides node ids from other meshes, while still letting each mesh recognize its own nodes.
 
 use std::collections::HashSet;
 use std::fmt;
@@ -20,14 +20,14 @@ pub(crate) const HEADER: &str = "macula-link";
 /// Maximum number of links that a message may cross.
 const LINKS_MAX: usize = 8;
 
-/// Size at which the cache of marks, which includes departed nodes, is cleared.
+/// Size at which the cache of node hashes is cleared. Departed nodes stay in the cache until then.
 const MARKS_MAX: usize = 65_536;
 
 /// A hash of a node id and a realm.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Mark(u64);
 
-/// The marks that a message or call has collected.
+/// Hashed ids of the nodes that have forwarded a message or call, used for loop detection.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Path(Vec<Mark>);
 
@@ -45,14 +45,14 @@ impl fmt::Display for Mark {
 }
 
 impl Path {
-    /// Parses a header value, ignoring invalid marks.
+    /// Parses a header value, skipping malformed entries.
     pub(super) fn read(header: &[u8]) -> Self {
         let text = std::str::from_utf8(header).unwrap_or_default();
         let marks = text.split(' ').take(LINKS_MAX).filter_map(|mark| u64::from_str_radix(mark, 16).ok());
         Self(marks.map(Mark).collect())
     }
 
-    /// Appends a mark. Returns `None` if the path would exceed [`LINKS_MAX`].
+    /// Appends a node to the path. Returns `None` if the path would exceed [`LINKS_MAX`].
     pub(super) fn and(mut self, mark: Mark) -> Option<Self> {
         self.0.push(mark);
         (self.0.len() <= LINKS_MAX).then_some(self)
@@ -70,7 +70,7 @@ impl Path {
 
 /// A suffix of the path header that names the link through which a message entered the local mesh.
 ///
-/// It is not a valid mark, so [`Path::read`] skips it and it is never forwarded.
+/// It does not parse as a [`Mark`], so [`Path::read`] skips it and it is never forwarded.
 pub(super) struct Stamp(String);
 
 impl Stamp {
@@ -89,7 +89,7 @@ impl Stamp {
     }
 }
 
-/// The marks of the local mesh in one realm.
+/// Hashed ids of the local mesh's nodes in one realm.
 pub(super) struct LocalMarks {
     node: Node,
     realm: Realm,

@@ -17,7 +17,7 @@ pub(super) struct Permit {
     scope: LinkScope,
     /// The user that the other end signed in as; `None` at the end that dials.
     user: Option<String>,
-    /// The latest generation of the policy that is known to grant everything. Generation 0 has no policy.
+    /// The latest policy generation known to grant all required rights. Generation 0 means that there is no policy.
     granted: AtomicU64,
 }
 
@@ -43,7 +43,7 @@ impl Permit {
         Ok(())
     }
 
-    /// Runs `write`, but stops it as soon as a right is missing.
+    /// Runs `write`, aborting it as soon as a required right is revoked.
     pub(super) async fn guard(&self, write: impl Future<Output = Result<(), String>>) -> Result<(), String> {
         let mut write = pin!(write);
         poll_fn(|context| {
@@ -94,8 +94,8 @@ impl Permit {
         }
     }
 
-    /// Checks the node's rights to subscribe and to publish. Without the first, queued messages must not be
-    /// sent. Without the second, the peer must keep its messages instead of having each one rejected.
+    /// Checks that the node may subscribe and publish. If it may not subscribe, queued messages must not be sent. If it
+    /// may not publish, the peer must keep its messages queued rather than have each one rejected.
     fn check_node(&self) -> Result<(), String> {
         let principal = Principal::Node(self.node.node_id());
         let LinkScope { sent, received, prefix_here, .. } = &self.scope;

@@ -1,7 +1,7 @@
-//! The retained values that a link sends when its queue does not hold every change.
+//! Sends a snapshot of the retained values when a link's queue may have missed updates.
 //!
-//! The values are owed until the peer has confirmed all those of a complete lookup. A marker file records this
-//! across restarts.
+//! The transfer stays pending until the peer has confirmed every value from a complete lookup. A marker file
+//! preserves the pending state across restarts.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -60,7 +60,7 @@ impl Snapshot {
         self.needs_lookup = true;
         let path = marker(&self.link.hub.node, &self.link.name);
         let Some(path) = path.filter(|path| is_durable && !path.exists()) else { return };
-        // The directory usually exists. Any other failure makes the write fail too.
+        // Ignore errors: the directory usually exists already, and any other failure also fails the write below.
         let _ = path.parent().map(fs::create_dir);
         if let Err(error) = fs::write(&path, "") {
             tracing::debug!(%error, path = %path.display(), "could not record that a link owes retained values");
@@ -90,7 +90,7 @@ impl Snapshot {
         self.not_before = Instant::now() + self.interval;
     }
 
-    /// Discards the value of a topic for which a change is being sent, so that it cannot overwrite the change.
+    /// Drops `topic` from the snapshot because an update is being sent, which the old value must not overwrite.
     pub(super) fn supersede(&mut self, topic: &Name) {
         self.values.remove(topic);
     }
@@ -99,7 +99,7 @@ impl Snapshot {
         std::mem::take(&mut self.values).into_values().collect()
     }
 
-    /// Returns whether the transfer lacks only the peer's confirmations.
+    /// Returns whether all values have been queued and the transfer is only waiting for confirmations.
     pub(super) fn is_queued(&self) -> bool {
         self.is_owed && !self.needs_lookup && self.values.is_empty()
     }

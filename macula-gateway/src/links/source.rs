@@ -1,4 +1,4 @@
-//! The subscription from which a link takes the messages for the other mesh.
+//! The subscription that supplies a link's outgoing messages.
 //!
 //! It is durable if the node has a data directory and the policy allows it. Otherwise it is an ordinary feed.
 
@@ -19,7 +19,7 @@ use super::{older, subscriptions};
 /// Maximum number of messages fetched at a time.
 pub(super) const BATCH: usize = 256;
 
-/// Size at which a batch from the disk ends.
+/// Soft limit on the size of a batch read from disk.
 const BATCH_BYTES: usize = 1024 * 1024;
 
 /// A message that the other mesh has not confirmed.
@@ -27,27 +27,27 @@ const BATCH_BYTES: usize = 1024 * 1024;
 /// Dropping it declines the message, so that a link that stops does not acknowledge anything.
 pub(super) struct Unconfirmed {
     pub(super) message: Message,
-    /// Whether the publisher asked for an acknowledgement. The message forgets this when it is declined.
+    /// Whether the publisher requested an acknowledgement. Stored here because declining the message clears its flag.
     pub(super) is_awaited: bool,
     /// Whether the message is in the backlog of the durable subscription.
     pub(super) is_stored: bool,
 }
 
-/// A link's subscription, which follows changes of the policy.
+/// A link's subscription, which is reopened as needed when the policy changes.
 pub(super) struct Source {
     link: Arc<LinkContext>,
     subscription: Subscription,
     /// Result of [`Permit::may_store`](super::permit::Permit::may_store) when the subscription was opened.
     may_store: bool,
-    /// Generation of the policy that `may_store` was last compared with.
+    /// The policy generation at which `may_store` was last checked.
     policy_generation: u64,
-    /// The reason why the subscription must be reopened, if it must.
+    /// The error that requires the subscription to be reopened, if any.
     failure: Option<String>,
     /// Sequence number of the last durable message that was fetched or reported as missing.
     position: u64,
-    /// Number of messages dropped by the feed that have been counted in the link's status.
+    /// Number of feed drops already added to the link's status.
     lagged: u64,
-    /// Whether changes of retained values may be missing, because the subscription is new or had a gap.
+    /// Whether retained-value updates may have been missed, because the subscription is new or had a gap.
     has_gap: bool,
 }
 
@@ -75,7 +75,8 @@ impl Source {
                 warn_not_durable(link, "the node has no data directory");
                 None
             }
-            // A durable subscription would acknowledge messages that the peer cannot ask for after a restart.
+            // Queue in memory. A durable subscription would acknowledge messages that the peer cannot request
+            // after a restart.
             Some(_) if *is_transient => {
                 warn_not_durable(link, "the dialling node has no data directory, or runs an older release");
                 None
@@ -89,7 +90,7 @@ impl Source {
             }
             Some((first, others)) => match subscribe_durably(link, first, others).await {
                 Ok(subscription) => Some(subscription),
-                // Later messages must not overtake the backlog.
+                // Do not fall back to memory, since new messages would overtake the existing backlog.
                 Err(error) if existed => return Err(error),
                 Err(error) => {
                     warn_not_durable(link, &error.to_string());
@@ -133,7 +134,7 @@ impl Source {
         matches!(self.subscription, Subscription::Durable(_))
     }
 
-    /// Returns whether the durable subscription has been deleted, which otherwise only a fetch notices.
+    /// Returns whether the durable subscription has been deleted. Otherwise, only a fetch would detect this.
     pub(super) fn is_deleted(&self) -> bool {
         self.is_durable()
             && subscriptions::find(&self.link.hub.node, &self.link.realm, &self.link.name).is_none()
@@ -167,7 +168,7 @@ impl Source {
         self.failure.clone().map_or(Ok(()), Err)
     }
 
-    /// Waits for more messages. Returns none after a gap or a [failure](Self::check). Cancel-safe.
+    /// Waits for more messages. Returns an empty batch after a gap or a [failure](Self::check). Cancel-safe.
     pub(super) async fn fetch(&mut self) -> Vec<Unconfirmed> {
         let subscription = match &mut self.subscription {
             Subscription::Durable(subscription) => subscription,
@@ -215,7 +216,7 @@ impl Source {
         fetched
     }
 
-    /// Returns the messages that would be lost with this subscription.
+    /// Drains the messages buffered in memory, which would otherwise be lost when the subscription is dropped.
     pub(super) fn into_remaining(mut self) -> Vec<Unconfirmed> {
         let mut messages = Vec::new();
         if let Subscription::Memory { feed, .. } = &mut self.subscription {

@@ -108,7 +108,7 @@ impl Status {
         self.calls.fetch_add(1, Relaxed);
     }
 
-    /// Counts the messages of a gap in the durable subscription.
+    /// Counts messages lost to a gap in the durable subscription.
     pub(super) fn missed(&self, count: u64) {
         self.missed.fetch_add(count, Relaxed);
     }
@@ -131,7 +131,7 @@ impl Status {
         let subscription = self.subscription.lock();
         let backlog = subscription.as_ref().and_then(|of| subscriptions::find(&of.node, &of.realm, &of.name));
         drop(subscription);
-        // The backlog counts its own drops at once. They are reported as gaps only when the link reaches them.
+        // Take the larger count: the backlog counts drops immediately, but the link only sees them on reaching the gap.
         let missed = self.missed.load(Relaxed).max(backlog.as_ref().map_or(0, |backlog| backlog.dropped));
         let state = self.state.lock();
         let mut info = MeshLink::new(&self.name, &self.with);

@@ -18,7 +18,7 @@ struct Verifier {
     authorities: Arc<WebPkiServerVerifier>,
 }
 
-/// Returns a configuration in which each of these certificates is both a pin and an authority.
+/// Builds a client configuration that trusts each certificate both as a pinned key and as a CA.
 pub(super) fn config(certificates: &[CertificateDer<'static>]) -> Result<Arc<ClientConfig>, Error> {
     let mut roots = RootCertStore::empty();
     for certificate in certificates {
@@ -60,7 +60,7 @@ impl ServerCertVerifier for Verifier {
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        // The signature of the handshake proves that the server has this key.
+        // A key match is enough, since the handshake signature proves that the server holds the private key.
         if self.pinned.contains(&public_key(shown)?) {
             return Ok(ServerCertVerified::assertion());
         }

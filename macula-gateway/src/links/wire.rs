@@ -19,7 +19,7 @@ use crate::progress::Progress;
 /// Interval at which both ends send a heartbeat.
 pub(super) const HEARTBEAT: Duration = Duration::from_secs(5);
 
-/// Time without any incoming byte after which the connection is considered lost.
+/// How long the connection may go without receiving data before it is considered lost.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Soft limit on a frame's payload bytes. The message that exceeds it is the last in its frame.

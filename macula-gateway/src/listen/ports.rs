@@ -261,7 +261,7 @@ fn check_files(config: &GatewaySection) -> Result<(), GatewayError> {
 
 fn bind(addr: SocketAddr) -> io::Result<TcpListener> {
     let socket = if addr.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
-    // Connections of an earlier process may still be closing.
+    // Set `SO_REUSEADDR`, since connections from a previous process may still be closing.
     socket.set_reuseaddr(true)?;
     socket.bind(addr)?;
     socket.listen(BACKLOG)

@@ -37,7 +37,7 @@ const DELIVERIES_MAX: usize = 64;
 /// Minimum interval between log lines about a client's rejected messages.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Time for which a SUBSCRIBE waits for the client's earlier messages to be published.
+/// How long a SUBSCRIBE waits for the client's earlier messages to be published.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Time allowed for flushing the final packets.
@@ -317,7 +317,8 @@ impl ClientConnection {
                     Published { turn, qos, packet_id, reason, why }
                 });
                 if is_clearing {
-                    // It enters the outbox only after the value is cleared, and later messages must not overtake it.
+                    // Wait for this message, so that later ones cannot overtake it. It only enters the outbox
+                    // once the value is cleared.
                     Box::pin(self.settle()).await;
                 }
                 return;

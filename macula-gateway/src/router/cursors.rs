@@ -23,7 +23,7 @@ impl Cursors {
             Some(OutboxPosition { run, copy: DurableCopy::Queued(ordinal), .. }) if *run == position.run => {
                 *ordinal
             }
-            // A restarted publisher may use ordinals again.
+            // Wait for the durable copy, since a restarted publisher may reuse ordinals.
             Some(_) => return false,
         };
         position.copy == DurableCopy::Queued(last.wrapping_add(1))

@@ -46,8 +46,8 @@ use crate::session::{Session, Wanted};
 /// Number of messages routed before yielding to the connections.
 const BATCH: usize = 256;
 
-/// Time for which a subscription waits to be announced. The announcement then continues in the background, and
-/// the client already gets this node's messages.
+/// How long a subscribe request waits for the mesh announcement. After that, the announcement continues in
+/// the background while the client receives this node's messages.
 const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Minimum interval between two attempts to announce a subscription.
@@ -168,7 +168,7 @@ impl Router {
         }
     }
 
-    /// Forgets the publishers' positions, which start again if the durable subscription is recreated.
+    /// Resets the publisher cursors, since positions restart when the durable subscription is recreated.
     pub(crate) fn reset_cursors(&self) {
         *self.cursors.lock() = Cursors::default();
     }
@@ -206,7 +206,7 @@ impl Router {
         }
         let wider = self.similar.lock().wider(&wanted.pattern);
         let interest = match wider {
-            // The node may not be authorized for the wider pattern.
+            // Fall back to the exact pattern if this fails, since the node may not be authorized for the wider one.
             Some(wider) => match self.subscribe_feed(&wider).await {
                 Ok(interest) => interest,
                 Err(_) => self.subscribe_feed(&wanted.pattern).await?,
@@ -279,7 +279,7 @@ impl Router {
     }
 }
 
-/// Returns a session for which the message should wait in the durable subscription.
+/// Returns a congested session, if any. The message stays in the durable subscription until that session has room.
 fn congested<'a>(audience: &'a [Recipient], message: &Message) -> Option<&'a Session> {
     let mut sessions = audience.iter().filter(|it| it.is_reliable()).map(|recipient| &*recipient.session);
     sessions.find(|session| session.is_congested(message.payload.len()))
@@ -296,7 +296,8 @@ async fn announce(
     let subscribe =
         || async {
             loop {
-                // The feed gets local messages only while an attempt is running, so a slow one is repeated at once.
+                // Start the delay now, so that a slow attempt is retried immediately. The feed only receives
+                // local messages while an attempt is running.
                 let pause = sleep(ANNOUNCE_INTERVAL);
                 match node.subscribe_into(&feed, node.realm(), pattern.as_str()).await {
                     Err(Error::Subscribe(SubscribeError::Directory(DirectoryError::Unreachable {

@@ -23,7 +23,7 @@ pub(crate) struct Routed {
     pub(crate) topic: Name,
     pub(crate) payload: Payload,
     pub(crate) origin: Origin,
-    /// Set if the message is in its publisher's outbox, and has arrived in that order.
+    /// The message's position in its publisher's outbox. Only set if it arrived in outbox order.
     pub(crate) position: Option<Position>,
     /// The shared subscription through which the message was received, if any.
     pub(super) group: Option<Weak<Group>>,
@@ -48,7 +48,7 @@ pub(crate) struct Origin {
 /// A message's position in its publisher's outbox, which is the same for all gateways.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Position {
-    /// Hash of the publisher and its run.
+    /// Hash of the publisher's id and its outbox incarnation.
     pub(crate) source: u64,
     pub(crate) number: u64,
     /// Whether this node is the publisher. Concurrent messages on different topics may then be reordered.
@@ -114,7 +114,7 @@ impl Routed {
         let source = hash(&[publisher.as_bytes(), &position.run.to_le_bytes()]);
         let is_local = publisher == me;
         let _ = self.key.set(hash(&[&source.to_le_bytes(), &position.sequence.to_le_bytes()]));
-        // A message that is not queued for this gateway may have overtaken a backlog.
+        // Omit the position if the message was not queued for this gateway, since it may have overtaken a backlog.
         if is_local || position.copy != DurableCopy::None {
             self.position = Some(Position { source, number: position.sequence, is_local });
         }
@@ -128,7 +128,7 @@ impl Routed {
         self
     }
 
-    /// Returns a copy that is only recognized by its key.
+    /// Returns a copy without an outbox position, which is deduplicated by key alone.
     pub(crate) fn without_position(&self) -> Self {
         Self::new(self.topic.clone(), self.payload.clone(), self.origin).with_key(self.key())
     }

@@ -20,8 +20,7 @@ use crate::router::Interest;
 /// Maximum number of subscriptions per session.
 const SUBSCRIPTIONS_MAX: usize = 10_000;
 
-/// Maximum time for which subscribing waits for retained values. A value that is published afterwards arrives as a live
-/// message.
+/// How long a subscribe request waits for retained values. Values published later arrive as live messages.
 const RETAINED_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A connection's handle to its session. Dropping it detaches the connection, and the session remains until it expires.
@@ -50,8 +49,8 @@ impl Attached {
         self.state().is_some()
     }
 
-    /// Waits briefly until all gateways have ended the client's earlier connection. Its will could otherwise
-    /// follow the messages of this one.
+    /// Waits briefly for all gateways to close the client's previous connection, so that its will message is
+    /// not published after this connection's messages.
     pub(crate) async fn taken_over(&self) {
         let has_will = self.state().is_some_and(|state| state.will.is_some());
         if has_will {
@@ -60,7 +59,7 @@ impl Attached {
         }
     }
 
-    /// Returns the turn of the client's next message.
+    /// Reserves the next slot in the client's publish order.
     pub(crate) fn turn(&self, topic: &Name) -> Turn {
         self.session.state.lock().sequence.turn(topic)
     }
@@ -76,7 +75,7 @@ impl Attached {
         let start = self.subscribed(wanted.clone(), interest)?;
         let retained = async {
             if let Some(start) = start {
-                // The lookup continues if it takes longer.
+                // On timeout, the lookup continues in the background.
                 let _ = tokio::time::timeout(RETAINED_TIMEOUT, start).await;
             }
         };
@@ -110,7 +109,7 @@ impl Attached {
         wanted: Arc<Wanted>,
         interest: Interest,
     ) -> Result<Option<JoinHandle<()>>, SubscribeError> {
-        // The policy may have changed, or the quota run out, during the request to the mesh.
+        // Check again: the policy may have changed or the quota run out while the mesh request was in flight.
         let allowed = self.may_subscribe(&wanted.place());
         let mut state = match allowed.and_then(|()| self.state().ok_or(SubscribeError::Displaced)) {
             Ok(state) => state,
@@ -162,8 +161,7 @@ impl Attached {
         }
     }
 
-    /// Takes deliveries from the queue. Every message passes this check of the policy, whichever way it entered the
-    /// queue.
+    /// Dequeues the deliveries that the policy allows. Every message goes through this check, however it was queued.
     fn next_allowed(&self, into: &mut Vec<Delivery>, max: usize) -> Option<usize> {
         let mut state = self.checked_state().filter(|state| !state.queue.is_at_gap())?;
         let before = into.len();
@@ -231,7 +229,7 @@ impl Attached {
         self.session.state.lock().promise == Promise::Written
     }
 
-    /// Waits until all changes to a persistent session are on disk and replicated. Replicas get only a short timeout.
+    /// Waits until all changes to a persistent session are on disk and replicated. Uses a short timeout for replicas.
     pub(crate) async fn persisted(&self) {
         self.wait_for_persistence(false).await;
     }
@@ -271,7 +269,7 @@ impl Attached {
         self.session.state.lock().dropped
     }
 
-    /// Returns the highest number of a delivery that counts as taken, and so cannot be sent again.
+    /// Returns the highest delivery number that is considered acknowledged and so cannot be resent.
     pub(crate) fn last_taken(&self) -> u64 {
         self.session.state.lock().last_taken
     }
@@ -306,7 +304,7 @@ impl Attached {
         is_known
     }
 
-    /// Like [`state`](Self::state), but first applies a policy that the session has not been checked against.
+    /// Like [`state`](Self::state), but first enforces the policy if it has changed since the last check.
     fn checked_state(&self) -> Option<MutexGuard<'_, State>> {
         let state = self.state()?;
         if state.policy_generation == self.sessions.node().operator().policy_generation() {

@@ -11,7 +11,7 @@ use crate::store::SavedDelivery;
 /// The result of merging snapshots.
 #[derive(Debug, Default)]
 pub(super) struct Combined {
-    /// Deliveries that were sent but not completed, under the numbers that the client knows.
+    /// Deliveries that were sent but not completed, with the delivery numbers the client saw.
     pub(super) given: Vec<SavedDelivery>,
     /// All other deliveries, in publishing order for each publisher and topic.
     pub(super) waiting: Vec<Delivery>,
@@ -30,8 +30,8 @@ pub(super) fn sort(snapshots: &mut [Snapshot]) {
     });
 }
 
-/// Merges [sorted](sort) snapshots, omitting duplicates and completed messages. Messages from a stale snapshot count
-/// only if no current snapshot can show whether they were completed.
+/// Merges [sorted](sort) snapshots, omitting duplicates and completed messages. Messages from a stale
+/// snapshot are kept only if no current snapshot can tell whether they were completed.
 pub(super) fn combine(mut snapshots: Vec<Snapshot>) -> Combined {
     let mut queued = Spans::default();
     let mut completed = Spans::default();
@@ -40,7 +40,7 @@ pub(super) fn combine(mut snapshots: Vec<Snapshot>) -> Combined {
         completed.extend(snapshot.completed.iter());
     }
     if let Some(first) = snapshots.first().filter(|first| !first.may_be_stale) {
-        // A position shows whether a message was completed, however old it is.
+        // Drop stale messages without an outbox position. Only a position shows whether an old message was completed.
         let may_lack_some = !first.record.is_original;
         for stale in snapshots.iter_mut().filter(|snapshot| snapshot.may_be_stale) {
             stale.queue.retain(|saved| may_lack_some && saved.delivery.message.position.is_some());
@@ -48,7 +48,7 @@ pub(super) fn combine(mut snapshots: Vec<Snapshot>) -> Combined {
         }
     }
     for (at, Snapshot { queue, completed: own, .. }) in snapshots.iter_mut().enumerate() {
-        // The first gateway's own ranges include the messages that are still in its queue.
+        // Ignore the first snapshot's own ranges for its queue, since they also cover messages that are still queued.
         let is_completed = |position| completed.contains(position) && (at > 0 || !own.contains(position));
         queue.retain(|saved| !saved.delivery.message.position.is_some_and(is_completed));
     }
@@ -71,7 +71,7 @@ pub(super) fn combine(mut snapshots: Vec<Snapshot>) -> Combined {
                 place = *known;
                 continue;
             }
-            // The client may have completed it, which only its later gateway would know.
+            // Skip QoS 2 deliveries that a previous gateway sent. The client may have completed them at a later one.
             let is_once = delivery.quality == Quality::ExactlyOnce;
             if done.contains(&key) || (at > 0 && was_given && is_once && !has_numbers) {
                 continue;

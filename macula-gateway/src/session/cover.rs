@@ -7,8 +7,8 @@ use macula::pubsub::Pattern;
 /// Number of patterns above which similar ones are merged.
 const PATTERNS_MAX: usize = 128;
 
-/// Returns patterns that match every topic that one of `patterns` matches, and as few others as practical. A
-/// wider pattern is only used if it `is_allowed`, so the result may still be long.
+/// Returns a set of patterns that covers `patterns` while matching as few extra topics as practical. A wider
+/// pattern is only used if `is_allowed` accepts it, so the result may still be large.
 pub(super) fn cover(
     mut patterns: BTreeSet<Pattern>,
     is_allowed: impl Fn(&Pattern) -> bool,

@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-/// Maximum number of runs in [`Ends`]. Sequential packet identifiers need only two or three.
+/// Maximum number of run-length entries in [`Ends`]. Sequential packet identifiers need only two or three.
 const RUNS_MAX: usize = 1_024;
 
 /// The QoS 2 exchanges of one session.
@@ -37,7 +37,7 @@ struct Stage {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Exchange {
     packet: u16,
-    /// Number of times that the packet identifier was released before.
+    /// How many times the packet identifier has been released before.
     ends: u32,
     session: u64,
 }
@@ -57,7 +57,7 @@ pub(crate) struct Ends {
     /// A random number that distinguishes the session from earlier ones of the same name.
     #[serde(default)]
     session: u64,
-    /// The count from each key up to the next key. Identifiers before the first key have count 0.
+    /// Release counts, each applying from its key up to the next key. Identifiers below the first key have count 0.
     #[serde(default)]
     runs: BTreeMap<u16, u32>,
 }
@@ -86,8 +86,8 @@ impl Exchanges {
         self.under_way.values_mut().for_each(|stage| stage.is_current = false);
     }
 
-    /// Handles a PUBLISH, where `is_repeated` is the DUP flag. Some clients omit the flag when resending, and others
-    /// have lost their state and mean a new message. Subscribers distinguish these cases by content.
+    /// Handles a PUBLISH, where `is_repeated` is the DUP flag. Some clients omit the flag when resending, while others
+    /// lose their state and reuse the identifier for a new message. Subscribers tell these apart by content.
     pub(super) fn begin(&mut self, packet: u16, is_repeated: bool) -> Begun {
         let found = self.under_way.get(&packet).copied();
         let is_published = match found {

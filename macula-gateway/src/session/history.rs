@@ -1,8 +1,7 @@
 //! Detects messages that a session already has or has completed.
 //!
-//! A message can arrive again because its publisher resent it, or because another gateway passes on its own
-//! copy. Recent messages are recognized by their key. Messages from an outbox are also recognized by their
-//! position, however many have followed them.
+//! A message can arrive twice because its publisher resent it, or because another gateway forwards its own copy. Recent
+//! messages are recognized by key. Messages from an outbox are also recognized by position, regardless of their age.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -22,13 +21,13 @@ pub(super) struct History {
     done: VecDeque<u64>,
     /// Total number of completed messages.
     done_count: u64,
-    /// Ranges within which every message for this session has been queued.
+    /// Position ranges in which every message for this session has been queued.
     pub(super) queued: Spans,
-    /// Ranges within which every message is either completed or still in the queue.
+    /// Position ranges in which every message is either completed or still queued.
     pub(super) completed: Spans,
     /// The latest position of each source whose messages have arrived without a gap.
     open: BTreeMap<u64, u64>,
-    /// Whether this gateway has owned the session since it began. It then cannot lack earlier messages.
+    /// Whether this gateway has owned the session from the start, and so cannot be missing earlier messages.
     pub(super) is_original: bool,
 }
 
@@ -70,7 +69,7 @@ impl History {
         self.open.remove(&position.source);
     }
 
-    /// Returns the positions that count as completed once the client has completed this one.
+    /// Returns the range of positions implicitly completed when the client completes `position`.
     pub(super) fn span_up_to(&self, position: Position) -> Span {
         let first = match self.is_original {
             true => 0,

@@ -24,13 +24,13 @@ const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(5);
 /// Delay before retrying after a failure.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Minimum interval between two gaps that disconnect the clients, since any publisher can cause a gap.
+/// Minimum interval between disconnects caused by gaps. They are rate-limited because any publisher can cause a gap.
 const GAP_DISCONNECT_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Maximum number of messages that are acknowledged together.
 const BATCH_MAX: usize = 256;
 
-/// Maximum number of batches that wait for the disk.
+/// Maximum number of batches waiting to be written to disk.
 const UNWRITTEN_BATCHES_MAX: usize = 16;
 
 /// The patterns of the durable subscription.
@@ -45,15 +45,16 @@ struct Announced {
     patterns: BTreeSet<Pattern>,
     /// Whether the gateway cannot use a durable subscription.
     is_disabled: bool,
-    /// Number of updates that have begun, and of those that have ended.
+    /// Number of updates started and finished, respectively.
     begun: u64,
     ended: u64,
 }
 
-/// Routed messages that may not be on disk yet. Dropping them has them delivered again.
+/// Routed messages that may not be on disk yet. If dropped, they are redelivered.
 struct Unwritten {
     messages: Vec<Message>,
-    /// Lookups of retained values, for which sessions may be holding these messages back.
+    /// Pending retained-value lookups. Sessions may buffer these messages until the lookups finish, so the
+    /// batch is not acknowledged before then.
     lookups: TaskTracker,
 }
 
@@ -79,7 +80,7 @@ impl Inbox {
             let now = announced.borrow();
             let is_included =
                 |pattern| now.is_disabled || now.patterns.iter().any(|wider| includes(wider, pattern));
-            // An update in progress may be removing a pattern.
+            // Only return early if no update is in progress, since it could be removing one of these patterns.
             if patterns.is_empty() || (now.begun == now.ended && patterns.iter().all(is_included)) {
                 return;
             }
@@ -107,7 +108,8 @@ impl Sessions {
         let mut last_problem = None;
         loop {
             inbox.announced.send_modify(|announced| announced.begun += 1);
-            // Older gateways identify a message by its live copy, and could not replicate the durable ones.
+            // Disable the subscription while older gateways are present. They identify messages by the live
+            // copy and cannot replicate durable ones.
             let is_disabled = !operator.is_outbox_persistent() || self.replication().has_older();
             let (mut patterns, mut problem) =
                 if is_disabled { Default::default() } else { self.durable_patterns() };
@@ -125,7 +127,7 @@ impl Sessions {
                 tracing::warn!(%cause, "persistent sessions may miss messages while this gateway is unreachable");
             }
             if is_disabled || problem.is_some() {
-                // The replicas may then be the only ones to get a message.
+                // Sessions can no longer assume that they have every message, since some may reach only the replicas.
                 self.all().iter().for_each(|session| session.state.lock().set_original(false));
             }
             last_problem = problem;
@@ -200,7 +202,8 @@ impl Sessions {
                 match delivery {
                     Ok(Delivery::Message(message)) => {
                         let mut copy = message.clone();
-                        // The batch decides the outcome, not a session that has no room.
+                        // Acknowledge the copy up front, so that a full session cannot decline it. The batch
+                        // decides the outcome.
                         copy.acknowledge();
                         batch.messages.push(message);
                         self.router().route_durable(&copy).await;

@@ -72,7 +72,7 @@ use crate::publish::Outgoing;
 use crate::quota::Exceeded;
 use crate::router::{Routed, hash};
 
-/// A session's identifier, unique within one run of the gateway.
+/// A session's identifier, unique until the gateway restarts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct SessionId(pub(crate) u64);
 
@@ -133,7 +133,7 @@ impl Will {
     }
 }
 
-/// The state in which a new connection finds its session.
+/// The session state reported to a newly attached connection.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Resumed {
     /// Whether the session and its subscriptions already existed.
@@ -224,7 +224,8 @@ impl Delivery {
         packet_of(self.number)
     }
 
-    /// Returns whether another member of a shared subscription may get it instead. QoS 2 forbids that (section 4.8.2).
+    /// Returns whether the delivery may be reassigned to another member of a shared subscription. This is
+    /// forbidden for QoS 2 (section 4.8.2).
     fn may_pass_on(&self) -> bool {
         self.quality == Quality::AtLeastOnce && self.message.is_shared()
     }

@@ -9,10 +9,10 @@ use crate::router::Routed;
 /// Approximate memory for one queue entry, in bytes.
 const ENTRY_BYTES: u64 = 96;
 
-/// A queue that holds more than this is a backlog, in bytes.
+/// Size in bytes above which a queue is considered backlogged.
 const BACKLOG_BYTES: u64 = 1024 * 1024;
 
-/// The size of a queue's contents, booked against `gateway.queue_total_bytes_max`.
+/// A queue's memory usage, charged against `gateway.queue_total_bytes_max`.
 #[derive(Debug, Default)]
 pub(crate) struct Occupancy {
     payload_bytes: usize,
@@ -21,9 +21,9 @@ pub(crate) struct Occupancy {
 
 #[derive(Debug)]
 struct Charges {
-    /// Entries and messages, booked to the user.
+    /// Memory for entries and messages, charged to the user.
     user: Charge,
-    /// Entries, booked to the total. Each message books itself, once for all queues.
+    /// Memory for entries, charged to the gateway total. Messages are charged separately, once for all queues.
     total: Charge,
 }
 
@@ -39,8 +39,8 @@ impl Occupancy {
 
     /// Checks whether the quota has room for `message`.
     ///
-    /// Backlogs and offline clients each stop short of the user's limit, so that they cannot starve connected clients
-    /// that keep up.
+    /// Backlogged and offline clients may each use only part of the user's limit, so that they cannot starve
+    /// connected clients that keep up.
     pub(super) fn admits(&self, message: &Routed, is_connected: bool) -> bool {
         let Some(Charges { user, .. }) = &self.charges else { return true };
         let percent = match (is_connected, user.amount() > BACKLOG_BYTES) {

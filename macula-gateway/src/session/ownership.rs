@@ -11,8 +11,8 @@ use super::state::Session;
 use super::{Promise, SessionName};
 use crate::session::replication::{Claim, Note, Of, Role, Snapshot};
 
-/// Maximum time for which a client waits for this gateway to establish the subscriptions of a transferred session.
-/// Until then, other gateways receive its messages.
+/// How long a client waits for this gateway to re-establish a transferred session's subscriptions. Other
+/// gateways receive its messages in the meantime.
 const SUBSCRIBE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Time allowed for a waiting client to attach to its transferred session.
@@ -28,7 +28,8 @@ impl Sessions {
         if self.known(name).is_some_and(|session| session.state.lock().replica.is_settled()) {
             return true;
         }
-        // This must complete even if the client gives up, or half a session would count as a whole one.
+        // Spawn a task so that the transfer finishes even if the client disconnects. A partially transferred
+        // session would otherwise be treated as complete.
         tokio::spawn(self.clone().acquire_now(name.clone())).await.unwrap_or(false)
     }
 
@@ -44,14 +45,14 @@ impl Sessions {
         let changes = {
             let mut state = session.state.lock();
             if state.replica.is_settled() {
-                // Another connection of the client got here first.
+                // Another connection from the same client has already acquired the session.
                 return have_all_answered;
             }
             state.promise = Promise::Written;
             state.queue.remember();
             let changes = state.settle(found);
             state.changed();
-            // The client may have given up meanwhile.
+            // Start the will and expiry timer, in case the client disconnected during the transfer.
             if let Some(will) = &mut state.will {
                 will.delay = will.delay.max(ATTACH_TIMEOUT);
             }
@@ -65,7 +66,7 @@ impl Sessions {
         have_all_answered
     }
 
-    /// Returns the connections of the last `age_max` whose sessions this gateway still owns.
+    /// Returns a claim for each session that this gateway owns and whose client connected within `age_max`.
     pub(super) fn claims(&self, age_max: Duration) -> Vec<Claim> {
         let claim = |session: Arc<Session>| {
             let state = session.state.lock();
@@ -80,14 +81,14 @@ impl Sessions {
         self.all().into_iter().filter_map(claim).collect()
     }
 
-    /// Gives up a session whose client has connected to `owner` since, and offers it the queued messages.
+    /// Gives up a session whose client has since connected to `owner`, and offers the queued messages to `owner`.
     pub(super) fn yield_to(&self, owner: NodeId, claim: &Claim) {
         let Some(session) = self.known(&claim.of.name()) else { return };
         let mut state = session.state.lock();
         if state.replica.connection_epoch() >= claim.epoch {
             return;
         }
-        // The will belongs to the earlier connection, and must not follow the messages of the later one.
+        // Discard the old connection's will, which must not be published after the new connection's messages.
         state.will = None;
         if !state.is_persistent()
             || claim.clean_start.is_some_and(|epoch| epoch >= state.replica.connection_epoch())
@@ -124,7 +125,7 @@ impl Sessions {
             if let Some((_, epoch)) =
                 state.replica.left.take_if(|(since, _)| since.elapsed() > HANDOVER_GRACE)
             {
-                // The new owner's replicas have a later stamp, so this does not end them.
+                // End the old replicas. The new owner's replicas have a later timestamp and are unaffected.
                 self.replication().notify(|| Note::ended(&session.name, epoch));
             }
             let role = state.replica.owner.as_ref().map_or(Role::Replica, &role);

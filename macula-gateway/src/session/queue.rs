@@ -30,7 +30,7 @@ pub(crate) struct Queue {
     reliable: VecDeque<(u64, Delivery)>,
     /// Numbers of the deliveries that are held until they are on disk.
     unwritten: BTreeSet<u64>,
-    /// Numbers of the deliveries that are held until a replica knows their number.
+    /// Deliveries held back until a replica has acknowledged their delivery number.
     unreplicated: BTreeSet<u64>,
     given: BTreeMap<u64, Given>,
     /// Numbers of the deliveries that an earlier connection sent and this one has to resend.
@@ -43,7 +43,7 @@ pub(crate) struct Queue {
     occupancy: Occupancy,
     /// Duplicate detection, for persistent sessions only.
     pub(super) history: Option<Box<History>>,
-    /// The last delivery that this connection gets, because the message after it was lost.
+    /// The last delivery to send on this connection. Set when the message after it was lost.
     last_before_gap: Option<u64>,
 }
 
@@ -64,7 +64,7 @@ struct Given {
     is_received: bool,
     /// Whether it was sent on the current connection.
     is_current: bool,
-    /// Whether it is part of the occupancy.
+    /// Whether it is counted in the queue's [`Occupancy`].
     is_counted: bool,
 }
 
@@ -122,7 +122,7 @@ impl Queue {
         self.history.iter().flat_map(|history| history.done())
     }
 
-    /// Restores the completed messages of an earlier run.
+    /// Restores the completed messages saved before a restart.
     pub(crate) fn restore_done(&mut self, done: Vec<Done>) {
         if let Some(history) = &mut self.history {
             history.restore(done);
@@ -141,12 +141,12 @@ impl Queue {
 
     /// Adds a message, evicting the oldest QoS 0 messages if necessary.
     ///
-    /// This ignores the quota for all queues, so use it only for messages that were already acknowledged.
+    /// This bypasses the shared queue quota, so use it only for messages that were already acknowledged.
     pub(crate) fn push(&mut self, incoming: Incoming) -> Pushed {
         self.push_if(incoming, |_, _| true)
     }
 
-    /// Adds a new message like [`push`](Self::push), within the quota for all queues.
+    /// Like [`push`](Self::push), but enforces the shared queue quota.
     pub(crate) fn offer(&mut self, incoming: Incoming, is_connected: bool) -> Pushed {
         let position = incoming.message.position.filter(|_| incoming.quality != Quality::AtMostOnce);
         let pushed = match position.is_some_and(|position| !position.is_local && self.has_completed(position))
@@ -163,7 +163,7 @@ impl Queue {
         pushed
     }
 
-    /// Returns whether the message at `position` is completed, unless it is still in the queue.
+    /// Returns whether `position` is in a completed range. These ranges also cover messages that are still queued.
     pub(crate) fn has_completed(&self, position: Position) -> bool {
         self.history.as_ref().is_some_and(|history| history.completed.contains(position))
     }
@@ -173,12 +173,12 @@ impl Queue {
         self.last_before_gap.get_or_insert(self.last_number);
     }
 
-    /// Leaves all messages for the next connection.
+    /// Stops delivery on this connection, leaving all messages for the next one.
     pub(crate) const fn interrupt(&mut self) {
         self.last_before_gap = Some(0);
     }
 
-    /// Returns whether this connection has completed all the messages that it gets.
+    /// Returns whether the client has completed every delivery before the gap.
     pub(crate) fn is_at_gap(&self) -> bool {
         self.last_before_gap.is_some_and(|last| self.to_confirm().all(|(delivery, _)| delivery.number > last))
     }
@@ -257,7 +257,7 @@ impl Queue {
             };
         }
         if let Some((_, delivery)) = self.first.front()
-            // Send in order of number, so that a client can acknowledge cumulatively.
+            // Send in delivery number order, so that a client can acknowledge cumulatively.
             && self.reliable.front().is_none_or(|(_, reliable)| delivery.number < reliable.number)
         {
             if !self.may_give(delivery.number) {
@@ -350,7 +350,7 @@ impl Queue {
         self.unreplicated.clear();
     }
 
-    /// Adds deliveries that an earlier run may have sent, in order of number.
+    /// Restores deliveries that may have been sent before a restart, in delivery number order.
     pub(crate) fn restore(&mut self, saved: Vec<SavedDelivery>) {
         for SavedDelivery { delivery, is_received } in saved {
             let number = delivery.number;
@@ -366,7 +366,7 @@ impl Queue {
         }
     }
 
-    /// Removes and returns all QoS 1 and 2 deliveries, in order of number.
+    /// Removes and returns all QoS 1 and 2 deliveries, sorted by delivery number.
     pub(crate) fn take_all(&mut self) -> Vec<SavedDelivery> {
         let counted = self.given.values().filter(|given| given.is_counted).map(|given| &given.delivery);
         for delivery in counted.chain(self.reliable.iter().map(|(_, delivery)| delivery)) {
@@ -439,7 +439,7 @@ impl Queue {
         self.taken(number)
     }
 
-    /// Returns all QoS 1 and 2 deliveries, each with whether the client has received it.
+    /// Returns all QoS 1 and 2 deliveries, each paired with a flag that is set if the client has received it.
     pub(crate) fn to_confirm(&self) -> impl Iterator<Item = (&Delivery, bool)> {
         let given = self.given.values().map(|given| (&given.delivery, given.is_received));
         let first = self.first.iter().map(|(_, delivery)| delivery);

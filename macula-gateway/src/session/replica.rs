@@ -18,13 +18,13 @@ use crate::session::replication::{Note, Of, Snapshot};
 use crate::store::{DONE_MAX, SavedDelivery, SavedSession, SavedWill};
 use crate::users::Rights;
 
-/// Time after which publishers have stopped retrying a message that this gateway did not accept.
+/// How long publishers may keep retrying a message that this gateway did not accept.
 const IN_TRANSIT_GRACE: Duration = Duration::from_secs(12);
 
-/// Age of a replica's oldest message at which the replica is compared with its owner.
+/// How long a replica's oldest message may stay queued before the replica is resynchronized with its owner.
 const STUCK_AFTER: Duration = Duration::from_secs(20);
 
-/// Time after a takeover within which a client that had already moved to another gateway is found there.
+/// How long after a takeover this gateway keeps checking whether the client had already moved to another gateway.
 const RECENT_TAKEOVER: Duration = Duration::from_secs(60);
 
 /// Delay before retrying an owner that did not answer.
@@ -37,20 +37,20 @@ pub(super) struct ReplicaState {
     pub(super) owner: Option<NodeId>,
     /// The epoch of the client's last connection, or a slightly higher one after a change of owner.
     pub(super) epoch: Epoch,
-    /// The stamp of that connection, if the owner took the session over without the client.
+    /// The timestamp of the client's last connection, if the owner took over the session while the client was offline.
     pub(super) inherited_from: Option<u64>,
     /// The time at which the client last connected to this gateway.
     pub(super) connected_at: Option<Instant>,
-    /// Whether the owner began its session without knowing of this one. It does not expect this gateway's messages,
-    /// so their positions must not count as completed.
+    /// Whether the owner started a new session without knowing about this one. The owner does not expect this
+    /// gateway's messages, so their positions must not count as completed.
     pub(super) is_predecessor: bool,
     /// The epoch of the client's clean start at this gateway.
     pub(super) clean_start: Option<Epoch>,
-    /// Whether it was restored from an earlier run, so that another gateway may have resumed it since.
+    /// Whether the session was restored from disk, in which case another gateway may have resumed it since.
     pub(super) may_be_stale: bool,
     /// Whether other gateways may have messages that this one lacks.
     pub(super) is_partial: bool,
-    /// Whether the earlier run ended recently.
+    /// Whether the gateway was only down briefly before the session was restored.
     pub(super) is_recent: bool,
     /// Keys of the restored messages, until they are compared with the owner's. The client may have completed them.
     pub(super) left_over: Option<BTreeSet<u64>>,
@@ -58,7 +58,7 @@ pub(super) struct ReplicaState {
     is_fetching: bool,
     /// Whether the owner has added a subscription since that fetch began.
     wants_more: bool,
-    /// Whether the session was a replica in the earlier run.
+    /// Whether the session was a replica before the gateway restarted.
     pub(super) was_replica: bool,
     /// Whether the session has been sent to other gateways.
     pub(super) is_replicated: bool,
@@ -70,7 +70,7 @@ pub(super) struct ReplicaState {
     oldest: Option<(u64, Option<Instant>)>,
     /// Number of fetches started, which identifies the current one.
     fetches: u64,
-    /// The time since which other gateways replicate the session instead of this one.
+    /// When other gateways replaced this one as the session's replicas.
     pub(super) unwanted_since: Option<Instant>,
     /// The time and epoch at which this gateway gave up ownership of a replicated session.
     pub(super) left: Option<(Instant, Epoch)>,
@@ -169,7 +169,7 @@ impl Sessions {
         }
         let is_mistaken = record.inherited_from.is_some_and(|stamp| stamp <= state.replica.epoch.stamp);
         if is_mistaken && state.replica.is_owner() && state.replica.inherited_from.is_none() {
-            // The sender took this gateway for dead, but the client has not moved.
+            // The sender wrongly presumed this gateway dead and the client has not moved, so reclaim the session.
             state.replica.epoch.stamp = record.stamp.saturating_add(1);
             return state.changed();
         }
@@ -233,7 +233,7 @@ impl Sessions {
             true => changes.gone.extend(state.unsubscribe(&wanted.place())),
             false => state.subscribe_too(wanted, &mut changes),
         }
-        // One fetch serves all subscriptions that come while it is under way.
+        // Reuse the fetch in progress, if any, for subscriptions that arrive in the meantime.
         let must_fetch = changes.are_new && !state.replica.is_fetching;
         if changes.are_new {
             state.replica.is_partial = true;
@@ -247,7 +247,7 @@ impl Sessions {
         }
     }
 
-    /// Starts another comparison of a replica with its owner.
+    /// Starts resynchronizing a replica with its owner.
     pub(super) fn compare(&self, session: Arc<Session>) {
         let (owner, fetch) = {
             let mut state = session.state.lock();
@@ -310,7 +310,8 @@ impl Sessions {
         }
         for SavedDelivery { delivery, .. } in found.queue {
             let Delivery { message, quality, retain, identifiers, .. } = delivery;
-            // The original owner gets every message that has a position from its publisher.
+            // Skip messages that are completed, or that an original owner receives directly from the
+            // publisher's outbox.
             if message.position.is_some_and(|position| {
                 state.is_original()
                     || state.queue.has_completed(position)
@@ -345,7 +346,7 @@ impl Sessions {
         }
     }
 
-    /// Delivers the QoS 2 messages that wait for a replica to learn their numbers.
+    /// Releases the QoS 2 deliveries that are waiting for a replica to acknowledge their delivery numbers.
     pub(crate) fn stop_waiting_for_replicas(&self) {
         for session in self.all() {
             let mut state = session.state.lock();
@@ -354,11 +355,11 @@ impl Sessions {
         }
     }
 
-    /// Handles a change of replicas. Passes the record of every replicated session to `notify`, for the new ones.
+    /// Handles a change in the replica set. Passes each replicated session's record to `notify` for the new replicas.
     pub(crate) fn replicas_changed(&self, notify: impl Fn(Note)) {
         for session in self.all() {
             let mut state = session.state.lock();
-            // The replica that was to acknowledge their numbers may be gone.
+            // Release held deliveries, since the replica they were waiting for may be gone.
             state.queue.release_unreplicated();
             if state.needs_replication() {
                 state.replica.is_replicated = true;
@@ -405,7 +406,7 @@ impl State {
         self.attachment.is_none() && (self.replica.may_be_stale || was_taken)
     }
 
-    /// Returns whether the end of `epoch` also ends this session. If so, drops the will, which the owner publishes.
+    /// Returns whether ending `epoch` also ends this session. If so, drops the will, since the owner publishes it.
     fn forget_if_older(&mut self, epoch: Epoch) -> bool {
         let is_over = self.replica.epoch <= epoch;
         if is_over {
@@ -500,14 +501,15 @@ impl State {
         let left_over = self.replica.left_over.take();
         let has_forgotten = owner.done.len() as u64 >= DONE_MAX;
         if let Some(left_over) = left_over.filter(|_| has_forgotten) {
-            // The client may have completed these, and only QoS 2 forbids a duplicate.
+            // Drop restored QoS 2 messages without a position, since the client may have completed them.
+            // Duplicates are acceptable at lower QoS levels.
             own.queue.retain(|SavedDelivery { delivery, .. }| {
                 delivery.message.position.is_some()
                     || delivery.quality != Quality::ExactlyOnce
                     || !left_over.contains(&delivery.message.key())
             });
         } else if has_missed_some && has_forgotten {
-            // There is no record of whether the earlier messages were completed.
+            // Drop messages without a position that predate the owner's history, since they may have been completed.
             let is_done = |saved: &SavedDelivery| owner.done.contains(&saved.delivery.message.key());
             let from = own.queue.iter().position(is_done).unwrap_or(own.queue.len());
             let _ = own.queue.extract_if(..from, |saved| saved.delivery.message.position.is_none()).count();
@@ -566,7 +568,7 @@ impl State {
         changes
     }
 
-    /// Drops the messages restored from an earlier run, and keeps those that have arrived since.
+    /// Drops the messages restored from disk, and keeps those that have arrived since.
     fn drop_left_over(&mut self) {
         let left_over = self.replica.left_over.replace(BTreeSet::new()).unwrap_or_default();
         let mut own = self.snapshot();

@@ -1,4 +1,4 @@
-//! Restores the sessions of an earlier run of the gateway.
+//! Restores persisted sessions after a gateway restart.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,7 +21,7 @@ use crate::session::replication::Of;
 use crate::store::{LoadedSession, SavedWill};
 use crate::users::Rights;
 
-/// Minimum delay for a restored will, which lets a gateway that has resumed the session report that first.
+/// Minimum delay before publishing a restored will. Gives other gateways time to report that they resumed the session.
 const RESTORED_WILL_DELAY: Duration = Duration::from_secs(30);
 
 /// Interval between queries for the owners of sessions whose ownership is uncertain.
@@ -40,14 +40,14 @@ const RETRY: Duration = Duration::from_secs(1);
 /// Maximum number of subscriptions that are announced concurrently.
 const CONCURRENT_SUBSCRIBES_MAX: usize = 64;
 
-/// Sessions with a longer expiry interval are never deleted on the evidence of the wall clock alone.
+/// Sessions with a longer expiry interval are never deleted based on the wall clock alone.
 const SHORT_EXPIRY_MAX: Duration = Duration::from_secs(60 * 60);
 
 /// Returns how much of a restored session's expiry interval has passed. Both times are in milliseconds since 1970.
 ///
-/// A stored session had not expired when the node stopped. If it seems to have now, the clock may be wrong, or may have
-/// been wrong when `away_since` was written: boards without a real-time clock start in 1970. A long interval then
-/// starts again.
+/// A stored session had not expired when the node stopped. If it appears expired now, the clock may be wrong,
+/// or may have been wrong when `away_since` was written: boards without a real-time clock boot in 1970. In
+/// that case, a long expiry interval is restarted.
 fn time_offline(away_since: Option<u64>, now: u64, expires_after: Duration) -> Duration {
     // A client that was connected lost its connection when the gateway stopped.
     let offline = Duration::from_millis(away_since.map_or(0, |since| now.saturating_sub(since)));
@@ -87,7 +87,7 @@ impl Sessions {
         if let Some(history) = &mut state.queue.history {
             history.completed = completed;
             history.is_original = record.is_original;
-            // A replica's queue may have gaps, which it does not record.
+            // Skip replicas, whose queues may have unrecorded gaps.
             let positions = queue.iter().filter_map(|saved| saved.delivery.message.position);
             positions.filter(|_| !record.is_copy).for_each(|position| history.arrived(position));
         }
@@ -117,7 +117,8 @@ impl Sessions {
         state.changed();
         let wanted: Vec<Arc<Wanted>> = state.subscriptions.values().map(|it| it.wanted.clone()).collect();
         drop(state);
-        // The durable subscription delivers its backlog before the live subscriptions are announced.
+        // Add routes now, because the durable subscription delivers its backlog before live subscriptions are
+        // announced.
         wanted.iter().for_each(|wanted| self.router().put(&session, wanted));
         self.add(session)
     }
@@ -135,7 +136,8 @@ impl Sessions {
             for some in open.chunks(RECLAIM_BATCH_MAX) {
                 let asked = some.iter().map(|session| {
                     let state = session.state.lock();
-                    // If two gateways took it over simultaneously, neither counts as later.
+                    // After a takeover, ask for a strictly later timestamp, so that neither of two
+                    // simultaneous successors yields.
                     (
                         Of::from(&session.name),
                         state.replica.epoch.stamp.saturating_add((!state.replica.may_be_stale).into()),
@@ -151,8 +153,8 @@ impl Sessions {
         }
     }
 
-    /// Applies the answers to a query, given as each session with whether another gateway owns it. Returns the sessions
-    /// that this gateway owns again.
+    /// Applies the results of an ownership query, which say for each session whether another gateway owns it.
+    /// Returns the sessions that this gateway has reclaimed.
     ///
     /// With `may_become_replica`, sessions owned elsewhere are kept, since their owner may still choose this gateway as
     /// a replica.
@@ -183,7 +185,7 @@ impl Sessions {
         reclaimed
     }
 
-    /// Returns whether this gateway owns the session with at least this stamp.
+    /// Returns whether this gateway owns the session with a connection timestamp of at least `stamp`.
     pub(crate) fn is_owner(&self, name: &SessionName, stamp: u64) -> bool {
         self.known(name).is_some_and(|session| {
             let state = session.state.lock();
@@ -222,11 +224,11 @@ impl Sessions {
     pub(super) async fn subscribe_again(&self, session: &Arc<Session>, wanted: Arc<Wanted>) {
         let rights = session.state.lock().rights.clone();
         if rights.check(Right::Subscribe, wanted.pattern.as_str()).is_err() {
-            // `enforce_policy` ends it.
+            // Skip the forbidden subscription. `enforce_policy` will remove it.
             return;
         }
         if wanted.group.is_some() && !session.state.lock().replica.is_owner() {
-            // The owner may already be a member of the group for this session.
+            // Only the owner joins shared subscriptions, and it may already have joined for this session.
             return;
         }
         // Add the route first, so that the earliest messages have a recipient.
@@ -234,7 +236,7 @@ impl Sessions {
         let interest = loop {
             match self.router().subscribe(session, &wanted).await {
                 Ok(interest) => break interest,
-                // Unreachable nodes eventually recover or are declared dead.
+                // Retry, since unreachable nodes eventually recover or are declared dead.
                 Err(Error::Subscribe(SubscribeError::Directory(DirectoryError::Unreachable { .. }))) => {
                     tokio::time::sleep(RETRY).await;
                 }
@@ -250,7 +252,7 @@ impl Sessions {
             Some(subscribed) if Arc::ptr_eq(&subscribed.wanted, &wanted) => {
                 subscribed.interest = Some(interest);
             }
-            // It was replaced meanwhile.
+            // The subscription was replaced in the meantime, so route the replacement instead.
             Some(subscribed) => {
                 if subscribed.interest.is_none() && wanted.group.is_none() {
                     subscribed.interest = Some(interest);

@@ -1,4 +1,4 @@
-//! Applies changes of users and of the policy to existing sessions.
+//! Applies user and policy changes to existing sessions.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -37,7 +37,7 @@ impl Sessions {
             };
             match access.revocation(user, credential) {
                 None => {}
-                // The user still exists, and resumes the session with the new password.
+                // Keep the session, since the user can resume it with the new password. Only discard the will.
                 Some(Revocation::PasswordChanged) => {
                     let is_owned_here = state.replica.owner.is_none();
                     let discarded_will = state.will.take_if(|_| is_owned_here);
@@ -61,7 +61,7 @@ impl Sessions {
     pub(crate) fn recheck(&self) {
         for session in self.all() {
             self.enforce_policy(&session);
-            // The policy also decides which gateways may hold a replica.
+            // Replicate the session again, since the policy also controls which gateways may hold a replica.
             session.state.lock().changed();
         }
     }
@@ -98,7 +98,7 @@ impl State {
         for (place, error) in forbidden {
             let Some(subscribed) = self.unsubscribe(&place) else { continue };
             self.notify_subscription(&subscribed.wanted, true);
-            // Only MQTT has such sessions, and it has no packet for this notice.
+            // Do not notify persistent sessions. They are MQTT-only, and MQTT has no packet for a revoked subscription.
             if self.promise != Promise::Written {
                 let identifier = subscribed.wanted.identifier;
                 let withdrawn = Withdrawn { pattern: place.0.clone(), identifier, error };

@@ -14,7 +14,7 @@ use super::SessionName;
 #[derive(Default)]
 pub(super) struct Sequences {
     by_name: HashMap<SessionName, Weak<Sequence>>,
-    /// Size at which unused entries are removed next.
+    /// Map size that triggers the next removal of unused entries.
     prune_at: usize,
 }
 

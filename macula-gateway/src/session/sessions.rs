@@ -32,7 +32,7 @@ use crate::session::replication::{Note, Replication};
 use crate::store::{SessionWriter, Store};
 use crate::users::{Access, Rights};
 
-/// Time for which a publisher waits for the disk after a local session has failed to acknowledge its message.
+/// How long a publisher waits for the disk write after a local session fails to acknowledge its message.
 const DISK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// All sessions of a gateway. Cheap to clone.
@@ -48,18 +48,18 @@ struct Inner {
     router: Arc<Router>,
     replication: Replication,
     quotas: Arc<Quotas>,
-    /// The users as last [enforced](Sessions::enforce_access).
+    /// The user credentials that were last [enforced](Sessions::enforce_access).
     access: Mutex<Option<Access>>,
     by_name: Mutex<BTreeMap<SessionName, Arc<Session>>>,
     sequences: Mutex<Sequences>,
     last_id: AtomicU64,
-    /// Number of dropped messages that no live session accounts for.
+    /// Number of dropped messages not attributed to any live session.
     dropped: AtomicU64,
     wills: Wills,
     inbox: Inbox,
-    /// The lookups of retained values that began since the last call of [`Sessions::lookups_so_far`].
+    /// Retained-value lookups started since the last call to [`Sessions::lookups_so_far`].
     lookups: Mutex<TaskTracker>,
-    /// Announces the subscriptions of the last run.
+    /// Tasks that announce the subscriptions restored from disk.
     restoring: TaskTracker,
     /// The gateway's runtime, since an operator may end a session from any thread.
     runtime: Handle,
@@ -310,7 +310,7 @@ impl Sessions {
         Ok((attached, resumed))
     }
 
-    /// Books a persistent session. One that is already booked can always be resumed or replaced.
+    /// Charges a persistent session to the quota. A session that is already charged can always be resumed or replaced.
     fn charge_session(&self, client: &Client, name: &SessionName) -> Result<Charge, AttachError> {
         let account = self.quotas().sessions.address(client.user(), client.from);
         if self.known(name).is_some_and(|session| session.state.lock().session_charge.is_some()) {
@@ -343,7 +343,7 @@ impl Sessions {
             self.connection_ended(&mut state, true);
         }
         state.rights = rights.clone();
-        // Subscriptions and messages may have come from a gateway with another policy.
+        // Force a policy check, since subscriptions and messages may have come from a gateway with a different policy.
         state.policy_generation = 0;
         let subscriptions = self.quotas().subscriptions.user(rights.user());
         state.subscription_charge = Some(subscriptions.charge(state.subscriptions.len() as u64));
@@ -367,7 +367,7 @@ impl Sessions {
         (attached, Resumed { was_there, received })
     }
 
-    /// Ends the session of this name on all gateways, and returns the epoch up to which sessions are void.
+    /// Ends the named session on all gateways. Returns the epoch up to which earlier sessions are invalidated.
     async fn start_clean(&self, name: &SessionName) -> Epoch {
         let old = self.0.by_name.lock().remove(name);
         let epoch =
@@ -379,7 +379,7 @@ impl Sessions {
         };
         let writer = {
             let mut state = old.state.lock();
-            // Ending it as its owner notifies the replicas, among which is the actual owner.
+            // Act as the owner, so that ending the session notifies the replicas, which include the actual owner.
             state.replica.owner = None;
             state.replica.is_replicated = true;
             state.replica.epoch = epoch;
@@ -403,7 +403,7 @@ impl Sessions {
         (session, false)
     }
 
-    /// Starts or stops persisting a session, according to its promise.
+    /// Starts or stops persisting a session, depending on its [`Promise`].
     fn update_persistence(&self, session: &Session, state: &mut State) {
         if state.promise != Promise::Written {
             if let Some(writer) = state.writer.take() {
@@ -470,7 +470,7 @@ impl Sessions {
             let mut state = session.state.lock();
             if let Some(will) = state.will.take() {
                 self.publish_will(will, &state);
-                // Otherwise the next run or the next owner would publish it again.
+                // Record that the will was published, so that it is not published again after a restart or takeover.
                 state.changed();
             }
         }

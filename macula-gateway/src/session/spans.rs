@@ -1,4 +1,4 @@
-//! Sets of messages, stored as ranges of their positions in their publishers' outboxes.
+//! Message sets, stored as ranges of publisher outbox positions.
 
 use std::collections::BTreeMap;
 

@@ -16,10 +16,10 @@ use tokio::time::Instant;
 
 use super::Incoming;
 
-/// Maximum time by which a live message can trail its retained value. Publishers store the value before sending it.
+/// How long a live message can lag behind its retained value. Publishers store the value before sending the message.
 const DEDUPLICATION_WINDOW: Duration = Duration::from_secs(60);
 
-/// A session's lookups of retained values.
+/// A session's retained-value lookups.
 #[derive(Debug, Default)]
 pub(super) struct Starts {
     begun: Vec<Start>,

@@ -31,8 +31,8 @@ use crate::users::{Credential, Rights};
 /// Maximum number of a session's own messages that are tracked in transit for `no_local`.
 const OWN_MAX: usize = 1_024;
 
-/// Time for which the gateway's durable subscription waits for a client to reconnect, or to complete a tenth of
-/// its full queue. The other sessions wait too, so a slower client loses messages instead.
+/// How long the gateway's durable subscription waits for a client to reconnect or to drain a tenth of its
+/// full queue. The wait blocks other sessions too, so a slower client loses messages instead.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Interval at which a full queue is checked for room.
@@ -52,13 +52,13 @@ pub(super) struct State {
     pub(super) rights: Arc<Rights>,
     /// How its client last authenticated; `None` if this gateway does not know its user.
     pub(super) credential: Option<Credential>,
-    /// The policy that its subscriptions and queue were last checked against; 0 if they were not.
+    /// The policy generation that the subscriptions and queue were last checked against, or 0 if unchecked.
     pub(super) policy_generation: u64,
     /// Subscriptions that the policy ended, until the client is notified.
     pub(super) withdrawn: BTreeMap<Place, Withdrawn>,
-    /// Its part of the session quota. Replicas count at their owner only.
+    /// The charge against the session quota. Only the owner is charged, not the replicas.
     pub(super) session_charge: Option<Charge>,
-    /// Its part of the subscription quota, likewise.
+    /// The charge against the subscription quota. Only the owner is charged.
     pub(super) subscription_charge: Option<Charge>,
     pub(super) queue: Queue,
     pub(super) promise: Promise,
@@ -85,9 +85,9 @@ pub(super) struct State {
     pub(super) since: Instant,
     /// Number of messages that were refused or evicted.
     pub(super) dropped: u64,
-    /// Number of those that have not been reported to the client.
+    /// Number of dropped messages not yet reported to the client.
     pub(super) lost: u64,
-    /// Highest number of a delivery that counts as taken.
+    /// Highest delivery number that is considered acknowledged.
     pub(super) last_taken: u64,
     /// Whether closing the connection is the only way to notify the client of a lost message.
     pub(super) reconnects_on_loss: bool,
@@ -258,7 +258,8 @@ impl Session {
     pub(super) fn start(&self, start: StartId, wanted: &Wanted, found: &RetainedValues) {
         let mut state = self.state.lock();
         let (given, held) = state.starts.end(start, &found.marks);
-        // Otherwise a client could grow the queue by resubscribing without acknowledging.
+        // Drop the previous subscription's pending values, or a client could grow the queue by resubscribing
+        // without acknowledging.
         for number in state.queue.drop_retained(&wanted.pattern) {
             state.writer.iter().for_each(|writer| writer.taken(number));
         }
@@ -308,7 +309,7 @@ impl State {
             && !self.replica.was_replica
     }
 
-    /// Disconnects a connected client after the messages that precede a lost one.
+    /// Disconnects the client once it has received the messages queued before the lost one.
     pub(super) fn missed_message(&mut self) {
         if self.reconnects_on_loss && self.attachment.is_some() {
             self.queue.mark_gap();
@@ -379,7 +380,8 @@ impl State {
         if self.replica.is_predecessor && incoming.message.position.is_some() {
             incoming.message = Arc::new(incoming.message.without_position());
         }
-        // Completing a message also completes the earlier ones of its source, so it must not overtake them.
+        // During a lookup, hold every message with an outbox position. Completing one also completes all
+        // earlier messages from its source, so it must not overtake them.
         let keeps_order =
             self.starts.is_waiting() && incoming.message.position.is_some() && self.is_persistent();
         if keeps_order || self.starts.holds(&message.topic) {

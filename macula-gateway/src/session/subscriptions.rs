@@ -40,7 +40,7 @@ impl Wanted {
         self.group.is_none() && self.quality > Quality::AtMostOnce
     }
 
-    /// Returns whether the two are equal apart from their handling of retained values.
+    /// Returns whether two subscriptions are equal, ignoring how they handle retained values.
     fn is_like(&self, other: &Self) -> bool {
         Self { retained: other.retained, ..self.clone() } == *other
     }

@@ -13,7 +13,7 @@ use super::state::State;
 use super::{Quality, SessionName, Will};
 use crate::router::QUALITY;
 
-/// Maximum time for which a takeover waits for the will of the earlier connection.
+/// How long a session takeover waits for the previous connection's will message to be published.
 const TAKEOVER_TIMEOUT: Duration = Duration::from_millis(800);
 
 /// The wills that are being published.
@@ -30,7 +30,8 @@ impl Sessions {
         let mut message = will.message.starting_now();
         message.turn = state.sequence.turn(&message.topic);
         if message.quality == Quality::AtMostOnce && !self.replication().has_older() {
-            // Only an acknowledged message queues behind the client's earlier ones in the outbox.
+            // Publish with acknowledgement, so that the will queues behind the client's earlier messages in
+            // the outbox. The header preserves QoS 0 for subscribers.
             message.payload = message.payload.header(QUALITY, "0");
             message.quality = Quality::AtLeastOnce;
         }

@@ -60,7 +60,7 @@ impl Store {
         crate::clock::now().duration_since(data_dir.join(FILE).metadata().ok()?.modified().ok()?).ok()
     }
 
-    /// Returns whether `data_dir` contains a store from an earlier run.
+    /// Returns whether `data_dir` contains an existing store.
     pub(crate) fn is_in(data_dir: &Path) -> bool {
         data_dir.join(FILE).exists()
     }

@@ -68,7 +68,7 @@ pub(super) struct Pending {
     pub(super) done: BTreeMap<(SessionId, u16), Done>,
     /// Ranges of completed positions, by session and source. They are written along with other changes.
     pub(super) completed: BTreeMap<(SessionId, u64), Vec<(u64, u64)>>,
-    /// Whether `completed` is to be written in any case.
+    /// Whether to write `completed` even if nothing else has changed.
     pub(super) is_progress_due: bool,
     /// Messages that are acknowledged to their publishers when they are dropped.
     pub(super) promised: Vec<Message>,

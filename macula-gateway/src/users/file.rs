@@ -173,7 +173,7 @@ impl UsersFile {
 
     /// Replaces a user's entries with `line`, or removes them. Returns whether there were any.
     fn change(&self, name: &str, line: Option<String>) -> Result<bool, UsersError> {
-        // Another process may change the file at the same time.
+        // Lock the directory, since another process may be changing the file at the same time.
         let _lock = lock_directory(&self.path);
         let text = self.text()?.unwrap_or_default();
         let is_other = |line: &&str| trimmed(line).split_once(':').is_none_or(|(found, _)| found != name);

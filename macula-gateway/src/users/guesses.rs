@@ -22,8 +22,7 @@ const PER_USER_MAX: u32 = 10;
 /// Maximum number of wrong passwords per minute from one remote address, for all users together.
 const PER_SOURCE_MAX: u32 = 100;
 
-/// Number of attempts per minute up to which a blocked address may still use a password that it has signed in
-/// with before.
+/// Maximum attempts per minute during which a blocked address may still use a password it has signed in with before.
 const PER_FAMILIAR_MAX: u32 = 1_000;
 
 /// Maximum number of entries in each table. Further counts share one entry, and a full set is cleared.

@@ -91,7 +91,7 @@ impl Verifier {
         if is_right && !self.guesses.is_familiar(&attempt) {
             drop(self.sources.acquire(source(attempt.from)).await);
         }
-        // Each wait may have produced the result, or used up the address's attempts.
+        // Check again after waiting: the result may now be cached, or the address may have run out of attempts.
         if let Some(result) = self.without_hashing(&attempt) {
             return result;
         }

@@ -22,8 +22,8 @@ const WINDOW_BYTES: usize = 4 * 1024 * 1024;
 /// Maximum number of unacknowledged batches per subscription. At this limit, new entries are coalesced into
 /// larger batches.
 const WINDOW_BATCHES: usize = 64;
-/// Maximum number of this node's runs whose entries are sent on one stream. If the acknowledgements are lost, the
-/// peer must still remember all of these runs to recognize the duplicates.
+/// Maximum number of publisher runs (periods between restarts of this node) that one stream may span. If
+/// acknowledgements are lost, the peer must still remember every one of them to detect duplicates.
 const STREAM_RUNS_MAX: usize = RUNS_MAX / 2;
 /// Interval between attempts to reach a node.
 const RETRY_DELAY: Duration = Duration::from_millis(500);

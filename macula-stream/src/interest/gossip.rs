@@ -91,7 +91,8 @@ impl<T: Transport> Gossip<T> {
             PeerEvent::Up(peer) => {
                 let is_capable = peer.capabilities.contains(Capabilities::DURABLE);
                 let is_first = is_capable && self.advance(FirstComparison::NoPeer, FirstComparison::Running);
-                // In a mesh without durable subscriptions, each node sends one digest in its lifetime.
+                // Compare with the first capable peer, and with later ones only if the table is not empty. In
+                // a mesh without durable subscriptions, each node therefore sends only one digest.
                 let needs_comparison = is_capable && (is_first || !self.shared.table.lock().is_empty());
                 let mut peers = self.state.peers.lock();
                 let known = peers.get(&peer.id);

@@ -231,7 +231,7 @@ impl Shared {
             let Some(destination) = self.unseal(owner, entry) else { continue };
             match known {
                 Some(id) => ledger.set_destination(id, destination),
-                // The announcement is processed again when the policy changes.
+                // At the reader limit, skip a forbidden subscription. It is reconsidered when the policy changes.
                 None if ledger.readers().len() >= FORBIDDEN_READERS_MAX
                     && !self.is_allowed(&destination, owner) => {}
                 None => {

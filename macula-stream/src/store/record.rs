@@ -89,7 +89,7 @@ pub(crate) struct Reader {
     /// The last entry in the queue.
     #[prost(message, required, tag = "3")]
     pub(crate) tail: Offset,
-    /// For a local subscription, the entries received from each publisher, by [`node_key`].
+    /// Deduplication state for each publisher, keyed by [`node_key`]. Only used for local subscriptions.
     #[prost(btree_map = "fixed64, message", tag = "4")]
     pub(super) sources: BTreeMap<u64, Source>,
 }

@@ -38,8 +38,8 @@ use crate::throttle::Throttle;
 /// Time allowed for the client to send `hello`.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Time without any incoming byte after which the connection is dropped. The pings from [`Output`] keep a
-/// live client from reaching it.
+/// How long the connection may go without receiving data before it is dropped. The pings from [`Output`] keep
+/// a live client from timing out.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Maximum number of unacknowledged messages per client.
@@ -263,7 +263,7 @@ async fn run_session(
         end = write(output, &client, &attached, waiting, confirms) => end,
         () = client.ended().cancelled() => CloseReason::SignedOut,
     };
-    // Deleting the session of a client that is being disconnected looks like a takeover to the writer.
+    // Check for revocation, since the writer cannot distinguish a revoked client's deleted session from a takeover.
     match client.revocation() {
         Some(revocation) => CloseReason::Revoked(revocation),
         None if !client.ended().is_cancelled() => end,

@@ -151,7 +151,7 @@ impl Consumer {
             ended = self.deliver(subscription, backlog.unwrap_or(0)) => ended,
             forbidden = self.hub.until_forbidden(&self.client, self.pattern.as_str()) => Err(Failure::from(forbidden)),
         };
-        // In a shutdown the connection closes, and the client subscribes again when it has reconnected.
+        // Do not report a shutdown. The connection is about to close, and the client resubscribes after reconnecting.
         if failure.code() != ErrorCode::Closed {
             let error = failure.with_names(&self.hub.node).into_info();
             let ended = json!({ "subscription": self.id, "pattern": self.pattern.as_str(), "error": error });
@@ -162,7 +162,7 @@ impl Consumer {
     /// Returns the subscription and, unless it is new, the number of messages in its backlog.
     async fn attach(&self, name: &str, after: u64) -> Result<(DurableSubscription, Option<u64>), Failure> {
         let admitted = self.hub.admit_durable(&self.client, name, self.pattern.as_str())?;
-        // A new subscription counts from 1 again, so an old position would skip its messages.
+        // Reject an old position for a new subscription. Numbering restarts at 1, so it would skip messages.
         if after > 0 && admitted.backlog.is_none() {
             return Err(Failure::from(DurableError::NotFound(name.into()))
                 .hint(Some("it was deleted or has expired: subscribe without `after` to create it again")));

@@ -85,7 +85,8 @@ pub(super) async fn open_tunnel(mut request: Request) -> Result<UpgradeResponse,
         TunnelRefusal::Unavailable => Failure::new(ErrorCode::Overloaded, refusal),
         _ => Failure::new(ErrorCode::Forbidden, refusal),
     })?;
-    // The gateway closes first in a shutdown. The handover, the leave announcement and the drain come later.
+    // Keep the tunnel open until the node closes. The gateway shuts down before the handover, leave
+    // announcement and drain.
     let closed = request.hub.node.closed();
     let running = request.hub.tunnels.token();
     let serve = move |stream: Box<dyn macula_http::Stream>| {

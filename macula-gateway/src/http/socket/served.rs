@@ -68,7 +68,7 @@ impl ServedProcedures {
         id: u32,
         procedure: Name,
     ) -> Result<(), Failure> {
-        // Calls can arrive before registration returns.
+        // Prepare for calls first, since they can arrive before registration returns.
         self.expect_calls(id, &procedure)?;
         let outcome = hub.offers.serve(&hub.node, &client, procedure.clone(), self.calls.clone()).await;
         let mut offers = self.offers.lock();

@@ -85,7 +85,7 @@ fn last_will(will: &Will<'_>, version: Version) -> Result<Option<session::Will>,
     Ok(Some(session::Will { message, delay: Duration::from_secs(will.properties.will_delay.into()) }))
 }
 
-/// Returns the time for which the session outlives its connection.
+/// Returns how long the session outlives its connection.
 pub(super) fn session_expiry(connect: &Connect<'_>) -> Duration {
     match connect.version {
         Version::V5 => expiry(connect.properties.session_expiry.unwrap_or(0)),

@@ -8,13 +8,13 @@ use serde::{Deserialize, Serialize};
 /// Number of values that break ties between gateways within one microsecond.
 const TIE_BREAKERS: u64 = 1 << 16;
 
-/// Maximum time by which another gateway's epoch may be ahead of a clock that has been set.
+/// Maximum clock skew accepted in another gateway's epoch, provided that the local clock has been set.
 const SKEW_MAX: Duration = Duration::from_secs(10 * 60);
 
-/// Unix time (in 2025) before which the clock has evidently not been set.
+/// Unix time (in 2025) below which the local clock is assumed to be unset.
 const CLOCK_SET_AFTER: Duration = Duration::from_secs(1_750_000_000);
 
-/// The position of a connection among those of its client id. The highest epoch owns the session.
+/// Orders the connections that share a client id. The highest epoch owns the session.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Epoch {
     /// Unix time in milliseconds, which is all that older releases compare.

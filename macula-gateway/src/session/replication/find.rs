@@ -14,14 +14,13 @@ use super::note::{Of, Request};
 use super::{PEER_TIMEOUT, Replication, Snapshot, peer};
 use crate::session::SessionName;
 
-/// Maximum time for which a client waits for gateways that may hold part of its session. Many clients give up after 15
-/// s.
+/// How long a client waits for gateways that may hold part of its session. Many clients time out after 15 s.
 const FIND_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Time after its start at which a gateway serves clients even though its node has not joined.
+/// How long after startup a gateway waits for its node to join before serving clients anyway.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Time after which a gateway that has not sent a session is checked for being reachable at all.
+/// How long to wait for a session before probing whether the gateway is reachable.
 const PROBE_AFTER: Duration = Duration::from_millis(250);
 
 /// Timeout for transferring a session.
@@ -44,7 +43,7 @@ impl Replication {
         ask(&self.0.node, owner, &Request::Copy { of: Of::from(name) }).await
     }
 
-    /// Notifies the owner that this gateway has messages that it lacks. A failed offer is repeated later.
+    /// Notifies the owner that this replica has messages the owner is missing. A failed offer is retried later.
     pub(crate) async fn offer(&self, owner: NodeId, name: &SessionName) {
         let request = Request::More { of: Of::from(name) }.to_bytes().into();
         let request = request_to(&self.0.node, owner, request).timeout(TRANSFER_TIMEOUT);
@@ -53,7 +52,7 @@ impl Replication {
         }
     }
 
-    /// Returns, for each session, whether another gateway owns it with at least the given stamp.
+    /// Returns, for each session, whether another gateway owns it with at least the given connection timestamp.
     pub(crate) async fn have_owners(&self, sessions: Vec<(Of, u64)>) -> Result<Vec<bool>, Unanswered> {
         let mut have_owners = vec![false; sessions.len()];
         let request = Bytes::from(Request::Homes(sessions).to_bytes());
@@ -76,7 +75,7 @@ impl Replication {
     /// Takes a session over from the other gateways, because its client has connected here. Returns their
     /// snapshots, and whether all gateways have answered. Those that have not pass their messages on later.
     ///
-    /// `is_known` says that this gateway has the session, and `is_complete` that its replica is up to date.
+    /// `is_known` means that this gateway has the session, and `is_complete` that its replica is up to date.
     pub(crate) async fn find(
         &self,
         name: &SessionName,
@@ -101,7 +100,8 @@ impl Replication {
         }
         let mut found: Vec<Snapshot> = Vec::new();
         while !silent.is_empty() {
-            // Each session is on three gateways, so it does not exist if all but one lack it.
+            // Each session is stored on three gateways, so it cannot exist if only one has yet to answer and
+            // none has it.
             let is_nowhere = !is_known && found.is_empty() && silent.len() == 1;
             let is_enough = is_complete
                 || is_nowhere

@@ -21,11 +21,12 @@ const ABSENCE_MAX: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 #[derive(Debug, Default)]
 pub(super) struct Lapses {
     gateways: BTreeMap<NodeId, Gateway>,
-    /// The start of the period in each node's latest request, which may precede the listing of its gateway.
+    /// Start of the period that each node last requested a report for. A request can arrive before its
+    /// gateway is discovered.
     requests: BTreeMap<NodeId, Duration>,
     /// Topics of all QoS 1 and 2 messages.
     published: Journal<Name>,
-    /// Topics of those whose subscribers were unknown.
+    /// Topics of the QoS 1 and 2 messages whose subscribers could not be resolved.
     unresolved: Journal<Name>,
     /// Hashed names of the sessions whose wills were published.
     wills: Journal<u64>,
@@ -36,19 +37,19 @@ struct Gateway {
     instance: u64,
     absent_since: Option<Duration>,
     lapse: Lapse,
-    /// Times up to which it has been notified of wills and of unresolved messages.
+    /// Times up to which wills and unresolved messages have been reported to the remote gateway.
     wills_reported: Duration,
     unresolved_reported: Duration,
     is_reporting: bool,
 }
 
-/// The times since which a gateway has to be notified of each kind of event.
+/// Start of the period that must be reported to a gateway, for each kind of event.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 struct Lapse {
     connections: Option<Duration>,
     wills: Option<Duration>,
     messages: Option<Duration>,
-    /// The time since which it has to report to this gateway in turn.
+    /// Start of the period that the other gateway must report back on.
     request: Option<Duration>,
 }
 
@@ -56,7 +57,7 @@ struct Lapse {
 #[derive(Debug)]
 struct Journal<K> {
     times: HashMap<K, Duration>,
-    /// The time at which the journal was full and was emptied.
+    /// When the journal last overflowed and was cleared.
     overflowed: Option<Duration>,
 }
 
@@ -64,7 +65,7 @@ struct Journal<K> {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Excerpt<K> {
     pub(crate) keys: Vec<(K, u64)>,
-    /// The age up to which any other key may have occurred too.
+    /// If set, unlisted keys may also have occurred, as recently as this age.
     pub(crate) any: Option<u64>,
 }
 
@@ -74,7 +75,7 @@ pub(super) struct Due {
     pub(super) gateway: NodeId,
     /// Connections of at most this age have to be reported.
     pub(super) connections: Option<Duration>,
-    /// The length of the period for which the gateway has to report in turn.
+    /// Length of the period that the other gateway must report back on.
     pub(super) request: Option<Duration>,
     pub(super) wills: Excerpt<u64>,
     pub(super) topics: Excerpt<String>,
@@ -158,7 +159,7 @@ impl Lapses {
         }
     }
 
-    /// Returns whether a gateway that this one has met is absent.
+    /// Returns whether a previously seen gateway is absent.
     pub(super) fn has_absent(&self) -> bool {
         self.gateways.values().any(|gateway| gateway.absent_since.is_some())
     }
@@ -248,7 +249,7 @@ impl<K> Excerpt<K> {
         self.any = self.any.into_iter().chain(other.any).min();
     }
 
-    /// Replaces the keys by [`any`](Self::any) if there are more than `keys_max`.
+    /// Replaces the keys with [`any`](Self::any) if there are more than `keys_max`.
     pub(super) fn shorten(&mut self, keys_max: usize) {
         if self.keys.len() > keys_max {
             self.any = self.keys.drain(..).map(|(_, age)| age).chain(self.any).min();
@@ -284,7 +285,7 @@ mod tests {
         text.parse().unwrap()
     }
 
-    /// Returns a machine that has met one other gateway.
+    /// Returns a tracker that has seen one other gateway.
     fn met() -> Lapses {
         let mut lapses = Lapses::default();
         lapses.update(&[(other(), 1)].into(), at(1));

@@ -75,7 +75,7 @@ const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for a gateway whose answer is required, unless it is declared dead first.
 const REQUIRED_PEER_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Time for which a new connection waits for the other gateways to end its earlier connection.
+/// How long a new connection waits for other gateways to close the client's previous connection.
 const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Maximum size of one chunk of a snapshot.
@@ -163,8 +163,8 @@ impl Replication {
         self.0.epochs.lock().observe(clock::unix(), epoch);
     }
 
-    /// Records a QoS 1 or 2 message, and returns the handler for its misses. Returns `None` if the message has to
-    /// wait for all subscribers, because the sessions of older gateways only get live messages.
+    /// Records a QoS 1 or 2 message, and returns a handler for missed deliveries. Returns `None` if the
+    /// publish must wait for all subscribers, because sessions on older gateways only receive live messages.
     pub(crate) fn publishing(&self, topic: &Name) -> Option<MissHandler> {
         self.0.lapses.lock().published(topic, self.uptime());
         (!self.has_older()).then(|| self.0.on_miss.clone())
@@ -232,8 +232,8 @@ impl Replication {
     /// alive, because the directory may briefly omit some when another node leaves.
     async fn discover(&self, sessions: &Sessions, listed: &mut BTreeMap<NodeId, u64>) -> bool {
         let node = &self.0.node;
-        // A member without a network counts as an older release. Read the networks on both sides of the member
-        // list, so that they cover a member that dies or joins at this moment.
+        // A member without network information is treated as an older release. Read the networks both before
+        // and after the member list, so that a member that joins or dies in between is still covered.
         let mut networks = node.operator().member_networks();
         let members = node.members();
         networks.extend(node.operator().member_networks());
@@ -265,7 +265,8 @@ impl Replication {
         self.0.gateways.send_replace(gateways.clone());
         self.choose(chosen, &instances, sessions);
         self.follow(&mut self.0.rest.lock(), rest, &instances, sessions);
-        // A private gateway that has lost all public members has probably lost its uplink instead.
+        // If this gateway is private and has lost all public members, its own uplink has probably failed. In
+        // that case, only take over sessions from gateways on the same uplink.
         let me = node.node_id();
         let reachability = |id: &NodeId| networks.get(id).map(|network| network.reachability);
         let is_cut_off = reachability(&me) == Some(Reachability::Private)
@@ -373,7 +374,7 @@ impl Replication {
         }
     }
 
-    /// Waits briefly until all other gateways have the notes so far. Those that do not answer get a report later.
+    /// Waits briefly for all other gateways to acknowledge pending notes. Unresponsive ones are sent a report later.
     pub(crate) async fn flush_all(&self) {
         let mut peers = self.0.peers.lock().clone();
         peers.extend(self.0.rest.lock().clone());

@@ -26,7 +26,7 @@ pub(crate) enum Note {
     Ended {
         of: Of,
         stamp: u64,
-        /// See [`Epoch::fraction`]. Older releases send none, and end all sessions of the same stamp.
+        /// See [`Epoch::fraction`]. Older releases omit it, which ends all sessions with the same timestamp.
         #[serde(default)]
         fraction: Option<u64>,
     },
@@ -68,7 +68,7 @@ pub(super) enum Request {
     More {
         of: Of,
     },
-    /// Asks which of these sessions the receiver owns with at least the given stamp.
+    /// Asks which of these sessions the receiver owns with at least the given connection timestamp.
     Homes(Vec<(Of, u64)>),
     /// Events that the receiver may have missed.
     Report(Report),

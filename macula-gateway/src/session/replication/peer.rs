@@ -23,7 +23,7 @@ const BATCH_BYTES: usize = 512 * 1024;
 /// Maximum number of notes queued for an unresponsive peer. On overflow, the [`Peer`] is replaced by a new one.
 const WAITING_MAX: usize = 100_000;
 
-/// Time for which notes are collected before a batch is sent.
+/// How long notes are collected before a batch is sent.
 const BATCH_DELAY: Duration = Duration::from_millis(1);
 
 const RETRY: Duration = Duration::from_millis(200);
@@ -105,8 +105,8 @@ impl Peer {
         self.shared.acked.send_replace(u64::MAX);
     }
 
-    /// Waits up to `limit` until the gateway has all notes so far or is gone, and returns whether it does. Does not
-    /// wait again for a gateway that has not answered within that time before.
+    /// Waits up to `limit` for the gateway to acknowledge all pending notes or leave, and returns whether it
+    /// did. Skips the wait if the gateway has already exceeded this timeout since its last response.
     pub(super) async fn flush(&self, limit: Duration) -> bool {
         let (count, waited) = {
             let waiting = self.shared.waiting.lock();

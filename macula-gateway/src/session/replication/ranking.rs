@@ -24,7 +24,7 @@ pub(super) struct Ranking {
     gateways: BTreeMap<NodeId, Location>,
     /// Whether a live gateway ranks by distance alone.
     has_older: bool,
-    /// Time of the latest update before which such a gateway was live.
+    /// When a gateway that ranks by distance alone was last considered live.
     had_older: Option<Instant>,
 }
 
@@ -78,8 +78,8 @@ impl Ranking {
         site(one).is_some() && site(one) == site(other)
     }
 
-    /// Returns whether `owner` chose its replicas by distance, because it runs an older release or because an
-    /// older gateway was live until about its departure.
+    /// Returns whether `owner` chose its replicas by distance, either because it runs an older release or
+    /// because an older gateway was still live around the time `owner` left.
     fn chose_by_distance(&self, owner: &Location) -> bool {
         let times = owner.departed.zip(self.had_older);
         owner.is_older || times.is_some_and(|(departed, older)| departed <= older + FAILED_TOGETHER_WITHIN)

@@ -40,7 +40,7 @@ pub(super) struct Report {
     claims: Vec<Claim>,
     wills: Excerpt<u64>,
     topics: Excerpt<String>,
-    /// Asks for a report on this many milliseconds.
+    /// Requests a report covering this many milliseconds.
     request_ms: Option<u64>,
 }
 
@@ -51,7 +51,7 @@ pub(crate) struct Claim {
     pub(crate) epoch: Epoch,
     /// The epoch of the client's last clean start, which ends all earlier sessions.
     pub(crate) clean_start: Option<Epoch>,
-    /// Whether the sender began the session without knowing of an earlier one.
+    /// Whether the sender started the session without knowing about an earlier one.
     pub(crate) is_original: bool,
 }
 
@@ -109,7 +109,7 @@ async fn send_report(node: &Node, sessions: &Sessions, due: &Due) -> Processed {
     let holds_wills_back =
         latest_will.is_some_and(|age| !has_caught_up(node, false, Duration::from_millis(age)));
     let wills = if holds_wills_back { Excerpt::default() } else { due.wills.clone() };
-    // Without sessions there is nothing to learn, and an idle gateway need not connect to all the others.
+    // Only request a report if there are sessions, so that an idle gateway need not connect to all the others.
     let request_ms = due.request.filter(|_| !sessions.is_empty()).map(|period| period.as_millis() as u64);
     let mut took_wills = true;
     if !topics.is_empty() || !wills.is_empty() || request_ms.is_some() {
@@ -133,8 +133,10 @@ async fn call(node: &Node, to: NodeId, report: Report) -> Option<bool> {
     }
 }
 
-/// Returns whether messages older than `age` have left this gateway's own backlog, or else its backlogs for reachable
-/// gateways. A will that is still in one would arrive after the client's next announcement.
+/// Returns whether all messages older than `age` have been delivered. Checks this gateway's own backlog if
+/// `is_local` is set, and otherwise its backlogs for reachable gateways.
+///
+/// A will message still in a backlog would arrive after the client's next announcement.
 fn has_caught_up(node: &Node, is_local: bool, age: Duration) -> bool {
     let mut backlogs = node.operator().backlogs().into_iter().filter(|backlog| backlog.is_local == is_local);
     !backlogs

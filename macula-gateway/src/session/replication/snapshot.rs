@@ -6,11 +6,11 @@ use serde::{Deserialize, Serialize};
 use crate::session::Spans;
 use crate::store::{SavedDelivery, SavedSession, read_message, read_queued, write_message, write_queued};
 
-/// One gateway's state of a session.
+/// One gateway's view of a session.
 #[derive(Debug, Default)]
 pub(crate) struct Snapshot {
     pub(crate) record: SavedSession,
-    /// Whether it was restored from an earlier run, so that another gateway may have resumed it since.
+    /// Whether the session was restored from disk, in which case another gateway may have resumed it since.
     pub(crate) may_be_stale: bool,
     /// Whether other gateways may have messages that it lacks.
     pub(crate) is_partial: bool,

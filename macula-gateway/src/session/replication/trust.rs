@@ -28,17 +28,18 @@ impl Gateway {
         self.node.operator().allows(&Principal::Node(self.id), &self.node.realm(), right, names)
     }
 
-    /// Returns whether it may hold any session, because there is no policy or the policy grants it the procedure.
+    /// Returns whether the gateway may hold any session: either there is no policy, or it may call the
+    /// sessions procedure.
     fn is_trusted(&self) -> bool {
         self.node.operator().policy_generation() == 0 || self.may(Right::Call, SESSIONS_PROCEDURE)
     }
 
-    /// Returns whether it is trusted with all sessions, or has `right` for `topic` itself.
+    /// Returns whether the gateway is trusted with all sessions, or holds `right` for `topic`.
     pub(super) fn is_trusted_with(&self, right: Right, topic: &str) -> bool {
         self.is_trusted() || self.may(right, topic)
     }
 
-    /// Returns whether it may hold a session without its messages.
+    /// Returns whether the gateway may hold a session, excluding its messages.
     fn may_have(&self, session: &SavedSession) -> bool {
         let will = session.will.as_ref().and_then(SavedWill::read);
         self.is_trusted()
@@ -51,7 +52,7 @@ impl Gateway {
         self.is_trusted() || subscription.read().is_none_or(may_have)
     }
 
-    /// Returns whether it may hold a session including its messages.
+    /// Returns whether the gateway may hold a session, including its messages.
     fn may_have_all(&self, session: &Session) -> bool {
         let state = session.state.lock();
         let patterns = state.subscriptions.keys().map(|(pattern, _)| pattern.as_str());
@@ -74,7 +75,7 @@ impl Gateway {
         is_fit && self.may_change(sessions, &name)
     }
 
-    /// Returns whether it owns the session, or may hold the local state of it.
+    /// Returns whether the gateway owns the session or may hold this node's copy of it.
     pub(super) fn may_change(&self, sessions: &Sessions, name: &SessionName) -> bool {
         if self.is_trusted() {
             return true;
@@ -87,7 +88,7 @@ impl Gateway {
         is_owner || self.may_have(&record)
     }
 
-    /// Returns whether it may fetch the session with its messages. Returns `true` for an unknown session.
+    /// Returns whether the gateway may fetch the session and its messages. Returns `true` for an unknown session.
     pub(super) fn may_take(&self, sessions: &Sessions, name: &SessionName) -> bool {
         let is_allowed =
             self.is_trusted() || sessions.known(name).is_none_or(|session| self.may_have_all(&session));
