@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use macula_transport::conformance::{Harness, NodeSpec};
-use macula_transport::{AddressBook, Identity, QuicConfig, QuicTransport};
+use macula_transport::{AddressBook, Identity, QuicConfig, QuicTransport, Target, Transport as _};
 
 struct OverQuic;
 
@@ -28,4 +28,18 @@ macula_transport::transport_conformance! {
 macula_transport::transport_hang_up_conformance! {
     #[tokio::test]
     OverQuic
+}
+
+#[test]
+fn dial_fails_once_the_runtime_has_shut_down() {
+    let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let bind = || async {
+        let config = QuicConfig::new(Identity::generate(), "127.0.0.1:0".parse().unwrap());
+        QuicTransport::bind(config, Arc::new(AddressBook::new(1))).unwrap()
+    };
+    let stopped = runtime().block_on(bind());
+    runtime().block_on(async {
+        let peer = bind().await;
+        assert!(stopped.connect(Target::Contact(peer.local())).await.is_err());
+    });
 }

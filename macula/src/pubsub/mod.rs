@@ -55,7 +55,7 @@ fn serves_clients(inner: &Inner) -> bool {
 }
 
 async fn wait_briefly_for_join(inner: &Inner) {
-    inner.discovery.arrived_or_timeout(OFFLINE_AFTER.saturating_sub(inner.started.elapsed())).await;
+    inner.discovery.arrived_or_running_for(OFFLINE_AFTER).await;
 }
 
 /// Stores a message for the durable subscriptions that this node knows.

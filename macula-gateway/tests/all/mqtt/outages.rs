@@ -86,6 +86,13 @@ async fn expect(client: &mut Probe, numbers: Range<u32>) {
     }
 }
 
+async fn promptly<T>(what: &str, action: impl Future<Output = T>) -> T {
+    let start = Instant::now();
+    let output = action.await;
+    assert!(start.elapsed() < SECOND, "{what} took {:?}", start.elapsed());
+    output
+}
+
 async fn expect_nothing(client: &mut Probe) {
     let packet = timeout(2 * MINUTE, client.packet()).await;
     assert!(packet.is_err(), "expected no packet, got {packet:?}");
@@ -149,12 +156,11 @@ async fn a_gateway_that_starts_without_its_uplink_serves_its_clients_at_once() {
     let home = sites.mesh.gateway(sites.builder(0)).await;
     sleep(2 * SECOND).await;
 
-    let start = Instant::now();
-    let mut lamp = persistent("lamp").to(&home).await;
+    let mut lamp = promptly("resuming a session", persistent("lamp").to(&home)).await;
     assert!(lamp.has_session());
-    publish(&mut persistent("switch").to(&home).await, 0..3).await;
-    expect(&mut lamp, 0..3).await;
-    assert!(start.elapsed() < SECOND, "took {:?}", start.elapsed());
+    let mut switch = promptly("creating a session", persistent("switch").to(&home)).await;
+    promptly("publishing", publish(&mut switch, 0..3)).await;
+    promptly("delivery", expect(&mut lamp, 0..3)).await;
 
     sites.mesh.network().heal_all();
     expect(&mut database, 0..3).await;

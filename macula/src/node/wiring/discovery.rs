@@ -33,6 +33,7 @@ const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Joins and leaves the mesh on behalf of a node. Dereferences to the node's [`PeerSources`].
 pub(crate) struct Discovery {
     joiner: Joiner<Layers>,
+    started: Instant,
 }
 
 impl Discovery {
@@ -46,7 +47,8 @@ impl Discovery {
     ) -> Self {
         let sources = PeerSources { seeds: Arc::new(Mutex::new(seeds)), ..PeerSources::default() };
         let events = core.events.clone();
-        Self { joiner: Joiner::new(Layers { core, groups }, sources, files, clock, events, rng_seed) }
+        let joiner = Joiner::new(Layers { core, groups }, sources, files, clock, events, rng_seed);
+        Self { joiner, started: Instant::now() }
     }
 
     pub(crate) fn core(&self) -> &Core {
@@ -103,6 +105,11 @@ impl Discovery {
     /// Like [`arrived`](Self::arrived), but gives up silently after `timeout`.
     pub(crate) async fn arrived_or_timeout(&self, timeout: Duration) {
         let _ = tokio::time::timeout(timeout, self.arrived()).await;
+    }
+
+    /// Like [`arrived`](Self::arrived), but gives up silently once the node has been running for `uptime`.
+    pub(crate) async fn arrived_or_running_for(&self, uptime: Duration) {
+        self.arrived_or_timeout(uptime.saturating_sub(self.started.elapsed())).await;
     }
 
     /// Waits briefly for a join through multicast discovery, if its first replies are still pending.
