@@ -37,6 +37,7 @@ pub use capture::CaptureInfo;
 pub use change::{Change, Effects, Leader, LockChange, LogWrite, SessionChange};
 pub use codec::CodecError;
 pub use command::{Command, LockMode, Request, Retention};
+pub(crate) use consumer::PullOutcome;
 pub use consumer::{ConsumerInfo, ConsumerOptions, Handout};
 pub(crate) use duration_counts::DurationCounts;
 pub use machine::Objects;

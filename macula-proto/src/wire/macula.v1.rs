@@ -1324,14 +1324,14 @@ pub struct EpochOutgrow {
     pub epoch: u64,
 }
 /// The result of a command. Exactly one kind is set.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ObjectAnswer {
-    #[prost(oneof = "object_answer::Kind", tags = "1, 2, 3, 4, 5, 6, 7, 8")]
+    #[prost(oneof = "object_answer::Kind", tags = "1, 2, 3, 4, 5, 6, 7")]
     pub kind: ::core::option::Option<object_answer::Kind>,
 }
 /// Nested message and enum types in `ObjectAnswer`.
 pub mod object_answer {
-    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Kind {
         #[prost(message, tag = "1")]
         SessionOpened(super::SessionOpened),
@@ -1347,18 +1347,7 @@ pub mod object_answer {
         Done(super::ObjectDone),
         #[prost(message, tag = "7")]
         Refused(super::ObjectRefusal),
-        #[prost(message, tag = "8")]
-        Pulled(super::ConsumerPulled),
     }
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ConsumerPulled {
-    /// as in ConsumerSettle; attempt 0 marks an entry for the dead-letter log
-    #[prost(bytes = "bytes", tag = "1")]
-    pub handouts: ::prost::bytes::Bytes,
-    /// number of entries that retention removed before they were processed
-    #[prost(uint64, tag = "2")]
-    pub missed: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SessionOpened {
@@ -1640,6 +1629,15 @@ pub struct RecordConsumer {
     pub dead_letters: u64,
     #[prost(uint64, tag = "8")]
     pub missed: u64,
+    /// of the last pull that skipped trimmed entries; absent if none has
+    #[prost(message, optional, tag = "9")]
+    pub gap_session: ::core::option::Option<LogPlace>,
+    /// that pull within the session
+    #[prost(uint64, tag = "10")]
+    pub gap_request: u64,
+    /// number of entries that it skipped
+    #[prost(uint64, tag = "11")]
+    pub gap_entries: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RecordOpenEntry {
@@ -2057,6 +2055,9 @@ pub struct GroupLook {
     /// maximum number of log entries; 0 for a full page
     #[prost(uint32, tag = "5")]
     pub count: u32,
+    /// requests the outcome of this pull from the named log; its count is ignored
+    #[prost(message, optional, tag = "6")]
+    pub pull: ::core::option::Option<ConsumerPull>,
 }
 /// The result of a GroupLook. Only the field for the requested kind is filled.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2081,6 +2082,12 @@ pub struct GroupSeen {
     /// likewise
     #[prost(message, optional, tag = "9")]
     pub capture: ::core::option::Option<SeenCapture>,
+    /// held by the pull, as in ConsumerSettle; attempt 0 marks a dead letter
+    #[prost(bytes = "bytes", tag = "10")]
+    pub handouts: ::prost::bytes::Bytes,
+    /// number of trimmed entries that the pull skipped
+    #[prost(uint64, tag = "11")]
+    pub missed: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SeenConsumer {

@@ -40,6 +40,7 @@ fn group_frames() {
         from: 7,
         count: 0,
         list: false,
+        pull: None,
     };
     let entry = wire::SeenEntry { offset: 7, stamp_ms: 1_000, entry: Bytes::from_static(b"entry") };
     let seen = wire::GroupSeen { entries: vec![entry], ..Default::default() };

@@ -243,9 +243,10 @@ fn request_object(request: &Request) -> Option<Object<'_>> {
 
 fn query_object(query: &Query) -> Option<Object<'_>> {
     match query {
-        Query::Log(log) | Query::LogEntries { log, .. } | Query::LogRange { log, .. } => {
-            Some(Object::Log(log.as_str()))
-        }
+        Query::Log(log)
+        | Query::LogEntries { log, .. }
+        | Query::LogRange { log, .. }
+        | Query::Pull { log, .. } => Some(Object::Log(log.as_str())),
         _ => None,
     }
 }

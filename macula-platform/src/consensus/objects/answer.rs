@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use super::consumer::Handout;
 use super::limits::{Bounded, TTL_MAX, TTL_MIN};
 use super::position::{
     Epoch, FencingToken, LogId, LogOffset, RequestId, SessionId, WriterId, WriterSequence,
@@ -38,13 +37,6 @@ pub enum Answer {
         next: LogOffset,
         /// Whether this was a duplicate of an earlier append.
         repeated: bool,
-    },
-    /// Entries have been handed out to a worker.
-    Pulled {
-        /// The entries, sorted by offset.
-        handouts: Vec<Handout>,
-        /// Number of entries that retention removed before they were processed.
-        missed: u64,
     },
     /// The command succeeded and has no result.
     Done,

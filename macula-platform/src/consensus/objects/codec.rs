@@ -6,7 +6,7 @@
 
 mod answer;
 mod command;
-mod queue;
+pub(crate) mod queue;
 mod request;
 
 use std::time::Duration;

@@ -84,6 +84,15 @@ pub struct Handout {
     pub attempt: u32,
 }
 
+/// The outcome of a pull, which the worker queries after the pull has been applied.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(crate) struct PullOutcome {
+    /// The entries that the pull still holds, sorted by offset.
+    pub(crate) handouts: Vec<Handout>,
+    /// Number of trimmed entries that the pull skipped, or 0 if a later pull has skipped more.
+    pub(crate) missed: u64,
+}
+
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Consumer {
     pub(super) id: ConsumerId,
@@ -93,6 +102,14 @@ pub(super) struct Consumer {
     pub(super) open: BTreeMap<LogOffset, OpenEntry>,
     pub(super) dead_letters: u64,
     pub(super) missed: u64,
+    pub(super) last_gap: Option<Gap>,
+}
+
+/// Trimmed entries that a pull skipped. They are reported only to the worker that sent the pull.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct Gap {
+    pub(super) worker: Worker,
+    pub(super) entries: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -126,6 +143,22 @@ impl Objects {
         let Some(log) = self.logs.by_name.get(log) else { return Vec::new() };
         log.consumers.iter().map(|(name, consumer)| consumer.info(name, log, &self.sessions, now)).collect()
     }
+
+    /// Returns the outcome of a pull, which is empty if the consumer no longer exists.
+    pub(crate) fn pull_outcome(
+        &self,
+        log: &LogName,
+        id: ConsumerId,
+        session: SessionId,
+        request: RequestId,
+    ) -> PullOutcome {
+        let log = self.logs.by_name.get(log);
+        let consumer = log.and_then(|log| log.consumers.values().find(|consumer| consumer.id == id));
+        let Some(consumer) = consumer else { return PullOutcome::default() };
+        let worker = Worker { session, request };
+        let gap = consumer.last_gap.filter(|gap| gap.worker == worker);
+        PullOutcome { handouts: consumer.held_by(worker), missed: gap.map_or(0, |gap| gap.entries) }
+    }
 }
 
 impl Logs {
@@ -152,6 +185,7 @@ impl Logs {
             open: BTreeMap::new(),
             dead_letters: 0,
             missed: 0,
+            last_gap: None,
         };
         log.consumers.insert(name, consumer);
         Ok(Answer::Done)
@@ -173,13 +207,15 @@ impl Logs {
     ) -> Answered {
         let (first, end) = self.by_name.get(log).map(|log| (log.first, log.next)).unwrap_or_default();
         let consumer = self.consumer(log, id)?;
-        let mut missed = 0;
-        // A repeated request is answered with the entries that it still holds.
+        // A repeated request takes no further entries.
         if step.sessions.of(worker.session, step.by)?.window.note(worker.request) == Noted::New {
-            missed = consumer.skip_trimmed(first, step.sessions, now);
+            let entries = consumer.skip_trimmed(first, step.sessions, now);
+            if entries > 0 {
+                consumer.last_gap = Some(Gap { worker, entries });
+            }
             consumer.hand_out(worker, count as usize, end, step.sessions, now);
         }
-        Ok(Answer::Pulled { handouts: consumer.held_by(worker), missed })
+        Ok(Answer::Done)
     }
 
     pub(super) fn settle(

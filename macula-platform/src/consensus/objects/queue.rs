@@ -55,7 +55,8 @@ pub enum QueueOperation {
         /// The consumer's name.
         name: ConsumerName,
     },
-    /// Hands out entries to a worker, redeliveries first. Answered with [`Pulled`](super::Answer::Pulled).
+    /// Hands out entries to a worker, redeliveries first. Answered with [`Done`](super::Answer::Done),
+    /// after which the worker queries the entries that its request holds.
     Pull {
         /// The consumer.
         consumer: ConsumerId,

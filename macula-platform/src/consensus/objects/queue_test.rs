@@ -98,14 +98,19 @@ impl Fixture {
         self.objects.consumers(&log(), UnixMillis(self.clock)).remove(0)
     }
 
-    /// Pulls twice with the same request id, as after a lost reply.
     fn pull(&mut self, session: SessionId, count: u32) -> Vec<Handout> {
+        self.pull_outcome(session, count).handouts
+    }
+
+    /// Pulls twice with the same request id, as after a lost reply.
+    fn pull_outcome(&mut self, session: SessionId, count: u32) -> PullOutcome {
         self.requests += 1;
         let request = RequestId(self.requests);
-        let pull = QueueOperation::Pull { consumer: self.info().id, session, request, count };
-        let [first, second] = [pull.clone(), pull].map(|pull| match self.operate(BERT, pull) {
-            Answer::Pulled { handouts, .. } => handouts,
-            other => panic!("{other:?}"),
+        let consumer = self.info().id;
+        let pull = QueueOperation::Pull { consumer, session, request, count };
+        let [first, second] = [pull.clone(), pull].map(|pull| {
+            assert_eq!(self.operate(BERT, pull), Answer::Done);
+            self.objects.pull_outcome(&log(), consumer, session, request)
         });
         assert_eq!(first, second);
         first
@@ -192,7 +197,10 @@ fn open_entries_are_bounded_and_trimmed_ones_are_reported() {
     );
     fixture.settle(handouts[0], true);
     fixture.clock += TIMEOUT_MS;
-    assert_eq!(fixture.pull(session, 9), [Handout { offset: LogOffset(1_999), attempt: 1 }]);
+    let outcome = fixture.pull_outcome(session, 9);
+    assert_eq!(outcome.handouts, [Handout { offset: LogOffset(1_999), attempt: 1 }]);
+    assert_eq!(outcome.missed, 1_998);
+    assert_eq!(fixture.pull_outcome(session, 9), PullOutcome::default());
     assert_eq!(fixture.info().missed, 1_998);
 }
 

@@ -17,7 +17,7 @@ use crate::consensus::group::session::query::{PAGE_MAX, Query};
 use crate::consensus::objects::limits::OPEN_ENTRIES_MAX;
 use crate::consensus::objects::{
     Answer, ConsumerId, ConsumerInfo, ConsumerName, ConsumerOptions, Ended, Handout, LogInfo, LogName,
-    LogOffset, QueueOperation, Refusal,
+    LogOffset, PullOutcome, QueueOperation, Refusal,
 };
 use crate::consensus::raft::LogEntry;
 
@@ -33,7 +33,9 @@ const BATCH_BYTES: u64 = 4 * 1024 * 1024;
 pub struct JobBatch {
     /// The entries to process, sorted by offset.
     pub jobs: Vec<Job>,
-    /// Number of entries that retention removed before any worker had processed them.
+    /// Number of entries that retention removed before any worker had processed them. A gap is reported
+    /// to at most one worker, and to none if another pull finds the next gap before this one returns.
+    /// [`ConsumerInfo::missed`] has the exact total.
     pub missed: u64,
 }
 
@@ -147,10 +149,9 @@ impl<T: Transport, S: LogStore> Log<T, S> {
         let session = opened.map_err(|_| client.no_session(REQUEST_TIMEOUT))??;
         let average_bytes = log.bytes / log.next.0.saturating_sub(log.first.0).max(1);
         let count = (count.min(PAGE_MAX) as u64).min(BATCH_BYTES / average_bytes.max(1)).max(1) as u32;
-        let pull =
-            QueueOperation::Pull { consumer: consumer.id, session, request: client.next_request(), count };
-        let (handouts, missed) = match self.operate(pull).await {
-            Ok(Answer::Pulled { handouts, missed }) => (handouts, missed),
+        let request = client.next_request();
+        match self.operate(QueueOperation::Pull { consumer: consumer.id, session, request, count }).await {
+            Ok(Answer::Done) => {}
             Ok(other) => return Err(CoordinationError::Protocol(format!("{other:?}"))),
             Err(CoordinationError::Refused(Refusal::SessionUnknown(_))) => {
                 // The client opens a new session as soon as it notices.
@@ -158,7 +159,9 @@ impl<T: Transport, S: LogStore> Log<T, S> {
                 return Ok(JobBatch::default());
             }
             Err(error) => return Err(error),
-        };
+        }
+        let query = Query::Pull { log: self.name.clone(), consumer: consumer.id, session, request };
+        let PullOutcome { handouts, missed } = client.agent.query(query, REQUEST_TIMEOUT).await?.pull;
         if missed > 0 {
             client.agent.metrics.count_entries("missed", missed);
             tracing::warn!(log = %self.name, consumer = %consumer.name, missed, "retention removed unprocessed entries");

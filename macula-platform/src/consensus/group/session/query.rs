@@ -7,12 +7,13 @@ use macula_proto::{UnixMillis, wire};
 
 use crate::consensus::LogStore;
 use crate::consensus::group::wire::message::{MessageError, node_in};
+use crate::consensus::objects::codec::queue::{pack_handouts, unpack_handouts};
 use crate::consensus::objects::codec::{id_out, millis};
 use crate::consensus::objects::recovery;
 use crate::consensus::objects::{
     CandidateInfo, CaptureInfo, ConsumerId, ConsumerInfo, ElectionInfo, ElectionName, FencingToken, Leader,
-    LockInfo, LockMode, LockName, LogId, LogInfo, LogName, LogOffset, Objects, RequestId, RequestInfo,
-    Retention, SessionId, SessionInfo,
+    LockInfo, LockMode, LockName, LogId, LogInfo, LogName, LogOffset, Objects, PullOutcome, RequestId,
+    RequestInfo, Retention, SessionId, SessionInfo,
 };
 use crate::consensus::raft::{Group, GroupError, LogEntry};
 
@@ -35,6 +36,7 @@ pub(crate) enum Query {
     Logs(Option<LogName>),
     LogEntries { log: LogName, from: LogOffset },
     LogRange { log: LogName, from: LogOffset, count: NonZeroU32 },
+    Pull { log: LogName, consumer: ConsumerId, session: SessionId, request: RequestId },
     Sessions(Option<SessionId>),
 }
 
@@ -50,6 +52,7 @@ pub(crate) struct QueryResult {
     pub(crate) entries: Vec<LogEntry>,
     pub(crate) consumers: Vec<ConsumerInfo>,
     pub(crate) capture: Option<CaptureInfo>,
+    pub(crate) pull: PullOutcome,
 }
 
 /// Runs a query against the local state.
@@ -84,6 +87,9 @@ fn query_objects(objects: &Objects, query: &Query) -> QueryResult {
         Query::Log(name) => seen.logs = objects.log(name).into_iter().collect(),
         Query::Logs(after) => seen.logs = objects.logs(after.as_ref(), PAGE_MAX),
         Query::LogEntries { .. } | Query::LogRange { .. } => {}
+        Query::Pull { log, consumer, session, request } => {
+            seen.pull = objects.pull_outcome(log, *consumer, *session, *request);
+        }
         Query::Sessions(after) => seen.sessions = objects.sessions(*after, PAGE_MAX),
     }
     seen
@@ -100,7 +106,7 @@ impl Query {
             Self::Lock(name) => (Objects::Locks, named(name), false, 0),
             Self::Locks(after) => (Objects::Locks, after.as_ref().map(ToString::to_string), true, 0),
             Self::LockRequests(name) => (Objects::LockRequests, named(name), false, 0),
-            Self::Log(name) => (Objects::Logs, named(name), false, 0),
+            Self::Log(name) | Self::Pull { log: name, .. } => (Objects::Logs, named(name), false, 0),
             Self::Logs(after) => (Objects::Logs, after.as_ref().map(ToString::to_string), true, 0),
             Self::LogEntries { log, from } | Self::LogRange { log, from, .. } => {
                 (Objects::LogEntries, named(log), false, from.0)
@@ -111,13 +117,22 @@ impl Query {
             Self::LogRange { count, .. } => count.get(),
             _ => 0,
         };
-        wire::GroupLook { objects: objects.into(), name: name.unwrap_or_default(), list, from, count }
+        let pull = match self {
+            Self::Pull { consumer, session, request, .. } => Some(wire::ConsumerPull {
+                consumer: Some(consumer.to_wire()),
+                session: Some(session.to_wire()),
+                request: request.0,
+                count: 0,
+            }),
+            _ => None,
+        };
+        wire::GroupLook { objects: objects.into(), name: name.unwrap_or_default(), list, from, count, pull }
     }
 
     pub(crate) fn from_wire(query: wire::GroupLook) -> Result<Self, MessageError> {
         use wire::GroupObjects as Objects;
         let objects = query.objects();
-        let wire::GroupLook { name, list, from, count, .. } = query;
+        let wire::GroupLook { name, list, from, count, pull, .. } = query;
         let after = !name.is_empty();
         Ok(match (objects, list) {
             (Objects::Elections, false) => Self::Election(parsed(&name)?),
@@ -126,7 +141,15 @@ impl Query {
             (Objects::Locks, false) => Self::Lock(parsed(&name)?),
             (Objects::Locks, true) => Self::Locks(after.then(|| parsed(&name)).transpose()?),
             (Objects::LockRequests, _) => Self::LockRequests(parsed(&name)?),
-            (Objects::Logs, false) => Self::Log(parsed(&name)?),
+            (Objects::Logs, false) => match pull {
+                Some(pull) => Self::Pull {
+                    log: parsed(&name)?,
+                    consumer: ConsumerId::from_wire(pull.consumer),
+                    session: SessionId::from_wire(pull.session),
+                    request: RequestId(pull.request),
+                },
+                None => Self::Log(parsed(&name)?),
+            },
             (Objects::Logs, true) => Self::Logs(after.then(|| parsed(&name)).transpose()?),
             (Objects::LogEntries, _) => match NonZeroU32::new(count) {
                 Some(count) => Self::LogRange { log: parsed(&name)?, from: LogOffset(from), count },
@@ -179,6 +202,8 @@ impl QueryResult {
             entries: self.entries.iter().map(entry_out).collect(),
             consumers: self.consumers.iter().map(consumer_out).collect(),
             capture: self.capture.as_ref().map(capture_out),
+            handouts: pack_handouts(&self.pull.handouts),
+            missed: self.pull.missed,
         }
     }
 
@@ -193,6 +218,7 @@ impl QueryResult {
             entries: seen.entries.into_iter().map(entry_in).collect(),
             consumers: seen.consumers.into_iter().map(consumer_in).collect::<Result<_, _>>()?,
             capture: seen.capture.map(capture_in).transpose()?,
+            pull: PullOutcome { handouts: unpack_handouts(&seen.handouts)?, missed: seen.missed },
         })
     }
 }

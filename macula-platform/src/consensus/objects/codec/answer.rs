@@ -11,7 +11,6 @@ use super::super::position::{
     Epoch, FencingToken, LogId, LogIndex, LogOffset, RequestId, SessionId, WriterId, WriterSequence,
 };
 use super::super::version::GroupVersion;
-use super::queue::{pack_handouts, unpack_handouts};
 use super::{CodecError, millis};
 
 impl Answer {
@@ -29,9 +28,6 @@ impl Answer {
             }),
             Self::Appended { first, next, repeated } => {
                 Kind::LogAppended(wire::LogAppended { first: first.0, next: next.0, repeated: *repeated })
-            }
-            Self::Pulled { handouts, missed } => {
-                Kind::Pulled(wire::ConsumerPulled { handouts: pack_handouts(handouts), missed: *missed })
             }
             Self::Done => Kind::Done(wire::ObjectDone {}),
             Self::Refused(refusal) => Kind::Refused(refusal.to_wire()),
@@ -56,9 +52,6 @@ impl Answer {
                 next: LogOffset(appended.next),
                 repeated: appended.repeated,
             },
-            Kind::Pulled(pulled) => {
-                Self::Pulled { handouts: unpack_handouts(&pulled.handouts)?, missed: pulled.missed }
-            }
             Kind::Done(wire::ObjectDone {}) => Self::Done,
             Kind::Refused(refusal) => Self::Refused(Refusal::from_wire(&refusal)?),
         })

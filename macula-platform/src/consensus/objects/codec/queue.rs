@@ -114,11 +114,11 @@ impl QueueOperation {
     }
 }
 
-pub(super) fn pack_handouts(handouts: &[Handout]) -> Bytes {
+pub(crate) fn pack_handouts(handouts: &[Handout]) -> Bytes {
     pack(handouts.iter().map(|handout| (handout.offset.0, u64::from(handout.attempt))))
 }
 
-pub(super) fn unpack_handouts(packed: &Bytes) -> Result<Vec<Handout>, CodecError> {
+pub(crate) fn unpack_handouts(packed: &Bytes) -> Result<Vec<Handout>, CodecError> {
     unpack(packed, "handouts", |offset, attempt| Handout {
         offset: LogOffset(offset),
         attempt: u32::try_from(attempt).unwrap_or(u32::MAX),

@@ -11,7 +11,7 @@ use super::super::age::AgeClock;
 use super::super::capture::{Capture, CaptureInfo};
 use super::super::codec::CodecError;
 use super::super::command::{LockMode, Retention};
-use super::super::consumer::{Consumer, OpenEntry, Settings, Worker};
+use super::super::consumer::{Consumer, Gap, OpenEntry, Settings, Worker};
 use super::super::election::{Candidate, Election};
 use super::super::limits::{DISMISSED_MAX, Limits, TTL_MAX, TTL_MIN, VALUE_BYTES_MAX};
 use super::super::lock::{Hold, Lock, Wait};
@@ -350,6 +350,8 @@ fn add_consumer(log: &mut Log, record: &wire::RecordConsumer) -> Result<(), Reco
     };
     settings.check()?;
     rule(record.next <= log.next.0, "a consumer's position must be within its log")?;
+    let worker =
+        Worker { session: SessionId::from_wire(record.gap_session), request: RequestId(record.gap_request) };
     let consumer = Consumer {
         id: ConsumerId::from_wire(record.consumer),
         settings,
@@ -357,6 +359,7 @@ fn add_consumer(log: &mut Log, record: &wire::RecordConsumer) -> Result<(), Reco
         open: BTreeMap::new(),
         dead_letters: record.dead_letters,
         missed: record.missed,
+        last_gap: (record.gap_entries > 0).then_some(Gap { worker, entries: record.gap_entries }),
     };
     log.consumers.insert(record.name.parse()?, consumer);
     Ok(())

@@ -144,6 +144,9 @@ impl Writer {
             next: consumer.next.0,
             dead_letters: consumer.dead_letters,
             missed: consumer.missed,
+            gap_session: consumer.last_gap.map(|gap| gap.worker.session.to_wire()),
+            gap_request: consumer.last_gap.map_or(0, |gap| gap.worker.request.0),
+            gap_entries: consumer.last_gap.map_or(0, |gap| gap.entries),
         }));
         for (offset, entry) in &consumer.open {
             self.put(Kind::OpenEntry(wire::RecordOpenEntry {
