@@ -58,8 +58,8 @@ impl Outgoing {
 pub(crate) struct Reached {
     /// Number of subscribed nodes, queue groups and local subscriptions.
     pub(crate) recipients: usize,
-    /// Number of recipients that timed out or had a full queue. A node whose copy is in the outbox is not
-    /// missed.
+    /// Number of recipients that timed out or had a full queue, excluding nodes for which the message is queued in
+    /// the outbox.
     pub(crate) missed: usize,
     /// Whether this node is one of those recipients.
     pub(crate) is_missed_here: bool,

@@ -1,4 +1,4 @@
-//! Lets a gateway match the live and the durable copy of a message.
+//! Outbox positions, which a gateway uses to match the live and durable copies of a message.
 //!
 //! The encoding is described at `Publish.outbox_position` in the protocol's schema.
 

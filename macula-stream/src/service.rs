@@ -195,7 +195,7 @@ impl<T: Transport> Durable<T> {
         self.sync_and_spread(self.shared.delete(realm, name)?).await
     }
 
-    /// Persists and announces a change. The first poll starts both, so they complete even if this is cancelled.
+    /// Persists and announces a change. Both start on the first poll, and complete even if this is cancelled.
     async fn sync_and_spread(&self, announcement: Option<Announcement>) -> Result<(), DurableError> {
         let spread = self.gossip.spread(announcement.into_iter().collect(), None);
         let (synced, ()) = tokio::join!(self.shared.store.sync(), spread);
@@ -213,8 +213,8 @@ impl<T: Transport> Durable<T> {
         Ok(messages)
     }
 
-    /// Returns `false` if no durable subscription matches a plain or acknowledged message on `topic`. This takes a
-    /// few nanoseconds for a recent topic.
+    /// Returns whether a durable subscription might match a message on `topic` in the given acknowledgement mode.
+    /// Takes a few nanoseconds if the topic was checked recently.
     pub fn may_match(&self, realm: &Realm, topic: &str, is_acknowledged: bool) -> bool {
         self.shared.matcher.may_match(realm, topic, is_acknowledged)
     }

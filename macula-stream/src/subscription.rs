@@ -94,7 +94,7 @@ impl DurableSubscription {
         let store = shared.store.clone();
         let signal = Arc::default();
         store.attach(reader, &signal);
-        // A consumer that polls may be gone again before the next maintenance tick.
+        // Reset the idle time now, because a short-lived consumer may detach before the next maintenance tick.
         store.ledger().set_idle(reader, 0);
         let progress = store.ledger().reader(reader).map(|reader| reader.progress).unwrap_or_default();
         let is_gateway =

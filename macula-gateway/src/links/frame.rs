@@ -36,7 +36,7 @@ pub(super) struct Frame {
     pub(super) calls: Vec<LinkCall>,
     #[prost(message, repeated, tag = "6")]
     pub(super) answers: Vec<LinkReply>,
-    /// Numbers of the calls that were cancelled.
+    /// Ids of cancelled calls.
     #[prost(uint64, repeated, tag = "7")]
     pub(super) cancelled: Vec<u64>,
 }

@@ -72,7 +72,7 @@ impl Snapshot {
         self.needs_lookup.then_some(self.not_before)
     }
 
-    /// Abandons a lookup that began on an earlier connection, and makes the next one due at once.
+    /// Cancels any lookup left over from a previous connection, and lets the next one start immediately.
     pub(super) fn restart_lookup(&mut self) {
         self.lookup = None;
         self.not_before = Instant::now();

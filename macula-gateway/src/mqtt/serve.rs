@@ -148,7 +148,7 @@ impl ClientConnection {
             if self.is_stalled {
                 return Err(CloseReason::Server(Reason::ServerBusy));
             }
-            // During a write backlog, deliveries stay queued in the session.
+            // While the write buffer is full, deliveries stay queued in the session.
             let has_room = self.transport.has_room();
             let may_read = self.can_accept_packets();
             let mut deliveries = Vec::new();

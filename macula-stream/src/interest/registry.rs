@@ -19,8 +19,8 @@ use crate::store::{Destination, Ledger, ReaderId};
 
 /// Number of a subscription's earlier patterns for which messages are still accepted.
 const FORMER_PATTERNS_MAX: usize = 256;
-/// Number of readers above which forbidden subscriptions get none. Below it they do, because the certificate that
-/// allows a subscription may arrive just after its announcement.
+/// Reader count at which unauthorized subscriptions are no longer assigned a reader. Below this limit they are,
+/// because the authorizing certificate may arrive just after the announcement.
 const FORBIDDEN_READERS_MAX: usize = 10_000;
 /// Maximum random increment of a list's version.
 const VERSION_STEP_MAX: u64 = 1 << 16;

@@ -16,9 +16,6 @@ const NODES_AT_ONE_SITE: u8 = 40;
 const CROWD: u64 = 100;
 const CROWD_RELAYS: usize = 3;
 
-/// Pause after each start. All nodes share this machine's cores, which a faster rate of handshakes would saturate.
-const START_INTERVAL: Duration = Duration::from_secs(1);
-
 /// Time for the crowd's connections to settle, and then the time for which its idle traffic is measured.
 const SETTLE_TIME: Duration = Duration::from_secs(30);
 const IDLE_TIME: Duration = Duration::from_secs(60);
@@ -91,7 +88,6 @@ pub(super) fn crowd(testbed: &mut Testbed) -> Result<Vec<Figure>, String> {
     let alone = relay_usage(testbed)?;
     for (index, kind) in (0..CROWD).zip([Kind::Home, Kind::Symmetric].into_iter().cycle()) {
         testbed.start_site(&format!("node{index}"), kind)?;
-        thread::sleep(START_INTERVAL);
     }
     testbed.converge()?;
     thread::sleep(SETTLE_TIME);
