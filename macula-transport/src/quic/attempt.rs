@@ -94,9 +94,7 @@ impl Attempt {
         let mut indirect = JoinSet::new();
         let interfaces = inner.advertised_addrs.read().interfaces.clone();
         if let Some((id, search)) = relayed {
-            // Hosts at different sites often have the same private address, and dialling it would reach this node.
-            let own = inner.advertised_addrs.read().local();
-            addrs.retain(|addr| !is_private || (inner.may_lead_to_private(*addr) && !own.contains(addr)));
+            addrs.retain(|addr| !is_private || inner.may_lead_to_private(*addr));
             let delay = if is_private || is_udp_blocked {
                 Duration::ZERO
             } else if addrs.iter().all(|addr| interfaces.is_on_link(addr.ip())) && !addrs.is_empty() {

@@ -1,5 +1,6 @@
 //! Scenarios with many nodes or much traffic.
 
+use std::process::{self, Command};
 use std::time::{Duration, Instant};
 use std::{fs, thread};
 
@@ -8,6 +9,7 @@ use macula_testkit::blocking::retry;
 use super::internet::Kind;
 use super::stream::Pair;
 use super::testbed::{Client, TIMEOUT, Testbed};
+use crate::command::output;
 use crate::figure::Figure;
 use crate::mesh::NodeProcess;
 
@@ -86,6 +88,11 @@ fn megabytes_per_second(pair: &Pair) -> Result<f64, String> {
 pub(super) fn crowd(testbed: &mut Testbed) -> Result<Vec<Figure>, String> {
     testbed.start_relays(CROWD_RELAYS)?;
     let alone = relay_usage(testbed)?;
+    // A real relay has a machine of its own. With an equal share of this one, its packets would queue for seconds.
+    // The nodes that start from here on inherit this thread's lower priority.
+    let mut renice = Command::new("renice");
+    renice.args(["-n", "19", "-p", &process::id().to_string()]);
+    output(renice)?;
     for (index, kind) in (0..CROWD).zip([Kind::Home, Kind::Symmetric].into_iter().cycle()) {
         testbed.start_site(&format!("node{index}"), kind)?;
     }
