@@ -377,7 +377,9 @@ impl<M: Mesh> Joiner<M> {
             self.record_join(target);
         }
         // Periodic attempts usually find no new members, so log only those that increase the member count.
-        if after > before && after > self.shared.logged_peers.fetch_max(after, Ordering::Relaxed) {
+        // Of the attempts that began while the node was alone, only the first to finish has joined it.
+        let logged = self.shared.logged_peers.fetch_max(after, Ordering::Relaxed);
+        if after > before.max(logged) && (before > 0 || logged == 0) {
             report!(self.shared.events, Info, "mesh_joined", "joined", through = target, members = after + 1);
         }
         Outcome::Joined
