@@ -41,6 +41,8 @@ use crate::hub::Hub;
 use crate::listen::Peer;
 use crate::mqtt;
 use crate::progress::Progress;
+#[doc(hidden)]
+pub use crate::session::protocol;
 
 /// Capacity of a client's connection in each direction.
 const CONNECTION_BUFFER_BYTES: usize = 64 * 1024;

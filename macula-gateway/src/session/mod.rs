@@ -16,7 +16,7 @@
 //!     ├ Wills               wills.rs          wills that are being published
 //!     ├ Sequences           sequences.rs      publishing order across connections
 //!     ├ Inbox               inbox.rs          the durable subscription; cover.rs merges its patterns
-//!     ├ Replication         replication/      the protocol between gateways
+//!     ├ Replication         replication/      requests between gateways; protocol/ has the state machines
 //!     └ Session             state.rs          one session and its incoming messages
 //!         │                 subscriptions.rs  its subscriptions
 //!         ├ Queue           queue.rs          pending and unacknowledged deliveries
@@ -24,13 +24,14 @@
 //!         │   └ Occupancy   occupancy.rs      memory accounting
 //!         ├ Exchanges       exchanges.rs      QoS 2 messages from the client
 //!         ├ Starts          start.rs          subscriptions that wait for retained values
-//!         ├ ReplicaState    replica.rs        the session's owner, and updates from it
-//!         │                 ownership.rs      changes of owner
-//!         │                 combine.rs        merging of snapshots
+//!         ├ Ownership       takeover.rs       changes of owner
+//!         ├ Replica         replica.rs        updates from the owner
+//!         │                 merge.rs          snapshots of the queue; combine.rs merges them
 //!         └ SessionWriter   ../store          persistence
 //! ```
 //!
-//! Queue, History, Exchanges and Starts are sans-IO state machines. `state.rs` persists and replicates their changes.
+//! Queue, History, Exchanges, Starts and Ownership are sans-IO state machines. `state.rs` persists and replicates
+//! their changes.
 
 mod attached;
 mod combine;
@@ -38,8 +39,11 @@ mod cover;
 mod exchanges;
 mod history;
 mod inbox;
+mod merge;
 mod occupancy;
-mod ownership;
+#[doc(hidden)]
+#[cfg_attr(not(feature = "testing"), expect(unreachable_pub, reason = "exported for the simulator"))]
+pub mod protocol;
 mod queue;
 mod replica;
 mod replication;
@@ -51,6 +55,7 @@ mod spans;
 mod start;
 mod state;
 mod subscriptions;
+mod takeover;
 mod wills;
 
 use std::sync::Arc;
@@ -60,7 +65,7 @@ use macula::pubsub::Pattern;
 
 pub(crate) use attached::Attached;
 pub(crate) use exchanges::{Begun, Ends, Exchange};
-pub(crate) use replication::Epoch;
+pub(crate) use protocol::Epoch;
 pub(crate) use revocation::Withdrawn;
 pub(crate) use sessions::{SessionInfo, Sessions};
 pub(crate) use spans::{Span, Spans};

@@ -50,7 +50,7 @@ impl Gateway {
     fn replica_len(&self, id: &str) -> Option<usize> {
         let session = self.sessions.known(&SessionName { user: "anna".into(), id: id.into() })?;
         let state = session.state.lock();
-        state.replica.is_complete_replica().then(|| state.queue.len())
+        state.ownership.is_complete_replica().then(|| state.queue.len())
     }
 }
 

@@ -10,25 +10,18 @@ use macula::pubsub::SubscribeError;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
-use tokio_util::task::task_tracker::TaskTrackerToken;
 
+use super::protocol::Ownership;
 use super::sessions::Sessions;
 use super::state::Session;
 use super::subscriptions::Subscribed;
-use super::{Promise, SessionId, SessionName, Wanted};
+use super::{Promise, SessionId, Wanted};
 use crate::clock::unix_millis;
-use crate::session::replication::Of;
 use crate::store::{LoadedSession, SavedWill};
 use crate::users::Rights;
 
 /// Minimum delay before publishing a restored will. Gives other gateways time to report that they resumed the session.
 const RESTORED_WILL_DELAY: Duration = Duration::from_secs(30);
-
-/// Interval between queries for the owners of sessions whose ownership is uncertain.
-const RECLAIM_INTERVAL: Duration = Duration::from_secs(10);
-
-/// Maximum number of sessions per query.
-const RECLAIM_BATCH_MAX: usize = 200;
 
 /// Maximum downtime after which restored messages may still be missing elsewhere. After a longer one, only other
 /// gateways' messages are used, to avoid redelivering old ones.
@@ -61,15 +54,13 @@ impl Sessions {
     /// Restores sessions from a store that is `age` old. They get no messages until they
     /// [subscribe](Self::subscribe_all).
     pub(super) fn restore(&self, loaded: Vec<LoadedSession>, age: Duration) -> Vec<Arc<Session>> {
-        let sessions: Vec<Arc<Session>> = loaded.into_iter().map(|loaded| self.restore_one(loaded)).collect();
-        for session in &sessions {
-            session.state.lock().replica.is_recent = age < RECENT;
-        }
+        let sessions: Vec<_> =
+            loaded.into_iter().map(|loaded| self.restore_one(loaded, age < RECENT)).collect();
         tracing::info!(sessions = sessions.len(), "restored client sessions from disk");
         sessions
     }
 
-    fn restore_one(&self, loaded: LoadedSession) -> Arc<Session> {
+    fn restore_one(&self, loaded: LoadedSession, is_recent: bool) -> Arc<Session> {
         let LoadedSession { session, record, queue, seen, done, completed } = loaded;
         let id = SessionId(session);
         let name = record.name();
@@ -96,12 +87,8 @@ impl Sessions {
         state.exchanges.restore(seen, &record.exchanges);
         state.promise = Promise::Written;
         self.replication().observe_epoch(record.epoch());
-        state.replica.epoch = record.epoch();
-        state.replica.inherited_from = record.inherited_from;
-        state.replica.was_replica = record.is_copy;
-        state.replica.may_be_stale = true;
-        let left_over = state.queue.to_confirm().map(|(delivery, _)| delivery.message.key()).collect();
-        state.replica.left_over = Some(left_over);
+        state.ownership = Ownership::unconfirmed(record.claim(), record.is_copy, is_recent);
+        state.restored = Some(state.queue.to_confirm().map(|(delivery, _)| delivery.message.key()).collect());
         state.expires_after = expires_after;
         state.since = Instant::now().checked_sub(away).unwrap_or_else(Instant::now);
         state.will = record.will.as_ref().and_then(SavedWill::read);
@@ -121,76 +108,6 @@ impl Sessions {
         // announced.
         wanted.iter().for_each(|wanted| self.router().put(&session, wanted));
         self.add(session)
-    }
-
-    /// Periodically asks whether other gateways own the sessions that this one has restored or taken over. An owner
-    /// whose replicas are elsewhere would not notify this gateway.
-    ///
-    /// `first_round` is dropped once all sessions have been queried and the reclaimed ones have subscribed again.
-    pub(crate) async fn reclaim(self, mut first_round: Option<TaskTrackerToken>) {
-        let is_open = |session: &Arc<Session>| session.state.lock().is_abandoned();
-        let closed = self.node().closed();
-        let mut is_first = true;
-        while !closed.is_cancelled() {
-            let open: Vec<Arc<Session>> = self.all().into_iter().filter(is_open).collect();
-            for some in open.chunks(RECLAIM_BATCH_MAX) {
-                let asked = some.iter().map(|session| {
-                    let state = session.state.lock();
-                    // After a takeover, ask for a strictly later timestamp, so that neither of two
-                    // simultaneous successors yields.
-                    (
-                        Of::from(&session.name),
-                        state.replica.epoch.stamp.saturating_add((!state.replica.may_be_stale).into()),
-                    )
-                });
-                let Ok(have_owners) = self.replication().have_owners(asked.collect()).await else { continue };
-                let reclaimed = self.reclaim_some(some.iter().cloned().zip(have_owners), is_first);
-                self.clone().subscribe_all(reclaimed).await;
-            }
-            is_first = false;
-            drop(first_round.take());
-            tokio::time::sleep(RECLAIM_INTERVAL).await;
-        }
-    }
-
-    /// Applies the results of an ownership query, which say for each session whether another gateway owns it.
-    /// Returns the sessions that this gateway has reclaimed.
-    ///
-    /// With `may_become_replica`, sessions owned elsewhere are kept, since their owner may still choose this gateway as
-    /// a replica.
-    fn reclaim_some(
-        &self,
-        sessions: impl Iterator<Item = (Arc<Session>, bool)>,
-        may_become_replica: bool,
-    ) -> Vec<Arc<Session>> {
-        let mut reclaimed = Vec::new();
-        for (session, is_gone) in sessions {
-            let mut state = session.state.lock();
-            if !state.is_abandoned() || (is_gone && may_become_replica) {
-                continue;
-            }
-            if is_gone {
-                state.will = None;
-                drop(state);
-                self.end_now(&session);
-            } else if state.replica.may_be_stale && !state.replica.was_replica {
-                // Ask the other gateways for missed messages when the client connects.
-                state.replica.may_be_stale = false;
-                state.replica.is_partial = true;
-                state.changed();
-                drop(state);
-                reclaimed.push(session);
-            }
-        }
-        reclaimed
-    }
-
-    /// Returns whether this gateway owns the session with a connection timestamp of at least `stamp`.
-    pub(crate) fn is_owner(&self, name: &SessionName, stamp: u64) -> bool {
-        self.known(name).is_some_and(|session| {
-            let state = session.state.lock();
-            state.replica.is_owner() && state.replica.epoch.stamp >= stamp
-        })
     }
 
     /// Announces all subscriptions of `sessions` that the mesh does not know yet.
@@ -227,7 +144,7 @@ impl Sessions {
             // Skip the forbidden subscription. `enforce_policy` will remove it.
             return;
         }
-        if wanted.group.is_some() && !session.state.lock().replica.is_owner() {
+        if wanted.group.is_some() && !session.state.lock().ownership.is_owner() {
             // Only the owner joins shared subscriptions, and it may already have joined for this session.
             return;
         }

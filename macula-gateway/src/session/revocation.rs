@@ -39,7 +39,7 @@ impl Sessions {
                 None => {}
                 // Keep the session, since the user can resume it with the new password. Only discard the will.
                 Some(Revocation::PasswordChanged) => {
-                    let is_owned_here = state.replica.owner.is_none();
+                    let is_owned_here = state.ownership.follows().is_none();
                     let discarded_will = state.will.take_if(|_| is_owned_here);
                     if discarded_will.is_some() {
                         state.changed();
@@ -81,7 +81,7 @@ impl Sessions {
         if !discarded.is_empty() {
             tracing::warn!(%user, messages = discarded.len(), "discarded queued messages that the policy forbids");
         }
-        let is_owner = session.state.lock().replica.owner.is_none();
+        let is_owner = session.state.lock().ownership.follows().is_none();
         discarded.iter().filter(|delivery| is_owner && delivery.may_pass_on()).for_each(redeliver);
     }
 }

@@ -332,7 +332,8 @@ impl Sessions {
         let mut has_asked_all = true;
         if options.starts_clean || self.known(&name).is_some_and(is_over) {
             clean_start = Some(self.start_clean(&name).await);
-        } else if options.promise == Promise::Written {
+        } else if options.promise == Promise::Written || options.expires_after.is_zero() {
+            // An MQTT 5 client can resume a persistent session for one last connection.
             has_asked_all = self.acquire(&name).await;
         }
         let (session, was_there) = self.find_or_make(name, rights, limits);
@@ -353,8 +354,8 @@ impl Sessions {
         state.timer = None;
         state.since = Instant::now();
         state.reconnects_on_loss = false;
-        let epoch = self.replication().next_epoch(state.replica.epoch.stamp);
-        state.replica.connected(epoch, clean_start);
+        let epoch = self.replication().next_epoch(state.ownership.claim().epoch.stamp);
+        state.ownership.connected(epoch, clean_start, self.replication().uptime());
         state.exchanges.attach();
         if !was_there && options.promise == Promise::Written {
             state.queue.remember();
@@ -370,21 +371,11 @@ impl Sessions {
     /// Ends the named session on all gateways. Returns the epoch up to which earlier sessions are invalidated.
     async fn start_clean(&self, name: &SessionName) -> Epoch {
         let old = self.0.by_name.lock().remove(name);
-        let epoch =
-            self.replication().next_epoch(old.as_ref().map_or(0, |old| old.state.lock().replica.epoch.stamp));
-        self.replication().notify_non_replicas(|| Note::ended(name, epoch));
-        let Some(old) = old else {
-            self.replication().notify(|| Note::ended(name, epoch));
-            return epoch;
-        };
-        let writer = {
-            let mut state = old.state.lock();
-            // Act as the owner, so that ending the session notifies the replicas, which include the actual owner.
-            state.replica.owner = None;
-            state.replica.is_replicated = true;
-            state.replica.epoch = epoch;
-            state.writer.clone()
-        };
+        let previous = old.as_ref().map_or(0, |old| old.state.lock().ownership.claim().epoch.stamp);
+        let epoch = self.replication().next_epoch(previous);
+        self.replication().notify_all(|| Note::ended(name, epoch));
+        let Some(old) = old else { return epoch };
+        let writer = old.state.lock().writer.clone();
         self.forget(&old);
         if let Some(writer) = writer {
             writer.written().await;
@@ -528,7 +519,7 @@ impl Sessions {
 
     /// Returns the sessions that this gateway owns, sorted by name.
     pub(crate) fn list(&self) -> Vec<SessionInfo> {
-        let is_owned_here = |session: &Arc<Session>| session.state.lock().replica.owner.is_none();
+        let is_owned_here = |session: &Arc<Session>| session.state.lock().ownership.follows().is_none();
         self.all().into_iter().filter(is_owned_here).map(|session| session.info()).collect()
     }
 

@@ -1,6 +1,6 @@
 //! A session's state, and the handling of its incoming messages.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -14,8 +14,9 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::exchanges::{Exchange, Exchanges};
+use super::protocol::{Claim, Ownership};
 use super::queue::{Pushed, Queue};
-use super::replica::ReplicaState;
+use super::replica::Replica;
 use super::start::{Held, StartId, Starts};
 use super::subscriptions::{Place, Subscribed};
 use super::{
@@ -48,7 +49,11 @@ pub(super) struct State {
     me: Weak<Session>,
     pub(super) name: SessionName,
     pub(super) replication: Replication,
-    pub(super) replica: ReplicaState,
+    pub(super) ownership: Ownership,
+    pub(super) replica: Option<Box<Replica>>,
+    /// Keys of the messages that were restored from disk, until they are compared with the owner's. The client may
+    /// have completed them.
+    pub(super) restored: Option<BTreeSet<u64>>,
     pub(super) rights: Arc<Rights>,
     /// How its client last authenticated; `None` if this gateway does not know its user.
     pub(super) credential: Option<Credential>,
@@ -74,6 +79,8 @@ pub(super) struct State {
     pub(super) exchanges: Exchanges,
     /// Whether any subscription has set `no_local`.
     pub(super) has_no_local: bool,
+    /// Whether any subscription has had QoS 2.
+    pub(super) has_exactly_once: bool,
     /// The session's own messages that `no_local` has to filter out.
     own: VecDeque<(Name, Bytes)>,
     pub(super) expires_after: Duration,
@@ -117,7 +124,9 @@ impl Session {
             me: me.clone(),
             name: of,
             replication,
-            replica: ReplicaState::default(),
+            ownership: Ownership::default(),
+            replica: None,
+            restored: None,
             rights,
             credential: None,
             policy_generation: 0,
@@ -133,6 +142,7 @@ impl Session {
             sequence,
             exchanges: Exchanges::new(rand::random::<u64>().max(1)),
             has_no_local: false,
+            has_exactly_once: false,
             own: VecDeque::new(),
             expires_after: Duration::ZERO,
             will: None,
@@ -190,9 +200,8 @@ impl Session {
             Pushed::Known => {}
             Pushed::Queued { number, evicted } => {
                 state.lose(evicted);
-                let newest = state.queue.newest().filter(|delivery| delivery.number == number).cloned();
-                if let Some((writer, delivery)) = state.writer.as_ref().zip(newest) {
-                    writer.queued(delivery, None, None);
+                if number > 0 {
+                    state.store_newest(None);
                 }
             }
         }
@@ -302,11 +311,7 @@ impl State {
 
     fn is_catching_up(&self) -> bool {
         let is_expected = self.attachment.is_some() || self.since.elapsed() < CATCH_UP_TIMEOUT;
-        is_expected
-            && !self.is_slow
-            && self.is_persistent()
-            && self.replica.owner.is_none()
-            && !self.replica.was_replica
+        is_expected && !self.is_slow && self.is_persistent() && !self.ownership.is_copy()
     }
 
     /// Disconnects the client once it has received the messages queued before the lost one.
@@ -356,16 +361,17 @@ impl State {
     pub(super) fn head(&self) -> SavedSession {
         let away_since =
             self.attachment.is_none().then(|| unix_millis().saturating_sub(millis(self.since.elapsed())));
+        let Claim { epoch, inherited_from, clean_start, .. } = self.ownership.claim();
         SavedSession {
             user: self.name.user.to_string(),
             id: self.name.id.to_string(),
             expires_after_secs: self.expires_after.as_millis().div_ceil(1_000) as u64,
-            stamp: self.replica.epoch.stamp,
-            fraction: self.replica.epoch.fraction,
-            inherited_from: self.replica.inherited_from,
+            stamp: epoch.stamp,
+            fraction: epoch.fraction,
+            inherited_from,
             is_original: self.is_original(),
-            clean_start: self.replica.clean_start,
-            is_copy: self.replica.owner.is_some() || self.replica.was_replica,
+            clean_start,
+            is_copy: self.ownership.is_copy(),
             is_first: false,
             has_messages: self.queue.len() > 0,
             away_since,
@@ -377,7 +383,7 @@ impl State {
     }
 
     fn take(&mut self, mut incoming: Incoming, message: &Message) {
-        if self.replica.is_predecessor && incoming.message.position.is_some() {
+        if self.ownership.is_predecessor() && incoming.message.position.is_some() {
             incoming.message = Arc::new(incoming.message.without_position());
         }
         // During a lookup, hold every message with an outbox position. Completing one also completes all
@@ -421,28 +427,46 @@ impl State {
     fn promise(&mut self, number: u64, message: &Message) {
         let promised = message.is_awaited().then(|| message.clone());
         match self.promise {
-            Promise::Queued => return,
+            Promise::Queued => {}
             // Publishers must not wait for a client that may never return.
             Promise::Confirmed if self.attachment.is_none() => {
-                return promised.into_iter().for_each(|mut message| message.decline());
+                promised.into_iter().for_each(|mut message| message.decline());
             }
-            Promise::Confirmed => return self.promised.extend(promised.map(|message| (number, message))),
-            Promise::Written => {}
+            Promise::Confirmed => self.promised.extend(promised.map(|message| (number, message))),
+            Promise::Written => self.store_newest(promised),
         }
+    }
+
+    /// Persists the newest delivery and replicates its number. `promised` is acknowledged once it is on disk.
+    pub(super) fn store_newest(&mut self, promised: Option<Message>) {
         let Some(delivery) = self.queue.newest().cloned() else { return };
+        let number = delivery.number;
+        let is_owner = self.ownership.follows().is_none();
         // A QoS 2 delivery must keep its number even if the gateway is killed.
-        let is_numbered = delivery.quality == Quality::ExactlyOnce && self.replica.owner.is_none();
-        if is_numbered && self.replication.has_replicas() {
-            self.queue.hold_unreplicated(number);
+        let is_held = is_owner && delivery.quality == Quality::ExactlyOnce;
+        if is_owner
+            && self.is_persistent()
+            && self.replicates_number(&delivery)
+            && self.replication.has_replicas()
+        {
+            if is_held {
+                self.queue.hold_unreplicated(number);
+            }
             let message = delivery.message.key();
             self.replication.notify(|| Note::Numbered { of: Of::from(&self.name), message, number });
         }
         if let Some(writer) = &self.writer {
-            if is_numbered {
+            if is_held {
                 self.queue.hold(number);
             }
-            writer.queued(delivery, promised, is_numbered.then(|| self.me.clone()));
+            writer.queued(delivery, promised, is_held.then(|| self.me.clone()));
         }
+    }
+
+    /// Returns whether replicas need a delivery's number. Numbered deliveries are resent first, so a QoS 2
+    /// delivery would overtake earlier ones without a number.
+    pub(super) fn replicates_number(&self, delivery: &Delivery) -> bool {
+        self.has_exactly_once || delivery.quality == Quality::ExactlyOnce
     }
 
     /// Starts persisting the session and its queue, if there is a `writer`.
@@ -450,6 +474,11 @@ impl State {
         self.writer = writer;
         let Some((writer, me)) = self.writer.as_ref().zip(self.me.upgrade()) else { return };
         writer.changed(&me);
+        self.store_queue();
+    }
+
+    pub(super) fn store_queue(&self) {
+        let Some(writer) = &self.writer else { return };
         for (delivery, is_received) in self.queue.to_confirm() {
             writer.moved(SavedDelivery { delivery: delivery.clone(), is_received });
         }
@@ -463,17 +492,23 @@ impl State {
         self.replicate_record();
     }
 
-    /// Sends the session's record to the replicas, if it is persistent or has a will.
+    /// Returns whether this gateway has to replicate the session, because it is persistent or has had a will.
+    pub(super) fn needs_replication(&self) -> bool {
+        let is_needed = self.promise == Promise::Written || self.will.is_some();
+        self.ownership.is_owner() && (is_needed || self.ownership.has_replicas())
+    }
+
+    /// Sends the session's record to the replicas, if it [needs replication](Self::needs_replication).
     pub(super) fn replicate_record(&mut self) {
         if self.needs_replication() {
-            self.replica.is_replicated = true;
+            self.ownership.replicated();
             self.replication.notify(|| Note::Session(self.record()));
         }
     }
 
     /// Sends a note to the replicas, if this gateway owns the session and it is persistent.
     fn notify(&self, note: impl FnOnce(Of) -> Note) {
-        if self.replica.owner.is_none() && !self.replica.may_be_stale && self.promise == Promise::Written {
+        if self.ownership.is_owner() && self.promise == Promise::Written {
             self.replication.notify(|| note(Of::from(&self.name)));
         }
     }
@@ -528,7 +563,7 @@ impl State {
 
     /// Drops a message for which there is no room.
     fn refuse(&mut self, quality: Quality, message: &Message) {
-        if self.dropped == 0 && quality > Quality::AtMostOnce && self.replica.owner.is_none() {
+        if self.dropped == 0 && quality > Quality::AtMostOnce && self.ownership.follows().is_none() {
             tracing::warn!(
                 user = %self.name.user.escape_debug(), client = %self.name.id.escape_debug(),
                 "dropping messages for a client whose queue is full; see `gateway.queue_messages_max`"
@@ -609,7 +644,7 @@ impl State {
     /// that (section 4.8.2).
     pub(super) fn unconfirmed(&self) -> Vec<Delivery> {
         let may_pass = |(delivery, is_received): &(&Delivery, bool)| !is_received && delivery.may_pass_on();
-        let is_here = self.replica.owner.is_none();
+        let is_here = self.ownership.follows().is_none();
         let deliveries = self.queue.to_confirm().filter(|delivery| is_here && may_pass(delivery));
         deliveries.map(|(delivery, _)| delivery.clone()).collect()
     }
@@ -620,8 +655,8 @@ impl State {
         if let Some(writer) = self.writer.take() {
             writer.end();
         }
-        if self.replica.owner.is_none() && self.replica.is_replicated {
-            self.replication.notify(|| Note::ended(&self.name, self.replica.epoch));
+        if self.ownership.has_replicas() {
+            self.replication.notify(|| Note::ended(&self.name, self.ownership.claim().epoch));
         }
         std::mem::take(&mut self.promised).into_values().for_each(|mut message| message.decline());
         if let Some(attachment) = self.attachment.take() {

@@ -50,6 +50,7 @@ impl State {
     /// Adds and persists a subscription. Returns the one that it replaces.
     pub(super) fn subscribe(&mut self, subscribed: Subscribed) -> Option<Subscribed> {
         self.has_no_local |= subscribed.wanted.no_local;
+        self.has_exactly_once |= subscribed.wanted.quality == Quality::ExactlyOnce;
         if let Some(writer) = &self.writer {
             writer.subscribed(&subscribed.wanted);
         }

@@ -8,6 +8,7 @@ use macula::pubsub::{Pattern, Payload, Turn};
 use serde::{Deserialize, Serialize};
 
 use crate::publish::Outgoing;
+use crate::session::protocol::Claim;
 use crate::session::{Ends, Epoch, Quality, RetainedWanted, SessionName, Wanted, Will};
 use crate::users::Credential;
 
@@ -106,6 +107,11 @@ impl SavedSession {
 
     pub(crate) const fn epoch(&self) -> Epoch {
         Epoch { stamp: self.stamp, fraction: self.fraction }
+    }
+
+    pub(crate) const fn claim(&self) -> Claim {
+        let Self { inherited_from, clean_start, is_original, .. } = *self;
+        Claim { epoch: self.epoch(), inherited_from, clean_start, is_original }
     }
 
     /// Returns the session's subscriptions, skipping invalid ones, which a later version may have written.

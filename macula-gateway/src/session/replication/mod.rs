@@ -9,11 +9,10 @@
 //!
 //! A publisher that waits for an acknowledgement also waits until each replica has the message on disk.
 
-mod epoch;
 mod find;
 #[cfg(feature = "testing")]
 mod fuzzing;
-mod lapses;
+
 mod note;
 mod peer;
 mod ranking;
@@ -39,17 +38,15 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
-pub(crate) use epoch::Epoch;
 pub(crate) use note::{Note, Of};
-pub(crate) use reconcile::Claim;
+pub(crate) use reconcile::NamedClaim;
 pub(crate) use snapshot::Snapshot;
 
-use self::epoch::EpochClock;
-use self::lapses::Lapses;
 use self::note::Request;
 use self::peer::{EncodedNote, Peer};
 use self::ranking::Ranking;
 use self::trust::Gateway;
+use super::protocol::{Duty, Epoch, EpochClock, Lapses};
 use crate::clock;
 use crate::session::{SessionName, Sessions};
 
@@ -81,16 +78,6 @@ const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum size of one chunk of a snapshot.
 const PART_BYTES: usize = 256 * 1024;
 
-/// This gateway's role for the sessions of another gateway.
-pub(crate) enum Role {
-    /// Takes the sessions over, because their owner is gone.
-    Successor,
-    /// Replicates the sessions.
-    Replica,
-    /// Leaves replication to other gateways.
-    None,
-}
-
 /// Handle for replicating sessions to and from the other gateways. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Replication(Arc<Inner>);
@@ -103,7 +90,7 @@ struct Inner {
     /// The gateways that replicate this one's sessions.
     peers: Mutex<BTreeMap<NodeId, Arc<Peer>>>,
     has_peers: AtomicBool,
-    /// The remaining gateways, which are only notified of clean starts.
+    /// The remaining gateways, which are only notified of clean starts and outdated claims.
     rest: Mutex<BTreeMap<NodeId, Arc<Peer>>>,
     /// Signalled once clients can connect.
     is_wanted: Notify,
@@ -145,7 +132,7 @@ impl Replication {
         }))
     }
 
-    fn uptime(&self) -> Duration {
+    pub(super) fn uptime(&self) -> Duration {
         self.0.started.elapsed()
     }
 
@@ -179,7 +166,7 @@ impl Replication {
         self.0.is_wanted.notify_one();
     }
 
-    /// Serves and tracks the other gateways until the node stops. For `reclaiming`, see [`Sessions::reclaim`].
+    /// Serves and tracks the other gateways until the node stops. For `reclaiming`, see [`Sessions::query_owners`].
     pub(crate) async fn run(self, sessions: Sessions, mut reclaiming: Option<TaskTrackerToken>) {
         let node = &self.0.node;
         tokio::select! {
@@ -203,7 +190,7 @@ impl Replication {
             let has_found = self.discover(&sessions, &mut listed).await;
             let may_begin = has_found || begun.elapsed() > ARRIVAL_TIMEOUT;
             if may_begin && !self.0.has_discovered.send_replace(true) {
-                tokio::spawn(sessions.clone().reclaim(reclaiming.take()));
+                tokio::spawn(sessions.clone().query_owners(reclaiming.take()));
                 self.announce_self();
             }
             self.reconcile(&sessions);
@@ -273,10 +260,10 @@ impl Replication {
             && !instances.keys().any(|id| reachability(id) == Some(Reachability::Public));
         let can_detect_failure =
             |owner: &NodeId| !is_cut_off || self.0.ranking.lock().are_neighbours(owner, &me);
-        sessions.follow_owners(|owner| match (instances.contains_key(owner), self.rank(owner)) {
-            (false, 0) if can_detect_failure(owner) => Role::Successor,
-            (true, REPLICAS..) => Role::None,
-            (..) => Role::Replica,
+        sessions.review_owners(|owner| match (instances.contains_key(owner), self.rank(owner)) {
+            (false, 0) if can_detect_failure(owner) => Duty::Succeed,
+            (true, REPLICAS..) => Duty::None,
+            (..) => Duty::Replicate,
         });
         has_found
     }
@@ -338,13 +325,26 @@ impl Replication {
         }
     }
 
-    /// Sends a note to the gateways that are not replicas. Calls `note` only if there are any.
-    pub(crate) fn notify_non_replicas(&self, note: impl FnOnce() -> Note) {
-        let rest = self.0.rest.lock();
-        if !rest.is_empty() {
+    /// Sends a note to all gateways. Calls `note` only if there are any.
+    pub(crate) fn notify_all(&self, note: impl FnOnce() -> Note) {
+        let peers = self.all_peers();
+        if !peers.is_empty() {
             let note = Arc::new(EncodedNote::from(note()));
-            rest.values().for_each(|peer| peer.notify(note.clone()));
+            peers.values().for_each(|peer| peer.notify(note.clone()));
         }
+    }
+
+    pub(crate) fn notify_one(&self, gateway: &NodeId, note: Note) {
+        let replica = self.0.peers.lock().get(gateway).cloned();
+        if let Some(peer) = replica.or_else(|| self.0.rest.lock().get(gateway).cloned()) {
+            peer.notify(Arc::new(note.into()));
+        }
+    }
+
+    fn all_peers(&self) -> BTreeMap<NodeId, Arc<Peer>> {
+        let mut peers = self.0.peers.lock().clone();
+        peers.extend(self.0.rest.lock().clone());
+        peers
     }
 
     /// Returns whether `failed` is a replica, and no replica has answered its latest request.
@@ -376,8 +376,7 @@ impl Replication {
 
     /// Waits briefly for all other gateways to acknowledge pending notes. Unresponsive ones are sent a report later.
     pub(crate) async fn flush_all(&self) {
-        let mut peers = self.0.peers.lock().clone();
-        peers.extend(self.0.rest.lock().clone());
+        let peers = self.all_peers();
         let known = join_all(peers.values().map(|peer| peer.flush(TAKEOVER_TIMEOUT))).await;
         for (id, _) in peers.keys().zip(known).filter(|(_, is_known)| !is_known) {
             self.0.lapses.lock().unanswered(id, self.uptime());
@@ -427,7 +426,7 @@ async fn answer(node: Node, sessions: Sessions, call: Call) -> Result<Reply, Han
         }
         Request::Homes(of) => {
             let are_here: Vec<bool> =
-                of.iter().map(|(of, stamp)| sessions.is_owner(&of.name(), *stamp)).collect();
+                of.iter().map(|(of, stamp)| sessions.on_query(call.caller, &of.name(), *stamp)).collect();
             return Ok(Reply::new(serde_json::to_vec(&are_here).unwrap_or_default()));
         }
     }

@@ -2,9 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::Epoch;
 use super::reconcile::Report;
-use crate::session::{Exchange, SessionName, Span};
+use crate::session::{Epoch, Exchange, SessionName, Span};
 use crate::store::{SavedSession, SavedSubscription};
 
 /// A session's name on the wire.
@@ -30,7 +29,7 @@ pub(crate) enum Note {
         #[serde(default)]
         fraction: Option<u64>,
     },
-    /// A QoS 2 message was assigned a delivery number.
+    /// A message was assigned a delivery number.
     Numbered { of: Of, message: u64, number: u64 },
     /// The client has received a QoS 2 delivery.
     Received { of: Of, number: u64 },

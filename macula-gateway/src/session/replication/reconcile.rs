@@ -16,10 +16,10 @@ use macula::rpc::CallError;
 use macula::{CallRequest, Error, Name, Node, NodeId};
 use serde::{Deserialize, Serialize};
 
-use super::lapses::{Due, Excerpt, Processed};
+use super::Replication;
 use super::note::{Of, Request};
 use super::trust::Gateway;
-use super::{Epoch, Replication};
+use crate::session::protocol::{Claim, Due, Excerpt, Processed};
 use crate::session::{Session, Sessions};
 
 /// Maximum number of connections per request.
@@ -37,7 +37,7 @@ const BACKLOG_AGE_MAX: Duration = Duration::from_secs(2);
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Report {
-    claims: Vec<Claim>,
+    claims: Vec<NamedClaim>,
     wills: Excerpt<u64>,
     topics: Excerpt<String>,
     /// Requests a report covering this many milliseconds.
@@ -46,13 +46,10 @@ pub(super) struct Report {
 
 /// A connection that the sender has accepted.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct Claim {
+pub(crate) struct NamedClaim {
     pub(crate) of: Of,
-    pub(crate) epoch: Epoch,
-    /// The epoch of the client's last clean start, which ends all earlier sessions.
-    pub(crate) clean_start: Option<Epoch>,
-    /// Whether the sender started the session without knowing about an earlier one.
-    pub(crate) is_original: bool,
+    #[serde(flatten)]
+    pub(crate) claim: Claim,
 }
 
 impl Replication {
@@ -76,9 +73,11 @@ impl Replication {
             self.0.lapses.lock().requested(&sender.id, Duration::from_millis(period), self.uptime());
             self.0.has_newcomer.notify_one();
         }
-        for claim in claims.iter().filter(|claim| sender.may_change(sessions, &claim.of.name())) {
-            self.observe_epoch(claim.epoch);
-            sessions.yield_to(sender.id, claim);
+        for NamedClaim { of, claim } in claims {
+            if sender.may_change(sessions, &of.name()) {
+                self.observe_epoch(claim.epoch);
+                sessions.on_claim(sender.id, &of.name(), claim);
+            }
         }
         if !topics.is_empty() {
             disconnect_subscribers(sessions, sender, &topics);

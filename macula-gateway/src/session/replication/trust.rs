@@ -82,7 +82,7 @@ impl Gateway {
         }
         let Some(known) = sessions.known(name) else { return true };
         let state = known.state.lock();
-        let is_owner = state.replica.owner == Some(self.id);
+        let is_owner = state.ownership.follows() == Some(self.id);
         let record = state.record();
         drop(state);
         is_owner || self.may_have(&record)

@@ -1,6 +1,4 @@
 //! Tracks the periods in which other gateways may have missed this one's connections, wills and messages.
-//!
-//! This is a sans-IO state machine. All times are durations since the gateway started.
 
 use std::collections::{BTreeMap, HashMap};
 use std::hash::Hash;
@@ -19,7 +17,7 @@ const KEYS_MAX: usize = 4_096;
 const ABSENCE_MAX: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 
 #[derive(Debug, Default)]
-pub(super) struct Lapses {
+pub struct Lapses {
     gateways: BTreeMap<NodeId, Gateway>,
     /// Start of the period that each node last requested a report for. A request can arrive before its
     /// gateway is discovered.
@@ -63,60 +61,60 @@ struct Journal<K> {
 
 /// Keys with their ages in milliseconds.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Excerpt<K> {
-    pub(crate) keys: Vec<(K, u64)>,
+pub struct Excerpt<K> {
+    pub keys: Vec<(K, u64)>,
     /// If set, unlisted keys may also have occurred, as recently as this age.
-    pub(crate) any: Option<u64>,
+    pub any: Option<u64>,
 }
 
 /// A report that is due. Pass it to [`Lapses::reported`] afterwards.
 #[derive(Debug)]
-pub(super) struct Due {
-    pub(super) gateway: NodeId,
+pub struct Due {
+    pub gateway: NodeId,
     /// Connections of at most this age have to be reported.
-    pub(super) connections: Option<Duration>,
+    pub connections: Option<Duration>,
     /// Length of the period that the other gateway must report back on.
-    pub(super) request: Option<Duration>,
-    pub(super) wills: Excerpt<u64>,
-    pub(super) topics: Excerpt<String>,
+    pub request: Option<Duration>,
+    pub wills: Excerpt<u64>,
+    pub topics: Excerpt<String>,
     lapse: Lapse,
     at: Duration,
 }
 
 /// The parts of a report that a gateway has processed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Processed {
+pub enum Processed {
     Nothing,
     AllButWills,
     All,
 }
 
 impl Lapses {
-    pub(super) fn published(&mut self, topic: &Name, now: Duration) {
+    pub fn published(&mut self, topic: &Name, now: Duration) {
         if !self.gateways.is_empty() {
             self.published.record(topic, now);
         }
     }
 
-    pub(super) fn will_published(&mut self, session: u64, now: Duration) {
+    pub fn will_published(&mut self, session: u64, now: Duration) {
         self.wills.record(&session, now);
     }
 
     /// Records that `node`, or any node if it is `None`, may have missed a message.
-    pub(super) fn missed(&mut self, topic: &Name, node: Option<NodeId>, now: Duration) {
+    pub fn missed(&mut self, topic: &Name, node: Option<NodeId>, now: Duration) {
         let Some(node) = node else { return self.unresolved.record(topic, now) };
         let messages = Some(now.saturating_sub(DETECTION_DELAY));
         self.extend(&node, Lapse { messages, ..Lapse::default() });
     }
 
     /// Records that a client was served although `gateway` did not answer.
-    pub(super) fn unanswered(&mut self, gateway: &NodeId, now: Duration) {
+    pub fn unanswered(&mut self, gateway: &NodeId, now: Duration) {
         let since = Some(now.saturating_sub(DETECTION_DELAY));
         self.extend(gateway, Lapse { connections: since, request: since, ..Lapse::default() });
     }
 
     /// Records that `gateway` asks for a report on the last `period`.
-    pub(super) fn requested(&mut self, gateway: &NodeId, period: Duration, now: Duration) {
+    pub fn requested(&mut self, gateway: &NodeId, period: Duration, now: Duration) {
         if self.requests.len() >= KEYS_MAX {
             self.requests.clear();
         }
@@ -132,7 +130,7 @@ impl Lapses {
     }
 
     /// Replaces the live gateways, each given with its instance.
-    pub(super) fn update(&mut self, live: &BTreeMap<NodeId, u64>, now: Duration) {
+    pub fn update(&mut self, live: &BTreeMap<NodeId, u64>, now: Duration) {
         self.gateways.retain(|id, gateway| match live.get(id) {
             Some(instance) => *instance == gateway.instance,
             None => now.saturating_sub(*gateway.absent_since.get_or_insert(now)) < ABSENCE_MAX,
@@ -160,12 +158,12 @@ impl Lapses {
     }
 
     /// Returns whether a previously seen gateway is absent.
-    pub(super) fn has_absent(&self) -> bool {
+    pub fn has_absent(&self) -> bool {
         self.gateways.values().any(|gateway| gateway.absent_since.is_some())
     }
 
     /// Returns the reports to send now. A gateway gets one at a time.
-    pub(super) fn due(&mut self, now: Duration) -> Vec<Due> {
+    pub fn due(&mut self, now: Duration) -> Vec<Due> {
         let mut due = Vec::new();
         for (id, gateway) in &mut self.gateways {
             if gateway.absent_since.is_some() || gateway.is_reporting {
@@ -193,7 +191,7 @@ impl Lapses {
     }
 
     /// Completes a report. The parts that were not processed become due again.
-    pub(super) fn reported(&mut self, report: &Due, processed: Processed) {
+    pub fn reported(&mut self, report: &Due, processed: Processed) {
         let Some(gateway) = self.gateways.get_mut(&report.gateway) else { return };
         gateway.is_reporting = false;
         if processed == Processed::Nothing {
@@ -240,7 +238,7 @@ impl<K: Clone + Eq + Hash> Journal<K> {
 }
 
 impl<K> Excerpt<K> {
-    pub(crate) const fn is_empty(&self) -> bool {
+    pub const fn is_empty(&self) -> bool {
         self.keys.is_empty() && self.any.is_none()
     }
 
@@ -250,7 +248,7 @@ impl<K> Excerpt<K> {
     }
 
     /// Replaces the keys with [`any`](Self::any) if there are more than `keys_max`.
-    pub(super) fn shorten(&mut self, keys_max: usize) {
+    pub fn shorten(&mut self, keys_max: usize) {
         if self.keys.len() > keys_max {
             self.any = self.keys.drain(..).map(|(_, age)| age).chain(self.any).min();
         }

@@ -16,35 +16,35 @@ const CLOCK_SET_AFTER: Duration = Duration::from_secs(1_750_000_000);
 
 /// Orders the connections that share a client id. The highest epoch owns the session.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) struct Epoch {
+pub struct Epoch {
     /// Unix time in milliseconds, which is all that older releases compare.
-    pub(crate) stamp: u64,
+    pub stamp: u64,
     /// Microseconds, followed by a tie breaker.
-    pub(crate) fraction: u64,
+    pub fraction: u64,
 }
 
 /// A hybrid logical clock: it follows the wall clock, but never falls behind an epoch that it has seen.
 #[derive(Debug)]
-pub(super) struct EpochClock {
+pub struct EpochClock {
     latest: Epoch,
     tie_breaker: u64,
 }
 
 impl EpochClock {
-    pub(super) fn new(node: &NodeId) -> Self {
+    pub fn new(node: &NodeId) -> Self {
         let tie_breaker = u16::from_be_bytes([node.as_bytes()[0], node.as_bytes()[1]]).into();
         Self { latest: Epoch::default(), tie_breaker }
     }
 
     /// Advances the clock to `epoch`, unless that comes from a clock that is far ahead.
-    pub(super) fn observe(&mut self, unix: Duration, epoch: Epoch) {
+    pub fn observe(&mut self, unix: Duration, epoch: Epoch) {
         if unix < CLOCK_SET_AFTER || Duration::from_millis(epoch.stamp) <= unix + SKEW_MAX {
             self.latest = self.latest.max(epoch);
         }
     }
 
     /// Returns a new epoch whose stamp is higher than `previous`.
-    pub(super) fn next(&mut self, unix: Duration, previous: u64) -> Epoch {
+    pub fn next(&mut self, unix: Duration, previous: u64) -> Epoch {
         let epoch = |stamp, micros: u64| Epoch {
             stamp,
             fraction: micros.saturating_mul(TIE_BREAKERS).saturating_add(self.tie_breaker),

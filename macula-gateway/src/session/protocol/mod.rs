@@ -1,0 +1,11 @@
+//! The sans-IO state machines with which gateways agree on the owner of a session. They also run in the simulator.
+//!
+//! All times are durations since the gateway started.
+
+mod epoch;
+mod lapses;
+mod ownership;
+
+pub use epoch::{Epoch, EpochClock};
+pub use lapses::{Due, Excerpt, Lapses, Processed};
+pub use ownership::{Claim, Decision, Duty, Leftover, Ownership};

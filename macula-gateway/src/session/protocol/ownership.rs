@@ -1,0 +1,359 @@
+//! Decides which gateway owns a session. Each gateway runs one machine per session that it holds.
+//!
+//! ```text
+//!        ┌─── another gateway takes the session, or has a higher epoch ───┐
+//!        │                                                                ▼
+//!      Owner ◄────────── the client connects, or the owner fails ───── Replica
+//!        ▲                                                                ▲
+//!        └─── no other owner ──── Unconfirmed ──── the owner's record ────┘
+//! ```
+//!
+//! Both sides of a partition may have an owner, so that each can serve its clients. The higher epoch wins when
+//! they meet.
+
+use std::time::Duration;
+
+use macula::NodeId;
+use serde::{Deserialize, Serialize};
+
+use super::Epoch;
+
+/// Time allowed for a session to reach its new replicas before the old ones discard it.
+const HANDOVER_GRACE: Duration = Duration::from_secs(30);
+
+/// How long after a takeover the gateway keeps checking whether the client had already moved elsewhere.
+const RECENT_TAKEOVER: Duration = Duration::from_secs(60);
+
+/// A gateway's view of who owns a session. By default, it is the owner.
+#[derive(Debug, Clone, Default)]
+pub struct Ownership {
+    role: Role,
+    claim: Claim,
+    /// Whether other gateways may have messages that this one lacks.
+    is_partial: bool,
+    /// Whether the owner started a new session without knowing about this one.
+    is_predecessor: bool,
+    /// Whether the session has been sent to other gateways.
+    is_replicated: bool,
+    /// When the client last connected to this gateway.
+    connected_at: Option<Duration>,
+    /// When this gateway became the owner without a client.
+    took_over_at: Option<Duration>,
+    /// Whether the previous query found another owner.
+    has_rival: bool,
+    /// When and at which epoch this gateway gave up a session that it had replicated.
+    resigned: Option<(Duration, Epoch)>,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+enum Role {
+    /// The client uses this gateway or used it last, or its own gateway has failed.
+    #[default]
+    Owner,
+    Replica {
+        owner: NodeId,
+        /// When the owner chose other gateways as its replicas.
+        unwanted_since: Option<Duration>,
+    },
+    /// Restored from disk, so another gateway may have resumed the session since.
+    Unconfirmed {
+        was_replica: bool,
+        /// Whether the gateway was down only briefly.
+        is_recent: bool,
+    },
+}
+
+/// The basis on which a gateway owns a session.
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+pub struct Claim {
+    /// The epoch of the client's last connection, or a slightly higher one after a change of owner.
+    pub epoch: Epoch,
+    /// The stamp of that connection, if the owner took the session over without its client.
+    #[serde(skip)]
+    pub inherited_from: Option<u64>,
+    /// The epoch of the client's last clean start, which ends all earlier sessions.
+    pub clean_start: Option<Epoch>,
+    /// Whether the owner started the session without knowing about an earlier one.
+    pub is_original: bool,
+}
+
+/// A gateway's duty towards the sessions of another gateway.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Duty {
+    /// Takes them over, because their owner has failed.
+    Succeed,
+    Replicate,
+    None,
+}
+
+/// The action that an input requires of the gateway.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[must_use]
+pub enum Decision {
+    Nothing,
+    /// Discard the will, which must not be published after the messages of a later connection.
+    DiscardWill,
+    /// Send the session's record to the replicas.
+    Replicate,
+    /// Send the session's record to this gateway, which wrongly acts as the owner.
+    Correct(NodeId),
+    /// Disconnect the client without publishing its will, and act as a replica.
+    Follow(Leftover),
+    /// Act as the owner, and start the will and expiry timer.
+    TakeOver,
+    /// Delete the session without publishing its will.
+    End,
+}
+
+/// The treatment of a gateway's queued messages when it follows another owner.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Leftover {
+    Keep,
+    /// They precede a clean start.
+    Discard,
+    /// The client has probably completed those that were restored from disk.
+    DiscardRestored,
+    /// The owner has not received them and never will, so it needs all of them.
+    Forward,
+}
+
+impl Ownership {
+    /// Creates the state of a session that was restored from disk, or that is about to be received.
+    pub fn unconfirmed(claim: Claim, was_replica: bool, is_recent: bool) -> Self {
+        let claim = Claim { clean_start: None, is_original: false, ..claim };
+        Self { role: Role::Unconfirmed { was_replica, is_recent }, claim, ..Self::default() }
+    }
+
+    /// Returns the current claim. [`Claim::is_original`] is left for the caller to set.
+    pub const fn claim(&self) -> Claim {
+        self.claim
+    }
+
+    pub fn is_owner(&self) -> bool {
+        self.role == Role::Owner
+    }
+
+    /// Returns the owner if this gateway is a replica.
+    pub const fn follows(&self) -> Option<NodeId> {
+        match self.role {
+            Role::Replica { owner, .. } => Some(owner),
+            _ => None,
+        }
+    }
+
+    pub const fn is_unconfirmed(&self) -> bool {
+        matches!(self.role, Role::Unconfirmed { .. })
+    }
+
+    /// Returns whether this gateway is a replica, or was one before it restarted.
+    pub const fn is_copy(&self) -> bool {
+        matches!(self.role, Role::Replica { .. } | Role::Unconfirmed { was_replica: true, .. })
+    }
+
+    /// Returns whether other gateways may have messages that this one lacks.
+    pub const fn is_partial(&self) -> bool {
+        self.is_partial
+    }
+
+    pub const fn set_partial(&mut self, is_partial: bool) {
+        self.is_partial = is_partial;
+    }
+
+    /// Returns whether this gateway owns the session and lacks none of its messages.
+    pub fn is_settled(&self) -> bool {
+        self.is_owner() && !self.is_partial
+    }
+
+    /// Returns whether this is a replica that lacks no messages.
+    pub const fn is_complete_replica(&self) -> bool {
+        self.follows().is_some() && !self.is_partial
+    }
+
+    /// Returns whether this gateway's messages are [forwarded](Leftover::Forward).
+    pub const fn is_predecessor(&self) -> bool {
+        self.is_predecessor
+    }
+
+    /// Returns whether replicas have to be notified of changes, including the session's end.
+    pub const fn has_replicas(&self) -> bool {
+        self.is_replicated
+    }
+
+    /// Records that the session was sent to the replicas.
+    pub const fn replicated(&mut self) {
+        self.is_replicated = true;
+    }
+
+    /// Returns whether this gateway owns the session, and its client connected here at or after `since`.
+    pub fn has_connected_since(&self, since: Duration) -> bool {
+        self.is_owner() && self.connected_at >= Some(since)
+    }
+
+    /// Makes this gateway the owner. `latest` is the highest epoch that any gateway has reported.
+    pub const fn acquire(&mut self, latest: Epoch) {
+        self.role = Role::Owner;
+        self.claim.epoch = Epoch { stamp: latest.stamp.saturating_add(1), ..latest };
+        self.is_partial = false;
+        self.is_predecessor = false;
+        self.took_over_at = None;
+        self.has_rival = false;
+        self.resigned = None;
+    }
+
+    /// Records a connection of the client.
+    pub fn connected(&mut self, epoch: Epoch, clean_start: Option<Epoch>, now: Duration) {
+        self.claim.epoch = epoch.max(clean_start.unwrap_or_default());
+        self.claim.inherited_from = None;
+        self.claim.clean_start = clean_start.or(self.claim.clean_start);
+        self.connected_at = Some(now);
+    }
+
+    /// Handles a request for the session from the gateway to which the client has connected.
+    pub fn on_take(&mut self, from: NodeId, now: Duration) -> Decision {
+        if !self.is_owner() {
+            return Decision::Nothing;
+        }
+        self.follow(from, Leftover::Keep, now)
+    }
+
+    /// Handles the record that an owner sends to its replicas.
+    pub fn on_record(&mut self, from: NodeId, record: Claim, now: Duration) -> Decision {
+        let own = self.claim;
+        match self.role {
+            Role::Owner if own.epoch > record.epoch => return Decision::Correct(from),
+            Role::Owner if own.epoch == record.epoch => return Decision::Nothing,
+            // The sender wrongly presumed this gateway dead, and the client has not moved.
+            Role::Owner
+                if own.inherited_from.is_none()
+                    && record.inherited_from.is_some_and(|stamp| stamp <= own.epoch.stamp) =>
+            {
+                self.claim.epoch.stamp = record.epoch.stamp.saturating_add(1);
+                return Decision::Replicate;
+            }
+            Role::Replica { .. } | Role::Unconfirmed { was_replica: false, .. }
+                if own.epoch > record.epoch =>
+            {
+                return Decision::Nothing;
+            }
+            _ => {}
+        }
+        let leftover = match self.role {
+            _ if record.clean_start.is_some_and(|epoch| epoch >= own.epoch) => Leftover::Discard,
+            _ if record.is_original && self.has_served_client() => Leftover::Forward,
+            Role::Unconfirmed { is_recent: false, .. } => Leftover::DiscardRestored,
+            _ => Leftover::Keep,
+        };
+        let decision = self.follow(from, leftover, now);
+        self.claim = Claim { epoch: record.epoch, inherited_from: record.inherited_from, ..own };
+        decision
+    }
+
+    /// Handles the report of a connection that `from` accepted while it could not reach this gateway.
+    pub fn on_claim(&mut self, from: NodeId, claim: Claim, is_persistent: bool, now: Duration) -> Decision {
+        let connection = self.connection_epoch();
+        if connection >= claim.epoch {
+            return Decision::Nothing;
+        }
+        if !is_persistent || claim.clean_start.is_some_and(|epoch| epoch >= connection) {
+            return Decision::End;
+        }
+        if self.follows().is_some() {
+            return Decision::DiscardWill;
+        }
+        let is_unknown = claim.is_original && self.has_served_client();
+        let decision = self.follow(from, if is_unknown { Leftover::Forward } else { Leftover::Keep }, now);
+        self.claim = Claim { epoch: claim.epoch, inherited_from: None, ..self.claim };
+        decision
+    }
+
+    /// Handles the end of all sessions up to `epoch`.
+    pub fn on_ended(&self, epoch: Epoch) -> Decision {
+        if self.claim.epoch <= epoch { Decision::End } else { Decision::Nothing }
+    }
+
+    /// Handles the periodic review of the gateways. `duty` returns this gateway's duty towards an owner.
+    pub fn review(&mut self, duty: impl FnOnce(&NodeId) -> Duty, now: Duration) -> Decision {
+        let Role::Replica { owner, unwanted_since } = &mut self.role else { return Decision::Nothing };
+        match duty(owner) {
+            Duty::Replicate => *unwanted_since = None,
+            Duty::None if now - *unwanted_since.get_or_insert(now) > HANDOVER_GRACE => return Decision::End,
+            Duty::None => {}
+            Duty::Succeed => {
+                self.claim.inherited_from = Some(self.connection_epoch().stamp);
+                self.acquire(self.claim.epoch);
+                self.own_without_client(now);
+                return Decision::TakeOver;
+            }
+        }
+        Decision::Nothing
+    }
+
+    /// Returns the epoch up to which this gateway's former replicas must now discard the session, if any. The
+    /// new owner's replicas have a higher epoch.
+    pub fn poll_former_replicas(&mut self, now: Duration) -> Option<Epoch> {
+        self.resigned.take_if(|(since, _)| now - *since > HANDOVER_GRACE).map(|(_, epoch)| epoch)
+    }
+
+    /// Returns the stamp with which to ask all gateways for another owner, if there may be one that does not
+    /// replicate to this gateway.
+    pub fn query(&self, now: Duration) -> Option<u64> {
+        let stamp = self.claim.epoch.stamp;
+        match self.role {
+            Role::Unconfirmed { .. } => Some(stamp),
+            // Ask for a higher stamp, so that neither of two simultaneous successors yields.
+            Role::Owner if self.took_over_at.is_some_and(|at| now - at < RECENT_TAKEOVER) => {
+                Some(stamp.saturating_add(1))
+            }
+            _ => None,
+        }
+    }
+
+    /// Answers another gateway's [query](Self::query).
+    pub fn owns_since(&self, stamp: u64) -> bool {
+        self.is_owner() && self.claim.epoch.stamp >= stamp
+    }
+
+    /// Handles the answers to a [query](Self::query).
+    pub fn on_answers(&mut self, has_rival: bool, now: Duration) -> Decision {
+        if self.query(now).is_none() {
+            return Decision::Nothing;
+        }
+        let had_rival = std::mem::replace(&mut self.has_rival, has_rival);
+        match self.role {
+            // The first time, wait for the owner's record. Older releases send it only to their replicas.
+            _ if has_rival && had_rival => Decision::End,
+            Role::Unconfirmed { was_replica: false, .. } if !has_rival => {
+                self.role = Role::Owner;
+                self.own_without_client(now);
+                Decision::Replicate
+            }
+            _ => Decision::Nothing,
+        }
+    }
+
+    fn own_without_client(&mut self, now: Duration) {
+        self.is_partial = true;
+        self.took_over_at = Some(now);
+    }
+
+    fn follow(&mut self, owner: NodeId, leftover: Leftover, now: Duration) -> Decision {
+        if std::mem::take(&mut self.is_replicated) {
+            self.resigned = Some((now, self.claim.epoch));
+        }
+        if self.follows() != Some(owner) {
+            self.role = Role::Replica { owner, unwanted_since: None };
+        }
+        self.is_predecessor |= leftover == Leftover::Forward;
+        Decision::Follow(leftover)
+    }
+
+    /// Returns whether the client last used this gateway, as far as it knows.
+    fn has_served_client(&self) -> bool {
+        !self.is_copy() && self.claim.inherited_from.is_none() && self.claim.epoch != Epoch::default()
+    }
+
+    /// Returns the epoch of the client's last connection.
+    fn connection_epoch(&self) -> Epoch {
+        Epoch { stamp: self.claim.inherited_from.unwrap_or(self.claim.epoch.stamp), ..self.claim.epoch }
+    }
+}

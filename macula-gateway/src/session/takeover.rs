@@ -1,0 +1,254 @@
+//! Carries out changes of a session's owner, which [`Ownership`](super::protocol::Ownership) decides.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use macula::NodeId;
+use parking_lot::MutexGuard;
+use tokio::time::{Instant, timeout};
+use tokio_util::task::task_tracker::TaskTrackerToken;
+
+use super::protocol::{Claim, Decision, Duty, Leftover};
+use super::replication::{NamedClaim, Note, Of, Snapshot};
+use super::sessions::Sessions;
+use super::state::{Session, State};
+use super::{Promise, SessionName};
+
+/// How long a client waits for this gateway to re-establish a transferred session's subscriptions. Other
+/// gateways receive its messages in the meantime.
+const SUBSCRIBE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Time allowed for a waiting client to attach to its transferred session.
+const ATTACH_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Interval between queries for the owners of sessions whose ownership is uncertain.
+const QUERY_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Maximum number of sessions per query.
+const QUERY_SESSIONS_MAX: usize = 200;
+
+impl Sessions {
+    /// Fetches a connecting client's session from the other gateways, unless this one owns it. Returns whether
+    /// all of them have answered.
+    pub(super) async fn acquire(&self, name: &SessionName) -> bool {
+        if self.known(name).is_some_and(|session| session.state.lock().ownership.is_settled()) {
+            return true;
+        }
+        // Spawn a task so that the transfer finishes even if the client disconnects. A partially transferred
+        // session would otherwise be treated as complete.
+        tokio::spawn(self.clone().acquire_now(name.clone())).await.unwrap_or(false)
+    }
+
+    async fn acquire_now(self, name: SessionName) -> bool {
+        let known = self.known(&name);
+        let is_complete =
+            known.as_ref().is_some_and(|session| session.state.lock().ownership.is_complete_replica());
+        let (found, have_all_answered) = self.replication().find(&name, known.is_some(), is_complete).await;
+        if found.is_empty() && self.known(&name).is_none() {
+            return have_all_answered;
+        }
+        let session = self.known_or_new(&name);
+        let changes = {
+            let mut state = session.state.lock();
+            if state.ownership.is_settled() {
+                // Another connection from the same client has already acquired the session.
+                return have_all_answered;
+            }
+            state.promise = Promise::Written;
+            state.queue.remember();
+            let changes = state.acquire(found);
+            if let Some(will) = &mut state.will {
+                will.delay = will.delay.max(ATTACH_TIMEOUT);
+            }
+            self.own_without_client(&session, &mut state);
+            changes
+        };
+        self.subscriptions_changed(&session, changes);
+        let subscribing = tokio::spawn(self.subscribe_all(vec![session]));
+        let _ = timeout(SUBSCRIBE_TIMEOUT, subscribing).await;
+        have_all_answered
+    }
+
+    /// Returns a snapshot of a session whose client has connected to `to`, and keeps the session as a replica.
+    pub(crate) fn hand_over(&self, to: NodeId, name: &SessionName) -> Option<Snapshot> {
+        let session = self.known(name)?;
+        let mut state = session.state.lock();
+        if state.disconnect() {
+            self.connection_ended(&mut state, true);
+        }
+        if state.expires_after.is_zero() && !state.ownership.is_unconfirmed() {
+            // The session ends with its connection, whose gateway has just published the will.
+            self.carry_out(&session, state, Decision::End);
+            return None;
+        }
+        let snapshot = Snapshot { record: state.record(), ..state.snapshot() };
+        if let Decision::Follow(leftover) = state.ownership.on_take(to, self.replication().uptime()) {
+            state.become_replica(leftover);
+            state.adopt_numbers(&snapshot);
+            leave_groups(state);
+        }
+        Some(snapshot)
+    }
+
+    /// Returns a claim for each session whose client has connected to this gateway within `age_max`.
+    pub(super) fn claims(&self, age_max: Duration) -> Vec<NamedClaim> {
+        let since = self.replication().uptime().saturating_sub(age_max);
+        let claim = |session: Arc<Session>| {
+            let state = session.state.lock();
+            let claim = Claim { is_original: state.is_original(), ..state.ownership.claim() };
+            state
+                .ownership
+                .has_connected_since(since)
+                .then(|| NamedClaim { of: Of::from(&session.name), claim })
+        };
+        self.all().into_iter().filter_map(claim).collect()
+    }
+
+    /// Handles the report of a connection at another gateway.
+    pub(super) fn on_claim(&self, from: NodeId, name: &SessionName, claim: Claim) {
+        let Some(session) = self.known(name) else { return };
+        let mut state = session.state.lock();
+        let is_persistent = state.is_persistent();
+        let decision = state.ownership.on_claim(from, claim, is_persistent, self.replication().uptime());
+        self.carry_out(&session, state, decision);
+    }
+
+    /// Takes over the sessions whose owner has failed, and drops the replicas that other gateways now hold
+    /// instead. `duty` returns this gateway's duty towards an owner.
+    pub(crate) fn review_owners(&self, duty: impl Fn(&NodeId) -> Duty) {
+        let now = self.replication().uptime();
+        let mut taken = Vec::new();
+        for session in self.all() {
+            let mut state = session.state.lock();
+            if let Some(epoch) = state.ownership.poll_former_replicas(now) {
+                self.replication().notify(|| Note::ended(&session.name, epoch));
+            }
+            let decision = state.ownership.review(&duty, now);
+            let is_stuck = decision == Decision::Nothing && state.is_stuck();
+            self.carry_out(&session, state, decision);
+            if is_stuck {
+                self.resynchronize(session, false);
+            } else if decision == Decision::TakeOver {
+                taken.push(session);
+            }
+        }
+        if !taken.is_empty() {
+            tracing::info!(sessions = taken.len(), "took over the sessions of a departed gateway");
+            tokio::spawn(self.clone().subscribe_all(taken));
+        }
+    }
+
+    /// Periodically asks whether other gateways own the sessions that this one has restored or taken over.
+    ///
+    /// `first_round` is dropped once all sessions have been queried and the reclaimed ones have subscribed again.
+    pub(crate) async fn query_owners(self, mut first_round: Option<TaskTrackerToken>) {
+        let query = |session: Arc<Session>| {
+            let stamp = session.state.lock().ownership.query(self.replication().uptime());
+            stamp.map(|stamp| (session, stamp))
+        };
+        while !self.node().closed().is_cancelled() {
+            let uncertain: Vec<_> = self.all().into_iter().filter_map(query).collect();
+            for batch in uncertain.chunks(QUERY_SESSIONS_MAX) {
+                let queries = batch.iter().map(|(session, stamp)| (Of::from(&session.name), *stamp));
+                let Ok(answers) = self.replication().have_owners(queries.collect()).await else { continue };
+                let mut reclaimed = Vec::new();
+                for ((session, _), has_rival) in batch.iter().zip(answers) {
+                    let mut state = session.state.lock();
+                    let decision = state.ownership.on_answers(has_rival, self.replication().uptime());
+                    self.carry_out(session, state, decision);
+                    if decision == Decision::Replicate {
+                        reclaimed.push(session.clone());
+                    }
+                }
+                self.clone().subscribe_all(reclaimed).await;
+            }
+            drop(first_round.take());
+            tokio::time::sleep(QUERY_INTERVAL).await;
+        }
+    }
+
+    /// Returns whether this gateway owns a session with at least `stamp`. If so, sends the record to `from`,
+    /// which then offers its messages before it discards the session.
+    pub(crate) fn on_query(&self, from: NodeId, name: &SessionName, stamp: u64) -> bool {
+        let Some(session) = self.known(name) else { return false };
+        let state = session.state.lock();
+        let is_owner = state.ownership.owns_since(stamp);
+        if is_owner {
+            self.carry_out(&session, state, Decision::Correct(from));
+        }
+        is_owner
+    }
+
+    pub(super) fn carry_out(
+        &self,
+        session: &Arc<Session>,
+        mut state: MutexGuard<'_, State>,
+        decision: Decision,
+    ) {
+        match decision {
+            Decision::Nothing => {}
+            Decision::DiscardWill => state.will = None,
+            Decision::Replicate => state.changed(),
+            Decision::Correct(gateway) => {
+                state.ownership.replicated();
+                self.replication().notify_one(&gateway, Note::Session(state.record()));
+            }
+            Decision::Follow(leftover) => {
+                state.become_replica(leftover);
+                leave_groups(state);
+                self.resynchronize(session.clone(), false);
+            }
+            Decision::TakeOver => {
+                state.take_over();
+                self.own_without_client(session, &mut state);
+            }
+            Decision::End => {
+                state.will = None;
+                drop(state);
+                self.end_now(session);
+            }
+        }
+    }
+
+    /// Starts the will and expiry timer of a session that this gateway has just acquired.
+    fn own_without_client(&self, session: &Arc<Session>, state: &mut State) {
+        state.since = Instant::now();
+        self.wait_for_client(session, state, Duration::ZERO);
+        state.changed();
+    }
+}
+
+/// Leaves a replica's shared subscriptions, which only the owner joins.
+pub(super) fn leave_groups(mut state: MutexGuard<'_, State>) {
+    let memberships = state.leave_groups();
+    // A group locks its sessions while it selects a member.
+    drop(state);
+    drop(memberships);
+}
+
+impl State {
+    /// Ends the connection, and returns whether there was one.
+    fn disconnect(&mut self) -> bool {
+        let Some(attachment) = self.attachment.take() else { return false };
+        attachment.displace();
+        self.queue.detach();
+        true
+    }
+
+    /// Carries out [`Decision::Follow`].
+    pub(super) fn become_replica(&mut self, leftover: Leftover) {
+        self.disconnect();
+        self.release_quotas();
+        self.set_original(false);
+        self.will = None;
+        self.timer = None;
+        self.replica.get_or_insert_default();
+        match leftover {
+            Leftover::Keep => {}
+            Leftover::Discard => self.clear_queue(),
+            Leftover::DiscardRestored => self.discard_restored(),
+            Leftover::Forward => self.remove_positions(),
+        }
+        self.changed();
+    }
+}
