@@ -66,11 +66,11 @@ impl Buffer {
         self.recent.range(skipped as usize..)
     }
 
-    /// Evicts written entries that exceed the cache size or are older than `stored_before`.
-    pub(super) fn evict(&mut self, stored_before: u64) {
+    /// Evicts written entries that exceed the cache size, or for whose timestamp `is_stale` returns `true`.
+    pub(super) fn evict(&mut self, is_stale: impl Fn(u64) -> bool) {
         while let Some(oldest) = self.recent.front()
             && oldest.index <= self.written.index
-            && (self.recent_bytes > RECENT_BYTES_MAX || oldest.stored_at < stored_before)
+            && (self.recent_bytes > RECENT_BYTES_MAX || is_stale(oldest.stored_at))
         {
             self.recent_bytes -= ENTRY_BYTES + oldest.message.len();
             self.recent.pop_front();

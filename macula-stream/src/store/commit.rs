@@ -77,7 +77,7 @@ impl Ledger {
         if is_synced {
             self.buffer.synced = mark;
         }
-        self.buffer.evict(0);
+        self.buffer.evict(|_| false);
     }
 
     /// Updates the segment metadata after a compaction. `bytes` is the new size of the target segment.
@@ -94,7 +94,8 @@ impl Ledger {
     /// Runs periodic maintenance, and requests a sync if a power failure would lose queued messages or consumer
     /// acknowledgements. Messages that have already been forwarded only trigger a sync if `is_sync_due` is set.
     pub(super) fn tick(&mut self, now: UnixMillis, is_sync_due: bool) {
-        self.buffer.evict(now.0.saturating_sub(RECENT_MILLIS));
+        // After the clock has stepped back, old entries have timestamps in the future.
+        self.buffer.evict(|stored_at| now.0.abs_diff(stored_at) > RECENT_MILLIS);
         self.wants_compaction = self.failure.is_none() && self.plan_compaction().is_some();
         let synced = self.buffer.synced.index;
         let is_at_risk = |reader: &Reader| reader.tail.index > synced && !reader.is_drained();
@@ -143,5 +144,26 @@ impl Ledger {
             target: small.map_or(segment, |(number, _)| *number),
             cursors: self.readers().map(|(id, reader)| (id, reader.progress.cursor.index)).collect(),
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::store::record::{Entry, State};
+    use crate::{DurableMetrics, Limits};
+
+    #[test]
+    fn the_cache_is_emptied_after_the_clock_steps_back() {
+        let mut ledger =
+            Ledger::new(State::default(), false, Limits::default(), 1, DurableMetrics::default());
+        ledger.buffer.push_entry(Arc::new(Entry { index: 1, stored_at: 60_000, ..Entry::default() }));
+        ledger.committed(ledger.logged(), true);
+        ledger.tick(UnixMillis(61_000), false);
+        assert_eq!(ledger.buffer.last_evicted(), 0);
+        ledger.tick(UnixMillis(1_000), false);
+        assert_eq!(ledger.buffer.last_evicted(), 1);
     }
 }

@@ -128,7 +128,7 @@ async fn power_cuts_and_full_disks_lose_nothing_that_was_synced() {
                         .iter_mut()
                         .for_each(|model| model.synced = (model.queued.len(), model.acknowledged));
                 }
-                92..95 => store.ledger().buffer.evict(LATER.0),
+                92..95 => store.ledger().buffer.evict(|stored_at| stored_at < LATER.0),
                 95 => disk.set_capacity(Some(disk.used_bytes() + rng.random_range(0..500))),
                 96..99 => disk.set_capacity(None),
                 99 => {
