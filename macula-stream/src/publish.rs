@@ -235,7 +235,8 @@ impl Recorded {
     /// Returns whether the owner of a remote subscription is likely to acknowledge the message soon.
     fn is_prompt(&self, reader: &Reader) -> bool {
         let Shared { liveness, clock, is_volatile, .. } = &*self.shared;
-        let age = Duration::from_millis(clock.unix().0.saturating_sub(reader.progress.oldest_stored_at));
+        // A backlog also counts as old if the clock has stepped back since it was stored.
+        let age = Duration::from_millis(clock.unix().0.abs_diff(reader.progress.oldest_stored_at));
         reader.destination.remote_owner().is_some_and(|owner| liveness.is_present(&owner))
             && (*is_volatile || age < PROMPT)
     }

@@ -48,6 +48,20 @@ async fn a_backlog_survives_an_offline_restart_and_drains_promptly_and_compresse
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_node_with_a_backlog_is_not_waited_for_after_the_clock_steps_back() {
+    let mut mesh = Mesh::new(1);
+    let (subscriber, publisher) = (mesh.start(1), mesh.start(2));
+    mesh.connect(1, 2).await;
+    drop(subscribe(&subscriber, "archive", "#").await);
+    mesh.network.partition(id(1), id(2));
+    publish(&publisher, "meter", "before").await.unwrap();
+    mesh.clock.offset_millis.store(-3_600_000, Relaxed);
+    let began = Instant::now();
+    assert_eq!(publish(&publisher, "meter", "after").await.unwrap(), [Placement::Outbox]);
+    assert_eq!(began.elapsed(), Duration::ZERO);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_restored_subscriber_is_told_what_its_backup_lacks() {
     let mut mesh = Mesh::new(1);
     let (subscriber, publisher) = (mesh.start(1), mesh.start(2));
