@@ -70,6 +70,8 @@ pub(crate) struct Shared {
     pub(crate) recent_ids: Mutex<RecentIds>,
     /// Notified when messages are queued for a remote subscription that has no running forwarder.
     pub(crate) needs_forwarder: Notify,
+    /// Wakes the forwarders of unreachable nodes when any peer connects.
+    pub(crate) peer_connected: Notify,
     pub(crate) metrics: DurableMetrics,
     pub(crate) events: Events,
 }
@@ -107,6 +109,7 @@ impl<T: Transport> Durable<T> {
             matcher: Matcher::default(),
             recent_ids: Mutex::default(),
             needs_forwarder: Notify::new(),
+            peer_connected: Notify::new(),
             metrics,
             events: Events::default(),
         });
@@ -263,6 +266,9 @@ impl<T: Transport> Durable<T> {
     /// Handles a connection event. Does not block.
     pub fn on_peer(&self, event: &PeerEvent) {
         self.gossip.on_peer(event);
+        if matches!(event, PeerEvent::Up(_)) {
+            self.shared.peer_connected.notify_waiters();
+        }
     }
 
     /// Serves a stream that a peer opened for this service, until the stream ends.

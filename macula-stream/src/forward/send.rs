@@ -93,9 +93,10 @@ impl<T: Transport> Forwarder<T> {
         while let Some(destination) = self.destination(true)
             && let Some(owner) = destination.remote_owner()
         {
+            let peer_connected = self.shared.peer_connected.notified();
             let is_reachable = self.shared.liveness.is_present(&owner) || self.transport.is_connected(&owner);
             if !is_reachable || !self.shared.is_allowed(&destination, owner) {
-                sleep(RETRY_DELAY).await;
+                let _ = timeout(RETRY_DELAY, peer_connected).await;
                 continue;
             }
             let ended = self.session(owner, destination.subscription).await;

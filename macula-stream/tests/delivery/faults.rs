@@ -62,6 +62,25 @@ async fn a_node_with_a_backlog_is_not_waited_for_after_the_clock_steps_back() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn forwarding_resumes_as_soon_as_a_dead_node_connects() {
+    let mut mesh = Mesh::new(1);
+    let (subscriber, publisher) = (mesh.start(1), mesh.start(2));
+    mesh.connect(1, 2).await;
+    let mut archive = subscribe(&subscriber, "archive", "#").await;
+    mesh.network.partition(id(1), id(2));
+    mesh.set_alive(1, false);
+    sleep(Duration::from_secs(60)).await;
+    publish(&publisher, "meter", "queued").await.unwrap();
+    sleep(Duration::from_millis(100)).await;
+
+    mesh.network.heal_all();
+    let healed = Instant::now();
+    mesh.connect(1, 2).await;
+    assert_eq!(next(&mut archive).await, "queued");
+    assert!(healed.elapsed() < Duration::from_millis(100));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_restored_subscriber_is_told_what_its_backup_lacks() {
     let mut mesh = Mesh::new(1);
     let (subscriber, publisher) = (mesh.start(1), mesh.start(2));

@@ -90,8 +90,18 @@ impl Mesh {
         let serve = |stop| async move { transport.serve(handler, stop).await };
         self.running
             .insert(n, RunningNode::spawn(handles, serve, |stop| async move { layer.run(stop).await }));
-        self.presence.0.lock().insert(id(n));
+        self.set_alive(n, true);
         node
+    }
+
+    /// Sets whether the failure detector considers a node alive.
+    pub(crate) fn set_alive(&self, n: u8, is_alive: bool) {
+        let mut alive = self.presence.0.lock();
+        if is_alive {
+            alive.insert(id(n));
+        } else {
+            alive.remove(&id(n));
+        }
     }
 
     /// Connects `from` to `to`, and waits until `from` knows the subscriptions if it has just started.
@@ -103,7 +113,7 @@ impl Mesh {
 
     pub(crate) async fn cut_power(&mut self, n: u8) {
         self.network.crash(id(n));
-        self.presence.0.lock().remove(&id(n));
+        self.set_alive(n, false);
         let running = self.running.remove(&n).unwrap();
         running.abort_layer();
         if let Some(disk) = self.disks.get_mut(&n) {
