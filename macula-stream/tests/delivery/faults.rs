@@ -138,7 +138,7 @@ async fn a_cancelled_subscription_is_announced() {
 
 /// The messages that a consumer has seen, by sequence number.
 #[derive(Default)]
-struct Consumed(BTreeMap<u64, (u8, u32)>);
+struct Consumed(BTreeMap<u64, (u16, u32)>);
 
 impl Consumed {
     /// Takes up to `count` messages, or as many as arrive without a pause of `pause`.
@@ -157,7 +157,7 @@ impl Consumed {
 
 #[tokio::test(start_paused = true)]
 async fn acknowledged_messages_arrive_once_and_in_order_under_all_faults() {
-    const PUBLISHERS: [u8; 3] = [2, 3, 4];
+    const PUBLISHERS: [u16; 3] = [2, 3, 4];
     let mut duplicates = 0;
     let mut queued = 0;
     for seed in 0..12 {
@@ -217,7 +217,7 @@ async fn acknowledged_messages_arrive_once_and_in_order_under_all_faults() {
         mesh.network.heal_all();
         consumed.take(&mut archive, usize::MAX, Duration::from_secs(60)).await;
 
-        let received: BTreeSet<(u8, u32)> = consumed.0.values().copied().collect();
+        let received: BTreeSet<(u16, u32)> = consumed.0.values().copied().collect();
         assert_eq!(acknowledged.difference(&received).next(), None, "seed {seed}: lost");
         for n in PUBLISHERS {
             let numbers = consumed.0.values().filter(|(publisher, _)| *publisher == n);

@@ -3,6 +3,8 @@
 #![allow(clippy::unwrap_used, reason = "test support code also fails by panicking")]
 
 mod faults;
+mod history;
 mod limits;
 mod mesh;
+mod outage;
 mod subscriptions;

@@ -1,6 +1,7 @@
 //! A test mesh. Nodes are numbered from 1, and keep their key and disk across restarts.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 use std::time::Duration;
@@ -14,11 +15,14 @@ use macula_stream::{
     MemoryDisk, Outgoing, Placement, Recorded, Storage,
 };
 use macula_testkit::{RunningNode, in_time};
-use macula_transport::memory::{MemoryNetwork, MemoryRx, MemoryTransport, MemoryTx};
-use macula_transport::{Inbound, LaneId, PeerEvent, Target, TokioClock, Transport as _};
+use macula_transport::memory::{MemoryConfig, MemoryNetwork, MemoryRx, MemoryTransport, MemoryTx};
+use macula_transport::{AddressBook, Inbound, LaneId, PeerEvent, Target, TokioClock, Transport as _};
 use parking_lot::Mutex;
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
+
+/// Maximum number of nodes in a mesh.
+const NODES_MAX: usize = 4_096;
 
 pub(crate) type Node = Durable<MemoryTransport>;
 
@@ -28,10 +32,12 @@ pub(crate) struct Mesh {
     pub(crate) limits: Limits,
     pub(crate) gate: Arc<dyn Gate>,
     pub(crate) clock: Arc<SteppingClock>,
-    pub(crate) disks: BTreeMap<u8, MemoryDisk>,
+    pub(crate) disks: BTreeMap<u16, MemoryDisk>,
     pub(crate) rng: StdRng,
+    /// The address book of all nodes.
+    book: Arc<AddressBook>,
     presence: Arc<Presence>,
-    running: BTreeMap<u8, RunningNode<(Node, MemoryTransport)>>,
+    running: BTreeMap<u16, RunningNode<(Node, MemoryTransport)>>,
 }
 
 /// A failure detector that knows exactly which nodes are running.
@@ -47,8 +53,15 @@ pub(crate) struct SteppingClock {
 
 struct Handler(Node);
 
-pub(crate) fn id(n: u8) -> NodeId {
-    SecretKey::from_seed([n; 32]).node_id()
+pub(crate) fn id(n: u16) -> NodeId {
+    key(n).node_id()
+}
+
+fn key(n: u16) -> SecretKey {
+    let [high, low] = n.to_be_bytes();
+    let mut seed = [low; 32];
+    seed[0] ^= high;
+    SecretKey::from_seed(seed)
 }
 
 impl Mesh {
@@ -60,24 +73,31 @@ impl Mesh {
             clock: Arc::default(),
             disks: BTreeMap::new(),
             rng: StdRng::seed_from_u64(seed),
+            book: Arc::new(AddressBook::new(NODES_MAX)),
             presence: Arc::default(),
             running: BTreeMap::new(),
         }
     }
 
-    pub(crate) fn start(&mut self, n: u8) -> Node {
+    pub(crate) fn start(&mut self, n: u16) -> Node {
         let disk = self.disks.entry(n).or_insert_with(MemoryDisk::simulated).clone();
         self.start_with(n, Storage::Simulated(disk))
     }
 
-    pub(crate) fn start_with(&mut self, n: u8, storage: Storage) -> Node {
-        let transport = self.network.node(n);
-        self.network.introduce_all();
+    pub(crate) fn start_with(&mut self, n: u16, storage: Storage) -> Node {
+        let [high, low] = n.to_be_bytes();
+        let transport = self.network.endpoint(MemoryConfig {
+            listen: Some(SocketAddr::from(([10, 0, high, low], 4000))),
+            connections_max: NODES_MAX,
+            book: self.book.clone(),
+            ..MemoryConfig::new(key(n))
+        });
+        self.book.learn(&transport.local());
         let mut config = DurableConfig::default();
         config.storage = storage;
         config.limits = self.limits;
         let environment = Environment {
-            signer: Arc::new(SecretKey::from_seed([n; 32])),
+            signer: Arc::new(key(n)),
             verifier: Arc::new(Ed25519Verifier),
             clock: self.clock.clone(),
             gate: self.gate.clone(),
@@ -94,8 +114,12 @@ impl Mesh {
         node
     }
 
+    pub(crate) fn node(&self, n: u16) -> &Node {
+        &self.running[&n].node.0
+    }
+
     /// Sets whether the failure detector considers a node alive.
-    pub(crate) fn set_alive(&self, n: u8, is_alive: bool) {
+    pub(crate) fn set_alive(&self, n: u16, is_alive: bool) {
         let mut alive = self.presence.0.lock();
         if is_alive {
             alive.insert(id(n));
@@ -105,13 +129,13 @@ impl Mesh {
     }
 
     /// Connects `from` to `to`, and waits until `from` knows the subscriptions if it has just started.
-    pub(crate) async fn connect(&self, from: u8, to: u8) {
+    pub(crate) async fn connect(&self, from: u16, to: u16) {
         let (node, transport) = &self.running[&from].node;
         transport.connect(Target::Id(id(to))).await.unwrap();
         node.caught_up(Duration::from_secs(10)).await;
     }
 
-    pub(crate) async fn cut_power(&mut self, n: u8) {
+    pub(crate) async fn cut_power(&mut self, n: u16) {
         self.network.crash(id(n));
         self.set_alive(n, false);
         let running = self.running.remove(&n).unwrap();
