@@ -7,6 +7,7 @@
 //!      ├───► floor    one node, many peers, packet loss ──► relay
 //!      ├───► growth   marginal cost at scale
 //!      ├───► coordination   writes compared with etcd; failover times
+//!      ├───► durable  durable delivery compared with NATS JetStream
 //!      ├───► mqtt     the gateway compared with other brokers
 //!      └───► state    propagation latency and counter accuracy
 //! ```
@@ -18,6 +19,7 @@
 mod case;
 mod child;
 mod coordination;
+mod durable;
 mod floor;
 mod growth;
 mod mqtt;
@@ -79,6 +81,11 @@ enum Role {
     /// Node process of `coordination`
     #[command(hide = true)]
     CoordinationMember(coordination::Member),
+    /// Measure durable delivery: throughput compared with NATS JetStream, and the cost to other messages
+    Durable(durable::Options),
+    /// Subscribing process of `durable`
+    #[command(hide = true)]
+    DurableSubscriber(durable::SubscriberArgs),
     /// Measure shared state: propagation latency, updates to a large set, and counters under crashes
     State(state::Options),
     /// Node process of `state`
@@ -110,6 +117,8 @@ fn main() -> ExitCode {
         Some(Role::Growth(options)) => growth::run(&options),
         Some(Role::Coordination(options)) => coordination::run(&options),
         Some(Role::CoordinationMember(options)) => role::run(coordination::member(options)),
+        Some(Role::Durable(options)) => role::run(durable::run(&options)),
+        Some(Role::DurableSubscriber(arguments)) => role::run(durable::subscribe(arguments)),
         Some(Role::State(options)) => state::run(&options),
         Some(Role::StateCounter(counting)) => role::run(state::counter(counting)),
         Some(Role::Mqtt(options)) => role::run(mqtt::run(&options)),

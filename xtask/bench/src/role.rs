@@ -12,6 +12,7 @@ use hdrhistogram::Histogram;
 use serde::Serialize;
 use tokio::io::{AsyncBufReadExt as _, BufReader, Lines, Stdin, stdin};
 
+pub(crate) use self::mesh::discover_subscribers;
 use crate::case::{Case, Load, Threads};
 use crate::outcome::{Latency, SinkReport, SourceReport};
 use crate::usage;

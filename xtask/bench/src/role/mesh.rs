@@ -161,7 +161,7 @@ async fn publish(
 }
 
 /// Waits until `subscribers` nodes are known to subscribe to `topic`.
-async fn discover_subscribers(node: &Node, topic: &str, subscribers: usize) -> Result<(), String> {
+pub(crate) async fn discover_subscribers(node: &Node, topic: &str, subscribers: usize) -> Result<(), String> {
     let deadline = Instant::now() + TIMEOUT;
     loop {
         let published = node.publish(topic, Bytes::new()).await;
