@@ -3,6 +3,7 @@
 //! ```text
 //!   nat ──┬─► matrix ───────┐                 every pair of kinds of network
 //!         ├─► disruptions ──┼─► testbed ──► internet
+//!         ├─► outage ───────┤                 durable messages over a slow uplink
 //!         └─► scale ────────┘                 many nodes, and throughput
 //! ```
 //!
@@ -12,6 +13,7 @@
 mod disruptions;
 mod internet;
 mod matrix;
+mod outage;
 mod scale;
 mod stream;
 mod testbed;
@@ -59,6 +61,8 @@ enum Scenario {
     KilledRelay,
     /// The only relay is killed and restarted
     RestartedRelay,
+    /// Durable messages fill a slow uplink soon after an outage
+    Outage,
     /// A relayed path has at least half the throughput of a direct one
     Throughput,
     /// 100 private nodes use three relays
@@ -110,6 +114,7 @@ fn run_isolated(scenario: Scenario, binary: &Path, home: &Path) -> Result<(), St
         Scenario::AddressChange => disruptions::address_change(testbed),
         Scenario::KilledRelay => disruptions::killed_relay(testbed),
         Scenario::RestartedRelay => disruptions::restarted_relay(testbed),
+        Scenario::Outage => outage::run(testbed),
         Scenario::Throughput => scale::throughput(testbed),
         Scenario::Crowd => scale::crowd(testbed),
     }?;

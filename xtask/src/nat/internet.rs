@@ -177,6 +177,22 @@ impl Site {
         run_at(&self.edge, &format!("sysctl -w {key}={seconds} {key}_stream={seconds}"))
     }
 
+    /// Limits the rate at which the site can send, including packet headers.
+    pub(super) fn limit_uplink(&self, bits_per_s: u32) -> Result<(), String> {
+        run_at(
+            &self.edge,
+            &format!("tc qdisc replace dev eth0 root tbf rate {bits_per_s}bit burst 16kb latency 50ms"),
+        )
+    }
+
+    /// Starts or ends an outage, in which the core silently drops the site's IPv4 packets in both directions.
+    pub(super) fn set_online(&self, is_online: bool) -> Result<(), String> {
+        let number = self.number;
+        let action = if is_online { "del" } else { "add" };
+        run(&format!("ip route {action} blackhole 198.18.{number}.2/32"))?;
+        run(&format!("ip rule {action} iif up{number} blackhole")).map(drop)
+    }
+
     /// Gives the router another public address, which also ends its mappings.
     pub(super) fn change_address(&self) -> Result<(), String> {
         let number = self.number;
