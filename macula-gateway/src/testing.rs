@@ -26,6 +26,8 @@
 //! HTTP clients, TLS and links between meshes need real sockets. The lifetimes of retained values are measured
 //! by the node, whose wall clock stays that of the system.
 
+pub mod probe;
+
 use std::cell::{OnceCell, RefCell};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -70,12 +72,17 @@ pub struct TestMesh {
 
 impl Default for TestMesh {
     fn default() -> Self {
-        START.with(|start| _ = start.set((SystemTime::now(), Instant::now())));
-        Self { network: MemoryNetwork::new(1), nodes: RefCell::default() }
+        Self::new(1)
     }
 }
 
 impl TestMesh {
+    /// Creates an empty mesh. `seed` determines the network's random delays and losses.
+    pub fn new(seed: u64) -> Self {
+        START.with(|start| _ = start.set((SystemTime::now(), Instant::now())));
+        Self { network: MemoryNetwork::new(seed), nodes: RefCell::default() }
+    }
+
     /// Starts `N` gateways with the default configuration, and waits until each knows all the others.
     pub async fn gateways<const N: usize>(&self) -> [TestGateway; N] {
         let mut gateways = Vec::new();
