@@ -94,7 +94,7 @@ enum Task {
     /// Check compatibility with the releases: API, commands, data, clients, and a mesh that is upgraded node
     /// by node
     Compat(compat::Options),
-    /// Inject process, network, disk and clock faults, and verify the history of elections, locks and logs
+    /// Inject process, network, disk and clock faults, and verify the history of elections, locks, logs and MQTT sessions
     #[command(disable_help_flag = true)]
     Torture {
         /// Arguments of the torture test; see its `--help`

@@ -13,6 +13,8 @@
 //! The seed determines the order, timing and targets of the faults. The final report counts operations,
 //! effective faults and leader changes. A run fails if any of these counts is zero, or if an injected bug
 //! goes undetected.
+//!
+//! The [`sessions`] subcommand tests MQTT sessions instead.
 
 mod bug;
 mod check;
@@ -27,6 +29,7 @@ mod process;
 mod record;
 mod report;
 mod resource;
+mod sessions;
 mod simulated;
 mod work;
 
@@ -46,11 +49,13 @@ struct Arguments {
     #[command(flatten)]
     options: driver::Options,
     #[command(subcommand)]
-    role: Option<Role>,
+    command: Option<Command>,
 }
 
 #[derive(Subcommand)]
-enum Role {
+enum Command {
+    /// Run MQTT clients against simulated gateways under faults, and verify what they receive
+    Sessions(sessions::Options),
     /// Run a single node with its workload
     #[command(hide = true)]
     Node(node::Options),
@@ -58,8 +63,9 @@ enum Role {
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
-    let outcome = match arguments.role {
-        Some(Role::Node(options)) => node::run(options),
+    let outcome = match arguments.command {
+        Some(Command::Sessions(options)) => sessions::run(&options),
+        Some(Command::Node(options)) => node::run(options),
         None => driver::run(&arguments.options),
     };
     match outcome {

@@ -5,11 +5,12 @@ use std::fmt;
 
 use clap::ValueEnum;
 
-use crate::faults::Fault;
-
 /// Counters that may be zero in a valid run.
 pub(crate) const OPTIONAL_COUNTS: [&str; 3] =
     ["operations with an unknown outcome", "accesses rejected for a stale token", "entries from tails"];
+
+/// Prefix of the counters for anomalies that a documented limit allows. They may be zero too.
+pub(crate) const ALLOWED: &str = "allowed by";
 
 /// Maximum number of violations to print.
 const PROBLEMS_SHOWN: usize = 10;
@@ -27,7 +28,7 @@ impl Report {
     }
 
     /// Counts how often each fault in `wanted` took effect.
-    pub(crate) fn count_faults(&mut self, wanted: &[Fault], took_effect: &[Fault]) {
+    pub(crate) fn count_faults<F: ValueEnum + PartialEq>(&mut self, wanted: &[F], took_effect: &[F]) {
         for fault in wanted {
             let count = took_effect.iter().filter(|other| *other == fault).count();
             self.count(&format!("fault `{}`", name(fault)), count);
@@ -46,7 +47,8 @@ impl Report {
             return Err(format!("{} problems; the first: {first}", self.problems.len()));
         }
         let counts = self.counts.iter().map(|(what, count)| (what.as_str(), *count));
-        let missing = counts.filter(|(what, count)| *count == 0 && !OPTIONAL_COUNTS.contains(what));
+        let is_optional = |what: &str| OPTIONAL_COUNTS.contains(&what) || what.starts_with(ALLOWED);
+        let missing = counts.filter(|(what, count)| *count == 0 && !is_optional(what));
         let missing: Vec<&str> = missing.map(|(what, _)| what).collect();
         if missing.is_empty() {
             return Ok(());

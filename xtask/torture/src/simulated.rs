@@ -10,6 +10,7 @@
 //! process-based runs.
 
 mod mesh;
+pub(crate) mod network;
 
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -45,8 +46,18 @@ pub(crate) fn seeds(text: &str) -> Result<Range<u64>, String> {
         .ok_or_else(|| "expected a range such as 1..2001".into())
 }
 
-/// Runs all seeds and prints a combined report. Fails as described in [`Report::verdict`].
+/// Runs the coordination workload with each seed.
 pub(crate) fn run(seeds: Range<u64>, jobs: usize, plant: Option<CoordinationBug>) -> Result<(), String> {
+    run_seeds(seeds, jobs, |seed| run_workload(seed, plant))
+}
+
+/// Runs `workload` under paused time with each seed, and prints a combined report. Fails as described in
+/// [`Report::verdict`].
+pub(crate) fn run_seeds<F: Future<Output = Report>>(
+    seeds: Range<u64>,
+    jobs: usize,
+    workload: impl Fn(u64) -> F + Sync,
+) -> Result<(), String> {
     let next = AtomicU64::new(seeds.start);
     let total = Mutex::new(Report::default());
     let work = || {
@@ -56,9 +67,9 @@ pub(crate) fn run(seeds: Range<u64>, jobs: usize, plant: Option<CoordinationBug>
                 return;
             }
             let runtime =
-                tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
-            let runtime = runtime.expect("a runtime without I/O needs no system resources");
-            let mut report = runtime.block_on(run_workload(seed, plant));
+                tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build();
+            let runtime = runtime.expect("the runtime should start");
+            let mut report = runtime.block_on(workload(seed));
             // Report only the first violation of each seed.
             report.problems.truncate(1);
             for problem in &mut report.problems {

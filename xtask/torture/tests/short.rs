@@ -22,3 +22,10 @@ fn skipped_fsync_is_detected() {
     let run = torture(&["--minutes", "0.1", "--nodes", "3", "--plant", "skip-fsync"]);
     assert!(run.status.success() && printed(&run).contains("skip-fsync: found"), "{}", printed(&run));
 }
+
+#[test]
+fn mqtt_sessions_keep_their_guarantees_under_all_faults() {
+    let run = torture(&["sessions", "--seeds", "1..3", "--seconds", "30", "--jobs", "2"]);
+    // A panic in a gateway's task does not end the process.
+    assert!(run.status.success() && !printed(&run).contains("panicked"), "{}", printed(&run));
+}

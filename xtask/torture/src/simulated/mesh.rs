@@ -18,6 +18,7 @@ use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
+use super::network;
 use crate::clock::NodeClock;
 use crate::faults::Fault;
 use crate::record::{Line, Record};
@@ -213,25 +214,9 @@ impl Mesh {
                     self.kill(at).await;
                 }
             }
-            // Traffic in both directions is held back until the node resumes.
-            Fault::Stop => self.network.pause(id),
-            Fault::Partition => self.network.partition_sides(&[id], &others),
-            Fault::OneWay => {
-                let hears = rng.random_bool(0.5);
-                for other in others {
-                    let (from, to) = if hears { (id, other) } else { (other, id) };
-                    self.network.partition_one_way(from, to);
-                }
+            Fault::Stop | Fault::Partition | Fault::OneWay | Fault::Late => {
+                network::begin(&self.network, fault, &[id], &others, rng);
             }
-            // Add latency, loss, duplication and reordering to the whole network.
-            Fault::Late => self.network.set_faults(Faults {
-                latency: Duration::from_millis(rng.random_range(1..30)),
-                jitter: Duration::from_millis(rng.random_range(0..60)),
-                loss: rng.random_range(0.0..0.3),
-                duplication: 0.1,
-                reordering: 0.1,
-                bandwidth_bytes_per_s: None,
-            }),
             Fault::Clock => self.nodes[victim].clock.jump(rng.random_range(-3_000..5_000)),
             Fault::Disk => {
                 self.nodes[victim].disk.set_faults(MemoryFaults { fails: true, ..MemoryFaults::default() });
@@ -243,9 +228,9 @@ impl Mesh {
     pub(crate) async fn end(&mut self, fault: Fault, victim: usize) {
         match fault {
             Fault::Kill => self.start_all(),
-            Fault::Stop => self.network.resume(self.id(victim)),
-            Fault::Partition | Fault::OneWay => self.network.heal_all(),
-            Fault::Late => self.network.set_faults(Faults::lan()),
+            Fault::Stop | Fault::Partition | Fault::OneWay | Fault::Late => {
+                network::end(&self.network, fault, &[self.id(victim)]);
+            }
             Fault::Clock => {}
             Fault::Disk => {
                 self.kill(victim).await;

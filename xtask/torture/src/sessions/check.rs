@@ -1,0 +1,240 @@
+//! Checks a history against the delivery guarantees.
+//!
+//! The guarantees have three limits, and the anomalies that they allow are counted separately:
+//!
+//! 1. A message that is only in one outbox is lost with that disk. No fault destroys a disk, so this allows nothing.
+//! 2. A gateway stores messages only for the subscriptions that it knows.
+//! 3. A client that moves to a gateway which cannot reach its old one is told that no session is present. Order and
+//!    QoS 2 deduplication do not span that move, but no message may be lost.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use super::facts::{Facts, Message, SeparatedMove, Subscription};
+use super::history::{Event, History, MessageId};
+use crate::report::{ALLOWED, Report};
+
+const UNKNOWN_SUBSCRIPTION: &str = "limit 2, messages sent before a subscription was known";
+const ABSENT_SESSION: &str = "limit 3, moves without a session";
+const ACROSS_MOVE: &str = "limit 3, duplicates and reorderings across such a move";
+const ACROSS_RESUMED_MOVE: &str = "--allow-resumed-moves, duplicates and reorderings";
+
+/// Time that a subscription needs to reach the other gateways, if an outage follows it.
+const ANNOUNCE_TIME: Duration = Duration::from_secs(1);
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) enum Kind {
+    Lost,
+    Duplicated,
+    Reordered,
+    Gap,
+    WrongStatus,
+    SeveralConnections,
+    SessionLost,
+    Other,
+}
+
+#[derive(Debug)]
+pub(super) struct Violation {
+    pub(super) kind: Kind,
+    pub(super) client: &'static str,
+    /// The time at which the client could observe it, or `Duration::MAX` for the end of the run.
+    pub(super) at: Duration,
+    pub(super) messages: Vec<MessageId>,
+    pub(super) text: String,
+}
+
+struct Checker<'a> {
+    history: &'a History,
+    facts: &'a Facts,
+    allows_resumed_moves: bool,
+    report: Report,
+    violations: Vec<Violation>,
+}
+
+/// Returns the counters and all violations.
+pub(super) fn all(history: &History, allows_resumed_moves: bool) -> (Report, Vec<Violation>) {
+    let facts = Facts::new(history);
+    let mut checker = Checker {
+        history,
+        facts: &facts,
+        allows_resumed_moves,
+        report: Report::default(),
+        violations: Vec::new(),
+    };
+    checker.allow(UNKNOWN_SUBSCRIPTION, 0);
+    checker.allow(ACROSS_MOVE, 0);
+    checker.allow(ABSENT_SESSION, facts.moves.iter().filter(|moved| !moved.is_resumed).count());
+    for subscription in &facts.subscriptions {
+        checker.check_completeness(subscription);
+        checker.check_deliveries(subscription);
+    }
+    checker.check_clients();
+
+    let Checker { mut report, violations, .. } = checker;
+    report.count(
+        "acknowledged messages",
+        facts.messages.values().filter(|message| message.is_acknowledged).count(),
+    );
+    report.count("deliveries", facts.subscriptions.iter().map(|it| it.deliveries.len()).sum());
+    for violation in &violations {
+        report.count(&format!("violations of kind {:?}", violation.kind), 1);
+        report.problems.push(format!("{} {}", violation.client, violation.text));
+    }
+    (report, violations)
+}
+
+impl<'a> Checker<'a> {
+    /// Checks that a persistent session gets all acknowledged messages, and that a clean one has no gap.
+    fn check_completeness(&mut self, subscription: &Subscription) {
+        let facts = self.facts;
+        let client = subscription.client;
+        let received: BTreeSet<MessageId> = subscription.deliveries.iter().map(|it| it.message).collect();
+        for (&id, message) in &facts.messages {
+            if !message.is_acknowledged || received.contains(&id) || !is_sent_after(message, subscription) {
+                continue;
+            }
+            let previous =
+                received.range(..id).next_back().copied().filter(|it| it.publisher == id.publisher);
+            let next = received.range(id..).next().copied().filter(|it| it.publisher == id.publisher);
+            // A clean client may miss the last messages of a connection, because it sees the connection end.
+            let is_gap = previous.is_some() && (next.is_some() || subscription.is_open);
+            if !subscription.is_persistent && !is_gap {
+                continue;
+            }
+            if self.was_unknown(subscription, message) {
+                self.allow(UNKNOWN_SUBSCRIPTION, 1);
+                continue;
+            }
+            let following = subscription.deliveries.iter().find(|delivery| Some(delivery.message) == next);
+            let at = following.map_or(Duration::MAX, |delivery| delivery.at);
+            let messages = [previous, Some(id), next].into_iter().flatten().collect();
+            if subscription.is_persistent {
+                self.violations.push(Violation {
+                    kind: Kind::Lost,
+                    client,
+                    at,
+                    messages,
+                    text: format!("never got {id}"),
+                });
+            } else {
+                let moves = next.map(|next| self.publisher_moves(id, next)).unwrap_or_default();
+                let text = format!("missed {id} and stayed connected");
+                self.report_unless_moved(&moves, Violation { kind: Kind::Gap, client, at, messages, text });
+            }
+        }
+    }
+
+    /// Checks that no message is repeated at QoS 2, and that first deliveries are in each publisher's order.
+    fn check_deliveries(&mut self, subscription: &Subscription) {
+        let facts = self.facts;
+        let client = subscription.client;
+        let mut seen = BTreeSet::new();
+        let mut latest: BTreeMap<&str, MessageId> = BTreeMap::new();
+        for delivery in &subscription.deliveries {
+            let id = delivery.message;
+            let at = delivery.at;
+            let Some(message) = facts.messages.get(&id) else {
+                self.report_client(Kind::Other, client, at, format!("got {id}, which was never sent"));
+                continue;
+            };
+            let is_first = seen.insert(id);
+            let newest = latest.get(id.publisher).map_or(id, |newest| id.max(*newest));
+            latest.insert(id.publisher, newest);
+            let (kind, later, text) = if !is_first && delivery.qos == 2 {
+                (Kind::Duplicated, id, format!("got {id} again at QoS 2"))
+            } else if is_first && id < newest && is_sent_after(message, subscription) {
+                (Kind::Reordered, newest, format!("got {id} after {newest}"))
+            } else {
+                continue;
+            };
+            // The subscriber may have missed the original, and received only a resend.
+            if kind == Kind::Reordered
+                && message.first_sent < message.last_sent
+                && self.was_unknown(subscription, message)
+            {
+                self.allow(UNKNOWN_SUBSCRIPTION, 1);
+                continue;
+            }
+            let mut moves = self.publisher_moves(id, later);
+            moves.extend(facts.moves.iter().filter(|moved| {
+                moved.client == client && moved.at <= at && message.first_sent <= moved.healed_at
+            }));
+            self.report_unless_moved(&moves, Violation { kind, client, at, messages: vec![id, later], text });
+        }
+    }
+
+    /// Checks sessions, retained statuses and the number of connections.
+    fn check_clients(&mut self) {
+        let history = self.history;
+        let facts = self.facts;
+        for entry in &facts.lost_sessions {
+            let text = "found no session, although its previous gateway was reachable".to_owned();
+            self.report_client(Kind::SessionLost, entry.client, entry.at, text);
+        }
+        let connections = history.connections();
+        for entry in &history.entries {
+            let truth = if connections.contains_key(entry.client) { "online" } else { "offline" };
+            let (kind, text) = match &entry.event {
+                Event::Status { gateway, payload }
+                    if !payload.as_ref().is_some_and(|it| it.starts_with(truth)) =>
+                {
+                    (Kind::WrongStatus, format!("is {truth}, but g{gateway} retains {payload:?}"))
+                }
+                Event::OpenConnections(count) if *count > 1 => {
+                    (Kind::SeveralConnections, format!("has {count} connections"))
+                }
+                Event::Failure(text) => (Kind::Other, text.clone()),
+                _ => continue,
+            };
+            self.report_client(kind, entry.client, entry.at, text);
+        }
+    }
+
+    /// Returns whether a gateway that got the message was cut off from the subscription ever since it was made.
+    fn was_unknown(&self, subscription: &Subscription, message: &Message) -> bool {
+        let Some((subscribed_at, home)) = subscription.start else { return true };
+        self.history.outages.iter().any(|outage| {
+            outage.from <= subscribed_at + ANNOUNCE_TIME
+                && message.first_sent <= outage.until
+                && message.gateways.iter().any(|gateway| outage.separates(*gateway, home))
+        })
+    }
+
+    /// Returns the publisher's moves between its first transmission of `earlier` and its last one of `later`.
+    fn publisher_moves(&self, earlier: MessageId, later: MessageId) -> Vec<&'a SeparatedMove> {
+        let facts = self.facts;
+        let (Some(first), Some(last)) = (facts.messages.get(&earlier), facts.messages.get(&later)) else {
+            return Vec::new();
+        };
+        let moves = facts.moves.iter().filter(|moved| moved.client == earlier.publisher);
+        moves.filter(|moved| first.first_sent < moved.at && moved.at <= last.last_sent).collect()
+    }
+
+    fn report_unless_moved(&mut self, moves: &[&SeparatedMove], mut violation: Violation) {
+        if moves.iter().any(|moved| !moved.is_resumed) {
+            self.allow(ACROSS_MOVE, 1);
+        } else if !moves.is_empty() && self.allows_resumed_moves {
+            self.allow(ACROSS_RESUMED_MOVE, 1);
+        } else {
+            if let Some(moved) = moves.last() {
+                let SeparatedMove { client, at, .. } = moved;
+                violation.text =
+                    format!("{} ({client} resumed its session across an outage at {at:.3?})", violation.text);
+            }
+            self.violations.push(violation);
+        }
+    }
+
+    fn report_client(&mut self, kind: Kind, client: &'static str, at: Duration, text: String) {
+        self.violations.push(Violation { kind, client, at, messages: Vec::new(), text });
+    }
+
+    fn allow(&mut self, limit: &str, count: usize) {
+        self.report.count(&format!("{ALLOWED} {limit}"), count);
+    }
+}
+
+fn is_sent_after(message: &Message, subscription: &Subscription) -> bool {
+    subscription.start.is_some_and(|(subscribed_at, _)| subscribed_at < message.first_sent)
+}

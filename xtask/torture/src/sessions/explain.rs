@@ -1,0 +1,93 @@
+//! Formats the timeline of a run, and the events that led to its violations.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::check::{Kind, Violation};
+use super::history::{Entry, Event, History, MESH, MessageId};
+
+/// Maximum number of violations of each kind to explain.
+const SHOWN_PER_KIND: usize = 2;
+
+/// Number of events to show for a violation that concerns no message.
+const RECENT_EVENTS: usize = 30;
+
+/// Returns the faults and connections, or all events if `is_verbose`, followed by the first violations.
+pub(super) fn run(history: &History, violations: &[Violation], is_verbose: bool) -> String {
+    let in_timeline =
+        |entry: &&Entry| is_verbose || entry.client == MESH || matches!(entry.event, Event::Connected { .. });
+    let mut lines: Vec<String> = history.entries.iter().filter(in_timeline).map(line).collect();
+    let mut by_kind: BTreeMap<Kind, Vec<&Violation>> = BTreeMap::new();
+    for violation in violations {
+        by_kind.entry(violation.kind).or_default().push(violation);
+    }
+    for (kind, mut violations) in by_kind {
+        violations.sort_by_key(|violation| violation.at);
+        for violation in violations.iter().take(SHOWN_PER_KIND) {
+            lines.push(format!(
+                "\n{kind:?} (one of {}): {} {}",
+                violations.len(),
+                violation.client,
+                violation.text
+            ));
+            lines.extend(context(history, violation).into_iter().map(line));
+        }
+    }
+    lines.join("\n")
+}
+
+/// Returns the events of the violation's messages, between the faults and the connections of their clients.
+fn context<'a>(history: &'a History, violation: &Violation) -> Vec<&'a Entry> {
+    let is_involved = |entry: &Entry| {
+        entry.client == violation.client || violation.messages.iter().any(|it| it.publisher == entry.client)
+    };
+    let is_relevant = |entry: &&Entry| match message(entry) {
+        Some(id) => violation.messages.contains(&id),
+        None => entry.at <= violation.at && (entry.client == MESH || is_involved(entry)),
+    };
+    let mut entries: Vec<&Entry> = history.entries.iter().filter(is_relevant).collect();
+    let Some(first) = entries.iter().position(|entry| message(entry).is_some()) else {
+        return entries.split_off(entries.len().saturating_sub(RECENT_EVENTS));
+    };
+    // Start early enough to show the gateway of each client.
+    let connected_at = |client: &str| {
+        let mut earlier = entries[..first].iter();
+        let connected =
+            earlier.rfind(|entry| entry.client == client && matches!(entry.event, Event::Connected { .. }));
+        connected.map_or(Duration::ZERO, |entry| entry.at)
+    };
+    let start = connected_at(violation.client).min(connected_at(entries[first].client));
+    entries.retain(|entry| entry.at >= start);
+    entries
+}
+
+fn message(entry: &Entry) -> Option<MessageId> {
+    match entry.event {
+        Event::Sent { message, .. }
+        | Event::Acknowledged(message)
+        | Event::Delivered { message, .. }
+        | Event::Suppressed { message, .. } => Some(message),
+        _ => None,
+    }
+}
+
+fn line(entry: &Entry) -> String {
+    let text = match &entry.event {
+        Event::Note(text) | Event::Failure(text) => text.clone(),
+        Event::Connecting { gateway } => format!("connects to g{gateway}"),
+        Event::Connected { gateway, session } => format!("is connected to g{gateway}, session {session:?}"),
+        Event::Closed(reason) => format!("is disconnected: {reason}"),
+        Event::Subscribed => "got SUBACK".to_owned(),
+        Event::Sent { message, qos } => format!("sends {message} at QoS {qos}"),
+        Event::Acknowledged(message) => format!("got the acknowledgement of {message}"),
+        Event::Delivered { message, qos, packet_id } => {
+            format!("got {message} at QoS {qos} as packet {packet_id}")
+        }
+        Event::Suppressed { message, packet_id } => {
+            format!("ignores {message}: packet {packet_id} is unreleased")
+        }
+        Event::Status { gateway, payload } => format!("has the status {payload:?} on g{gateway}"),
+        Event::OpenConnections(count) => format!("has {count} open connections"),
+    };
+    format!("{:8.3} {:9} {text}", entry.at.as_secs_f64(), entry.client)
+}

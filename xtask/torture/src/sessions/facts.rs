@@ -1,0 +1,134 @@
+//! A history regrouped by message, subscription and move.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use super::history::{Entry, Event, History, MessageId, Presence};
+
+#[derive(Default)]
+pub(super) struct Facts {
+    pub(super) messages: BTreeMap<MessageId, Message>,
+    pub(super) subscriptions: Vec<Subscription>,
+    pub(super) moves: Vec<SeparatedMove>,
+    /// Connections that found no session although the client's previous gateway was reachable.
+    pub(super) lost_sessions: Vec<Entry>,
+}
+
+#[derive(Default)]
+pub(super) struct Message {
+    pub(super) first_sent: Duration,
+    pub(super) last_sent: Duration,
+    /// The gateways to which it was sent.
+    pub(super) gateways: BTreeSet<usize>,
+    pub(super) is_acknowledged: bool,
+}
+
+/// All connections of a persistent client, or one connection of a clean client.
+#[derive(Default)]
+pub(super) struct Subscription {
+    pub(super) client: &'static str,
+    pub(super) is_persistent: bool,
+    /// The time and the gateway of the first SUBACK.
+    pub(super) start: Option<(Duration, usize)>,
+    pub(super) deliveries: Vec<Delivery>,
+    /// Whether the client is connected at the end of the history.
+    pub(super) is_open: bool,
+}
+
+pub(super) struct Delivery {
+    pub(super) at: Duration,
+    pub(super) message: MessageId,
+    pub(super) qos: u8,
+}
+
+/// A persistent client's move to a gateway that could not reach its previous one.
+pub(super) struct SeparatedMove {
+    pub(super) client: &'static str,
+    pub(super) at: Duration,
+    pub(super) healed_at: Duration,
+    pub(super) is_resumed: bool,
+}
+
+impl Facts {
+    pub(super) fn new(history: &History) -> Self {
+        let mut facts = Self::default();
+        let clients: BTreeSet<&'static str> = history.entries.iter().map(|entry| entry.client).collect();
+        for client in clients {
+            facts.add_client(history, client);
+        }
+        facts
+    }
+
+    fn add_client(&mut self, history: &History, client: &'static str) {
+        let mut subscription = Subscription { client, ..Subscription::default() };
+        let mut current = 0;
+        let mut has_connected = false;
+        let mut connecting_at = Duration::ZERO;
+        // The gateways that may own the session: that of the last connection, and those tried since.
+        let mut owners = Vec::new();
+        for entry in history.entries.iter().filter(|entry| entry.client == client) {
+            let at = entry.at;
+            match entry.event {
+                Event::Connecting { gateway } => {
+                    connecting_at = at;
+                    owners.push(gateway);
+                }
+                Event::Connected { gateway, session } => {
+                    if session == Presence::Clean {
+                        self.subscriptions.push(subscription);
+                        subscription = Subscription { client, ..Subscription::default() };
+                    } else if has_connected {
+                        let is_resumed = session == Presence::Present;
+                        match separated_until(history, &owners, gateway, connecting_at, at) {
+                            Some(healed_at) => {
+                                self.moves.push(SeparatedMove { client, at, healed_at, is_resumed })
+                            }
+                            None if is_resumed => {}
+                            None => self.lost_sessions.push(entry.clone()),
+                        }
+                    }
+                    subscription.is_persistent = session != Presence::Clean;
+                    subscription.is_open = true;
+                    has_connected = true;
+                    current = gateway;
+                    owners = vec![gateway];
+                }
+                Event::Closed(_) => subscription.is_open = false,
+                Event::Subscribed => subscription.start = subscription.start.or(Some((at, current))),
+                Event::Delivered { message, qos, .. } => {
+                    subscription.deliveries.push(Delivery { at, message, qos })
+                }
+                Event::Sent { message, .. } => {
+                    let message = self
+                        .messages
+                        .entry(message)
+                        .or_insert_with(|| Message { first_sent: at, ..Message::default() });
+                    message.last_sent = at;
+                    message.gateways.insert(current);
+                }
+                Event::Acknowledged(message) => {
+                    self.messages.entry(message).or_default().is_acknowledged = true
+                }
+                _ => {}
+            }
+        }
+        self.subscriptions.push(subscription);
+    }
+}
+
+/// Returns the end of the outages that separated `gateway` from one of `owners` between the two times.
+fn separated_until(
+    history: &History,
+    owners: &[usize],
+    gateway: usize,
+    from: Duration,
+    until: Duration,
+) -> Option<Duration> {
+    history
+        .outages
+        .iter()
+        .filter(|outage| !outage.is_join && outage.from <= until && from <= outage.until)
+        .filter(|outage| owners.iter().any(|owner| outage.separates(*owner, gateway)))
+        .map(|outage| outage.until)
+        .max()
+}

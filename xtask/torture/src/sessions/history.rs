@@ -1,0 +1,171 @@
+//! The record of a run: the clients' observations, and the outages between gateways.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::fmt;
+use std::rc::Rc;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+/// The name under which faults and other events without a client are recorded.
+pub(super) const MESH: &str = "mesh";
+
+thread_local! {
+    /// The start of the run on this thread.
+    static START: Cell<Option<Instant>> = const { Cell::new(None) };
+}
+
+/// Returns the virtual time since the start of the run.
+pub(super) fn now() -> Duration {
+    START.get().map_or(Duration::ZERO, |start| start.elapsed())
+}
+
+/// A numbered message. Its text form is its payload.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) struct MessageId {
+    pub(super) publisher: &'static str,
+    pub(super) number: u32,
+}
+
+impl fmt::Display for MessageId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}#{}", self.publisher, self.number)
+    }
+}
+
+/// The state of a client's session according to a CONNACK.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Presence {
+    /// The client asked for a clean session.
+    Clean,
+    Absent,
+    Present,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) enum Event {
+    /// A fault or another detail that the checker ignores.
+    Note(String),
+    /// A violation that needs no further analysis.
+    Failure(String),
+    Connecting {
+        gateway: usize,
+    },
+    Connected {
+        gateway: usize,
+        session: Presence,
+    },
+    Closed(String),
+    Subscribed,
+    /// A PUBLISH was sent or resent.
+    Sent {
+        message: MessageId,
+        qos: u8,
+    },
+    /// A successful PUBACK or PUBREC arrived.
+    Acknowledged(MessageId),
+    Delivered {
+        message: MessageId,
+        qos: u8,
+        packet_id: u16,
+    },
+    /// A QoS 2 PUBLISH was not delivered, because its packet identifier had not been released.
+    Suppressed {
+        message: MessageId,
+        packet_id: u16,
+    },
+    /// A device's retained status at the end of the run.
+    Status {
+        gateway: usize,
+        payload: Option<String>,
+    },
+    /// The number of the client's connections that are open at the end of the run.
+    OpenConnections(usize),
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Entry {
+    pub(super) at: Duration,
+    pub(super) client: &'static str,
+    pub(super) event: Event,
+}
+
+/// A period in which the gateways in `side` could not reach the others.
+#[derive(Clone, Debug)]
+pub(super) struct Outage {
+    pub(super) side: Vec<usize>,
+    pub(super) from: Duration,
+    /// `Duration::MAX` until the mesh has recovered.
+    pub(super) until: Duration,
+    /// Whether this is the time before a late gateway joined.
+    pub(super) is_join: bool,
+}
+
+impl Outage {
+    pub(super) fn separates(&self, one: usize, other: usize) -> bool {
+        self.side.contains(&one) != self.side.contains(&other)
+    }
+}
+
+#[derive(Default, Debug)]
+pub(super) struct History {
+    pub(super) entries: Vec<Entry>,
+    pub(super) outages: Vec<Outage>,
+}
+
+impl History {
+    /// Returns the gateway of each client that is connected at the end of the history.
+    pub(super) fn connections(&self) -> BTreeMap<&'static str, usize> {
+        let mut connections = BTreeMap::new();
+        for entry in &self.entries {
+            match entry.event {
+                Event::Connected { gateway, .. } => _ = connections.insert(entry.client, gateway),
+                Event::Closed(_) => _ = connections.remove(entry.client),
+                _ => {}
+            }
+        }
+        connections
+    }
+}
+
+/// A shared handle to the history of a run.
+#[derive(Clone)]
+pub(super) struct Recorder(Rc<RefCell<History>>);
+
+impl Recorder {
+    /// Creates an empty history, and resets this thread's [`now`] to zero.
+    pub(super) fn start() -> Self {
+        START.set(Some(Instant::now()));
+        Self(Rc::default())
+    }
+
+    pub(super) fn record(&self, client: &'static str, event: Event) {
+        self.0.borrow_mut().entries.push(Entry { at: now(), client, event });
+    }
+
+    pub(super) fn begin_outage(&self, side: Vec<usize>, is_join: bool) {
+        let from = if is_join { Duration::ZERO } else { now() };
+        self.0.borrow_mut().outages.push(Outage { side, from, until: Duration::MAX, is_join });
+    }
+
+    /// Ends all open outages at `until`, and returns whether there were any.
+    pub(super) fn end_outages(&self, until: Duration) -> bool {
+        let mut history = self.0.borrow_mut();
+        let mut has_ended = false;
+        for outage in history.outages.iter_mut().filter(|outage| outage.until == Duration::MAX) {
+            outage.until = until;
+            has_ended = true;
+        }
+        has_ended
+    }
+
+    /// Returns the gateway of each connected client.
+    pub(super) fn busy_gateways(&self) -> Vec<usize> {
+        self.0.borrow().connections().into_values().collect()
+    }
+
+    pub(super) fn take(&self) -> History {
+        self.0.take()
+    }
+}

@@ -1,0 +1,240 @@
+//! A client's side of an MQTT session, without I/O: the QoS 1 and 2 exchanges of MQTT 5 §4.3 and §4.4.
+
+use std::collections::BTreeSet;
+
+use macula_gateway::testing::probe::{block, text};
+
+use super::client::PROFILES;
+use super::history::{Event, MessageId, Recorder};
+
+const PUBLISH: u8 = 0x30;
+const PUBACK: u8 = 0x40;
+const PUBREC: u8 = 0x50;
+const PUBREL: u8 = 0x62;
+const PUBCOMP: u8 = 0x70;
+const SUBSCRIBE: u8 = 0x82;
+const SUBACK: u8 = 0x90;
+const DISCONNECT: u8 = 0xE0;
+
+const DUP: u8 = 0b1000;
+const RETAIN: u8 = 0b1;
+
+/// The lowest reason code that reports a failure.
+const FAILURE: u8 = 0x80;
+
+/// Number of topics over which a publisher spreads its messages.
+const TOPICS: u32 = 3;
+
+/// A packet to send.
+#[derive(Clone)]
+pub(super) struct Packet {
+    pub(super) first: u8,
+    pub(super) body: Vec<u8>,
+}
+
+impl Packet {
+    fn with_id(first: u8, packet_id: u16) -> Self {
+        Self { first, body: packet_id.to_be_bytes().to_vec() }
+    }
+}
+
+/// A received PUBLISH.
+pub(super) struct Publish {
+    pub(super) topic: String,
+    pub(super) payload: String,
+    qos: u8,
+    packet_id: u16,
+}
+
+impl Publish {
+    /// Returns `None` for other packets and malformed ones.
+    pub(super) fn parse(packet: &[u8], level: u8) -> Option<Self> {
+        let (&first, rest) = packet.split_first().filter(|(first, _)| **first & 0xF0 == PUBLISH)?;
+        let qos = (first >> 1) & 0b11;
+        let (_, body) = split_varint(rest)?;
+        let (length, rest) = split_u16(body)?;
+        let (topic, rest) = rest.split_at_checked(usize::from(length))?;
+        let (packet_id, rest) = if qos == 0 { (0, rest) } else { split_u16(rest)? };
+        let (property_bytes, rest) = if level < 5 { (0, rest) } else { split_varint(rest)? };
+        let payload = String::from_utf8(rest.get(property_bytes..)?.to_vec()).ok()?;
+        Some(Self { topic: String::from_utf8(topic.to_vec()).ok()?, payload, qos, packet_id })
+    }
+
+    fn message(&self) -> Option<MessageId> {
+        let (name, number) = self.payload.split_once('#')?;
+        let publisher = PROFILES.into_iter().find(|profile| profile.name == name)?.name;
+        Some(MessageId { publisher, number: number.parse().ok()? })
+    }
+}
+
+/// An incomplete exchange for a message from this client.
+struct Exchange {
+    packet_id: u16,
+    /// The PUBLISH, or the PUBREL once the PUBREC has arrived.
+    packet: Packet,
+    /// The numbered message, until it is acknowledged.
+    message: Option<MessageId>,
+}
+
+pub(super) struct Session {
+    client: &'static str,
+    level: u8,
+    recorder: Recorder,
+    /// In the order of their first transmission.
+    exchanges: Vec<Exchange>,
+    /// Packet identifiers of received QoS 2 messages that the gateway has not released.
+    unreleased: BTreeSet<u16>,
+    last_packet_id: u16,
+    last_number: u32,
+    pub(super) is_subscribed: bool,
+}
+
+impl Session {
+    pub(super) fn new(client: &'static str, level: u8, recorder: Recorder) -> Self {
+        Self {
+            client,
+            level,
+            recorder,
+            exchanges: Vec::new(),
+            unreleased: BTreeSet::new(),
+            last_packet_id: 0,
+            last_number: 0,
+            is_subscribed: false,
+        }
+    }
+
+    pub(super) fn in_flight(&self) -> usize {
+        self.exchanges.len()
+    }
+
+    /// Returns the packets to resend after a CONNACK. Discards all state if the gateway has no session.
+    pub(super) fn resume(&mut self, is_present: bool) -> Vec<Packet> {
+        if !is_present {
+            self.exchanges.clear();
+            self.unreleased.clear();
+            self.is_subscribed = false;
+        }
+        let mut packets = Vec::new();
+        for exchange in &self.exchanges {
+            let mut packet = exchange.packet.clone();
+            if packet.first != PUBREL {
+                packet.first |= DUP;
+            }
+            if let Some(message) = exchange.message {
+                self.record(Event::Sent { message, qos: (packet.first >> 1) & 0b11 });
+            }
+            packets.push(packet);
+        }
+        packets
+    }
+
+    /// Returns the SUBSCRIBE for all numbered messages.
+    pub(super) fn subscribe(&mut self, qos: u8) -> Packet {
+        let mut packet = Packet::with_id(SUBSCRIBE, self.next_packet_id());
+        packet.body.extend([block(self.level, &[]), text("data/#"), vec![qos]].concat());
+        packet
+    }
+
+    /// Returns the PUBLISH of the next numbered message.
+    pub(super) fn publish_next(&mut self, qos: u8) -> Packet {
+        self.last_number += 1;
+        let message = MessageId { publisher: self.client, number: self.last_number };
+        self.record(Event::Sent { message, qos });
+        let topic = format!("data/{}", message.number % TOPICS);
+        self.publish(qos << 1, &topic, &message.to_string(), Some(message))
+    }
+
+    /// Returns a retained PUBLISH at QoS 1.
+    pub(super) fn publish_retained(&mut self, topic: &str, payload: &str) -> Packet {
+        self.publish((1 << 1) | RETAIN, topic, payload, None)
+    }
+
+    fn publish(&mut self, flags: u8, topic: &str, payload: &str, message: Option<MessageId>) -> Packet {
+        let packet_id = self.next_packet_id();
+        let body = [
+            text(topic),
+            packet_id.to_be_bytes().to_vec(),
+            block(self.level, &[]),
+            payload.as_bytes().to_vec(),
+        ]
+        .concat();
+        let packet = Packet { first: PUBLISH | flags, body };
+        self.exchanges.push(Exchange { packet_id, packet: packet.clone(), message });
+        packet
+    }
+
+    /// Handles a packet from the gateway, and returns the response.
+    pub(super) fn receive(&mut self, packet: &[u8]) -> Option<Packet> {
+        if let Some(publish) = Publish::parse(packet, self.level) {
+            return self.deliver(&publish);
+        }
+        let (_, body) = split_varint(&packet[1..])?;
+        if packet[0] == DISCONNECT {
+            self.record(Event::Note(format!("got DISCONNECT {:#04x}", body.first().unwrap_or(&0))));
+            return None;
+        }
+        let (packet_id, rest) = split_u16(body)?;
+        match packet[0] {
+            PUBACK | PUBREC => return self.acknowledge(packet[0], packet_id, *rest.first().unwrap_or(&0)),
+            PUBREL => {
+                self.unreleased.remove(&packet_id);
+                return Some(Packet::with_id(PUBCOMP, packet_id));
+            }
+            PUBCOMP => self.exchanges.retain(|exchange| exchange.packet_id != packet_id),
+            SUBACK if rest.last().is_some_and(|reason| *reason < FAILURE) => {
+                self.is_subscribed = true;
+                self.record(Event::Subscribed);
+            }
+            _ => self.record(Event::Failure(format!("unexpected packet {}", packet.escape_ascii()))),
+        }
+        None
+    }
+
+    fn deliver(&mut self, publish: &Publish) -> Option<Packet> {
+        let Publish { qos, packet_id, .. } = *publish;
+        let is_new = qos < 2 || self.unreleased.insert(packet_id);
+        self.record(match publish.message() {
+            Some(message) if is_new => Event::Delivered { message, qos, packet_id },
+            Some(message) => Event::Suppressed { message, packet_id },
+            None => Event::Failure(format!("unexpected payload {:?}", publish.payload)),
+        });
+        (qos > 0).then(|| Packet::with_id(if qos == 1 { PUBACK } else { PUBREC }, packet_id))
+    }
+
+    fn acknowledge(&mut self, first: u8, packet_id: u16, reason: u8) -> Option<Packet> {
+        let index = self.exchanges.iter().position(|exchange| exchange.packet_id == packet_id)?;
+        let message = self.exchanges[index].message.take();
+        if reason >= FAILURE {
+            self.record(Event::Note(format!("packet {packet_id} was refused with {reason:#04x}")));
+        } else if let Some(message) = message {
+            self.record(Event::Acknowledged(message));
+        }
+        if first == PUBACK || reason >= FAILURE {
+            self.exchanges.remove(index);
+            return None;
+        }
+        let release = Packet::with_id(PUBREL, packet_id);
+        self.exchanges[index].packet = release.clone();
+        Some(release)
+    }
+
+    fn next_packet_id(&mut self) -> u16 {
+        self.last_packet_id = self.last_packet_id.checked_add(1).unwrap_or(1);
+        self.last_packet_id
+    }
+
+    fn record(&self, event: Event) {
+        self.recorder.record(self.client, event);
+    }
+}
+
+fn split_u16(bytes: &[u8]) -> Option<(u16, &[u8])> {
+    let (value, rest) = bytes.split_first_chunk::<2>()?;
+    Some((u16::from_be_bytes(*value), rest))
+}
+
+fn split_varint(bytes: &[u8]) -> Option<(usize, &[u8])> {
+    let last = bytes.iter().position(|byte| *byte < 0x80)?;
+    let value = bytes[..=last].iter().rfold(0_usize, |value, byte| (value << 7) | usize::from(*byte & 0x7F));
+    Some((value, &bytes[last + 1..]))
+}
