@@ -114,8 +114,8 @@ impl Sessions {
     }
 
     /// Takes over the sessions whose owner has failed, and drops the replicas that other gateways now hold
-    /// instead. `duty` returns this gateway's duty towards an owner.
-    pub(crate) fn review_owners(&self, duty: impl Fn(&NodeId) -> Duty) {
+    /// instead. See [`Ownership::review`](super::protocol::Ownership::review).
+    pub(crate) fn review_owners(&self, duty: impl Fn(&NodeId) -> Duty, has_newcomer: bool) {
         let now = self.replication().uptime();
         let mut taken = Vec::new();
         for session in self.all() {
@@ -123,7 +123,7 @@ impl Sessions {
             if let Some(epoch) = state.ownership.poll_former_replicas(now) {
                 self.replication().notify(|| Note::ended(&session.name, epoch));
             }
-            let decision = state.ownership.review(&duty, now);
+            let decision = state.ownership.review(&duty, has_newcomer, now);
             let is_stuck = decision == Decision::Nothing && state.is_stuck();
             self.carry_out(&session, state, decision);
             if is_stuck {

@@ -21,6 +21,7 @@
 mod faults;
 mod figures;
 mod forest;
+mod gateways;
 mod invariant;
 mod network;
 mod node;

@@ -18,6 +18,7 @@ mod partition;
 mod pause;
 mod relays;
 mod restart;
+mod sessions;
 mod state;
 mod tags;
 
@@ -61,7 +62,7 @@ const fn scenario(name: &'static str, about: &'static str, act: fn(Setting) -> O
 }
 
 /// All scenarios.
-pub const ALL: [Scenario; 32] = [
+pub const ALL: [Scenario; 33] = [
     scenario("join", "all nodes join through three seeds", join::run),
     scenario("crash", "5 % of the nodes crash, and all others detect it", crash::run),
     scenario("crash-loss", "like `crash`, with 5 % message loss", crash::with_loss),
@@ -133,6 +134,11 @@ pub const ALL: [Scenario; 32] = [
         "state-idle",
         "idle traffic with 2,000 unchanged objects per node; meant for 50 nodes",
         state::idle,
+    ),
+    scenario(
+        "sessions",
+        "an MQTT client moves between gateways that are killed and partitioned",
+        sessions::run,
     ),
 ];
 

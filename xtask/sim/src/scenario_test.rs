@@ -126,6 +126,12 @@ fn private_nodes_recover_from_an_outage_of_their_relay() {
 }
 
 #[test]
+fn gateways_agree_on_the_owner_of_a_session() {
+    holds("sessions", 4, &[1, 2]);
+    holds("sessions", 8, &[1, 2]);
+}
+
+#[test]
 fn names_are_unique_and_known() {
     for scenario in ALL {
         assert_eq!(named(scenario.name).map(|found| found.about), Some(scenario.about));

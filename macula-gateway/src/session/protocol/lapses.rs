@@ -129,12 +129,14 @@ impl Lapses {
         }
     }
 
-    /// Replaces the live gateways, each given with its instance.
-    pub fn update(&mut self, live: &BTreeMap<NodeId, u64>, now: Duration) {
+    /// Replaces the live gateways, each given with its instance. Returns whether one has appeared or returned.
+    pub fn update(&mut self, live: &BTreeMap<NodeId, u64>, now: Duration) -> bool {
         self.gateways.retain(|id, gateway| match live.get(id) {
             Some(instance) => *instance == gateway.instance,
             None => now.saturating_sub(*gateway.absent_since.get_or_insert(now)) < ABSENCE_MAX,
         });
+        let is_present = |id| self.gateways.get(id).is_some_and(|gateway| gateway.absent_since.is_none());
+        let has_newcomer = !live.keys().all(is_present);
         for (id, instance) in live {
             // A new gateway may have been running for a while on the other side of a partition.
             let since = self.requests.get(id).copied();
@@ -155,6 +157,7 @@ impl Lapses {
                 });
             }
         }
+        has_newcomer
     }
 
     /// Returns whether a previously seen gateway is absent.

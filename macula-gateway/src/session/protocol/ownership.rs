@@ -21,8 +21,8 @@ use super::Epoch;
 /// Time allowed for a session to reach its new replicas before the old ones discard it.
 const HANDOVER_GRACE: Duration = Duration::from_secs(30);
 
-/// How long after a takeover the gateway keeps checking whether the client had already moved elsewhere.
-const RECENT_TAKEOVER: Duration = Duration::from_secs(60);
+/// How long an uncertain owner keeps checking whether the client has moved elsewhere.
+const QUERY_PERIOD: Duration = Duration::from_secs(60);
 
 /// A gateway's view of who owns a session. By default, it is the owner.
 #[derive(Debug, Clone, Default)]
@@ -37,8 +37,9 @@ pub struct Ownership {
     is_replicated: bool,
     /// When the client last connected to this gateway.
     connected_at: Option<Duration>,
-    /// When this gateway became the owner without a client.
-    took_over_at: Option<Duration>,
+    /// Set while this gateway owns the session without having seen its client: the time of the takeover, or of the
+    /// arrival of the latest gateway that the client may have moved to.
+    uncertain_since: Option<Duration>,
     /// Whether the previous query found another owner.
     has_rival: bool,
     /// When and at which epoch this gateway gave up a session that it had replicated.
@@ -84,6 +85,17 @@ pub enum Duty {
     Succeed,
     Replicate,
     None,
+}
+
+impl Duty {
+    /// Returns the duty of a gateway that has `rank` among the candidates for an owner's `replicas`.
+    pub const fn of(is_owner_alive: bool, rank: usize, replicas: usize) -> Self {
+        match is_owner_alive {
+            false if rank == 0 => Self::Succeed,
+            true if rank >= replicas => Self::None,
+            _ => Self::Replicate,
+        }
+    }
 }
 
 /// The action that an input requires of the gateway.
@@ -195,7 +207,7 @@ impl Ownership {
         self.claim.epoch = Epoch { stamp: latest.stamp.saturating_add(1), ..latest };
         self.is_partial = false;
         self.is_predecessor = false;
-        self.took_over_at = None;
+        self.uncertain_since = None;
         self.has_rival = false;
         self.resigned = None;
     }
@@ -271,8 +283,17 @@ impl Ownership {
         if self.claim.epoch <= epoch { Decision::End } else { Decision::Nothing }
     }
 
-    /// Handles the periodic review of the gateways. `duty` returns this gateway's duty towards an owner.
-    pub fn review(&mut self, duty: impl FnOnce(&NodeId) -> Duty, now: Duration) -> Decision {
+    /// Handles the periodic review of the gateways. `duty` returns this gateway's duty towards an owner, and
+    /// `has_newcomer` means that a gateway has appeared or returned.
+    pub fn review(
+        &mut self,
+        duty: impl FnOnce(&NodeId) -> Duty,
+        has_newcomer: bool,
+        now: Duration,
+    ) -> Decision {
+        if let Some(since) = self.uncertain_since.as_mut().filter(|_| has_newcomer) {
+            *since = now;
+        }
         let Role::Replica { owner, unwanted_since } = &mut self.role else { return Decision::Nothing };
         match duty(owner) {
             Duty::Replicate => *unwanted_since = None,
@@ -301,7 +322,7 @@ impl Ownership {
         match self.role {
             Role::Unconfirmed { .. } => Some(stamp),
             // Ask for a higher stamp, so that neither of two simultaneous successors yields.
-            Role::Owner if self.took_over_at.is_some_and(|at| now - at < RECENT_TAKEOVER) => {
+            Role::Owner if self.uncertain_since.is_some_and(|at| now - at < QUERY_PERIOD) => {
                 Some(stamp.saturating_add(1))
             }
             _ => None,
@@ -333,7 +354,7 @@ impl Ownership {
 
     fn own_without_client(&mut self, now: Duration) {
         self.is_partial = true;
-        self.took_over_at = Some(now);
+        self.uncertain_since = Some(now);
     }
 
     fn follow(&mut self, owner: NodeId, leftover: Leftover, now: Duration) -> Decision {

@@ -236,7 +236,7 @@ impl Replication {
         let named = providers.into_iter().flatten().map(|provider| provider.contact.id);
         listed.extend(named.filter_map(|id| instances.get(&id).map(|instance| (id, *instance))));
         listed.remove(&node.node_id());
-        self.0.lapses.lock().update(listed, self.uptime());
+        let has_newcomer = self.0.lapses.lock().update(listed, self.uptime());
         let live = listed.keys().copied().chain([node.node_id()]);
         let gateways = {
             let mut ranking = self.0.ranking.lock();
@@ -260,11 +260,12 @@ impl Replication {
             && !instances.keys().any(|id| reachability(id) == Some(Reachability::Public));
         let can_detect_failure =
             |owner: &NodeId| !is_cut_off || self.0.ranking.lock().are_neighbours(owner, &me);
-        sessions.review_owners(|owner| match (instances.contains_key(owner), self.rank(owner)) {
-            (false, 0) if can_detect_failure(owner) => Duty::Succeed,
-            (true, REPLICAS..) => Duty::None,
-            (..) => Duty::Replicate,
-        });
+        let duty = |owner: &NodeId| match Duty::of(instances.contains_key(owner), self.rank(owner), REPLICAS)
+        {
+            Duty::Succeed if !can_detect_failure(owner) => Duty::Replicate,
+            duty => duty,
+        };
+        sessions.review_owners(duty, has_newcomer);
         has_found
     }
 
