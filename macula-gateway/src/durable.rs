@@ -92,7 +92,7 @@ impl Hub {
     fn local_backlogs(&self) -> Vec<Backlog> {
         let realm = self.node.realm();
         let mut backlogs = self.node.operator().backlogs();
-        backlogs.retain(|backlog| backlog.is_local && backlog.realm == realm);
+        backlogs.retain(|backlog| backlog.is_local && backlog.group.is_none() && backlog.realm == realm);
         backlogs
     }
 }

@@ -206,7 +206,8 @@ async fn send_acknowledged(node: &Node, publish: Publish, is_retained: bool) -> 
 
 impl Reached {
     fn of(node: &Node, acknowledged: Acknowledged) -> Result<Self, PublishFailure> {
-        let is_missed_here = acknowledged.missed.iter().any(|missed| missed.node == node.node_id());
+        let mut missed = acknowledged.missed.iter().filter(|missed| missed.reason != MissReason::InOutbox);
+        let is_missed_here = missed.any(|missed| missed.node == node.node_id());
         Ok(Self { is_missed_here, ..acknowledged.try_into()? })
     }
 }

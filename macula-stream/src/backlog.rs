@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use macula_proto::{NodeId, Realm};
+use macula_pubsub::Group;
 
 use crate::service::Shared;
 use crate::store::{Ledger, Reader, ReaderId};
@@ -19,6 +20,9 @@ pub struct Backlog {
     pub owner: NodeId,
     /// Whether the subscription is on this node. Otherwise the backlog is part of the outbox.
     pub is_local: bool,
+    /// The queue group that has yet to take these messages, if the backlog is for a group and not for a
+    /// subscription. Such a backlog is local.
+    pub group: Option<Group>,
     /// The subscribed patterns.
     pub patterns: Vec<String>,
     /// The filter that messages must pass, if any.
@@ -69,6 +73,7 @@ impl Shared {
             realm: Realm::from_wire(&destination.realm).unwrap_or_default(),
             owner: destination.remote_owner().unwrap_or(self.me),
             is_local: destination.is_local(),
+            group: destination.group.parse().ok(),
             patterns: definition.patterns.clone(),
             filter: Some(definition.filter.clone()).filter(|filter| !filter.is_empty()),
             messages: reader.queued_messages(),

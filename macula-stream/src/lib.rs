@@ -23,6 +23,7 @@
 //!    [`Service::Durable`](macula_proto::Service::Durable) to [`Durable::on_stream`].
 //! 3. Run [`Durable::run`] in a task, and call [`Durable::close`] after stopping it.
 //! 4. Use [`Durable::subscribe`], and pass every published message to [`Durable::record`].
+//! 5. For queue groups, use [`Durable::store_for_groups`] and run [`Durable::redeliver`].
 //!
 //! This crate must not depend on SWIM, the directory or Raft.
 
@@ -33,6 +34,7 @@ mod forward;
 #[cfg(feature = "testing")]
 #[doc(hidden)]
 pub mod fuzzing;
+mod groups;
 mod interest;
 mod maintenance;
 mod message;
@@ -47,6 +49,7 @@ mod subscription;
 pub use backlog::Backlog;
 pub use config::{DurableConfig, Limits, Storage, WhenFull};
 pub use error::DurableError;
+pub use groups::GroupMessage;
 pub use interest::SUBSCRIPTIONS_MAX;
 pub use message::{Exemption, Outgoing};
 pub use metrics::DurableMetrics;

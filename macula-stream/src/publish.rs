@@ -50,6 +50,9 @@ pub enum Placement {
 
 impl Shared {
     pub(crate) fn record(self: &Arc<Self>, message: Outgoing<'_>) -> Result<Option<Recorded>, DurableError> {
+        if message.is_acknowledged {
+            self.check_group_backlogs(message.realm, message.topic)?;
+        }
         let mut readers = self.matcher.readers(&message, self.me, &*self.gate);
         if readers.is_empty() {
             return Ok(None);
@@ -141,7 +144,7 @@ impl Shared {
         }
     }
 
-    fn describe(&self, refusal: Refusal, reader: &Reader) -> DurableError {
+    pub(crate) fn describe(&self, refusal: Refusal, reader: &Reader) -> DurableError {
         match refusal {
             Refusal::Backlog => DurableError::BacklogFull {
                 name: reader.destination.definition.name.clone(),

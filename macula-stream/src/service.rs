@@ -1,6 +1,6 @@
 //! [`Durable`], the durable delivery service of one node.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
@@ -8,7 +8,7 @@ use std::{fmt, io};
 use macula_proto::{
     Clock, Events, Frame, FrameKind, Gate, Liveness, Name, NodeId, Realm, Signer, Verifier, wire,
 };
-use macula_pubsub::{DurableOptions, Pattern, SubscribeOptions};
+use macula_pubsub::{DurableOptions, Group, Pattern, SubscribeOptions};
 use macula_transport::{PeerEvent, ResetCode, StreamRx as _, StreamTx as _, Transport};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -16,12 +16,13 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use crate::forward::{self, SessionError};
+use crate::groups::GroupBacklogs;
 use crate::interest::{Announcement, Gossip, Matcher, Table};
 use crate::message::RecentIds;
 use crate::store::{Directory, Disk, Ledger, MemoryDisk, ReaderId, Store};
 use crate::{
-    Backlog, DurableConfig, DurableError, DurableMetrics, DurableSubscription, Limits, Outgoing, Recorded,
-    Storage,
+    Backlog, DurableConfig, DurableError, DurableMetrics, DurableSubscription, GroupMessage, Limits,
+    Outgoing, Recorded, Storage,
 };
 
 /// Name of the subscription that holds the messages for a gateway's persistent sessions.
@@ -68,6 +69,7 @@ pub(crate) struct Shared {
     pub(crate) matcher: Matcher,
     /// Must be locked after the ledger.
     pub(crate) recent_ids: Mutex<RecentIds>,
+    pub(crate) group_backlogs: GroupBacklogs,
     /// Notified when messages are queued for a remote subscription that has no running forwarder.
     pub(crate) needs_forwarder: Notify,
     /// Wakes the forwarders of unreachable nodes when any peer connects.
@@ -94,6 +96,7 @@ impl<T: Transport> Durable<T> {
         let metrics = DurableMetrics::default();
         let store = Arc::new(Store::open(disk, limits, metrics.clone())?);
         let table = Table::load(&store.ledger());
+        let group_backlogs = GroupBacklogs::load(&store.ledger());
         let shared = Arc::new(Shared {
             me: transport.local().id,
             realms: config.realms,
@@ -108,6 +111,7 @@ impl<T: Transport> Durable<T> {
             store,
             matcher: Matcher::default(),
             recent_ids: Mutex::default(),
+            group_backlogs,
             needs_forwarder: Notify::new(),
             peer_connected: Notify::new(),
             metrics,
@@ -140,7 +144,7 @@ impl<T: Transport> Durable<T> {
             name: options.name.to_string(),
             patterns: [&pattern].into_iter().chain(&options.more_patterns).map(Pattern::to_string).collect(),
             filter: options.subscribe.filter.as_ref().map(ToString::to_string).unwrap_or_default(),
-            is_gateway: false,
+            ..wire::DurableDefinition::default()
         };
         let (reader, announcement) = self.shared.define(realm, definition, options.expiry)?;
         let subscription = DurableSubscription::attach(self.shared.clone(), reader, realm, pattern, options);
@@ -162,11 +166,29 @@ impl<T: Transport> Durable<T> {
         patterns: &[Pattern],
     ) -> Result<(), DurableError> {
         let definition = wire::DurableDefinition {
-            name: GATEWAY_SUBSCRIPTION.into(),
             patterns: patterns.iter().map(Pattern::to_string).collect(),
-            filter: String::new(),
-            is_gateway: true,
+            ..self.shared.gateway_definition(realm)
         };
+        let (reader, announcement) = self.shared.define(realm, definition, None)?;
+        self.publish_definition(reader, announcement).await
+    }
+
+    /// Announces the queue groups in which the gateway has a persistent member, as part of the
+    /// [gateway's subscription](Self::set_gateway_patterns). Calls to both methods must not overlap.
+    ///
+    /// # Errors
+    /// As for [`subscribe`](Self::subscribe).
+    pub async fn set_gateway_groups(
+        &self,
+        realm: &Realm,
+        groups: &[(Group, Pattern)],
+    ) -> Result<(), DurableError> {
+        let groups = groups.iter().map(|(group, pattern)| wire::DurableGroup {
+            name: group.to_string(),
+            pattern: pattern.to_string(),
+        });
+        let definition =
+            wire::DurableDefinition { groups: groups.collect(), ..self.shared.gateway_definition(realm) };
         let (reader, announcement) = self.shared.define(realm, definition, None)?;
         self.publish_definition(reader, announcement).await
     }
@@ -230,9 +252,41 @@ impl<T: Transport> Durable<T> {
     /// [`Gap`](crate::Gap).
     ///
     /// # Errors
-    /// Fails if the message is acknowledged and a subscription has no room for it. Nothing is stored then.
+    /// Fails if the message is acknowledged and a subscription or a [persistent group](Self::persistent_groups) has
+    /// no room for it. Nothing is stored then.
     pub fn record(&self, message: Outgoing<'_>) -> Result<Option<Recorded>, DurableError> {
         self.shared.record(message)
+    }
+
+    /// Returns the queue groups that must get the acknowledged messages on `topic`, each with a gateway that has
+    /// [announced](Self::set_gateway_groups) it.
+    pub fn persistent_groups(&self, realm: &Realm, topic: &Name) -> BTreeMap<Group, NodeId> {
+        self.shared.persistent_groups(realm, topic, Some(&*self.shared.gate))
+    }
+
+    /// Stores a message for [persistent groups](Self::persistent_groups) in which no member has acknowledged it, and
+    /// waits up to `within` until it is on disk. A node without a data directory stores it in memory.
+    ///
+    /// # Errors
+    /// Fails if a group's backlog is full, or if the disk fails or does not respond.
+    pub async fn store_for_groups(
+        &self,
+        message: Outgoing<'_>,
+        groups: &[Group],
+        within: Duration,
+    ) -> Result<(), DurableError> {
+        let Some(index) = self.shared.append_for_groups(message, groups)? else { return Ok(()) };
+        let synced = timeout(within, self.shared.store.sync_entry(index)).await;
+        synced.unwrap_or_else(|_| Err(DurableError::Storage("the disk is not responding".into())))
+    }
+
+    /// Passes each [stored](Self::store_for_groups) message to `deliver` until that returns `true`. Runs until the
+    /// future is dropped, and only one may run at a time.
+    pub async fn redeliver<F>(&self, deliver: impl Fn(GroupMessage) -> F + Clone + Send + Sync + 'static)
+    where
+        F: Future<Output = bool> + Send + 'static,
+    {
+        self.shared.redeliver(deliver).await;
     }
 
     /// Waits up to `within` for the initial exchange of durable subscriptions with a peer to complete. Returns

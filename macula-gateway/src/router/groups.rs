@@ -1,7 +1,8 @@
 //! Shared subscriptions, in which each message goes to one member across all nodes.
 //!
 //! A mesh queue group selects the node. This module then selects a local session, preferring those that are
-//! connected and have queue capacity.
+//! connected and have queue capacity. If a group has a persistent member, publishers retry the messages that no node
+//! acknowledges; see `session/inbox.rs`.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -95,7 +96,7 @@ impl Groups {
 }
 
 /// Returns the name of the mesh queue group for a shared subscription.
-fn mesh_group(name: &str, pattern: &Pattern) -> String {
+pub(crate) fn mesh_group(name: &str, pattern: &Pattern) -> String {
     let digest =
         Sha256::new().chain_update(name).chain_update([0_u8]).chain_update(pattern.as_str()).finalize();
     format!("shared.{}", BASE32_NOPAD.encode(&digest[..HASH_BYTES]).to_lowercase())

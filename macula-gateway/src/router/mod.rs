@@ -27,12 +27,12 @@ use macula::pubsub::durable::{DurableCopy, OutboxPosition};
 use macula::pubsub::{Feed, FeedHandle, FeedInterest, Pattern, SubscribeError, SubscribeOptions};
 use macula::{Error, Message, Name, Node};
 use parking_lot::Mutex;
-use tokio::sync::OnceCell;
+use tokio::sync::{Notify, OnceCell};
 use tokio::task::yield_now;
 use tokio::time::{sleep, timeout};
 
 pub(crate) use audience::Recipient;
-pub(crate) use groups::redeliver;
+pub(crate) use groups::{mesh_group, redeliver};
 pub(crate) use retained::RetainedValues;
 pub(crate) use routed::{Form, Origin, Position, QUALITY, Routed, hash, is_shown};
 
@@ -71,6 +71,8 @@ pub(crate) struct Router {
     interests: Mutex<BTreeMap<Pattern, Weak<OnceCell<FeedInterest>>>>,
     similar: Mutex<SimilarPatterns>,
     groups: Arc<Groups>,
+    /// Notified when a session ends a shared subscription.
+    pub(crate) group_left: Notify,
     look_ups: LookUps,
     /// Locked while a message with a position is queued, so that its two copies cannot interleave.
     cursors: Mutex<Cursors>,
@@ -100,6 +102,7 @@ impl Router {
             interests: Mutex::default(),
             similar: Mutex::default(),
             groups: Arc::new(Groups::new(node.clone())),
+            group_left: Notify::new(),
             look_ups: LookUps::default(),
             cursors: Mutex::default(),
             has_older: Arc::default(),
@@ -254,6 +257,7 @@ impl Router {
     /// Removes a session's subscription.
     pub(crate) fn unsubscribe(&self, session: &Session, wanted: &Wanted, interest: Option<Interest>) {
         if wanted.group.is_some() {
+            self.group_left.notify_one();
             return;
         }
         self.audiences.lock().remove(session.id, &wanted.pattern);

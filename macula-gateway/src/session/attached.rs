@@ -82,6 +82,8 @@ impl Attached {
         let durable = async {
             if wanted.is_durable() && self.session.is_persistent() {
                 self.sessions.inbox().include(std::slice::from_ref(&wanted.pattern)).await;
+            } else if let Some(group) = wanted.durable_group().filter(|_| self.session.is_persistent()) {
+                self.sessions.inbox().include_group(&group).await;
             }
         };
         tokio::join!(retained, durable, self.persisted());

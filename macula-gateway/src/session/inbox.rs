@@ -2,6 +2,9 @@
 //!
 //! One subscription covers all sessions and replicas of the gateway. Publishers therefore store messages for it
 //! while it is down or unreachable, without knowing its sessions.
+//!
+//! The subscription also announces the sessions' shared subscriptions. Their messages do not pass through it:
+//! publishers store those that no member acknowledges, and retry the live delivery.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -9,10 +12,10 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use macula::Message;
 use macula::authorization::{Principal, Right};
-use macula::pubsub::Pattern;
 use macula::pubsub::durable::{Delivery, DurableError, DurableSubscription};
+use macula::pubsub::{Group, Pattern};
 use tokio::sync::{Notify, mpsc, watch};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 use tokio_util::task::TaskTracker;
 
 use super::cover::{cover, includes};
@@ -43,6 +46,7 @@ pub(super) struct Inbox {
 #[derive(Default)]
 struct Announced {
     patterns: BTreeSet<Pattern>,
+    groups: BTreeSet<(Group, Pattern)>,
     /// Whether the gateway cannot use a durable subscription.
     is_disabled: bool,
     /// Number of updates started and finished, respectively.
@@ -75,13 +79,26 @@ impl Inbox {
 
     /// Waits until the reachable publishers store messages for patterns that sessions have just added.
     pub(super) async fn include(&self, patterns: &[Pattern]) {
+        let is_included = |now: &Announced| {
+            now.is_disabled
+                || patterns.iter().all(|pattern| now.patterns.iter().any(|wider| includes(wider, pattern)))
+        };
+        if !patterns.is_empty() {
+            self.update_unless(is_included).await;
+        }
+    }
+
+    /// Waits until the reachable publishers know a shared subscription that a session has just added.
+    pub(super) async fn include_group(&self, group: &(Group, Pattern)) {
+        self.update_unless(|now| now.groups.contains(group)).await;
+    }
+
+    async fn update_unless(&self, is_included: impl FnOnce(&Announced) -> bool) {
         let mut announced = self.announced.subscribe();
         let awaited = {
             let now = announced.borrow();
-            let is_included =
-                |pattern| now.is_disabled || now.patterns.iter().any(|wider| includes(wider, pattern));
-            // Only return early if no update is in progress, since it could be removing one of these patterns.
-            if patterns.is_empty() || (now.begun == now.ended && patterns.iter().all(is_included)) {
+            // Only return early if no update is in progress, since it could be removing what the caller needs.
+            if now.begun == now.ended && is_included(&now) {
                 return;
             }
             now.begun + 1
@@ -113,7 +130,9 @@ impl Sessions {
             let is_disabled = !operator.is_outbox_persistent() || self.replication().has_older();
             let (mut patterns, mut problem) =
                 if is_disabled { Default::default() } else { self.durable_patterns() };
-            if was_created || !patterns.is_empty() {
+            let (mut groups, mut group_problem) = self.durable_groups();
+            let has_groups = !groups.is_empty();
+            if was_created || !patterns.is_empty() || has_groups {
                 match operator.set_gateway_patterns(patterns.iter().cloned().collect()).await {
                     Ok(()) => exists.notify_one(),
                     Err(error) => {
@@ -121,30 +140,68 @@ impl Sessions {
                         problem = Some(error.to_string());
                     }
                 }
+                if let Err(error) = operator.set_gateway_groups(groups.iter().cloned().collect()).await {
+                    groups.clear();
+                    group_problem = Some(error.to_string());
+                }
                 was_created = true;
             }
+            let may_miss_plain = is_disabled || problem.is_some();
+            let problem = problem.or(group_problem);
             if let Some(cause) = problem.as_ref().filter(|_| problem != last_problem) {
                 tracing::warn!(%cause, "persistent sessions may miss messages while this gateway is unreachable");
             }
-            if is_disabled || problem.is_some() {
+            if may_miss_plain {
                 // Sessions can no longer assume that they have every message, since some may reach only the replicas.
                 self.all().iter().for_each(|session| session.state.lock().set_original(false));
             }
             last_problem = problem;
             inbox.announced.send_modify(|announced| {
                 announced.patterns = patterns;
+                announced.groups = groups;
                 announced.is_disabled = is_disabled;
                 announced.ended = announced.begun;
             });
-            if timeout(MAINTENANCE_INTERVAL, inbox.is_outdated.notified()).await.is_err() {
-                self.store().inspect(|store| store.write_progress());
+            tokio::select! {
+                () = inbox.is_outdated.notified() => {}
+                // Withdraw a group promptly, or its next member would get messages from before it subscribed.
+                () = self.router().group_left.notified(), if has_groups => {}
+                () = sleep(MAINTENANCE_INTERVAL) => {
+                    self.store().inspect(|store| store.write_progress());
+                }
             }
         }
     }
 
+    /// Returns the queue groups of the persistent sessions, and the reason if some had to be left out. Replicas count
+    /// too, so that a group stays announced while its session moves.
+    fn durable_groups(&self) -> (BTreeSet<(Group, Pattern)>, Option<String>) {
+        let mut groups = BTreeSet::new();
+        if !self.node().operator().is_outbox_persistent() {
+            return (groups, None);
+        }
+        for session in self.all() {
+            let state = session.state.lock();
+            if state.is_persistent() {
+                groups.extend(
+                    state.subscriptions.values().filter_map(|subscribed| subscribed.wanted.durable_group()),
+                );
+            }
+        }
+        let forbidden: Vec<(Group, Pattern)> =
+            groups.extract_if(.., |(_, pattern)| !self.may_announce(pattern)).collect();
+        (groups, forbidden.first().map(|(_, pattern)| describe_forbidden(pattern)))
+    }
+
+    fn may_announce(&self, pattern: &Pattern) -> bool {
+        let me = Principal::Node(self.node().node_id());
+        let realm = self.node().realm();
+        let allows = |right| self.node().operator().allows(&me, &realm, right, pattern.as_str());
+        allows(Right::Subscribe) && allows(Right::Durable)
+    }
+
     /// Returns the patterns that the sessions need, and the reason if some had to be left out.
     fn durable_patterns(&self) -> (BTreeSet<Pattern>, Option<String>) {
-        let operator = self.node().operator();
         let mut patterns = BTreeSet::new();
         for session in self.all() {
             let state = session.state.lock();
@@ -152,16 +209,9 @@ impl Sessions {
             let durable = wanted.filter(|wanted| wanted.is_durable());
             patterns.extend(durable.filter(|_| state.is_persistent()).map(|wanted| wanted.pattern.clone()));
         }
-        let me = Principal::Node(self.node().node_id());
-        let realm = self.node().realm();
-        let is_allowed = |pattern: &Pattern| {
-            let allows = |right| operator.allows(&me, &realm, right, pattern.as_str());
-            allows(Right::Subscribe) && allows(Right::Durable)
-        };
+        let is_allowed = |pattern: &Pattern| self.may_announce(pattern);
         let forbidden: Vec<Pattern> = patterns.extract_if(.., |pattern| !is_allowed(pattern)).collect();
-        let problem = forbidden
-            .first()
-            .map(|pattern| format!("the policy denies this node the right `durable` for `{pattern}`"));
+        let problem = forbidden.first().map(describe_forbidden);
         // Keep wider patterns while they are used, so that the list changes rarely.
         let announced = self.inbox().announced.borrow().patterns.clone();
         for wider in announced.into_iter().filter(|pattern| !pattern.is_exact() && is_allowed(pattern)) {
@@ -236,6 +286,10 @@ impl Sessions {
             batch.messages.clear();
         }
     }
+}
+
+fn describe_forbidden(pattern: &Pattern) -> String {
+    format!("the policy denies this node the right `durable` for `{pattern}`")
 }
 
 impl Drop for Unwritten {

@@ -4,12 +4,12 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use macula::pubsub::Pattern;
+use macula::pubsub::{Group, Pattern};
 
 use super::replication::{Note, Of};
 use super::state::State;
 use super::{Quality, Wanted};
-use crate::router::Interest;
+use crate::router::{Interest, mesh_group};
 
 /// Pattern and group of a subscription.
 pub(crate) type Place = (Pattern, Option<Arc<str>>);
@@ -38,6 +38,12 @@ impl Wanted {
     /// Returns whether a persistent session gets these messages through the gateway's durable subscription.
     pub(super) fn is_durable(&self) -> bool {
         self.group.is_none() && self.quality > Quality::AtMostOnce
+    }
+
+    /// Returns the queue group for which publishers have to store messages if the session is persistent.
+    pub(super) fn durable_group(&self) -> Option<(Group, Pattern)> {
+        let name = self.group.as_deref().filter(|_| self.quality > Quality::AtMostOnce)?;
+        Some((mesh_group(name, &self.pattern).parse().ok()?, self.pattern.clone()))
     }
 
     /// Returns whether two subscriptions are equal, ignoring how they handle retained values.

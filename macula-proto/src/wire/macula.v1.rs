@@ -2747,7 +2747,7 @@ pub struct DurableListEntry {
     #[prost(bytes = "bytes", tag = "4")]
     pub definition: ::prost::bytes::Bytes,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct DurableDefinition {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
@@ -2759,6 +2759,16 @@ pub struct DurableDefinition {
     /// for a gateway's sessions: matches only acknowledged messages of other nodes
     #[prost(bool, tag = "4")]
     pub is_gateway: bool,
+    /// queue groups in which the gateway has a persistent member
+    #[prost(message, repeated, tag = "5")]
+    pub groups: ::prost::alloc::vec::Vec<DurableGroup>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DurableGroup {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub pattern: ::prost::alloc::string::String,
 }
 /// The payload of DURABLE_ANNOUNCE, whose header is empty.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

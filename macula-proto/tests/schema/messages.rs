@@ -167,7 +167,8 @@ macro_rules! with_all_messages {
             PathAnswer { (1, "observed", false, "TYPE_BYTES", ""), (2, "refusal", false, "TYPE_UINT32", ""), (3, "reason", false, "TYPE_STRING", "") }
             DurableList { (1, "version", false, "TYPE_UINT64", ""), (2, "entries", true, "TYPE_MESSAGE", "DurableListEntry") }
             DurableListEntry { (1, "id", false, "TYPE_FIXED64", ""), (2, "realm", false, "TYPE_STRING", ""), (3, "expiry_secs", false, "TYPE_FIXED64", ""), (4, "definition", false, "TYPE_BYTES", "") }
-            DurableDefinition { (1, "name", false, "TYPE_STRING", ""), (2, "patterns", true, "TYPE_STRING", ""), (3, "filter", false, "TYPE_STRING", ""), (4, "is_gateway", false, "TYPE_BOOL", "") }
+            DurableDefinition { (1, "name", false, "TYPE_STRING", ""), (2, "patterns", true, "TYPE_STRING", ""), (3, "filter", false, "TYPE_STRING", ""), (4, "is_gateway", false, "TYPE_BOOL", ""), (5, "groups", true, "TYPE_MESSAGE", "DurableGroup") }
+            DurableGroup { (1, "name", false, "TYPE_STRING", ""), (2, "pattern", false, "TYPE_STRING", "") }
             DurableAnnouncement { (1, "signed", false, "TYPE_BYTES", ""), (2, "absent_secs", false, "TYPE_UINT64", "") }
             DurableDigest { (1, "sum", false, "TYPE_FIXED64", "") }
             DurableOpen { (1, "subscription", false, "TYPE_FIXED64", ""), (2, "is_volatile", false, "TYPE_BOOL", "") }

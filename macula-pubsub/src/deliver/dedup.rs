@@ -6,7 +6,8 @@
 //!   duplicate ──────┴── shares the first copy's outcome ◀──┘
 //! ```
 //!
-//! If no application received the first copy, its id is forgotten so that a retry can be delivered.
+//! If no application received the first copy, its id is forgotten so that a retry can be delivered. The same
+//! applies if a member of a queue group declined it, since the group still needs the message.
 
 use std::collections::BTreeMap;
 use std::iter;
@@ -68,7 +69,7 @@ impl Deduplicator {
         let groups = audience.groups(&content.payload).into_iter().map(Some);
         for group in iter::once(None).chain(groups).filter(|group| scope.includes(*group)) {
             let receipt = tracker.as_ref().map(Tracker::receipt);
-            let Some(first) = self.begin(IdKey::new(content, id, group), receipt) else {
+            let Some(first) = self.begin(IdKey::new(content, id, group), receipt, group.is_some()) else {
                 delivery.repeated += 1;
                 delivery.groups += usize::from(group.is_some());
                 continue;
@@ -83,7 +84,7 @@ impl Deduplicator {
 
     /// Starts delivering the message identified by `key`, or returns `None` if it is a duplicate. Either way,
     /// `receipt` is completed with the outcome of the first copy.
-    fn begin(self: &Arc<Self>, key: IdKey, receipt: Option<Receipt>) -> Option<Tracker> {
+    fn begin(self: &Arc<Self>, key: IdKey, receipt: Option<Receipt>, is_for_group: bool) -> Option<Tracker> {
         let mut ids = self.0.lock();
         match ids.get(key) {
             None => {}
@@ -104,17 +105,18 @@ impl Deduplicator {
         ids.insert(key, FirstCopy::Open(waiting.clone()));
         let dedup = self.clone();
         Some(Tracker::with_callback(is_awaited, move |outcome, is_received| {
-            dedup.settle(key, &waiting, outcome, is_received);
+            let is_final = is_received && (outcome == Outcome::Taken || !is_for_group);
+            dedup.settle(key, &waiting, outcome, is_final);
         }))
     }
 
-    /// Records the outcome once all subscribers have finished with a message.
-    fn settle(&self, key: IdKey, waiting: &Arc<Waiting>, outcome: Outcome, is_received: bool) {
+    /// Records the outcome once all subscribers have finished with a message. Forgets the id unless `is_final` is set.
+    fn settle(&self, key: IdKey, waiting: &Arc<Waiting>, outcome: Outcome, is_final: bool) {
         let mut ids = self.0.lock();
         // The entry may have been evicted and recreated by a later copy.
         let is_this = |given: &FirstCopy| matches!(given, FirstCopy::Open(of) if Arc::ptr_eq(of, waiting));
         if let Some(given) = ids.get(key).filter(|given| is_this(given)) {
-            if is_received {
+            if is_final {
                 *given = FirstCopy::Settled { is_taken: outcome == Outcome::Taken };
             } else {
                 ids.remove(key);
@@ -190,11 +192,11 @@ mod tests {
     fn duplicate_waits_for_outcome_of_original() {
         let dedup = Arc::new(Deduplicator::default());
         let (first, first_outcome) = publisher();
-        let given = dedup.begin(key(1), Some(first.receipt())).expect("first copy");
+        let given = dedup.begin(key(1), Some(first.receipt()), false).expect("first copy");
         let copy = given.receipt();
         drop((first, given));
         let (again, duplicate_outcome) = publisher();
-        assert!(dedup.begin(key(1), Some(again.receipt())).is_none());
+        assert!(dedup.begin(key(1), Some(again.receipt()), false).is_none());
         drop(again);
         copy.received();
         assert!(
@@ -207,7 +209,7 @@ mod tests {
             (Ok(Outcome::Taken), Ok(Outcome::Taken))
         );
         let (late, late_outcome) = publisher();
-        assert!(dedup.begin(key(1), Some(late.receipt())).is_none());
+        assert!(dedup.begin(key(1), Some(late.receipt()), false).is_none());
         drop(late);
         assert_eq!(late_outcome.try_recv(), Ok(Outcome::Taken));
     }
@@ -216,26 +218,37 @@ mod tests {
     fn only_unreceived_ids_can_be_retried() {
         let dedup = Arc::new(Deduplicator::default());
         let (first, outcomes) = publisher();
-        let given = dedup.begin(key(1), Some(first.receipt())).unwrap();
+        let given = dedup.begin(key(1), Some(first.receipt()), false).unwrap();
         drop((given.receipt(), given, first));
         assert_eq!(outcomes.try_recv(), Ok(Outcome::Lagged), "it was pushed out of its queue");
-        let given = dedup.begin(key(1), None).expect("a retry is delivered");
+        let given = dedup.begin(key(1), None, false).expect("a retry is delivered");
         let copy = given.receipt();
         drop(given);
         copy.received();
         copy.lost();
         drop(copy);
         let (again, outcomes) = publisher();
-        assert!(dedup.begin(key(1), Some(again.receipt())).is_none(), "the first copy was received");
+        assert!(dedup.begin(key(1), Some(again.receipt()), false).is_none(), "the first copy was received");
         drop(again);
         assert_eq!(outcomes.try_recv(), Ok(Outcome::Lagged));
+    }
+
+    #[test]
+    fn a_message_that_a_group_member_declined_can_be_retried() {
+        let dedup = Arc::new(Deduplicator::default());
+        let copy = dedup.begin(key(1), None, true).unwrap().receipt();
+        copy.received();
+        copy.lost();
+        drop(copy);
+        dedup.begin(key(1), None, true).expect("a retry is delivered").receipt().received();
+        assert!(dedup.begin(key(1), None, true).is_none());
     }
 
     #[test]
     fn remembered_ids_are_bounded() {
         let dedup = Arc::new(Deduplicator::default());
         let give = |n| {
-            let given = dedup.begin(key(n), None);
+            let given = dedup.begin(key(n), None, false);
             given.as_ref().map(Tracker::receipt).iter().for_each(Receipt::received);
             given.is_some()
         };

@@ -207,6 +207,34 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         let terms = SendOptions { is_to_all: true, ..options.into() };
         Ok(self.inner.publish_until_taken(route, payload, terms, &self.context, within).await?)
     }
+
+    /// Delivers a message to one queue group and to no other subscription. Returns whether a member acknowledged it
+    /// `within` the timeout.
+    ///
+    /// This retries a message that [`publish_acknowledged`](Self::publish_acknowledged) could not deliver to the
+    /// group. `is_last_value` becomes [`Message::is_last_value`](crate::Message::is_last_value).
+    ///
+    /// # Errors
+    /// See [`publish_acknowledged`](Self::publish_acknowledged).
+    pub async fn publish_to_group(
+        &self,
+        realm: &Realm,
+        topic: &Name,
+        payload: Payload,
+        group: &Group,
+        is_last_value: bool,
+        within: Duration,
+    ) -> Result<bool, PublishError> {
+        let deadline = Instant::now() + within;
+        let route = self.inner.route_for(realm, topic, &payload)?;
+        route.ready(Instant::now() + within.min(self.inner.config.lookup_timeout)).await;
+        let Some((mut content, pick)) = self.inner.address_group(&route, payload, group) else {
+            return Ok(false);
+        };
+        content.retained_as = if is_last_value { content.sequence } else { 0 };
+        let terms = SendOptions { is_acknowledged: true, ..PublishOptions::default().into() };
+        Ok(self.inner.serve_group(&content, pick, terms, deadline).await.is_some())
+    }
 }
 
 impl<T: Transport, D: Directory> Inner<T, D> {
@@ -247,6 +275,27 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         let outcome = link.send_reliably(number, frame, !is_bounded, &self.transport, &self.tasks);
         let outcome = outcome.ok_or(link.peer())?;
         Ok(UnackedCopy { link: link.clone(), number, outcome })
+    }
+
+    /// Numbers a message for `group` and orders the members to try. Returns `None` if no member is available.
+    fn address_group(&self, route: &Route, payload: Payload, group: &Group) -> Option<(Content, Pick)> {
+        let mut order = route.order()?;
+        let sequence = order.last_sequence + 1;
+        let plan = self.plan_for(route, &mut order.plan);
+        let mut members =
+            plan.remote.choose(&payload, true, &self.metrics).groups.remove(group).unwrap_or_default();
+        // Copies for an unresponsive node would pile up in its connection, and all arrive when it recovers.
+        members.retain(|member| !matches!(member, Member::There(link) if self.is_silent(&link.peer())));
+        let content = Content { payload, sequence, ..plan.content.clone() };
+        if Audience::of(&self.local, &content).groups(&content.payload).contains(&group) {
+            members.push(Member::Here);
+        }
+        if members.is_empty() {
+            return None;
+        }
+        order.last_sequence = sequence;
+        let pick = Pick::for_message(&content, group.clone(), members);
+        Some((content, pick))
     }
 
     /// Allocates the next acknowledgement number.

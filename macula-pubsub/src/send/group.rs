@@ -13,6 +13,7 @@ use std::sync::Arc;
 use macula_proto::NodeId;
 
 use crate::deliver::dedup::IdKey;
+use crate::message::Content;
 use crate::send::link::Link;
 
 /// Maximum length of a queue group name, in bytes.
@@ -160,6 +161,16 @@ pub(crate) struct Pick {
 }
 
 impl Pick {
+    /// Orders `members`, which must not be empty, by the message's id if it has one, and otherwise round-robin.
+    pub(crate) fn for_message(content: &Content, group: Group, members: Vec<Member>) -> Self {
+        match content.payload.headers.id() {
+            None => Self::new(group, members, &content.publisher, content.sequence),
+            Some(id) => {
+                Self::of_id(IdKey::new(content, id, Some(&group)), group, members, &content.publisher)
+            }
+        }
+    }
+
     /// Orders `members`, which must not be empty, round-robin by `sequence`, with recently unreachable nodes
     /// last. Of the first two nodes, the one with the shorter send queue is preferred.
     pub(crate) fn new(group: Group, mut members: Vec<Member>, publisher: &NodeId, sequence: u64) -> Self {

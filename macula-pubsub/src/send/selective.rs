@@ -14,7 +14,6 @@ use macula_dht::Directory;
 use macula_proto::{Frame, NodeId};
 use macula_transport::Transport;
 
-use crate::deliver::dedup::IdKey;
 use crate::deliver::receipt::Tracker;
 use crate::fanout::Spread;
 use crate::interest::subscribers::Chosen;
@@ -108,12 +107,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         }
         copies.scope.grouped = !groups.is_empty() || !copies.spread.is_empty();
         for (group, members) in groups {
-            let mut pick = match content.payload.headers.id() {
-                None => Pick::new(group, members, &content.publisher, content.sequence),
-                Some(id) => {
-                    Pick::of_id(IdKey::new(content, id, Some(&group)), group, members, &content.publisher)
-                }
-            };
+            let mut pick = Pick::for_message(content, group, members);
             if is_acknowledged {
                 copies.later.push(pick);
                 continue;

@@ -1,18 +1,19 @@
-//! Finds the durable subscriptions that match a message.
+//! Finds the durable subscriptions and the persistent queue groups that match a message.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::BuildHasher as _;
 use std::sync::OnceLock;
-use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
+use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use foldhash::quality::RandomState;
 use macula_proto::{Gate, Name, NodeId, Permit, Realm};
-use macula_pubsub::{Filter, Pattern, Trie};
+use macula_pubsub::{Filter, Group, Pattern, Trie};
 use parking_lot::RwLock;
 
 use super::check_subscriber;
 use crate::Outgoing;
+use crate::groups::backlog_name;
 use crate::store::{Ledger, ReaderId};
 
 /// Number of slots in the negative cache of unmatched topics.
@@ -20,7 +21,9 @@ const MISSES: usize = 4_096;
 
 #[derive(Default)]
 pub(crate) struct Matcher {
-    tries: RwLock<BTreeMap<Realm, Trie<ReaderId, Target>>>,
+    tries: RwLock<BTreeMap<Realm, Trie<TargetKey, Target>>>,
+    /// Whether any gateway has announced a queue group.
+    has_groups: AtomicBool,
     /// Changes whenever the subscriptions change. Zero if there are no subscriptions.
     generation: AtomicU64,
     rebuilds: AtomicU64,
@@ -28,6 +31,9 @@ pub(crate) struct Matcher {
     /// Negative cache of recently unmatched topics. Each hash includes the generation.
     misses: OnceLock<Box<[AtomicU64]>>,
 }
+
+/// A subscription's reader, and the queue group if the pattern belongs to one that the subscription announces.
+type TargetKey = (ReaderId, Option<Group>);
 
 /// One pattern of a subscription.
 struct Target {
@@ -43,21 +49,25 @@ struct Target {
 impl Matcher {
     /// Rebuilds the pattern index from the ledger's readers.
     pub(crate) fn rebuild(&self, ledger: &Ledger, realms: &BTreeSet<Realm>) {
-        let mut tries: BTreeMap<Realm, Trie<ReaderId, Target>> = BTreeMap::new();
+        let mut tries: BTreeMap<Realm, Trie<TargetKey, Target>> = BTreeMap::new();
+        let mut has_groups = false;
         for (id, reader) in ledger.readers() {
             let destination = &reader.destination;
             let realm = Realm::from_wire(&destination.realm).ok().filter(|realm| realms.contains(realm));
             let Some(realm) = realm else { continue };
-            let is_gateway = destination.definition.is_gateway;
+            let definition = &destination.definition;
+            let is_gateway = definition.is_gateway;
             // A gateway gets this node's own messages live, and refuses those that it cannot store.
-            if (is_gateway && destination.is_local()) || destination.definition.patterns.is_empty() {
-                continue;
-            }
-            let trie = tries.entry(realm).or_default();
+            let is_live = is_gateway && destination.is_local();
+            let plain = definition.patterns.iter().filter(|_| !is_live).map(|pattern| (pattern, None));
+            let groups = definition.groups.iter().filter_map(|group| {
+                let name = group.name.parse::<Group>().ok().filter(|name| backlog_name(name).is_some())?;
+                Some((&group.pattern, Some(name)))
+            });
             // A filter from a later release may not parse. Delivering too much is better than losing messages.
-            let filter: Option<Filter> = destination.definition.filter.parse().ok();
-            for pattern in destination.definition.patterns.iter().filter_map(|text| text.parse().ok()) {
-                let pattern: Pattern = pattern;
+            let filter: Option<Filter> = definition.filter.parse().ok();
+            for (pattern, group) in plain.chain(groups) {
+                let Ok(pattern) = pattern.parse::<Pattern>() else { continue };
                 let target = Target {
                     owner: destination.remote_owner(),
                     pattern: pattern.clone(),
@@ -65,11 +75,13 @@ impl Matcher {
                     is_gateway,
                     permit: Permit::default(),
                 };
-                trie.insert(&pattern, id, target);
+                has_groups |= group.is_some();
+                tries.entry(realm.clone()).or_default().insert(&pattern, (id, group), target);
             }
         }
         let generation = if tries.is_empty() { 0 } else { self.rebuilds.fetch_add(1, Relaxed) + 1 };
         *self.tries.write() = tries;
+        self.has_groups.store(has_groups, Release);
         self.generation.store(generation, Release);
     }
 
@@ -103,12 +115,10 @@ impl Matcher {
     pub(crate) fn readers(&self, message: &Outgoing<'_>, me: NodeId, gate: &dyn Gate) -> Vec<ReaderId> {
         let mut readers = Vec::new();
         if let Some(trie) = self.tries.read().get(message.realm) {
-            trie.matching(message.topic, |id, target| {
-                let check = || {
-                    check_subscriber(gate, target.owner.unwrap_or(me), message.realm, target.pattern.as_str())
-                };
-                if (message.is_acknowledged || !target.is_gateway)
-                    && target.permit.check(gate, check).is_ok()
+            trie.matching(message.topic, |(id, group), target| {
+                if group.is_none()
+                    && (message.is_acknowledged || !target.is_gateway)
+                    && target.is_allowed(message.realm, me, gate)
                     && target.filter.as_ref().is_none_or(|filter| filter.accepts(message.payload))
                 {
                     readers.push(*id);
@@ -118,5 +128,37 @@ impl Matcher {
         readers.sort_unstable();
         readers.dedup();
         readers
+    }
+
+    /// Returns the queue groups that match `topic`, each with the reader of a gateway that has announced it. With a
+    /// `gate`, only gateways that are authorised to subscribe durably count.
+    pub(crate) fn groups(
+        &self,
+        realm: &Realm,
+        topic: &Name,
+        me: NodeId,
+        gate: Option<&dyn Gate>,
+    ) -> Vec<(ReaderId, Group)> {
+        let mut groups = Vec::new();
+        if !self.has_groups.load(Acquire) || !self.may_match(realm, topic.as_str(), true) {
+            return groups;
+        }
+        if let Some(trie) = self.tries.read().get(realm) {
+            trie.matching(topic, |(id, group), target| {
+                if let Some(group) = group
+                    && gate.is_none_or(|gate| target.is_allowed(realm, me, gate))
+                {
+                    groups.push((*id, group.clone()));
+                }
+            });
+        }
+        groups
+    }
+}
+
+impl Target {
+    fn is_allowed(&self, realm: &Realm, me: NodeId, gate: &dyn Gate) -> bool {
+        let check = || check_subscriber(gate, self.owner.unwrap_or(me), realm, self.pattern.as_str());
+        self.permit.check(gate, check).is_ok()
     }
 }

@@ -14,7 +14,7 @@ use super::check_subscriber;
 use super::table::{Announcement, Table};
 use crate::DurableError;
 use crate::metrics::DropReason;
-use crate::service::Shared;
+use crate::service::{GATEWAY_SUBSCRIPTION, Shared};
 use crate::store::{Destination, Ledger, ReaderId};
 
 /// Number of a subscription's earlier patterns for which messages are still accepted.
@@ -57,6 +57,7 @@ impl Shared {
                     .map(|existing| former_patterns(existing, &definition.patterns))
                     .unwrap_or_default(),
                 definition,
+                group: String::new(),
             };
             if let Some(id) = known.filter(|_| existing == Some(&destination)) {
                 return Ok((id, table.get(&self.me).filter(|_| table.unconfirmed.contains(&id)).cloned()));
@@ -77,6 +78,19 @@ impl Shared {
             table.unconfirmed.insert(id);
             Ok((id, announcement))
         })
+    }
+
+    /// Returns the current definition of the gateway's subscription, which is empty if it does not exist yet.
+    pub(crate) fn gateway_definition(&self, realm: &Realm) -> wire::DurableDefinition {
+        let ledger = self.store.ledger();
+        let reader = find(&ledger, realm, None, GATEWAY_SUBSCRIPTION).and_then(|id| ledger.reader(id));
+        let current = reader.map(|reader| reader.destination.definition.clone()).unwrap_or_default();
+        wire::DurableDefinition {
+            name: GATEWAY_SUBSCRIPTION.into(),
+            filter: String::new(),
+            is_gateway: true,
+            ..current
+        }
     }
 
     /// Returns the reader of a local subscription.
@@ -263,7 +277,7 @@ impl Shared {
             realm: realm.to_wire(),
             definition,
             expiry_secs: entry.expiry_secs,
-            former_patterns: Vec::new(),
+            ..Destination::default()
         })
     }
 
@@ -315,8 +329,10 @@ fn former_patterns(existing: &Destination, new: &[String]) -> Vec<String> {
     all.filter(|pattern| !new.contains(pattern)).take(FORMER_PATTERNS_MAX).cloned().collect()
 }
 
+/// Returns the subscriptions that this node announces.
 fn local(ledger: &Ledger) -> impl Iterator<Item = &Destination> {
-    ledger.readers().map(|(_, reader)| &reader.destination).filter(|destination| destination.is_local())
+    let destinations = ledger.readers().map(|(_, reader)| &reader.destination);
+    destinations.filter(|destination| destination.is_local() && destination.group.is_empty())
 }
 
 /// Finds a subscription by name. `owner` is `None` for a local subscription.

@@ -112,6 +112,9 @@ pub(crate) struct Destination {
     /// Recent earlier patterns of a local subscription, for which publishers may still have messages.
     #[prost(string, repeated, tag = "6")]
     pub(crate) former_patterns: Vec<String>,
+    /// The queue group whose undelivered messages this local reader holds, or empty for a subscription.
+    #[prost(string, tag = "7")]
+    pub(crate) group: String,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Message)]

@@ -301,10 +301,10 @@ impl Core {
             let rpc = rpc.clone();
             async move { rpc.run(stop).await }
         })?;
-        let durable = self.durable.clone();
+        let recorder = self.recorder.clone();
         supervisor.spawn(task::DURABLE, move |stop| {
-            let durable = durable.clone();
-            async move { durable.run(stop).await }
+            let recorder = recorder.clone();
+            async move { recorder.run(stop).await }
         })?;
 
         let core = self.clone();

@@ -8,14 +8,17 @@ use std::time::Duration;
 
 use macula_proto::{Name, NodeId, Realm};
 pub use macula_pubsub::DurableOptions;
-use macula_pubsub::{Acknowledged, MissReason, Missed, Pattern, PublishError, Published, Sending};
+use macula_pubsub::{
+    Acknowledged, Group, MissReason, Missed, Pattern, Payload, PublishError, Published, Sending,
+};
 pub use macula_stream::{
     Backlog, Delivery, DurableCopy, DurableError, DurableSubscription, GATEWAY_SUBSCRIPTION, Gap,
     OutboxPosition, SUBSCRIPTIONS_MAX,
 };
-use macula_stream::{Placement, Recorded};
+use macula_stream::{Outgoing, Placement, Recorded};
 
-use crate::{Answer, Error, Node, Operator};
+use crate::node::Inner;
+use crate::{Answer, Error, Node, Operator, Publish};
 
 /// Durable subscriptions.
 impl Node {
@@ -89,6 +92,19 @@ impl Operator<'_> {
         self.node.on_node(async move { Ok(durable.set_gateway_patterns(&realm, &patterns).await?) })
     }
 
+    /// Announces the queue groups in which a gateway has a persistent member. Publishers store each acknowledged
+    /// message that no member of such a group takes, and retry it until one does.
+    ///
+    /// Must not overlap with a call to [`set_gateway_patterns`](Self::set_gateway_patterns).
+    ///
+    /// # Errors
+    /// As for [`Node::subscribe_durable`].
+    pub fn set_gateway_groups(self, groups: Vec<(Group, Pattern)>) -> Answer<()> {
+        let durable = self.node.inner.core.durable.clone();
+        let realm = self.node.realm();
+        self.node.on_node(async move { Ok(durable.set_gateway_groups(&realm, &groups).await?) })
+    }
+
     /// Attaches to the [gateway's subscription](Self::set_gateway_patterns), if it exists.
     pub fn gateway_subscription(self) -> Option<DurableSubscription> {
         self.node.inner.core.durable.attach_gateway(&self.node.realm())
@@ -158,8 +174,83 @@ pub(super) fn count(published: Published, recorded: &Recorded) -> Published {
     }
 }
 
-/// Waits for the live subscribers and the durable subscriptions together, and merges their results.
+/// An acknowledged message that matches queue groups with persistent members.
+pub(super) struct GroupFallback<'a> {
+    inner: &'a Inner,
+    realm: Realm,
+    topic: Name,
+    payload: Payload,
+    is_retained: bool,
+    /// The groups, each with a gateway that has announced it.
+    groups: BTreeMap<Group, NodeId>,
+}
+
+impl<'a> GroupFallback<'a> {
+    /// Returns `None` if no such group matches the message.
+    pub(super) fn of(inner: &'a Inner, message: &Publish, is_retained: bool) -> Option<Self> {
+        let realm = message.realm.as_ref().unwrap_or(&inner.realm);
+        let groups = inner.core.durable.persistent_groups(realm, &message.topic);
+        (!groups.is_empty()).then(|| Self {
+            inner,
+            realm: realm.clone(),
+            topic: message.topic.clone(),
+            payload: message.payload.clone(),
+            is_retained,
+            groups,
+        })
+    }
+
+    /// Stores the message for the groups that have not taken it, and updates the result.
+    async fn complete(self, mut acknowledged: Acknowledged, within: Duration) -> Result<Acknowledged, Error> {
+        let Self { inner, realm, topic, payload, is_retained, mut groups } = self;
+        // Failed lookups would make the caller publish the message again, and the groups would get it twice.
+        acknowledged.unresolved = 0;
+        for (group, _) in &acknowledged.groups {
+            groups.remove(group);
+        }
+        if groups.is_empty() {
+            return Ok(acknowledged);
+        }
+        let durable = &inner.core.durable;
+        let unserved: Vec<Group> = groups.keys().cloned().collect();
+        let message = Outgoing {
+            realm: &realm,
+            topic: &topic,
+            payload: &payload,
+            is_retained,
+            is_acknowledged: true,
+            exemption: None,
+        };
+        durable.store_for_groups(message, &unserved, within).await?;
+        acknowledged.unserved.retain(|group| !groups.contains_key(group));
+        if !durable.is_persistent() {
+            // The message is retried from memory, which is no promise that it arrives.
+            acknowledged.unserved.extend(unserved);
+            acknowledged.unserved.sort_unstable();
+            return Ok(acknowledged);
+        }
+        Ok(merge(acknowledged, groups.into_values().map(|gateway| (gateway, Placement::Outbox)).collect()))
+    }
+}
+
+/// Waits until the message has reached, or is stored for, the live subscribers, the durable subscriptions and the
+/// persistent groups.
 pub(super) async fn acknowledge(
+    live: impl Future<Output = Result<Acknowledged, Error>>,
+    recorded: Option<Recorded>,
+    fallback: Option<GroupFallback<'_>>,
+    within: Duration,
+) -> Result<Acknowledged, Error> {
+    let acknowledged = wait_for_subscribers(live, recorded, within).await?;
+    match fallback {
+        // Boxed to keep this future small when there are no groups.
+        Some(fallback) => Box::pin(fallback.complete(acknowledged, within)).await,
+        None => Ok(acknowledged),
+    }
+}
+
+/// Waits for the live subscribers and the durable subscriptions together, and merges their results.
+async fn wait_for_subscribers(
     live: impl Future<Output = Result<Acknowledged, Error>>,
     recorded: Option<Recorded>,
     within: Duration,

@@ -23,6 +23,7 @@ use macula_pubsub::{PubSub, SendContext, Sending};
 use macula_stream::Recorded;
 use macula_transport::AnyTransport;
 
+use self::durable::GroupFallback;
 pub use self::message::{Publish, Publisher};
 use crate::layers::AnyDirectory;
 use crate::node::Inner;
@@ -73,8 +74,9 @@ fn record(inner: &Inner, message: &Publish, mode: Mode) -> Result<Option<Recorde
 
 /// Waits until a message may go to the live subscribers, and returns its durable copy.
 ///
-/// A message that is `recorded` already or is [local first](Publish::local_first) must not wait for the uplink.
-/// Any other waits for `joined`. While it waits, the node may learn of durable subscriptions.
+/// A message that is `recorded` already, may be stored for a queue group or is [local first](Publish::local_first)
+/// must not wait for the uplink. Any other waits for `joined`. While it waits, the node may learn of durable
+/// subscriptions.
 async fn join_and_record(
     inner: &Inner,
     message: &Publish,
@@ -83,7 +85,8 @@ async fn join_and_record(
     joined: impl Future<Output = Result<(), Error>>,
 ) -> Result<Option<Recorded>, Error> {
     let on_miss = message.context.on_miss.as_ref();
-    if recorded.is_some() || on_miss.is_some() {
+    let has_groups = || mode.is_acknowledged && GroupFallback::of(inner, message, mode.is_retained).is_some();
+    if recorded.is_some() || on_miss.is_some() || has_groups() {
         wait_briefly_for_join(inner).await;
     } else {
         joined.await?;
@@ -321,7 +324,8 @@ impl Node {
     ///
     /// For [durable subscriptions](durable), this waits until the message is on their node's disk or
     /// [in this node's outbox](MissReason::InOutbox). A message that matches one does not wait for the node to
-    /// join, and does not report [failed lookups](Acknowledged::unresolved) of ordinary subscribers.
+    /// join, and does not report [failed lookups](Acknowledged::unresolved) of ordinary subscribers. The same
+    /// applies to an MQTT shared subscription with a persistent member, if no member takes the message.
     ///
     /// ```no_run
     /// # async fn example(node: macula::Node) -> Result<(), macula::Error> {
@@ -354,8 +358,13 @@ impl Node {
         let recorded = record(inner, &message, mode)?;
         let was_recorded = recorded.is_some();
         let recorded = join_and_record(inner, &message, mode, recorded, joined).await?;
-        let is_recorded = recorded.is_some();
-        let left = if was_recorded { within } else { within.saturating_sub(started.elapsed()) };
+        let fallback = GroupFallback::of(inner, &message, false);
+        let is_recorded = recorded.is_some() || fallback.is_some();
+        let left = if was_recorded || fallback.is_some() {
+            within
+        } else {
+            within.saturating_sub(started.elapsed())
+        };
         let realm = message.realm.unwrap_or_else(|| self.realm());
         let Publish { topic, payload, options, all_or_none, context, .. } = message;
         let pubsub = &inner.core.pubsub.with_context(with_position(context, recorded.as_ref()));
@@ -367,7 +376,7 @@ impl Node {
                 false => pubsub.publish_acknowledged(realm, topic, payload, options, left).await,
             }
         });
-        durable::acknowledge(async { Ok(sending.await?) }, recorded, left).await
+        durable::acknowledge(async { Ok(sending.await?) }, recorded, fallback, left).await
     }
 
     /// Publishes a message of at most 64 KiB and retains it as the topic's last value, replacing that of any
@@ -446,11 +455,12 @@ impl Node {
     pub fn publish_retained_acknowledged(&self, message: Publish, within: Duration) -> Answer<Acknowledged> {
         let mode = Mode { is_retained: true, is_acknowledged: true };
         self.retain(message, mode, move |inner, message, recorded| async move {
+            let fallback = GroupFallback::of(&inner, &message, true);
             let Publish { topic, realm, payload, options, lifetime, all_or_none, context, .. } = message;
             let realm = realm.as_ref().unwrap_or(&inner.realm);
             let topic = &topic;
             let pubsub = inner.core.pubsub.with_context(with_position(context, recorded.as_ref()));
-            let all_or_none = all_or_none && recorded.is_none();
+            let all_or_none = all_or_none && recorded.is_none() && fallback.is_none();
             let live = async {
                 Ok(if all_or_none {
                     pubsub.publish_retained_to_all(realm, topic, payload, options, lifetime, within).await?
@@ -460,7 +470,7 @@ impl Node {
                         .await?
                 })
             };
-            durable::acknowledge(live, recorded, within).await
+            durable::acknowledge(live, recorded, fallback, within).await
         })
     }
 

@@ -1,9 +1,10 @@
 //! Delivery and wills through partitions and restarts, on the in-memory network with paused time.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::time::Duration;
 
-use macula::{Node, NodeBuilder};
+use macula::{Node, NodeBuilder, Publish};
 use macula_gateway::testing::{TestGateway, TestMesh};
 use macula_testkit::wait_until;
 use tempfile::TempDir;
@@ -82,6 +83,34 @@ async fn expect(client: &mut Probe, numbers: Range<u32>) {
         assert_eq!(packet[0] >> 4, 3, "expected message {number}, got {}", packet.escape_ascii());
         let (topic, rest) = packet[4..].split_at(packet[3].into());
         assert_eq!(topic, format!("n/{number}").as_bytes(), "{}", packet.escape_ascii());
+        client.send(0x40, &rest[..2]).await;
+    }
+}
+
+/// Joins a shared subscription to `n/#`.
+async fn member(gateway: &TestGateway, connect: Connect<'_>) -> Probe {
+    let mut client = connect.to(gateway).await;
+    assert_eq!(client.try_subscribe("$share/workers/n/#").await, 1);
+    client
+}
+
+/// Publishes on the topics `n/NUMBER` from a program, and expects each message to be delivered or stored.
+async fn publish_from(node: &Node, numbers: Range<u32>) {
+    for number in numbers {
+        let message = Publish::new(&format!("n.{number}"), "").unwrap();
+        let acknowledged = node.publish_acknowledged(message, 10 * SECOND).await.unwrap();
+        assert!(acknowledged.is_complete(), "{number}: {acknowledged:?}");
+    }
+}
+
+/// Acknowledges exactly these messages, in any order.
+async fn expect_unordered(client: &mut Probe, numbers: Range<u32>) {
+    let mut missing: BTreeSet<Vec<u8>> = numbers.map(|number| format!("n/{number}").into_bytes()).collect();
+    while !missing.is_empty() {
+        let packet = packet(client).await;
+        assert_eq!(packet[0] >> 4, 3, "{}", packet.escape_ascii());
+        let (topic, rest) = packet[4..].split_at(packet[3].into());
+        assert!(missing.remove(topic), "{}", packet.escape_ascii());
         client.send(0x40, &rest[..2]).await;
     }
 }
@@ -240,4 +269,51 @@ async fn a_clean_session_at_another_gateway_is_not_present() {
     let mut earlier = subscriber(&a, clean("device")).await;
     assert!(!persistent("device").to(&b).await.has_session());
     expect_disconnect(&mut earlier, 0x8E).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_shared_subscription_gets_the_messages_of_a_publisher_that_restarted_offline() {
+    let sites = Sites::new(10_000);
+    let [server] = sites.start().await;
+    let sensor = sites.mesh.node(sites.builder(1)).await;
+    sensor.arrived().await;
+    let mut worker = member(&server, persistent("worker")).await;
+    sleep(MINUTE).await;
+    publish_from(&sensor, 0..1).await;
+    expect(&mut worker, 0..1).await;
+
+    let network = sites.mesh.network();
+    network.partition_sides(&[sensor.node_id()], &[server.node().node_id()]);
+    sleep(MINUTE).await;
+    publish_from(&sensor, 1..100).await;
+    network.crash(sensor.node_id());
+    sensor.shutdown().await;
+    let sensor = sites.mesh.node(sites.builder(1)).await;
+    publish_from(&sensor, 100..103).await;
+
+    network.heal_all();
+    expect_unordered(&mut worker, 1..103).await;
+    expect_nothing(&mut worker).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_first_reachable_member_gets_the_backlog_of_a_shared_subscription() {
+    let sites = Sites::new(10_000);
+    let [far] = sites.start().await;
+    let sensor = sites.mesh.node(sites.builder(1)).await;
+    sensor.arrived().await;
+    let mut absent = member(&far, persistent("absent")).await;
+    sleep(MINUTE).await;
+    let network = sites.mesh.network();
+    network.partition_sides(&[sensor.node_id()], &[far.node().node_id()]);
+    sleep(MINUTE).await;
+    publish_from(&sensor, 0..3).await;
+
+    let near = sites.mesh.gateway(sites.builder(2)).await;
+    sites.mesh.partition(&[&near], &[&far]);
+    let mut present = member(&near, clean("present")).await;
+    expect_unordered(&mut present, 0..3).await;
+    network.heal_all();
+    expect_nothing(&mut absent).await;
+    expect_nothing(&mut present).await;
 }

@@ -1,15 +1,21 @@
 //! Connects durable delivery to the configuration and to publishing.
 
+use std::time::Duration;
+
 use macula_config::WhenFull;
 use macula_proto::{Name, Realm};
 use macula_pubsub::{Payload, PubSub, RetainError, STORED_PAYLOAD_BYTES_MAX};
-use macula_stream::{Durable, DurableConfig, Exemption, Limits, Outgoing, Recorded, Storage};
+use macula_stream::{Durable, DurableConfig, Exemption, GroupMessage, Limits, Outgoing, Recorded, Storage};
 use macula_transport::AnyTransport;
+use tokio_util::sync::CancellationToken;
 
 use crate::Error;
 use crate::config::Config;
 use crate::data_dir::DataDir;
 use crate::layers::AnyDirectory;
+
+/// How long one attempt to deliver a stored message waits for the members of its queue group.
+const REDELIVERY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Stores published messages for durable subscriptions. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -46,6 +52,25 @@ pub(crate) fn limits(config: &Config) -> Limits {
 }
 
 impl Recorder {
+    /// Runs durable delivery, including the retries for queue groups, until `stop` is cancelled.
+    pub(crate) async fn run(&self, stop: CancellationToken) {
+        let pubsub = self.pubsub.clone();
+        let deliver = move |message: GroupMessage| {
+            let pubsub = pubsub.clone();
+            async move {
+                let GroupMessage { group, realm, topic, payload, is_retained, .. } = message;
+                let taken =
+                    pubsub.publish_to_group(&realm, &topic, payload, &group, is_retained, REDELIVERY_TIMEOUT);
+                taken.await.unwrap_or(false)
+            }
+        };
+        tokio::select! {
+            biased;
+            () = self.durable.run(stop) => {}
+            () = self.durable.redeliver(deliver) => {}
+        }
+    }
+
     /// Stores a message for the durable subscriptions that match it, if this node may publish it.
     pub(crate) fn record(
         &self,

@@ -1,0 +1,375 @@
+//! Backlogs for queue groups that have persistent members.
+//!
+//! ```text
+//!   publish ──▶ any member ──✗──▶ the group's backlog on the publisher ──▶ any member, retried until one acknowledges
+//! ```
+//!
+//! A backlog belongs to the group and not to a gateway, so the first member that becomes reachable gets its messages.
+//! It is created for the first undelivered message, and removed when it has been empty for a while.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use macula_proto::{Gate, Name, NodeId, Realm, wire};
+use macula_pubsub::{Group, Message, Payload, SubscribeOptions};
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::metrics::DropReason;
+use crate::service::Shared;
+use crate::store::{Destination, Ledger, Reader, ReaderId};
+use crate::{Delivery, DurableError, DurableSubscription, OutboxPosition, Outgoing};
+
+/// Number and total payload size of one group's messages that are delivered concurrently.
+const WINDOW_MESSAGES: usize = 64;
+const WINDOW_BYTES: usize = 1024 * 1024;
+
+/// Delay after an attempt in which no member took a message.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// Number of failed attempts after which the whole window is tried again. The attempts in between send only the
+/// oldest message, which the members may be declining for a reason of its own.
+const PROBES_MAX: u32 = 30;
+
+/// Time after which a backlog is removed if it is empty, or if no gateway announces its group. It covers the
+/// moment in which a session moves between gateways.
+const UNUSED_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// A stored message that a queue group has yet to take.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct GroupMessage {
+    /// The group that needs the message.
+    pub group: Group,
+    /// The realm in which it was published.
+    pub realm: Realm,
+    /// The topic on which it was published.
+    pub topic: Name,
+    /// The payload. It has an [id](Payload::id) that is the same in every attempt, unless no further header fits.
+    pub payload: Payload,
+    /// Whether it was published as the topic's retained value.
+    pub is_retained: bool,
+}
+
+/// An index of the readers that hold the backlogs of groups.
+pub(crate) struct GroupBacklogs {
+    /// Must be locked after the ledger. May list readers that an operator has deleted.
+    readers: Mutex<BTreeMap<(Realm, Group), ReaderId>>,
+    added: Notify,
+}
+
+/// Delivers the backlog of one group.
+struct Redelivery {
+    shared: Arc<Shared>,
+    reader: ReaderId,
+    realm: Realm,
+    group: Group,
+    /// Messages that have been read but not taken by a member, oldest first.
+    window: VecDeque<Undelivered>,
+}
+
+/// Declines a message when it is dropped. Dropping the bare [`Message`] would acknowledge it.
+struct Undelivered(Message);
+
+/// Returns the name under which operators see a group's backlog, or `None` if it would be invalid.
+pub(crate) fn backlog_name(group: &Group) -> Option<Name> {
+    format!("group.{group}").parse().ok()
+}
+
+impl GroupBacklogs {
+    pub(crate) fn load(ledger: &Ledger) -> Self {
+        let mut readers = BTreeMap::new();
+        for (id, reader) in ledger.readers() {
+            let Destination { realm, group, .. } = &reader.destination;
+            if let (Ok(realm), Ok(group)) = (Realm::from_wire(realm), group.parse::<Group>()) {
+                readers.insert((realm, group), id);
+            }
+        }
+        Self { readers: Mutex::new(readers), added: Notify::new() }
+    }
+
+    fn find<'a>(&self, ledger: &'a Ledger, realm: &Realm, group: &Group) -> Option<(ReaderId, &'a Reader)> {
+        let id = *self.readers.lock().get(&(realm.clone(), group.clone()))?;
+        Some((id, ledger.reader(id).filter(|reader| is_for_group(reader))?))
+    }
+
+    /// Returns the existing backlogs, and forgets the others.
+    fn list(&self, ledger: &Ledger) -> BTreeMap<(Realm, Group), ReaderId> {
+        let mut readers = self.readers.lock();
+        readers.retain(|_, id| ledger.reader(*id).is_some_and(is_for_group));
+        readers.clone()
+    }
+}
+
+fn is_for_group(reader: &Reader) -> bool {
+    !reader.destination.group.is_empty()
+}
+
+impl Shared {
+    /// Returns the groups that match `topic`, each with a gateway whose announcement has not expired. With a `gate`,
+    /// only authorised gateways count.
+    pub(crate) fn persistent_groups(
+        &self,
+        realm: &Realm,
+        topic: &Name,
+        gate: Option<&dyn Gate>,
+    ) -> BTreeMap<Group, NodeId> {
+        let mut groups = BTreeMap::new();
+        for (id, group) in self.matcher.groups(realm, topic, self.me, gate) {
+            if let Some(reader) = self.store.ledger().reader(id).filter(|reader| !reader.is_expired()) {
+                groups.insert(group, reader.destination.remote_owner().unwrap_or(self.me));
+            }
+        }
+        groups
+    }
+
+    /// Fails if a matching group's backlog is full. Checking this before a message is sent keeps the other
+    /// subscribers from getting it again with each of the publisher's retries.
+    pub(crate) fn check_group_backlogs(&self, realm: &Realm, topic: &Name) -> Result<(), DurableError> {
+        for group in self.persistent_groups(realm, topic, Some(&*self.gate)).keys() {
+            let ledger = self.store.ledger();
+            if let Some((id, _)) = self.group_backlogs.find(&ledger, realm, group) {
+                self.check_room(&ledger, id)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn check_room(&self, ledger: &Ledger, id: ReaderId) -> Result<(), DurableError> {
+        let Some(reader) = ledger.reader(id) else { return Ok(()) };
+        let Some(refusal) = ledger.refusal(reader) else { return Ok(()) };
+        self.metrics.refused.inc();
+        Err(self.describe(refusal, reader))
+    }
+
+    /// Adds a message to the backlogs of `groups`. Returns the index of its entry, or `None` if there are no groups.
+    pub(crate) fn append_for_groups(
+        &self,
+        message: Outgoing<'_>,
+        groups: &[Group],
+    ) -> Result<Option<u64>, DurableError> {
+        let encoded = message.encode();
+        let expiry = *self.default_expiry.lock();
+        let mut ledger = self.store.ledger();
+        if self.store.is_closed() {
+            return Err(DurableError::Closed);
+        }
+        let mut readers = BTreeSet::new();
+        for group in groups {
+            let known = self.group_backlogs.find(&ledger, message.realm, group).map(|(id, _)| id);
+            let id =
+                known.unwrap_or_else(|| self.add_group_backlog(&mut ledger, message.realm, group, expiry));
+            self.check_room(&ledger, id)?;
+            readers.insert(id);
+        }
+        let entry = ledger.publish(&Vec::from_iter(readers), encoded, self.clock.unix());
+        drop(ledger);
+        self.store.wake_writer();
+        self.metrics.stored.inc_by(u64::from(entry.is_some()));
+        Ok(entry.map(|entry| entry.index))
+    }
+
+    fn add_group_backlog(
+        &self,
+        ledger: &mut Ledger,
+        realm: &Realm,
+        group: &Group,
+        expiry: Duration,
+    ) -> ReaderId {
+        let definition = wire::DurableDefinition {
+            name: backlog_name(group).map(|name| name.to_string()).unwrap_or_default(),
+            // The policy applies to the gateways that announce the group, and not to this node.
+            is_gateway: true,
+            ..wire::DurableDefinition::default()
+        };
+        let id = ledger.add_reader(Destination {
+            subscription: rand::random(),
+            realm: realm.to_wire(),
+            definition,
+            expiry_secs: expiry.as_secs().max(1),
+            group: group.to_string(),
+            ..Destination::default()
+        });
+        self.group_backlogs.readers.lock().insert((realm.clone(), group.clone()), id);
+        self.group_backlogs.added.notify_one();
+        id
+    }
+
+    /// Runs one task per backlog, so that an unreachable group does not delay the others. Never returns.
+    pub(crate) async fn redeliver<D, F>(self: &Arc<Self>, deliver: D)
+    where
+        D: Fn(GroupMessage) -> F + Clone + Send + Sync + 'static,
+        F: Future<Output = bool> + Send + 'static,
+    {
+        let mut tasks = JoinSet::new();
+        let mut running = BTreeSet::new();
+        loop {
+            let backlogs = self.group_backlogs.list(&self.store.ledger());
+            for ((realm, group), reader) in backlogs {
+                if running.insert(reader) {
+                    let redelivery =
+                        Redelivery { shared: self.clone(), reader, realm, group, window: VecDeque::new() };
+                    let deliver = deliver.clone();
+                    tasks.spawn(async move {
+                        if let Err(error) = redelivery.run(deliver).await {
+                            tracing::debug!(%error, "cannot read the backlog of a queue group");
+                            sleep(RETRY_DELAY).await;
+                        }
+                        reader
+                    });
+                }
+            }
+            tokio::select! {
+                () = self.group_backlogs.added.notified() => {}
+                Some(ended) = tasks.join_next() => match ended {
+                    Ok(reader) => _ = running.remove(&reader),
+                    // Let the caller's supervisor restart all tasks.
+                    Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+                    Err(_) => {}
+                },
+            }
+        }
+    }
+}
+
+impl Redelivery {
+    /// Delivers messages until the backlog is removed.
+    async fn run<D, F>(mut self, deliver: D) -> Result<(), DurableError>
+    where
+        D: Fn(GroupMessage) -> F + Send + Sync,
+        F: Future<Output = bool> + Send + 'static,
+    {
+        let mut subscription = self.attach().ok_or_else(|| DurableError::NotFound(self.group.to_string()))?;
+        let mut failures = 0_u32;
+        let mut last_needed = Instant::now();
+        loop {
+            self.fill(&mut subscription).await?;
+            if self.window.is_empty() {
+                if self.remove_if(Reader::is_drained) {
+                    return Ok(());
+                }
+                continue;
+            }
+            let count = if failures.is_multiple_of(PROBES_MAX) { self.window.len() } else { 1 };
+            if self.attempt(count, &deliver).await {
+                failures = 0;
+                last_needed = Instant::now();
+                continue;
+            }
+            if self.is_announced() {
+                last_needed = Instant::now();
+            } else if last_needed.elapsed() >= UNUSED_TIMEOUT {
+                tracing::warn!(group = %self.group, "dropping the backlog of a queue group that has no persistent member");
+                self.remove_if(|_| true);
+                return Ok(());
+            }
+            failures = failures.wrapping_add(1);
+            sleep(RETRY_DELAY).await;
+            if self.shared.store.ledger().reader(self.reader).is_none() {
+                return Ok(());
+            }
+        }
+    }
+
+    fn attach(&self) -> Option<DurableSubscription> {
+        let options = SubscribeOptions::default().durable(backlog_name(&self.group)?.as_str()).ok()?;
+        Some(DurableSubscription::attach(
+            self.shared.clone(),
+            self.reader,
+            &self.realm,
+            "#".parse().ok()?,
+            options,
+        ))
+    }
+
+    /// Adds the messages that are ready to the window. Waits for the first one if it is empty.
+    async fn fill(&mut self, subscription: &mut DurableSubscription) -> Result<(), DurableError> {
+        let mut bytes: usize = self.window.iter().map(|message| message.0.payload.len()).sum();
+        while self.window.len() < WINDOW_MESSAGES && bytes < WINDOW_BYTES {
+            let wait = if self.window.is_empty() { UNUSED_TIMEOUT } else { Duration::ZERO };
+            let Ok(delivery) = timeout(wait, subscription.recv()).await else { break };
+            // The messages of a gap were counted and logged when they were dropped.
+            if let Delivery::Message(message) = delivery? {
+                bytes += message.payload.len();
+                self.window.push_back(Undelivered(message));
+            }
+        }
+        Ok(())
+    }
+
+    /// Offers the oldest `count` messages to the group, and returns whether it took any.
+    async fn attempt<D, F>(&mut self, count: usize, deliver: &D) -> bool
+    where
+        D: Fn(GroupMessage) -> F + Sync,
+        F: Future<Output = bool> + Send + 'static,
+    {
+        let mut attempts = JoinSet::new();
+        for (index, message) in self.window.iter().take(count).enumerate() {
+            let delivering = deliver(self.outgoing(&message.0));
+            attempts.spawn(async move { delivering.await.then_some(index) });
+        }
+        let mut taken: Vec<usize> = attempts.join_all().await.into_iter().flatten().collect();
+        taken.sort_unstable();
+        for index in taken.iter().rev() {
+            if let Some(mut message) = self.window.remove(*index) {
+                message.0.acknowledge();
+            }
+        }
+        !taken.is_empty()
+    }
+
+    fn outgoing(&self, message: &Message) -> GroupMessage {
+        let mut payload = Payload {
+            bytes: message.payload.clone(),
+            content_type: message.content_type.clone(),
+            headers: message.headers.clone(),
+        };
+        // An id lets a node recognize a message whose acknowledgement was lost.
+        if let Some(position) =
+            OutboxPosition::of(message, &self.shared.me).filter(|_| message.id().is_none())
+        {
+            let identified =
+                payload.clone().id(&format!("outbox-{:x}-{:x}", position.run, position.sequence));
+            if identified.check().is_ok() {
+                payload = identified;
+            }
+        }
+        GroupMessage {
+            group: self.group.clone(),
+            realm: self.realm.clone(),
+            topic: message.topic.clone(),
+            payload,
+            is_retained: message.is_last_value(),
+        }
+    }
+
+    /// Returns whether a gateway still announces the group. This ignores the policy, because a node that has just
+    /// started may lack the gateways' certificates.
+    fn is_announced(&self) -> bool {
+        self.window.iter().any(|message| {
+            self.shared.persistent_groups(&self.realm, &message.0.topic, None).contains_key(&self.group)
+        })
+    }
+
+    /// Removes the backlog if it meets `condition`, and returns whether it is gone.
+    fn remove_if(&self, condition: impl FnOnce(&Reader) -> bool) -> bool {
+        let mut ledger = self.shared.store.ledger();
+        let Some(reader) = ledger.reader(self.reader) else { return true };
+        if !condition(reader) {
+            return false;
+        }
+        ledger.remove_reader(self.reader, DropReason::Deleted);
+        self.shared.store.wake_writer();
+        true
+    }
+}
+
+impl Drop for Undelivered {
+    fn drop(&mut self) {
+        // This does nothing after `acknowledge`.
+        self.0.decline();
+    }
+}

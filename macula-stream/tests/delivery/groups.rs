@@ -1,0 +1,87 @@
+//! Backlogs for queue groups with persistent members.
+
+use std::future::ready;
+use std::time::Duration;
+
+use macula_proto::{Name, Realm};
+use macula_pubsub::{Group, Pattern, Payload};
+use macula_stream::Outgoing;
+use macula_testkit::in_time;
+use tokio::sync::mpsc;
+use tokio::time::timeout;
+
+use crate::mesh::{Mesh, Node, backlog, id};
+
+const MINUTE: Duration = Duration::from_secs(60);
+
+/// Returns a group for the topics below `prefix`. Its name is as long as those that gateways use.
+fn group(prefix: &str) -> (Group, Pattern) {
+    (format!("{prefix:x<39}").parse().unwrap(), format!("{prefix}.#").parse().unwrap())
+}
+
+/// Returns the number of messages in a group's backlog, if it has one.
+fn queued(node: &Node, prefix: &str) -> Option<u64> {
+    backlog(node, &format!("group.{}", group(prefix).0)).map(|backlog| backlog.messages)
+}
+
+/// Stores a message for the persistent groups of `topic`, as if no member had acknowledged it.
+async fn store(node: &Node, topic: &str) {
+    let realm = Realm::default();
+    let topic: Name = topic.parse().unwrap();
+    let groups: Vec<Group> = node.persistent_groups(&realm, &topic).into_keys().collect();
+    let message = Outgoing {
+        realm: &realm,
+        topic: &topic,
+        payload: &Payload::new("job"),
+        is_retained: false,
+        is_acknowledged: true,
+        exemption: None,
+    };
+    node.store_for_groups(message, &groups, MINUTE).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_of_many_groups_has_its_own_backlog_which_survives_a_power_cut() {
+    let mut mesh = Mesh::new(1);
+    let [gateway, publisher] = [1, 2].map(|n| mesh.start(n));
+    mesh.connect(1, 2).await;
+    let realm = Realm::default();
+    let groups: Vec<_> = (0..2_000).map(|n| group(&format!("g{n}"))).collect();
+    gateway.set_gateway_groups(&realm, &groups).await.unwrap();
+    let matching = publisher.persistent_groups(&realm, &"g7.a".parse().unwrap());
+    assert_eq!(Vec::from_iter(matching), [(group("g7").0, id(1))]);
+    assert!(!publisher.may_match(&realm, "g7.a", false) && !publisher.may_match(&realm, "other", true));
+
+    mesh.cut_power(1).await;
+    store(&publisher, "g7.a").await;
+    store(&publisher, "g8.a").await;
+    mesh.cut_power(2).await;
+    let publisher = mesh.start(2);
+    store(&publisher, "g8.b").await;
+
+    let (sender, mut taken) = mpsc::channel(16);
+    let redelivering = publisher.redeliver(move |message| {
+        ready(message.group == group("g8").0 && sender.try_send(message.topic.to_string()).is_ok())
+    });
+    let _ = timeout(2 * MINUTE, redelivering).await;
+    for topic in ["g8.a", "g8.b"] {
+        assert_eq!(in_time("a message", taken.recv()).await.unwrap(), topic);
+    }
+    assert!(taken.try_recv().is_err());
+    assert_eq!(queued(&publisher, "g7"), Some(1));
+    assert_eq!(queued(&publisher, "g8"), None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_backlog_is_dropped_when_no_gateway_announces_its_group() {
+    let mut mesh = Mesh::new(1);
+    let [gateway, publisher] = [1, 2].map(|n| mesh.start(n));
+    mesh.connect(1, 2).await;
+    gateway.set_gateway_groups(&Realm::default(), &[group("jobs")]).await.unwrap();
+    store(&publisher, "jobs.a").await;
+    assert_eq!(queued(&publisher, "jobs"), Some(1));
+
+    gateway.set_gateway_groups(&Realm::default(), &[]).await.unwrap();
+    let _ = timeout(MINUTE, publisher.redeliver(|_| ready(false))).await;
+    assert_eq!(queued(&publisher, "jobs"), None);
+}
