@@ -84,6 +84,9 @@ pub(crate) enum PublishFailure {
         "the message could not be stored, because the gateway has no data directory or its disk is failing"
     )]
     NotStored,
+    /// The router dropped the message before the gateway's own sessions had it.
+    #[error("the gateway is overloaded, so its own subscribers may have missed the message")]
+    Overloaded,
 }
 
 impl PublishFailure {
@@ -93,6 +96,7 @@ impl PublishFailure {
             self,
             Self::Unresolved
                 | Self::NotStored
+                | Self::Overloaded
                 | Self::Mesh(
                     Error::NotJoined { .. }
                         | Error::Closed

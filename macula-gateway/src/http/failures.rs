@@ -45,7 +45,7 @@ impl From<PublishFailure> for Failure {
             PublishFailure::Forbidden(error) => error.into(),
             PublishFailure::Mesh(error) => error.into(),
             PublishFailure::Unresolved => Self::new(ErrorCode::Unreachable, error),
-            PublishFailure::NotStored => Self::new(ErrorCode::Overloaded, error),
+            PublishFailure::NotStored | PublishFailure::Overloaded => Self::new(ErrorCode::Overloaded, error),
         }
     }
 }

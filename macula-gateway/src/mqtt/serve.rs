@@ -492,9 +492,10 @@ async fn publish(hub: &Hub, client: &Client, outgoing: Outgoing) -> (Reason, Opt
                 PublishFailure::Forbidden(_) => Reason::NotAuthorized,
                 PublishFailure::Mesh(error) if is_forbidden(error) => Reason::NotAuthorized,
                 _ if error.is_temporary() => Reason::ServerBusy,
-                PublishFailure::Mesh(_) | PublishFailure::Unresolved | PublishFailure::NotStored => {
-                    Reason::Unspecified
-                }
+                PublishFailure::Mesh(_)
+                | PublishFailure::Unresolved
+                | PublishFailure::NotStored
+                | PublishFailure::Overloaded => Reason::Unspecified,
             };
             (reason, Some(error.to_string()))
         }

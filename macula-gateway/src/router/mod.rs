@@ -53,7 +53,7 @@ const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Minimum interval between two attempts to announce a subscription.
 const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Queue limits for messages that await routing.
+/// Queue limits for messages that await routing. `session/overflow.rs` handles the loss of QoS 1 and 2 messages.
 const FEED: SubscribeOptions = SubscribeOptions {
     filter: None,
     group: None,
@@ -66,6 +66,8 @@ const FEED: SubscribeOptions = SubscribeOptions {
 pub(crate) struct Router {
     node: Node,
     feed: FeedHandle,
+    /// Notified when [`lost`](Self::lost) has increased.
+    pub(crate) overflowed: Notify,
     audiences: Mutex<Audiences>,
     /// The feed's subscriptions, one per distinct pattern.
     interests: Mutex<BTreeMap<Pattern, Weak<OnceCell<FeedInterest>>>>,
@@ -98,6 +100,7 @@ impl Router {
         let feed = node.feed(&FEED);
         let router = Arc::new(Self {
             feed: feed.handle().clone(),
+            overflowed: Notify::new(),
             audiences: Mutex::default(),
             interests: Mutex::default(),
             similar: Mutex::default(),
@@ -114,11 +117,22 @@ impl Router {
 
     async fn run(self: Arc<Self>, mut feed: Feed) {
         let mut messages = Vec::with_capacity(BATCH);
+        let mut reported = 0;
         while feed.recv_many(&mut messages, BATCH).await > 0 {
+            let lost = self.lost();
+            if lost > reported {
+                reported = lost;
+                self.overflowed.notify_one();
+            }
             messages.drain(..).for_each(|message| self.route(&message));
             // Let the connections write this batch before routing more.
             yield_now().await;
         }
+    }
+
+    /// Returns the number of QoS 1 and 2 messages that were dropped before routing, because the feed was full.
+    pub(crate) fn lost(&self) -> u64 {
+        self.feed.evicted_awaited()
     }
 
     /// Returns the sessions that subscribe to `topic`.

@@ -13,6 +13,7 @@
 //!   Sessions                sessions.rs       registry: creation, attachment and expiry
 //!     │                     restore.rs        sessions from an earlier run
 //!     │                     revocation.rs     changes of users and of the policy
+//!     │                     overflow.rs       messages that the router has lost
 //!     ├ Wills               wills.rs          wills that are being published
 //!     ├ Sequences           sequences.rs      publishing order across connections
 //!     ├ Inbox               inbox.rs          the durable subscription; cover.rs merges its patterns
@@ -41,6 +42,7 @@ mod history;
 mod inbox;
 mod merge;
 mod occupancy;
+mod overflow;
 #[doc(hidden)]
 #[cfg_attr(not(feature = "testing"), expect(unreachable_pub, reason = "exported for the simulator"))]
 pub mod protocol;

@@ -120,6 +120,7 @@ impl Sessions {
         sessions.0.restoring.close();
         tokio::spawn(sessions.replication().clone().run(sessions.clone(), reclaiming));
         tokio::spawn(sessions.clone().run_inbox());
+        tokio::spawn(sessions.clone().report_overflows());
         sessions
     }
 
@@ -150,7 +151,12 @@ impl Sessions {
             return publish::publish(self.node(), rights, message, None).await;
         }
         let on_miss = self.replication().publishing(&message.topic);
+        let lost = self.router().lost();
         let reached = publish::publish(self.node(), rights, message, on_miss).await?;
+        // Local sessions have no durable copy to fall back on, so the client has to resend.
+        if reached.is_missed_here && self.router().lost() > lost {
+            return Err(PublishFailure::Overloaded);
+        }
         if reached.is_missed_here && tokio::time::timeout(DISK_TIMEOUT, self.is_stored()).await != Ok(true) {
             return Err(PublishFailure::NotStored);
         }
@@ -514,7 +520,7 @@ impl Sessions {
     pub(crate) fn dropped(&self) -> u64 {
         let dropped = |session: &Arc<Session>| session.state.lock().dropped;
         let now: u64 = self.0.by_name.lock().values().map(dropped).sum();
-        now + self.0.dropped.load(Relaxed)
+        now + self.0.dropped.load(Relaxed) + self.router().lost()
     }
 
     /// Returns the sessions that this gateway owns, sorted by name.

@@ -362,3 +362,34 @@ async fn publishers_do_not_wait_for_an_offline_client() {
     assert!(resumed.was_there);
     assert_eq!(texts(&next(&anna, 1).await), ["open"]);
 }
+
+#[tokio::test]
+async fn a_message_that_the_router_drops_is_refused_and_its_subscribers_are_disconnected() {
+    let gateway = Gateway::new().await;
+    let (affected, _) = gateway.attach("affected", brief()).await;
+    affected.reconnect_on_loss();
+    affected.subscribe(wanted("alarm", Quality::AtLeastOnce)).await.unwrap();
+    let (unaffected, _) = gateway.attach("unaffected", brief()).await;
+    unaffected.reconnect_on_loss();
+    unaffected.subscribe(wanted("bulk", Quality::AtMostOnce)).await.unwrap();
+    // Resolve both routes, so that the messages below are queued before the router runs again.
+    gateway.node.arrived().await;
+    gateway.publish("alarm", "first", Quality::AtLeastOnce).await;
+    gateway.publish("bulk", "first", Quality::AtLeastOnce).await;
+    let first = next(&affected, 1).await;
+    affected.taken(first[0].number);
+
+    let rights = gateway.rights();
+    let alarm = gateway.sessions.publish(&rights, outgoing("alarm", "lost", Quality::AtLeastOnce));
+    let flood = async {
+        let payload = Payload::new(vec![0_u8; 1024 * 1024]);
+        for _ in 0..300 {
+            gateway.node.publish_with(Publish::to("bulk".parse().unwrap(), payload.clone())).await.unwrap();
+        }
+    };
+    let (refused, ()) = tokio::task::unconstrained(async { tokio::join!(alarm, flood) }).await;
+    assert!(matches!(refused, Err(PublishFailure::Overloaded)), "{refused:?}");
+    assert_eq!(gateway.sessions.router().lost(), 1);
+    assert_eq!(macula_testkit::in_time("the disconnect", affected.next(&mut Vec::new(), 1)).await, 0);
+    assert_eq!(next(&unaffected, 1).await.len(), 1);
+}

@@ -88,6 +88,12 @@ impl Feed {
 }
 
 impl FeedHandle {
+    /// Returns the number of [awaited](Message::is_awaited) messages that the feed has evicted under
+    /// [`LagPolicy::DropOldest`].
+    pub fn evicted_awaited(&self) -> u64 {
+        self.mailbox.evicted_awaited()
+    }
+
     pub(crate) const fn id(&self) -> SubscriptionId {
         self.id
     }

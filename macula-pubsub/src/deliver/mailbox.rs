@@ -325,6 +325,11 @@ impl Mailbox {
         }
     }
 
+    /// Returns the number of evicted messages whose publishers were waiting for an acknowledgement.
+    pub(crate) fn evicted_awaited(&self) -> u64 {
+        self.state.lock().queue.evicted_awaited
+    }
+
     fn has_room(&self, state: &State, message_bytes: usize) -> bool {
         // An empty queue accepts any message. Otherwise, an oversized message could never be delivered.
         state.queue.is_empty() || self.has_room_for(state, 1, message_bytes)

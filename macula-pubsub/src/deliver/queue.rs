@@ -30,6 +30,8 @@ pub(crate) struct Queue {
     is_mixed: bool,
     /// Number of evictions left before checking again whether one publisher dominates the queue.
     evictions_until_check: usize,
+    /// Number of evicted messages whose publishers were waiting for an acknowledgement.
+    pub(crate) evicted_awaited: u64,
 }
 
 /// The limit that a queue has reached.
@@ -113,7 +115,9 @@ impl Queue {
             self.evictions_until_check = few;
         }
         self.evictions_until_check = self.evictions_until_check.saturating_sub(1);
-        usize::from(self.pop_front().is_some())
+        let Some(evicted) = self.pop_front() else { return 0 };
+        self.evicted_awaited += u64::from(evicted.is_awaited());
+        1
     }
 
     /// Returns the publisher, if any, that would account for more than half of the queue after one more
@@ -139,11 +143,13 @@ impl Queue {
     fn drop_oldest_of(&mut self, publisher: &NodeId, messages_max: usize) -> usize {
         let mut dropped = 0;
         let mut bytes = 0;
+        let mut awaited = 0;
         self.entries.retain_mut(|entry| match entry {
             _ if dropped == messages_max => true,
             Entry::Message(message) if message.publisher == *publisher => {
                 dropped += 1;
                 bytes += message.payload.len();
+                awaited += u64::from(message.is_awaited());
                 false
             }
             Entry::Run(run, envelope) if envelope.publisher == *publisher => {
@@ -154,6 +160,7 @@ impl Queue {
             }
             Entry::Message(_) | Entry::Run(..) => true,
         });
+        self.evicted_awaited += awaited;
         self.messages -= dropped;
         self.bytes -= bytes;
         dropped
