@@ -5,17 +5,15 @@
 use std::collections::BTreeSet;
 
 use macula::authorization::Right;
-use macula::pubsub::durable::{Backlog, DurableError};
+use macula::pubsub::durable::{Backlog, DurableError, SUBSCRIPTIONS_MAX};
 use macula::{Error, Name};
 use macula_http::{ErrorCode, Failure, messaging};
 use parking_lot::Mutex;
 
-use crate::client::Client;
+use crate::client::{ANONYMOUS, Client};
 use crate::error::Forbidden;
 use crate::hub::Hub;
-
-/// Maximum number of durable subscriptions of a node.
-const SUBSCRIPTIONS_MAX: usize = 1_000;
+use crate::users::Access;
 
 /// The names of subscriptions that are being created, which already count towards the quota.
 #[derive(Default)]
@@ -89,6 +87,33 @@ impl Hub {
         }
     }
 
+    /// Starts deleting the subscriptions of the users that have lost their access since `previous`, which is `None`
+    /// when the gateway starts.
+    pub(crate) fn delete_revoked_durables(&self, previous: Option<&Access>, access: &Access) {
+        let admitted: BTreeSet<String> = access.users().map(prefix).collect();
+        let formerly_admitted: BTreeSet<String> =
+            previous.into_iter().flat_map(Access::users).map(prefix).collect();
+        // At a start, an unlisted user was removed in the meantime, unless it may have signed in with a certificate.
+        let accepts_certificates = self.node.operator().config().gateway.client_ca_file.is_some();
+        let are_all_listed = access.has_users_file() && !accepts_certificates;
+        let was_admitted = |owner: &str| match previous {
+            Some(_) => formerly_admitted.contains(owner),
+            None => are_all_listed || owner == prefix(ANONYMOUS),
+        };
+        for Backlog { name, messages, .. } in self.local_backlogs() {
+            if !prefix_of(&name).is_some_and(|owner| was_admitted(owner) && !admitted.contains(owner)) {
+                continue;
+            }
+            let deletion = self.node.operator().delete_durable(self.node.realm(), &name);
+            self.sessions.runtime().spawn(async move {
+                match deletion.await {
+                    Ok(()) => tracing::info!(%name, messages, "deleted a durable subscription of a removed user"),
+                    Err(error) => tracing::warn!(%name, %error, "could not delete a durable subscription of a removed user"),
+                }
+            });
+        }
+    }
+
     fn local_backlogs(&self) -> Vec<Backlog> {
         let realm = self.node.realm();
         let mut backlogs = self.node.operator().backlogs();
@@ -149,6 +174,12 @@ fn prefix(user: &str) -> String {
         _ => format!("_{byte:02x}"),
     };
     format!("gateway.{}.", user.bytes().map(escape).collect::<String>())
+}
+
+/// Returns the [`prefix`] with which a subscription's name starts, or `None` if it belongs to no user.
+fn prefix_of(name: &str) -> Option<&str> {
+    let (_, own_name) = name.strip_prefix("gateway.")?.split_once('.')?;
+    name.strip_suffix(own_name)
 }
 
 #[cfg(test)]

@@ -259,6 +259,7 @@ impl Hub {
         }
         if !enforced.access.as_ref().is_some_and(|enforced| enforced.is_same(&access)) {
             self.sessions.enforce_access(&access);
+            self.delete_revoked_durables(enforced.access.as_ref(), &access);
             for user in enforced.access.iter().flat_map(Access::users) {
                 if !access.admits(user) {
                     self.links.end(user);

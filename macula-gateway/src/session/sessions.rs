@@ -224,7 +224,7 @@ impl Sessions {
         &self.0.wills
     }
 
-    pub(super) fn runtime(&self) -> &Handle {
+    pub(crate) fn runtime(&self) -> &Handle {
         &self.0.runtime
     }
 

@@ -61,6 +61,11 @@ impl Access {
         listed.chain(self.admits_anonymous(true).then_some(ANONYMOUS))
     }
 
+    /// Returns whether a users file has been read.
+    pub(crate) const fn has_users_file(&self) -> bool {
+        self.table.is_some()
+    }
+
     /// Returns whether `user` is one of [`users`](Self::users).
     pub(crate) fn admits(&self, user: &str) -> bool {
         if user == ANONYMOUS { self.admits_anonymous(true) } else { self.listed(user).is_some() }

@@ -8,6 +8,7 @@ use macula::{Name, Publish};
 use macula_gateway::UsersFile;
 use macula_testkit::wait_until;
 use serde_json::{Value, json};
+use tempfile::TempDir;
 
 use super::socket::Client;
 use crate::support::{Gateway, local_node};
@@ -20,8 +21,12 @@ const PULL: &str = "POST /v1/durable/archive?pattern=meter.*";
 /// Starts a gateway with a data directory, for anonymous clients and the user `anna`.
 async fn start() -> Gateway {
     let directory = tempfile::tempdir().unwrap();
+    UsersFile::at(directory.path().join("users")).set("anna", "secret").unwrap();
+    start_in(directory).await
+}
+
+async fn start_in(directory: TempDir) -> Gateway {
     let users = directory.path().join("users");
-    UsersFile::at(&users).set("anna", "secret").unwrap();
     let builder = local_node()
         .data_dir(directory.path().join("data"))
         .set("gateway.http", "0")
@@ -137,4 +142,31 @@ async fn a_narrowed_policy_ends_the_consumer_and_hides_its_backlog() {
     let (mut client, _) = subscribe(&gateway, "meter.hall", 0).await;
     assert_eq!(client.next().await.unwrap(), json!({ "gap": { "subscription": 2, "lost": 1 } }));
     expect(&mut client, 2, "a").await;
+}
+
+fn names(gateway: &Gateway) -> Vec<String> {
+    gateway.node.operator().backlogs().into_iter().map(|backlog| backlog.name).collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn removing_a_user_deletes_its_subscriptions() {
+    let gateway = start().await;
+    pull(&gateway, "").await;
+    assert_eq!(gateway.ask(PULL, &[], b"").await.status, 200);
+    let hooks = gateway.node.operator().gateway().unwrap();
+    hooks.set_user("anna", None).unwrap();
+    wait_until("one subscription is deleted", || names(&gateway).len() == 1).await;
+    assert_ne!(names(&gateway), ["gateway.anna.archive"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_user_that_was_removed_while_the_node_was_stopped_loses_its_subscriptions() {
+    let gateway = start().await;
+    pull(&gateway, "").await;
+    let Gateway { node, directory, .. } = gateway;
+    node.shutdown().await;
+    drop(node);
+    UsersFile::at(directory.path().join("users")).remove("anna").unwrap();
+    let gateway = start_in(directory).await;
+    wait_until("the subscription is deleted", || names(&gateway).is_empty()).await;
 }
