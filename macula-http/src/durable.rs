@@ -78,9 +78,8 @@ pub async fn pull(node: &Node, realm: Realm, name: &str, params: &Pull) -> Resul
     let options = params.options(name)?;
     let after = params.after.unwrap_or(0);
     let backlog = backlog(node, &realm, name);
-    // A subscription that was recreated or restored counts from a lower number, so `after` would acknowledge
-    // unseen messages.
-    if after > backlog.as_ref().map_or(0, |backlog| backlog.matched) {
+    // Tell the client if its position is from before the subscription was recreated or restored.
+    if after > 0 && !backlog.as_ref().is_some_and(|backlog| backlog.has_position(after)) {
         return Err(DurableError::NotFound(name.to_owned()).into());
     }
     let queued = backlog.map(|backlog| backlog.messages);

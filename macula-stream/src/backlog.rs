@@ -31,6 +31,9 @@ pub struct Backlog {
     pub messages: u64,
     /// Number of messages that have matched so far. For a local subscription, this is the highest sequence number.
     pub matched: u64,
+    /// The sequence number that precedes a local subscription's first message, and from which `matched` counts. Lower
+    /// numbers belong to deleted subscriptions.
+    pub sequence_base: u64,
     /// Size of the queued messages, including their topics and headers.
     pub bytes: u64,
     /// Age of the oldest queued message, if there is one.
@@ -48,6 +51,12 @@ pub struct Backlog {
 }
 
 impl Backlog {
+    /// Returns whether a consumer of this local subscription can have reached `sequence`, where 0 is the start. Other
+    /// positions come from a deleted subscription, or from before the node's disk was restored.
+    pub fn has_position(&self, sequence: u64) -> bool {
+        sequence == 0 || (self.sequence_base..=self.matched).contains(&sequence)
+    }
+
     /// Returns whether the subscription has expired, in which case this node no longer stores messages for it.
     pub fn is_expired(&self) -> bool {
         self.idle >= self.expiry
@@ -78,6 +87,7 @@ impl Shared {
             filter: Some(definition.filter.clone()).filter(|filter| !filter.is_empty()),
             messages: reader.queued_messages(),
             matched: progress.ordinal,
+            sequence_base: destination.base_ordinal,
             bytes: reader.queued_bytes(),
             age: Some(age).filter(|_| reader.queued_messages() > 0),
             dropped: progress.dropped,

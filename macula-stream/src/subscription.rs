@@ -43,8 +43,8 @@ pub enum Delivery {
     /// A message, which is acknowledged when it is dropped or by [`Message::acknowledge`]. After
     /// [`Message::decline`] or a panic, it is delivered again.
     ///
-    /// Its [`sequence`](Message::sequence) is a per-subscription counter that starts at 1 and includes dropped
-    /// messages. It is unchanged on redelivery.
+    /// Its [`sequence`](Message::sequence) is a per-subscription counter that includes dropped messages, and is
+    /// unchanged on redelivery. It starts at 1, or above the numbers of a deleted subscription with the same name.
     Message(Message),
     /// One or more messages were dropped at this position in the stream.
     Gap(Gap),

@@ -56,6 +56,8 @@ impl Shared {
                 former_patterns: existing
                     .map(|existing| former_patterns(existing, &definition.patterns))
                     .unwrap_or_default(),
+                base_ordinal: existing
+                    .map_or_else(|| ledger.base_ordinal(&definition.name), |existing| existing.base_ordinal),
                 definition,
                 group: String::new(),
             };

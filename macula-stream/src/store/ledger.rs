@@ -97,6 +97,13 @@ impl Ledger {
         id
     }
 
+    /// Returns the [base ordinal](Destination::base_ordinal) for a new local subscription. It is above all ordinals of
+    /// deleted subscriptions with this name, so that their consumers' positions cannot acknowledge its messages.
+    pub(crate) fn base_ordinal(&self, name: &str) -> u64 {
+        let highest = self.state.deleted.get(name).copied().unwrap_or(0).max(self.state.deleted_floor);
+        if highest == 0 { 0 } else { highest.saturating_add(1) }
+    }
+
     pub(crate) fn set_destination(&mut self, reader: ReaderId, destination: Destination) {
         if self.reader(reader).is_none_or(|known| known.destination != destination) {
             self.log(&Change::Destination(DestinationChange { reader, destination }));

@@ -64,6 +64,12 @@ pub(super) struct State {
     /// Opaque key-value metadata.
     #[prost(btree_map = "fixed64, bytes", tag = "6")]
     pub(super) metadata: BTreeMap<u64, Vec<u8>>,
+    /// The highest ordinal of each deleted local subscription, by name.
+    #[prost(btree_map = "string, uint64", tag = "7")]
+    pub(super) deleted: BTreeMap<String, u64>,
+    /// The highest ordinal among the names that were evicted from `deleted`.
+    #[prost(uint64, tag = "8")]
+    pub(super) deleted_floor: u64,
 }
 
 /// Metadata for one segment file.
@@ -115,6 +121,9 @@ pub(crate) struct Destination {
     /// The queue group whose undelivered messages this local reader holds, or empty for a subscription.
     #[prost(string, tag = "7")]
     pub(crate) group: String,
+    /// The ordinal that precedes a local subscription's first message.
+    #[prost(uint64, tag = "8")]
+    pub(crate) base_ordinal: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Message)]

@@ -11,6 +11,8 @@ pub(crate) const RUNS_MAX: usize = 64;
 const SOURCES_MAX: usize = 65_536;
 /// Number of tracked publishers above which a subscription starts evicting publishers with in-memory outboxes.
 const VOLATILE_SOURCES_MAX: usize = 4_096;
+/// Number of deleted subscriptions whose highest ordinal is remembered by name.
+const DELETED_MAX: usize = 256;
 
 impl State {
     pub(super) fn apply(&mut self, change: &Change) {
@@ -19,7 +21,14 @@ impl State {
             Change::Entry(entry) => self.add_entry(entry),
             Change::Destination(change) => {
                 self.last_reader = self.last_reader.max(change.reader);
-                self.readers.entry(change.reader).or_default().destination.clone_from(&change.destination);
+                let reader = self.readers.entry(change.reader).or_insert_with(|| {
+                    let mut reader = Reader::default();
+                    reader.progress.ordinal = change.destination.base_ordinal;
+                    reader.progress.cursor.ordinal = change.destination.base_ordinal;
+                    reader.tail.ordinal = change.destination.base_ordinal;
+                    reader
+                });
+                reader.destination.clone_from(&change.destination);
             }
             Change::Progress(change) => {
                 let Some(reader) = self.readers.get_mut(&change.reader) else { return };
@@ -33,7 +42,9 @@ impl State {
                 self.release(change.reader);
             }
             Change::Removed(reader) => {
-                self.readers.remove(reader);
+                if let Some(removed) = self.readers.remove(reader) {
+                    self.remember_deleted(removed);
+                }
                 self.release(*reader);
             }
             Change::Metadata(change) if change.value.is_empty() => _ = self.metadata.remove(&change.key),
@@ -44,6 +55,20 @@ impl State {
                 reader.record_origin(&change.origin, self.last_index);
             }
             Change::Synced(_) | Change::Padding(_) => {}
+        }
+    }
+
+    fn remember_deleted(&mut self, reader: Reader) {
+        let Reader { destination, progress, .. } = reader;
+        if !destination.is_local() || !destination.group.is_empty() || progress.ordinal == 0 {
+            return;
+        }
+        let highest = self.deleted.entry(destination.definition.name).or_default();
+        *highest = progress.ordinal.max(*highest);
+        if self.deleted.len() > DELETED_MAX
+            && let Some((_, evicted)) = self.deleted.pop_first()
+        {
+            self.deleted_floor = self.deleted_floor.max(evicted);
         }
     }
 

@@ -197,3 +197,21 @@ async fn both_sides_enforce_their_own_policy() {
     let refused = subscriber.subscribe(&Realm::default(), "a".parse().unwrap(), options("other")).await;
     assert!(matches!(refused, Err(DurableError::Forbidden(_))));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_recreated_subscription_does_not_reuse_sequence_numbers() {
+    let mut mesh = Mesh::new(1);
+    let node = mesh.start(1);
+    drop(subscribe(&node, "archive", "#").await);
+    publish(&node, "meter", "old").await.unwrap();
+    node.delete(&Realm::default(), &"archive".parse().unwrap()).await.unwrap();
+    mesh.cut_power(1).await;
+
+    let node = mesh.start(1);
+    let mut recreated = subscribe(&node, "archive", "#").await;
+    let mut other = subscribe(&node, "other", "#").await;
+    publish(&node, "meter", "new").await.unwrap();
+    assert_eq!(message(&mut recreated).await.sequence, 3);
+    assert_eq!(message(&mut other).await.sequence, 1);
+    assert!(!backlog(&node, "archive").unwrap().has_position(1));
+}

@@ -170,3 +170,22 @@ async fn a_user_that_was_removed_while_the_node_was_stopped_loses_its_subscripti
     let gateway = start_in(directory).await;
     wait_until("the subscription is deleted", || names(&gateway).is_empty()).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_position_in_a_deleted_subscription_does_not_acknowledge_its_successor() {
+    let gateway = start().await;
+    // The WebSocket client is anonymous, so all requests are.
+    let ask = async |query: &str| gateway.ask(&format!("{PULL}{query}"), &[], b"").await;
+    ask("").await;
+    publish(&gateway, "meter.hall", &["a", "b"]).await;
+    assert_eq!(ask("").await.json()["after"], 2);
+    assert_eq!(gateway.ask("DELETE /v1/durable/archive", &[], b"").await.json()["was_there"], true);
+    ask("").await;
+    publish(&gateway, "meter.hall", &["c", "d", "e"]).await;
+
+    assert_eq!(ask("&after=2").await.status, 404);
+    assert_eq!(subscribe(&gateway, "meter.*", 2).await.1.unwrap_err()["code"], "not_found");
+    let batch = ask("").await.json();
+    assert!(batch["lost"] == 0 && batch["messages"][0]["payload"] == "c", "{batch}");
+    assert_eq!(ask(&format!("&after={}", batch["after"])).await.json()["messages"], json!([]));
+}
