@@ -3,7 +3,7 @@
 //! Nodes find these out by themselves. [`Operator::network`], [`Operator::member_networks`] and
 //! [`Operator::path_to`] report the result. `docs/NETWORKS.md` explains relays, hole punching and tunnels.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -74,6 +74,14 @@ impl Operator<'_> {
     pub fn member_networks(self) -> BTreeMap<NodeId, MemberNetwork> {
         let members = self.node.inner.core.membership.members();
         networks_of(&members, &members)
+    }
+
+    /// Returns the live members whose release has neither relays nor an outbox.
+    pub fn older_members(self) -> BTreeSet<NodeId> {
+        let members = self.node.inner.core.membership.members();
+        let older: BTreeSet<_> = members.iter().filter(|it| it.network().is_none()).map(Member::id).collect();
+        // On a custom transport, which older releases do not support, no member has a network.
+        if older.contains(&self.node.node_id()) { BTreeSet::new() } else { older }
     }
 
     /// Returns the last known position of each dead member, until this node forgets the member.

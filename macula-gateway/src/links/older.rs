@@ -30,7 +30,7 @@ async fn collect(link: Arc<LinkContext>, queue: mpsc::Sender<Unconfirmed>) {
     let node = &link.hub.node;
     let mut events = node.member_events();
     let (mut feed, _interests) = loop {
-        if has_older_members(node) {
+        if !node.operator().older_members().is_empty() {
             match subscribe_live(&link).await {
                 Ok(subscribed) => break subscribed,
                 Err(error) => {
@@ -64,11 +64,4 @@ async fn collect(link: Arc<LinkContext>, queue: mpsc::Sender<Unconfirmed>) {
 /// Returns the members that have an outbox. They are identified by the network information they advertise.
 fn current_members(node: &Node) -> BTreeSet<NodeId> {
     node.operator().member_networks().into_keys().collect()
-}
-
-fn has_older_members(node: &Node) -> bool {
-    let members = node.members();
-    let current = current_members(node);
-    // On a custom transport, which older releases do not support, no member has a network.
-    current.contains(&node.node_id()) && members.iter().any(|member| !current.contains(&member.id()))
 }

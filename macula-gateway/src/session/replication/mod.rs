@@ -241,8 +241,7 @@ impl Replication {
         let gateways = {
             let mut ranking = self.0.ranking.lock();
             ranking.update(live.map(|id| (id, networks.get(&id).cloned())));
-            // On a custom transport, which older releases do not support, no member has a network.
-            let has_older = ranking.has_older() && networks.contains_key(&node.node_id());
+            let has_older = node.operator().older_members().iter().any(|id| listed.contains_key(id));
             if self.0.has_older.swap(has_older, Relaxed) != has_older {
                 sessions.inbox().update();
             }

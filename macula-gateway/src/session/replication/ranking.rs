@@ -67,11 +67,6 @@ impl Ranking {
         self.keys(owner).filter(|other| own.is_none_or(|own| *other < own)).count()
     }
 
-    /// Returns whether a live gateway runs an older release.
-    pub(super) const fn has_older(&self) -> bool {
-        self.has_older
-    }
-
     /// Returns whether two gateways are known to share an uplink.
     pub(super) fn are_neighbours(&self, one: &NodeId, other: &NodeId) -> bool {
         let site = |id| self.gateways.get(id)?.site;
