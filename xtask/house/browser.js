@@ -20,6 +20,7 @@ report({ state: 'open' });
 for (let number = 1; ; number++) {
   await new Promise((resolve) => setTimeout(resolve, SWITCHED_EVERY_MS));
   const content = `${name} 1 ${number}`;
+  report({ sent: content, topic });
   // A failed publish may or may not have arrived, so it is not recorded as acknowledged.
   const { missed } = await mesh.publish(topic, content, { acknowledged: true }).catch(() => ({ missed: 1 }));
   if (!missed) report({ acknowledged: content, topic });

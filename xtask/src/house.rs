@@ -1,5 +1,5 @@
-//! `cargo xtask house`: simulates a smart home with MQTT devices and web pages, kills its nodes in turn, and
-//! checks that no message is lost. The simulation is implemented in Python, in `xtask/house`.
+//! `cargo xtask house`: simulates a smart home with MQTT devices and web pages, injects faults, and checks
+//! the delivery guarantees. The simulation is implemented in Python, in `xtask/house`.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -17,7 +17,7 @@ pub(crate) struct Options {
     /// Number of nodes
     #[arg(long, default_value_t = 3)]
     nodes: usize,
-    /// Seed for the timing of device reports and node kills [default: random]
+    /// Seed for the faults and the devices' behaviour [default: random]
     #[arg(long)]
     seed: Option<u64>,
     /// Use this `macula_ctl` [default: build it]

@@ -9,7 +9,7 @@
 //!      ├───► compat ─► mesh, admin         compatibility with all releases
 //!      ├───► web                           browser tests of the console
 //!      ├───► clients ► web                 JavaScript and Python client libraries
-//!      ├───► house ──► clients             smart home simulation with node failures
+//!      ├───► house ──► clients             smart home simulation with injected faults
 //!      ├───► proof ──► chaos, mesh         fault, load and scaling scenarios with targets
 //!      ├───► nat ────► mesh, admin         nodes behind NATs and firewalls, in network namespaces
 //!      ├───► coverage, fuzz                line coverage; libFuzzer on the decoders
@@ -105,8 +105,8 @@ enum Task {
     Web(web::Options),
     /// Lint, type-check and test the JavaScript and Python client libraries
     Clients(clients::Options),
-    /// Simulate a home with 50 MQTT devices and two web pages, kill its nodes in turn, and check for lost
-    /// messages
+    /// Simulate a home with 50 MQTT devices and two web pages, inject faults, and check the delivery
+    /// guarantees
     House(house::Options),
     /// Build the release artifacts: executables, archives, Debian, Python and npm packages, an image, crates
     Dist(dist::Options),

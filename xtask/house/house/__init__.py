@@ -1,7 +1,10 @@
-"""Soak test that simulates a smart home while its nodes are killed in turn. See `python -m house --help`
+"""Soak test that simulates a smart home while its nodes, disks and network fail. See `python -m house --help`
 
-__main__ ──► house ──► node       three nodes with gateways, killed in turn
-               ├─────► device     an MQTT client that fails over to another gateway
-               ├─────► browser    a JavaScript client that uses a WebSocket
-               └─────► ledger     compares acknowledged and received messages
+__main__ ──► house ──► faults ──► node       a process with a gateway
+               │         ├──────► disk       a node's small file system
+               │         └──────► network    a public host, and hosts behind NAT routers; see also namespaces
+               ├─────► device ──► mqtt       an MQTT client that fails over to another gateway
+               ├─────► browser               a JavaScript client that uses a WebSocket
+               ├─────► status                compares the devices' retained statuses with the truth
+               └─────► ledger ──► moves      compares acknowledged and received messages; the only exception
 """

@@ -4,41 +4,50 @@ import argparse
 import asyncio
 import logging
 import random
+import signal
 import sys
 import tempfile
 from pathlib import Path
 
-from .house import House
+from .faults import KINDS
+from .house import House, Options
+from .namespaces import isolate
+from .report import report
 
-FAULTS_SHOWN = 20
 
-
-async def simulate(program: Path, home: Path, nodes: int, browsers: int, minutes: float) -> list[str]:
-    house = House(program, home, nodes, browsers)
+async def simulate(options: Options, home: Path) -> bool:
+    house = House(options, home)
     try:
-        return await house.run(minutes)
+        await house.run()
     finally:
         await house.close()
+    return report(house)
+
+
+def parse_options() -> Options:
+    parser = argparse.ArgumentParser(prog="house", description="Simulate a smart home while injecting faults")
+    parser.add_argument("--program", type=Path, required=True, help="path of the macula_ctl binary")
+    parser.add_argument("--minutes", type=float, default=60, help="duration of the faults [default: 60]")
+    parser.add_argument("--nodes", type=int, default=3, help="number of nodes [default: 3]")
+    parser.add_argument("--browsers", type=int, default=2, help="number of web clients [default: 2]")
+    parser.add_argument("--faults", nargs="+", choices=KINDS, default=KINDS, help="kinds of faults [default: all]")
+    parser.add_argument("--seed", type=int, default=random.randrange(2**32), help="random seed [default: random]")
+    given = parser.parse_args()
+    if given.nodes < 2:
+        parser.error("--nodes must be at least 2")
+    return Options(given.program.resolve(), given.minutes, given.nodes, given.browsers, given.faults, given.seed)
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(prog="house", description="Simulate a smart home while killing its nodes")
-    parser.add_argument("--program", type=Path, required=True, help="path of the macula_ctl binary")
-    parser.add_argument("--minutes", type=float, default=60)
-    parser.add_argument("--nodes", type=int, default=3, help="number of nodes [default: 3]")
-    parser.add_argument("--browsers", type=int, default=2, help="number of web clients [default: 2]")
-    parser.add_argument("--seed", type=int, default=random.randrange(2**32), help="random seed [default: random]")
-    options = parser.parse_args()
-    random.seed(options.seed)
+    options = parse_options()
+    isolate()
+    # Stop the nodes after SIGTERM too.
+    signal.signal(signal.SIGTERM, lambda *_: signal.raise_signal(signal.SIGINT))
     home = Path(tempfile.mkdtemp(prefix="house-"))
     # Log every packet of every device.
     logging.basicConfig(filename=home / "devices.log", level=logging.DEBUG, format="%(asctime)s %(name)s %(message)s")
     print(f"seed {options.seed}; data and logs are in {home}", flush=True)
-    faults = asyncio.run(simulate(options.program, home, options.nodes, options.browsers, options.minutes))
-    (home / "faults.txt").write_text("\n".join(faults))
-    print(*faults[:FAULTS_SHOWN], sep="\n")
-    print(f"{len(faults)} faults: see faults.txt in that directory" if faults else "every message is accounted for")
-    return 1 if faults else 0
+    return 0 if asyncio.run(simulate(options, home)) else 1
 
 
 if __name__ == "__main__":

@@ -8,7 +8,6 @@ order, and a publish that was acknowledged is never lost.
 
 import asyncio
 import json
-from collections.abc import Callable
 from pathlib import Path
 
 from .ledger import EXACTLY_ONCE, Inbox, Ledger, Message
@@ -17,12 +16,13 @@ PROGRAM = Path(__file__).parent.parent / "browser.js"
 
 
 class Browser:
-    def __init__(self, name: str, gateway: int, ledger: Ledger, log: Callable[[str], None]) -> None:
-        self.name, self.gateway, self.ledger, self.log = name, gateway, ledger, log
+    def __init__(self, name: str, gateway: str, ledger: Ledger) -> None:
+        self.name = name
+        self.gateway = gateway
+        self.ledger = ledger
         # Not registered with the ledger, because the ledger's inboxes must receive every message.
-        self.inbox = Inbox(name, EXACTLY_ONCE)
+        self.inbox = Inbox(ledger, name, EXACTLY_ONCE)
         self.openings = 0
-        self.faults: list[str] = []
 
     @property
     def reconnections(self) -> int:
@@ -30,13 +30,13 @@ class Browser:
 
     async def run(self) -> None:
         """Runs the page's process until cancelled."""
-        words = [str(PROGRAM), self.name, f"ws://127.0.0.1:{self.gateway}"]
+        words = [str(PROGRAM), self.name, f"ws://{self.gateway}"]
         process = await asyncio.create_subprocess_exec("node", *words, stdout=asyncio.subprocess.PIPE)
         assert process.stdout
         try:
             async for line in process.stdout:
                 self._handle_line(json.loads(line))
-            self._fail(f"{self.name} exited unexpectedly")
+            self.ledger.fail("crashed", f"{self.name} exited by itself")
         finally:
             if process.returncode is None:
                 process.kill()
@@ -46,14 +46,12 @@ class Browser:
         if "state" in line:
             self.openings += line["state"] == "open"
             if line["state"] == "connecting":
-                self.inbox = Inbox(self.name, EXACTLY_ONCE)
+                self.inbox = Inbox(self.ledger, self.name, EXACTLY_ONCE)
             return
         topic = line["topic"].replace(".", "/")
-        if "acknowledged" in line:
+        if "sent" in line:
+            self.ledger.sent_at[Message.read(topic, line["sent"])] = self.ledger.clock()
+        elif "acknowledged" in line:
             self.ledger.acknowledged.add(Message.read(topic, line["acknowledged"]))
-        elif fault := self.inbox.take(Message.read(topic, line["content"])):
-            self._fail(fault)
-
-    def _fail(self, fault: str) -> None:
-        self.faults.append(fault)
-        self.log(fault)
+        else:
+            self.inbox.take(Message.read(topic, line["content"]))
