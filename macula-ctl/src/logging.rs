@@ -15,8 +15,9 @@ use crate::error::CliError;
 use crate::stderr;
 
 /// Silences openraft, which warns about every missed heartbeat of a dead member and logs an error on every
-/// clean shutdown. The node logs the relevant conditions once itself.
-const QUIET: &str = "openraft=off";
+/// clean shutdown, and quinn's warning about each IPv6 address of a peer on a host without IPv6. The node logs the
+/// relevant conditions once itself.
+const QUIET: &str = "openraft=off,quinn_udp=error";
 
 /// Handle for changing the log level.
 #[derive(Clone)]
@@ -96,10 +97,10 @@ mod tests {
 
     #[test]
     fn libraries_are_quiet_unless_they_are_asked_for() {
-        assert_eq!(directives("info"), ["info", "openraft=off"]);
-        assert_eq!(directives("debug,macula_dht=trace"), ["debug", "macula_dht=trace", "openraft=off"]);
-        assert_eq!(directives("info,openraft=debug"), ["info", "openraft=debug"]);
-        assert_eq!(directives("openraft=warn,info"), ["info", "openraft=warn"]);
+        assert_eq!(directives("info"), ["info", "openraft=off", "quinn_udp=error"]);
+        assert_eq!(directives("debug,macula_dht=trace"), ["debug", "macula_dht=trace", "openraft=off", "quinn_udp=error"]);
+        assert_eq!(directives("info,openraft=debug"), ["info", "openraft=debug", "quinn_udp=error"]);
+        assert_eq!(directives("openraft=warn,info"), ["info", "openraft=warn", "quinn_udp=error"]);
         assert_eq!(directives("off"), ["off"], "`off` gets no extra directives");
         assert!(filter("info,macula=loud").is_err());
     }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -116,6 +117,11 @@ impl Shared {
                     }
                     self.wake_forwarder(tag.reader);
                 }
+                None if destination.definition.is_gateway => {
+                    let previous = self.last_for_own_gateway.swap(tag.offset.index, Relaxed);
+                    ordinals.insert(0, (self.me, previous + 1));
+                    self.store.wake_reader(tag.reader);
+                }
                 None => local += 1,
             }
         }
@@ -228,19 +234,20 @@ impl Recorded {
         entry.tags.iter().filter_map(|tag| {
             let reader = ledger.reader(tag.reader)?;
             let is_confirmed = match reader.destination.is_local() {
-                true => ledger.synced_index() >= entry.index,
+                true => ledger.synced_index().max(reader.progress.cursor.index) >= entry.index,
                 false => reader.progress.cursor.ordinal >= tag.offset.ordinal,
             };
             Some((reader, is_confirmed))
         })
     }
 
-    /// Returns whether the owner of a remote subscription is likely to acknowledge the message soon.
+    /// Returns whether a remote node or this node's gateway is likely to acknowledge the message soon.
     fn is_prompt(&self, reader: &Reader) -> bool {
         let Shared { liveness, clock, is_volatile, .. } = &*self.shared;
         // A backlog also counts as old if the clock has stepped back since it was stored.
         let age = Duration::from_millis(clock.unix().0.abs_diff(reader.progress.oldest_stored_at));
-        reader.destination.remote_owner().is_some_and(|owner| liveness.is_present(&owner))
+        let owner = reader.destination.remote_owner();
+        owner.map_or(!reader.destination.awaits_sync(), |owner| liveness.is_present(&owner))
             && (*is_volatile || age < PROMPT)
     }
 }

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 use std::{fmt, io};
 
@@ -69,6 +70,8 @@ pub(crate) struct Shared {
     pub(crate) matcher: Matcher,
     /// Must be locked after the ledger.
     pub(crate) recent_ids: Mutex<RecentIds>,
+    /// Index of the last message that this node has queued for its own gateway. Changed while the ledger is locked.
+    pub(crate) last_for_own_gateway: AtomicU64,
     pub(crate) group_backlogs: GroupBacklogs,
     /// Notified when messages are queued for a remote subscription that has no running forwarder.
     pub(crate) needs_forwarder: Notify,
@@ -97,6 +100,7 @@ impl<T: Transport> Durable<T> {
         let store = Arc::new(Store::open(disk, limits, metrics.clone())?);
         let table = Table::load(&store.ledger());
         let group_backlogs = GroupBacklogs::load(&store.ledger());
+        let last_for_own_gateway = AtomicU64::new(store.ledger().synced_index());
         let shared = Arc::new(Shared {
             me: transport.local().id,
             realms: config.realms,
@@ -111,6 +115,7 @@ impl<T: Transport> Durable<T> {
             store,
             matcher: Matcher::default(),
             recent_ids: Mutex::default(),
+            last_for_own_gateway,
             group_backlogs,
             needs_forwarder: Notify::new(),
             peer_connected: Notify::new(),
@@ -155,7 +160,8 @@ impl<T: Transport> Durable<T> {
     /// Sets the patterns of the [gateway's subscription](GATEWAY_SUBSCRIPTION), and creates it if necessary. Its
     /// consumer stays attached.
     ///
-    /// This subscription gets only the acknowledged messages of other nodes. Their live and durable copies both
+    /// This subscription gets only acknowledged messages, and this node's own only if another gateway gets them too.
+    /// Their live and durable copies both
     /// carry an [`OutboxPosition`](crate::OutboxPosition).
     ///
     /// # Errors

@@ -219,7 +219,7 @@ impl DurableSubscription {
             Some(origin) => {
                 position::encode(origin.run, origin.sequence, &[(self.shared.me, origin.ordinal)])
             }
-            None => position::encode(entry.run, entry.index, &[]),
+            None => position::encode(entry.run, entry.index, &[(self.shared.me, entry.index)]),
         };
         let matching = self.more_patterns.iter().find(|pattern| pattern.matches(&content.topic));
         let stored = StoredMessage {

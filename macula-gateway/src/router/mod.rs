@@ -145,9 +145,7 @@ impl Router {
         let audience = self.audience(&message.topic);
         let me = self.node.node_id();
         let position = OutboxPosition::of(message, &me);
-        let is_queued =
-            |position: &OutboxPosition| position.copy != DurableCopy::None && message.publisher != me;
-        let Some(position) = position.filter(is_queued) else {
+        let Some(position) = position.filter(|position| position.copy != DurableCopy::None) else {
             let position = position.filter(|_| !self.has_older.load(Relaxed));
             return self.queue(message, position, audience.iter());
         };
@@ -155,7 +153,10 @@ impl Router {
         let is_next =
             cursors.is_next(&message.publisher, position) && congested(&audience, message).is_none();
         if is_next {
-            cursors.advance(message.publisher, position);
+            // This node's own messages are chained by sequence number.
+            let copy =
+                if message.publisher == me { DurableCopy::Queued(position.sequence) } else { position.copy };
+            cursors.advance(message.publisher, OutboxPosition { copy, ..position });
         }
         self.queue(
             message,

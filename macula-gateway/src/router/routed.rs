@@ -51,7 +51,7 @@ pub(crate) struct Position {
     /// Hash of the publisher's id and its outbox incarnation.
     pub(crate) source: u64,
     pub(crate) number: u64,
-    /// Whether this node is the publisher. Concurrent messages on different topics may then be reordered.
+    /// Whether this node is the publisher.
     pub(crate) is_local: bool,
 }
 
@@ -115,7 +115,7 @@ impl Routed {
         let is_local = publisher == me;
         let _ = self.key.set(hash(&[&source.to_le_bytes(), &position.sequence.to_le_bytes()]));
         // Omit the position if the message was not queued for this gateway, since it may have overtaken a backlog.
-        if is_local || position.copy != DurableCopy::None {
+        if position.copy != DurableCopy::None {
             self.position = Some(Position { source, number: position.sequence, is_local });
         }
         self

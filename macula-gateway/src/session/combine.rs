@@ -54,16 +54,28 @@ pub(super) fn combine(mut snapshots: Vec<Snapshot>) -> Combined {
     }
     let done: BTreeSet<u64> = snapshots.iter().flat_map(|snapshot| &snapshot.done).copied().collect();
     let newest = snapshots.first().map_or(0, |first| first.record.stamp);
+    // A replica that was restored from disk has its own numbering.
+    let has_numbers = |of: &Snapshot| of.record.stamp == newest && !(of.may_be_stale && of.record.is_copy);
+    // One replica may know a delivery's number before the other.
+    let mut numbered = BTreeMap::new();
+    for saved in
+        snapshots.iter().filter(|snapshot| has_numbers(snapshot)).flat_map(|snapshot| &snapshot.queue)
+    {
+        if saved.is_received || saved.delivery.repeated {
+            let entry =
+                numbered.entry(saved.delivery.message.key()).or_insert((saved.delivery.number, false));
+            entry.1 |= saved.is_received;
+        }
+    }
     let mut given = Vec::new();
     let mut waiting = Vec::new();
     let mut numbers = BTreeSet::new();
     // Index of each message in the first snapshot. A message that is missing there gets its predecessor's index.
     let mut places: BTreeMap<u64, usize> = BTreeMap::new();
-    for (at, Snapshot { record, queue, may_be_stale, .. }) in snapshots.into_iter().enumerate() {
-        // A replica that was restored from disk has its own numbering.
-        let has_numbers = record.stamp == newest && !(may_be_stale && record.is_copy);
+    for (at, snapshot) in snapshots.into_iter().enumerate() {
+        let has_numbers = has_numbers(&snapshot);
         let mut place = 0;
-        for (nth, saved) in queue.into_iter().enumerate() {
+        for (nth, saved) in snapshot.queue.into_iter().enumerate() {
             let SavedDelivery { delivery, is_received } = &saved;
             let key = delivery.message.key();
             let was_given = *is_received || delivery.repeated;
@@ -80,10 +92,14 @@ pub(super) fn combine(mut snapshots: Vec<Snapshot>) -> Combined {
                 place = nth + 1;
             }
             places.insert(key, place);
-            if was_given && has_numbers && numbers.insert(delivery.number) {
-                given.push(saved);
-            } else {
-                waiting.push(((place, at), saved.delivery));
+            match numbered.get(&key) {
+                Some(&(number, is_received)) if numbers.insert(number) => {
+                    given.push(SavedDelivery {
+                        delivery: Delivery { number, repeated: true, ..saved.delivery },
+                        is_received,
+                    });
+                }
+                _ => waiting.push(((place, at), saved.delivery)),
             }
         }
     }

@@ -58,6 +58,14 @@ impl State {
         changes
     }
 
+    /// Adds the messages that a session's previous owner has received since it handed the session over.
+    pub(super) fn merge_previous_owner(&mut self, previous: Snapshot) {
+        let own = self.snapshot();
+        if previous.queue.iter().any(|saved| !self.queue.has_had(saved.delivery.message.key())) {
+            self.refill(vec![own, previous]);
+        }
+    }
+
     /// Turns a replica's queue into an owner's.
     pub(super) fn take_over(&mut self) {
         self.refill_as_owner(vec![self.snapshot()]);

@@ -149,8 +149,7 @@ impl Queue {
     /// Like [`push`](Self::push), but enforces the shared queue quota.
     pub(crate) fn offer(&mut self, incoming: Incoming, is_connected: bool) -> Pushed {
         let position = incoming.message.position.filter(|_| incoming.quality != Quality::AtMostOnce);
-        let pushed = match position.is_some_and(|position| !position.is_local && self.has_completed(position))
-        {
+        let pushed = match position.is_some_and(|position| self.has_completed(position)) {
             true => Pushed::Known,
             false => self
                 .push_if(incoming, |occupancy, incoming| occupancy.admits(&incoming.message, is_connected)),

@@ -216,7 +216,7 @@ impl Sessions {
         state.wake();
     }
 
-    /// Handles a replica's acknowledgement of a note.
+    /// Handles a note that all responsive replicas have acknowledged.
     pub(crate) fn on_note_acked(&self, note: &Note) {
         if let Note::Numbered { of, number, .. } = note
             && let Some(session) = self.known(&of.name())

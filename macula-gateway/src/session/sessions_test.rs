@@ -384,7 +384,9 @@ async fn a_message_that_the_router_drops_is_refused_and_its_subscribers_are_disc
     let flood = async {
         let payload = Payload::new(vec![0_u8; 1024 * 1024]);
         for _ in 0..300 {
-            gateway.node.publish_with(Publish::to("bulk".parse().unwrap(), payload.clone())).await.unwrap();
+            // Awaiting it would yield to the router.
+            let message = Publish::to("bulk".parse().unwrap(), payload.clone());
+            futures_util::FutureExt::now_or_never(gateway.node.publish_with(message));
         }
     };
     let (refused, ()) = tokio::task::unconstrained(async { tokio::join!(alarm, flood) }).await;

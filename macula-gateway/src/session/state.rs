@@ -161,7 +161,7 @@ impl Session {
     /// Queues a message that matches one of the session's subscriptions.
     pub(crate) fn push(&self, recipient: &Recipient, incoming: Incoming, message: &Message) {
         let mut state = self.state.lock();
-        if !state.own.is_empty() && state.is_own(message) && recipient.no_local {
+        if !state.own.is_empty() && state.is_own(message, &incoming) && recipient.no_local {
             return;
         }
         state.take(incoming, message);
@@ -579,12 +579,13 @@ impl State {
     }
 
     /// Returns whether this session published `message`. Local publishers and subscribers share the payload buffer, so
-    /// its address identifies the message.
-    fn is_own(&mut self, message: &Message) -> bool {
+    /// its address identifies the message, unless it has passed through the outbox.
+    fn is_own(&mut self, message: &Message, incoming: &Incoming) -> bool {
+        let may_be_copy = incoming.message.position.is_some_and(|position| position.is_local);
         let is_it = |(topic, payload): &(Name, Bytes)| {
-            payload.as_ptr() == message.payload.as_ptr()
-                && payload.len() == message.payload.len()
+            (may_be_copy || payload.as_ptr() == message.payload.as_ptr())
                 && *topic == message.topic
+                && *payload == message.payload
         };
         let at = self.own.iter().position(is_it);
         at.is_some_and(|at| self.own.remove(at).is_some())

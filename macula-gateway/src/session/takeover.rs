@@ -47,6 +47,8 @@ impl Sessions {
         if found.is_empty() && self.known(&name).is_none() {
             return have_all_answered;
         }
+        let previous = found.iter().find(|(_, snapshot)| !snapshot.record.is_copy).or(found.first());
+        let previous = previous.map(|(id, _)| *id).filter(|_| !is_complete);
         let session = self.known_or_new(&name);
         let changes = {
             let mut state = session.state.lock();
@@ -56,7 +58,7 @@ impl Sessions {
             }
             state.promise = Promise::Written;
             state.queue.remember();
-            let changes = state.acquire(found);
+            let changes = state.acquire(found.into_iter().map(|(_, snapshot)| snapshot).collect());
             if let Some(will) = &mut state.will {
                 will.delay = will.delay.max(ATTACH_TIMEOUT);
             }
@@ -64,8 +66,18 @@ impl Sessions {
             changes
         };
         self.subscriptions_changed(&session, changes);
-        let subscribing = tokio::spawn(self.subscribe_all(vec![session]));
+        let subscribing = tokio::spawn(self.clone().subscribe_all(vec![session.clone()]));
         let _ = timeout(SUBSCRIBE_TIMEOUT, subscribing).await;
+        // Messages that arrived between the snapshot and the subscriptions must precede the later ones.
+        if let Some(previous) = previous
+            && let Ok(Ok(Some(latest))) =
+                timeout(SUBSCRIBE_TIMEOUT, self.replication().fetch(previous, &name)).await
+        {
+            let mut state = session.state.lock();
+            if state.ownership.is_owner() && state.attachment.is_none() {
+                state.merge_previous_owner(latest);
+            }
+        }
         have_all_answered
     }
 

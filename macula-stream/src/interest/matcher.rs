@@ -57,9 +57,7 @@ impl Matcher {
             let Some(realm) = realm else { continue };
             let definition = &destination.definition;
             let is_gateway = definition.is_gateway;
-            // A gateway gets this node's own messages live, and refuses those that it cannot store.
-            let is_live = is_gateway && destination.is_local();
-            let plain = definition.patterns.iter().filter(|_| !is_live).map(|pattern| (pattern, None));
+            let plain = definition.patterns.iter().map(|pattern| (pattern, None));
             let groups = definition.groups.iter().filter_map(|group| {
                 let name = group.name.parse::<Group>().ok().filter(|name| backlog_name(name).is_some())?;
                 Some((&group.pattern, Some(name)))
@@ -103,7 +101,10 @@ impl Matcher {
         let Ok(topic) = topic.parse::<Name>() else { return false };
         let mut is_matched = false;
         if let Some(trie) = self.tries.read().get(realm) {
-            trie.matching(&topic, |_, target| is_matched |= is_acknowledged || !target.is_gateway);
+            trie.matching(&topic, |key, target| {
+                is_matched |=
+                    !target.is_gateway || (is_acknowledged && (target.owner.is_some() || key.1.is_some()));
+            });
         }
         if !is_matched {
             slot.store(hash, Relaxed);
@@ -112,8 +113,13 @@ impl Matcher {
     }
 
     /// Returns the readers whose subscriptions match `message` and are authorised to receive it, in sorted order.
+    ///
+    /// This node's own gateway is included only together with another one. It gets the message live in any case,
+    /// but needs the outbox order to compare its sessions with their replicas.
     pub(crate) fn readers(&self, message: &Outgoing<'_>, me: NodeId, gate: &dyn Gate) -> Vec<ReaderId> {
         let mut readers = Vec::new();
+        let mut own_gateway = None;
+        let mut has_other_gateway = false;
         if let Some(trie) = self.tries.read().get(message.realm) {
             trie.matching(message.topic, |(id, group), target| {
                 if group.is_none()
@@ -121,10 +127,16 @@ impl Matcher {
                     && target.is_allowed(message.realm, me, gate)
                     && target.filter.as_ref().is_none_or(|filter| filter.accepts(message.payload))
                 {
-                    readers.push(*id);
+                    if target.is_gateway && target.owner.is_none() {
+                        own_gateway = Some(*id);
+                    } else {
+                        has_other_gateway |= target.is_gateway;
+                        readers.push(*id);
+                    }
                 }
             });
         }
+        readers.extend(own_gateway.filter(|_| has_other_gateway));
         readers.sort_unstable();
         readers.dedup();
         readers

@@ -247,8 +247,8 @@ impl Ledger {
         let entry = Arc::new(entry);
         self.buffer.push_entry(entry.clone());
         for tag in &entry.tags {
-            // Consumers only see synced entries.
-            self.wants_sync |= self.state.readers[&tag.reader].destination.is_local();
+            self.wants_sync |=
+                entry.origin.is_some() || self.state.readers[&tag.reader].destination.awaits_sync();
             if self.limits.when_full == WhenFull::DropOldest {
                 self.drop_oldest(tag.reader);
             }

@@ -79,9 +79,7 @@ impl Ledger {
         let id = position.reader;
         let Some(reader) = self.reader(id) else { return Step::Entries(Vec::new()) };
         position.after = position.after.max(reader.progress.cursor.index);
-        // Consumers must not see unsynced entries: after a power failure, they would be received again with a
-        // different sequence number. Peers do their own deduplication.
-        let visible = match reader.destination.is_local() {
+        let visible = match reader.destination.awaits_sync() {
             true => reader.tail.index.min(self.synced_index()),
             false => reader.tail.index,
         };

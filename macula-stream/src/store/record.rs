@@ -304,6 +304,12 @@ impl Destination {
         self.owner.is_empty()
     }
 
+    /// Returns whether the consumer may see an entry only once it is on disk. After a power failure, the entry could
+    /// otherwise return with another sequence number. Peers and the gateway detect duplicates by outbox position.
+    pub(crate) fn awaits_sync(&self) -> bool {
+        self.is_local() && !self.definition.is_gateway
+    }
+
     /// Returns the subscribing node, or `None` for a local subscription.
     pub(crate) fn remote_owner(&self) -> Option<NodeId> {
         NodeId::try_from(self.owner.as_ref()).ok()

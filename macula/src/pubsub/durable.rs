@@ -82,7 +82,7 @@ impl Operator<'_> {
     }
 
     /// Sets the patterns of the subscription through which a gateway receives the messages for its persistent
-    /// sessions, and creates it if necessary. It matches only acknowledged messages of other nodes.
+    /// sessions, and creates it if necessary. It matches only acknowledged messages.
     ///
     /// # Errors
     /// As for [`Node::subscribe_durable`].

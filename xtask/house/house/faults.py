@@ -114,7 +114,7 @@ class Faults:
         if node.site.is_public:
             # It is the only relay.
             isolated |= {other.name for other in self.nodes if other.site.is_symmetric}
-        outage = Outage(f"{cause} of {node.name}", frozenset(isolated))
+        outage = Outage(f"{cause} of {node.name}", frozenset(isolated), is_kill=cause == "kill" and len(isolated) == 1)
         self.ledger.outages.append(outage)
         self.ledger.log(outage.cause)
         try:

@@ -119,7 +119,7 @@ class Inbox:
         moves = [move for move in self.ledger.moves[message.publisher] if message.number in move.resent]
         moves += self._own_moves(message)
         # Each move explains one more copy.
-        is_allowed = self.copies[message] <= 1 + sum(not move.is_session_present for move in moves)
+        is_allowed = self.copies[message] <= 1 + sum(move.allows_duplicates for move in moves)
         self._report("duplicated", f"{self.subscriber} got {message} again", moves, is_allowed)
 
     def _check_order(self, message: Message) -> None:
@@ -132,7 +132,7 @@ class Inbox:
             moves = [move for move in self.ledger.moves[message.publisher] if move.divides(message.number, later)]
             moves += [move for move in self._own_moves(message) if move.at <= arrivals[later]]
             text = f"{self.subscriber} got {message} after message {later}"
-            if all(move.is_session_present for move in moves):
+            if not moves:
                 self._report("reordered", text, moves, is_allowed=False)
                 return
             allowed = allowed or (text, moves)
@@ -146,8 +146,7 @@ class Inbox:
 
     def _report(self, kind: str, text: str, moves: list[Move], is_allowed: bool) -> None:
         if is_allowed:
-            move = next(move for move in moves if not move.is_session_present)
-            self.ledger.exceptions.append(Finding(kind, f"{text}; {move}"))
+            self.ledger.exceptions.append(Finding(kind, f"{text}; {moves[0]}"))
         elif moves:
             # The move excuses nothing, but it is the first thing to investigate.
             self.ledger.fail(kind, f"{text}; {moves[0]}")

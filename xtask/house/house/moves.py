@@ -1,8 +1,8 @@
 """The only exception to the delivery guarantees that the simulation can cause (limit 3 in docs/DELIVERY.md).
 
-Order and QoS 2 deduplication do not span a client's move to a gateway that cannot reach its previous one and reports
-that no session is present. No message may be lost even then. The other two limits cannot apply, because no disk is
-destroyed and all subscriptions exist before the first fault.
+Order and QoS 2 deduplication do not span a client's move to a gateway that cannot reach its previous one. If that
+one was killed and a replica has the session, QoS 2 deduplication does. No message may be lost. The other two limits
+cannot apply, because no disk is destroyed and all subscriptions exist before the first fault.
 """
 
 import math
@@ -18,6 +18,7 @@ class Outage:
 
     cause: str
     isolated: frozenset[str]
+    is_kill: bool = False
     ended: float = math.inf
 
     @property
@@ -44,6 +45,10 @@ class Move:
     def __str__(self) -> str:
         session = "session present" if self.is_session_present else "no session"
         return f"{self.client} moved to {self.gateway} at {self.at:.2f} s ({self.outage.cause}, {session})"
+
+    @property
+    def allows_duplicates(self) -> bool:
+        return not (self.is_session_present and self.outage.is_kill)
 
     def divides(self, earlier: int, later: int) -> bool:
         """Returns whether the client sent message `earlier` only before the move, and `later` after it."""

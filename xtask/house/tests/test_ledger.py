@@ -105,14 +105,14 @@ def test_session_must_be_present_on_the_same_gateway() -> None:
 
 @pytest.mark.parametrize("client", ["sensor", "display"])
 @pytest.mark.parametrize("is_session_present", [False, True])
-def test_move_excuses_order_and_duplicates_only_without_a_session(client: str, is_session_present: bool) -> None:
+def test_move_after_a_kill_excuses_duplicates_only_without_a_session(client: str, is_session_present: bool) -> None:
     run = Run()
-    run.isolate("a")
+    run.isolate("a").is_kill = True
     stranded, in_flight = run.send(), run.send()
     run.move(client, is_session_present, resent=[in_flight] if client == "sensor" else [])
     run.receive(in_flight, stranded, in_flight)
     if is_session_present:
-        assert (run.violations(), run.exceptions()) == (["reordered", "duplicated"], [])
+        assert (run.violations(), run.exceptions()) == (["duplicated"], ["reordered"])
     else:
         assert (run.violations(), run.exceptions()) == ([], ["no session", "reordered", "duplicated"])
 

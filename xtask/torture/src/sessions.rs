@@ -69,9 +69,7 @@ pub(crate) struct Options {
     /// Number of seeds to run in parallel
     #[arg(long, default_value_t = 1)]
     jobs: usize,
-    /// Allow duplicates and reordering across a move between separated gateways even if the session was present
-    #[arg(long)]
-    allow_resumed_moves: bool,
+
     /// Print the whole history of each seed
     #[arg(long, short)]
     verbose: bool,
@@ -136,7 +134,7 @@ async fn run_seed(seed: u64, options: &Options) -> Report {
     }
 
     let history = recorder.take();
-    let (mut report, violations) = check::all(&history, options.allow_resumed_moves);
+    let (mut report, violations) = check::all(&history);
     report.count_faults(faults, world.took_effect.borrow().as_slice());
     if options.verbose || !violations.is_empty() {
         println!("seed {seed}\n{}", explain::run(&history, &violations, options.verbose));

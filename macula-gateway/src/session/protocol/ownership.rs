@@ -233,7 +233,6 @@ impl Ownership {
         let own = self.claim;
         match self.role {
             Role::Owner if own.epoch > record.epoch => return Decision::Correct(from),
-            Role::Owner if own.epoch == record.epoch => return Decision::Nothing,
             // The sender wrongly presumed this gateway dead, and the client has not moved.
             Role::Owner
                 if own.inherited_from.is_none()
@@ -241,6 +240,13 @@ impl Ownership {
             {
                 self.claim.epoch.stamp = record.epoch.stamp.saturating_add(1);
                 return Decision::Replicate;
+            }
+            // Of two equal epochs, the one with the client wins.
+            Role::Owner
+                if own.epoch == record.epoch
+                    && (own.inherited_from.is_none() || record.inherited_from.is_some()) =>
+            {
+                return Decision::Nothing;
             }
             Role::Replica { .. } | Role::Unconfirmed { was_replica: false, .. }
                 if own.epoch > record.epoch =>
@@ -315,16 +321,12 @@ impl Ownership {
         self.resigned.take_if(|(since, _)| now - *since > HANDOVER_GRACE).map(|(_, epoch)| epoch)
     }
 
-    /// Returns the stamp with which to ask all gateways for another owner, if there may be one that does not
-    /// replicate to this gateway.
+    /// Returns a minimum stamp if all gateways should be asked for another owner, because there may be one that does
+    /// not replicate to this gateway.
     pub fn query(&self, now: Duration) -> Option<u64> {
-        let stamp = self.claim.epoch.stamp;
         match self.role {
-            Role::Unconfirmed { .. } => Some(stamp),
-            // Ask for a higher stamp, so that neither of two simultaneous successors yields.
-            Role::Owner if self.uncertain_since.is_some_and(|at| now - at < QUERY_PERIOD) => {
-                Some(stamp.saturating_add(1))
-            }
+            Role::Unconfirmed { .. } => Some(self.claim.epoch.stamp),
+            Role::Owner if self.uncertain_since.is_some_and(|since| now - since < QUERY_PERIOD) => Some(0),
             _ => None,
         }
     }
@@ -334,16 +336,14 @@ impl Ownership {
         self.is_owner() && self.claim.epoch.stamp >= stamp
     }
 
-    /// Handles the answers to a [query](Self::query).
+    /// Handles the answers to a [query](Self::query). Another owner also sends its record, which settles the conflict.
     pub fn on_answers(&mut self, has_rival: bool, now: Duration) -> Decision {
-        if self.query(now).is_none() {
-            return Decision::Nothing;
-        }
+        let Role::Unconfirmed { was_replica, .. } = self.role else { return Decision::Nothing };
         let had_rival = std::mem::replace(&mut self.has_rival, has_rival);
-        match self.role {
-            // The first time, wait for the owner's record. Older releases send it only to their replicas.
-            _ if has_rival && had_rival => Decision::End,
-            Role::Unconfirmed { was_replica: false, .. } if !has_rival => {
+        match has_rival {
+            // No record has arrived. Older releases send it only to their replicas.
+            true if had_rival => Decision::End,
+            false if !was_replica => {
                 self.role = Role::Owner;
                 self.own_without_client(now);
                 Decision::Replicate

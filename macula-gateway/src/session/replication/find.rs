@@ -34,7 +34,7 @@ const RETRY: Duration = Duration::from_millis(200);
 pub(crate) struct Unanswered;
 
 impl Replication {
-    /// Fetches a snapshot of a session from its owner.
+    /// Fetches a snapshot of a session without changing its owner.
     pub(crate) async fn fetch(
         &self,
         owner: NodeId,
@@ -73,7 +73,7 @@ impl Replication {
     }
 
     /// Takes a session over from the other gateways, because its client has connected here. Returns their
-    /// snapshots, and whether all gateways have answered. Those that have not pass their messages on later.
+    /// ids and snapshots, and whether all gateways have answered. Those that have not pass their messages on later.
     ///
     /// `is_known` means that this gateway has the session, and `is_complete` that its replica is up to date.
     pub(crate) async fn find(
@@ -81,7 +81,7 @@ impl Replication {
         name: &SessionName,
         is_known: bool,
         is_complete: bool,
-    ) -> (Vec<Snapshot>, bool) {
+    ) -> (Vec<(NodeId, Snapshot)>, bool) {
         let begun = Instant::now();
         let mut discovered = self.0.has_discovered.subscribe();
         if timeout_at(self.0.started + JOIN_TIMEOUT, self.0.node.arrived()).await.is_err() {
@@ -98,21 +98,22 @@ impl Replication {
         for id in &silent {
             asked.spawn(take(self.0.node.clone(), *id, Of::from(name)));
         }
-        let mut found: Vec<Snapshot> = Vec::new();
+        let mut found: Vec<(NodeId, Snapshot)> = Vec::new();
         while !silent.is_empty() {
             // Each session is stored on three gateways, so it cannot exist if only one has yet to answer and
             // none has it.
             let is_nowhere = !is_known && found.is_empty() && silent.len() == 1;
             let is_enough = is_complete
                 || is_nowhere
-                || found.iter().any(|found| !found.may_be_stale && !found.is_partial);
+                || found.iter().any(|(_, found)| !found.may_be_stale && !found.is_partial);
             let time_limit = if is_enough { PEER_TIMEOUT } else { FIND_TIMEOUT };
             tokio::select! {
                 Some(Ok((id, answer))) = asked.join_next() => {
                     silent.remove(&id);
                     match answer {
                         // A session without an expiry interval ends with its connection.
-                        Ok(answer) => found.extend(answer.filter(|found| found.record.expires_after_secs > 0)),
+                        Ok(Some(snapshot)) if snapshot.record.expires_after_secs > 0 => found.push((id, snapshot)),
+                        Ok(_) => {}
                         Err(Unanswered) => _ = unanswered.insert(id),
                     }
                 }

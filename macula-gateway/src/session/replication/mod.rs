@@ -321,7 +321,9 @@ impl Replication {
     pub(crate) fn notify(&self, note: impl FnOnce() -> Note) {
         if self.0.has_peers.load(Relaxed) {
             let note = Arc::new(EncodedNote::from(note()));
-            self.0.peers.lock().values().for_each(|peer| peer.notify(note.clone()));
+            let peers = self.0.peers.lock();
+            note.unacked.store(peers.values().filter(|peer| peer.is_responding()).count().max(1), Relaxed);
+            peers.values().for_each(|peer| peer.notify(note.clone()));
         }
     }
 

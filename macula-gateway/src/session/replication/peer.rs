@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use macula::gateway::SESSIONS_PROCEDURE;
@@ -49,6 +50,8 @@ struct Shared {
 pub(super) struct EncodedNote {
     pub(super) note: Note,
     pub(super) json: Vec<u8>,
+    /// Number of responsive recipients that have not acknowledged the note.
+    pub(super) unacked: AtomicUsize,
 }
 
 #[derive(Default)]
@@ -65,7 +68,7 @@ struct Waiting {
 impl From<Note> for EncodedNote {
     fn from(note: Note) -> Self {
         let json = serde_json::to_vec(&note).expect("all map keys serialize as strings");
-        Self { note, json }
+        Self { note, json, unacked: AtomicUsize::new(1) }
     }
 }
 
@@ -152,8 +155,8 @@ async fn serve(shared: Arc<Shared>, node: Node, id: NodeId, sessions: Sessions) 
             let allowed: Vec<&[u8]> =
                 notes.iter().filter(|it| filter.allows(&it.note)).map(|it| &*it.json).collect();
             while !allowed.is_empty() && !notify(&node, id, &allowed).await {
-                shared.has_failed.send_replace(true);
-                if sessions.replication().has_only_failing_replicas(&id) {
+                let was_responding = !shared.has_failed.send_replace(true);
+                if was_responding || sessions.replication().has_only_failing_replicas(&id) {
                     sessions.stop_waiting_for_replicas();
                 }
                 tokio::time::sleep(RETRY).await;
@@ -164,7 +167,7 @@ async fn serve(shared: Arc<Shared>, node: Node, id: NodeId, sessions: Sessions) 
                 waiting.notes.drain(..notes.len());
                 waiting.waited = Duration::ZERO;
             }
-            for note in notes {
+            for note in notes.iter().filter(|note| note.unacked.fetch_sub(1, Relaxed) == 1) {
                 sessions.on_note_acked(&note.note);
             }
             shared.acked.send_modify(|acked| *acked = count.max(*acked));

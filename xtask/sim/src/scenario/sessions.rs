@@ -138,8 +138,9 @@ impl Run {
         let mut connections = gateways.running();
         connections.retain(|at| self.has_connection(*at));
         if owners != [*client] || connections != owners {
+            let sessions: Vec<_> = owners.iter().map(|at| gateways.session(*at)).collect();
             return Err(format!(
-                "the client uses {client}, but {owners:?} own it and {connections:?} serve it"
+                "the client uses {client}, but {connections:?} serve it and {owners:?} own it: {sessions:?}"
             ));
         }
         let is_lost = |at: &usize| gateways.session(*at).is_none_or(|it| it.follows() != Some(id(*client)));

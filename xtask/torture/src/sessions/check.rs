@@ -4,8 +4,8 @@
 //!
 //! 1. A message that is only in one outbox is lost with that disk. No fault destroys a disk, so this allows nothing.
 //! 2. A gateway stores messages only for the subscriptions that it knows.
-//! 3. A client that moves to a gateway which cannot reach its old one is told that no session is present. Order and
-//!    QoS 2 deduplication do not span that move, but no message may be lost.
+//! 3. Order and QoS 2 deduplication do not span a client's move to a gateway that cannot reach its old one. If the
+//!    old one is down and a replica has the session, QoS 2 deduplication does. No message may be lost.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -17,7 +17,9 @@ use crate::report::{ALLOWED, Report};
 const UNKNOWN_SUBSCRIPTION: &str = "limit 2, messages sent before a subscription was known";
 const ABSENT_SESSION: &str = "limit 3, moves without a session";
 const ACROSS_MOVE: &str = "limit 3, duplicates and reorderings across such a move";
-const ACROSS_RESUMED_MOVE: &str = "--allow-resumed-moves, duplicates and reorderings";
+
+/// Time within which a clean client is disconnected once its gateway can learn of a gap.
+const DISCONNECT_TIME: Duration = Duration::from_secs(10);
 
 /// Time that a subscription needs to reach the other gateways, if an outage follows it.
 const ANNOUNCE_TIME: Duration = Duration::from_secs(1);
@@ -47,21 +49,14 @@ pub(super) struct Violation {
 struct Checker<'a> {
     history: &'a History,
     facts: &'a Facts,
-    allows_resumed_moves: bool,
     report: Report,
     violations: Vec<Violation>,
 }
 
 /// Returns the counters and all violations.
-pub(super) fn all(history: &History, allows_resumed_moves: bool) -> (Report, Vec<Violation>) {
+pub(super) fn all(history: &History) -> (Report, Vec<Violation>) {
     let facts = Facts::new(history);
-    let mut checker = Checker {
-        history,
-        facts: &facts,
-        allows_resumed_moves,
-        report: Report::default(),
-        violations: Vec::new(),
-    };
+    let mut checker = Checker { history, facts: &facts, report: Report::default(), violations: Vec::new() };
     checker.allow(UNKNOWN_SUBSCRIPTION, 0);
     checker.allow(ACROSS_MOVE, 0);
     checker.allow(ABSENT_SESSION, facts.moves.iter().filter(|moved| !moved.is_resumed).count());
@@ -85,7 +80,8 @@ pub(super) fn all(history: &History, allows_resumed_moves: bool) -> (Report, Vec
 }
 
 impl<'a> Checker<'a> {
-    /// Checks that a persistent session gets all acknowledged messages, and that a clean one has no gap.
+    /// Checks that a persistent session gets all acknowledged messages, and that a clean one is disconnected after
+    /// a gap.
     fn check_completeness(&mut self, subscription: &Subscription) {
         let facts = self.facts;
         let client = subscription.client;
@@ -97,8 +93,11 @@ impl<'a> Checker<'a> {
             let previous =
                 received.range(..id).next_back().copied().filter(|it| it.publisher == id.publisher);
             let next = received.range(id..).next().copied().filter(|it| it.publisher == id.publisher);
-            // A clean client may miss the last messages of a connection, because it sees the connection end.
-            let is_gap = previous.is_some() && (next.is_some() || subscription.is_open);
+            let following = subscription.deliveries.iter().find(|delivery| Some(delivery.message) == next);
+            let at = following.map_or(Duration::MAX, |delivery| delivery.at);
+            let has_stayed =
+                subscription.is_open || subscription.closed_at.saturating_sub(at) > DISCONNECT_TIME;
+            let is_gap = previous.is_some() && has_stayed;
             if !subscription.is_persistent && !is_gap {
                 continue;
             }
@@ -106,8 +105,6 @@ impl<'a> Checker<'a> {
                 self.allow(UNKNOWN_SUBSCRIPTION, 1);
                 continue;
             }
-            let following = subscription.deliveries.iter().find(|delivery| Some(delivery.message) == next);
-            let at = following.map_or(Duration::MAX, |delivery| delivery.at);
             let messages = [previous, Some(id), next].into_iter().flatten().collect();
             if subscription.is_persistent {
                 self.violations.push(Violation {
@@ -212,15 +209,12 @@ impl<'a> Checker<'a> {
     }
 
     fn report_unless_moved(&mut self, moves: &[&SeparatedMove], mut violation: Violation) {
-        if moves.iter().any(|moved| !moved.is_resumed) {
+        if moves.iter().any(|moved| !moved.is_failover || violation.kind != Kind::Duplicated) {
             self.allow(ACROSS_MOVE, 1);
-        } else if !moves.is_empty() && self.allows_resumed_moves {
-            self.allow(ACROSS_RESUMED_MOVE, 1);
         } else {
             if let Some(moved) = moves.last() {
                 let SeparatedMove { client, at, .. } = moved;
-                violation.text =
-                    format!("{} ({client} resumed its session across an outage at {at:.3?})", violation.text);
+                violation.text = format!("{} ({client} failed over at {at:.3?})", violation.text);
             }
             self.violations.push(violation);
         }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::check::{self, Kind};
 use super::explain;
-use super::history::{Entry, Event, History, MessageId, Outage, Presence};
+use super::history::{Cause, Entry, Event, History, MessageId, Outage, Presence};
 
 type Step = (&'static str, Event);
 
@@ -53,13 +53,13 @@ fn isolated(mut history: History, gateway: usize, from_secs: u64) -> History {
         side: vec![gateway],
         from,
         until: Duration::from_secs(60),
-        is_join: false,
+        cause: Cause::Network,
     });
     history
 }
 
 fn kinds(history: &History) -> Vec<Kind> {
-    check::all(history, false).1.iter().map(|violation| violation.kind).collect()
+    check::all(history).1.iter().map(|violation| violation.kind).collect()
 }
 
 #[test]
@@ -117,9 +117,10 @@ fn subscriber_move_across_an_outage_allows_duplicates_and_reordering_but_no_loss
     assert_eq!(kinds(&isolated(moved(Presence::Absent, &[3]), 1, 10)), [Kind::Lost]);
     assert_eq!(kinds(&moved(Presence::Absent, &[1, 3])), [Kind::Reordered, Kind::SessionLost]);
 
-    let resumed = isolated(moved(Presence::Present, &[1, 2, 3]), 1, 10);
-    assert_eq!(kinds(&resumed), [Kind::Reordered, Kind::Duplicated]);
-    assert!(check::all(&resumed, true).1.is_empty());
+    let mut resumed = isolated(moved(Presence::Present, &[1, 2, 3]), 1, 10);
+    assert!(kinds(&resumed).is_empty());
+    resumed.outages[0].cause = Cause::Down;
+    assert_eq!(kinds(&resumed), [Kind::Duplicated]);
 }
 
 #[test]
@@ -134,6 +135,6 @@ fn publisher_move_allows_reordering_only_across_it() {
 #[test]
 fn explanation_shows_the_history_of_the_message() {
     let history = persistent(&[deliver(&[1, 3])]);
-    let text = explain::run(&history, &check::all(&history, false).1, false);
+    let text = explain::run(&history, &check::all(&history).1, false);
     assert!(text.contains("sub never got pub#2") && text.contains("sends pub#2 at QoS 2"), "{text}");
 }

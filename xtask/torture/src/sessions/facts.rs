@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::history::{Entry, Event, History, MessageId, Presence};
+use super::history::{Cause, Entry, Event, History, MessageId, Outage, Presence};
 
 #[derive(Default)]
 pub(super) struct Facts {
@@ -33,6 +33,8 @@ pub(super) struct Subscription {
     pub(super) deliveries: Vec<Delivery>,
     /// Whether the client is connected at the end of the history.
     pub(super) is_open: bool,
+    /// The time at which the last connection ended.
+    pub(super) closed_at: Duration,
 }
 
 pub(super) struct Delivery {
@@ -47,6 +49,8 @@ pub(super) struct SeparatedMove {
     pub(super) at: Duration,
     pub(super) healed_at: Duration,
     pub(super) is_resumed: bool,
+    /// Whether the session was resumed from a current replica, because the previous gateway was down.
+    pub(super) is_failover: bool,
 }
 
 impl Facts {
@@ -79,9 +83,18 @@ impl Facts {
                         subscription = Subscription { client, ..Subscription::default() };
                     } else if has_connected {
                         let is_resumed = session == Presence::Present;
-                        match separated_until(history, &owners, gateway, connecting_at, at) {
+                        let outages = separations(history, &owners, gateway, connecting_at, at);
+                        let is_failover =
+                            is_resumed && outages.iter().all(|outage| outage.cause == Cause::Down);
+                        match outages.iter().map(|outage| outage.until).max() {
                             Some(healed_at) => {
-                                self.moves.push(SeparatedMove { client, at, healed_at, is_resumed })
+                                self.moves.push(SeparatedMove {
+                                    client,
+                                    at,
+                                    healed_at,
+                                    is_resumed,
+                                    is_failover,
+                                });
                             }
                             None if is_resumed => {}
                             None => self.lost_sessions.push(entry.clone()),
@@ -93,7 +106,10 @@ impl Facts {
                     current = gateway;
                     owners = vec![gateway];
                 }
-                Event::Closed(_) => subscription.is_open = false,
+                Event::Closed(_) => {
+                    subscription.is_open = false;
+                    subscription.closed_at = at;
+                }
                 Event::Subscribed => subscription.start = subscription.start.or(Some((at, current))),
                 Event::Delivered { message, qos, .. } => {
                     subscription.deliveries.push(Delivery { at, message, qos })
@@ -116,19 +132,18 @@ impl Facts {
     }
 }
 
-/// Returns the end of the outages that separated `gateway` from one of `owners` between the two times.
-fn separated_until(
-    history: &History,
+/// Returns the outages that separated `gateway` from one of `owners` between the two times.
+fn separations<'a>(
+    history: &'a History,
     owners: &[usize],
     gateway: usize,
     from: Duration,
     until: Duration,
-) -> Option<Duration> {
+) -> Vec<&'a Outage> {
     history
         .outages
         .iter()
-        .filter(|outage| !outage.is_join && outage.from <= until && from <= outage.until)
+        .filter(|outage| outage.cause != Cause::Join && outage.from <= until && from <= outage.until)
         .filter(|outage| owners.iter().any(|owner| outage.separates(*owner, gateway)))
-        .map(|outage| outage.until)
-        .max()
+        .collect()
 }

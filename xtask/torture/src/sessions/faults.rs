@@ -9,7 +9,7 @@ use rand::seq::{IndexedRandom as _, SliceRandom as _};
 use tokio::time::{Instant, sleep};
 
 use super::World;
-use super::history::{Event, MESH, now};
+use super::history::{Cause, Event, MESH, now};
 use crate::faults::Fault;
 use crate::report::name;
 use crate::simulated::network;
@@ -128,7 +128,7 @@ async fn observe(world: &World, duration: Duration) {
 
 async fn join(world: &World) {
     let gateway = world.cluster.size() - 1;
-    world.recorder.begin_outage(vec![gateway], true);
+    world.recorder.begin_outage(vec![gateway], Cause::Join);
     let id = world.cluster.start(gateway).await;
     note(world, format!("g{gateway} joins as {id}"));
     world.took_effect.borrow_mut().push(SessionFault::Join);
@@ -156,12 +156,12 @@ async fn begin(world: &World, fault: SessionFault, rng: &mut StdRng) -> Vec<usiz
         let others = cluster.ids(|gateway| !victims.contains(&gateway));
         network::begin(cluster.network(), network_fault, &side, &others, rng);
         if fault != SessionFault::Late {
-            world.recorder.begin_outage(victims.clone(), false);
+            world.recorder.begin_outage(victims.clone(), Cause::Network);
         }
         return victims;
     }
     for &victim in &victims {
-        world.recorder.begin_outage(vec![victim], false);
+        world.recorder.begin_outage(vec![victim], Cause::Down);
         if fault == SessionFault::Kill {
             cluster.kill(victim).await;
         } else {

@@ -98,8 +98,17 @@ pub(super) struct Outage {
     pub(super) from: Duration,
     /// `Duration::MAX` until the mesh has recovered.
     pub(super) until: Duration,
-    /// Whether this is the time before a late gateway joined.
-    pub(super) is_join: bool,
+    pub(super) cause: Cause,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Cause {
+    /// The gateway has not joined yet.
+    Join,
+    /// The gateway is not running.
+    Down,
+    /// The gateways keep serving their clients.
+    Network,
 }
 
 impl Outage {
@@ -144,9 +153,9 @@ impl Recorder {
         self.0.borrow_mut().entries.push(Entry { at: now(), client, event });
     }
 
-    pub(super) fn begin_outage(&self, side: Vec<usize>, is_join: bool) {
-        let from = if is_join { Duration::ZERO } else { now() };
-        self.0.borrow_mut().outages.push(Outage { side, from, until: Duration::MAX, is_join });
+    pub(super) fn begin_outage(&self, side: Vec<usize>, cause: Cause) {
+        let from = if cause == Cause::Join { Duration::ZERO } else { now() };
+        self.0.borrow_mut().outages.push(Outage { side, from, until: Duration::MAX, cause });
     }
 
     /// Ends all open outages at `until`, and returns whether there were any.
