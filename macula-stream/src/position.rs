@@ -23,8 +23,10 @@ pub struct OutboxPosition {
 /// Whether a message is queued for a gateway's durable subscription.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DurableCopy {
-    /// It is queued with this ordinal, which counts the publisher's messages for the gateway from 1. For the
-    /// publisher's own gateway, a live copy has the sequence number of the previous message plus one.
+/// It is queued with this ordinal, which counts the publisher's messages for the gateway from 1.
+    ///
+    /// A live copy has 0 if the message must follow another publisher's backlog. For the publisher's own gateway, it
+    /// has the sequence number of the previous message plus one.
     Queued(u64),
     /// It is queued for too many gateways to list them all.
     Unlisted,

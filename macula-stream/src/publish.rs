@@ -113,7 +113,7 @@ impl Shared {
                 Some(owner) => {
                     owners.push(owner);
                     if destination.definition.is_gateway {
-                        ordinals.push((owner, tag.offset.ordinal));
+                        ordinals.push((owner, self.barriers.live_ordinal(tag.reader, tag.offset.ordinal)));
                     }
                     self.wake_forwarder(tag.reader);
                 }

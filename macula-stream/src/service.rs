@@ -16,7 +16,7 @@ use tokio::sync::Notify;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use crate::forward::{self, SessionError};
+use crate::forward::{self, Barriers, SessionError};
 use crate::groups::GroupBacklogs;
 use crate::interest::{Announcement, Gossip, Matcher, Table};
 use crate::message::RecentIds;
@@ -73,6 +73,7 @@ pub(crate) struct Shared {
     /// Index of the last message that this node has queued for its own gateway. Changed while the ledger is locked.
     pub(crate) last_for_own_gateway: AtomicU64,
     pub(crate) group_backlogs: GroupBacklogs,
+    pub(crate) barriers: Barriers,
     /// Notified when messages are queued for a remote subscription that has no running forwarder.
     pub(crate) needs_forwarder: Notify,
     /// Wakes the forwarders of unreachable nodes when any peer connects.
@@ -117,6 +118,7 @@ impl<T: Transport> Durable<T> {
             recent_ids: Mutex::default(),
             last_for_own_gateway,
             group_backlogs,
+            barriers: Barriers::default(),
             needs_forwarder: Notify::new(),
             peer_connected: Notify::new(),
             metrics,
@@ -262,6 +264,20 @@ impl<T: Transport> Durable<T> {
     /// no room for it. Nothing is stored then.
     pub fn record(&self, message: Outgoing<'_>) -> Result<Option<Recorded>, DurableError> {
         self.shared.record(message)
+    }
+
+    /// Describes the ends of this node's backlogs for [`follow_marks`](Self::follow_marks) on `successor`, which takes
+    /// over one of this node's clients. The result is empty if there is no backlog.
+    ///
+    /// Waits up to a second for the backlog for `successor` itself to be forwarded.
+    pub async fn outbox_marks(&self, successor: NodeId) -> Vec<u8> {
+        self.shared.outbox_marks(successor).await
+    }
+
+    /// Makes subscribers store this node's later messages after the backlogs that another node has
+    /// [marked](Self::outbox_marks), unless that node fails to forward them or this one restarts.
+    pub fn follow_marks(&self, marks: &[u8]) {
+        self.shared.follow_marks(marks);
     }
 
     /// Returns the queue groups that must get the acknowledged messages on `topic`, each with a gateway that has

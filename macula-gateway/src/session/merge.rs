@@ -34,6 +34,7 @@ impl State {
             queue: self.queue.to_confirm().map(saved).collect(),
             seen: self.exchanges.seen().collect(),
             done: self.queue.done().collect(),
+            outbox_marks: Vec::new(),
         }
     }
 

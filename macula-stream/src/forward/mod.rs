@@ -11,6 +11,7 @@
 //! Each subscription has its own stream. A subscriber whose queue is full ends the stream instead of leaving
 //! data unread, which would use up the flow control window of the whole connection.
 
+mod barrier;
 mod batch;
 mod receive;
 mod send;
@@ -18,6 +19,7 @@ mod send;
 use macula_proto::ProtoError;
 use macula_transport::{StreamError, TransportError};
 
+pub(crate) use self::barrier::Barriers;
 #[cfg(feature = "testing")]
 pub(crate) use self::batch::Batch;
 pub(crate) use self::receive::receive;

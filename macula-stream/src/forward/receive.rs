@@ -35,10 +35,14 @@ pub(crate) async fn receive(
     rx: &mut impl StreamRx,
 ) -> Result<(), SessionError> {
     let receiver = Receiver::open(shared, from, open.header()?).ok_or(SessionError::Refused)?;
-    let has_room = shared.store.wait_for(|ledger| match receiver.has_room(ledger) {
-        Ok(false) => None,
-        outcome => Some(outcome),
-    });
+    let has_room = async {
+        shared.reach_marks(receiver.reader, from, open.payload()).await;
+        let has_room = shared.store.wait_for(|ledger| match receiver.has_room(ledger) {
+            Ok(false) => None,
+            outcome => Some(outcome),
+        });
+        has_room.await
+    };
     let draining = tx.draining();
     tokio::select! {
         biased;

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use macula_proto::{Frame, FrameKind, NodeId, wire};
 use macula_transport::{ResetCode, StreamError, StreamRx, StreamTx, Transport};
 use parking_lot::Mutex;
@@ -126,9 +125,11 @@ impl<T: Transport> Forwarder<T> {
     /// Forwards entries over a single stream until either side closes it.
     async fn session(&self, owner: NodeId, subscription: u64) -> Result<(), SessionError> {
         let open = wire::DurableOpen { subscription, is_volatile: self.shared.is_volatile };
-        let open = Frame::new(FrameKind::DURABLE_OPEN, &open, Bytes::new())?;
+        let due = self.shared.due_barriers(self.reader).await?;
+        let open = Frame::new(FrameKind::DURABLE_OPEN, &open, due.marks.clone())?;
         let (mut tx, mut rx) = self.transport.stream(owner, open).await?;
         rx.recv().await?.ok_or(StreamError::Reset(ResetCode::CANCELLED))?;
+        self.shared.barriers.confirm(self.reader, &due);
 
         let window = Mutex::default();
         let acknowledging = self.receive_acknowledgements(&mut rx, &window);
@@ -169,9 +170,11 @@ impl<T: Transport> Forwarder<T> {
                 break;
             }
             if !entries.is_empty() {
+                let messages_max = self.shared.barriers.messages_max(self.reader);
                 let within_limit = entries.iter().take_while(|entry| {
                     runs += usize::from(last_run.replace(entry.run) != Some(entry.run));
                     runs <= STREAM_RUNS_MAX
+                        && entry.offset(self.reader).unwrap_or_default().messages <= messages_max
                 });
                 let count = within_limit.count();
                 self.send_batch(&entries[..count], tx, window).await?;

@@ -33,7 +33,7 @@ pub(crate) struct Ledger {
     pub(super) state: State,
     pub(super) buffer: Buffer,
     pub(super) limits: Limits,
-    pub(super) run: u64,
+    pub(crate) run: u64,
     /// Total size of all segments.
     pub(super) disk_bytes: u64,
     /// Size at which to roll over to a new segment, or zero to roll over before the next record.

@@ -166,7 +166,7 @@ impl Reader {
     }
 
     /// Returns the ordinal of the last entry received from the publisher of `origin`.
-    pub(super) fn ordinal_before(&self, origin: &Origin) -> u64 {
+    pub(crate) fn ordinal_before(&self, origin: &Origin) -> u64 {
         // An in-memory outbox counts from zero in each run.
         let is_continued = |source: &&Source| {
             !origin.is_volatile || source.runs.last().is_some_and(|run| run.id == origin.run)

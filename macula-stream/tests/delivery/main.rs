@@ -7,5 +7,6 @@ mod groups;
 mod history;
 mod limits;
 mod mesh;
+mod moves;
 mod outage;
 mod subscriptions;

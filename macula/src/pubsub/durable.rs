@@ -110,6 +110,24 @@ impl Operator<'_> {
         self.node.inner.core.durable.attach_gateway(&self.node.realm())
     }
 
+    /// Describes the ends of this node's backlogs for [`follow_outbox_marks`](Self::follow_outbox_marks) on
+    /// `successor`, which takes over one of this node's clients. The result is empty if there is no backlog.
+    ///
+    /// Waits up to a second for the backlog for `successor` itself to be forwarded.
+    ///
+    /// # Errors
+    /// Fails if the node has shut down.
+    pub fn outbox_marks(self, successor: NodeId) -> Answer<Vec<u8>> {
+        let durable = self.node.inner.core.durable.clone();
+        self.node.on_node(async move { Ok(durable.outbox_marks(successor).await) })
+    }
+
+    /// Makes durable subscriptions get this node's later messages after the backlogs that another node has
+    /// [marked](Self::outbox_marks), unless that node fails to forward them or this one restarts.
+    pub fn follow_outbox_marks(self, marks: &[u8]) {
+        self.node.inner.core.durable.follow_marks(marks);
+    }
+
     /// Returns whether the outbox survives a restart, which requires a data directory.
     pub fn is_outbox_persistent(self) -> bool {
         self.node.inner.core.durable.is_persistent()

@@ -412,8 +412,12 @@ async fn answer(node: Node, sessions: Sessions, call: Call) -> Result<Reply, Han
         Request::Take { of } => {
             let name = of.name();
             let is_allowed = gateway.may_take(&sessions, &name);
-            let snapshot = is_allowed.then(|| sessions.hand_over(call.caller, &name)).flatten();
+            let mut snapshot = is_allowed.then(|| sessions.hand_over(call.caller, &name)).flatten();
             sessions.wills_published(&[name]).await;
+            if let Some(snapshot) = snapshot.as_mut().filter(|snapshot| !snapshot.record.is_copy) {
+                let marks = replication.node.operator().outbox_marks(call.caller);
+                snapshot.outbox_marks = marks.await.unwrap_or_default();
+            }
             send(&call, snapshot).await?;
         }
         Request::Copy { of } => {

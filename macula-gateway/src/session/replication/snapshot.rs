@@ -22,6 +22,8 @@ pub(crate) struct Snapshot {
     pub(crate) queued: Spans,
     /// Ranges within which every message is completed or in `queue`.
     pub(crate) completed: Spans,
+    /// The ends of the owner's backlogs, which the client's next messages must follow. Only set in a handover.
+    pub(crate) outbox_marks: Vec<u8>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -37,12 +39,15 @@ struct Head {
     queued: Spans,
     #[serde(default)]
     completed: Spans,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    outbox_marks: Vec<u8>,
 }
 
 impl Snapshot {
     /// Encodes the head, followed by the number, entry and message of each delivery. Every part is length-prefixed.
     pub(super) fn into_bytes(self) -> Bytes {
-        let Self { record, may_be_stale, is_partial, queue, seen, done, queued, completed } = self;
+        let Self { record, may_be_stale, is_partial, queue, seen, done, queued, completed, outbox_marks } =
+            self;
         let mut bytes = BytesMut::new();
         let mut put = |part: &[u8]| {
             bytes.put_u32_le(part.len() as u32);
@@ -56,6 +61,7 @@ impl Snapshot {
             done,
             queued,
             completed,
+            outbox_marks,
         })
         .expect("all map keys serialize as strings"));
         for SavedDelivery { delivery, is_received } in &queue {
@@ -72,8 +78,16 @@ impl Snapshot {
             let len = bytes.try_get_u32_le().ok()? as usize;
             (len <= bytes.len()).then(|| bytes.split_to(len))
         };
-        let Head { record, is_doubtful: may_be_stale, is_partial, seen, done, queued, completed } =
-            serde_json::from_slice(&take()?).ok()?;
+        let Head {
+            record,
+            is_doubtful: may_be_stale,
+            is_partial,
+            seen,
+            done,
+            queued,
+            completed,
+            outbox_marks,
+        } = serde_json::from_slice(&take()?).ok()?;
         let mut queue = Vec::new();
         while let Some(mut number) = take() {
             let entry = take()?;
@@ -82,6 +96,6 @@ impl Snapshot {
             let (_, saved) = read_queued(number.try_get_u64_le().ok()?, &entry, |_| Some(message))?;
             queue.push(saved);
         }
-        Some(Self { record, may_be_stale, is_partial, queue, seen, done, queued, completed })
+        Some(Self { record, may_be_stale, is_partial, queue, seen, done, queued, completed, outbox_marks })
     }
 }

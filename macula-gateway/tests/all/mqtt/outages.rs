@@ -264,6 +264,31 @@ async fn queued_messages_follow_a_client_that_moved_during_a_partition() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_publisher_that_moves_keeps_its_order_for_a_subscriber_that_is_cut_off() {
+    let sites = Sites::new(10_000);
+    let [a, b, c, far] = sites.start().await;
+    let mut display = subscriber(&far, persistent("display")).await;
+    sleep(SECOND).await;
+    sites.split(&[&a, &b, &c], &[&far]).await;
+    // The client publishes nothing at `b`, and `a` and `c` each have to follow the other.
+    for (gateway, numbers) in [(&a, 0..20), (&b, 20..20), (&c, 20..23), (&a, 23..26), (&c, 26..29)] {
+        publish(&mut persistent("sensor").to(gateway).await, numbers).await;
+    }
+
+    sites.mesh.network().heal(c.node().node_id(), far.node().node_id());
+    let has_met = async {
+        while far.node().members().len() < 2 {
+            sleep(SECOND).await;
+        }
+    };
+    timeout(5 * MINUTE, has_met).await.expect("the partition heals");
+    sleep(5 * SECOND).await;
+    sites.mesh.network().heal_all();
+    expect(&mut display, 0..29).await;
+    expect_nothing(&mut display).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_clean_session_at_another_gateway_is_not_present() {
     let [a, b] = TestMesh::default().gateways().await;
     let mut earlier = subscriber(&a, clean("device")).await;

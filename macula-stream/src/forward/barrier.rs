@@ -1,0 +1,252 @@
+//! Keeps the order of a client's messages when it moves from one publishing node to another.
+//!
+//! The old node describes the end of each backlog with a *mark*. The new node turns each mark into a *barrier* at the
+//! end of its own queue for that subscription. Its forwarder ends the stream there and opens another one with the
+//! marks, and the subscriber accepts that stream once it has received the marked entries.
+//!
+//! A barrier only refers to entries that are older than those behind it, so barriers cannot form a cycle. They are
+//! not persisted.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::{Buf as _, BufMut as _, Bytes};
+use macula_proto::NodeId;
+use parking_lot::Mutex;
+use tokio::time::{Instant, timeout};
+
+use crate::DurableError;
+use crate::service::Shared;
+use crate::store::{Ledger, Origin, Position, Reader, ReaderId};
+
+/// Size of an encoded [`Mark`].
+const MARK_BYTES: usize = 48;
+/// Maximum number of marks with which a stream is opened.
+const MARKS_MAX: usize = 16;
+/// Maximum number of barriers per subscription. Further ones are ignored.
+const BARRIERS_MAX: usize = 4_096;
+/// How long the old node waits for entries in flight, which then need no barrier.
+const IN_FLIGHT_TIMEOUT: Duration = Duration::from_millis(100);
+/// How long the old node waits for its backlog for the new node, whose own messages pass no barrier.
+const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a subscriber waits for the next entry of a marked publisher that is absent.
+const ABSENT_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long it waits if that publisher is present. The publisher may have lost the marked entry.
+const PRESENT_TIMEOUT: Duration = Duration::from_secs(60);
+/// Limit on the whole wait for one mark, so that a false mark cannot stop a stream for good.
+const MARK_TIMEOUT: Duration = Duration::from_secs(10 * 60);
+
+/// The last entry of a publisher's backlog for one subscription.
+#[derive(Clone, Copy)]
+struct Mark {
+    publisher: NodeId,
+    /// The publisher's run if its outbox is in memory, where ordinals restart with each run. Otherwise zero.
+    volatile_run: u64,
+    ordinal: u64,
+}
+
+/// A mark that a reader's later entries must follow.
+struct Barrier {
+    /// Number of messages that were queued for the reader before the barrier.
+    messages: u64,
+    mark: Mark,
+}
+
+/// The barriers of one node. Its locks must be taken after the ledger.
+#[derive(Default)]
+pub(crate) struct Barriers {
+    /// The barriers that subscribers have yet to confirm, oldest first. No list is empty.
+    pending: Mutex<BTreeMap<ReaderId, Vec<Barrier>>>,
+    /// Recent timeouts, by local reader, waiting publisher and marked publisher. They keep a series of barriers for
+    /// one dead node from timing out one by one.
+    timed_out: Mutex<BTreeMap<(ReaderId, NodeId, NodeId), Instant>>,
+}
+
+/// The barriers at the front of a reader's queue.
+#[derive(Default)]
+pub(super) struct DueBarriers {
+    /// Number of messages up to and including the first entry.
+    messages: u64,
+    /// The payload of DURABLE_OPEN.
+    pub(super) marks: Bytes,
+}
+
+impl Mark {
+    fn encode(&self, encoded: &mut Vec<u8>) {
+        encoded.put_slice(self.publisher.as_bytes());
+        encoded.put_u64(self.volatile_run);
+        encoded.put_u64(self.ordinal);
+    }
+
+    fn decode(encoded: &[u8]) -> Option<Self> {
+        let (publisher, mut rest) = encoded.split_at_checked(32)?;
+        let publisher = NodeId::try_from(publisher).ok()?;
+        let volatile_run = rest.try_get_u64().ok()?;
+        let ordinal = rest.try_get_u64().ok()?;
+        Some(Self { publisher, volatile_run, ordinal })
+    }
+
+    /// Returns whether a subscriber that has reached this mark has also reached `other`.
+    fn covers(&self, other: &Self) -> bool {
+        self.publisher == other.publisher
+            && self.volatile_run == other.volatile_run
+            && self.ordinal >= other.ordinal
+    }
+}
+
+impl Barriers {
+    /// Returns the ordinal for a message's live copy. Behind a barrier it is zero, which makes a gateway wait for the
+    /// durable copy.
+    pub(crate) fn live_ordinal(&self, reader: ReaderId, ordinal: u64) -> u64 {
+        if self.pending.lock().contains_key(&reader) { 0 } else { ordinal }
+    }
+
+    /// Returns the number of the reader's messages that precede its first barrier.
+    pub(super) fn messages_max(&self, reader: ReaderId) -> u64 {
+        let pending = self.pending.lock();
+        pending.get(&reader).and_then(|barriers| barriers.first()).map_or(u64::MAX, |first| first.messages)
+    }
+
+    /// Removes the barriers for which the subscriber has waited.
+    pub(super) fn confirm(&self, reader: ReaderId, due: &DueBarriers) {
+        let mut pending = self.pending.lock();
+        let Some(barriers) = pending.get_mut(&reader) else { return };
+        barriers.retain(|barrier| barrier.messages >= due.messages);
+        if barriers.is_empty() {
+            pending.remove(&reader);
+        }
+    }
+
+    /// Returns each publisher's latest mark among the barriers that precede the reader's message number `messages`.
+    fn marks_before(&self, reader: ReaderId, messages: u64) -> Vec<Mark> {
+        let pending = self.pending.lock();
+        let barriers = pending.get(&reader).into_iter().flatten();
+        let before = barriers.filter(|barrier| barrier.messages < messages);
+        let latest: BTreeMap<NodeId, Mark> =
+            before.map(|barrier| (barrier.mark.publisher, barrier.mark)).collect();
+        latest.into_values().collect()
+    }
+}
+
+impl Shared {
+    /// Returns the marks that `successor` must follow, each preceded by the id of its subscription.
+    pub(crate) async fn outbox_marks(&self, successor: NodeId) -> Vec<u8> {
+        let mut ends = Vec::new();
+        for (id, reader) in self.store.ledger().readers().filter(|(_, reader)| !reader.is_drained()) {
+            if let Some(owner) = reader.destination.remote_owner() {
+                ends.push((id, owner, reader.tail));
+            }
+        }
+        let is_forwarded = |ledger: &Ledger, id: ReaderId, index: u64| {
+            ledger.reader(id).is_none_or(|reader| reader.progress.cursor.index >= index)
+        };
+        let begun = Instant::now();
+        for (id, owner, end) in &ends {
+            if *owner == successor || self.liveness.is_present(owner) {
+                let limit = if *owner == successor { SUCCESSOR_TIMEOUT } else { IN_FLIGHT_TIMEOUT };
+                let forwarded =
+                    self.store.wait_for(|ledger| is_forwarded(ledger, *id, end.index).then_some(()));
+                let _ = timeout(limit.saturating_sub(begun.elapsed()), forwarded).await;
+            }
+        }
+
+        let ledger = self.store.ledger();
+        let volatile_run = if self.is_volatile { ledger.run } else { 0 };
+        let mut encoded = Vec::new();
+        for (id, reader) in ledger.readers() {
+            let own = ends
+                .iter()
+                .find(|(of, _, end)| *of == id && !is_forwarded(&ledger, id, end.index))
+                .map(|(_, _, end)| Mark { publisher: self.me, volatile_run, ordinal: end.ordinal });
+            // Pass on this node's barriers too, since the client may have published nothing behind them.
+            for mark in self.barriers.marks_before(id, u64::MAX).into_iter().chain(own) {
+                encoded.put_u64(reader.destination.subscription);
+                mark.encode(&mut encoded);
+            }
+        }
+        encoded
+    }
+
+    /// Sets a barrier for each of another node's [marks](Self::outbox_marks).
+    pub(crate) fn follow_marks(&self, encoded: &[u8]) {
+        let ledger = self.store.ledger();
+        let mut pending = self.barriers.pending.lock();
+        pending.retain(|id, _| ledger.reader(*id).is_some());
+        for mut item in encoded.chunks_exact(8 + MARK_BYTES) {
+            let subscription = item.get_u64();
+            let Some(mark) = Mark::decode(item).filter(|mark| mark.publisher != self.me) else { continue };
+            let is_marked = |reader: &Reader| {
+                !reader.destination.is_local() && reader.destination.subscription == subscription
+            };
+            for (id, reader) in ledger.readers().filter(|(_, reader)| is_marked(reader)) {
+                let messages = reader.tail.messages;
+                let barriers = pending.entry(id).or_default();
+                barriers.retain(|known| known.messages < messages || !mark.covers(&known.mark));
+                if barriers.len() < BARRIERS_MAX && !barriers.iter().any(|known| known.mark.covers(&mark)) {
+                    barriers.push(Barrier { messages, mark });
+                }
+            }
+        }
+    }
+
+    /// Returns the barriers that precede the first entry in a reader's queue.
+    pub(super) async fn due_barriers(&self, reader: ReaderId) -> Result<DueBarriers, DurableError> {
+        if self.barriers.messages_max(reader) == u64::MAX {
+            return Ok(DueBarriers::default());
+        }
+        let entries = self.store.read(&mut Position::front(reader), 1).await?;
+        let messages = entries.first().and_then(|first| first.offset(reader)).unwrap_or_default().messages;
+        let mut marks = Vec::new();
+        for mark in self.barriers.marks_before(reader, messages).iter().take(MARKS_MAX) {
+            mark.encode(&mut marks);
+        }
+        Ok(DueBarriers { messages, marks: marks.into() })
+    }
+
+    /// Waits until a local reader has reached the marks with which `from` opened a stream, or until they time out.
+    pub(super) async fn reach_marks(&self, reader: ReaderId, from: NodeId, encoded: &[u8]) {
+        for mark in encoded.chunks_exact(MARK_BYTES).take(MARKS_MAX).filter_map(Mark::decode) {
+            let key = (reader, from, mark.publisher);
+            let is_recent = |at: &Instant| at.elapsed() < PRESENT_TIMEOUT;
+            if self.barriers.timed_out.lock().get(&key).is_some_and(is_recent) {
+                continue;
+            }
+            if !timeout(MARK_TIMEOUT, self.reach_mark(reader, mark)).await.unwrap_or(false) {
+                tracing::debug!(peer = %mark.publisher.short(), "stopped waiting for a publisher's backlog");
+                let mut timed_out = self.barriers.timed_out.lock();
+                timed_out.retain(|_, at| is_recent(at));
+                timed_out.insert(key, Instant::now());
+            }
+        }
+    }
+
+    /// Returns `true` once the reader has the marked entry, or `false` if its publisher makes no progress.
+    async fn reach_mark(&self, id: ReaderId, mark: Mark) -> bool {
+        let origin = Origin {
+            node: Bytes::copy_from_slice(mark.publisher.as_bytes()),
+            run: mark.volatile_run,
+            is_volatile: mark.volatile_run != 0,
+            ..Origin::default()
+        };
+        let received = |ledger: &Ledger| ledger.reader(id).map_or(0, |reader| reader.ordinal_before(&origin));
+        let is_full =
+            |ledger: &Ledger| ledger.reader(id).is_some_and(|reader| ledger.refusal(reader).is_some());
+        let mut ordinal = received(&self.store.ledger());
+        let mut progressed_at = Instant::now();
+        while ordinal < mark.ordinal {
+            let next = self.store.wait_for(|ledger| Some(received(ledger)).filter(|next| *next > ordinal));
+            let outcome = timeout(ABSENT_TIMEOUT, next).await;
+            let is_expected =
+                self.liveness.is_present(&mark.publisher) && progressed_at.elapsed() < PRESENT_TIMEOUT;
+            match outcome {
+                Ok(Ok(next)) => ordinal = next,
+                // The publisher cannot make progress while the queue is full.
+                Err(_) if is_full(&self.store.ledger()) => {}
+                Err(_) if is_expected => continue,
+                _ => return false,
+            }
+            progressed_at = Instant::now();
+        }
+        true
+    }
+}
