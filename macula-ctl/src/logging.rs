@@ -98,7 +98,10 @@ mod tests {
     #[test]
     fn libraries_are_quiet_unless_they_are_asked_for() {
         assert_eq!(directives("info"), ["info", "openraft=off", "quinn_udp=error"]);
-        assert_eq!(directives("debug,macula_dht=trace"), ["debug", "macula_dht=trace", "openraft=off", "quinn_udp=error"]);
+        assert_eq!(
+            directives("debug,macula_dht=trace"),
+            ["debug", "macula_dht=trace", "openraft=off", "quinn_udp=error"]
+        );
         assert_eq!(directives("info,openraft=debug"), ["info", "openraft=debug", "quinn_udp=error"]);
         assert_eq!(directives("openraft=warn,info"), ["info", "openraft=warn", "quinn_udp=error"]);
         assert_eq!(directives("off"), ["off"], "`off` gets no extra directives");

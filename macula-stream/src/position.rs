@@ -23,7 +23,7 @@ pub struct OutboxPosition {
 /// Whether a message is queued for a gateway's durable subscription.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DurableCopy {
-/// It is queued with this ordinal, which counts the publisher's messages for the gateway from 1.
+    /// It is queued with this ordinal, which counts the publisher's messages for the gateway from 1.
     ///
     /// A live copy has 0 if the message must follow another publisher's backlog. For the publisher's own gateway, it
     /// has the sequence number of the previous message plus one.

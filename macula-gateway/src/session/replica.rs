@@ -52,12 +52,15 @@ impl Sessions {
                     self.replicate_subscription(from, session, wanted, has_ended);
                 }
             }
-            Note::Ended { of, stamp, fraction } => {
+            Note::Ended { of, stamp, fraction, has_moved } => {
                 self.replication().observe_epoch(Epoch { stamp, fraction: fraction.unwrap_or(0) });
                 let Some(session) = self.known(&of.name()) else { return };
                 let state = session.state.lock();
-                let decision =
-                    state.ownership.on_ended(Epoch { stamp, fraction: fraction.unwrap_or(u64::MAX) });
+                let epoch = Epoch { stamp, fraction: fraction.unwrap_or(u64::MAX) };
+                let decision = match has_moved {
+                    true => state.ownership.on_released(from, epoch),
+                    false => state.ownership.on_ended(epoch),
+                };
                 self.carry_out(&session, state, decision);
             }
             Note::Numbered { of, message, number } => {

@@ -136,7 +136,7 @@ impl Sessions {
         for session in self.all() {
             let mut state = session.state.lock();
             if let Some(epoch) = state.ownership.poll_former_replicas(now) {
-                self.replication().notify(|| Note::ended(&session.name, epoch));
+                self.replication().notify(|| Note::released(&session.name, epoch));
             }
             let decision = state.ownership.review(&duty, has_newcomer, now);
             let is_stuck = decision == Decision::Nothing && state.is_stuck();

@@ -56,6 +56,7 @@ struct Peer {
 enum Note {
     Record(Claim),
     Ended(Epoch),
+    Released(Epoch),
 }
 
 impl Gateways {
@@ -158,6 +159,7 @@ impl Gateways {
                 self.decide(at, |session, now| session.on_record(id(from), claim, now));
             }
             Note::Ended(epoch) => self.decide(at, |session, _| session.on_ended(epoch)),
+            Note::Released(epoch) => self.decide(at, |session, _| session.on_released(id(from), epoch)),
         }
     }
 
@@ -189,7 +191,7 @@ impl Gateways {
         let instances = process.peers.iter().map(|(other, peer)| (id(*other), peer.started.as_secs()));
         let has_newcomer = process.lapses.update(&instances.collect(), uptime);
         if let Some(epoch) = process.session.as_mut().and_then(|it| it.poll_former_replicas(uptime)) {
-            process.notify_replicas(Note::Ended(epoch));
+            process.notify_replicas(Note::Released(epoch));
         }
         let duty = |owner: &NodeId| Duty::of(live.contains(&index(owner)), rank(index(owner), at), REPLICAS);
         self.decide(at, |session, now| session.review(duty, has_newcomer, now));

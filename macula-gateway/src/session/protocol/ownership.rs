@@ -241,12 +241,10 @@ impl Ownership {
                 self.claim.epoch.stamp = record.epoch.stamp.saturating_add(1);
                 return Decision::Replicate;
             }
-            // Of two equal epochs, the one with the client wins.
-            Role::Owner
-                if own.epoch == record.epoch
-                    && (own.inherited_from.is_none() || record.inherited_from.is_some()) =>
-            {
-                return Decision::Nothing;
+            // Yield only to a higher epoch, so that all replicas follow.
+            Role::Owner if own.epoch == record.epoch => {
+                let is_mistaken = own.inherited_from.is_some() && record.inherited_from.is_none();
+                return if is_mistaken { Decision::Correct(from) } else { Decision::Nothing };
             }
             Role::Replica { .. } | Role::Unconfirmed { was_replica: false, .. }
                 if own.epoch > record.epoch =>
@@ -270,7 +268,11 @@ impl Ownership {
     pub fn on_claim(&mut self, from: NodeId, claim: Claim, is_persistent: bool, now: Duration) -> Decision {
         let connection = self.connection_epoch();
         if connection >= claim.epoch {
-            return Decision::Nothing;
+            return if self.is_owner() && connection > claim.epoch {
+                Decision::Correct(from)
+            } else {
+                Decision::Nothing
+            };
         }
         if !is_persistent || claim.clean_start.is_some_and(|epoch| epoch >= connection) {
             return Decision::End;
@@ -287,6 +289,11 @@ impl Ownership {
     /// Handles the end of all sessions up to `epoch`.
     pub fn on_ended(&self, epoch: Epoch) -> Decision {
         if self.claim.epoch <= epoch { Decision::End } else { Decision::Nothing }
+    }
+
+    /// Handles a former owner's release of its replicas up to `epoch`.
+    pub fn on_released(&self, from: NodeId, epoch: Epoch) -> Decision {
+        if self.follows() == Some(from) { self.on_ended(epoch) } else { Decision::Nothing }
     }
 
     /// Handles the periodic review of the gateways. `duty` returns this gateway's duty towards an owner, and
@@ -315,8 +322,7 @@ impl Ownership {
         Decision::Nothing
     }
 
-    /// Returns the epoch up to which this gateway's former replicas must now discard the session, if any. The
-    /// new owner's replicas have a higher epoch.
+    /// Returns the epoch at which this gateway must now [release](Self::on_released) its former replicas, if any.
     pub fn poll_former_replicas(&mut self, now: Duration) -> Option<Epoch> {
         self.resigned.take_if(|(since, _)| now - *since > HANDOVER_GRACE).map(|(_, epoch)| epoch)
     }

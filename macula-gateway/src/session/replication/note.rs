@@ -28,6 +28,9 @@ pub(crate) enum Note {
         /// See [`Epoch::fraction`]. Older releases omit it, which ends all sessions with the same timestamp.
         #[serde(default)]
         fraction: Option<u64>,
+        /// Whether the session continues under another owner, so that only the sender's replicas end.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        has_moved: bool,
     },
     /// A message was assigned a delivery number.
     Numbered { of: Of, message: u64, number: u64 },
@@ -75,7 +78,11 @@ pub(super) enum Request {
 
 impl Note {
     pub(crate) fn ended(name: &SessionName, epoch: Epoch) -> Self {
-        Self::Ended { of: name.into(), stamp: epoch.stamp, fraction: Some(epoch.fraction) }
+        Self::Ended { of: name.into(), stamp: epoch.stamp, fraction: Some(epoch.fraction), has_moved: false }
+    }
+
+    pub(crate) fn released(name: &SessionName, epoch: Epoch) -> Self {
+        Self::Ended { of: name.into(), stamp: epoch.stamp, fraction: Some(epoch.fraction), has_moved: true }
     }
 }
 
