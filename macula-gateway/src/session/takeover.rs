@@ -44,7 +44,7 @@ impl Sessions {
         let is_complete =
             known.as_ref().is_some_and(|session| session.state.lock().ownership.is_complete_replica());
         let (found, have_all_answered) = self.replication().find(&name, known.is_some(), is_complete).await;
-        for snapshot in &found {
+        for (_, snapshot) in &found {
             self.node().operator().follow_outbox_marks(&snapshot.outbox_marks);
         }
         if found.is_empty() && self.known(&name).is_none() {
