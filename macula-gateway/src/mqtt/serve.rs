@@ -143,6 +143,8 @@ impl ClientConnection {
         let mut cancelled = pin!(client.ended().cancelled());
         let first = self.machine.deadline().unwrap_or_else(Instant::now);
         let mut silence = pin!(sleep_until(first));
+        let attached = self.attached.clone();
+        let mut unreleased = pin!(attached.unreleased());
         loop {
             self.take_packets().await?;
             if self.is_stalled {
@@ -158,6 +160,10 @@ impl ClientConnection {
                 published = self.work.next() => self.answer(published),
                 packet_id = self.received.next() => self.machine.received(packet_id, &mut self.transport.out),
                 packet_id = self.released.next() => self.release(packet_id),
+                packet_ids = &mut unreleased => {
+                    packet_ids.into_iter().for_each(|id| self.machine.received(id, &mut self.transport.out));
+                    unreleased.set(attached.unreleased());
+                }
                 count = self.attached.next(&mut deliveries, DELIVERIES_MAX), if has_room => {
                     if count == 0 && self.attached.is_current() {
                         return Err(CloseReason::Server(Reason::ImplementationSpecific));

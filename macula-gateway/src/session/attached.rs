@@ -187,8 +187,19 @@ impl Attached {
             let withdrawn = self.state().and_then(|mut state| state.withdrawn.pop_first());
             match withdrawn {
                 Some((_, withdrawn)) => return withdrawn,
-                None => self.attachment.withdrawn.notified().await,
+                None => self.attachment.has_notice.notified().await,
             }
+        }
+    }
+
+    /// Waits for packet identifiers that another gateway left unreleased. Cancel-safe.
+    pub(crate) async fn unreleased(&self) -> Vec<u16> {
+        loop {
+            match self.state().map(|mut state| state.take_to_release()) {
+                Some(packets) if !packets.is_empty() => return packets,
+                _ => {}
+            }
+            self.attachment.has_notice.notified().await;
         }
     }
 

@@ -78,12 +78,13 @@ pub(super) fn combine(mut snapshots: Vec<Snapshot>) -> Combined {
         for (nth, saved) in snapshot.queue.into_iter().enumerate() {
             let SavedDelivery { delivery, is_received } = &saved;
             let key = delivery.message.key();
-            let was_given = *is_received || delivery.repeated;
+            let was_given = *is_received || (delivery.repeated && delivery.message.position.is_none());
             if let Some(known) = places.get(&key) {
                 place = *known;
                 continue;
             }
-            // Skip QoS 2 deliveries that a previous gateway sent. The client may have completed them at a later one.
+            // Skip QoS 2 deliveries that a previous gateway sent, if the client has them or may have completed them
+            // at a later one. A position would have shown that.
             let is_once = delivery.quality == Quality::ExactlyOnce;
             if done.contains(&key) || (at > 0 && was_given && is_once && !has_numbers) {
                 continue;

@@ -8,6 +8,7 @@ use super::combine::{Combined, combine, sort};
 use super::replication::Snapshot;
 use super::state::State;
 use super::subscriptions::Changes;
+use super::unreleased::unreleased;
 use super::{Delivery, Incoming, Quality};
 use crate::store::{DONE_MAX, SavedDelivery};
 
@@ -55,6 +56,9 @@ impl State {
         all.iter().rev().for_each(|snapshot| self.exchanges.merge_ends(&snapshot.record.exchanges));
         self.exchanges.restore(seen.iter().copied(), &record.exchanges);
         self.ownership.acquire(record.epoch());
+        for former in all.iter().filter(|it| !it.record.is_copy && it.record.stamp != record.stamp) {
+            self.release_later(unreleased(former.queue.iter().map(|saved| &saved.delivery)));
+        }
         self.refill_as_owner(all);
         changes
     }
@@ -133,7 +137,13 @@ impl State {
     }
 
     fn refill_as_owner(&mut self, snapshots: Vec<Snapshot>) {
-        self.replica = None;
+        let replica = self.replica.take();
+        if snapshots.first().is_some_and(|latest| latest.record.is_copy)
+            || (snapshots.len() == 1 && replica.is_some())
+        {
+            // The previous owner may still be running.
+            self.avoid_numbers_after(replica.map_or(0, |replica| replica.last_number));
+        }
         self.restored = None;
         self.refill(snapshots);
     }

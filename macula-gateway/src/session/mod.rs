@@ -26,6 +26,7 @@
 //!         ├ Exchanges       exchanges.rs      QoS 2 messages from the client
 //!         ├ Starts          start.rs          subscriptions that wait for retained values
 //!         ├ Ownership       takeover.rs       changes of owner
+//!         │                 unreleased.rs     QoS 2 exchanges that another owner left unfinished
 //!         ├ Replica         replica.rs        updates from the owner
 //!         │                 merge.rs          snapshots of the queue; combine.rs merges them
 //!         └ SessionWriter   ../store          persistence
@@ -58,6 +59,7 @@ mod start;
 mod state;
 mod subscriptions;
 mod takeover;
+mod unreleased;
 mod wills;
 
 use std::sync::Arc;

@@ -319,6 +319,12 @@ impl Queue {
         Some(delivery)
     }
 
+    /// Continues the numbering after `number`, or after a higher one with the same packet identifier.
+    pub(crate) const fn skip_to(&mut self, number: u64) {
+        let behind = self.last_number.saturating_sub(number);
+        self.last_number = number.saturating_add(behind.next_multiple_of(PACKETS));
+    }
+
     /// Returns the newest pending QoS 1 or 2 delivery.
     pub(crate) fn newest(&self) -> Option<&Delivery> {
         self.reliable.back().map(|(_, delivery)| delivery)

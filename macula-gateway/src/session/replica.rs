@@ -32,6 +32,8 @@ const RETRY: Duration = Duration::from_secs(1);
 pub(super) struct Replica {
     /// Delivery numbers that the owner has assigned, by message key.
     pub(super) numbers: BTreeMap<u64, u64>,
+    /// The last of those numbers.
+    pub(super) last_number: u64,
     /// Numbers of the QoS 2 deliveries that the client has received.
     pub(super) received: BTreeSet<u64>,
     /// Key of the oldest queued message, and the time it became the oldest. The time is cleared once reported.
@@ -40,6 +42,13 @@ pub(super) struct Replica {
     fetch: Option<u64>,
     /// Whether the owner has added a subscription since that fetch began.
     has_new_subscription: bool,
+}
+
+impl Replica {
+    fn number(&mut self, message: u64, number: u64) {
+        self.numbers.insert(message, number);
+        self.last_number = number;
+    }
 }
 
 /// Handling of notes from a session's owner.
@@ -64,7 +73,7 @@ impl Sessions {
                 self.carry_out(&session, state, decision);
             }
             Note::Numbered { of, message, number } => {
-                self.change_replica(from, &of, |state| _ = state.replica().numbers.insert(message, number));
+                self.change_replica(from, &of, |state| state.replica().number(message, number));
             }
             Note::Received { of, number } => {
                 self.change_replica(from, &of, |state| _ = state.replica().received.insert(number));
@@ -93,8 +102,10 @@ impl Sessions {
         let session = self.known_or_new(&record.name());
         let mut state = session.state.lock();
         let has_moved = state.ownership.follows() != Some(from);
+        let unreleased = state.unreleased();
         let decision = state.ownership.on_record(from, record.claim(), self.replication().uptime());
         let Decision::Follow(leftover) = decision else { return self.carry_out(&session, state, decision) };
+        self.replication().report_unreleased(from, &session.name, unreleased);
         state.become_replica(leftover);
         state.expires_after = Duration::from_secs(record.expires_after_secs);
         state.will = record.will.as_ref().and_then(SavedWill::read);
@@ -107,7 +118,9 @@ impl Sessions {
         let changes = state.subscribe_as(record.subscriptions());
         let has_any = record.has_messages || state.queue.len() > 0 || state.exchanges.seen().next().is_some();
         let is_unfinished = state.ownership.is_partial() && (has_moved || state.replica().fetch.is_none());
-        let may_lack_some = changes.are_new || is_unfinished || ((has_moved || record.is_first) && has_any);
+        // After missed notes, publishers may still forward messages that the client has completed since.
+        let has_missed_notes = record.is_first && (has_any || !record.subscriptions.is_empty());
+        let may_lack_some = changes.are_new || is_unfinished || has_missed_notes || (has_moved && has_any);
         if may_lack_some {
             state.ownership.set_partial(true);
         }
@@ -284,7 +297,7 @@ impl State {
     pub(super) fn adopt_numbers(&mut self, owner: &Snapshot) {
         for SavedDelivery { delivery, is_received } in &owner.queue {
             if self.replicates_number(delivery) {
-                self.replica().numbers.insert(delivery.message.key(), delivery.number);
+                self.replica().number(delivery.message.key(), delivery.number);
                 self.replica().received.extend(is_received.then_some(delivery.number));
             }
         }

@@ -107,7 +107,7 @@ impl State {
             ended.push(subscribed);
         }
         if let Some(attachment) = self.attachment.as_ref().filter(|_| !ended.is_empty()) {
-            attachment.withdrawn.notify_one();
+            attachment.has_notice.notify_one();
         }
         ended
     }

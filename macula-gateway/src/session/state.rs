@@ -77,6 +77,8 @@ pub(super) struct State {
     pub(super) sequence: Arc<Sequence>,
     /// QoS 2 messages from the client.
     pub(super) exchanges: Exchanges,
+    /// Packet identifiers of QoS 2 exchanges that another gateway left unfinished.
+    pub(super) to_release: Vec<u16>,
     /// Whether any subscription has set `no_local`.
     pub(super) has_no_local: bool,
     /// Whether any subscription has had QoS 2.
@@ -106,7 +108,8 @@ pub(super) struct State {
 #[derive(Debug, Default)]
 pub(super) struct Attachment {
     pub(super) filled: Notify,
-    pub(super) withdrawn: Notify,
+    /// Signals a withdrawn subscription, or a packet identifier to release.
+    pub(super) has_notice: Notify,
     pub(super) displaced: CancellationToken,
 }
 
@@ -141,6 +144,7 @@ impl Session {
             starts: Starts::default(),
             sequence,
             exchanges: Exchanges::new(rand::random::<u64>().max(1)),
+            to_release: Vec::new(),
             has_no_local: false,
             has_exactly_once: false,
             own: VecDeque::new(),

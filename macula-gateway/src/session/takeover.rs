@@ -124,7 +124,11 @@ impl Sessions {
         let Some(session) = self.known(name) else { return };
         let mut state = session.state.lock();
         let is_persistent = state.is_persistent();
+        let unreleased = state.unreleased();
         let decision = state.ownership.on_claim(from, claim, is_persistent, self.replication().uptime());
+        if matches!(decision, Decision::Follow(_)) {
+            self.replication().report_unreleased(from, name, unreleased);
+        }
         self.carry_out(&session, state, decision);
     }
 

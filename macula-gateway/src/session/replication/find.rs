@@ -52,6 +52,21 @@ impl Replication {
         }
     }
 
+    /// Sends the identifiers of this gateway's unfinished QoS 2 exchanges to the session's new owner.
+    pub(crate) fn report_unreleased(&self, owner: NodeId, name: &SessionName, packets: Vec<u16>) {
+        if packets.is_empty() {
+            return;
+        }
+        let node = self.0.node.clone();
+        let request = Request::Unreleased { of: Of::from(name), packets }.to_bytes().into();
+        let request = request_to(&node, owner, request).timeout(TRANSFER_TIMEOUT).idempotent(true);
+        tokio::spawn(async move {
+            if let Err(error) = node.call_with(request).await {
+                tracing::debug!(%error, "could not report unfinished exchanges to a session's owner");
+            }
+        });
+    }
+
     /// Returns, for each session, whether another gateway owns it with at least the given connection timestamp.
     pub(crate) async fn have_owners(&self, sessions: Vec<(Of, u64)>) -> Result<Vec<bool>, Unanswered> {
         let mut have_owners = vec![false; sessions.len()];

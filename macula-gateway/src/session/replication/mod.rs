@@ -430,6 +430,11 @@ async fn answer(node: Node, sessions: Sessions, call: Call) -> Result<Reply, Han
                 tokio::spawn(sessions.complete(call.caller, of.name()));
             }
         }
+        Request::Unreleased { of, packets } => {
+            if gateway.may_change(&sessions, &of.name()) {
+                sessions.on_unreleased(&of.name(), packets);
+            }
+        }
         Request::Homes(of) => {
             let are_here: Vec<bool> =
                 of.iter().map(|(of, stamp)| sessions.on_query(call.caller, &of.name(), *stamp)).collect();

@@ -72,6 +72,11 @@ pub(super) enum Request {
     },
     /// Asks which of these sessions the receiver owns with at least the given connection timestamp.
     Homes(Vec<(Of, u64)>),
+    /// Lists the packet identifiers of the QoS 2 exchanges that the sender, a former owner, has left unfinished.
+    Unreleased {
+        of: Of,
+        packets: Vec<u16>,
+    },
     /// Events that the receiver may have missed.
     Report(Report),
 }

@@ -1,0 +1,61 @@
+//! Keeps QoS 2 packet identifiers usable when two gateways have served a session independently.
+//!
+//! A client ignores a QoS 2 message whose identifier it has received before and not yet seen released. If it leaves
+//! such an exchange unfinished on one side of a partition, its next gateway does not know the identifier. That
+//! gateway therefore continues with distant identifiers, and releases the old ones once it learns of them.
+
+use std::ops::Range;
+
+use super::sessions::Sessions;
+use super::state::State;
+use super::{Delivery, Quality, SessionName, packet_of};
+
+/// Range of the distance from the previous owner's last known delivery number.
+const DISTANCE: Range<u64> = 16_384..49_152;
+
+/// Maximum number of identifiers that are passed on. A client has few exchanges open at a time.
+const UNRELEASED_MAX: usize = 1_024;
+
+impl Sessions {
+    /// Handles a former owner's report of its unfinished exchanges.
+    pub(super) fn on_unreleased(&self, name: &SessionName, packets: Vec<u16>) {
+        if let Some(session) = self.known(name) {
+            session.state.lock().release_later(packets);
+        }
+    }
+}
+
+impl State {
+    /// Moves the next delivery number away from those that the previous owner may have used after `last`.
+    pub(super) fn avoid_numbers_after(&mut self, last: u64) {
+        self.queue.skip_to(last.saturating_add(rand::random_range(DISTANCE)));
+    }
+
+    /// Returns the identifiers of the QoS 2 exchanges that this gateway may have begun with the client.
+    pub(super) fn unreleased(&self) -> Vec<u16> {
+        if self.ownership.is_copy() {
+            return Vec::new();
+        }
+        unreleased(self.queue.to_confirm().map(|(delivery, _)| delivery))
+    }
+
+    /// Schedules a PUBREL for each identifier.
+    pub(super) fn release_later(&mut self, packets: Vec<u16>) {
+        let room = UNRELEASED_MAX.saturating_sub(self.to_release.len());
+        self.to_release.extend(packets.into_iter().filter(|packet| *packet != 0).take(room));
+        self.attachment.iter().for_each(|attachment| attachment.has_notice.notify_one());
+    }
+
+    /// Returns the identifiers to release now, except those that belong to this gateway's own exchanges.
+    pub(super) fn take_to_release(&mut self) -> Vec<u16> {
+        let mut packets = std::mem::take(&mut self.to_release);
+        packets.retain(|packet| self.queue.to_confirm().all(|(delivery, _)| delivery.packet() != *packet));
+        packets
+    }
+}
+
+/// Returns the identifiers of the QoS 2 deliveries that may have been sent.
+pub(super) fn unreleased<'a>(deliveries: impl Iterator<Item = &'a Delivery>) -> Vec<u16> {
+    let sent = deliveries.filter(|delivery| delivery.repeated && delivery.quality == Quality::ExactlyOnce);
+    sent.map(|delivery| packet_of(delivery.number)).take(UNRELEASED_MAX).collect()
+}
