@@ -25,7 +25,7 @@ def report(house: House) -> bool:
     absent += [f"effective faults of the kind {kind}" for kind in house.options.faults if not faults.effective[kind]]
     violations = ledger.violations + [Finding("not tested", f"there were no {what}") for what in absent]
 
-    _print_findings("allowed across a move between separated gateways", ledger.exceptions)
+    _print_findings("allowed across moves during outages", ledger.exceptions)
     _print_findings("violations", violations)
     for name, findings in ("exceptions.txt", ledger.exceptions), ("violations.txt", violations):
         (house.home / name).write_text("".join(f"{finding}\n" for finding in findings))

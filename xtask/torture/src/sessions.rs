@@ -10,8 +10,6 @@
 //! their jitter from the system, so a failing seed may need several runs to fail again.
 
 mod check;
-#[cfg(test)]
-mod check_test;
 mod client;
 mod cluster;
 mod explain;
@@ -173,3 +171,6 @@ async fn run_scenario(world: &Rc<World>, duration: Duration, rng: &mut StdRng) {
         world.cluster.kill(gateway).await;
     }
 }
+
+#[cfg(test)]
+mod check_test;
