@@ -91,7 +91,7 @@ impl Gateways {
     pub(crate) fn connect(&mut self, at: usize) -> bool {
         let uptime = self.uptime(at);
         let mut latest = self.session(at).map(|session| session.claim().epoch);
-        if !self.session(at).is_some_and(|session| session.is_settled()) {
+        if !self.session(at).is_some_and(Ownership::is_settled) {
             for other in self.peers(at) {
                 if !self.can_reach(at, other) {
                     self.process(at).lapses.unanswered(&id(other), uptime);

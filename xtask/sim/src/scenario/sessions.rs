@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use macula_gateway::testing::protocol::Ownership;
 use macula_proto::Timestamp;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
@@ -154,7 +155,7 @@ impl Run {
 
     fn owners(&self) -> Vec<usize> {
         let mut owners = self.gateways.running();
-        owners.retain(|at| self.gateways.session(*at).is_some_and(|session| session.is_owner()));
+        owners.retain(|at| self.gateways.session(*at).is_some_and(Ownership::is_owner));
         owners
     }
 

@@ -240,7 +240,7 @@ impl Client {
         let mut packets = self.session.resume(has_session);
         match self.profile.role {
             Role::Subscriber { qos, .. } if !self.session.is_subscribed => {
-                packets.push(self.session.subscribe(qos))
+                packets.push(self.session.subscribe(qos));
             }
             Role::Device { .. } => {
                 let online = format!("online {}", self.attempts);

@@ -112,7 +112,7 @@ impl Facts {
                 }
                 Event::Subscribed => subscription.start = subscription.start.or(Some((at, current))),
                 Event::Delivered { message, qos, .. } => {
-                    subscription.deliveries.push(Delivery { at, message, qos })
+                    subscription.deliveries.push(Delivery { at, message, qos });
                 }
                 Event::Sent { message, .. } => {
                     let message = self
@@ -123,7 +123,7 @@ impl Facts {
                     message.gateways.insert(current);
                 }
                 Event::Acknowledged(message) => {
-                    self.messages.entry(message).or_default().is_acknowledged = true
+                    self.messages.entry(message).or_default().is_acknowledged = true;
                 }
                 _ => {}
             }
