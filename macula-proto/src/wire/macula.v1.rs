@@ -2756,7 +2756,7 @@ pub struct DurableDefinition {
     /// empty: none
     #[prost(string, tag = "3")]
     pub filter: ::prost::alloc::string::String,
-    /// for a gateway's sessions: matches only acknowledged messages of other nodes
+    /// for a gateway's sessions: matches only acknowledged messages
     #[prost(bool, tag = "4")]
     pub is_gateway: bool,
     /// queue groups in which the gateway has a persistent member
