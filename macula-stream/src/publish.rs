@@ -106,14 +106,13 @@ impl Shared {
         let mut ordinals = Vec::new();
         let mut local = 0;
         for tag in entry.iter().flat_map(|entry| &entry.tags) {
-            let Some(destination) = ledger.reader(tag.reader).map(|reader| &reader.destination) else {
-                continue;
-            };
+            let Some(Reader { destination, barriers, .. }) = ledger.reader(tag.reader) else { continue };
             match destination.remote_owner() {
                 Some(owner) => {
                     owners.push(owner);
                     if destination.definition.is_gateway {
-                        ordinals.push((owner, self.barriers.live_ordinal(tag.reader, tag.offset.ordinal)));
+                        // Zero makes the gateway wait for the durable copy.
+                        ordinals.push((owner, if barriers.is_empty() { tag.offset.ordinal } else { 0 }));
                     }
                     self.wake_forwarder(tag.reader);
                 }

@@ -16,7 +16,7 @@ use tokio::sync::Notify;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use crate::forward::{self, Barriers, SessionError};
+use crate::forward::{self, MarkTimeouts, SessionError};
 use crate::groups::GroupBacklogs;
 use crate::interest::{Announcement, Gossip, Matcher, Table};
 use crate::message::RecentIds;
@@ -73,7 +73,7 @@ pub(crate) struct Shared {
     /// Index of the last message that this node has queued for its own gateway. Changed while the ledger is locked.
     pub(crate) last_for_own_gateway: AtomicU64,
     pub(crate) group_backlogs: GroupBacklogs,
-    pub(crate) barriers: Barriers,
+    pub(crate) mark_timeouts: MarkTimeouts,
     /// Notified when messages are queued for a remote subscription that has no running forwarder.
     pub(crate) needs_forwarder: Notify,
     /// Wakes the forwarders of unreachable nodes when any peer connects.
@@ -118,7 +118,7 @@ impl<T: Transport> Durable<T> {
             recent_ids: Mutex::default(),
             last_for_own_gateway,
             group_backlogs,
-            barriers: Barriers::default(),
+            mark_timeouts: MarkTimeouts::default(),
             needs_forwarder: Notify::new(),
             peer_connected: Notify::new(),
             metrics,
@@ -275,7 +275,7 @@ impl<T: Transport> Durable<T> {
     }
 
     /// Makes subscribers store this node's later messages after the backlogs that another node has
-    /// [marked](Self::outbox_marks), unless that node fails to forward them or this one restarts.
+    /// [marked](Self::outbox_marks), unless that node fails to forward them.
     pub fn follow_marks(&self, marks: &[u8]) {
         self.shared.follow_marks(marks);
     }

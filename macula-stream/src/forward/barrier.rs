@@ -4,8 +4,8 @@
 //! end of its own queue for that subscription. Its forwarder ends the stream there and opens another one with the
 //! marks, and the subscriber accepts that stream once it has received the marked entries.
 //!
-//! A barrier only refers to entries that are older than those behind it, so barriers cannot form a cycle. They are
-//! not persisted.
+//! A barrier only refers to entries that are older than those behind it, so barriers cannot form a cycle. It is logged
+//! before the entries behind it, so it survives every restart that they survive.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,14 +17,12 @@ use tokio::time::{Instant, timeout};
 
 use crate::DurableError;
 use crate::service::Shared;
-use crate::store::{Ledger, Origin, Position, Reader, ReaderId};
+use crate::store::{Barrier, Ledger, Origin, Position, Reader, ReaderId};
 
 /// Size of an encoded [`Mark`].
 const MARK_BYTES: usize = 48;
 /// Maximum number of marks with which a stream is opened.
 const MARKS_MAX: usize = 16;
-/// Maximum number of barriers per subscription. Further ones are ignored.
-const BARRIERS_MAX: usize = 4_096;
 /// How long the old node waits for entries in flight, which then need no barrier.
 const IN_FLIGHT_TIMEOUT: Duration = Duration::from_millis(100);
 /// How long the old node waits for its backlog for the new node, whose own messages pass no barrier.
@@ -45,18 +43,9 @@ struct Mark {
     ordinal: u64,
 }
 
-/// A mark that a reader's later entries must follow.
-struct Barrier {
-    /// Number of messages that were queued for the reader before the barrier.
-    messages: u64,
-    mark: Mark,
-}
-
-/// The barriers of one node. Its locks must be taken after the ledger.
+/// A subscriber's record of the marks that it did not reach.
 #[derive(Default)]
-pub(crate) struct Barriers {
-    /// The barriers that subscribers have yet to confirm, oldest first. No list is empty.
-    pending: Mutex<BTreeMap<ReaderId, Vec<Barrier>>>,
+pub(crate) struct MarkTimeouts {
     /// Recent timeouts, by local reader, waiting publisher and marked publisher. They keep a series of barriers for
     /// one dead node from timing out one by one.
     timed_out: Mutex<BTreeMap<(ReaderId, NodeId, NodeId), Instant>>,
@@ -66,7 +55,7 @@ pub(crate) struct Barriers {
 #[derive(Default)]
 pub(super) struct DueBarriers {
     /// Number of messages up to and including the first entry.
-    messages: u64,
+    pub(super) messages: u64,
     /// The payload of DURABLE_OPEN.
     pub(super) marks: Bytes,
 }
@@ -85,47 +74,19 @@ impl Mark {
         let ordinal = rest.try_get_u64().ok()?;
         Some(Self { publisher, volatile_run, ordinal })
     }
-
-    /// Returns whether a subscriber that has reached this mark has also reached `other`.
-    fn covers(&self, other: &Self) -> bool {
-        self.publisher == other.publisher
-            && self.volatile_run == other.volatile_run
-            && self.ordinal >= other.ordinal
-    }
 }
 
-impl Barriers {
-    /// Returns the ordinal for a message's live copy. Behind a barrier it is zero, which makes a gateway wait for the
-    /// durable copy.
-    pub(crate) fn live_ordinal(&self, reader: ReaderId, ordinal: u64) -> u64 {
-        if self.pending.lock().contains_key(&reader) { 0 } else { ordinal }
+/// Returns each publisher's latest mark among the barriers that precede the reader's message number `messages`.
+fn marks_before(reader: &Reader, messages: u64) -> Vec<Mark> {
+    let mut latest = BTreeMap::new();
+    for barrier in reader.barriers.iter().filter(|barrier| barrier.messages < messages) {
+        let Ok(publisher) = NodeId::try_from(&barrier.publisher[..]) else { continue };
+        latest.insert(
+            publisher,
+            Mark { publisher, volatile_run: barrier.volatile_run, ordinal: barrier.ordinal },
+        );
     }
-
-    /// Returns the number of the reader's messages that precede its first barrier.
-    pub(super) fn messages_max(&self, reader: ReaderId) -> u64 {
-        let pending = self.pending.lock();
-        pending.get(&reader).and_then(|barriers| barriers.first()).map_or(u64::MAX, |first| first.messages)
-    }
-
-    /// Removes the barriers for which the subscriber has waited.
-    pub(super) fn confirm(&self, reader: ReaderId, due: &DueBarriers) {
-        let mut pending = self.pending.lock();
-        let Some(barriers) = pending.get_mut(&reader) else { return };
-        barriers.retain(|barrier| barrier.messages >= due.messages);
-        if barriers.is_empty() {
-            pending.remove(&reader);
-        }
-    }
-
-    /// Returns each publisher's latest mark among the barriers that precede the reader's message number `messages`.
-    fn marks_before(&self, reader: ReaderId, messages: u64) -> Vec<Mark> {
-        let pending = self.pending.lock();
-        let barriers = pending.get(&reader).into_iter().flatten();
-        let before = barriers.filter(|barrier| barrier.messages < messages);
-        let latest: BTreeMap<NodeId, Mark> =
-            before.map(|barrier| (barrier.mark.publisher, barrier.mark)).collect();
-        latest.into_values().collect()
-    }
+    latest.into_values().collect()
 }
 
 impl Shared {
@@ -159,7 +120,7 @@ impl Shared {
                 .find(|(of, _, end)| *of == id && !is_forwarded(&ledger, id, end.index))
                 .map(|(_, _, end)| Mark { publisher: self.me, volatile_run, ordinal: end.ordinal });
             // Pass on this node's barriers too, since the client may have published nothing behind them.
-            for mark in self.barriers.marks_before(id, u64::MAX).into_iter().chain(own) {
+            for mark in marks_before(reader, u64::MAX).into_iter().chain(own) {
                 encoded.put_u64(reader.destination.subscription);
                 mark.encode(&mut encoded);
             }
@@ -169,35 +130,45 @@ impl Shared {
 
     /// Sets a barrier for each of another node's [marks](Self::outbox_marks).
     pub(crate) fn follow_marks(&self, encoded: &[u8]) {
-        let ledger = self.store.ledger();
-        let mut pending = self.barriers.pending.lock();
-        pending.retain(|id, _| ledger.reader(*id).is_some());
+        let mut ledger = self.store.ledger();
         for mut item in encoded.chunks_exact(8 + MARK_BYTES) {
             let subscription = item.get_u64();
             let Some(mark) = Mark::decode(item).filter(|mark| mark.publisher != self.me) else { continue };
             let is_marked = |reader: &Reader| {
                 !reader.destination.is_local() && reader.destination.subscription == subscription
             };
-            for (id, reader) in ledger.readers().filter(|(_, reader)| is_marked(reader)) {
-                let messages = reader.tail.messages;
-                let barriers = pending.entry(id).or_default();
-                barriers.retain(|known| known.messages < messages || !mark.covers(&known.mark));
-                if barriers.len() < BARRIERS_MAX && !barriers.iter().any(|known| known.mark.covers(&mark)) {
-                    barriers.push(Barrier { messages, mark });
-                }
+            let marked = ledger.readers().filter(|(_, reader)| is_marked(reader));
+            let ends: Vec<(ReaderId, u64)> = marked.map(|(id, reader)| (id, reader.tail.messages)).collect();
+            for (id, messages) in ends {
+                let publisher = Bytes::copy_from_slice(mark.publisher.as_bytes());
+                let barrier =
+                    Barrier { messages, publisher, volatile_run: mark.volatile_run, ordinal: mark.ordinal };
+                ledger.add_barrier(id, barrier);
             }
         }
+        drop(ledger);
+        self.store.wake_writer();
+    }
+
+    /// Returns the number of the reader's messages that precede its first barrier.
+    pub(super) fn messages_before_barrier(&self, reader: ReaderId) -> u64 {
+        let ledger = self.store.ledger();
+        ledger
+            .reader(reader)
+            .and_then(|reader| reader.barriers.first())
+            .map_or(u64::MAX, |first| first.messages)
     }
 
     /// Returns the barriers that precede the first entry in a reader's queue.
     pub(super) async fn due_barriers(&self, reader: ReaderId) -> Result<DueBarriers, DurableError> {
-        if self.barriers.messages_max(reader) == u64::MAX {
+        if self.messages_before_barrier(reader) == u64::MAX {
             return Ok(DueBarriers::default());
         }
         let entries = self.store.read(&mut Position::front(reader), 1).await?;
         let messages = entries.first().and_then(|first| first.offset(reader)).unwrap_or_default().messages;
+        let due = self.store.ledger().reader(reader).map(|reader| marks_before(reader, messages));
         let mut marks = Vec::new();
-        for mark in self.barriers.marks_before(reader, messages).iter().take(MARKS_MAX) {
+        for mark in due.iter().flatten().take(MARKS_MAX) {
             mark.encode(&mut marks);
         }
         Ok(DueBarriers { messages, marks: marks.into() })
@@ -208,12 +179,12 @@ impl Shared {
         for mark in encoded.chunks_exact(MARK_BYTES).take(MARKS_MAX).filter_map(Mark::decode) {
             let key = (reader, from, mark.publisher);
             let is_recent = |at: &Instant| at.elapsed() < PRESENT_TIMEOUT;
-            if self.barriers.timed_out.lock().get(&key).is_some_and(is_recent) {
+            if self.mark_timeouts.timed_out.lock().get(&key).is_some_and(is_recent) {
                 continue;
             }
             if !timeout(MARK_TIMEOUT, self.reach_mark(reader, mark)).await.unwrap_or(false) {
                 tracing::debug!(peer = %mark.publisher.short(), "stopped waiting for a publisher's backlog");
-                let mut timed_out = self.barriers.timed_out.lock();
+                let mut timed_out = self.mark_timeouts.timed_out.lock();
                 timed_out.retain(|_, at| is_recent(at));
                 timed_out.insert(key, Instant::now());
             }

@@ -19,7 +19,7 @@ mod send;
 use macula_proto::ProtoError;
 use macula_transport::{StreamError, TransportError};
 
-pub(crate) use self::barrier::Barriers;
+pub(crate) use self::barrier::MarkTimeouts;
 #[cfg(feature = "testing")]
 pub(crate) use self::batch::Batch;
 pub(crate) use self::receive::receive;

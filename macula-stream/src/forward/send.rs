@@ -129,7 +129,7 @@ impl<T: Transport> Forwarder<T> {
         let open = Frame::new(FrameKind::DURABLE_OPEN, &open, due.marks.clone())?;
         let (mut tx, mut rx) = self.transport.stream(owner, open).await?;
         rx.recv().await?.ok_or(StreamError::Reset(ResetCode::CANCELLED))?;
-        self.shared.barriers.confirm(self.reader, &due);
+        self.shared.store.ledger().confirm_barriers(self.reader, due.messages);
 
         let window = Mutex::default();
         let acknowledging = self.receive_acknowledgements(&mut rx, &window);
@@ -170,7 +170,7 @@ impl<T: Transport> Forwarder<T> {
                 break;
             }
             if !entries.is_empty() {
-                let messages_max = self.shared.barriers.messages_max(self.reader);
+                let messages_max = self.shared.messages_before_barrier(self.reader);
                 let within_limit = entries.iter().take_while(|entry| {
                     runs += usize::from(last_run.replace(entry.run) != Some(entry.run));
                     runs <= STREAM_RUNS_MAX

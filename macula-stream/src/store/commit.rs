@@ -113,7 +113,11 @@ impl Ledger {
     pub(super) fn log_progress(&mut self) {
         for id in mem::take(&mut self.changed) {
             if let Some(progress) = self.reader(id).map(|reader| reader.progress) {
-                self.log(&Change::Progress(ProgressChange { reader: id, progress }));
+                self.log(&Change::Progress(ProgressChange {
+                    reader: id,
+                    progress,
+                    ..ProgressChange::default()
+                }));
             }
         }
     }

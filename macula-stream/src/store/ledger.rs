@@ -9,8 +9,8 @@ use macula_proto::UnixMillis;
 use super::buffer::{Buffer, Mark, Write};
 use super::frame::FRAME_HEADER_BYTES;
 use super::record::{
-    Change, Destination, DestinationChange, ENTRY_OVERHEAD_BYTES, Entry, FORMAT_VERSION, MetadataChange,
-    Offset, Origin, Reader, ReaderId, Segment, SkippedChange, State, Tag,
+    Barrier, Change, Destination, DestinationChange, ENTRY_OVERHEAD_BYTES, Entry, FORMAT_VERSION,
+    MetadataChange, Offset, Origin, ProgressChange, Reader, ReaderId, Segment, SkippedChange, State, Tag,
 };
 use crate::config::{Limits, WhenFull};
 use crate::metrics::{DropReason, DurableMetrics};
@@ -24,6 +24,8 @@ const UNWRITTEN_BYTES_HIGH: u64 = 4 * 1024 * 1024;
 const UNWRITTEN_BYTES_MAX: u64 = 64 * 1024 * 1024;
 /// Upper bound on a single gap reported by a peer, which keeps ordinals from overflowing.
 const GAP_MESSAGES_MAX: u64 = u32::MAX as u64;
+/// Maximum number of barriers per reader. Further ones are ignored.
+const BARRIERS_MAX: usize = 4_096;
 /// Size of the unit in which disks lose data.
 const BLOCK_BYTES: u64 = 4_096;
 /// Interval at which a reader's idle time is persisted.
@@ -317,6 +319,35 @@ impl Ledger {
             self.state.release(id);
         }
         cursor.messages.saturating_sub(before.messages)
+    }
+
+    /// Adds a barrier to a reader, unless one of its barriers implies it.
+    pub(crate) fn add_barrier(&mut self, id: ReaderId, barrier: Barrier) {
+        let Some(reader) = self.reader(id) else { return };
+        if reader.barriers.len() < BARRIERS_MAX && !reader.barriers.iter().any(|known| known.covers(&barrier))
+        {
+            let change = ProgressChange {
+                reader: id,
+                progress: reader.progress,
+                barrier: Some(barrier),
+                confirmed_messages: 0,
+            };
+            self.log(&Change::Progress(change));
+        }
+    }
+
+    /// Removes the barriers that precede the reader's message number `messages`.
+    pub(crate) fn confirm_barriers(&mut self, id: ReaderId, messages: u64) {
+        let Some(reader) = self.reader(id) else { return };
+        if reader.barriers.iter().any(|barrier| barrier.messages < messages) {
+            let change = ProgressChange {
+                reader: id,
+                progress: reader.progress,
+                barrier: None,
+                confirmed_messages: messages,
+            };
+            self.log(&Change::Progress(change));
+        }
     }
 
     pub(crate) fn set_idle(&mut self, id: ReaderId, idle_secs: u64) {

@@ -42,7 +42,7 @@ use self::files::Files;
 pub(crate) use self::ledger::{IDLE_SAVE_SECS, Ledger, Refusal};
 pub use self::memory::MemoryDisk;
 pub(crate) use self::read::Position;
-pub(crate) use self::record::{Destination, Entry, Offset, Origin, Reader, ReaderId, node_key};
+pub(crate) use self::record::{Barrier, Destination, Entry, Offset, Origin, Reader, ReaderId, node_key};
 pub(crate) use self::state::RUNS_MAX;
 use crate::config::Limits;
 use crate::{DurableError, DurableMetrics};

@@ -98,6 +98,25 @@ pub(crate) struct Reader {
     /// Deduplication state for each publisher, keyed by [`node_key`]. Only used for local subscriptions.
     #[prost(btree_map = "fixed64, message", tag = "4")]
     pub(super) sources: BTreeMap<u64, Source>,
+    /// The barriers that the subscriber has yet to confirm, oldest first. Only used for remote subscriptions.
+    #[prost(message, repeated, tag = "5")]
+    pub(crate) barriers: Vec<Barrier>,
+}
+
+/// The end of another publisher's backlog, which a reader's later entries must follow.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub(crate) struct Barrier {
+    /// Number of messages that were queued for the reader before the barrier.
+    #[prost(uint64, tag = "1")]
+    pub(crate) messages: u64,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub(crate) publisher: Bytes,
+    /// The publisher's run if its outbox is in memory. Otherwise zero.
+    #[prost(fixed64, tag = "3")]
+    pub(crate) volatile_run: u64,
+    /// Ordinal of the last entry in the publisher's backlog.
+    #[prost(uint64, tag = "4")]
+    pub(crate) ordinal: u64,
 }
 
 /// The durable subscription that a reader serves.
@@ -244,12 +263,18 @@ pub(super) struct DestinationChange {
     pub(super) destination: Destination,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Message)]
+#[derive(Clone, PartialEq, Eq, Message)]
 pub(super) struct ProgressChange {
     #[prost(uint64, tag = "1")]
     pub(super) reader: ReaderId,
     #[prost(message, required, tag = "2")]
     pub(super) progress: Progress,
+    /// A barrier to add.
+    #[prost(message, optional, tag = "3")]
+    pub(super) barrier: Option<Barrier>,
+    /// Removes the barriers that precede the message with this number.
+    #[prost(uint64, tag = "4")]
+    pub(super) confirmed_messages: u64,
 }
 
 /// Records a publisher's entry that has no message for the consumer.
@@ -296,6 +321,15 @@ impl Entry {
     /// Returns the size of the entry for the purpose of read limits, in bytes.
     pub(crate) fn cost(&self) -> usize {
         self.message.len() + ENTRY_OVERHEAD_BYTES
+    }
+}
+
+impl Barrier {
+    /// Returns whether a subscriber that has passed this barrier has also passed `other`.
+    pub(super) fn covers(&self, other: &Self) -> bool {
+        self.publisher == other.publisher
+            && self.volatile_run == other.volatile_run
+            && self.ordinal >= other.ordinal
     }
 }
 

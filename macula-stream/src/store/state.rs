@@ -33,6 +33,13 @@ impl State {
             Change::Progress(change) => {
                 let Some(reader) = self.readers.get_mut(&change.reader) else { return };
                 reader.progress = change.progress;
+                reader.barriers.retain(|known| known.messages >= change.confirmed_messages);
+                if let Some(barrier) = &change.barrier {
+                    reader
+                        .barriers
+                        .retain(|known| known.messages < barrier.messages || !barrier.covers(known));
+                    reader.barriers.push(barrier.clone());
+                }
                 // If the last entries were corrupt, new ones must still be numbered above the cursor.
                 let cursor = change.progress.cursor;
                 if cursor.index > reader.tail.index {

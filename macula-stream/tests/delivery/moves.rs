@@ -45,3 +45,17 @@ async fn a_dead_publisher_delays_its_successor_only_briefly() {
     let second = timeout(Duration::from_secs(1), next(&mut archive)).await;
     assert_eq!(second.unwrap(), "second");
 }
+
+#[tokio::test(start_paused = true)]
+async fn order_survives_a_restart_of_the_successor() {
+    let mut mesh = Mesh::new(1);
+    let mut archive = move_with_backlog(&mut mesh).await;
+    mesh.cut_power(2).await;
+    mesh.start(2);
+    mesh.connect(2, SUBSCRIBER).await;
+    assert!(timeout(Duration::from_secs(10), archive.recv()).await.is_err());
+    mesh.network.heal_all();
+    sleep(Duration::from_secs(30)).await;
+    assert_eq!(next(&mut archive).await, "first");
+    assert_eq!(next(&mut archive).await, "second");
+}

@@ -123,7 +123,7 @@ impl Operator<'_> {
     }
 
     /// Makes durable subscriptions get this node's later messages after the backlogs that another node has
-    /// [marked](Self::outbox_marks), unless that node fails to forward them or this one restarts.
+    /// [marked](Self::outbox_marks), unless that node fails to forward them.
     pub fn follow_outbox_marks(self, marks: &[u8]) {
         self.node.inner.core.durable.follow_marks(marks);
     }
