@@ -208,6 +208,19 @@ impl<T: Transport> Durable<T> {
         Some(DurableSubscription::attach(self.shared.clone(), reader, realm, "#".parse().ok()?, options))
     }
 
+    /// Pins the highest sequence number of a local subscription and returns it, or `None` if there is no such
+    /// subscription. Later calls return the same number, also after a restart, until it is
+    /// [unpinned](DurableSubscription::unpin_sequence).
+    ///
+    /// A restored disk reuses sequence numbers. A consumer that stores its position elsewhere can pin the number at
+    /// startup, to know from where they may have been reused.
+    pub fn pin_sequence(&self, realm: &Realm, name: &Name) -> Option<u64> {
+        let reader = self.shared.find_local(realm, name)?;
+        let pinned = self.shared.store.ledger().pin_ordinal(reader);
+        self.shared.store.wake_writer();
+        pinned
+    }
+
     async fn publish_definition(
         &self,
         reader: ReaderId,

@@ -152,6 +152,12 @@ impl DurableSubscription {
         self.shared.store.sync().await
     }
 
+    /// Releases the [pinned](crate::Durable::pin_sequence) sequence number, if there is one. The next
+    /// [`commit`](Self::commit) persists this.
+    pub fn unpin_sequence(&self) {
+        self.shared.store.ledger().unpin_ordinal(self.acknowledgements.reader);
+    }
+
     /// Returns the subscription's name.
     pub const fn name(&self) -> &Name {
         &self.name

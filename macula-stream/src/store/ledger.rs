@@ -350,6 +350,23 @@ impl Ledger {
         }
     }
 
+    /// Pins the reader's highest ordinal unless one is pinned already, and returns the pinned ordinal.
+    pub(crate) fn pin_ordinal(&mut self, id: ReaderId) -> Option<u64> {
+        let progress = &mut self.state.readers.get_mut(&id)?.progress;
+        let pinned = *progress.pinned_ordinal.get_or_insert(progress.ordinal);
+        self.changed.insert(id);
+        // Log the pin now, so that no later entry reaches the disk without it.
+        self.log_progress();
+        Some(pinned)
+    }
+
+    pub(crate) fn unpin_ordinal(&mut self, id: ReaderId) {
+        if self.state.readers.get_mut(&id).and_then(|reader| reader.progress.pinned_ordinal.take()).is_some()
+        {
+            self.changed.insert(id);
+        }
+    }
+
     pub(crate) fn set_idle(&mut self, id: ReaderId, idle_secs: u64) {
         let Some(reader) = self.state.readers.get_mut(&id) else { return };
         let saved = |reader: &Reader| (reader.progress.idle_secs / IDLE_SAVE_SECS, reader.is_expired());

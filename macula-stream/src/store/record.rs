@@ -163,6 +163,9 @@ pub(crate) struct Progress {
     /// remote).
     #[prost(uint64, tag = "5")]
     pub(crate) idle_secs: u64,
+    /// The [pinned](crate::Durable::pin_sequence) ordinal of a local subscription.
+    #[prost(uint64, optional, tag = "6")]
+    pub(crate) pinned_ordinal: Option<u64>,
 }
 
 /// A position in a reader's queue.

@@ -135,6 +135,37 @@ mod in_memory {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn restored_capture_skips_nothing_if_it_restarts_again_while_offline() {
+        let folder = tempfile::tempdir().unwrap();
+        let durable = folder.path().join("b").join("durable");
+        let backup = folder.path().join("backup");
+        let network = MemoryNetwork::new(3);
+        let builder = |name: &str| Node::builder().data_dir(folder.path().join(name));
+        let (a, b) = pair(&network, builder).await;
+        let restart = async || {
+            let b = builder("b").in_memory(&network).set("platform.eligible", "false").seed(&addr_of(&a));
+            b.start().await.unwrap()
+        };
+        let log = a.log("readings").unwrap();
+        b.log("readings").unwrap().capture("meter.#").await.unwrap();
+        copy(&durable, &backup);
+        publish(&b, "1").await;
+        wait_for_messages(&log, &["1"]).await;
+        b.shutdown().await;
+        fs::remove_dir_all(&durable).unwrap();
+        copy(&backup, &durable);
+
+        network.partition(a.node_id(), b.node_id());
+        let b = restart().await;
+        publish(&b, "2").await;
+        b.shutdown().await;
+        network.heal_all();
+        let b = restart().await;
+        wait_for_members(&[&a, &b]).await;
+        wait_for_messages(&log, &["1", "2"]).await;
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn entry_is_redelivered_until_it_becomes_a_dead_letter() {
         let network = MemoryNetwork::new(2);
         // Consumer timeouts use the leader's wall clock, which by default ignores paused time.

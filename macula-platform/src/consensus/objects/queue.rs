@@ -19,8 +19,9 @@ pub enum QueueOperation {
     OpenCapture {
         /// A random value that changes with each start of the node, and with each new subscription.
         nonce: Nonce,
-        /// Highest sequence number that the subscription had when `nonce` was drawn. Higher numbers belong to
-        /// new messages, even if the log has seen them before the node's disk was restored.
+        /// Highest sequence number that the subscription had at the node's first start since it last opened the
+        /// capture. Higher numbers belong to new messages, even if the log has seen them before the node's disk
+        /// was restored.
         floor: u64,
         /// The pattern of a new or changed capture, which creates the log if necessary. `None` resumes an
         /// existing capture.

@@ -69,11 +69,13 @@ struct Source {
 
 impl Captures {
     /// Finds the node's captures. Must be called before the node can receive messages, so that each floor
-    /// reflects what was on the disk.
+    /// reflects what was on the disk. A floor stays pinned across restarts until the group has received it.
     pub(crate) fn new(durable: Durable<AnyTransport>, groups: Coordination) -> Self {
-        let sources = durable.backlogs().into_iter();
-        let sources =
-            sources.filter_map(|backlog| Some((Target::of(&backlog)?, Source::new(backlog.matched))));
+        let sources = durable.backlogs().into_iter().filter_map(|backlog| {
+            let target = Target::of(&backlog)?;
+            let floor = durable.pin_sequence(&target.realm, &target.subscription().ok()?)?;
+            Some((target, Source::new(floor)))
+        });
         let table = Table { sources: sources.collect(), ..Table::default() };
         Self { durable, groups, table: Arc::new(Mutex::new(table)), changing: Arc::default() }
     }
@@ -197,6 +199,10 @@ impl Captures {
         let opening = source.is_opening.then(|| pattern.to_string());
         let mut subscription = self.subscribe(target, pattern).await?;
         log.open_capture(source.nonce, source.floor, opening).await?;
+        // A floor that outlived the messages stored from now on would store them again. A failed commit must not
+        // stop the capture, because draining the backlog frees a full disk.
+        subscription.unpin_sequence();
+        let _ = subscription.commit().await;
         source.is_confirmed = true;
         source.is_opening = false;
         self.table.lock().sources.entry(target.clone()).and_modify(|known| known.is_opening = false);
