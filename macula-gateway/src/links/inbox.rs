@@ -6,14 +6,15 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::pin::Pin;
 use std::sync::{Arc, Weak};
-use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::FutureExt as _;
 use macula::pubsub::Payload;
 use macula::{Error, Name, Publish};
 use tokio::sync::Mutex;
 use tokio::task::JoinSet;
+use tokio::task::coop::unconstrained;
 use tokio::time::{Instant, sleep_until};
 
 use super::checkpoint::{Checkpoint, CheckpointFile};
@@ -206,10 +207,11 @@ impl Inbox {
             *is_deferred = matches!(attempt, Attempt::Deferred(_));
             attempt
         });
-        // Polling each message once before the next one starts keeps them in order.
-        match attempt.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
-            Poll::Ready(attempt) => self.settle(attempt),
-            Poll::Pending => {
+        // Polling each message once before the next one starts keeps them in order. With tokio's cooperative
+        // budget used up, that poll would return before the message had its place in the lock's queue.
+        match unconstrained(attempt.as_mut()).now_or_never() {
+            Some(attempt) => self.settle(attempt),
+            None => {
                 self.publishing.spawn(attempt);
                 None
             }

@@ -713,3 +713,31 @@ async fn retained_values_stay_owed_when_their_sender_restarts() {
     let _a = house.start().await;
     assert_eq!(next(&mut there).await, "home.light on");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_large_backlog_of_retained_values_keeps_each_topics_order() {
+    let house = Site::new();
+    let garden = Site::new();
+    house.dial(&garden, "send = ['home.#']");
+    let b = garden.start().await;
+    let a = house.start().await;
+    drop(b.archive("home.light").await);
+    drained(&a, &b).await;
+    b.node.shutdown().await;
+
+    // These values use up the cooperative budget of the task that receives them in one frame.
+    for number in 0..130 {
+        a.change_value(&format!("home.room{number}"), Some("on")).await;
+    }
+    for number in 0..30 {
+        a.change_value("home.light", Some(&number.to_string())).await;
+    }
+    a.node.shutdown().await;
+
+    let b = garden.start().await;
+    let _a = house.start().await;
+    let mut archive = b.archive("home.light").await;
+    for number in 0..30 {
+        assert_eq!(next_stored(&mut archive).await, number.to_string());
+    }
+}
