@@ -12,7 +12,7 @@ use bytes::Bytes;
 use futures_util::FutureExt as _;
 use macula::pubsub::Payload;
 use macula::{Error, Name, Publish};
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, watch};
 use tokio::task::JoinSet;
 use tokio::task::coop::unconstrained;
 use tokio::time::{Instant, sleep_until};
@@ -48,12 +48,16 @@ pub(super) struct Inbox {
     /// Messages awaiting a retry, and the messages queued behind them.
     deferred: BTreeMap<u64, Incoming>,
     retry_at: Instant,
+    first_failure: FirstFailure,
     /// Numbers of the messages in `publishing` and `deferred`.
     unfinished: BTreeSet<u64>,
-    /// Per-topic locks that keep later messages from overtaking a retained message. The flag is set if a
-    /// message was deferred, in which case those waiting for the lock must not overtake it.
-    topic_locks: HashMap<Name, Weak<Mutex<bool>>>,
+    /// Per-topic locks that keep later messages from overtaking a retained message.
+    topic_locks: HashMap<Name, Weak<Mutex<()>>>,
 }
+
+/// Number of the first message that has failed temporarily since the last retry. Clones share it.
+#[derive(Clone, Default)]
+struct FirstFailure(watch::Sender<Option<u64>>);
 
 /// A message with its local topic.
 struct Incoming {
@@ -96,6 +100,7 @@ impl Inbox {
             publishing: JoinSet::new(),
             deferred: BTreeMap::new(),
             retry_at: Instant::now(),
+            first_failure: FirstFailure::default(),
             unfinished: BTreeSet::new(),
             topic_locks: HashMap::new(),
         }
@@ -116,6 +121,7 @@ impl Inbox {
         self.unfinished.clear();
         self.deferred.clear();
         self.publishing.detach_all();
+        self.first_failure = FirstFailure::default();
         self.save();
         true
     }
@@ -175,14 +181,19 @@ impl Inbox {
     /// Waits for the next message to finish publishing. Stays pending if none is in progress. Cancel-safe.
     pub(super) async fn next(&mut self) -> Outcome {
         loop {
-            let has_deferred = !self.deferred.is_empty();
-            let outcome = if has_deferred && self.retry_at <= Instant::now() {
-                self.deferred.pop_first().and_then(|(_, incoming)| self.start(incoming))
+            let is_halted = self.first_failure.is_set();
+            let outcome = if !is_halted && let Some((_, incoming)) = self.deferred.pop_first() {
+                self.start(incoming)
             } else {
+                // Retry only when no attempt is running, since any of them may still fail and be overtaken.
+                let may_retry = is_halted && self.publishing.is_empty();
                 let retry_at = self.retry_at;
                 let joined = tokio::select! {
                     Some(joined) = self.publishing.join_next() => joined.ok(),
-                    () = sleep_until(retry_at), if has_deferred => None,
+                    () = sleep_until(retry_at), if may_retry => {
+                        self.first_failure.clear();
+                        None
+                    }
                     else => std::future::pending().await,
                 };
                 joined.and_then(|attempt| self.settle(attempt))
@@ -197,15 +208,18 @@ impl Inbox {
         let is_change = incoming.message.is_retained || incoming.message.is_cleared;
         let lock = self.topic_lock(&incoming.topic, is_change);
         let importer = self.importer.clone();
+        let first_failure = self.first_failure.clone();
         let mut attempt: Pin<Box<dyn Future<Output = Attempt> + Send>> = Box::pin(async move {
-            let Some(lock) = lock else { return importer.attempt(incoming).await };
-            let mut is_deferred = lock.lock().await;
-            if *is_deferred {
-                return Attempt::Deferred(Box::new(incoming));
+            let _guard = match &lock {
+                Some(lock) => Some(lock.lock().await),
+                None => None,
+            };
+            let number = incoming.message.number;
+            let is_taken = first_failure.guard(number, importer.attempt(&incoming)).await;
+            match is_taken {
+                Some(is_taken) => Attempt::Finished((number, is_taken)),
+                None => Attempt::Deferred(Box::new(incoming)),
             }
-            let attempt = importer.attempt(incoming).await;
-            *is_deferred = matches!(attempt, Attempt::Deferred(_));
-            attempt
         });
         // Polling each message once before the next one starts keeps them in order. With tokio's cooperative
         // budget used up, that poll would return before the message had its place in the lock's queue.
@@ -245,7 +259,7 @@ impl Inbox {
         format!("{}{topic}", scope.prefix_here).parse().ok()
     }
 
-    fn topic_lock(&mut self, topic: &Name, is_change: bool) -> Option<Arc<Mutex<bool>>> {
+    fn topic_lock(&mut self, topic: &Name, is_change: bool) -> Option<Arc<Mutex<()>>> {
         let lock = self.topic_locks.get(topic).and_then(Weak::upgrade);
         if lock.is_some() || !is_change {
             return lock;
@@ -270,19 +284,47 @@ impl Drop for Inbox {
     }
 }
 
+impl FirstFailure {
+    /// Runs the attempt to publish message `number`, and cancels it as soon as an earlier message has failed.
+    /// Returns `None` if the message must be retried. Subscribers recognize a repeated message by its id.
+    async fn guard(&self, number: u64, attempt: impl Future<Output = Option<bool>>) -> Option<bool> {
+        let mut first = self.0.subscribe();
+        let earlier_failed = async {
+            let _ = first.wait_for(|first| first.is_some_and(|first| first < number)).await;
+        };
+        let is_taken = tokio::select! {
+            biased;
+            () = earlier_failed => return None,
+            is_taken = attempt => is_taken,
+        };
+        if is_taken.is_none() {
+            self.0.send_modify(|first| *first = Some(first.unwrap_or(number).min(number)));
+        }
+        is_taken
+    }
+
+    fn is_set(&self) -> bool {
+        self.0.borrow().is_some()
+    }
+
+    fn clear(&self) {
+        self.0.send_replace(None);
+    }
+}
+
 impl Importer {
-    async fn attempt(&self, incoming: Incoming) -> Attempt {
-        let number = incoming.message.number;
-        match self.publish(&incoming).await {
-            Ok(is_taken) => Attempt::Finished((number, is_taken)),
+    /// Returns whether the message reached all subscribers, or `None` after a temporary failure.
+    async fn attempt(&self, incoming: &Incoming) -> Option<bool> {
+        match self.publish(incoming).await {
+            Ok(is_taken) => Some(is_taken),
             Err(error) if error.is_temporary() => {
                 tracing::debug!(%error, "could not publish a message of another mesh; retrying");
-                Attempt::Deferred(Box::new(incoming))
+                None
             }
             Err(error) => {
                 tracing::debug!(%error, "could not publish a message of another mesh");
                 self.link.status.refused();
-                Attempt::Finished((number, false))
+                Some(false)
             }
         }
     }
@@ -369,5 +411,29 @@ impl Importer {
             cleared.clear();
         }
         cleared.insert(topic.clone());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::sleep;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_failure_cancels_later_attempts_but_not_earlier_ones() {
+        let first_failure = FirstFailure::default();
+        let attempt = |number, secs, outcome| {
+            first_failure.guard(number, async move {
+                sleep(Duration::from_secs(secs)).await;
+                outcome
+            })
+        };
+        let outcomes =
+            tokio::join!(attempt(1, 3, Some(true)), attempt(2, 1, None), attempt(3, 2, Some(true)));
+        assert_eq!(outcomes, (Some(true), None, None));
+        assert_eq!(attempt(4, 0, Some(true)).await, None);
+        first_failure.clear();
+        assert_eq!(attempt(3, 0, Some(true)).await, Some(true));
     }
 }
