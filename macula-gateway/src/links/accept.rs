@@ -4,7 +4,7 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use macula::authorization::Principal;
+use macula::authorization::{Principal, Right};
 use macula::pubsub::Pattern;
 use macula::pubsub::durable::Backlog;
 use macula::{Name, Node, Realm};
@@ -17,7 +17,7 @@ use tokio::time::timeout;
 use super::calls::Procedures;
 use super::endpoint::{LinkContext, LinkEndpoint, LinkScope, SIGNED_OUT};
 use super::frame::{Frame, Hello};
-use super::permit::{Permit, may_store};
+use super::permit::Permit;
 use super::status::Status;
 use super::subscriptions;
 use super::wire::Wire;
@@ -282,11 +282,13 @@ impl Accepted {
                 && access.revocation(user, Credential::Listed).is_some()
         };
         let principal = Principal::User(user.into());
-        is_removed
-            || !backlog
+        let has = |right: Right| {
+            backlog
                 .patterns
                 .iter()
-                .all(|pattern| may_store(&hub.node, &principal, &backlog.realm, pattern))
+                .all(|pattern| hub.node.operator().allows(&principal, &backlog.realm, right, pattern))
+        };
+        is_removed || !has(Right::Subscribe) || (backlog.messages == 0 && !has(Right::Durable))
     }
 
     /// Returns the status of every running link.

@@ -66,14 +66,28 @@ impl Permit {
     /// Returns whether the node has a data directory, and the policy allows a durable subscription to the
     /// topics that the link sends.
     pub(super) fn may_store(&self) -> bool {
+        self.may_drain() && self.user_has(Right::Durable)
+    }
+
+    /// Returns whether the link may send an existing backlog. Its user does not need the `durable` right for that.
+    pub(super) fn may_drain(&self) -> bool {
         let node = Principal::Node(self.node.node_id());
-        let user = self.user.as_deref().map(|user| Principal::User(user.into()));
         self.node.operator().is_outbox_persistent()
-            && self.scope.sent.iter().all(|pattern| {
-                let allows =
-                    |principal: &Principal| may_store(&self.node, principal, &self.realm, pattern.as_str());
-                allows(&node) && user.as_ref().is_none_or(allows)
-            })
+            && self.has(&node, Right::Subscribe)
+            && self.has(&node, Right::Durable)
+            && self.user_has(Right::Subscribe)
+    }
+
+    fn user_has(&self, right: Right) -> bool {
+        self.user.as_deref().is_none_or(|user| self.has(&Principal::User(user.into()), right))
+    }
+
+    /// Returns whether `principal` has `right` for all topics that the link sends.
+    fn has(&self, principal: &Principal, right: Right) -> bool {
+        self.scope
+            .sent
+            .iter()
+            .all(|pattern| self.node.operator().allows(principal, &self.realm, right, pattern.as_str()))
     }
 
     fn check_user(&self) -> Result<(), String> {
@@ -115,11 +129,4 @@ impl Permit {
             }
         }
     }
-}
-
-/// Returns whether `principal` may subscribe durably to `pattern`.
-pub(super) fn may_store(node: &Node, principal: &Principal, realm: &Realm, pattern: &str) -> bool {
-    [Right::Subscribe, Right::Durable]
-        .into_iter()
-        .all(|right| node.operator().allows(principal, realm, right, pattern))
 }

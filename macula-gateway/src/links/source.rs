@@ -37,8 +37,10 @@ pub(super) struct Unconfirmed {
 pub(super) struct Source {
     link: Arc<LinkContext>,
     subscription: Subscription,
-    /// Result of [`Permit::may_store`](super::permit::Permit::may_store) when the subscription was opened.
+    /// Result of [`may_store`] when the subscription was opened.
     may_store: bool,
+    /// Whether the subscription is only kept until its backlog has been sent.
+    is_draining: bool,
     /// The policy generation at which `may_store` was last checked.
     policy_generation: u64,
     /// The error that requires the subscription to be reopened, if any.
@@ -67,7 +69,7 @@ impl Source {
     pub(super) async fn open(link: &Arc<LinkContext>) -> Result<Self, Error> {
         let LinkContext { hub, realm, name, is_transient, scope, permit, status } = &**link;
         let policy_generation = hub.node.operator().policy_generation();
-        let may_store = permit.may_store();
+        let may_store = may_store(link);
         let existed = subscriptions::find(&hub.node, realm, name).is_some();
         let durable = match scope.sent.split_first() {
             None => None,
@@ -122,6 +124,7 @@ impl Source {
             link: link.clone(),
             subscription,
             may_store,
+            is_draining: may_store && !permit.may_store(),
             policy_generation,
             failure: None,
             position: 0,
@@ -162,7 +165,10 @@ impl Source {
     pub(super) fn check(&mut self) -> Result<(), String> {
         let generation = self.link.hub.node.operator().policy_generation();
         let has_new_policy = std::mem::replace(&mut self.policy_generation, generation) != generation;
-        if has_new_policy && self.link.permit.may_store() != self.may_store {
+        if has_new_policy {
+            self.is_draining = self.may_store && !self.link.permit.may_store();
+        }
+        if (has_new_policy || self.is_draining) && may_store(&self.link) != self.may_store {
             self.failure = Some("the right to queue the link's messages on disk has changed".into());
         }
         self.failure.clone().map_or(Ok(()), Err)
@@ -243,6 +249,14 @@ impl Drop for Unconfirmed {
     fn drop(&mut self) {
         self.message.decline();
     }
+}
+
+/// Returns whether the link may queue on disk. A user that loses the `durable` right keeps the queue until it is
+/// empty, because its messages have been acknowledged.
+fn may_store(link: &LinkContext) -> bool {
+    let backlog = || subscriptions::find(&link.hub.node, &link.realm, &link.name);
+    link.permit.may_store()
+        || (link.permit.may_drain() && backlog().is_some_and(|backlog| backlog.messages > 0))
 }
 
 async fn subscribe_durably(

@@ -621,6 +621,26 @@ async fn link_falls_back_to_memory_without_the_durable_right() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn backlog_is_sent_after_its_user_loses_the_durable_right() {
+    let house = Site::new();
+    let garden = Site::new();
+    house.dial(&garden, "receive = ['garden.#']");
+    let b = garden.start().await;
+    let a = house.start().await;
+    drop(a.archive("garden.#").await);
+    drained(&a, &b).await;
+    a.node.shutdown().await;
+    b.publish_stored("garden.pump", "on").await;
+
+    let node = format!("[node.{}]\npublish = ['#']\nsubscribe = ['#']\ndurable = ['#']", b.node.node_id());
+    let policy = format!("{node}\n[user.anonymous]\nsubscribe = ['garden.#']\n");
+    b.node.operator().set_policy(Some(Policy::parse("policy.toml", &policy).unwrap()));
+    let a = house.start().await;
+    assert_eq!(next_stored(&mut a.archive("garden.#").await).await, "on");
+    wait_until("the empty queue to be deleted", || b.link_queues() == 0).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn parallel_durable_links_deliver_each_message_once() {
     let house = Site::new();
     let garden = Site::new();
