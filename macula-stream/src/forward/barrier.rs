@@ -74,6 +74,21 @@ impl Mark {
         let ordinal = rest.try_get_u64().ok()?;
         Some(Self { publisher, volatile_run, ordinal })
     }
+
+    /// Returns the ordinal of the last entry that a local reader has received from the marked publisher.
+    fn received_by(&self, reader: &Reader) -> u64 {
+        reader.ordinal_before(&Origin {
+            node: Bytes::copy_from_slice(self.publisher.as_bytes()),
+            run: self.volatile_run,
+            is_volatile: self.volatile_run != 0,
+            ..Origin::default()
+        })
+    }
+
+    /// Returns whether `reader` is local and has received the marked entry.
+    fn is_reached_by(&self, reader: &Reader) -> bool {
+        reader.destination.is_local() && self.received_by(reader) >= self.ordinal
+    }
 }
 
 /// Returns each publisher's latest mark among the barriers that precede the reader's message number `messages`.
@@ -120,7 +135,8 @@ impl Shared {
                 .find(|(of, _, end)| *of == id && !is_forwarded(&ledger, id, end.index))
                 .map(|(_, _, end)| Mark { publisher: self.me, volatile_run, ordinal: end.ordinal });
             // Pass on this node's barriers too, since the client may have published nothing behind them.
-            for mark in marks_before(reader, u64::MAX).into_iter().chain(own) {
+            let marks = marks_before(reader, u64::MAX).into_iter().filter(|mark| !mark.is_reached_by(reader));
+            for mark in marks.chain(own) {
                 encoded.put_u64(reader.destination.subscription);
                 mark.encode(&mut encoded);
             }
@@ -135,10 +151,12 @@ impl Shared {
             let subscription = item.get_u64();
             let Some(mark) = Mark::decode(item).filter(|mark| mark.publisher != self.me) else { continue };
             let is_marked = |reader: &Reader| {
-                !reader.destination.is_local() && reader.destination.subscription == subscription
+                reader.destination.subscription == subscription && !mark.is_reached_by(reader)
             };
+            // A local subscription's barrier delays nothing here. It is passed on if the client moves again.
+            let end = |reader: &Reader| if reader.destination.is_local() { 0 } else { reader.tail.messages };
             let marked = ledger.readers().filter(|(_, reader)| is_marked(reader));
-            let ends: Vec<(ReaderId, u64)> = marked.map(|(id, reader)| (id, reader.tail.messages)).collect();
+            let ends: Vec<(ReaderId, u64)> = marked.map(|(id, reader)| (id, end(reader))).collect();
             for (id, messages) in ends {
                 let publisher = Bytes::copy_from_slice(mark.publisher.as_bytes());
                 let barrier =
@@ -193,13 +211,7 @@ impl Shared {
 
     /// Returns `true` once the reader has the marked entry, or `false` if its publisher makes no progress.
     async fn reach_mark(&self, id: ReaderId, mark: Mark) -> bool {
-        let origin = Origin {
-            node: Bytes::copy_from_slice(mark.publisher.as_bytes()),
-            run: mark.volatile_run,
-            is_volatile: mark.volatile_run != 0,
-            ..Origin::default()
-        };
-        let received = |ledger: &Ledger| ledger.reader(id).map_or(0, |reader| reader.ordinal_before(&origin));
+        let received = |ledger: &Ledger| ledger.reader(id).map_or(0, |reader| mark.received_by(reader));
         let is_full =
             |ledger: &Ledger| ledger.reader(id).is_some_and(|reader| ledger.refusal(reader).is_some());
         let mut ordinal = received(&self.store.ledger());

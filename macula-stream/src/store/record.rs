@@ -98,7 +98,7 @@ pub(crate) struct Reader {
     /// Deduplication state for each publisher, keyed by [`node_key`]. Only used for local subscriptions.
     #[prost(btree_map = "fixed64, message", tag = "4")]
     pub(super) sources: BTreeMap<u64, Source>,
-    /// The barriers that the subscriber has yet to confirm, oldest first. Only used for remote subscriptions.
+    /// The barriers that the subscriber has yet to confirm, oldest first.
     #[prost(message, repeated, tag = "5")]
     pub(crate) barriers: Vec<Barrier>,
 }

@@ -59,3 +59,27 @@ async fn order_survives_a_restart_of_the_successor() {
     assert_eq!(next(&mut archive).await, "first");
     assert_eq!(next(&mut archive).await, "second");
 }
+
+#[tokio::test(start_paused = true)]
+async fn order_survives_a_stop_at_the_subscribing_node() {
+    let mut mesh = Mesh::new(1);
+    let subscriber = mesh.start(SUBSCRIBER);
+    let mut archive = subscribe(&subscriber, "archive", "meter.#").await;
+    let old = mesh.start(1);
+    mesh.connect(1, SUBSCRIBER).await;
+    let new = mesh.start(2);
+    mesh.connect(2, SUBSCRIBER).await;
+
+    mesh.network.partition(id(1), id(SUBSCRIBER));
+    publish(&old, "meter.a", "first").await.unwrap();
+    subscriber.follow_marks(&old.outbox_marks(id(SUBSCRIBER)).await);
+    new.follow_marks(&subscriber.outbox_marks(id(2)).await);
+    publish(&new, "meter.a", "second").await.unwrap();
+    assert!(timeout(Duration::from_secs(5), archive.recv()).await.is_err());
+
+    mesh.network.heal_all();
+    sleep(Duration::from_secs(30)).await;
+    assert_eq!(next(&mut archive).await, "first");
+    assert_eq!(next(&mut archive).await, "second");
+    assert!(subscriber.outbox_marks(id(2)).await.is_empty());
+}
