@@ -18,6 +18,9 @@ use crate::store::{Destination, Entry, Offset, Position, RUNS_MAX, ReaderId};
 
 /// Maximum number of unacknowledged bytes per subscription.
 const WINDOW_BYTES: usize = 4 * 1024 * 1024;
+/// The window of a new stream, which grows with every acknowledged byte. The first connection after an outage is often
+/// a slow tunnel or relay, and data that was sent on it cannot move to the direct path that follows.
+const INITIAL_WINDOW_BYTES: usize = 2 * BATCH_BYTES;
 /// Maximum number of unacknowledged batches per subscription. At this limit, new entries are coalesced into
 /// larger batches.
 const WINDOW_BATCHES: usize = 64;
@@ -47,6 +50,7 @@ struct Window {
     batches: VecDeque<InFlight>,
     bytes: usize,
     acknowledged: u64,
+    acknowledged_bytes: usize,
 }
 
 struct InFlight {
@@ -241,7 +245,8 @@ impl<T> Drop for Forwarder<T> {
 
 impl Window {
     fn has_room(&self) -> bool {
-        self.bytes < WINDOW_BYTES && self.batches.len() < WINDOW_BATCHES
+        let bytes_max = self.acknowledged_bytes.saturating_add(INITIAL_WINDOW_BYTES).min(WINDOW_BYTES);
+        self.bytes < bytes_max && self.batches.len() < WINDOW_BATCHES
     }
 
     fn push(&mut self, batch: InFlight) {
@@ -258,6 +263,7 @@ impl Window {
         let mut last = None;
         for batch in self.batches.drain(..count as usize) {
             self.bytes -= batch.bytes;
+            self.acknowledged_bytes = self.acknowledged_bytes.saturating_add(batch.bytes);
             last = Some(batch);
         }
         let last = last?;
