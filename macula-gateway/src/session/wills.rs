@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -40,10 +40,15 @@ impl Sessions {
         let published = CancellationToken::new();
         self.wills().latest.lock().insert(name.clone(), published.clone());
         let sessions = self.clone();
+        let begun = Instant::now();
         let publish = async move {
             sessions.replication().will_published(&name);
             if let Err(error) = sessions.publish(&rights, message).await {
                 tracing::warn!(user = %rights.user(), %error, "could not publish a client's will");
+            }
+            if begun.elapsed() >= TAKEOVER_TIMEOUT {
+                // The client's next gateway may have stopped waiting, so the will may follow its announcement.
+                sessions.replication().will_was_late(&name);
             }
             published.cancel();
             let mut latest = sessions.wills().latest.lock();

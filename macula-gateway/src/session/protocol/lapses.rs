@@ -100,6 +100,13 @@ impl Lapses {
         self.wills.record(&session, now);
     }
 
+    /// Records a will that may have been overtaken by the messages of its client's next connection.
+    pub fn will_was_late(&mut self, session: u64, now: Duration) {
+        self.will_published(session, now);
+        let lapse = Lapse { wills: Some(now.saturating_sub(Duration::from_nanos(1))), ..Lapse::default() };
+        self.gateways.values_mut().for_each(|gateway| gateway.lapse.extend(lapse));
+    }
+
     /// Records that `node`, or any node if it is `None`, may have missed a message.
     pub fn missed(&mut self, topic: &Name, node: Option<NodeId>, now: Duration) {
         let Some(node) = node else { return self.unresolved.record(topic, now) };
@@ -295,6 +302,18 @@ mod tests {
         lapses.reported(first, Processed::All);
         assert!(lapses.due(at(2)).is_empty());
         lapses
+    }
+
+    #[test]
+    fn only_a_late_will_is_reported_to_a_reachable_gateway() {
+        let mut lapses = met();
+        lapses.will_published(6, at(10));
+        lapses.will_published(7, at(10));
+        assert!(lapses.due(at(11)).is_empty());
+
+        lapses.will_was_late(7, at(12));
+        let [report] = &lapses.due(at(13))[..] else { panic!("expected one report") };
+        assert_eq!(report.wills.keys, [(7, 1_000)]);
     }
 
     #[test]

@@ -94,7 +94,7 @@ struct Inner {
     rest: Mutex<BTreeMap<NodeId, Arc<Peer>>>,
     /// Signalled once clients can connect.
     is_wanted: Notify,
-    /// Signalled by a request from a node that is not in `gateways`.
+    /// Signalled by a request from a node that is not in `gateways`, or when a report is due.
     has_newcomer: Notify,
     /// Whether the first lookup of the other gateways has finished.
     has_discovered: watch::Sender<bool>,
@@ -159,6 +159,12 @@ impl Replication {
 
     pub(crate) fn will_published(&self, name: &SessionName) {
         self.0.lapses.lock().will_published(name.digest(), self.uptime());
+    }
+
+    /// Reports a will to all gateways, which disconnect its client so that it announces itself again.
+    pub(crate) fn will_was_late(&self, name: &SessionName) {
+        self.0.lapses.lock().will_was_late(name.digest(), self.uptime());
+        self.0.has_newcomer.notify_one();
     }
 
     /// Starts replication, because clients can now connect.
