@@ -15,8 +15,8 @@ pub(super) struct Combined {
     pub(super) given: Vec<SavedDelivery>,
     /// All other deliveries, in publishing order for each publisher and topic.
     pub(super) waiting: Vec<Delivery>,
-    /// Keys of recently completed messages.
-    pub(super) done: BTreeSet<u64>,
+    /// Keys of recently completed messages, ending with those of the first snapshot.
+    pub(super) done: Vec<u64>,
     /// The unions of the snapshots' [queued](Snapshot::queued) and [completed](Snapshot::completed) positions.
     pub(super) queued: Spans,
     pub(super) completed: Spans,
@@ -47,12 +47,17 @@ pub(super) fn combine(mut snapshots: Vec<Snapshot>) -> Combined {
             stale.done.clear();
         }
     }
-    for (at, Snapshot { queue, completed: own, .. }) in snapshots.iter_mut().enumerate() {
-        // Ignore the first snapshot's own ranges for its queue, since they also cover messages that are still queued.
-        let is_completed = |position| completed.contains(position) && (at > 0 || !own.contains(position));
-        queue.retain(|saved| !saved.delivery.message.position.is_some_and(is_completed));
+    for (at, Snapshot { queue, completed: own, record, .. }) in snapshots.iter_mut().enumerate() {
+        queue.retain(|SavedDelivery { delivery, .. }| {
+            let Some(position) = delivery.message.position else { return true };
+            // A replica learns the number of a QoS 2 delivery before it is sent, unless it has missed the owner's notes.
+            let is_missed = record.is_copy && delivery.quality == Quality::ExactlyOnce && !delivery.repeated;
+            // The first snapshot's own ranges also cover the messages that it still has to deliver.
+            !completed.contains(position) || (at == 0 && own.contains(position) && !is_missed)
+        });
     }
-    let done: BTreeSet<u64> = snapshots.iter().flat_map(|snapshot| &snapshot.done).copied().collect();
+    let done: Vec<u64> = snapshots.iter().rev().flat_map(|snapshot| &snapshot.done).copied().collect();
+    let done_keys: BTreeSet<u64> = done.iter().copied().collect();
     let newest = snapshots.first().map_or(0, |first| first.record.stamp);
     // A replica that was restored from disk has its own numbering.
     let has_numbers = |of: &Snapshot| of.record.stamp == newest && !(of.may_be_stale && of.record.is_copy);
@@ -86,7 +91,7 @@ pub(super) fn combine(mut snapshots: Vec<Snapshot>) -> Combined {
             // Skip QoS 2 deliveries that a previous gateway sent, if the client has them or may have completed them
             // at a later one. A position would have shown that.
             let is_once = delivery.quality == Quality::ExactlyOnce;
-            if done.contains(&key) || (at > 0 && was_given && is_once && !has_numbers) {
+            if done_keys.contains(&key) || (at > 0 && was_given && is_once && !has_numbers) {
                 continue;
             }
             if at == 0 {
@@ -137,7 +142,8 @@ mod tests {
     use macula::pubsub::Payload;
 
     use super::*;
-    use crate::router::Origin;
+    use crate::router::{Origin, Position};
+    use crate::session::Span;
     use crate::store::SavedSession;
 
     fn delivery(topic: &str, sequence: u64) -> Delivery {
@@ -183,6 +189,21 @@ mod tests {
         let numbers: Vec<u64> = given.iter().map(|saved| saved.delivery.number).collect();
         assert_eq!((sequences(given.iter().map(|saved| &saved.delivery)), numbers), (vec![2, 5], vec![5, 6]));
         assert_eq!(sequences(&waiting), [3, 4], "a stale gateway cannot know whether 6 and 7 were completed");
+    }
+
+    #[test]
+    fn a_replica_drops_the_messages_whose_completion_it_has_missed() {
+        let mut replica = snapshot(7, &[(1, 0), (2, 9), (4, 0)]);
+        replica.record.is_copy = true;
+        replica.completed.insert(Span { source: 1, first: 1, last: 3 });
+        for SavedDelivery { delivery, .. } in &mut replica.queue {
+            let mut message = delivery.message.without_position();
+            message.position = Some(Position { source: 1, number: message.origin.sequence, is_local: false });
+            delivery.message = Arc::new(message);
+        }
+        let Combined { given, waiting, .. } = combine(vec![replica]);
+        assert_eq!(sequences(given.iter().map(|saved| &saved.delivery)), [2]);
+        assert_eq!(sequences(&waiting), [4]);
     }
 
     #[test]

@@ -59,21 +59,21 @@ impl State {
         for former in all.iter().filter(|it| !it.record.is_copy && it.record.stamp != record.stamp) {
             self.release_later(unreleased(former.queue.iter().map(|saved| &saved.delivery)));
         }
-        self.refill_as_owner(all);
+        let is_from_owner = !record.is_copy;
+        self.refill_as_owner(all, is_from_owner);
         changes
     }
 
     /// Adds the messages that a session's previous owner has received since it handed the session over.
     pub(super) fn merge_previous_owner(&mut self, previous: Snapshot) {
-        let own = self.snapshot();
         if previous.queue.iter().any(|saved| !self.queue.has_had(saved.delivery.message.key())) {
-            self.refill(vec![own, previous]);
+            self.refill(vec![self.snapshot(), previous]);
         }
     }
 
     /// Turns a replica's queue into an owner's.
     pub(super) fn take_over(&mut self) {
-        self.refill_as_owner(vec![self.snapshot()]);
+        self.refill_as_owner(vec![self.snapshot()], false);
     }
 
     /// Merges the owner's snapshot into this replica, and returns whether the replica has messages that the owner
@@ -136,11 +136,10 @@ impl State {
         }
     }
 
-    fn refill_as_owner(&mut self, snapshots: Vec<Snapshot>) {
+    /// `is_from_owner` means that the first snapshot is that of the previous owner, which has stopped sending.
+    fn refill_as_owner(&mut self, snapshots: Vec<Snapshot>, is_from_owner: bool) {
         let replica = self.replica.take();
-        if snapshots.first().is_some_and(|latest| latest.record.is_copy)
-            || (snapshots.len() == 1 && replica.is_some())
-        {
+        if !is_from_owner {
             // The previous owner may still be running.
             self.avoid_numbers_after(replica.map_or(0, |replica| replica.last_number));
         }
@@ -165,10 +164,6 @@ impl State {
             self.queue.push(Incoming { message, quality, retain, identifiers });
         }
         self.store_queue();
-        for message in done {
-            if !self.queue.has_had(message) {
-                self.queue.note_done(message);
-            }
-        }
+        self.queue.merge_done(done);
     }
 }

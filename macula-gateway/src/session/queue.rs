@@ -18,6 +18,9 @@ use super::{Delivery, Incoming, PACKETS, Quality};
 use crate::router::Position;
 use crate::store::{Done, SavedDelivery};
 
+/// Limit on the delivery numbers from other gateways, which leaves room to keep counting.
+const NUMBER_MAX: u64 = u64::MAX / 2;
+
 /// A session's delivery queue.
 #[derive(Debug)]
 pub(crate) struct Queue {
@@ -120,6 +123,14 @@ impl Queue {
     /// Returns the keys of recently completed messages, oldest first.
     pub(crate) fn done(&self) -> impl Iterator<Item = u64> {
         self.history.iter().flat_map(|history| history.done())
+    }
+
+    /// Records the messages that another gateway knows to be completed, oldest first.
+    pub(crate) fn merge_done(&mut self, messages: Vec<u64>) {
+        let mut known: BTreeSet<u64> = self.done().collect();
+        for message in messages.into_iter().filter(|message| known.insert(*message)) {
+            self.note_done(message);
+        }
     }
 
     /// Restores the completed messages saved before a restart.
@@ -320,7 +331,8 @@ impl Queue {
     }
 
     /// Continues the numbering after `number`, or after a higher one with the same packet identifier.
-    pub(crate) const fn skip_to(&mut self, number: u64) {
+    pub(crate) fn skip_to(&mut self, number: u64) {
+        let number = number.min(NUMBER_MAX);
         let behind = self.last_number.saturating_sub(number);
         self.last_number = number.saturating_add(behind.next_multiple_of(PACKETS));
     }
@@ -367,7 +379,7 @@ impl Queue {
             if let Some(replaced) = self.given.insert(number, given).filter(|given| given.is_counted) {
                 self.occupancy.remove(&replaced.delivery);
             }
-            self.last_number = self.last_number.max(number);
+            self.last_number = self.last_number.max(number.min(NUMBER_MAX));
         }
     }
 
@@ -481,6 +493,11 @@ impl Queue {
         if let Some(history) = &mut self.history {
             history.forget(delivery.message.key());
         }
+    }
+
+    /// Returns the packet identifiers of the deliveries that were sent and are not completed.
+    pub(crate) fn packets_in_use(&self) -> BTreeSet<u16> {
+        self.given.values().map(|given| given.delivery.packet()).collect()
     }
 
     /// Returns the numbers of the unacknowledged deliveries up to and including `number`.

@@ -307,6 +307,10 @@ impl State {
     fn apply_done(&mut self, message: u64, span: Option<Span>) {
         span.into_iter().for_each(|span| self.complete(span));
         self.queue.note_done(message);
+        if let Some((_, since)) = &mut self.replica().oldest {
+            // The client is making progress, so the oldest message should not stay either.
+            since.get_or_insert_with(Instant::now);
+        }
         if let Some(number) = self.replica().numbers.remove(&message) {
             self.replica().received.remove(&number);
         }
@@ -317,7 +321,8 @@ impl State {
         }
     }
 
-    /// Returns whether a complete replica's oldest message has waited longer than [`STUCK_AFTER`], once per message.
+    /// Returns whether a complete replica's oldest message has waited longer than [`STUCK_AFTER`]. This is reported
+    /// again only if the client completes other messages.
     pub(super) fn is_stuck(&mut self) -> bool {
         if !self.ownership.is_complete_replica() {
             return false;

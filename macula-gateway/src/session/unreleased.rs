@@ -49,7 +49,10 @@ impl State {
     /// Returns the identifiers to release now, except those that belong to this gateway's own exchanges.
     pub(super) fn take_to_release(&mut self) -> Vec<u16> {
         let mut packets = std::mem::take(&mut self.to_release);
-        packets.retain(|packet| self.queue.to_confirm().all(|(delivery, _)| delivery.packet() != *packet));
+        if !packets.is_empty() {
+            let in_use = self.queue.packets_in_use();
+            packets.retain(|packet| !in_use.contains(packet));
+        }
         packets
     }
 }

@@ -7,64 +7,42 @@ use crate::session::Spans;
 use crate::store::{SavedDelivery, SavedSession, read_message, read_queued, write_message, write_queued};
 
 /// One gateway's view of a session.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Snapshot {
     pub(crate) record: SavedSession,
     /// Whether the session was restored from disk, in which case another gateway may have resumed it since.
+    #[serde(default, rename = "is_doubtful")]
     pub(crate) may_be_stale: bool,
     /// Whether other gateways may have messages that it lacks.
+    #[serde(default)]
     pub(crate) is_partial: bool,
+    #[serde(skip)]
     pub(crate) queue: Vec<SavedDelivery>,
     pub(crate) seen: Vec<u16>,
     /// Keys of recently completed messages.
     pub(crate) done: Vec<u64>,
     /// Ranges within which this gateway has queued every message.
+    #[serde(default)]
     pub(crate) queued: Spans,
     /// Ranges within which every message is completed or in `queue`.
+    #[serde(default)]
     pub(crate) completed: Spans,
     /// The ends of the owner's backlogs, which the client's next messages must follow. Only set in a handover.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) outbox_marks: Vec<u8>,
 }
 
-#[derive(Serialize, Deserialize)]
-struct Head {
-    record: SavedSession,
-    #[serde(default)]
-    is_doubtful: bool,
-    #[serde(default)]
-    is_partial: bool,
-    seen: Vec<u16>,
-    done: Vec<u64>,
-    #[serde(default)]
-    queued: Spans,
-    #[serde(default)]
-    completed: Spans,
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    outbox_marks: Vec<u8>,
-}
-
 impl Snapshot {
-    /// Encodes the head, followed by the number, entry and message of each delivery. Every part is length-prefixed.
+    /// Encodes the other fields as JSON, followed by the number, entry and message of each delivery. Every part is
+    /// length-prefixed.
     pub(super) fn into_bytes(self) -> Bytes {
-        let Self { record, may_be_stale, is_partial, queue, seen, done, queued, completed, outbox_marks } =
-            self;
         let mut bytes = BytesMut::new();
         let mut put = |part: &[u8]| {
             bytes.put_u32_le(part.len() as u32);
             bytes.put_slice(part);
         };
-        put(&serde_json::to_vec(&Head {
-            record,
-            is_doubtful: may_be_stale,
-            is_partial,
-            seen,
-            done,
-            queued,
-            completed,
-            outbox_marks,
-        })
-        .expect("all map keys serialize as strings"));
-        for SavedDelivery { delivery, is_received } in &queue {
+        put(&serde_json::to_vec(&self).expect("all map keys serialize as strings"));
+        for SavedDelivery { delivery, is_received } in &self.queue {
             put(&delivery.number.to_le_bytes());
             put(&write_queued(delivery, *is_received, 0));
             put(&write_message(&delivery.message));
@@ -78,24 +56,14 @@ impl Snapshot {
             let len = bytes.try_get_u32_le().ok()? as usize;
             (len <= bytes.len()).then(|| bytes.split_to(len))
         };
-        let Head {
-            record,
-            is_doubtful: may_be_stale,
-            is_partial,
-            seen,
-            done,
-            queued,
-            completed,
-            outbox_marks,
-        } = serde_json::from_slice(&take()?).ok()?;
-        let mut queue = Vec::new();
+        let mut snapshot: Self = serde_json::from_slice(&take()?).ok()?;
         while let Some(mut number) = take() {
             let entry = take()?;
             let message = take()?;
             let message = std::sync::Arc::new(read_message(message)?);
             let (_, saved) = read_queued(number.try_get_u64_le().ok()?, &entry, |_| Some(message))?;
-            queue.push(saved);
+            snapshot.queue.push(saved);
         }
-        Some(Self { record, may_be_stale, is_partial, queue, seen, done, queued, completed, outbox_marks })
+        Some(snapshot)
     }
 }
