@@ -165,7 +165,7 @@ impl Shared {
             self.check_room(&ledger, id)?;
             readers.insert(id);
         }
-        let entry = ledger.publish(&Vec::from_iter(readers), encoded, self.clock.unix());
+        let entry = ledger.publish(&Vec::from_iter(readers), encoded, None, self.clock.unix());
         drop(ledger);
         self.store.wake_writer();
         self.metrics.stored.inc_by(u64::from(entry.is_some()));

@@ -1,14 +1,9 @@
-//! Encoding of stored messages, and deduplication by message id.
-
-use std::collections::{HashSet, VecDeque};
-use std::hash::{BuildHasher as _, RandomState};
+//! Encoding of stored messages.
 
 use bytes::Bytes;
 use macula_proto::{Name, Realm, decode, wire};
-use macula_pubsub::{IDS_REMEMBERED, MESSAGE_ID, Payload};
+use macula_pubsub::Payload;
 use prost::Message as _;
-
-use crate::store::ReaderId;
 
 /// A message being published by this node.
 #[derive(Clone, Copy, Debug)]
@@ -78,31 +73,5 @@ impl Content {
             is_retained: message.is_retained,
             is_acknowledged: message.is_acknowledged,
         })
-    }
-}
-
-/// FIFO cache of the message [ids](Payload::id) recently stored for local subscriptions, used for deduplication.
-#[derive(Default)]
-pub(crate) struct RecentIds {
-    hasher: RandomState,
-    keys: HashSet<u64>,
-    order: VecDeque<u64>,
-}
-
-impl RecentIds {
-    /// Records the id of a message about to be stored for `reader`. Returns `false` if it is a duplicate.
-    pub(crate) fn insert(&mut self, reader: ReaderId, topic: &Name, payload: &Payload) -> bool {
-        let Some(id) = payload.headers.get(MESSAGE_ID).filter(|id| !id.is_empty()) else { return true };
-        let key = self.hasher.hash_one((reader, topic.as_str(), id));
-        if !self.keys.insert(key) {
-            return false;
-        }
-        self.order.push_back(key);
-        if self.order.len() > IDS_REMEMBERED
-            && let Some(oldest) = self.order.pop_front()
-        {
-            self.keys.remove(&oldest);
-        }
-        true
     }
 }

@@ -11,7 +11,7 @@ use macula_proto::NodeId;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::service::Shared;
-use crate::store::{Entry, Ledger, Reader, ReaderId, Refusal};
+use crate::store::{Entry, Ledger, Reader, ReaderId, Refusal, hash_id};
 use crate::{DurableError, Exemption, Outgoing, position};
 
 /// How long an acknowledged publish waits for a subscribing node before falling back to syncing the outbox. The
@@ -66,6 +66,7 @@ impl Shared {
             }
         }
         let encoded = message.encode();
+        let id_hash = hash_id(message.topic, message.payload);
         let mut ledger = self.store.ledger();
         if self.store.is_closed() {
             return Err(DurableError::Closed);
@@ -93,14 +94,14 @@ impl Shared {
         let matched = readers.len();
         readers.retain(|id| match ledger.reader(*id) {
             Some(reader) if reader.destination.is_local() && refusal(reader).is_none() => {
-                let is_new = self.recent_ids.lock().insert(*id, message.topic, message.payload);
+                let is_new = !ledger.is_duplicate(*id, id_hash);
                 self.metrics.duplicates.inc_by(u64::from(!is_new));
                 is_new
             }
             _ => true,
         });
         let is_repeated = readers.len() < matched;
-        let entry = ledger.publish(&readers, encoded, self.clock.unix());
+        let entry = ledger.publish(&readers, encoded, id_hash, self.clock.unix());
 
         let mut owners = Vec::new();
         let mut ordinals = Vec::new();

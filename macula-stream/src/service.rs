@@ -19,7 +19,6 @@ use tokio_util::sync::CancellationToken;
 use crate::forward::{self, MarkTimeouts, SessionError};
 use crate::groups::GroupBacklogs;
 use crate::interest::{Announcement, Gossip, Matcher, Table};
-use crate::message::RecentIds;
 use crate::store::{Directory, Disk, Ledger, MemoryDisk, ReaderId, Store};
 use crate::{
     Backlog, DurableConfig, DurableError, DurableMetrics, DurableSubscription, GroupMessage, Limits,
@@ -68,8 +67,6 @@ pub(crate) struct Shared {
     pub(crate) table: Mutex<Table>,
     pub(crate) store: Arc<Store>,
     pub(crate) matcher: Matcher,
-    /// Must be locked after the ledger.
-    pub(crate) recent_ids: Mutex<RecentIds>,
     /// Index of the last message that this node has queued for its own gateway. Changed while the ledger is locked.
     pub(crate) last_for_own_gateway: AtomicU64,
     pub(crate) group_backlogs: GroupBacklogs,
@@ -115,7 +112,6 @@ impl<T: Transport> Durable<T> {
             table: Mutex::new(table),
             store,
             matcher: Matcher::default(),
-            recent_ids: Mutex::default(),
             last_for_own_gateway,
             group_backlogs,
             mark_timeouts: MarkTimeouts::default(),

@@ -12,7 +12,7 @@ use super::batch::Batch;
 use crate::message::Content;
 use crate::metrics::DropReason;
 use crate::service::Shared;
-use crate::store::{Ledger, Origin, ReaderId};
+use crate::store::{Ledger, Origin, ReaderId, hash_id};
 
 struct Receiver<'a> {
     shared: &'a Shared,
@@ -127,7 +127,7 @@ impl<'a> Receiver<'a> {
 
     /// Stores the new entries of a batch. Returns `false`, and stores nothing, if the queue is full.
     fn store_entries(&self, entries: Vec<wire::DurableEntry>) -> Result<bool, SessionError> {
-        let Shared { store, metrics, clock, recent_ids, events, .. } = self.shared;
+        let Shared { store, metrics, clock, events, .. } = self.shared;
         self.update_patterns();
         let checked: Vec<_> = entries.into_iter().map(|entry| (self.check(&entry.message), entry)).collect();
         let now = clock.unix();
@@ -149,8 +149,9 @@ impl<'a> Receiver<'a> {
                 metrics.duplicates.inc_by(u64::from(counts));
                 continue;
             }
+            let id_hash = content.as_ref().and_then(|content| hash_id(&content.topic, &content.payload));
             let message = match content {
-                Some(content) if recent_ids.lock().insert(self.reader, &content.topic, &content.payload) => {
+                Some(_) if !ledger.is_duplicate(self.reader, id_hash) => {
                     metrics.received.inc();
                     message
                 }
@@ -160,7 +161,7 @@ impl<'a> Receiver<'a> {
                 }
                 None => Bytes::new(),
             };
-            missed += ledger.receive(self.reader, origin, counts, message, now);
+            missed += ledger.receive(self.reader, origin, counts, message, id_hash, now);
         }
         if let Some(reader) = ledger.reader(self.reader).filter(|_| missed > 0) {
             metrics.missed.inc_by(missed);

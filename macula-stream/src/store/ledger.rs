@@ -1,6 +1,7 @@
 //! The queues in the log, as a state machine without I/O: admission, acknowledgement and dropping.
 
 use std::collections::BTreeSet;
+use std::mem;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -8,6 +9,7 @@ use macula_proto::UnixMillis;
 
 use super::buffer::{Buffer, Mark, Write};
 use super::frame::FRAME_HEADER_BYTES;
+use super::ids::{IdHash, RecentIds};
 use super::record::{
     Barrier, Change, Destination, DestinationChange, ENTRY_OVERHEAD_BYTES, Entry, FORMAT_VERSION,
     MetadataChange, Offset, Origin, ProgressChange, Reader, ReaderId, Segment, SkippedChange, State, Tag,
@@ -28,6 +30,11 @@ const GAP_MESSAGES_MAX: u64 = u32::MAX as u64;
 const BARRIERS_MAX: usize = 4_096;
 /// Size of the unit in which disks lose data.
 const BLOCK_BYTES: u64 = 4_096;
+/// Segment size for each message id in a checkpoint. Ids then take up 3 % of a segment, and the default limits allow
+/// 16,384 of them.
+const SEGMENT_BYTES_PER_ID: u64 = 512;
+/// Number of message ids that a checkpoint can hold however small the segments are.
+const CHECKPOINT_IDS_MIN: u64 = 1_024;
 /// Interval at which a reader's idle time is persisted.
 pub(crate) const IDLE_SAVE_SECS: u64 = 60 * 60;
 
@@ -46,6 +53,7 @@ pub(crate) struct Ledger {
     pub(super) wants_compaction: bool,
     /// The error of the last write, if it failed.
     pub(super) failure: Option<String>,
+    recent_ids: RecentIds,
     metrics: DurableMetrics,
 }
 
@@ -64,12 +72,14 @@ impl Ledger {
     /// Creates a ledger from a recovered `state`. Unless `can_append` is set, the first record starts a new
     /// segment.
     pub(super) fn new(
-        state: State,
+        mut state: State,
         can_append: bool,
         limits: Limits,
         run: u64,
         metrics: DurableMetrics,
     ) -> Self {
+        let mut recent_ids = RecentIds::default();
+        recent_ids.remember(mem::take(&mut state.recent_ids));
         Self {
             buffer: Buffer::new(state.last_index),
             disk_bytes: state.segments.values().map(|segment| segment.bytes).sum(),
@@ -81,6 +91,7 @@ impl Ledger {
             wants_sync: false,
             wants_compaction: false,
             failure: None,
+            recent_ids,
             metrics,
         }
     }
@@ -151,6 +162,12 @@ impl Ledger {
             && needed().map(|segment| segment.bytes).sum::<u64>() >= self.limits.bytes_max
     }
 
+    /// Returns whether a message with this id was recently queued for a local reader. The original may not be on
+    /// disk yet.
+    pub(crate) fn is_duplicate(&self, reader: ReaderId, id_hash: Option<IdHash>) -> bool {
+        id_hash.is_some_and(|id_hash| self.recent_ids.contains(reader, id_hash))
+    }
+
     /// Queues a message for `readers`, which must be sorted. Readers that have expired or have a
     /// [`refusal`](Self::refusal) count the message as dropped. Returns the new entry, or `None` if no reader
     /// queued it.
@@ -158,6 +175,7 @@ impl Ledger {
         &mut self,
         readers: &[ReaderId],
         message: Bytes,
+        id_hash: Option<IdHash>,
         now: UnixMillis,
     ) -> Option<Arc<Entry>> {
         let mut tags = Vec::with_capacity(readers.len());
@@ -177,7 +195,7 @@ impl Ledger {
                 self.count_dropped(id, 1, reason);
             }
         }
-        (!tags.is_empty()).then(|| self.append(tags, None, message, now))
+        (!tags.is_empty()).then(|| self.append(tags, None, message, id_hash, now))
     }
 
     /// Queues an entry from another node for a local reader, which must not have
@@ -191,6 +209,7 @@ impl Ledger {
         origin: Origin,
         counts: bool,
         message: Bytes,
+        id_hash: Option<IdHash>,
         now: UnixMillis,
     ) -> u64 {
         let Some(reader) = self.reader(id) else { return 0 };
@@ -201,7 +220,7 @@ impl Ledger {
             self.log(&Change::Skipped(SkippedChange { reader: id, origin, gap }));
         } else {
             let tag = self.next_tag(id, gap, &message);
-            self.append(vec![tag], Some(origin), message, now);
+            self.append(vec![tag], Some(origin), message, id_hash, now);
         }
         gap
     }
@@ -217,7 +236,7 @@ impl Ledger {
             self.readers().filter(|(_, reader)| has_gap(reader)).map(|(id, _)| id).collect();
         if !readers.is_empty() {
             let tags = readers.iter().map(|id| self.next_tag(*id, 0, &Bytes::new())).collect();
-            self.append(tags, None, Bytes::new(), now);
+            self.append(tags, None, Bytes::new(), None, now);
         }
         readers
     }
@@ -240,12 +259,16 @@ impl Ledger {
         tags: Vec<Tag>,
         origin: Option<Origin>,
         message: Bytes,
+        id_hash: Option<IdHash>,
         now: UnixMillis,
     ) -> Arc<Entry> {
         let index = self.state.last_index + 1;
-        let change = Change::Entry(Entry { index, run: self.run, stored_at: now.0, tags, origin, message });
+        let change =
+            Change::Entry(Entry { index, run: self.run, stored_at: now.0, tags, origin, message, id_hash });
         self.log(&change);
         let Change::Entry(entry) = change else { unreachable!("it was just created") };
+        // Logging may start a segment, whose checkpoint can reach the disk without the entry and must not have its id.
+        self.recent_ids.remember(self.state.id_keys(&entry));
         let entry = Arc::new(entry);
         self.buffer.push_entry(entry.clone());
         for tag in &entry.tags {
@@ -426,7 +449,9 @@ impl Ledger {
         let number = self.state.segments.keys().next_back().map_or(1, |last| last + 1);
         self.state.version = FORMAT_VERSION;
         self.state.segments.insert(number, Segment::default());
-        let checkpoint = Change::Checkpoint(self.state.clone()).to_record();
+        let ids_max = (self.limits.segment_bytes() / SEGMENT_BYTES_PER_ID).max(CHECKPOINT_IDS_MIN);
+        let recent_ids = self.recent_ids.newest(ids_max as usize);
+        let checkpoint = Change::Checkpoint(State { recent_ids, ..self.state.clone() }).to_record();
         // Losing the checkpoint would lose all subscriptions, so write it twice, in different disk blocks.
         let padding_bytes = BLOCK_BYTES.min(self.limits.segment_bytes() / 64);
         let padding = Change::Padding(vec![0; padding_bytes as usize]).to_record();

@@ -18,6 +18,7 @@ mod commit;
 mod disk;
 mod files;
 mod frame;
+mod ids;
 mod ledger;
 mod memory;
 mod read;
@@ -39,6 +40,7 @@ use tokio::sync::Notify;
 
 pub(crate) use self::disk::{Directory, Disk};
 use self::files::Files;
+pub(crate) use self::ids::hash_id;
 pub(crate) use self::ledger::{IDLE_SAVE_SECS, Ledger, Refusal};
 pub use self::memory::MemoryDisk;
 pub(crate) use self::read::Position;

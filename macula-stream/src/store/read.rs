@@ -125,6 +125,7 @@ impl Ledger {
             tags: vec![Tag { reader: query.reader, offset }],
             origin: None,
             message: Bytes::new(),
+            id_hash: None,
         }))
     }
 }

@@ -70,6 +70,10 @@ pub(super) struct State {
     /// The highest ordinal among the names that were evicted from `deleted`.
     #[prost(uint64, tag = "8")]
     pub(super) deleted_floor: u64,
+    /// The newest keys of the [window of message ids](super::ids::RecentIds), oldest first. Empty while the log is
+    /// open, because the ledger then holds the window.
+    #[prost(fixed64, repeated, tag = "9")]
+    pub(super) recent_ids: Vec<u64>,
 }
 
 /// Metadata for one segment file.
@@ -207,6 +211,9 @@ pub(crate) struct Entry {
     /// An encoded [`wire::DurableMessage`], or empty if the entry only reports a gap.
     #[prost(bytes = "bytes", tag = "6")]
     pub(crate) message: Bytes,
+    /// The [hash](super::hash_id) of the message's topic and id, if it has an id.
+    #[prost(fixed64, optional, tag = "7")]
+    pub(crate) id_hash: Option<u64>,
 }
 
 /// An entry's position in one reader's queue.

@@ -31,7 +31,7 @@ fn text(number: u64) -> String {
 }
 
 fn publish(store: &Store, readers: &[ReaderId], number: u64) -> bool {
-    store.ledger().publish(readers, text(number).into(), NOW).is_some()
+    store.ledger().publish(readers, text(number).into(), None, NOW).is_some()
 }
 
 fn sync(store: &Store) -> io::Result<()> {

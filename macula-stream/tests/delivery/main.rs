@@ -5,6 +5,7 @@
 mod faults;
 mod groups;
 mod history;
+mod ids;
 mod limits;
 mod mesh;
 mod moves;
