@@ -10,14 +10,15 @@ use macula::pubsub::SubscribeError;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
+use tokio_util::task::AbortOnDropHandle;
 
-use super::protocol::Ownership;
+use super::protocol::{Claim, Ownership};
 use super::sessions::Sessions;
 use super::state::Session;
 use super::subscriptions::Subscribed;
 use super::{Promise, SessionId, Wanted};
 use crate::clock::unix_millis;
-use crate::store::{LoadedSession, SavedWill};
+use crate::store::{LoadedSession, SavedSession, SavedWill};
 use crate::users::Rights;
 
 /// Minimum delay before publishing a restored will. Gives other gateways time to report that they resumed the session.
@@ -63,6 +64,9 @@ impl Sessions {
     fn restore_one(&self, loaded: LoadedSession, is_recent: bool) -> Arc<Session> {
         let LoadedSession { session, record, queue, seen, done, completed } = loaded;
         let id = SessionId(session);
+        if record.expires_after_secs == 0 && record.will.is_some() {
+            return self.restore_will(id, &record);
+        }
         let name = record.name();
         let rights = Arc::new(Rights::new(self.node(), &name.user));
         let session = self.make_with_id(id, &name, rights, self.limits(u16::MAX));
@@ -108,6 +112,43 @@ impl Sessions {
         // announced.
         wanted.iter().for_each(|wanted| self.router().put(&session, wanted));
         self.add(session)
+    }
+
+    /// Restores the will of a session that ended with its connection.
+    ///
+    /// The session has no expiry interval, so a client that reconnects here ends it, which publishes the will ahead
+    /// of the client's messages. The will is discarded if another gateway turns out to have the client.
+    fn restore_will(&self, id: SessionId, record: &SavedSession) -> Arc<Session> {
+        let name = record.name();
+        let rights = Arc::new(Rights::new(self.node(), &name.user));
+        let session = self.make(&name, rights, self.limits(u16::MAX));
+        self.replication().observe_epoch(record.epoch());
+        // Claim it as inherited, because it has no messages to forward to a later owner.
+        let claim = Claim { inherited_from: record.inherited_from.or(Some(record.stamp)), ..record.claim() };
+        let mut state = session.state.lock();
+        state.credential = record.credential;
+        state.ownership = Ownership::unconfirmed(claim, record.is_copy, true);
+        state.will = record.will.as_ref().and_then(SavedWill::read);
+        state.will_writer = self.writer(id);
+        let waiting = self.clone().publish_restored_will(session.clone());
+        state.timer = Some(AbortOnDropHandle::new(tokio::spawn(waiting)));
+        drop(state);
+        self.add(session)
+    }
+
+    /// Publishes a [restored will](Self::restore_will) after [`RESTORED_WILL_DELAY`], and ends its session.
+    async fn publish_restored_will(self, session: Arc<Session>) {
+        tokio::time::sleep(RESTORED_WILL_DELAY).await;
+        // Dropping the timer aborts this task, so hold it until the end.
+        let timer = session.state.lock().timer.take();
+        let has_will = session.state.lock().will.is_some();
+        self.end_now(&session);
+        if has_will {
+            // A gateway that has not answered may have the client, which then has to announce itself again.
+            self.wills_published(std::slice::from_ref(&session.name)).await;
+            self.replication().will_was_late(&session.name);
+        }
+        drop(timer);
     }
 
     /// Announces all subscriptions of `sessions` that the mesh does not know yet.

@@ -258,11 +258,14 @@ impl Sessions {
 
     /// Creates a session without registering it.
     pub(super) fn make(&self, name: &SessionName, rights: Arc<Rights>, limits: Limits) -> Arc<Session> {
-        let id = SessionId(self.0.last_id.fetch_add(1, Relaxed) + 1);
-        let session = self.make_with_id(id, name, rights, limits);
+        let session = self.make_with_id(self.next_id(), name, rights, limits);
         let listed = self.0.access.lock().as_ref().and_then(|access| access.listed(&name.user));
         session.state.lock().credential = listed;
         session
+    }
+
+    fn next_id(&self) -> SessionId {
+        SessionId(self.0.last_id.fetch_add(1, Relaxed) + 1)
     }
 
     pub(super) fn make_with_id(
@@ -401,12 +404,19 @@ impl Sessions {
     }
 
     /// Starts or stops persisting a session, depending on its [`Promise`].
+    ///
+    /// A retained will is persisted in any case, or the client's status would stay wrong after a power cut.
     fn update_persistence(&self, session: &Session, state: &mut State) {
+        state.delete_stored_will();
         if state.promise != Promise::Written {
             if let Some(writer) = state.writer.take() {
                 writer.end();
             }
-            return state.replicate_record();
+            if state.expires_after.is_zero() && state.will.as_ref().is_some_and(|will| will.message.retain) {
+                // Use a new id, because reusing the session's would cancel the deletion above.
+                state.will_writer = self.writer(self.next_id());
+            }
+            return state.changed();
         }
         state.queue.remember();
         if state.writer.is_none() {
@@ -525,7 +535,10 @@ impl Sessions {
 
     /// Returns the sessions that this gateway owns, sorted by name.
     pub(crate) fn list(&self) -> Vec<SessionInfo> {
-        let is_owned_here = |session: &Arc<Session>| session.state.lock().ownership.follows().is_none();
+        let is_owned_here = |session: &Arc<Session>| {
+            let state = session.state.lock();
+            state.ownership.follows().is_none() && !state.is_will_only()
+        };
         self.all().into_iter().filter(is_owned_here).map(|session| session.info()).collect()
     }
 

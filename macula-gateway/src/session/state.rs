@@ -69,6 +69,8 @@ pub(super) struct State {
     pub(super) promise: Promise,
     /// The handle to the store, if the session is persisted.
     pub(super) writer: Option<SessionWriter>,
+    /// The handle to the store, if only the will is persisted. Never set together with `writer`.
+    pub(super) will_writer: Option<SessionWriter>,
     /// Messages whose publishers wait for the client's acknowledgement, by delivery number.
     promised: BTreeMap<u64, Message>,
     pub(super) subscriptions: BTreeMap<Place, Subscribed>,
@@ -139,6 +141,7 @@ impl Session {
             queue,
             promise: Promise::Queued,
             writer: None,
+            will_writer: None,
             promised: BTreeMap::new(),
             subscriptions: BTreeMap::new(),
             starts: Starts::default(),
@@ -212,14 +215,16 @@ impl Session {
         state.wake();
     }
 
+    /// Returns the subscriptions to store.
     pub(crate) fn subscriptions(&self) -> Vec<SavedSubscription> {
-        self.state.lock().record().subscriptions
+        let state = self.state.lock();
+        if state.writer.is_some() { state.record().subscriptions } else { Vec::new() }
     }
 
-    /// Returns the record to store, or `None` if the session is not persisted.
+    /// Returns the record to store, or `None` if neither the session nor its will is persisted.
     pub(crate) fn record(&self) -> Option<SavedSession> {
         let state = self.state.lock();
-        state.writer.as_ref().map(|_| SavedSession { credential: state.credential, ..state.head() })
+        state.record_writer().map(|_| SavedSession { credential: state.credential, ..state.head() })
     }
 
     /// Releases a delivery whose number a replica now knows.
@@ -311,6 +316,11 @@ impl State {
     /// Returns whether the session outlives its connection and its gateway.
     pub(super) fn is_persistent(&self) -> bool {
         self.promise == Promise::Written && !self.expires_after.is_zero()
+    }
+
+    /// Returns whether the session has ended with its connection, and remains only to publish a restored will.
+    pub(super) fn is_will_only(&self) -> bool {
+        self.expires_after.is_zero() && self.attachment.is_none() && self.ownership.follows().is_none()
     }
 
     fn is_catching_up(&self) -> bool {
@@ -488,9 +498,23 @@ impl State {
         }
     }
 
+    fn record_writer(&self) -> Option<&SessionWriter> {
+        self.writer.as_ref().or(self.will_writer.as_ref())
+    }
+
+    /// Deletes the record that was stored only for the will, if there is one.
+    pub(super) fn delete_stored_will(&mut self) {
+        if let Some(writer) = self.will_writer.take() {
+            writer.end();
+        }
+    }
+
     /// Persists and replicates changed options. Replicas also receive all subscriptions.
     pub(super) fn changed(&mut self) {
-        if let Some((writer, me)) = self.writer.as_ref().zip(self.me.upgrade()) {
+        if self.will.is_none() {
+            self.delete_stored_will();
+        }
+        if let Some((writer, me)) = self.record_writer().zip(self.me.upgrade()) {
             writer.changed(&me);
         }
         self.replicate_record();
@@ -633,7 +657,7 @@ impl State {
 
     pub(super) fn set_credential(&mut self, credential: Option<Credential>) {
         if std::mem::replace(&mut self.credential, credential) != credential
-            && let Some((writer, me)) = self.writer.as_ref().zip(self.me.upgrade())
+            && let Some((writer, me)) = self.record_writer().zip(self.me.upgrade())
         {
             writer.changed(&me);
         }
@@ -657,6 +681,7 @@ impl State {
     /// Deletes the session from the disk and the replicas, declines the awaited messages and ends the connection.
     pub(super) fn give_up(&mut self) {
         self.release_quotas();
+        self.delete_stored_will();
         if let Some(writer) = self.writer.take() {
             writer.end();
         }

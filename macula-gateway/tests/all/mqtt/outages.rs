@@ -41,6 +41,19 @@ impl Sites {
         gateways.try_into().unwrap_or_else(|_| unreachable!())
     }
 
+    /// Stops the first gateway as a power cut would: it publishes no will for `device`, and its session store stays
+    /// as it was while the device was connected.
+    async fn cut_power(&self, gateway: TestGateway, mut device: Probe) {
+        sleep(SECOND).await;
+        let file = self.directory.path().join("0").join("gateway.redb");
+        let stored = std::fs::read(&file).unwrap();
+        self.mesh.network().crash(gateway.node().node_id());
+        device.send(0xE0, &[]).await;
+        sleep(SECOND).await;
+        self.mesh.crash(gateway).await;
+        std::fs::write(&file, stored).unwrap();
+    }
+
     /// Partitions the mesh for long enough that each side declares the other dead.
     async fn split(&self, one: &[&TestGateway], other: &[&TestGateway]) {
         self.mesh.partition(one, other);
@@ -55,6 +68,11 @@ fn clean(id: &str) -> Connect<'_> {
 
 fn persistent(id: &str) -> Connect<'_> {
     clean(id).persistent(u32::MAX)
+}
+
+/// Returns the CONNECT of a device with a clean session and a retained will on `n/0`.
+fn with_status() -> Connect<'static> {
+    Connect { will: Some("n/0"), will_retain: true, ..clean("device") }
 }
 
 async fn subscriber(gateway: &TestGateway, connect: Connect<'_>) -> Probe {
@@ -232,6 +250,95 @@ async fn a_client_whose_will_was_published_by_mistake_is_disconnected() {
     sites.mesh.network().heal_all();
     expect_disconnect(&mut device, 0x83).await;
     expect_nothing(&mut Connect { will: Some("n/0"), ..clean("device") }.to(&a).await).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_retained_will_of_a_clean_session_is_published_once_after_a_power_cut() {
+    let sites = Sites::new(10_000);
+    let [gateway] = sites.start().await;
+    let device = with_status().to(&gateway).await;
+    sites.cut_power(gateway, device).await;
+
+    let gateway = sites.mesh.gateway(sites.builder(0)).await;
+    let restarted = Instant::now();
+    let mut watcher = subscriber(&gateway, clean("watcher")).await;
+    expect(&mut watcher, 0..1).await;
+    assert!(restarted.elapsed() > 25 * SECOND, "the device needs time to reconnect");
+    expect(&mut subscriber(&gateway, clean("latecomer")).await, 0..1).await;
+
+    sites.mesh.crash(gateway).await;
+    let gateway = sites.mesh.gateway(sites.builder(0)).await;
+    let mut watcher = clean("watcher").to(&gateway).await;
+    // Retain Handling 2 omits the retained value.
+    watcher.subscribe("n/#", 0x21, 1, &mut Vec::new()).await;
+    expect_nothing(&mut watcher).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_will_that_was_discarded_is_not_restored() {
+    let sites = Sites::new(10_000);
+    let [gateway] = sites.start().await;
+    let mut device = with_status().to(&gateway).await;
+    sleep(SECOND).await;
+    device.send(0xE0, &[]).await;
+    let bystander = clean("bystander").to(&gateway).await;
+    sites.cut_power(gateway, bystander).await;
+
+    let gateway = sites.mesh.gateway(sites.builder(0)).await;
+    expect_nothing(&mut subscriber(&gateway, clean("watcher")).await).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_restored_will_precedes_the_messages_of_a_device_that_returns() {
+    let sites = Sites::new(10_000);
+    let [gateway] = sites.start().await;
+    let device = with_status().to(&gateway).await;
+    sites.cut_power(gateway, device).await;
+
+    let gateway = sites.mesh.gateway(sites.builder(0)).await;
+    let mut watcher = subscriber(&gateway, clean("watcher")).await;
+    let mut device = Connect { clean_start: false, ..with_status() }.to(&gateway).await;
+    assert!(!device.has_session());
+    publish(&mut device, 1..2).await;
+    expect(&mut watcher, 0..2).await;
+    expect_nothing(&mut watcher).await;
+    expect_nothing(&mut device).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_restored_will_is_discarded_if_the_device_has_moved() {
+    let sites = Sites::new(10_000);
+    let [a, b] = sites.start().await;
+    let mut watcher = subscriber(&b, clean("watcher")).await;
+    let device = with_status().to(&a).await;
+    sites.cut_power(a, device).await;
+    expect(&mut watcher, 0..1).await;
+    sleep(MINUTE).await;
+    let mut device = with_status().to(&b).await;
+    // A new session does not suppress the will as a duplicate.
+    let mut watcher = clean("watcher").to(&b).await;
+    watcher.subscribe("n/#", 0x21, 1, &mut Vec::new()).await;
+
+    let _a = sites.mesh.gateway(sites.builder(0)).await;
+    expect_nothing(&mut watcher).await;
+    expect_nothing(&mut device).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_device_that_has_moved_is_disconnected_if_its_restored_will_was_published() {
+    let sites = Sites::new(10_000);
+    let [a, b] = sites.start().await;
+    let device = with_status().to(&a).await;
+    sleep(SECOND).await;
+    sites.mesh.partition(&[&a], &[&b]);
+    sites.cut_power(a, device).await;
+    sleep(MINUTE).await;
+    let mut device = with_status().to(&b).await;
+
+    let _a = sites.mesh.gateway(sites.builder(0)).await;
+    sleep(MINUTE).await;
+    sites.mesh.network().heal_all();
+    expect_disconnect(&mut device, 0x83).await;
 }
 
 #[tokio::test(start_paused = true)]
