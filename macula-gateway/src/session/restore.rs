@@ -12,7 +12,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::protocol::{Claim, Ownership};
+use super::protocol::{Claim, Decision, Ownership};
 use super::sessions::Sessions;
 use super::state::Session;
 use super::subscriptions::Subscribed;
@@ -149,6 +149,16 @@ impl Sessions {
             self.replication().will_was_late(&session.name);
         }
         drop(timer);
+    }
+
+    /// Discards a [restored will](Self::restore_will) that another gateway published `age_ms` ago.
+    pub(super) fn on_will_published(&self, session: &Arc<Session>, age_ms: u64) {
+        let state = session.state.lock();
+        // A will that precedes the stored connection belongs to an earlier one.
+        if state.is_will_only() && unix_millis().saturating_sub(age_ms) > state.ownership.claim().epoch.stamp
+        {
+            self.carry_out(session, state, Decision::End);
+        }
     }
 
     /// Announces all subscriptions of `sessions` that the mesh does not know yet.

@@ -138,8 +138,13 @@ impl Lapses {
 
     /// Replaces the live gateways, each given with its instance. Returns whether one has appeared or returned.
     pub fn update(&mut self, live: &BTreeMap<NodeId, u64>, now: Duration) -> bool {
+        let mut restarted: BTreeMap<NodeId, Duration> = BTreeMap::new();
         self.gateways.retain(|id, gateway| match live.get(id) {
-            Some(instance) => *instance == gateway.instance,
+            Some(instance) if *instance == gateway.instance => true,
+            Some(_) => {
+                restarted.extend(gateway.absent_since.map(|since| (*id, since)));
+                false
+            }
             None => now.saturating_sub(*gateway.absent_since.get_or_insert(now)) < ABSENCE_MAX,
         });
         let is_present = |id| self.gateways.get(id).is_some_and(|gateway| gateway.absent_since.is_none());
@@ -154,6 +159,9 @@ impl Lapses {
                 lapse,
                 ..Gateway::default()
             });
+            // A restarted gateway must not repeat the wills that were published in its absence.
+            let wills = restarted.get(id).map(|since| since.saturating_sub(DETECTION_DELAY));
+            gateway.lapse.extend(Lapse { wills, ..Lapse::default() });
             if let Some(absent_since) = gateway.absent_since.take() {
                 let since = Some(absent_since.saturating_sub(DETECTION_DELAY));
                 gateway.lapse.extend(Lapse {

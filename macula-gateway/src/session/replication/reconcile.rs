@@ -3,10 +3,10 @@
 //! | Part of the report | Effect on the receiver |
 //! |---|---|
 //! | connections | Gives up the sessions for which it has a lower epoch |
-//! | wills | Disconnects those clients, so that they announce themselves again |
+//! | wills | Disconnects those clients, so that they announce themselves again, and discards their restored wills |
 //! | topics | Disconnects the clients that relied on live delivery of these messages |
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use macula::authorization::Right;
@@ -85,6 +85,7 @@ impl Replication {
         if wills.is_empty() {
             return true;
         }
+        discard_restored_wills(sessions, sender, &wills);
         let has_caught_up = has_caught_up(&self.0.node, true, BACKLOG_AGE_MAX);
         if has_caught_up {
             disconnect_after_wills(sessions, sender, &wills, self.uptime());
@@ -165,6 +166,18 @@ fn disconnect_subscribers(sessions: &Sessions, sender: &Gateway, topics: &Excerp
             session.state.lock().subscriptions.values().any(|subscribed| subscribed.wanted.is_durable());
         if is_reliable && sender.may_change(sessions, &session.name) {
             disconnect(&session, age_ms);
+        }
+    }
+}
+
+/// Discards the restored wills that the sender has already published.
+fn discard_restored_wills(sessions: &Sessions, sender: &Gateway, wills: &Excerpt<u64>) {
+    let ages: BTreeMap<u64, u64> = wills.keys.iter().copied().collect();
+    for session in sessions.all() {
+        if let Some(age_ms) = ages.get(&session.name.digest())
+            && sender.may_change(sessions, &session.name)
+        {
+            sessions.on_will_published(&session, *age_ms);
         }
     }
 }

@@ -325,6 +325,22 @@ async fn a_restored_will_is_discarded_if_the_device_has_moved() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_restored_will_is_discarded_if_another_gateway_has_published_it() {
+    let sites = Sites::new(10_000);
+    let [a, b] = sites.start().await;
+    let mut watcher = subscriber(&b, clean("watcher")).await;
+    let device = with_status().to(&a).await;
+    sites.cut_power(a, device).await;
+    expect(&mut watcher, 0..1).await;
+    sleep(MINUTE).await;
+
+    let a = sites.mesh.gateway(sites.builder(0)).await;
+    let mut watcher = clean("newcomer").to(&a).await;
+    watcher.subscribe("n/#", 0x21, 1, &mut Vec::new()).await;
+    expect_nothing(&mut watcher).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_device_that_has_moved_is_disconnected_if_its_restored_will_was_published() {
     let sites = Sites::new(10_000);
     let [a, b] = sites.start().await;
