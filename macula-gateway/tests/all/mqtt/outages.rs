@@ -47,8 +47,8 @@ impl Sites {
         sleep(SECOND).await;
         let file = self.directory.path().join("0").join("gateway.redb");
         let stored = std::fs::read(&file).unwrap();
-        self.mesh.network().crash(gateway.node().node_id());
         device.send(0xE0, &[]).await;
+        self.mesh.network().crash(gateway.node().node_id());
         sleep(SECOND).await;
         self.mesh.crash(gateway).await;
         std::fs::write(&file, stored).unwrap();
@@ -264,6 +264,8 @@ async fn the_retained_will_of_a_clean_session_is_published_once_after_a_power_cu
     let mut watcher = subscriber(&gateway, clean("watcher")).await;
     expect(&mut watcher, 0..1).await;
     assert!(restarted.elapsed() > 25 * SECOND, "the device needs time to reconnect");
+    drop(watcher);
+    sleep(SECOND).await;
     expect(&mut subscriber(&gateway, clean("latecomer")).await, 0..1).await;
 
     sites.mesh.crash(gateway).await;
@@ -309,15 +311,13 @@ async fn a_restored_will_precedes_the_messages_of_a_device_that_returns() {
 async fn a_restored_will_is_discarded_if_the_device_has_moved() {
     let sites = Sites::new(10_000);
     let [a, b] = sites.start().await;
-    let mut watcher = subscriber(&b, clean("watcher")).await;
+    // Only `a` knows the will.
+    sites.split(&[&a], &[&b]).await;
     let device = with_status().to(&a).await;
     sites.cut_power(a, device).await;
-    expect(&mut watcher, 0..1).await;
-    sleep(MINUTE).await;
+    sites.mesh.network().heal_all();
     let mut device = with_status().to(&b).await;
-    // A new session does not suppress the will as a duplicate.
-    let mut watcher = clean("watcher").to(&b).await;
-    watcher.subscribe("n/#", 0x21, 1, &mut Vec::new()).await;
+    let mut watcher = subscriber(&b, clean("watcher")).await;
 
     let _a = sites.mesh.gateway(sites.builder(0)).await;
     expect_nothing(&mut watcher).await;
