@@ -16,7 +16,7 @@ use macula_pubsub::{Group, Message, Payload, SubscribeOptions};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use crate::metrics::DropReason;
 use crate::service::Shared;
@@ -246,7 +246,7 @@ impl Redelivery {
         let mut failures = 0_u32;
         let mut last_needed = Instant::now();
         loop {
-            self.fill(&mut subscription).await?;
+            self.fill(&mut subscription, Instant::now()).await?;
             if self.window.is_empty() {
                 if self.remove_if(Reader::is_drained) {
                     return Ok(());
@@ -267,7 +267,11 @@ impl Redelivery {
                 return Ok(());
             }
             failures = failures.wrapping_add(1);
-            sleep(RETRY_DELAY).await;
+            // A read from the disk starts again each time it is cancelled. Unless it is given time, the messages
+            // behind one that the members decline never enter the window.
+            let retry_at = Instant::now() + RETRY_DELAY;
+            self.fill(&mut subscription, retry_at).await?;
+            sleep_until(retry_at).await;
             if self.shared.store.ledger().reader(self.reader).is_none() {
                 return Ok(());
             }
@@ -285,12 +289,17 @@ impl Redelivery {
         ))
     }
 
-    /// Adds the messages that are ready to the window. Waits for the first one if it is empty.
-    async fn fill(&mut self, subscription: &mut DurableSubscription) -> Result<(), DurableError> {
+    /// Adds messages to the window until it is full or `deadline` has passed. Waits longer for the first one if it
+    /// is empty.
+    async fn fill(
+        &mut self,
+        subscription: &mut DurableSubscription,
+        deadline: Instant,
+    ) -> Result<(), DurableError> {
         let mut bytes: usize = self.window.iter().map(|message| message.0.payload.len()).sum();
         while self.window.len() < WINDOW_MESSAGES && bytes < WINDOW_BYTES {
-            let wait = if self.window.is_empty() { UNUSED_TIMEOUT } else { Duration::ZERO };
-            let Ok(delivery) = timeout(wait, subscription.recv()).await else { break };
+            let until = if self.window.is_empty() { Instant::now() + UNUSED_TIMEOUT } else { deadline };
+            let Ok(delivery) = timeout_at(until, subscription.recv()).await else { break };
             // The messages of a gap were counted and logged when they were dropped.
             if let Delivery::Message(message) = delivery? {
                 bytes += message.payload.len();

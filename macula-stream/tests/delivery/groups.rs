@@ -26,13 +26,17 @@ fn queued(node: &Node, prefix: &str) -> Option<u64> {
 
 /// Stores a message for the persistent groups of `topic`, as if no member had acknowledged it.
 async fn store(node: &Node, topic: &str) {
+    store_payload(node, topic, &Payload::new("job")).await;
+}
+
+async fn store_payload(node: &Node, topic: &str, payload: &Payload) {
     let realm = Realm::default();
     let topic: Name = topic.parse().unwrap();
     let groups: Vec<Group> = node.persistent_groups(&realm, &topic).into_keys().collect();
     let message = Outgoing {
         realm: &realm,
         topic: &topic,
-        payload: &Payload::new("job"),
+        payload,
         is_retained: false,
         is_acknowledged: true,
         exemption: None,
@@ -84,4 +88,24 @@ async fn a_backlog_is_dropped_when_no_gateway_announces_its_group() {
     gateway.set_gateway_groups(&Realm::default(), &[]).await.unwrap();
     let _ = timeout(MINUTE, publisher.redeliver(|_| ready(false))).await;
     assert_eq!(queued(&publisher, "jobs"), None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_declined_message_does_not_block_later_ones_that_are_on_disk() {
+    let mut mesh = Mesh::new(1);
+    let [gateway, publisher] = [1, 2].map(|n| mesh.start(n));
+    mesh.connect(1, 2).await;
+    gateway.set_gateway_groups(&Realm::default(), &[group("jobs")]).await.unwrap();
+    // This message fills one read from the disk, so the next one needs another.
+    store_payload(&publisher, "jobs.declined", &Payload::new(vec![0_u8; 300 * 1024])).await;
+    store(&publisher, "jobs.later").await;
+    mesh.cut_power(2).await;
+    let publisher = mesh.start(2);
+
+    let (sender, mut taken) = mpsc::channel(16);
+    let redelivering = publisher.redeliver(move |message| {
+        ready(message.topic.as_str() != "jobs.declined" && sender.try_send(message.topic.to_string()).is_ok())
+    });
+    let _ = timeout(MINUTE, redelivering).await;
+    assert_eq!(taken.try_recv().unwrap(), "jobs.later");
 }
