@@ -246,7 +246,12 @@ impl Redelivery {
         let mut failures = 0_u32;
         let mut last_needed = Instant::now();
         loop {
+            let was_empty = self.window.is_empty();
             self.fill(&mut subscription, Instant::now()).await?;
+            if was_empty {
+                // The wait for a message must not shorten the time that its group has to return.
+                last_needed = Instant::now();
+            }
             if self.window.is_empty() {
                 if self.remove_if(Reader::is_drained) {
                     return Ok(());

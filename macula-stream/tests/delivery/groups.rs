@@ -8,7 +8,7 @@ use macula_pubsub::{Group, Pattern, Payload};
 use macula_stream::Outgoing;
 use macula_testkit::in_time;
 use tokio::sync::mpsc;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use crate::mesh::{Mesh, Node, backlog, id};
 
@@ -108,4 +108,28 @@ async fn a_declined_message_does_not_block_later_ones_that_are_on_disk() {
     });
     let _ = timeout(MINUTE, redelivering).await;
     assert_eq!(taken.try_recv().unwrap(), "jobs.later");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_backlog_that_was_idle_survives_a_short_absence_of_its_group() {
+    let mut mesh = Mesh::new(1);
+    let [gateway, publisher] = [1, 2].map(|n| mesh.start(n));
+    mesh.connect(1, 2).await;
+    gateway.set_gateway_groups(&Realm::default(), &[group("jobs")]).await.unwrap();
+    store(&publisher, "jobs.taken").await;
+
+    let redelivering = publisher.redeliver(|message| async move {
+        let is_taken = message.topic.as_str() == "jobs.taken";
+        if !is_taken {
+            sleep(Duration::from_secs(5)).await;
+        }
+        is_taken
+    });
+    let leaving = async {
+        sleep(Duration::from_secs(28)).await;
+        store(&publisher, "jobs.waiting").await;
+        gateway.set_gateway_groups(&Realm::default(), &[]).await.unwrap();
+    };
+    let (_, ()) = tokio::join!(timeout(Duration::from_secs(45), redelivering), leaving);
+    assert_eq!(queued(&publisher, "jobs"), Some(1));
 }
