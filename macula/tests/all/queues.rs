@@ -166,6 +166,26 @@ mod in_memory {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn unanswered_restart_of_a_stopped_capture_is_repeated() {
+        let folder = tempfile::tempdir().unwrap();
+        let network = MemoryNetwork::new(4);
+        let (a, b) = pair(&network, |name| Node::builder().data_dir(folder.path().join(name))).await;
+        let [on_a, on_b] = [&a, &b].map(|node| node.log("readings").unwrap());
+        on_b.capture("meter.#").await.unwrap();
+        publish(&b, "1").await;
+        wait_for_messages(&on_a, &["1"]).await;
+        // The capturing node keeps its subscription, because no further message arrives.
+        on_a.stop_capture().await.unwrap();
+
+        network.partition(a.node_id(), b.node_id());
+        on_b.capture("meter.#").await.unwrap_err();
+        b.publish("meter.hall", "2").await.unwrap();
+        network.heal_all();
+        wait_for_members(&[&a, &b]).await;
+        wait_for_messages(&on_a, &["1", "2"]).await;
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn entry_is_redelivered_until_it_becomes_a_dead_letter() {
         let network = MemoryNetwork::new(2);
         // Consumer timeouts use the leader's wall clock, which by default ignores paused time.

@@ -109,7 +109,9 @@ impl Captures {
             let _ = self.durable.delete(&target.realm, &name).await;
         } else {
             source.is_confirmed |= opened.is_ok();
-            source.is_opening = opened.is_err() && (is_new || source.is_opening);
+            // An existing subscription does not prove that the group still has the capture, because another node
+            // may have stopped it.
+            source.is_opening = opened.as_ref().is_err_and(|error| source.is_opening || !is_definite(error));
             self.table.lock().sources.insert(target.clone(), source);
             self.spawn(target.clone(), source);
         }
