@@ -562,3 +562,6 @@ mod former;
 
 #[path = "sites_test.rs"]
 mod sites;
+
+#[path = "queue_test.rs"]
+mod queues;
