@@ -165,6 +165,9 @@ class House:
         await self._drain()
         await self._check_statuses()
         await self._restart_crashed_nodes()
+        for node in self.nodes:
+            if b"panicked at" in node.log.read_bytes():
+                self.ledger.fail("panicked", f"a task of {node.name} panicked: see {node.log}")
         self.ledger.violations += self.ledger.missing()
         for sensor in self.sensors:
             for message in sensor.unacknowledged.values():

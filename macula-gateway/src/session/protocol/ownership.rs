@@ -310,7 +310,9 @@ impl Ownership {
         let Role::Replica { owner, unwanted_since } = &mut self.role else { return Decision::Nothing };
         match duty(owner) {
             Duty::Replicate => *unwanted_since = None,
-            Duty::None if now - *unwanted_since.get_or_insert(now) > HANDOVER_GRACE => return Decision::End,
+            Duty::None if now.saturating_sub(*unwanted_since.get_or_insert(now)) > HANDOVER_GRACE => {
+                return Decision::End;
+            }
             Duty::None => {}
             Duty::Succeed => {
                 self.claim.inherited_from = Some(self.connection_epoch().stamp);
@@ -324,7 +326,9 @@ impl Ownership {
 
     /// Returns the epoch at which this gateway must now [release](Self::on_released) its former replicas, if any.
     pub fn poll_former_replicas(&mut self, now: Duration) -> Option<Epoch> {
-        self.resigned.take_if(|(since, _)| now - *since > HANDOVER_GRACE).map(|(_, epoch)| epoch)
+        self.resigned
+            .take_if(|(since, _)| now.saturating_sub(*since) > HANDOVER_GRACE)
+            .map(|(_, epoch)| epoch)
     }
 
     /// Returns a minimum stamp if all gateways should be asked for another owner, because there may be one that does
@@ -332,7 +336,11 @@ impl Ownership {
     pub fn query(&self, now: Duration) -> Option<u64> {
         match self.role {
             Role::Unconfirmed { .. } => Some(self.claim.epoch.stamp),
-            Role::Owner if self.uncertain_since.is_some_and(|since| now - since < QUERY_PERIOD) => Some(0),
+            Role::Owner
+                if self.uncertain_since.is_some_and(|since| now.saturating_sub(since) < QUERY_PERIOD) =>
+            {
+                Some(0)
+            }
             _ => None,
         }
     }
@@ -382,5 +390,20 @@ impl Ownership {
     /// Returns the epoch of the client's last connection.
     fn connection_epoch(&self) -> Epoch {
         Epoch { stamp: self.claim.inherited_from.unwrap_or(self.claim.epoch.stamp), ..self.claim.epoch }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_poll_may_use_a_time_from_before_the_handover() {
+        let mut ownership = Ownership::default();
+        ownership.replicated();
+        let decision = ownership.on_take(NodeId::from_bytes([1; 32]), Duration::from_secs(2));
+        assert_eq!(decision, Decision::Follow(Leftover::Keep));
+        assert_eq!(ownership.poll_former_replicas(Duration::from_secs(1)), None);
+        assert_eq!(ownership.poll_former_replicas(Duration::from_secs(60)), Some(Epoch::default()));
     }
 }
