@@ -1,5 +1,5 @@
-//! Limits on the resources that clients share: connections, sessions, subscriptions and memory for queued
-//! messages.
+//! Limits on the resources that clients share: connections, sessions, subscriptions, and memory and disk
+//! space for queued messages.
 //!
 //! Each resource has a total limit. A user may take `gateway.user_share_percent` of the capacity that other
 //! users leave free, so a busy user can use most of the gateway without locking out the next one. The same
@@ -36,6 +36,8 @@ pub(crate) enum Resource {
     Subscriptions,
     /// A message counts once in the total, and once per queue for the users whose queues hold it.
     QueueBytes,
+    /// Messages that did not fit into their queue in memory.
+    QueueDiskBytes,
 }
 
 /// All quotas of a gateway.
@@ -44,6 +46,7 @@ pub(crate) struct Quotas {
     pub(crate) sessions: Quota,
     pub(crate) subscriptions: Quota,
     pub(crate) queue_bytes: Quota,
+    pub(crate) queue_disk_bytes: Quota,
 }
 
 /// The limit and usage of one resource.
@@ -108,6 +111,7 @@ impl Quotas {
             sessions: Quota::new(Resource::Sessions),
             subscriptions: Quota::new(Resource::Subscriptions),
             queue_bytes: Quota::new(Resource::QueueBytes),
+            queue_disk_bytes: Quota::new(Resource::QueueDiskBytes),
         };
         quotas.configure(config, true);
         Arc::new(quotas)
@@ -123,6 +127,7 @@ impl Quotas {
         self.sessions.configure(clients * SESSIONS_PER_CLIENT, share);
         self.subscriptions.configure(config.subscriptions_max as u64, share);
         self.queue_bytes.configure(config.queue_total_bytes_max as u64, share);
+        self.queue_disk_bytes.configure(config.queue_disk_bytes_max as u64, share);
     }
 
     /// Returns a message and a fix for each quota that is nearly exhausted or refused something recently.
@@ -150,8 +155,8 @@ impl Quotas {
         registry.register("gateway_quota_refused", "Requests and messages that exceeded a quota", refused);
     }
 
-    const fn all(&self) -> [&Quota; 4] {
-        [&self.connections, &self.sessions, &self.subscriptions, &self.queue_bytes]
+    const fn all(&self) -> [&Quota; 5] {
+        [&self.connections, &self.sessions, &self.subscriptions, &self.queue_bytes, &self.queue_disk_bytes]
     }
 }
 
@@ -243,6 +248,11 @@ impl Account {
         let charge = Charge { account: self.clone(), amount: AtomicU64::new(0) };
         charge.add(amount);
         charge
+    }
+
+    /// Returns whether `amount` more would stay within the limit.
+    pub(crate) fn has_room(&self, amount: u64) -> bool {
+        self.used() + amount <= self.limit()
     }
 
     /// Checks that `amount` more would stay within `percent` of the limit. A refusal is counted and logged.
@@ -367,6 +377,7 @@ impl Resource {
             Self::Sessions => "sessions",
             Self::Subscriptions => "subscriptions",
             Self::QueueBytes => "queue_bytes",
+            Self::QueueDiskBytes => "queue_disk_bytes",
         }
     }
 
@@ -376,6 +387,7 @@ impl Resource {
             Self::Sessions => "persistent sessions",
             Self::Subscriptions => "subscriptions",
             Self::QueueBytes => "bytes of queued messages",
+            Self::QueueDiskBytes => "bytes of queued messages on disk, of which one session may use half",
         }
     }
 
@@ -384,6 +396,7 @@ impl Resource {
             Self::Connections | Self::Sessions => "gateway.clients_max",
             Self::Subscriptions => "gateway.subscriptions_max",
             Self::QueueBytes => "gateway.queue_total_bytes_max",
+            Self::QueueDiskBytes => "gateway.queue_disk_bytes_max",
         }
     }
 

@@ -575,9 +575,9 @@ schema! {
         /// user can exhaust these resources.
         user_share_percent: usize = count(1, 100, "percent"), Some("90"), Change::Live;
 
-        /// Maximum number of messages queued for one client. When the queue is full, the oldest messages that
-        /// need no acknowledgement are dropped first, and then new messages. `macula_ctl clients` shows the
-        /// number of drops.
+        /// Maximum number of messages queued in memory for one client. When the queue is full, the oldest
+        /// messages that need no acknowledgement are dropped first. A persistent MQTT session then continues its
+        /// queue on disk, and other clients lose new messages. `macula_ctl clients` shows the number of drops.
         queue_messages_max: usize = count(1, 10_000_000, "messages"), Some("10000"), Change::Live;
 
         /// Maximum total size of the messages queued for one client, in bytes. Overflow is handled as for
@@ -587,6 +587,10 @@ schema! {
         /// Maximum memory for all client queues together, in bytes. A message that is in several queues
         /// counts once. Near the limit, long queues and those of offline clients drop messages first.
         queue_total_bytes_max: usize = size(1 << 20, 1 << 40), Some("268435456"), Change::Live;
+
+        /// Maximum disk space for the messages that persistent MQTT sessions cannot queue in memory, in bytes. One
+        /// session may use half of what the others leave free, and then loses new messages.
+        queue_disk_bytes_max: usize = size(0, 1 << 40), Some("1073741824"), Change::Live;
 
         /// Maximum number of messages per second from one client, with bursts of up to five seconds' worth.
         /// Above the limit, the gateway briefly stops reading from the client's connection without closing

@@ -105,6 +105,7 @@ impl State {
             !known.contains(&message.key()) && !message.position.is_some_and(is_covered)
         });
         self.refill(vec![owner, own]);
+        self.spill.compared_with_owner(has_more);
         has_more
     }
 
@@ -161,9 +162,10 @@ impl State {
         for Delivery { message, quality, retain, identifiers, .. } in
             first.into_iter().map(|saved| saved.delivery).chain(waiting)
         {
-            self.queue.push(Incoming { message, quality, retain, identifiers });
+            self.queue.adopt(Incoming { message, quality, retain, identifiers });
         }
         self.store_queue();
         self.queue.merge_done(done);
+        self.refill_from_spill();
     }
 }

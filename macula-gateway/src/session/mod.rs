@@ -23,6 +23,7 @@
 //!         ├ Queue           queue.rs          pending and unacknowledged deliveries
 //!         │   ├ History     history.rs        duplicate detection; spans.rs stores ranges of positions
 //!         │   └ Occupancy   occupancy.rs      memory accounting
+//!         ├ Spill           spill.rs          the rest of a long queue, on disk
 //!         ├ Exchanges       exchanges.rs      QoS 2 messages from the client
 //!         ├ Starts          start.rs          subscriptions that wait for retained values
 //!         ├ Ownership       takeover.rs       changes of owner
@@ -34,6 +35,9 @@
 //!
 //! Queue, History, Exchanges, Starts and Ownership are sans-IO state machines. `state.rs` persists and replicates
 //! their changes.
+
+// Subtracting durations panics, and the times come from tasks that run concurrently.
+#![warn(clippy::unchecked_time_subtraction)]
 
 mod attached;
 mod combine;
@@ -55,6 +59,7 @@ mod revocation;
 mod sequences;
 mod sessions;
 mod spans;
+mod spill;
 mod start;
 mod state;
 mod subscriptions;

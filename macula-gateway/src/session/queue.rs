@@ -15,7 +15,7 @@ use macula::pubsub::Pattern;
 use super::history::History;
 use super::occupancy::Occupancy;
 use super::{Delivery, Incoming, PACKETS, Quality};
-use crate::router::Position;
+use crate::router::{Position, Routed};
 use crate::store::{Done, SavedDelivery};
 
 /// Limit on the delivery numbers from other gateways, which leaves room to keep counting.
@@ -69,6 +69,19 @@ struct Given {
     is_current: bool,
     /// Whether it is counted in the queue's [`Occupancy`].
     is_counted: bool,
+}
+
+/// The limits that apply to a new message.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Admission {
+    /// The queue's limits, and the share of the memory quota for a connected client.
+    Connected,
+    /// The queue's limits, and the share of the memory quota for an offline client.
+    Offline,
+    /// Only the queue's limits.
+    Queue,
+    /// None, because another queue has already acknowledged the message.
+    Always,
 }
 
 /// The outcome of pushing a message.
@@ -154,23 +167,32 @@ impl Queue {
     ///
     /// This bypasses the shared queue quota, so use it only for messages that were already acknowledged.
     pub(crate) fn push(&mut self, incoming: Incoming) -> Pushed {
-        self.push_if(incoming, |_, _| true)
+        self.push_if(incoming, Admission::Queue)
     }
 
-    /// Like [`push`](Self::push), but enforces the shared queue quota.
-    pub(crate) fn offer(&mut self, incoming: Incoming, is_connected: bool) -> Pushed {
+    /// Adds a message from another gateway's queue, even if that exceeds the limits.
+    pub(crate) fn adopt(&mut self, incoming: Incoming) -> Pushed {
+        self.push_if(incoming, Admission::Always)
+    }
+
+    /// Like [`push`](Self::push), for the next message of its publisher.
+    pub(crate) fn offer(&mut self, incoming: Incoming, admission: Admission) -> Pushed {
         let position = incoming.message.position.filter(|_| incoming.quality != Quality::AtMostOnce);
         let pushed = match position.is_some_and(|position| self.has_completed(position)) {
             true => Pushed::Known,
-            false => self
-                .push_if(incoming, |occupancy, incoming| occupancy.admits(&incoming.message, is_connected)),
+            false => self.push_if(incoming, admission),
         };
-        match (self.history.as_mut().zip(position), pushed) {
-            (Some((history, position)), Pushed::Refused) => history.dropped(position),
-            (Some((history, position)), _) => history.arrived(position),
-            (None, _) => {}
+        if let Some((history, position)) = self.history.as_mut().zip(position)
+            && pushed != Pushed::Refused
+        {
+            history.arrived(position);
         }
         pushed
+    }
+
+    /// Records that the message at `position` was dropped. Another gateway may still have it.
+    pub(crate) fn dropped(&mut self, position: Position) {
+        self.history.iter_mut().for_each(|history| history.dropped(position));
     }
 
     /// Returns whether `position` is in a completed range. These ranges also cover messages that are still queued.
@@ -193,15 +215,24 @@ impl Queue {
         self.last_before_gap.is_some_and(|last| self.to_confirm().all(|(delivery, _)| delivery.number > last))
     }
 
-    fn push_if(&mut self, incoming: Incoming, admits: impl Fn(&Occupancy, &Incoming) -> bool) -> Pushed {
+    fn admits(&self, message: &Routed, admission: Admission) -> bool {
+        let has_room = self.has_room(message.payload.bytes.len());
+        match admission {
+            Admission::Connected => has_room && self.occupancy.admits(message, true),
+            Admission::Offline => has_room && self.occupancy.admits(message, false),
+            Admission::Queue => has_room,
+            Admission::Always => true,
+        }
+    }
+
+    fn push_if(&mut self, incoming: Incoming, admission: Admission) -> Pushed {
         let is_confirmed = incoming.quality != Quality::AtMostOnce;
         if is_confirmed && self.history.as_ref().is_some_and(|history| history.knows(incoming.message.key()))
         {
             return Pushed::Known;
         }
-        let bytes = incoming.message.payload.bytes.len();
         let mut evicted = 0;
-        while !self.has_room(bytes) || !admits(&self.occupancy, &incoming) {
+        while !self.admits(&incoming.message, admission) {
             let Some((_, delivery)) = self.plain.pop_front() else { return Pushed::Refused };
             self.occupancy.remove(&delivery);
             evicted += 1;

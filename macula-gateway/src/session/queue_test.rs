@@ -249,11 +249,11 @@ fn abandoned_queues_leave_room_for_connected_clients_and_other_users() {
     let quota = quota();
     let mut abandoned: Vec<Queue> = (0..50).map(|_| metered(&quota, "house")).collect();
     for queue in &mut abandoned {
-        while queue.offer(large(0), false) != Pushed::Refused {}
+        while queue.offer(large(0), Admission::Offline) != Pushed::Refused {}
     }
     assert!((6 << 20..7 << 20).contains(&quota.total().used()), "{}", quota.total().used());
-    assert_ne!(metered(&quota, "house").offer(large(0), true), Pushed::Refused);
-    assert_ne!(metered(&quota, "anna").offer(large(0), false), Pushed::Refused);
+    assert_ne!(metered(&quota, "house").offer(large(0), Admission::Connected), Pushed::Refused);
+    assert_ne!(metered(&quota, "anna").offer(large(0), Admission::Offline), Pushed::Refused);
     assert_ne!(abandoned[49].push(large(0)), Pushed::Refused, "it was acknowledged earlier");
     drop(abandoned);
     assert_eq!(quota.total().used(), 0);
@@ -264,7 +264,11 @@ fn a_message_in_many_queues_counts_once() {
     let quota = quota();
     let mut queues: Vec<Queue> = (0..1_000).map(|_| metered(&quota, "house")).collect();
     for message in (0..10).map(large) {
-        assert!(queues.iter_mut().all(|queue| queue.offer(message.clone(), false) != Pushed::Refused));
+        assert!(
+            queues
+                .iter_mut()
+                .all(|queue| queue.offer(message.clone(), Admission::Offline) != Pushed::Refused)
+        );
     }
     assert!(quota.total().used() < 2 << 20, "{}", quota.total().used());
 }
@@ -275,7 +279,10 @@ fn every_way_out_of_a_queue_frees_its_memory() {
     let mut queue = metered(&quota, "house");
     queue.push_retained(&"a".parse().unwrap(), incoming(0, Quality::AtLeastOnce));
     for n in 1..20 {
-        queue.offer(incoming(n, if n % 2 == 0 { Quality::AtMostOnce } else { Quality::AtLeastOnce }), true);
+        queue.offer(
+            incoming(n, if n % 2 == 0 { Quality::AtMostOnce } else { Quality::AtLeastOnce }),
+            Admission::Connected,
+        );
     }
     queue.next(&mut Vec::new(), 4);
     assert!(queue.taken(1).is_some() && queue.taken(2).is_some());

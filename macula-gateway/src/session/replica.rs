@@ -45,6 +45,13 @@ pub(super) struct Replica {
 }
 
 impl Replica {
+    /// Restarts the timer of an oldest message that has already been reported.
+    fn watch_oldest(&mut self) {
+        if let Some((_, since)) = &mut self.oldest {
+            since.get_or_insert_with(Instant::now);
+        }
+    }
+
     fn number(&mut self, message: u64, number: u64) {
         self.numbers.insert(message, number);
         self.last_number = number;
@@ -190,6 +197,9 @@ impl Sessions {
             if !state.replica().has_new_subscription {
                 state.replica().fetch = None;
                 state.ownership.set_partial(found.is_none());
+                if found.is_none() {
+                    state.spill.session_ended();
+                }
                 break found.is_some_and(|found| state.merge_owner(found, has_missed_notes));
             }
         };
@@ -224,7 +234,7 @@ impl Sessions {
             }
             // The queue rejects duplicates.
             if let Pushed::Queued { .. } =
-                state.queue.push(Incoming { message, quality, retain, identifiers })
+                state.queue.adopt(Incoming { message, quality, retain, identifiers })
             {
                 state.store_newest(None);
             }
@@ -307,10 +317,8 @@ impl State {
     fn apply_done(&mut self, message: u64, span: Option<Span>) {
         span.into_iter().for_each(|span| self.complete(span));
         self.queue.note_done(message);
-        if let Some((_, since)) = &mut self.replica().oldest {
-            // The client is making progress, so the oldest message should not stay either.
-            since.get_or_insert_with(Instant::now);
-        }
+        // The client is making progress, so the oldest message should not stay either.
+        self.replica().watch_oldest();
         if let Some(number) = self.replica().numbers.remove(&message) {
             self.replica().received.remove(&number);
         }
@@ -319,13 +327,17 @@ impl State {
         {
             writer.taken(delivery.number);
         }
+        self.refill_from_spill();
     }
 
     /// Returns whether a complete replica's oldest message has waited longer than [`STUCK_AFTER`]. This is reported
-    /// again only if the client completes other messages.
-    pub(super) fn is_stuck(&mut self) -> bool {
+    /// again only if the client completes other messages, or if this replica gets no notes and has a spill.
+    pub(super) fn is_stuck(&mut self, is_lingering: bool) -> bool {
         if !self.ownership.is_complete_replica() {
             return false;
+        }
+        if is_lingering {
+            self.replica().watch_oldest();
         }
         let oldest = self.queue.to_confirm().next().map(|(delivery, _)| delivery.message.key());
         match &mut self.replica().oldest {

@@ -62,7 +62,7 @@ impl Sessions {
     }
 
     fn restore_one(&self, loaded: LoadedSession, is_recent: bool) -> Arc<Session> {
-        let LoadedSession { session, record, queue, seen, done, completed } = loaded;
+        let LoadedSession { session, record, queue, spill, seen, done, completed } = loaded;
         let id = SessionId(session);
         if record.expires_after_secs == 0 && record.will.is_some() {
             return self.restore_will(id, &record);
@@ -88,6 +88,7 @@ impl Sessions {
         }
         state.queue.restore(queue);
         state.queue.restore_done(done);
+        state.spill.restore(spill);
         state.exchanges.restore(seen, &record.exchanges);
         state.promise = Promise::Written;
         self.replication().observe_epoch(record.epoch());
@@ -105,6 +106,7 @@ impl Sessions {
             will.delay = will.delay.max(away + RESTORED_WILL_DELAY);
         }
         self.wait_for_client(&session, &mut state, away);
+        state.refill_from_spill();
         state.changed();
         let wanted: Vec<Arc<Wanted>> = state.subscriptions.values().map(|it| it.wanted.clone()).collect();
         drop(state);

@@ -17,6 +17,7 @@ use super::inbox::Inbox;
 use super::occupancy::Occupancy;
 use super::queue::{Limits, Queue};
 use super::sequences::Sequences;
+use super::spill::Spill;
 use super::start::StartId;
 use super::state::{Attachment, Session, State};
 use super::subscriptions::Subscribed;
@@ -277,7 +278,8 @@ impl Sessions {
     ) -> Arc<Session> {
         let queue = Queue::new(limits, Occupancy::new(&self.quotas().queue_bytes, &name.user));
         let sequence = self.0.sequences.lock().of(name);
-        Session::new(id, name.clone(), rights, queue, self.replication().clone(), sequence)
+        let spill = Spill::new(self.quotas().queue_disk_bytes.user(&name.user).charge(0));
+        Session::new(id, name.clone(), rights, queue, spill, self.replication().clone(), sequence)
     }
 
     pub(super) fn writer(&self, session: SessionId) -> Option<SessionWriter> {
@@ -371,6 +373,7 @@ impl Sessions {
             state.set_original(has_asked_all && !self.inbox().is_disabled());
         }
         let received = state.queue.attach(limits);
+        state.refill_from_spill();
         self.update_persistence(&session, &mut state);
         drop(state);
         let attached = Attached { sessions: self.clone(), session, attachment };
@@ -409,6 +412,10 @@ impl Sessions {
     fn update_persistence(&self, session: &Session, state: &mut State) {
         state.delete_stored_will();
         if state.promise != Promise::Written {
+            // A session that is resumed for one last connection still has to read its spill.
+            if !state.spill.is_empty() {
+                return state.changed();
+            }
             if let Some(writer) = state.writer.take() {
                 writer.end();
             }
@@ -481,7 +488,7 @@ impl Sessions {
                 state.changed();
             }
         }
-        tokio::time::sleep(expires_after - will_after).await;
+        tokio::time::sleep(expires_after.saturating_sub(will_after)).await;
         // Dropping the timer aborts this task, so hold it until the end.
         let timer = session.state.lock().timer.take();
         self.end_now(&session);

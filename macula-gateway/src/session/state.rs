@@ -15,8 +15,9 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::exchanges::{Exchange, Exchanges};
 use super::protocol::{Claim, Ownership};
-use super::queue::{Pushed, Queue};
+use super::queue::{Admission, Pushed, Queue};
 use super::replica::Replica;
+use super::spill::Spill;
 use super::start::{Held, StartId, Starts};
 use super::subscriptions::{Place, Subscribed};
 use super::{
@@ -32,13 +33,6 @@ use crate::users::{Credential, Rights};
 /// Maximum number of a session's own messages that are tracked in transit for `no_local`.
 const OWN_MAX: usize = 1_024;
 
-/// How long the gateway's durable subscription waits for a client to reconnect or to drain a tenth of its
-/// full queue. The wait blocks other sessions too, so a slower client loses messages instead.
-const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// Interval at which a full queue is checked for room.
-const CATCH_UP_INTERVAL: Duration = Duration::from_millis(10);
-
 pub(crate) struct Session {
     pub(crate) id: SessionId,
     pub(super) name: SessionName,
@@ -46,7 +40,7 @@ pub(crate) struct Session {
 }
 
 pub(super) struct State {
-    me: Weak<Session>,
+    pub(super) me: Weak<Session>,
     pub(super) name: SessionName,
     pub(super) replication: Replication,
     pub(super) ownership: Ownership,
@@ -66,6 +60,7 @@ pub(super) struct State {
     /// The charge against the subscription quota. Only the owner is charged.
     pub(super) subscription_charge: Option<Charge>,
     pub(super) queue: Queue,
+    pub(super) spill: Spill,
     pub(super) promise: Promise,
     /// The handle to the store, if the session is persisted.
     pub(super) writer: Option<SessionWriter>,
@@ -102,7 +97,7 @@ pub(super) struct State {
     pub(super) last_taken: u64,
     /// Whether closing the connection is the only way to notify the client of a lost message.
     pub(super) reconnects_on_loss: bool,
-    /// Whether the client has exceeded [`CATCH_UP_TIMEOUT`], and has not emptied its queue since.
+    /// Whether the client has been too slow to [make room](Session::make_room), and has not emptied its queue since.
     pub(super) is_slow: bool,
 }
 
@@ -121,6 +116,7 @@ impl Session {
         name: SessionName,
         rights: Arc<Rights>,
         queue: Queue,
+        spill: Spill,
         replication: Replication,
         sequence: Arc<Sequence>,
     ) -> Arc<Self> {
@@ -139,6 +135,7 @@ impl Session {
             session_charge: None,
             subscription_charge: None,
             queue,
+            spill,
             promise: Promise::Queued,
             writer: None,
             will_writer: None,
@@ -177,26 +174,6 @@ impl Session {
 
     pub(crate) fn is_persistent(&self) -> bool {
         self.state.lock().is_persistent()
-    }
-
-    /// Returns whether a message of `bytes` does not fit now, but is expected to soon.
-    pub(crate) fn is_congested(&self, bytes: usize) -> bool {
-        let state = self.state.lock();
-        !state.queue.has_room(bytes) && state.is_catching_up()
-    }
-
-    /// Waits until the client has completed a tenth of its queue, or is no longer expected to.
-    pub(crate) async fn make_room(&self) {
-        let deadline = Instant::now() + CATCH_UP_TIMEOUT;
-        let target = self.state.lock().queue.len() * 9 / 10;
-        loop {
-            tokio::time::sleep(CATCH_UP_INTERVAL).await;
-            let mut state = self.state.lock();
-            state.is_slow |= Instant::now() >= deadline;
-            if state.queue.len() <= target || !state.is_catching_up() {
-                return;
-            }
-        }
     }
 
     /// Queues a message that another member of a shared subscription left unacknowledged.
@@ -258,8 +235,8 @@ impl Session {
             name: self.name.clone(),
             is_attached: state.attachment.is_some(),
             since: state.since.elapsed(),
-            queued: state.queue.len() as u64,
-            queued_bytes: state.queue.bytes() as u64,
+            queued: state.backlog(),
+            queued_bytes: state.queue.bytes() as u64 + state.spill.bytes(),
             dropped: state.dropped,
             subscriptions: state.subscriptions.len(),
         }
@@ -323,11 +300,6 @@ impl State {
         self.expires_after.is_zero() && self.attachment.is_none() && self.ownership.follows().is_none()
     }
 
-    fn is_catching_up(&self) -> bool {
-        let is_expected = self.attachment.is_some() || self.since.elapsed() < CATCH_UP_TIMEOUT;
-        is_expected && !self.is_slow && self.is_persistent() && !self.ownership.is_copy()
-    }
-
     /// Disconnects the client once it has received the messages queued before the lost one.
     pub(super) fn missed_message(&mut self) {
         if self.reconnects_on_loss && self.attachment.is_some() {
@@ -387,7 +359,7 @@ impl State {
             clean_start,
             is_copy: self.ownership.is_copy(),
             is_first: false,
-            has_messages: self.queue.len() > 0,
+            has_messages: self.backlog() > 0,
             away_since,
             subscriptions: Vec::new(),
             will: self.will.as_ref().map(SavedWill::of),
@@ -396,10 +368,20 @@ impl State {
         }
     }
 
-    fn take(&mut self, mut incoming: Incoming, message: &Message) {
+    /// Removes the message's position if this gateway [forwards](super::protocol::Leftover::Forward) its messages.
+    pub(super) fn adapted(&self, mut incoming: Incoming) -> Incoming {
         if self.ownership.is_predecessor() && incoming.message.position.is_some() {
             incoming.message = Arc::new(incoming.message.without_position());
         }
+        incoming
+    }
+
+    pub(super) const fn admission(&self) -> Admission {
+        if self.attachment.is_some() { Admission::Connected } else { Admission::Offline }
+    }
+
+    fn take(&mut self, incoming: Incoming, message: &Message) {
+        let incoming = self.adapted(incoming);
         // During a lookup, hold every message with an outbox position. Completing one also completes all
         // earlier messages from its source, so it must not overtake them.
         let keeps_order =
@@ -420,8 +402,22 @@ impl State {
             return;
         }
         let quality = incoming.quality;
-        match self.queue.offer(incoming, self.attachment.is_some()) {
-            Pushed::Refused => self.refuse(quality, message),
+        // Another member of a shared subscription may take a message that is declined.
+        let may_spill =
+            self.writer.is_some() && quality > Quality::AtMostOnce && !incoming.message.is_shared();
+        let position = incoming.message.position.filter(|_| quality > Quality::AtMostOnce);
+        let spare = may_spill.then(|| incoming.clone());
+        let pushed = match may_spill && !self.spill.is_empty() {
+            true => Pushed::Refused,
+            false => self.queue.offer(incoming, self.admission()),
+        };
+        match pushed {
+            Pushed::Refused => {
+                if !spare.is_some_and(|incoming| self.spill(incoming, message)) {
+                    position.into_iter().for_each(|position| self.queue.dropped(position));
+                    self.refuse(quality, message);
+                }
+            }
             // A resent or late duplicate must not be acknowledged before the original is on disk.
             Pushed::Known => {
                 if let Some(writer) = self.writer.as_ref().filter(|_| message.is_awaited()) {
@@ -584,7 +580,7 @@ impl State {
         is_known
     }
 
-    const fn lose(&mut self, count: usize) {
+    pub(super) const fn lose(&mut self, count: usize) {
         self.dropped += count as u64;
         self.lost += count as u64;
     }
@@ -594,7 +590,8 @@ impl State {
         if self.dropped == 0 && quality > Quality::AtMostOnce && self.ownership.follows().is_none() {
             tracing::warn!(
                 user = %self.name.user.escape_debug(), client = %self.name.id.escape_debug(),
-                "dropping messages for a client whose queue is full; see `gateway.queue_messages_max`"
+                "dropping messages for a client whose queue is full; see `gateway.queue_messages_max` and, for a persistent session, \
+                 `gateway.queue_disk_bytes_max`"
             );
         }
         self.lose(1);
@@ -653,6 +650,7 @@ impl State {
             span.into_iter().for_each(|span| self.complete(span));
             self.notify(|of| Note::Done { of, message, span });
         }
+        self.refill_from_spill();
     }
 
     pub(super) fn set_credential(&mut self, credential: Option<Credential>) {

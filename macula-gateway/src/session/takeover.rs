@@ -135,15 +135,19 @@ impl Sessions {
     /// Takes over the sessions whose owner has failed, and drops the replicas that other gateways now hold
     /// instead. See [`Ownership::review`](super::protocol::Ownership::review).
     pub(crate) fn review_owners(&self, duty: impl Fn(&NodeId) -> Duty, has_newcomer: bool) {
-        let now = self.replication().uptime();
         let mut taken = Vec::new();
         for session in self.all() {
             let mut state = session.state.lock();
+            let now = self.replication().uptime();
             if let Some(epoch) = state.ownership.poll_former_replicas(now) {
                 self.replication().notify(|| Note::released(&session.name, epoch));
             }
-            let decision = state.ownership.review(&duty, has_newcomer, now);
-            let is_stuck = decision == Decision::Nothing && state.is_stuck();
+            // A replica that is no longer needed stays until the owner has fetched its spilled messages.
+            let is_lingering = state.spill.is_unshared()
+                && state.ownership.follows().is_some_and(|owner| duty(&owner) == Duty::None);
+            let duty = |owner: &NodeId| if is_lingering { Duty::Replicate } else { duty(owner) };
+            let decision = state.ownership.review(duty, has_newcomer, now);
+            let is_stuck = decision == Decision::Nothing && state.is_stuck(is_lingering);
             self.carry_out(&session, state, decision);
             if is_stuck {
                 self.resynchronize(session, false);
@@ -264,7 +268,10 @@ impl State {
         self.replica.get_or_insert_default();
         match leftover {
             Leftover::Keep => {}
-            Leftover::Discard => self.clear_queue(),
+            Leftover::Discard => {
+                self.clear_queue();
+                self.clear_spill();
+            }
             Leftover::DiscardRestored => self.discard_restored(),
             Leftover::Forward => self.remove_positions(),
         }

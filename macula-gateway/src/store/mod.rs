@@ -5,6 +5,7 @@
 //! acknowledgement once its message is on disk or has reached the client.
 
 mod record;
+mod spill;
 mod tables;
 mod writer;
 
@@ -15,6 +16,7 @@ use std::time::Duration;
 use macula::Message;
 
 pub(crate) use record::{SavedSession, SavedSubscription, SavedWill};
+pub(crate) use spill::{SpillEntry, SpillOffset, SpillPage};
 pub(crate) use tables::{
     Done, LoadedSession, SavedDelivery, read_message, read_queued, write_message, write_queued,
 };
@@ -119,7 +121,7 @@ impl SessionWriter {
     /// session `then` is notified.
     pub(crate) fn queued(&self, delivery: Delivery, promised: Option<Message>, then: Option<Weak<Session>>) {
         let place = (self.session, delivery.number);
-        let queued = Queued { delivery, is_received: false, promised, then };
+        let queued = Queued { delivery, is_received: false, may_be_stored: false, promised, then };
         self.shared.change(|pending| pending.queues.insert(place, Some(queued)));
     }
 
@@ -127,8 +129,31 @@ impl SessionWriter {
     pub(crate) fn moved(&self, saved: SavedDelivery) {
         let SavedDelivery { delivery, is_received } = saved;
         let place = (self.session, delivery.number);
-        let queued = Queued { delivery, is_received, promised: None, then: None };
+        let queued = Queued { delivery, is_received, may_be_stored: true, promised: None, then: None };
         self.shared.change(|pending| pending.queues.insert(place, Some(queued)));
+    }
+
+    /// Appends an entry to the session's spill. Once it is on disk, `promised` is acknowledged to its publisher.
+    pub(crate) fn spill(&self, offset: SpillOffset, entry: SpillEntry, promised: Option<Message>) {
+        self.shared.change(|pending| {
+            pending.spills.entry(self.session).or_default().appended.push((offset, entry));
+            pending.promised.extend(promised);
+        });
+    }
+
+    /// Deletes the spill's entries before `offset`.
+    pub(crate) fn consume_spill(&self, offset: SpillOffset) {
+        self.shared.change(|pending| pending.spills.entry(self.session).or_default().consumed = offset);
+    }
+
+    /// Passes the spill's first entries to [`Session::unspill`] after the next successful write.
+    pub(crate) fn read_spill(&self, session: Weak<Session>) {
+        self.shared.change(|pending| pending.spills.entry(self.session).or_default().reader = Some(session));
+    }
+
+    /// Returns whether the store is open and its last write has succeeded.
+    pub(crate) fn is_writable(&self) -> bool {
+        self.shared.is_writable()
     }
 
     /// Marks a delivery as received by the client but not yet completed.

@@ -9,12 +9,14 @@
 //!   seen            session, packet         ──▶ nothing
 //!   done            session, ring slot      ──▶ count, message key
 //!   completed       session, source         ──▶ first and last position of each range
+//!   spill           session, offset         ──▶ queue entry and message: see `spill.rs`
 //! ```
 //!
 //! Numbers are little-endian. A message is stored once for all sessions, and deleted when no queue refers to
 //! it. Format 1 stored subscriptions in the session's record; they are migrated on open.
 
 use std::collections::{BTreeMap, HashMap};
+use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -28,6 +30,7 @@ use redb::{
 };
 
 use super::record::{SavedSession, SavedSubscription};
+use super::spill::{self, SpillOffset};
 use crate::router::{Origin, Position, Routed};
 use crate::session::{Delivery, Quality, Span, Spans};
 
@@ -58,6 +61,8 @@ pub(crate) struct LoadedSession {
     pub(crate) record: SavedSession,
     /// Deliveries, sorted by number.
     pub(crate) queue: Vec<SavedDelivery>,
+    /// The further messages that stay on disk.
+    pub(crate) spill: Range<SpillOffset>,
     pub(crate) seen: Vec<u16>,
     /// The messages that the client most recently completed at [`Quality::ExactlyOnce`].
     pub(crate) done: Vec<Done>,
@@ -107,8 +112,11 @@ pub(super) fn open(path: &Path) -> Result<(Database, Vec<LoadedSession>, RefCoun
         let database = storage::verifying_builder().create(path).map_err(Error::from)?;
         macula::data_dir::file::adopt(path);
         prepare(&database)?;
-        let (sessions, counts) = read(&database)?;
-        delete_orphans(&database, &sessions)?;
+        let (mut sessions, counts) = read(&database)?;
+        let transaction = database.begin_write().map_err(Error::from)?;
+        delete_orphans(&transaction, &sessions)?;
+        spill::load(&transaction, &mut sessions)?;
+        transaction.commit().map_err(Error::from)?;
         Ok((database, sessions, counts))
     };
     guard_access(try_open).or_else(|cause| {
@@ -186,15 +194,14 @@ pub(super) fn put_subscription(
 
 /// Deletes rows that belong to none of `sessions`. A new session could otherwise inherit them by reusing the
 /// id of an unreadable one.
-fn delete_orphans(database: &Database, sessions: &[LoadedSession]) -> Result<(), Error> {
+fn delete_orphans(transaction: &WriteTransaction, sessions: &[LoadedSession]) -> Result<(), Error> {
     let exists = |session| sessions.binary_search_by_key(&session, |loaded| loaded.session).is_ok();
-    let transaction = database.begin_write()?;
     transaction.open_table(SUBSCRIPTIONS)?.retain(|(session, ..), _| exists(session))?;
     transaction.open_table(QUEUES)?.retain(|(session, _), _| exists(session))?;
     transaction.open_table(SEEN)?.retain(|(session, _), ()| exists(session))?;
     transaction.open_table(DONE)?.retain(|(session, _), _| exists(session))?;
     transaction.open_table(COMPLETED)?.retain(|(session, _), _| exists(session))?;
-    Ok(transaction.commit()?)
+    Ok(())
 }
 
 fn read(database: &Database) -> Result<(Vec<LoadedSession>, RefCounts), Error> {
@@ -213,8 +220,9 @@ fn read(database: &Database) -> Result<(Vec<LoadedSession>, RefCounts), Error> {
         let session = session.value();
         match serde_json::from_slice(record.value()) {
             Ok(record) => {
-                let (queue, seen, done, completed) = Default::default();
-                sessions.insert(session, LoadedSession { session, record, queue, seen, done, completed });
+                let (queue, spill, seen, done, completed) = Default::default();
+                sessions
+                    .insert(session, LoadedSession { session, record, queue, spill, seen, done, completed });
             }
             Err(error) => tracing::error!(session, %error, "dropped an unreadable client session"),
         }

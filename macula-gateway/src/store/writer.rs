@@ -12,6 +12,7 @@ use parking_lot::{Condvar, Mutex};
 use redb::{Database, Error, ReadableTable as _, Table, WriteTransaction};
 use tokio::sync::watch;
 
+use super::spill::{SpillChanges, SpillOffset, SpillPage};
 use super::tables::{
     COMPLETED, DONE, Done, LoadedSession, MESSAGES, OpenError, QUEUES, RECEIVED, RefCounts, SEEN, SESSIONS,
     SUBSCRIPTIONS, guard_access, message_of, open as open_tables, put_subscription, write_message,
@@ -62,6 +63,7 @@ pub(super) struct Pending {
     /// Changed deliveries, with `None` for completed ones.
     pub(super) queues: BTreeMap<DeliveryKey, Option<Queued>>,
     received: BTreeSet<DeliveryKey>,
+    pub(super) spills: BTreeMap<SessionId, SpillChanges>,
     /// Whether each of the client's packets may be retransmitted.
     pub(super) seen: BTreeMap<(SessionId, u16), bool>,
     /// Completed messages, by session and ring slot.
@@ -79,6 +81,8 @@ pub(super) struct Pending {
 pub(super) struct Queued {
     pub(super) delivery: Delivery,
     pub(super) is_received: bool,
+    /// Whether the file may already have an entry with this number.
+    pub(super) may_be_stored: bool,
     /// Acknowledged to its publisher when it is dropped.
     pub(super) promised: Option<Message>,
     /// The session to notify after the write.
@@ -196,8 +200,13 @@ impl Shared {
         let written = guard_access(|| writer.write(&batch));
         writer.log_transition(written.as_ref().err());
         self.has_failed.store(written.is_err(), Relaxed);
-        match &written {
-            Ok(()) => drop(batch),
+        match written {
+            Ok(pages) => {
+                drop(batch);
+                for (session, page) in pages {
+                    session.upgrade().inspect(|session| session.unspill(page));
+                }
+            }
             Err(_) => self.requeue(batch),
         }
         self.done.send_replace(number);
@@ -234,7 +243,7 @@ impl Pending {
     fn is_empty(&self) -> bool {
         let Self { sessions, subscriptions, queues, received, seen, done, promised, .. } = self;
         let has_same_sessions = sessions.is_empty() && subscriptions.is_empty();
-        let has_same_queues = queues.is_empty() && received.is_empty();
+        let has_same_queues = queues.is_empty() && received.is_empty() && self.spills.is_empty();
         let has_progress = !self.completed.is_empty() && (self.is_progress_due || self.is_closing);
         !has_progress
             && has_same_sessions
@@ -263,19 +272,18 @@ impl Pending {
     /// Deletes a completed delivery. Returns it if it had not been written yet.
     pub(super) fn take(&mut self, key: DeliveryKey) -> Option<Queued> {
         self.received.remove(&key);
-        match self.queues.remove(&key) {
-            Some(Some(queued)) => Some(queued),
-            Some(None) | None => {
-                self.queues.insert(key, None);
-                None
-            }
+        let queued = self.queues.remove(&key).flatten();
+        if queued.as_ref().is_none_or(|queued| queued.may_be_stored) {
+            self.queues.insert(key, None);
         }
+        queued
     }
 
     /// Deletes a session, and returns its unwritten deliveries.
     pub(super) fn end(&mut self, session: SessionId) -> Vec<Queued> {
         self.sessions.insert(session, None);
         self.subscriptions.remove(&session);
+        self.spills.remove(&session);
         self.received.retain(|(of, _)| *of != session);
         self.seen.retain(|(of, _), _| *of != session);
         self.done.retain(|(of, _), _| *of != session);
@@ -295,7 +303,12 @@ impl Pending {
             self.subscriptions.insert(session, subscriptions);
         }
         for (key, queued) in earlier.queues {
-            self.queues.entry(key).or_insert(queued);
+            // A commit that reports a failure may still have reached the disk.
+            self.queues.entry(key).or_insert(queued.map(|queued| Queued { may_be_stored: true, ..queued }));
+        }
+        for (session, mut changes) in earlier.spills {
+            changes.extend(self.spills.remove(&session).unwrap_or_default());
+            self.spills.insert(session, changes);
         }
         for key in earlier.received {
             if !self.queues.contains_key(&key) {
@@ -337,7 +350,8 @@ impl Writer {
         self.is_failing = failure.is_some();
     }
 
-    fn write(&mut self, batch: &Pending) -> Result<(), OpenError> {
+    /// Commits a batch, and returns the pages that sessions have requested from their spills.
+    fn write(&mut self, batch: &Pending) -> Result<Vec<(Weak<Session>, SpillPage)>, OpenError> {
         let database = match self.database.take() {
             Some(database) => database,
             None => {
@@ -351,9 +365,13 @@ impl Writer {
         Self::write_subscriptions(&transaction, batch)?;
         self.write_sessions(&transaction, batch)?;
         self.write_queues(&transaction, batch)?;
+        let mut pages = Vec::new();
+        for (session, changes) in &batch.spills {
+            pages.extend(changes.apply(&transaction, *session)?);
+        }
         transaction.commit().map_err(Error::from)?;
         self.database = Some(database);
-        Ok(())
+        Ok(pages)
     }
 
     fn write_sessions(&mut self, transaction: &WriteTransaction, batch: &Pending) -> Result<(), Error> {
@@ -379,6 +397,8 @@ impl Writer {
                 }
                 None => {
                     sessions.remove(id)?;
+                    SpillChanges { consumed: SpillOffset::MAX, ..SpillChanges::default() }
+                        .apply(transaction, SessionId(*id))?;
                     subscriptions.retain_in((*id, "", None)..(id + 1, "", None), |_, _| false)?;
                     seen.retain_in((*id, 0)..=(*id, u16::MAX), |_, ()| false)?;
                     done.retain_in((*id, 0)..=(*id, u16::MAX), |_, _| false)?;
