@@ -176,4 +176,9 @@ impl TestGateway {
     pub fn other_gateways(&self) -> usize {
         self.hub.sessions.other_gateways()
     }
+
+    /// Returns the number of messages that the gateway's sessions have dropped.
+    pub fn dropped(&self) -> u64 {
+        self.hub.sessions.dropped()
+    }
 }

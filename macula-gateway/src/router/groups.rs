@@ -2,13 +2,13 @@
 //!
 //! A mesh queue group selects the node. This module then selects a local session, preferring those that are
 //! connected and have queue capacity. If a group has a persistent member, publishers retry the messages that no node
-//! acknowledges; see `session/inbox.rs`.
+//! acknowledges; see `session/inbox.rs`. `session/shared.rs` passes on the messages of offline and ended members.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
 use data_encoding::BASE32_NOPAD;
-use macula::pubsub::{Pattern, SubscribeOptions};
+use macula::pubsub::{self, Pattern, SubscribeOptions};
 use macula::{Message, Node, Subscription};
 use parking_lot::Mutex;
 use sha2::{Digest as _, Sha256};
@@ -16,7 +16,7 @@ use tokio::sync::OnceCell;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::audience::is_hidden;
-use super::routed::hash;
+use super::routed::{hash, is_for_connected};
 use super::{Recipient, Routed};
 use crate::session::{Delivery, Incoming, Session, SessionId, Wanted};
 
@@ -39,6 +39,13 @@ pub(super) struct Group {
     members: Mutex<Members>,
     /// The task that distributes the mesh subscription's messages.
     task: OnceCell<AbortOnDropHandle<()>>,
+}
+
+/// The shared subscription through which a message was received.
+#[derive(Debug)]
+pub(super) struct Share {
+    pub(super) mesh_group: pubsub::Group,
+    local: Weak<Group>,
 }
 
 #[derive(Default)]
@@ -72,9 +79,11 @@ impl Groups {
         let number = group.members.lock().add(Recipient::new(session.clone(), wanted));
         let membership = Membership { group: group.clone(), session: session.id, number };
         let begin = || async {
-            let options = SubscribeOptions::default().group(&mesh_group(name, &wanted.pattern))?;
+            let mesh_group: pubsub::Group = mesh_group(name, &wanted.pattern).parse()?;
+            let options = SubscribeOptions { group: Some(mesh_group.clone()), ..SubscribeOptions::default() };
+            let share = Arc::new(Share { mesh_group, local: Arc::downgrade(&group) });
             let subscription = self.node.subscribe_in(self.node.realm(), wanted.pattern.as_str(), options);
-            let serving = serve(Arc::downgrade(&group), subscription.await?);
+            let serving = serve(share, subscription.await?);
             Ok::<_, macula::Error>(AbortOnDropHandle::new(tokio::spawn(serving)))
         };
         group.task.get_or_try_init(begin).await?;
@@ -88,11 +97,15 @@ impl Groups {
             return known;
         }
         let (name, pattern) = &key;
-        let key_of_group = hash(&[name.as_bytes(), &[0], pattern.as_str().as_bytes()]);
-        let new = Arc::new(Group { key: key_of_group, ..Group::default() });
+        let new = Arc::new(Group { key: group_key(name, pattern), ..Group::default() });
         groups.insert(key, Arc::downgrade(&new));
         new
     }
+}
+
+/// Returns the hash that distinguishes a shared subscription's copies of messages.
+pub(crate) fn group_key(name: &str, pattern: &Pattern) -> u64 {
+    hash(&[name.as_bytes(), &[0], pattern.as_str().as_bytes()])
 }
 
 /// Returns the name of the mesh queue group for a shared subscription.
@@ -102,31 +115,30 @@ pub(crate) fn mesh_group(name: &str, pattern: &Pattern) -> String {
     format!("shared.{}", BASE32_NOPAD.encode(&digest[..HASH_BYTES]).to_lowercase())
 }
 
-async fn serve(group: Weak<Group>, mut subscription: Subscription) {
-    while let Some(message) = subscription.recv().await {
+async fn serve(share: Arc<Share>, mut subscription: Subscription) {
+    while let Some(mut message) = subscription.recv().await {
         if is_hidden(&message.topic, &message.pattern) {
             continue;
         }
-        let Some(group) = group.upgrade() else { return };
-        group.members.lock().give(&message, &group);
+        let Some(group) = share.local.upgrade() else { return message.decline() };
+        group.members.lock().give(&message, group.key, &share);
     }
 }
 
-/// Redelivers an unacknowledged message of an ended session to another local member. The message is lost if
-/// there is none.
-pub(crate) fn redeliver(delivery: &Delivery) {
-    let Some(group) = delivery.message.group.as_ref().and_then(Weak::upgrade) else { return };
-    if let Some(recipient) = group.members.lock().choose() {
-        let Delivery { message, retain, .. } = delivery;
-        let message = message.clone();
-        let quality = recipient.quality_of(delivery.quality);
-        recipient.session.inherit(Incoming {
-            message,
-            quality,
-            retain: *retain,
-            identifiers: recipient.identifiers(),
-        });
-    }
+/// Redelivers an unacknowledged message to another local member. Returns `false` if none has room for it.
+pub(crate) fn redeliver(delivery: &Delivery) -> bool {
+    let Delivery { message, retain, .. } = delivery;
+    let Some(group) = message.share.as_ref().and_then(|share| share.local.upgrade()) else { return false };
+    let mut members = group.members.lock();
+    let bytes = message.payload.bytes.len();
+    let Some(recipient) = members.choose().filter(|it| it.session.has_room(bytes)) else { return false };
+    recipient.session.inherit(Incoming {
+        message: message.clone(),
+        quality: recipient.quality_of(delivery.quality),
+        retain: *retain,
+        identifiers: recipient.identifiers(),
+    });
+    true
 }
 
 impl Members {
@@ -146,14 +158,18 @@ impl Members {
         Some(recipient)
     }
 
-    fn give(&mut self, message: &Message, group: &Arc<Group>) {
-        let Some(recipient) = self.choose() else {
-            // The last local member has just left, so let another node take the message.
+    fn give(&mut self, message: &Message, key: u64, share: &Arc<Share>) {
+        let is_eligible = |recipient: &&Recipient| {
+            let session = &recipient.session;
+            !is_for_connected(message) || (session.is_connected() && session.has_room(message.payload.len()))
+        };
+        let Some(recipient) = self.choose().filter(is_eligible) else {
+            // Let another node take the message.
             return message.clone().decline();
         };
         let (routed, quality) = Routed::of(message);
-        let mut routed = routed.shared(group.key);
-        routed.group = Some(Arc::downgrade(group));
+        let mut routed = routed.shared(key);
+        routed.share = Some(share.clone());
         recipient.session.push(recipient, recipient.incoming(&Arc::new(routed), quality, message), message);
     }
 }

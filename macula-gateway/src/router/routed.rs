@@ -1,21 +1,25 @@
 //! The representation of a message that all its recipients share.
 
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use macula::pubsub::durable::{DurableCopy, OutboxPosition};
-use macula::pubsub::{Envelope, Headers, MESSAGE_ID, Payload};
+use macula::pubsub::{Envelope, Group, Headers, MESSAGE_ID, Payload};
 use macula::{Message, Name, NodeId};
 use sha2::{Digest as _, Sha256};
 
-use super::groups::Group;
+use super::groups::Share;
 use crate::links;
 use crate::quota::{Account, Charge};
 use crate::session::Quality;
 
 /// Internal header that records the publish QoS where it cannot be inferred.
 pub(crate) const QUALITY: &str = "mqtt-qos";
+
+/// Value of [`QUALITY`] for a QoS 1 message that only a connected member of a shared subscription may take. Older
+/// releases hide the header and ignore this value.
+pub(crate) const CONNECTED_ONLY: &str = "1-connected";
 
 /// A message for delivery to clients, with a cached encoding for each protocol.
 #[derive(Debug)]
@@ -26,7 +30,7 @@ pub(crate) struct Routed {
     /// The message's position in its publisher's outbox. Only set if it arrived in outbox order.
     pub(crate) position: Option<Position>,
     /// The shared subscription through which the message was received, if any.
-    pub(super) group: Option<Weak<Group>>,
+    pub(super) share: Option<Arc<Share>>,
     key: OnceLock<u64>,
     /// The message's id in the store, or 0 if it is not stored.
     pub(crate) stored: AtomicU64,
@@ -77,7 +81,7 @@ impl Routed {
             payload,
             origin,
             position: None,
-            group: None,
+            share: None,
             key: OnceLock::new(),
             stored: AtomicU64::new(0),
             forms: Default::default(),
@@ -139,19 +143,22 @@ impl Routed {
         self
     }
 
-    /// Returns whether the message was received through a shared subscription.
-    pub(crate) const fn is_shared(&self) -> bool {
-        self.group.is_some()
+    /// Returns the queue group through which the message was received. Unknown after a restart or a move.
+    pub(crate) fn mesh_group(&self) -> Option<&Group> {
+        self.share.as_ref().map(|share| &share.mesh_group)
     }
 
     /// Returns a deduplication key that is the same on all gateways.
     pub(crate) fn key(&self) -> u64 {
-        *self.key.get_or_init(|| {
-            let Origin { publisher, epoch, sequence } = &self.origin;
-            let epoch = epoch.to_le_bytes();
-            let sequence = sequence.to_le_bytes();
-            hash(&[publisher.as_bytes(), &epoch, &sequence, self.topic.as_str().as_bytes()])
-        })
+        *self.key.get_or_init(|| self.origin_key())
+    }
+
+    /// Returns the key that the message has without an id, a position or a shared subscription.
+    pub(crate) fn origin_key(&self) -> u64 {
+        let Origin { publisher, epoch, sequence } = &self.origin;
+        let epoch = epoch.to_le_bytes();
+        let sequence = sequence.to_le_bytes();
+        hash(&[publisher.as_bytes(), &epoch, &sequence, self.topic.as_str().as_bytes()])
     }
 
     /// Returns the cached encoding, calling `encode` on first use.
@@ -188,6 +195,11 @@ pub(crate) fn is_shown(header: &str) -> bool {
 pub(crate) fn hash(parts: &[&[u8]]) -> u64 {
     let digest = parts.iter().fold(Sha256::new(), Sha256::chain_update).finalize();
     digest[..8].iter().fold(0, |key, byte| key << 8 | u64::from(*byte))
+}
+
+/// Returns whether `message` is marked as [`CONNECTED_ONLY`].
+pub(super) fn is_for_connected(message: &Message) -> bool {
+    message.headers.get(QUALITY).is_some_and(|value| value[..] == *CONNECTED_ONLY.as_bytes())
 }
 
 fn quality_header(headers: &Headers) -> Option<Quality> {

@@ -14,6 +14,7 @@
 //!     │                     restore.rs        sessions from an earlier run
 //!     │                     revocation.rs     changes of users and of the policy
 //!     │                     overflow.rs       messages that the router has lost
+//!     │                     shared.rs         messages that pass to other members of a shared subscription
 //!     ├ Wills               wills.rs          wills that are being published
 //!     ├ Sequences           sequences.rs      publishing order across connections
 //!     ├ Inbox               inbox.rs          the durable subscription; cover.rs merges its patterns
@@ -58,6 +59,7 @@ mod restore;
 mod revocation;
 mod sequences;
 mod sessions;
+mod shared;
 mod spans;
 mod spill;
 mod start;
@@ -236,12 +238,6 @@ impl Delivery {
     /// Returns the MQTT packet identifier, which stays the same on redelivery.
     pub(crate) const fn packet(&self) -> u16 {
         packet_of(self.number)
-    }
-
-    /// Returns whether the delivery may be reassigned to another member of a shared subscription. This is
-    /// forbidden for QoS 2 (section 4.8.2).
-    fn may_pass_on(&self) -> bool {
-        self.quality == Quality::AtLeastOnce && self.message.is_shared()
     }
 }
 

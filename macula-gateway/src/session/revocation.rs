@@ -12,7 +12,6 @@ use super::state::{Session, State};
 use super::subscriptions::Subscribed;
 use super::{Delivery, Promise};
 use crate::error::{Forbidden, Revocation};
-use crate::router::redeliver;
 use crate::users::Access;
 
 /// A subscription that ended because the policy no longer allows it.
@@ -81,8 +80,8 @@ impl Sessions {
         if !discarded.is_empty() {
             tracing::warn!(%user, messages = discarded.len(), "discarded queued messages that the policy forbids");
         }
-        let is_owner = session.state.lock().ownership.follows().is_none();
-        discarded.iter().filter(|delivery| is_owner && delivery.may_pass_on()).for_each(redeliver);
+        let undelivered = session.state.lock().undelivered(discarded.iter());
+        self.pass_on(undelivered);
     }
 }
 

@@ -28,7 +28,7 @@ use super::{
 use crate::client::Client;
 use crate::publish::{self, Outgoing, PublishFailure, Reached};
 use crate::quota::{Charge, Quotas};
-use crate::router::{RetainedValues, Router, redeliver};
+use crate::router::{RetainedValues, Router};
 use crate::session::replication::{Note, Replication};
 use crate::store::{SessionWriter, Store};
 use crate::users::{Access, Rights};
@@ -122,6 +122,7 @@ impl Sessions {
         tokio::spawn(sessions.replication().clone().run(sessions.clone(), reclaiming));
         tokio::spawn(sessions.clone().run_inbox());
         tokio::spawn(sessions.clone().report_overflows());
+        tokio::spawn(sessions.clone().relieve_offline_members());
         sessions
     }
 
@@ -511,7 +512,7 @@ impl Sessions {
         if let Some(will) = state.will.take() {
             self.publish_will(will, &state);
         }
-        let unconfirmed = state.unconfirmed();
+        let unconfirmed = state.unconfirmed_shared();
         state.give_up();
         self.0.dropped.fetch_add(std::mem::take(&mut state.dropped), Relaxed);
         let subscriptions = std::mem::take(&mut state.subscriptions);
@@ -520,7 +521,7 @@ impl Sessions {
         for Subscribed { wanted, interest } in subscriptions.into_values() {
             self.router().unsubscribe(session, &wanted, interest);
         }
-        unconfirmed.iter().for_each(redeliver);
+        self.pass_on(unconfirmed);
         drop(timer);
     }
 
@@ -531,6 +532,11 @@ impl Sessions {
             Arc::<RetainedValues>::default()
         });
         session.start(start, &wanted, &found);
+    }
+
+    /// Counts dropped messages that belong to no live session.
+    pub(super) fn count_dropped(&self, messages: u64) {
+        self.0.dropped.fetch_add(messages, Relaxed);
     }
 
     /// Returns the number of messages that sessions have dropped since the gateway started.

@@ -667,15 +667,6 @@ impl State {
         self.subscription_charge = None;
     }
 
-    /// Returns the deliveries to pass to other members of a shared subscription when the session ends. QoS 2 forbids
-    /// that (section 4.8.2).
-    pub(super) fn unconfirmed(&self) -> Vec<Delivery> {
-        let may_pass = |(delivery, is_received): &(&Delivery, bool)| !is_received && delivery.may_pass_on();
-        let is_here = self.ownership.follows().is_none();
-        let deliveries = self.queue.to_confirm().filter(|delivery| is_here && may_pass(delivery));
-        deliveries.map(|(delivery, _)| delivery.clone()).collect()
-    }
-
     /// Deletes the session from the disk and the replicas, declines the awaited messages and ends the connection.
     pub(super) fn give_up(&mut self) {
         self.release_quotas();

@@ -105,6 +105,27 @@ impl Operator<'_> {
         self.node.on_node(async move { Ok(durable.set_gateway_groups(&realm, &groups).await?) })
     }
 
+    /// Delivers a message to one queue group and to no other subscription, and returns whether a member acknowledged
+    /// it `within` the timeout. Nothing is stored. Only the realm, topic and payload of `message` are used, and
+    /// `is_last_value` becomes [`Message::is_last_value`](crate::Message::is_last_value).
+    ///
+    /// # Errors
+    /// [`Error::Publish`] if the message exceeds a limit or this node may not publish it.
+    pub fn publish_to_group(
+        self,
+        message: Publish,
+        group: Group,
+        is_last_value: bool,
+        within: Duration,
+    ) -> Answer<bool> {
+        let pubsub = self.node.inner.core.pubsub.clone();
+        let Publish { realm, topic, payload, .. } = message;
+        let realm = realm.unwrap_or_else(|| self.node.realm());
+        self.node.on_node(async move {
+            Ok(pubsub.publish_to_group(&realm, &topic, payload, &group, is_last_value, within).await?)
+        })
+    }
+
     /// Attaches to the [gateway's subscription](Self::set_gateway_patterns), if it exists.
     pub fn gateway_subscription(self) -> Option<DurableSubscription> {
         self.node.inner.core.durable.attach_gateway(&self.node.realm())

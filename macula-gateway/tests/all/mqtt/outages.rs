@@ -41,6 +41,16 @@ impl Sites {
         gateways.try_into().unwrap_or_else(|_| unreachable!())
     }
 
+    /// Starts a gateway with a persistent member of a shared subscription, and a publishing node that knows the group.
+    async fn member_and_sensor(&self) -> (TestGateway, Probe, Node) {
+        let [gateway] = self.start().await;
+        let sensor = self.mesh.node(self.builder(1)).await;
+        sensor.arrived().await;
+        let worker = member(&gateway, persistent("worker")).await;
+        sleep(MINUTE).await;
+        (gateway, worker, sensor)
+    }
+
     /// Stops the first gateway as a power cut would: it publishes no will for `device`, and its session store stays
     /// as it was while the device was connected.
     async fn cut_power(&self, gateway: TestGateway, mut device: Probe) {
@@ -110,6 +120,16 @@ async fn member(gateway: &TestGateway, connect: Connect<'_>) -> Probe {
     let mut client = connect.to(gateway).await;
     assert_eq!(client.try_subscribe("$share/workers/n/#").await, 1);
     client
+}
+
+/// Makes `x` and `y` offline members at their gateways, and then publishes the messages `0..40`.
+async fn publish_to_offline_members(x: (&TestGateway, Connect<'_>), y: (&TestGateway, Connect<'_>)) {
+    let mut sensor = clean("sensor").to(x.0).await;
+    for (gateway, connect) in [x, y] {
+        drop(member(gateway, connect).await);
+    }
+    sleep(10 * SECOND).await;
+    publish(&mut sensor, 0..40).await;
 }
 
 /// Publishes on the topics `n/NUMBER` from a program, and expects each message to be delivered or stored.
@@ -422,11 +442,7 @@ async fn a_clean_session_at_another_gateway_is_not_present() {
 #[tokio::test(start_paused = true)]
 async fn a_shared_subscription_gets_the_messages_of_a_publisher_that_restarted_offline() {
     let sites = Sites::new(10_000);
-    let [server] = sites.start().await;
-    let sensor = sites.mesh.node(sites.builder(1)).await;
-    sensor.arrived().await;
-    let mut worker = member(&server, persistent("worker")).await;
-    sleep(MINUTE).await;
+    let (server, mut worker, sensor) = sites.member_and_sensor().await;
     publish_from(&sensor, 0..1).await;
     expect(&mut worker, 0..1).await;
 
@@ -447,11 +463,7 @@ async fn a_shared_subscription_gets_the_messages_of_a_publisher_that_restarted_o
 #[tokio::test(start_paused = true)]
 async fn the_first_reachable_member_gets_the_backlog_of_a_shared_subscription() {
     let sites = Sites::new(10_000);
-    let [far] = sites.start().await;
-    let sensor = sites.mesh.node(sites.builder(1)).await;
-    sensor.arrived().await;
-    let mut absent = member(&far, persistent("absent")).await;
-    sleep(MINUTE).await;
+    let (far, mut absent, sensor) = sites.member_and_sensor().await;
     let network = sites.mesh.network();
     network.partition_sides(&[sensor.node_id()], &[far.node().node_id()]);
     sleep(MINUTE).await;
@@ -464,4 +476,76 @@ async fn the_first_reachable_member_gets_the_backlog_of_a_shared_subscription() 
     network.heal_all();
     expect_nothing(&mut absent).await;
     expect_nothing(&mut present).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_first_member_that_returns_gets_the_messages_of_all_offline_members() {
+    let sites = Sites::new(10_000);
+    let [a, b] = sites.start().await;
+    for other in [&a, &b] {
+        publish_to_offline_members((&a, persistent("x")), (other, persistent("y"))).await;
+        sleep(MINUTE).await;
+        let mut first = persistent("y").to(other).await;
+        timeout(5 * SECOND, expect_unordered(&mut first, 0..40)).await.expect("a prompt handover");
+        sleep(SECOND).await;
+        expect_nothing(&mut persistent("x").to(&a).await).await;
+        expect_nothing(&mut first).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_messages_of_an_expired_member_reach_an_offline_member_on_another_node() {
+    let sites = Sites::new(10_000);
+    let [a, b] = sites.start().await;
+    publish_to_offline_members((&a, clean("x").persistent(30)), (&b, persistent("y"))).await;
+    sleep(2 * MINUTE).await;
+    let mut survivor = persistent("y").to(&b).await;
+    expect_unordered(&mut survivor, 0..40).await;
+    expect_nothing(&mut survivor).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_messages_of_an_offline_member_are_passed_on_after_a_restart() {
+    let sites = Sites::new(10_000);
+    let [gateway] = sites.start().await;
+    publish_to_offline_members((&gateway, persistent("x")), (&gateway, persistent("y"))).await;
+    sites.mesh.crash(gateway).await;
+    let gateway = sites.mesh.gateway(sites.builder(0)).await;
+    expect_unordered(&mut persistent("y").to(&gateway).await, 0..40).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_only_member_keeps_its_messages_in_order_while_it_is_offline() {
+    let sites = Sites::new(10_000);
+    let (gateway, worker, sensor) = sites.member_and_sensor().await;
+    drop(worker);
+    sleep(SECOND).await;
+    publish_from(&sensor, 0..100).await;
+    sleep(5 * MINUTE + SECOND / 2).await;
+    let mut worker = persistent("worker").to(&gateway).await;
+    promptly("delivery", expect(&mut worker, 0..100)).await;
+    expect_nothing(&mut worker).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_unacknowledged_messages_of_a_clean_member_reach_another_node() {
+    let sites = Sites::new(10_000);
+    let [a, b] = sites.start().await;
+    let leaving = member(&a, clean("leaving")).await;
+    publish(&mut clean("sensor").to(&a).await, 0..3).await;
+    let mut staying = member(&b, clean("staying")).await;
+    sleep(10 * SECOND).await;
+    drop(leaving);
+    expect_unordered(&mut staying, 0..3).await;
+    expect_nothing(&mut staying).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_messages_of_the_last_member_are_counted_when_its_session_expires() {
+    let sites = Sites::new(10_000);
+    let [gateway] = sites.start().await;
+    drop(member(&gateway, clean("last").persistent(30)).await);
+    publish(&mut clean("sensor").to(&gateway).await, 0..3).await;
+    sleep(2 * MINUTE).await;
+    assert_eq!(gateway.dropped(), 3);
 }
