@@ -404,7 +404,7 @@ impl State {
         let quality = incoming.quality;
         // Another member of a shared subscription may take a message that is declined.
         let may_spill =
-            self.writer.is_some() && quality > Quality::AtMostOnce && !incoming.message.is_shared();
+            self.writer.is_some() && quality > Quality::AtMostOnce && incoming.message.mesh_group().is_none();
         let position = incoming.message.position.filter(|_| quality > Quality::AtMostOnce);
         let spare = may_spill.then(|| incoming.clone());
         let pushed = match may_spill && !self.spill.is_empty() {

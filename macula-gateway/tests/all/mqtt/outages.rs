@@ -16,23 +16,23 @@ const SECOND: Duration = Duration::from_secs(1);
 const MINUTE: Duration = Duration::from_secs(60);
 
 /// Gateways with data directories.
-struct Sites {
-    mesh: TestMesh,
+pub(super) struct Sites {
+    pub(super) mesh: TestMesh,
     directory: TempDir,
     queue_messages_max: u32,
 }
 
 impl Sites {
-    fn new(queue_messages_max: u32) -> Self {
+    pub(super) fn new(queue_messages_max: u32) -> Self {
         Self { mesh: TestMesh::default(), directory: tempfile::tempdir().unwrap(), queue_messages_max }
     }
 
-    fn builder(&self, index: usize) -> NodeBuilder {
+    pub(super) fn builder(&self, index: usize) -> NodeBuilder {
         let builder = Node::builder().data_dir(self.directory.path().join(index.to_string()));
         builder.set("gateway.queue_messages_max", self.queue_messages_max.to_string())
     }
 
-    async fn start<const N: usize>(&self) -> [TestGateway; N] {
+    pub(super) async fn start<const N: usize>(&self) -> [TestGateway; N] {
         let mut gateways = Vec::new();
         for index in 0..N {
             gateways.push(self.mesh.gateway(self.builder(index)).await);
@@ -72,11 +72,11 @@ impl Sites {
     }
 }
 
-fn clean(id: &str) -> Connect<'_> {
+pub(super) fn clean(id: &str) -> Connect<'_> {
     Connect { keep_alive_secs: 0, ..Connect::new(id) }
 }
 
-fn persistent(id: &str) -> Connect<'_> {
+pub(super) fn persistent(id: &str) -> Connect<'_> {
     clean(id).persistent(u32::MAX)
 }
 
@@ -85,14 +85,14 @@ fn with_status() -> Connect<'static> {
     Connect { will: Some("n/0"), will_retain: true, ..clean("device") }
 }
 
-async fn subscriber(gateway: &TestGateway, connect: Connect<'_>) -> Probe {
+pub(super) async fn subscriber(gateway: &TestGateway, connect: Connect<'_>) -> Probe {
     let mut client = connect.to(gateway).await;
     assert_eq!(client.try_subscribe("n/#").await, 1);
     client
 }
 
 /// Publishes at QoS 1 on the topics `n/NUMBER`, and waits for each PUBACK.
-async fn publish(client: &mut Probe, numbers: Range<u32>) {
+pub(super) async fn publish(client: &mut Probe, numbers: Range<u32>) {
     for number in numbers {
         client.send(0x32, &[text(&format!("n/{number}")), vec![0, 7], block(5, &[])].concat()).await;
         assert_eq!(client.next().await[0], 0x40, "PUBACK for {number}");
@@ -105,7 +105,7 @@ async fn packet(client: &mut Probe) -> Vec<u8> {
 }
 
 /// Acknowledges exactly these messages in order.
-async fn expect(client: &mut Probe, numbers: Range<u32>) {
+pub(super) async fn expect(client: &mut Probe, numbers: Range<u32>) {
     for number in numbers {
         let packet = packet(client).await;
         assert_eq!(packet[0] >> 4, 3, "expected message {number}, got {}", packet.escape_ascii());
@@ -153,14 +153,14 @@ async fn expect_unordered(client: &mut Probe, numbers: Range<u32>) {
     }
 }
 
-async fn promptly<T>(what: &str, action: impl Future<Output = T>) -> T {
+pub(super) async fn promptly<T>(what: &str, action: impl Future<Output = T>) -> T {
     let start = Instant::now();
     let output = action.await;
     assert!(start.elapsed() < SECOND, "{what} took {:?}", start.elapsed());
     output
 }
 
-async fn expect_nothing(client: &mut Probe) {
+pub(super) async fn expect_nothing(client: &mut Probe) {
     let packet = timeout(2 * MINUTE, client.packet()).await;
     assert!(packet.is_err(), "expected no packet, got {packet:?}");
 }
