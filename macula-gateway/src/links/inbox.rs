@@ -2,17 +2,21 @@
 //!
 //! A message is confirmed once it has been published or has failed permanently. Temporary failures, such as a
 //! full disk, are retried. Later messages wait behind the failed one, so the peer keeps them queued.
+//!
+//! Messages are published concurrently, but in order. Live subscribers get them in the order of their [`Turn`]s.
+//! Durable subscriptions store a message when its publish is first polled, so each [`Slot`] delays that poll
+//! until the previous message has had its own.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt as _;
-use macula::pubsub::Payload;
+use macula::pubsub::{Payload, Sequence, Turn};
 use macula::{Error, Name, Publish};
-use tokio::sync::{Mutex, watch};
+use tokio::sync::{Mutex, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::task::coop::unconstrained;
 use tokio::time::{Instant, sleep_until};
@@ -51,7 +55,10 @@ pub(super) struct Inbox {
     first_failure: FirstFailure,
     /// Numbers of the messages in `publishing` and `deferred`.
     unfinished: BTreeSet<u64>,
-    /// Per-topic locks that keep later messages from overtaking a retained message.
+    sequence: Arc<Sequence>,
+    /// The [`Slot::previous`] of the next message.
+    last_started: Option<oneshot::Receiver<()>>,
+    /// Per-topic locks that queue the changes of a retained value, so that only one at a time waits for its turn.
     topic_locks: HashMap<Name, Weak<Mutex<()>>>,
 }
 
@@ -65,6 +72,18 @@ struct Incoming {
     message: LinkMessage,
     /// Cloned for each attempt, so that all attempts share one copy in the outbox.
     publish: Publish,
+    /// The turn of the latest attempt. A deferred message keeps it, so that later ones cannot be sent before they
+    /// are cancelled.
+    turn: Turn,
+}
+
+/// An attempt's position in the order in which publishes start.
+struct Slot {
+    /// The topic's lock, if the message changes a retained value.
+    topic_lock: Option<Arc<Mutex<()>>>,
+    /// Completes when the previous publish has started, and fails if it was deferred instead.
+    previous: Option<oneshot::Receiver<()>>,
+    started: oneshot::Sender<()>,
 }
 
 /// The result of one attempt to publish a message.
@@ -102,6 +121,8 @@ impl Inbox {
             retry_at: Instant::now(),
             first_failure: FirstFailure::default(),
             unfinished: BTreeSet::new(),
+            sequence: Arc::default(),
+            last_started: None,
             topic_locks: HashMap::new(),
         }
     }
@@ -122,6 +143,7 @@ impl Inbox {
         self.deferred.clear();
         self.publishing.detach_all();
         self.first_failure = FirstFailure::default();
+        self.last_started = None;
         self.save();
         true
     }
@@ -165,7 +187,7 @@ impl Inbox {
         }
         self.unfinished.insert(number);
         let publish = self.importer.prepare(&topic, &message);
-        let incoming = Incoming { topic, message, publish };
+        let incoming = Incoming { topic, message, publish, turn: Turn::default() };
         if self.deferred.is_empty() {
             return self.start(incoming);
         }
@@ -192,6 +214,9 @@ impl Inbox {
                     Some(joined) = self.publishing.join_next() => joined.ok(),
                     () = sleep_until(retry_at), if may_retry => {
                         self.first_failure.clear();
+                        // The deferred messages still hold their turns in the old sequence.
+                        self.sequence = Arc::default();
+                        self.last_started = None;
                         None
                     }
                     else => std::future::pending().await,
@@ -204,18 +229,17 @@ impl Inbox {
         }
     }
 
-    fn start(&mut self, incoming: Incoming) -> Option<Outcome> {
+    fn start(&mut self, mut incoming: Incoming) -> Option<Outcome> {
+        incoming.turn = self.sequence.turn(&incoming.topic);
         let is_change = incoming.message.is_retained || incoming.message.is_cleared;
-        let lock = self.topic_lock(&incoming.topic, is_change);
+        let topic_lock = is_change.then(|| self.topic_lock(&incoming.topic));
+        let (started, has_started) = oneshot::channel();
+        let slot = Slot { topic_lock, previous: self.last_started.replace(has_started), started };
         let importer = self.importer.clone();
         let first_failure = self.first_failure.clone();
         let mut attempt: Pin<Box<dyn Future<Output = Attempt> + Send>> = Box::pin(async move {
-            let _guard = match &lock {
-                Some(lock) => Some(lock.lock().await),
-                None => None,
-            };
             let number = incoming.message.number;
-            let is_taken = first_failure.guard(number, importer.attempt(&incoming)).await;
+            let is_taken = first_failure.guard(number, importer.attempt(&incoming, slot)).await;
             match is_taken {
                 Some(is_taken) => Attempt::Finished((number, is_taken)),
                 None => Attempt::Deferred(Box::new(incoming)),
@@ -259,9 +283,8 @@ impl Inbox {
         format!("{}{topic}", scope.prefix_here).parse().ok()
     }
 
-    fn topic_lock(&mut self, topic: &Name, is_change: bool) -> Option<Arc<Mutex<()>>> {
-        let lock = self.topic_locks.get(topic).and_then(Weak::upgrade);
-        if lock.is_some() || !is_change {
+    fn topic_lock(&mut self, topic: &Name) -> Arc<Mutex<()>> {
+        if let Some(lock) = self.topic_locks.get(topic).and_then(Weak::upgrade) {
             return lock;
         }
         if self.topic_locks.len().is_power_of_two() {
@@ -269,7 +292,7 @@ impl Inbox {
         }
         let lock = Arc::default();
         self.topic_locks.insert(topic.clone(), Arc::downgrade(&lock));
-        Some(lock)
+        lock
     }
 }
 
@@ -314,8 +337,44 @@ impl FirstFailure {
 
 impl Importer {
     /// Returns whether the message reached all subscribers, or `None` after a temporary failure.
-    async fn attempt(&self, incoming: &Incoming) -> Option<bool> {
-        match self.publish(incoming).await {
+    async fn attempt(&self, incoming: &Incoming, slot: Slot) -> Option<bool> {
+        let Slot { topic_lock, previous, started } = slot;
+        let topic_guard = match topic_lock {
+            Some(lock) => {
+                let guard = lock.lock_owned().await;
+                incoming.turn.wait_for_topic(&incoming.topic).await;
+                Some(guard)
+            }
+            None => None,
+        };
+        let is_needed = self.reconcile(incoming).await;
+        if let Some(previous) = previous {
+            previous.await.ok()?;
+        }
+        let mut publishing = pin!(async move {
+            let result = match is_needed {
+                Ok(true) => self.publish(incoming).await,
+                Ok(false) => Ok(true),
+                Err(error) => Err(error.into()),
+            };
+            self.classify(result)
+        });
+        let early = unconstrained(publishing.as_mut()).now_or_never();
+        if early == Some(None) {
+            // Later messages must not be stored ahead of this one.
+            return None;
+        }
+        let _ = started.send(());
+        drop(topic_guard);
+        match early {
+            Some(is_taken) => is_taken,
+            None => publishing.await,
+        }
+    }
+
+    /// Converts the result of a publish into that of an [attempt](Self::attempt), and counts a permanent failure.
+    fn classify(&self, result: Result<bool, PublishFailure>) -> Option<bool> {
+        match result {
             Ok(is_taken) => Some(is_taken),
             Err(error) if error.is_temporary() => {
                 tracing::debug!(%error, "could not publish a message of another mesh; retrying");
@@ -329,27 +388,33 @@ impl Importer {
         }
     }
 
-    /// Publishes a message with the original publisher's delivery mode. Returns `false` if the publisher is
-    /// waiting for acknowledgements and a subscriber missed the message.
-    async fn publish(&self, incoming: &Incoming) -> Result<bool, PublishFailure> {
-        let Incoming { topic, message, publish } = incoming;
-        let node = &self.link.hub.node;
-        let realm = &self.link.realm;
+    /// Compares a message with the topic's retained value, and applies a deletion. Returns whether the message
+    /// must be published.
+    async fn reconcile(&self, incoming: &Incoming) -> Result<bool, Error> {
+        let Incoming { topic, message, .. } = incoming;
         if message.is_value && !self.is_better_value(topic, &self.payload(message)).await? {
-            return Ok(true);
+            return Ok(false);
         }
         if message.is_echo && !self.has_crossed(topic, message).await? {
             self.cleared.lock().remove(topic);
-            return Ok(true);
+            return Ok(false);
         }
         if message.is_cleared {
-            node.clear_retained(realm.clone(), topic.as_str()).await?;
+            self.link.hub.node.clear_retained(self.link.realm.clone(), topic.as_str()).await?;
             self.note_cleared(topic);
         }
-        let reached = send(node, publish.clone(), message.is_awaited, message.is_retained).await?;
         if message.is_retained {
             self.cleared.lock().remove(topic);
         }
+        Ok(true)
+    }
+
+    /// Publishes a message with the original publisher's delivery mode. Returns `false` if the publisher is
+    /// waiting for acknowledgements and a subscriber missed the message.
+    async fn publish(&self, incoming: &Incoming) -> Result<bool, PublishFailure> {
+        let Incoming { message, publish, turn, .. } = incoming;
+        let publish = publish.clone().turn(turn.clone());
+        let reached = send(&self.link.hub.node, publish, message.is_awaited, message.is_retained).await?;
         Ok(!message.is_awaited || reached.missed == 0)
     }
 

@@ -761,3 +761,41 @@ async fn a_large_backlog_of_retained_values_keeps_each_topics_order() {
         assert_eq!(next_stored(&mut archive).await, number.to_string());
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backlog_keeps_its_order_across_topics_without_waiting_for_acknowledgements() {
+    let house = Site::new();
+    let garden = Site::new();
+    house.dial(&garden, "send = ['home.#']");
+    let b = garden.start().await;
+    let a = house.start().await;
+    drop(b.archive("home.#").await);
+    drained(&a, &b).await;
+    b.node.shutdown().await;
+
+    // Retained values and deletions take longer to publish than the messages that follow them.
+    let mut expected = Vec::new();
+    for number in 0..10 {
+        let text = number.to_string();
+        a.change_value("home.light", Some(&text)).await;
+        a.change_value("home.alarm", None).await;
+        a.publish_stored("home.door", &format!("door {number}")).await;
+        expected.extend([text, String::new(), format!("door {number}")]);
+    }
+    a.node.shutdown().await;
+
+    let b = garden.start().await;
+    let mut there = b.node.subscribe("home.#").await.unwrap();
+    let _a = house.start().await;
+    let mut unacknowledged = Vec::new();
+    for text in &expected {
+        let message = in_time("a message", there.recv()).await.unwrap();
+        assert_eq!(&message.payload[..], text.as_bytes());
+        unacknowledged.push(message);
+    }
+    drop(unacknowledged);
+    let mut archive = b.archive("home.#").await;
+    for text in expected {
+        assert_eq!(next_stored(&mut archive).await, text);
+    }
+}
