@@ -54,7 +54,7 @@ impl GatewayHooks for GatewayControl {
     }
 
     fn links(&self) -> Vec<MeshLink> {
-        self.hub.upgrade().map(|hub| hub.links.all()).unwrap_or_default()
+        self.hub.upgrade().map(|hub| hub.links.all(&hub.node)).unwrap_or_default()
     }
 
     fn disconnect(&self, user: &str, client: Option<&str>, forgets: bool) -> usize {
@@ -85,7 +85,7 @@ impl GatewayHooks for GatewayControl {
 
     fn register(&self, registry: &mut Registry) {
         let Some((hub, ports)) = self.hub.upgrade().zip(self.ports.upgrade()) else { return };
-        hub.links.register(registry);
+        hub.links.register(&hub.node, registry);
         if !ports.open().is_empty() {
             hub.metrics.register(registry, |protocol| hub.clients.count(protocol), hub.sessions.dropped());
             hub.quotas.register(registry);

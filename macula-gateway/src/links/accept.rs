@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use macula::authorization::{Principal, Right};
+use macula::gateway::MeshLink;
 use macula::pubsub::Pattern;
 use macula::pubsub::durable::Backlog;
 use macula::{Name, Node, Realm};
@@ -291,11 +292,26 @@ impl Accepted {
         is_removed || !has(Right::Subscribe) || (backlog.messages == 0 && !has(Right::Durable))
     }
 
-    /// Returns the status of every running link.
-    pub(super) fn all(&self) -> Vec<Arc<Status>> {
-        let links = self.links.lock();
-        links.values().filter(|link| !link.arrivals.is_closed()).map(|link| link.status.clone()).collect()
+    /// Returns the status of every running link, followed by those that have a queue but have not reconnected.
+    pub(super) fn all(&self, node: &Node) -> Vec<MeshLink> {
+        let mut stored = subscriptions::local(node);
+        let mut running = Vec::new();
+        for (name, link) in self.links.lock().iter().filter(|(_, link)| !link.arrivals.is_closed()) {
+            stored.retain(|backlog| backlog.name != *name);
+            running.push(link.status.clone());
+        }
+        running.iter().map(|status| status.info()).chain(stored.iter().filter_map(stored_link)).collect()
     }
+}
+
+/// Returns the status of a link that is not running, or `None` if `backlog` is not an accepted link's queue.
+fn stored_link(backlog: &Backlog) -> Option<MeshLink> {
+    let mut info = MeshLink::new(&subscriptions::user_of(&backlog.name)?, "unknown");
+    info.trouble = Some("waiting for the other mesh to reconnect".into());
+    info.since = backlog.idle;
+    info.waiting = backlog.messages;
+    info.dropped = backlog.dropped;
+    Some(info)
 }
 
 /// Serves a link across reconnections, until it is stopped or expires.

@@ -37,6 +37,7 @@ mod wire;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use macula::Node;
 use macula::gateway::MeshLink;
 use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
@@ -78,10 +79,10 @@ struct DialledLink {
 
 impl Links {
     /// Returns the status of all dialled and accepted links.
-    pub(crate) fn all(&self) -> Vec<MeshLink> {
+    pub(crate) fn all(&self, node: &Node) -> Vec<MeshLink> {
         let dialled = self.dialled.lock();
         let dialled = dialled.links.values().map(|entry| entry.status.info());
-        dialled.chain(self.accepted.all().iter().map(|status| status.info())).collect()
+        dialled.chain(self.accepted.all(node)).collect()
     }
 
     /// Closes the accepted links of a removed user.
@@ -90,8 +91,8 @@ impl Links {
     }
 
     /// Registers the metrics of all links.
-    pub(crate) fn register(&self, registry: &mut Registry) {
-        metrics::register(&self.all(), registry);
+    pub(crate) fn register(&self, node: &Node, registry: &mut Registry) {
+        metrics::register(&self.all(node), registry);
     }
 
     /// Returns a message and a fix for an invalid links file and for each dialled link that is down.

@@ -514,6 +514,8 @@ async fn both_directions_queue_through_restarts_of_both_sides() {
     for number in 0..20 {
         b.publish_stored("garden.pump", &number.to_string()).await;
     }
+    let is_listed = |link: &MeshLink| link.trouble.is_some() && link.waiting == 20;
+    wait_until("the link to be listed as down", || b.links().first().is_some_and(is_listed)).await;
     b.node.shutdown().await;
 
     let b = garden.start().await;
