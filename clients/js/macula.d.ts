@@ -177,7 +177,7 @@ export declare class Mesh extends EventTarget {
      * @param {string} topic
      * @param {Content} [content]
      * @param {{retained?: boolean, lifetimeMs?: number, acknowledged?: boolean, headers?: Record<string, string>, contentType?: string}} [options]
-     * @returns {Promise<{reached: number, missed: number}>} the number of nodes and subscriptions that received or missed it
+     * @returns {Promise<{reached: number, missed: number, queued: number}>} the number of recipients, of those that missed it, and (with `acknowledged`) of those for which it waits in the gateway's outbox
      */
     publish(topic: string, content?: Content, { retained, lifetimeMs, acknowledged, headers, contentType }?: {
         retained?: boolean;
@@ -188,6 +188,7 @@ export declare class Mesh extends EventTarget {
     }): Promise<{
         reached: number;
         missed: number;
+        queued: number;
     }>;
     /**
      * Calls a procedure and returns its result. Aborting `signal` cancels the call.

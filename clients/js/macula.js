@@ -251,7 +251,7 @@ export class Mesh extends EventTarget {
    * @param {string} topic
    * @param {Content} [content]
    * @param {{retained?: boolean, lifetimeMs?: number, acknowledged?: boolean, headers?: Record<string, string>, contentType?: string}} [options]
-   * @returns {Promise<{reached: number, missed: number}>} the number of nodes and subscriptions that received or missed it
+   * @returns {Promise<{reached: number, missed: number, queued: number}>} the number of recipients, of those that missed it, and (with `acknowledged`) of those for which it waits in the gateway's outbox
    */
   async publish(topic, content, { retained, lifetimeMs, acknowledged, headers, contentType } = {}) {
     checkDuration('lifetimeMs', lifetimeMs);

@@ -63,6 +63,8 @@ pub(crate) struct Reached {
     pub(crate) missed: usize,
     /// Whether this node is one of those recipients.
     pub(crate) is_missed_here: bool,
+    /// Number of nodes for which an acknowledged message is only in the outbox. They count as recipients.
+    pub(crate) queued: usize,
 }
 
 /// The reason a message was not published.
@@ -237,7 +239,8 @@ impl TryFrom<Acknowledged> for Reached {
         }
         let in_outbox = missed.iter().filter(|missed| missed.reason == MissReason::InOutbox).count();
         let missed = missed.len() - in_outbox + unserved.len();
-        Ok(Self { recipients: taken.len() + groups.len() + in_outbox + missed, missed, ..Self::default() })
+        let recipients = taken.len() + groups.len() + in_outbox + missed;
+        Ok(Self { recipients, missed, queued: in_outbox, ..Self::default() })
     }
 }
 
@@ -259,7 +262,8 @@ mod tests {
             let missed = vec![macula::pubsub::Missed { node, reason }];
             Reached::try_from(Acknowledged { missed, ..Acknowledged::default() })
         };
-        assert_eq!(reached(MissReason::InOutbox).unwrap(), Reached { recipients: 1, ..Reached::default() });
+        let queued = Reached { recipients: 1, queued: 1, ..Reached::default() };
+        assert_eq!(reached(MissReason::InOutbox).unwrap(), queued);
         assert!(reached(MissReason::NotStored).unwrap_err().is_temporary());
     }
 }

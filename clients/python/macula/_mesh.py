@@ -74,6 +74,8 @@ class Published:
     """Number of nodes and subscriptions that received the message."""
     missed: int
     """Number of nodes and subscriptions that should have received it but did not."""
+    queued: int = 0
+    """Number of nodes in `reached` for which an acknowledged message still waits in the gateway's outbox."""
 
 
 @dataclass(frozen=True)
@@ -242,7 +244,7 @@ class Mesh:
         options: dict[str, Any] = {"retain": retained, "acknowledged": acknowledged, "headers": headers}
         options |= {"content_type": content_type, "for_ms": None if lifetime is None else _ms("lifetime", lifetime)}
         answer = await self._request_once_open("publish", topic=topic, **encode(content), **options)
-        return Published(answer["reached"], answer["missed"])
+        return Published(answer["reached"], answer["missed"], answer.get("queued", 0))
 
     async def call(
         self, procedure: str, content: Content = b"", *, timeout: float = 5.0, idempotent: bool = False

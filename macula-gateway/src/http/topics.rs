@@ -43,11 +43,14 @@ pub(super) struct PublishResult {
     reached: usize,
     /// Number of recipients that did not receive the message. More accurate with `acknowledged`.
     missed: usize,
+    /// Number of recipients for which the message is still in the gateway's outbox on disk. Always 0 without
+    /// `acknowledged`.
+    queued: usize,
 }
 
 impl From<Reached> for PublishResult {
     fn from(reached: Reached) -> Self {
-        Self { reached: reached.recipients, missed: reached.missed }
+        Self { reached: reached.recipients, missed: reached.missed, queued: reached.queued }
     }
 }
 

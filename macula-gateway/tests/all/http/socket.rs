@@ -119,7 +119,7 @@ async fn clients_of_two_nodes_publish_subscribe_and_call_each_other() {
         message
     };
     let (sent, message) = tokio::join!(sending, reading);
-    assert_eq!(sent.unwrap(), json!({ "reached": 1, "missed": 0 }));
+    assert_eq!(sent.unwrap(), json!({ "reached": 1, "missed": 0, "queued": 0 }));
     let expected = json!({ "message": {
         "number": 1, "subscriptions": [3], "topic": "home.light", "encoding": "json", "payload": { "on": true }, "headers": { "room": "hall" },
     } });
