@@ -78,10 +78,7 @@ pub async fn pull(node: &Node, realm: Realm, name: &str, params: &Pull) -> Resul
     let options = params.options(name)?;
     let after = params.after.unwrap_or(0);
     let backlog = backlog(node, &realm, name);
-    // Tell the client if its position is from before the subscription was recreated or restored.
-    if after > 0 && !backlog.as_ref().is_some_and(|backlog| backlog.has_position(after)) {
-        return Err(DurableError::NotFound(name.to_owned()).into());
-    }
+    check_position(name, backlog.as_ref(), after)?;
     let queued = backlog.map(|backlog| backlog.messages);
     if queued.is_none() {
         // Publishers store messages only once they know the subscription. If joining fails, subscribe anyway.
@@ -109,6 +106,23 @@ pub async fn pull(node: &Node, realm: Realm, name: &str, params: &Pull) -> Resul
         batch.gap = batch.gap.min(first.sequence.saturating_sub(after).saturating_sub(1));
     }
     Ok(batch)
+}
+
+/// Checks that a client can resume the subscription `name` after the sequence number `after`.
+///
+/// # Errors
+/// [`ErrorCode::NotFound`] if `after` is above 0, and the subscription does not exist or has no such position.
+pub fn check_position(name: &str, backlog: Option<&Backlog>, after: u64) -> Result<(), Failure> {
+    match backlog {
+        None if after > 0 => Err(DurableError::NotFound(name.to_owned()).into()),
+        Some(backlog) if !backlog.has_position(after) => {
+            let message = format!("the durable subscription `{name}` has no position {after}");
+            let hint =
+                "it may have been recreated or restored: leave out `after` to start at its oldest message";
+            Err(Failure::not_found(message).hint(Some(hint)))
+        }
+        _ => Ok(()),
+    }
 }
 
 impl Pull {

@@ -162,11 +162,11 @@ impl Consumer {
     /// Returns the subscription and, unless it is new, the number of messages in its backlog.
     async fn attach(&self, name: &str, after: u64) -> Result<(DurableSubscription, Option<u64>), Failure> {
         let admitted = self.hub.admit_durable(&self.client, name, self.pattern.as_str())?;
-        // Tell the client if its position is from before the subscription was recreated or restored.
-        if after > 0 && !admitted.backlog.as_ref().is_some_and(|backlog| backlog.has_position(after)) {
+        if after > 0 && admitted.backlog.is_none() {
             return Err(Failure::from(DurableError::NotFound(name.into()))
                 .hint(Some("it was deleted or has expired: subscribe without `after` to create it again")));
         }
+        macula_http::durable::check_position(name, admitted.backlog.as_ref(), after)?;
         let options =
             SubscribeOptions::default().durable(admitted.name.as_str()).map_err(Failure::invalid)?;
         let node = &self.hub.node;

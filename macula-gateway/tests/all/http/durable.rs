@@ -87,6 +87,8 @@ async fn pulled_messages_repeat_until_acknowledged_and_belong_to_one_user() {
     assert_eq!(gateway.ask("DELETE /v1/durable/archive", &[], b"").await.json()["was_there"], false);
     assert_eq!(gateway.ask(PULL, &[], b"").await.json()["messages"], json!([]));
 
+    let ahead = gateway.ask(&format!("{PULL}&after=9999"), &[], b"").await.json();
+    assert!(ahead["error"]["message"].as_str().unwrap().ends_with("has no position 9999"), "{ahead}");
     assert_eq!(pull(&gateway, "&after=1").await, json!([[2, "b"], [3, "c"]]));
     let listed = gateway.ask("GET /v1/durable", &[ANNA], b"").await.json();
     assert!(listed[0]["name"] == "archive" && listed[0]["messages"] == 2 && listed[1].is_null(), "{listed}");
