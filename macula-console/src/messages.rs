@@ -119,13 +119,26 @@ pub(crate) async fn publish_acknowledged(
 ) -> Document<api::Acknowledged> {
     let within = Duration::from_millis(within_ms);
     let acknowledged = request.node.publish_acknowledged(message(&request, &params)?, within).await?;
+    json(delivery_report(&acknowledged))
+}
+
+pub(crate) async fn publish_retained_acknowledged(
+    request: Request,
+    Body(api::PublishAcknowledged { message: params, within_ms }): Body<api::PublishAcknowledged>,
+) -> Document<api::Acknowledged> {
+    let within = Duration::from_millis(within_ms);
+    let message = retained_message(&request, &params)?;
+    json(delivery_report(&request.node.publish_retained_acknowledged(message, within).await?))
+}
+
+fn delivery_report(acknowledged: &macula::pubsub::Acknowledged) -> api::Acknowledged {
     let is_queued = |missed: &Missed| missed.reason == MissReason::InOutbox;
     let queued = acknowledged.missed.iter().filter(|missed| is_queued(missed));
     let failed = acknowledged.missed.iter().filter(|missed| !is_queued(missed));
     let missed =
         |missed: &Missed| api::Missed { node: missed.node.to_string(), reason: missed.reason.to_string() };
     let groups = acknowledged.groups.iter().map(|(group, node)| (group.to_string(), node.to_string()));
-    json(api::Acknowledged {
+    api::Acknowledged {
         complete: acknowledged.is_complete(),
         taken: texts(&acknowledged.taken),
         queued: queued.map(|queued| queued.node.to_string()).collect(),
@@ -134,7 +147,7 @@ pub(crate) async fn publish_acknowledged(
         unserved: texts(&acknowledged.unserved),
         unnamed: acknowledged.unnamed,
         unresolved: acknowledged.unresolved,
-    })
+    }
 }
 
 /// Builds a message that is not retained.

@@ -397,7 +397,7 @@ pub(crate) struct Publish {
     #[arg(long)]
     pub(crate) ack: bool,
     /// Retain the message as the topic's last value, for later `subscribe --retained`
-    #[arg(long, conflicts_with = "ack")]
+    #[arg(long)]
     pub(crate) retain: bool,
     /// Lifetime of the retained value, e.g. 10m or 7d [default: until replaced or cleared]
     #[arg(long = "for", value_parser = lifetime, value_name = "TIME", requires = "retain")]

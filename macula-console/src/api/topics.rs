@@ -59,7 +59,7 @@ impl From<macula::pubsub::LagPolicy> for Lag {
     }
 }
 
-/// Body of `POST /v1/publish-acknowledged`.
+/// Body of `POST /v1/publish-acknowledged` and `POST /v1/publish-retained-acknowledged`.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct PublishAcknowledged {
     /// The message.

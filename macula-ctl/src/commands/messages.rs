@@ -34,11 +34,12 @@ pub(crate) async fn publish(client: &Client, args: &cli::Publish) -> Result<(), 
         wait_ms: args.wait.map(millis),
         for_ms: args.lifetime.map(millis),
     };
+    if args.ack {
+        let path = if args.retain { "/v1/publish-retained-acknowledged" } else { "/v1/publish-acknowledged" };
+        return publish_acknowledged(client, path, body, args.timeout).await;
+    }
     if args.retain {
         return super::retained::publish(client, &body).await;
-    }
-    if args.ack {
-        return publish_acknowledged(client, body, args.timeout).await;
     }
     let sent: Sent<Published> = client.send(Method::POST, "/v1/publish", &body).await?;
     if !output::is_human_readable() {
@@ -89,9 +90,14 @@ fn say_each<const N: usize>(facts: [(&str, usize, &str); N]) {
     }
 }
 
-async fn publish_acknowledged(client: &Client, message: Publish, within: Duration) -> Result<(), CliError> {
+async fn publish_acknowledged(
+    client: &Client,
+    path: &str,
+    message: Publish,
+    within: Duration,
+) -> Result<(), CliError> {
     let body = PublishAcknowledged { message, within_ms: millis(within) };
-    let acknowledged: Acknowledged = client.send(Method::POST, "/v1/publish-acknowledged", &body).await?;
+    let acknowledged: Acknowledged = client.send(Method::POST, path, &body).await?;
     let is_taken = !(acknowledged.taken.is_empty() && acknowledged.groups.is_empty());
     let is_queued = !acknowledged.queued.is_empty();
     let mut report = Vec::new();

@@ -306,6 +306,10 @@ fn retained_value_outlives_its_publisher() {
     assert_eq!([early.line(), early.line()], ["home.attic.roof  [unit=C]  7", "home.hall  [unit=C]  20"]);
     retain("home.hall", "21");
     assert_eq!(early.line(), "home.hall  [unit=C]  21");
+    let acknowledged = user.json(&["--node", "a", "publish", "shop", "2", "--retain", "--ack"]);
+    assert_eq!(acknowledged["complete"], true, "{acknowledged}");
+    let shop = user.json(&["--node", "a", "subscribe", "shop", "--retained", "--count", "1"]);
+    assert_eq!(shop["payload"], 2);
 
     let cleared = user.json(&["--node", "a", "retained", "home.attic.roof", "--clear"]);
     assert_eq!(cleared, json!({ "cleared": true }));
