@@ -21,6 +21,7 @@
 //!  ├── state.role             whether a node behind a NAT is a replica of shared state
 //!  ├── durable/               the outbox, and the queues of durable subscriptions
 //!  ├── gateway.redb           sessions of gateway clients
+//!  ├── gateway-lapses.json    wills and messages that other gateways may have missed
 //!  └── *.redb.damaged*        unreadable databases that were replaced
 //!
 //!  $XDG_RUNTIME_DIR/macula/NAME.sock     the admin socket

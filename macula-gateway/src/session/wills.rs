@@ -43,12 +43,15 @@ impl Sessions {
         let begun = Instant::now();
         let publish = async move {
             sessions.replication().will_published(&name);
+            // The will outlives a crash in the outbox or as a retained value, so the duty to report it must too.
+            sessions.replication().save_lapses().await;
             if let Err(error) = sessions.publish(&rights, message).await {
                 tracing::warn!(user = %rights.user(), %error, "could not publish a client's will");
             }
             if begun.elapsed() >= TAKEOVER_TIMEOUT {
                 // The client's next gateway may have stopped waiting, so the will may follow its announcement.
                 sessions.replication().will_was_late(&name);
+                sessions.replication().save_lapses().await;
             }
             published.cancel();
             let mut latest = sessions.wills().latest.lock();

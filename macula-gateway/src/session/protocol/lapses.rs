@@ -7,6 +7,8 @@ use std::time::Duration;
 use macula::{Name, NodeId};
 use serde::{Deserialize, Serialize};
 
+use super::ledger::{Ledger, Unreported};
+
 /// Upper bound on the time between a gateway becoming unreachable and this one noticing.
 const DETECTION_DELAY: Duration = Duration::from_secs(15);
 
@@ -28,6 +30,8 @@ pub struct Lapses {
     unresolved: Journal<Name>,
     /// Hashed names of the sessions whose wills were published.
     wills: Journal<u64>,
+    /// The events that have to survive a restart, unlike the journals.
+    ledger: Ledger,
 }
 
 #[derive(Debug, Default)]
@@ -90,7 +94,17 @@ pub enum Processed {
 }
 
 impl Lapses {
+    /// Creates a tracker that also reports the events that the previous run left unreported.
+    pub(crate) fn restore(unreported: BTreeMap<NodeId, Unreported>) -> Self {
+        Self { ledger: Ledger::restore(unreported), ..Self::default() }
+    }
+
+    pub(crate) const fn ledger(&self) -> &Ledger {
+        &self.ledger
+    }
+
     pub fn published(&mut self, topic: &Name, now: Duration) {
+        self.ledger.add_topic(topic.as_str(), false);
         if !self.gateways.is_empty() {
             self.published.record(topic, now);
         }
@@ -98,26 +112,33 @@ impl Lapses {
 
     pub fn will_published(&mut self, session: u64, now: Duration) {
         self.wills.record(&session, now);
+        self.ledger.add_will(session, false);
     }
 
     /// Records a will that may have been overtaken by the messages of its client's next connection.
     pub fn will_was_late(&mut self, session: u64, now: Duration) {
         self.will_published(session, now);
+        self.ledger.add_will(session, true);
         let lapse = Lapse { wills: Some(now.saturating_sub(Duration::from_nanos(1))), ..Lapse::default() };
         self.gateways.values_mut().for_each(|gateway| gateway.lapse.extend(lapse));
     }
 
     /// Records that `node`, or any node if it is `None`, may have missed a message.
     pub fn missed(&mut self, topic: &Name, node: Option<NodeId>, now: Duration) {
-        let Some(node) = node else { return self.unresolved.record(topic, now) };
+        let Some(node) = node else {
+            self.ledger.add_topic(topic.as_str(), true);
+            return self.unresolved.record(topic, now);
+        };
         let messages = Some(now.saturating_sub(DETECTION_DELAY));
         self.extend(&node, Lapse { messages, ..Lapse::default() });
+        self.begin_lapse(&node, now);
     }
 
     /// Records that a client was served although `gateway` did not answer.
     pub fn unanswered(&mut self, gateway: &NodeId, now: Duration) {
         let since = Some(now.saturating_sub(DETECTION_DELAY));
         self.extend(gateway, Lapse { connections: since, request: since, ..Lapse::default() });
+        self.begin_lapse(gateway, now);
     }
 
     /// Records that `gateway` asks for a report on the last `period`.
@@ -133,6 +154,18 @@ impl Lapses {
     fn extend(&mut self, gateway: &NodeId, lapse: Lapse) {
         if let Some(gateway) = self.gateways.get_mut(gateway) {
             gateway.lapse.extend(lapse);
+        }
+    }
+
+    /// Starts recording events in the ledger for a gateway that may be unreachable, including those that occurred
+    /// before this was noticed.
+    fn begin_lapse(&mut self, id: &NodeId, now: Duration) {
+        let Some(gateway) = self.gateways.get(id) else { return };
+        if self.ledger.begin_lapse(id) {
+            let since = now.saturating_sub(DETECTION_DELAY);
+            let wills = self.wills.since(Some(since.max(gateway.wills_reported)), now, |session| *session);
+            let topics = self.published.since(Some(since), now, Name::to_string);
+            self.ledger.add(id, &wills, &topics);
         }
     }
 
@@ -172,6 +205,13 @@ impl Lapses {
                 });
             }
         }
+        self.ledger.include(live.keys());
+        // A gateway that only the previous run has seen counts as absent since the start.
+        self.ledger.retain(|id| self.gateways.contains_key(id) || now < ABSENCE_MAX);
+        let absent: Vec<NodeId> = self.gateways.keys().copied().filter(|id| !live.contains_key(id)).collect();
+        for id in &absent {
+            self.begin_lapse(id, now);
+        }
         has_newcomer
     }
 
@@ -188,18 +228,20 @@ impl Lapses {
                 continue;
             }
             let lapse = std::mem::take(&mut gateway.lapse);
-            let mut topics = self.unresolved.since(Some(gateway.unresolved_reported), now, Name::to_string);
-            if lapse == Lapse::default() && topics.is_empty() {
+            let (mut wills, mut topics) = self.ledger.restored(id, now);
+            topics.merge(self.unresolved.since(Some(gateway.unresolved_reported), now, Name::to_string));
+            if lapse == Lapse::default() && topics.is_empty() && wills.is_empty() {
                 continue;
             }
             topics.merge(self.published.since(lapse.messages, now, Name::to_string));
-            let wills = lapse.wills.map(|since| since.max(gateway.wills_reported));
+            let wills_since = lapse.wills.map(|since| since.max(gateway.wills_reported));
+            wills.merge(self.wills.since(wills_since, now, |session| *session));
             gateway.is_reporting = true;
             due.push(Due {
                 gateway: *id,
                 connections: lapse.connections.map(|since| now.saturating_sub(since)),
                 request: lapse.request.map(|since| now.saturating_sub(since)),
-                wills: self.wills.since(wills, now, |session| *session),
+                wills,
                 topics,
                 lapse,
                 at: now,
@@ -213,13 +255,20 @@ impl Lapses {
         let Some(gateway) = self.gateways.get_mut(&report.gateway) else { return };
         gateway.is_reporting = false;
         if processed == Processed::Nothing {
+            self.ledger.add(&report.gateway, &report.wills, &report.topics);
             return gateway.lapse.extend(report.lapse);
         }
+        self.ledger.restored_were_reported(&report.gateway, processed == Processed::All);
         gateway.unresolved_reported = report.at;
         if processed == Processed::AllButWills {
-            gateway.lapse.extend(Lapse { wills: report.lapse.wills, ..Lapse::default() });
-        } else if report.lapse.wills.is_some() {
+            self.ledger.add(&report.gateway, &report.wills, &Excerpt::default());
+            return gateway.lapse.extend(Lapse { wills: report.lapse.wills, ..Lapse::default() });
+        }
+        if report.lapse.wills.is_some() {
             gateway.wills_reported = report.at;
+        }
+        if gateway.absent_since.is_none() && gateway.lapse == Lapse::default() {
+            self.ledger.end_lapse(&report.gateway);
         }
     }
 }
@@ -367,6 +416,46 @@ mod tests {
         lapses.requested(&other(), at(30), at(120));
         lapses.update(&[(other(), 2)].into(), at(121));
         assert_eq!(lapses.due(at(121))[0].wills.keys, [(7, 11_000)]);
+    }
+
+    #[test]
+    fn unreported_events_survive_a_restart_until_they_are_processed() {
+        let mut lapses = met();
+        lapses.will_published(6, at(50));
+        lapses.will_published(7, at(95));
+        lapses.update(&BTreeMap::new(), at(100));
+        lapses.published(&topic("during"), at(110));
+
+        let mut lapses = Lapses::restore(lapses.ledger().unreported().clone());
+        lapses.update(&[(other(), 1)].into(), at(3));
+        let first = lapses.due(at(3)).remove(0);
+        assert_eq!(first.topics.keys, [("during".to_owned(), 3_000)]);
+        lapses.reported(&first, Processed::AllButWills);
+        let second = lapses.due(at(4)).remove(0);
+        assert!(second.topics.is_empty());
+        assert_eq!(second.wills.keys, [(7, 4_000)]);
+        lapses.reported(&second, Processed::All);
+        assert!(lapses.due(at(5)).is_empty());
+
+        let mut lapses = Lapses::restore(lapses.ledger().unreported().clone());
+        lapses.update(&[(other(), 1)].into(), at(3));
+        let report = lapses.due(at(3)).remove(0);
+        assert!(report.topics.is_empty() && report.wills.is_empty());
+    }
+
+    #[test]
+    fn the_ledger_changes_only_for_new_events_during_a_lapse() {
+        let mut lapses = met();
+        let version = lapses.ledger().version();
+        lapses.published(&topic("before"), at(50));
+        lapses.will_published(7, at(50));
+        lapses.update(&BTreeMap::new(), at(100));
+        assert_eq!(lapses.ledger().version(), version);
+
+        (101..200).for_each(|secs| lapses.published(&topic("during"), at(secs)));
+        assert_eq!(lapses.ledger().version(), version + 1);
+        (0..10_000).for_each(|n| lapses.published(&topic(&format!("t{n}")), at(200)));
+        assert!(lapses.ledger().version() < version + 300);
     }
 
     #[test]

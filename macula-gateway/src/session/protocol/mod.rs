@@ -4,8 +4,10 @@
 
 mod epoch;
 mod lapses;
+mod ledger;
 mod ownership;
 
 pub use epoch::{Epoch, EpochClock};
 pub use lapses::{Due, Excerpt, Lapses, Processed};
+pub(crate) use ledger::Unreported;
 pub use ownership::{Claim, Decision, Duty, Leftover, Ownership};

@@ -140,9 +140,11 @@ impl Replication {
                 () = sleep_until(begun + time_limit) => unanswered.append(&mut silent),
             }
         }
-        let mut lapses = self.0.lapses.lock();
-        unanswered.iter().for_each(|id| lapses.unanswered(id, self.uptime()));
-        (found, has_discovered && unanswered.is_empty() && !lapses.has_absent())
+        let has_absent = self.0.lapses.with(|lapses| {
+            unanswered.iter().for_each(|id| lapses.unanswered(id, self.uptime()));
+            lapses.has_absent()
+        });
+        (found, has_discovered && unanswered.is_empty() && !has_absent)
     }
 }
 

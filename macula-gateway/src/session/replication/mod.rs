@@ -18,6 +18,7 @@ mod peer;
 mod ranking;
 mod reconcile;
 mod snapshot;
+mod stored_lapses;
 mod trust;
 
 use std::collections::BTreeMap;
@@ -45,8 +46,9 @@ pub(crate) use snapshot::Snapshot;
 use self::note::Request;
 use self::peer::{EncodedNote, Peer};
 use self::ranking::Ranking;
+use self::stored_lapses::StoredLapses;
 use self::trust::Gateway;
-use super::protocol::{Duty, Epoch, EpochClock, Lapses};
+use super::protocol::{Duty, Epoch, EpochClock};
 use crate::clock;
 use crate::session::{SessionName, Sessions};
 
@@ -75,6 +77,9 @@ const REQUIRED_PEER_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long a new connection waits for other gateways to close the client's previous connection.
 const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// How long a will waits for the disk, so that a stalled disk does not withhold it.
+const SAVE_TIMEOUT: Duration = Duration::from_millis(500);
+
 /// Maximum size of one chunk of a snapshot.
 const PART_BYTES: usize = 256 * 1024;
 
@@ -102,15 +107,16 @@ struct Inner {
     has_older: Arc<AtomicBool>,
     started: Instant,
     epochs: Mutex<EpochClock>,
-    lapses: Arc<Mutex<Lapses>>,
+    lapses: Arc<StoredLapses>,
     /// Records missed messages in `lapses`.
     on_miss: MissHandler,
 }
 
 impl Replication {
+    /// Restores the events that have yet to be reported to other gateways. Blocks on disk I/O.
     pub(crate) fn new(node: Node, has_older: Arc<AtomicBool>) -> Self {
         let started = Instant::now();
-        let lapses = Arc::<Mutex<Lapses>>::default();
+        let lapses = Arc::new(StoredLapses::open(node.operator().data_dir()));
         let recorder = lapses.clone();
         Self(Arc::new(Inner {
             has_older,
@@ -118,7 +124,7 @@ impl Replication {
             epochs: Mutex::new(EpochClock::new(&node.node_id())),
             lapses,
             on_miss: MissHandler::new(move |topic, node| {
-                recorder.lock().missed(topic, node, started.elapsed());
+                recorder.with(|lapses| lapses.missed(topic, node, started.elapsed()));
             }),
             node,
             gateways: watch::Sender::default(),
@@ -153,18 +159,23 @@ impl Replication {
     /// Records a QoS 1 or 2 message, and returns a handler for missed deliveries. Returns `None` if the
     /// publish must wait for all subscribers, because sessions on older gateways only receive live messages.
     pub(crate) fn publishing(&self, topic: &Name) -> Option<MissHandler> {
-        self.0.lapses.lock().published(topic, self.uptime());
+        self.0.lapses.with(|lapses| lapses.published(topic, self.uptime()));
         (!self.has_older()).then(|| self.0.on_miss.clone())
     }
 
     pub(crate) fn will_published(&self, name: &SessionName) {
-        self.0.lapses.lock().will_published(name.digest(), self.uptime());
+        self.0.lapses.with(|lapses| lapses.will_published(name.digest(), self.uptime()));
     }
 
     /// Reports a will to all gateways, which disconnect its client so that it announces itself again.
     pub(crate) fn will_was_late(&self, name: &SessionName) {
-        self.0.lapses.lock().will_was_late(name.digest(), self.uptime());
+        self.0.lapses.with(|lapses| lapses.will_was_late(name.digest(), self.uptime()));
         self.0.has_newcomer.notify_one();
+    }
+
+    /// Waits briefly until the events that other gateways may have missed are on disk.
+    pub(crate) async fn save_lapses(&self) {
+        let _ = timeout(SAVE_TIMEOUT, self.0.lapses.save()).await;
     }
 
     /// Starts replication, because clients can now connect.
@@ -175,6 +186,7 @@ impl Replication {
     /// Serves and tracks the other gateways until the node stops. For `reclaiming`, see [`Sessions::query_owners`].
     pub(crate) async fn run(self, sessions: Sessions, mut reclaiming: Option<TaskTrackerToken>) {
         let node = &self.0.node;
+        tokio::spawn(self.0.lapses.clone().run(node.closed()));
         tokio::select! {
             () = node.closed().cancelled_owned() => return,
             () = self.0.is_wanted.notified() => {}
@@ -242,7 +254,9 @@ impl Replication {
         let named = providers.into_iter().flatten().map(|provider| provider.contact.id);
         listed.extend(named.filter_map(|id| instances.get(&id).map(|instance| (id, *instance))));
         listed.remove(&node.node_id());
-        let has_newcomer = self.0.lapses.lock().update(listed, self.uptime());
+        // A node that is leaving loses its members, which must not count as an outage.
+        let has_newcomer = !node.operator().is_shutting_down()
+            && self.0.lapses.with(|lapses| lapses.update(listed, self.uptime()));
         let live = listed.keys().copied().chain([node.node_id()]);
         let gateways = {
             let mut ranking = self.0.ranking.lock();
@@ -387,7 +401,7 @@ impl Replication {
         let peers = self.all_peers();
         let known = join_all(peers.values().map(|peer| peer.flush(TAKEOVER_TIMEOUT))).await;
         for (id, _) in peers.keys().zip(known).filter(|(_, is_known)| !is_known) {
-            self.0.lapses.lock().unanswered(id, self.uptime());
+            self.0.lapses.with(|lapses| lapses.unanswered(id, self.uptime()));
         }
     }
 }

@@ -55,13 +55,13 @@ pub(crate) struct NamedClaim {
 impl Replication {
     /// Starts sending the reports that are due.
     pub(super) fn reconcile(&self, sessions: &Sessions) {
-        let due = self.0.lapses.lock().due(self.uptime());
+        let due = self.0.lapses.with(|lapses| lapses.due(self.uptime()));
         for due in due {
             let replication = self.clone();
             let sessions = sessions.clone();
             tokio::spawn(async move {
                 let processed = send_report(&replication.0.node, &sessions, &due).await;
-                replication.0.lapses.lock().reported(&due, processed);
+                replication.0.lapses.with(|lapses| lapses.reported(&due, processed));
             });
         }
     }
@@ -70,7 +70,8 @@ impl Replication {
     pub(super) fn on_report(&self, sessions: &Sessions, sender: &Gateway, report: Report) -> bool {
         let Report { claims, wills, topics, request_ms } = report;
         if let Some(period) = request_ms {
-            self.0.lapses.lock().requested(&sender.id, Duration::from_millis(period), self.uptime());
+            let period = Duration::from_millis(period);
+            self.0.lapses.with(|lapses| lapses.requested(&sender.id, period, self.uptime()));
             self.0.has_newcomer.notify_one();
         }
         for NamedClaim { of, claim } in claims {

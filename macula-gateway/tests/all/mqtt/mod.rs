@@ -11,5 +11,6 @@ mod needs_mosquitto;
 mod order;
 mod outages;
 mod probe;
+mod restarts;
 mod simulated;
 mod websocket;

@@ -12,8 +12,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::probe::{Connect, Probe, block, text};
 
-const SECOND: Duration = Duration::from_secs(1);
-const MINUTE: Duration = Duration::from_secs(60);
+pub(super) const SECOND: Duration = Duration::from_secs(1);
+pub(super) const MINUTE: Duration = Duration::from_secs(60);
 
 /// Gateways with data directories.
 pub(super) struct Sites {
@@ -65,7 +65,7 @@ impl Sites {
     }
 
     /// Partitions the mesh for long enough that each side declares the other dead.
-    async fn split(&self, one: &[&TestGateway], other: &[&TestGateway]) {
+    pub(super) async fn split(&self, one: &[&TestGateway], other: &[&TestGateway]) {
         self.mesh.partition(one, other);
         sleep(MINUTE).await;
         assert!(one.iter().all(|gateway| gateway.other_gateways() + 1 == one.len()));
@@ -81,7 +81,7 @@ pub(super) fn persistent(id: &str) -> Connect<'_> {
 }
 
 /// Returns the CONNECT of a device with a clean session and a retained will on `n/0`.
-fn with_status() -> Connect<'static> {
+pub(super) fn with_status() -> Connect<'static> {
     Connect { will: Some("n/0"), will_retain: true, ..clean("device") }
 }
 
@@ -165,7 +165,7 @@ pub(super) async fn expect_nothing(client: &mut Probe) {
     assert!(packet.is_err(), "expected no packet, got {packet:?}");
 }
 
-async fn expect_disconnect(client: &mut Probe, reason: u8) {
+pub(super) async fn expect_disconnect(client: &mut Probe, reason: u8) {
     assert_eq!(packet(client).await, [0xE0, 1, reason]);
 }
 
