@@ -13,7 +13,7 @@ use std::time::Duration;
 use macula_dht::Directory;
 use macula_proto::{Frame, Name, NodeId, Realm};
 use macula_transport::Transport;
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
@@ -256,7 +256,8 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             handler.report(topic, None);
         }
         let deadline = if terms.is_to_all { Instant::now() } else { now } + within;
-        let acknowledged = self.await_all(progress, terms, deadline, misses.as_ref()).await;
+        let acknowledged =
+            self.await_all(progress, terms, deadline, misses.as_ref(), &context.stored_groups).await;
         self.metrics.acknowledged_seconds.observe(now.elapsed());
         Ok(Acknowledged { unresolved, ..acknowledged })
     }
@@ -309,6 +310,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         terms: SendOptions,
         deadline: Instant,
         misses: Option<&Misses>,
+        stored_groups: &[Group],
     ) -> Acknowledged {
         let mut acknowledged =
             Acknowledged { unnamed: progress.published.unnamed, ..Acknowledged::default() };
@@ -324,7 +326,16 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             let inner = self.clone();
             let content = content.clone();
             let group = pick.group.clone();
-            groups.spawn(async move { (group, inner.serve_group(&content, pick, terms, deadline).await) });
+            let misses = misses.cloned();
+            let is_stored = stored_groups.contains(&group);
+            groups.spawn(async move {
+                let node = match misses {
+                    None => inner.serve_group(&content, pick, terms, deadline).await,
+                    Some(_) if is_stored => inner.serve_stored_group(&content, pick, terms, deadline).await,
+                    Some(misses) => inner.serve_or_report(content, pick, terms, deadline, misses).await,
+                };
+                (group, node)
+            });
         }
         self.settle_delivery(delivery, (Instant::now() + terms.options.wait).min(deadline)).await;
         let links: Vec<Arc<Link>> =
@@ -393,9 +404,84 @@ impl<T: Transport, D: Directory> Inner<T, D> {
     pub(super) async fn serve_group(
         &self,
         content: &Content,
+        pick: Pick,
+        terms: SendOptions,
+        deadline: Instant,
+    ) -> Option<NodeId> {
+        self.try_members(content, pick, terms, deadline, None).await
+    }
+
+    /// Like [`serve_group`](Self::serve_group), but gives up as soon as a member is unresponsive.
+    async fn serve_stored_group(
+        &self,
+        content: &Content,
         mut pick: Pick,
         terms: SendOptions,
         deadline: Instant,
+    ) -> Option<NodeId> {
+        // A copy for a silent node would arrive when it recovers, in addition to the stored one.
+        pick.skip_silent(|peer| self.is_silent(peer));
+        let (current, watched) = watch::channel(self.me);
+        tokio::select! {
+            biased;
+            node = self.try_members(content, pick, terms, deadline, Some(&current)) => node,
+            () = self.member_unresponsive(watched) => None,
+        }
+    }
+
+    /// Like [`serve_group`](Self::serve_group), but continues in the background as soon as a member is
+    /// unresponsive. Reports the unreachable members if none takes the message.
+    async fn serve_or_report(
+        self: &Arc<Self>,
+        content: Content,
+        pick: Pick,
+        terms: SendOptions,
+        deadline: Instant,
+        misses: Misses,
+    ) -> Option<NodeId> {
+        let (current, watched) = watch::channel(self.me);
+        let inner = self.clone();
+        let mut serving = Box::pin(async move {
+            let peers = pick.peers();
+            let node = inner.try_members(&content, pick, terms, deadline, Some(&current)).await;
+            for peer in peers {
+                if node.is_none() && (inner.is_silent(&peer) || !inner.transport.is_connected(&peer)) {
+                    misses.report(peer, Err(MissReason::Unreachable));
+                }
+            }
+            node
+        });
+        tokio::select! {
+            biased;
+            node = &mut serving => return node,
+            () = self.member_unresponsive(watched) => {}
+        }
+        tokio::spawn(serving);
+        None
+    }
+
+    /// Returns once the member that is currently being tried is [unresponsive](Self::unresponsive).
+    async fn member_unresponsive(&self, mut current: watch::Receiver<NodeId>) {
+        let connect_by = Instant::now() + CONNECT_GRACE_PERIOD;
+        loop {
+            let node = *current.borrow_and_update();
+            tokio::select! {
+                biased;
+                Ok(()) = current.changed() => {}
+                () = self.unresponsive(node, connect_by), if node != self.me => return,
+                else => return,
+            }
+        }
+    }
+
+    /// Implements [`serve_group`](Self::serve_group), and sets `current` to each member's node in turn.
+    async fn try_members(
+        &self,
+        content: &Content,
+        mut pick: Pick,
+        terms: SendOptions,
+        deadline: Instant,
+        current: Option<&watch::Sender<NodeId>>,
     ) -> Option<NodeId> {
         let scope = Scope::handed_over(pick.group.clone());
         let mut is_first = true;
@@ -409,6 +495,9 @@ impl<T: Transport, D: Directory> Inner<T, D> {
                 Member::Here => self.me,
                 Member::There(link) => link.peer(),
             };
+            if let Some(current) = current {
+                current.send_replace(node);
+            }
             let outcome = match member {
                 Member::Here => self.local_outcome(content, &scope, terms.options, until).await,
                 Member::There(link) => self.remote_outcome(content, &scope, link, terms, until).await,

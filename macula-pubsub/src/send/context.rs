@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use macula_proto::{Name, NodeId};
 
-use crate::Turn;
+use crate::{Group, Turn};
 
 /// Settings for one message; see [`PubSub::with_context`](crate::PubSub::with_context).
 #[derive(Clone, Debug, Default)]
@@ -21,6 +21,10 @@ pub struct SendContext {
     /// If set, an acknowledged publish does not wait for unresponsive nodes. Their copies are retransmitted in
     /// the background, and the handler is told about those that are not acknowledged.
     pub on_miss: Option<MissHandler>,
+    /// Queue groups for which the caller stores the message if they end up
+    /// [unserved](crate::Acknowledged::unserved). With [`on_miss`](Self::on_miss), their unresponsive members
+    /// are skipped, and neither retried in the background nor reported.
+    pub stored_groups: Vec<Group>,
 }
 
 /// Callback for acknowledged messages that may not have reached a subscribing node.

@@ -209,6 +209,20 @@ impl Pick {
         self.members.len()
     }
 
+    /// Returns the remaining candidates other than this node.
+    pub(crate) fn peers(&self) -> Vec<NodeId> {
+        let peer = |member: &Member| match member {
+            Member::Here => None,
+            Member::There(link) => Some(link.peer()),
+        };
+        self.members.iter().filter_map(peer).collect()
+    }
+
+    /// Removes the unresponsive candidates.
+    pub(crate) fn skip_silent(&mut self, is_silent: impl Fn(&NodeId) -> bool) {
+        self.members.retain(|member| !matches!(member, Member::There(link) if is_silent(&link.peer())));
+    }
+
     /// Takes the next candidate, preferring responsive nodes.
     pub(crate) fn next(&mut self, is_silent: impl Fn(&NodeId) -> bool) -> Option<Member> {
         let is_silent = |member: &Member| matches!(member, Member::There(link) if is_silent(&link.peer()));

@@ -239,6 +239,10 @@ impl<'a> GroupFallback<'a> {
         })
     }
 
+    pub(super) fn groups(&self) -> Vec<Group> {
+        self.groups.keys().cloned().collect()
+    }
+
     /// Stores the message for the groups that have not taken it, and updates the result.
     async fn complete(self, mut acknowledged: Acknowledged, within: Duration) -> Result<Acknowledged, Error> {
         let Self { inner, realm, topic, payload, is_retained, mut groups } = self;

@@ -192,6 +192,9 @@ impl Publish {
     /// The call still waits until the message is stored for all durable subscriptions, and for the subscribers
     /// that respond. It does not wait for this node to join, or for nodes that are unresponsive. `on_miss` is
     /// told when ordinary subscribers may have missed the message, possibly after the call has returned.
+    ///
+    /// If a queue group's member is unresponsive, the message is stored for the group if it has a persistent
+    /// member. Any other group is treated like an ordinary subscriber.
     #[must_use]
     pub fn local_first(mut self, on_miss: MissHandler) -> Self {
         self.context.on_miss = Some(on_miss);

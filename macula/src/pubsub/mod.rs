@@ -97,8 +97,15 @@ async fn join_and_record(
     if recorded.is_some() { Ok(recorded) } else { record(inner, message, mode) }
 }
 
-/// Adds the position of a message's durable copy to its context.
-fn with_position(mut context: SendContext, recorded: Option<&Recorded>) -> SendContext {
+/// Adds the position of a message's durable copy to its context, and the groups that it can be stored for.
+fn with_storage(
+    mut context: SendContext,
+    recorded: Option<&Recorded>,
+    fallback: Option<&GroupFallback<'_>>,
+) -> SendContext {
+    if let Some(fallback) = fallback {
+        context.stored_groups = fallback.groups();
+    }
     if let Some(recorded) = recorded {
         context.outbox_position = recorded.position.clone();
     }
@@ -367,7 +374,8 @@ impl Node {
         };
         let realm = message.realm.unwrap_or_else(|| self.realm());
         let Publish { topic, payload, options, all_or_none, context, .. } = message;
-        let pubsub = &inner.core.pubsub.with_context(with_position(context, recorded.as_ref()));
+        let pubsub =
+            &inner.core.pubsub.with_context(with_storage(context, recorded.as_ref(), fallback.as_ref()));
         let realm = &realm;
         let topic = &topic;
         let sending = spans::publish(topic.as_str(), payload, |payload| async move {
@@ -459,7 +467,8 @@ impl Node {
             let Publish { topic, realm, payload, options, lifetime, all_or_none, context, .. } = message;
             let realm = realm.as_ref().unwrap_or(&inner.realm);
             let topic = &topic;
-            let pubsub = inner.core.pubsub.with_context(with_position(context, recorded.as_ref()));
+            let pubsub =
+                inner.core.pubsub.with_context(with_storage(context, recorded.as_ref(), fallback.as_ref()));
             let all_or_none = all_or_none && recorded.is_none() && fallback.is_none();
             let live = async {
                 Ok(if all_or_none {

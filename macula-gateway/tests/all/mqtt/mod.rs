@@ -5,6 +5,7 @@ mod conformance;
 mod disconnect;
 mod durable;
 mod interop;
+mod local_first;
 mod long_queues;
 mod mosquitto;
 mod needs_mosquitto;

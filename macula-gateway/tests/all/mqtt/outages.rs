@@ -116,7 +116,7 @@ pub(super) async fn expect(client: &mut Probe, numbers: Range<u32>) {
 }
 
 /// Joins a shared subscription to `n/#`.
-async fn member(gateway: &TestGateway, connect: Connect<'_>) -> Probe {
+pub(super) async fn member(gateway: &TestGateway, connect: Connect<'_>) -> Probe {
     let mut client = connect.to(gateway).await;
     assert_eq!(client.try_subscribe("$share/workers/n/#").await, 1);
     client
@@ -142,7 +142,7 @@ async fn publish_from(node: &Node, numbers: Range<u32>) {
 }
 
 /// Acknowledges exactly these messages, in any order.
-async fn expect_unordered(client: &mut Probe, numbers: Range<u32>) {
+pub(super) async fn expect_unordered(client: &mut Probe, numbers: Range<u32>) {
     let mut missing: BTreeSet<Vec<u8>> = numbers.map(|number| format!("n/{number}").into_bytes()).collect();
     while !missing.is_empty() {
         let packet = packet(client).await;
