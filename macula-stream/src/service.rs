@@ -261,6 +261,13 @@ impl<T: Transport> Durable<T> {
         self.shared.matcher.may_match(realm, topic, is_acknowledged)
     }
 
+    /// Returns a counter that identifies the current set of subscriptions, or zero if there are none. An answer of
+    /// [`may_match`](Self::may_match) stays valid while this returns the same value as before that call.
+    #[inline]
+    pub fn match_generation(&self) -> u64 {
+        self.shared.matcher.generation()
+    }
+
     /// Stores a message for the durable subscriptions that match it, without waiting. Messages are delivered in
     /// the order of these calls. The caller must have checked that this node may publish the message.
     ///

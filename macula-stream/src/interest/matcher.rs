@@ -83,10 +83,15 @@ impl Matcher {
         self.generation.store(generation, Release);
     }
 
+    #[inline]
+    pub(crate) fn generation(&self) -> u64 {
+        self.generation.load(Acquire)
+    }
+
     /// Returns `false` if no pattern matches `topic`.
     #[inline]
     pub(crate) fn may_match(&self, realm: &Realm, topic: &str, is_acknowledged: bool) -> bool {
-        let generation = self.generation.load(Acquire);
+        let generation = self.generation();
         generation != 0 && self.matches_any(generation, realm, topic, is_acknowledged)
     }
 

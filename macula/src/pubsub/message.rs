@@ -1,5 +1,7 @@
 //! Outgoing messages, and the handle for publishing repeatedly.
 
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -208,13 +210,15 @@ pub struct Publisher {
     inner: macula_pubsub::Publisher<AnyTransport, AnyDirectory>,
     realm: Realm,
     recorder: Recorder,
+    /// The cached answer of [`may_match`](Self::may_match) in the lowest bit, and its generation in the others.
+    last_match: AtomicU64,
     options: PublishOptions,
 }
 
 impl Publisher {
     pub(crate) fn new(recorder: Recorder, realm: Realm, topic: &Name) -> Self {
         let inner = recorder.pubsub.publisher(&realm, topic);
-        Self { inner, realm, recorder, options: PublishOptions::default() }
+        Self { inner, realm, recorder, last_match: AtomicU64::new(0), options: PublishOptions::default() }
     }
 
     /// Applies [`Publish::wait`] to every message.
@@ -274,8 +278,11 @@ impl Publisher {
 
     fn begin(&self, payload: Payload) -> Result<Sending<'_>, Error> {
         spans::publish(self.topic(), payload, |payload| {
-            let recorded =
-                self.recorder.record(&self.realm, self.inner.topic(), &payload, Mode::default(), None)?;
+            let recorded = if self.may_match() {
+                self.recorder.record(&self.realm, self.inner.topic(), &payload, Mode::default(), None)?
+            } else {
+                None
+            };
             Ok(durable::include(self.inner.begin(payload, self.options)?, recorded))
         })
     }
@@ -285,7 +292,7 @@ impl Publisher {
         payloads: &'a mut (dyn Iterator<Item = Payload> + Send),
     ) -> BoxFuture<'a, Result<Published, Error>> {
         Box::pin(async move {
-            if !self.recorder.durable.may_match(&self.realm, self.topic(), false) {
+            if !self.may_match() {
                 return Ok(self.inner.publish_many(payloads, self.options).await?);
             }
             let mut total: Option<Published> = None;
@@ -295,6 +302,18 @@ impl Publisher {
             }
             Ok(total.unwrap_or_default())
         })
+    }
+
+    /// Returns whether a durable subscription might match the topic.
+    fn may_match(&self) -> bool {
+        let generation = self.recorder.durable.match_generation();
+        let last_match = self.last_match.load(Relaxed);
+        if last_match >> 1 == generation {
+            return last_match & 1 == 1;
+        }
+        let may_match = generation != 0 && self.recorder.durable.may_match(&self.realm, self.topic(), false);
+        self.last_match.store((generation << 1) | u64::from(may_match), Relaxed);
+        may_match
     }
 
     /// Returns the topic.
