@@ -18,7 +18,7 @@ use crate::session::SessionName;
 const FIND_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long after startup a gateway waits for its node to join before serving clients anyway.
-const JOIN_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const JOIN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long to wait for a session before probing whether the gateway is reachable.
 const PROBE_AFTER: Duration = Duration::from_millis(250);

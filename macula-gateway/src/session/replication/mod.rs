@@ -36,7 +36,7 @@ use macula::rpc::RegisterOptions;
 use macula::{Call, HandlerError, Name, Node, NodeId, Reply};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 pub(crate) use note::{Note, Of};
@@ -198,6 +198,10 @@ impl Replication {
         let registered = node.register_in(node.realm(), SESSIONS_PROCEDURE, options, handler).await;
         if let Err(error) = &registered {
             tracing::warn!(%error, "could not register the procedure for session takeover");
+        }
+        if timeout_at(self.0.started + find::JOIN_TIMEOUT, node.arrived()).await.is_err() {
+            // Local clients must not wait for the uplink.
+            reclaiming = None;
         }
         let _ = timeout(ARRIVAL_TIMEOUT, node.arrived()).await;
         let closed = node.closed();

@@ -255,8 +255,8 @@ async fn one_user_cannot_take_all_subscriptions() {
 async fn all_queues_together_are_bounded() {
     let directory = tempfile::tempdir().unwrap();
     write_users(directory.path(), &["house"]);
-    let gateway =
-        Gateway::start(builder(directory.path()).set("gateway.queue_total_bytes_max", "1048576")).await;
+    let builder = builder(directory.path()).set("gateway.queue_total_bytes_max", "1048576");
+    let gateway = Gateway::start(builder.set("gateway.queue_disk_bytes_max", "0")).await;
     for topic in (0..20).map(|n| n.to_string()) {
         gateway.leave_session(Connect { id: &topic, ..persistent("house") }, &[&topic]).await;
         let message = Publish::to(topic.parse().unwrap(), macula::pubsub::Payload::new(vec![0_u8; 100_000]));

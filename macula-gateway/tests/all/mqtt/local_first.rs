@@ -7,7 +7,7 @@ use macula::pubsub::{MissHandler, SubscribeOptions};
 use macula::{NodeId, Publish};
 use macula_gateway::testing::TestGateway;
 use tokio::sync::mpsc;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::outages::{
     MINUTE, SECOND, Sites, clean, expect_nothing, expect_unordered, member, persistent, publish,
@@ -91,4 +91,20 @@ async fn an_unreachable_member_of_an_ordinary_group_is_reported() {
     let acknowledged = timeout(DETECTION_TIMEOUT, publishing).await.expect("a prompt result").unwrap();
     assert_eq!(acknowledged.unserved.len(), 1);
     assert_eq!(timeout(MINUTE, missed.recv()).await.unwrap(), Some(Some(server.node().node_id())));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_restored_member_does_not_delay_clients_after_a_start_without_the_uplink() {
+    let sites = Sites::new(10_000);
+    let [home, server] = sites.start().await;
+    let mut worker = persistent("worker").to(&home).await;
+    assert_eq!(worker.try_subscribe("$share/workers/n/#").await, 1);
+    sleep(SECOND).await;
+    sites.mesh.partition(&[&home], &[&server]);
+    sites.mesh.crash(home).await;
+
+    let restarted = Instant::now();
+    let home = sites.mesh.gateway(sites.builder(0)).await;
+    assert!(clean("switch").to(&home).await.is_accepted());
+    assert!(restarted.elapsed() < Duration::from_secs(3), "{:?}", restarted.elapsed());
 }

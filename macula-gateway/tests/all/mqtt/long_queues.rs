@@ -1,14 +1,11 @@
 //! Persistent sessions with more messages than fit into their queues in memory.
 
-use std::time::Duration;
-
 use macula_gateway::testing::TestGateway;
 use tokio::time::sleep;
 
-use super::outages::{Sites, clean, expect, expect_nothing, persistent, promptly, publish, subscriber};
-
-const SECOND: Duration = Duration::from_secs(1);
-const MINUTE: Duration = Duration::from_secs(60);
+use super::outages::{
+    MINUTE, SECOND, Sites, clean, expect, expect_nothing, persistent, promptly, publish, subscriber,
+};
 
 /// Leaves the session `database` offline at `gateway`, and publishes `count` messages for it at `source`.
 async fn fill(gateway: &TestGateway, source: &TestGateway, count: u32) {
