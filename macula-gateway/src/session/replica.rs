@@ -122,7 +122,9 @@ impl Sessions {
         if state.writer.is_none() && !state.expires_after.is_zero() {
             state.persist_with(self.writer(session.id));
         }
-        let changes = state.subscribe_as(record.subscriptions());
+        // A session that ends with its connection is only replicated for its will.
+        let is_persistent = state.is_persistent();
+        let changes = state.subscribe_as(record.subscriptions().filter(|_| is_persistent));
         let has_any = record.has_messages || state.queue.len() > 0 || state.exchanges.seen().next().is_some();
         let is_unfinished = state.ownership.is_partial() && (has_moved || state.replica().fetch.is_none());
         // After missed notes, publishers may still forward messages that the client has completed since.
@@ -215,7 +217,7 @@ impl Sessions {
         let Ok(Some(found)) = self.replication().fetch(replica, &name).await else { return };
         let Some(session) = self.known(&name) else { return };
         let mut state = session.state.lock();
-        if !state.ownership.is_owner() {
+        if !state.ownership.is_owner() || !state.is_persistent() {
             return;
         }
         if let Some(history) = &mut state.queue.history {

@@ -454,7 +454,8 @@ impl State {
         let is_owner = self.ownership.follows().is_none();
         // A QoS 2 delivery must keep its number even if the gateway is killed.
         let is_held = is_owner && delivery.quality == Quality::ExactlyOnce;
-        if is_owner
+        // A restored session has not reported its earlier numbers, so its later ones would overtake them.
+        if self.ownership.is_owner()
             && self.is_persistent()
             && self.replicates_number(&delivery)
             && self.replication.has_replicas()

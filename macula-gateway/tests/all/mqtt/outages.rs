@@ -259,6 +259,18 @@ async fn a_client_whose_queue_overflows_is_disconnected_at_the_gap() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_replica_of_a_clean_sessions_will_queues_no_messages() {
+    let sites = Sites::new(10_000);
+    let [first] = sites.start().await;
+    let mut display = subscriber(&first, Connect { will: Some("status"), ..clean("display") }).await;
+    let _second = sites.mesh.gateway(sites.builder(1)).await;
+    sleep(MINUTE).await;
+    publish(&mut clean("sensor").to(&first).await, 0..3).await;
+    expect(&mut display, 0..3).await;
+    expect_nothing(&mut display).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_client_whose_will_was_published_by_mistake_is_disconnected() {
     let sites = Sites::new(10_000);
     let [a, b, c] = sites.start().await;
