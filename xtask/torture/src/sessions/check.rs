@@ -3,7 +3,8 @@
 //! The guarantees have three limits, and the anomalies that they allow are counted separately:
 //!
 //! 1. A message that is only in one outbox is lost with that disk. No fault destroys a disk, so this allows nothing.
-//! 2. A gateway stores messages only for the subscriptions that it knows.
+//! 2. A gateway stores messages only for the subscriptions that it knows. While it is cut off, it does not learn that a
+//!    session has moved to a gateway without a replica. Its messages then arrive through the replicas, and may be late.
 //! 3. Order and QoS 2 deduplication do not span a client's move to a gateway that cannot reach its old one. If the
 //!    old one is down and a replica has the session, QoS 2 deduplication does. No message may be lost.
 
@@ -11,15 +12,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::facts::{Facts, Message, SeparatedMove, Subscription};
-use super::history::{Event, History, MessageId};
+use super::history::{Cause, Event, History, MessageId, Outage};
 use crate::report::{ALLOWED, Report};
 
 const UNKNOWN_SUBSCRIPTION: &str = "limit 2, messages sent before a subscription was known";
+const UNKNOWN_MOVE: &str = "limit 2, reorderings after a move that the publisher could not see";
 const ABSENT_SESSION: &str = "limit 3, moves without a session";
 const ACROSS_MOVE: &str = "limit 3, duplicates and reorderings across such a move";
 
 /// Time within which a clean client is disconnected once its gateway can learn of a gap.
 const DISCONNECT_TIME: Duration = Duration::from_secs(10);
+
+/// Number of gateways that hold a session: its owner and two replicas.
+const SESSION_HOLDERS: usize = 3;
 
 /// Time that a subscription needs to reach the other gateways, if an outage follows it.
 const ANNOUNCE_TIME: Duration = Duration::from_secs(1);
@@ -58,6 +63,7 @@ pub(super) fn all(history: &History) -> (Report, Vec<Violation>) {
     let facts = Facts::new(history);
     let mut checker = Checker { history, facts: &facts, report: Report::default(), violations: Vec::new() };
     checker.allow(UNKNOWN_SUBSCRIPTION, 0);
+    checker.allow(UNKNOWN_MOVE, 0);
     checker.allow(ACROSS_MOVE, 0);
     checker.allow(ABSENT_SESSION, facts.moves.iter().filter(|moved| !moved.is_resumed).count());
     for subscription in &facts.subscriptions {
@@ -153,6 +159,10 @@ impl<'a> Checker<'a> {
                 self.allow(UNKNOWN_SUBSCRIPTION, 1);
                 continue;
             }
+            if kind == Kind::Reordered && self.has_moved_unseen(subscription, message) {
+                self.allow(UNKNOWN_MOVE, 1);
+                continue;
+            }
             let mut moves = self.publisher_moves(id, later);
             moves.extend(facts.moves.iter().filter(|moved| {
                 moved.client == client && moved.at <= at && message.first_sent <= moved.healed_at
@@ -196,6 +206,21 @@ impl<'a> Checker<'a> {
                 && message.first_sent <= outage.until
                 && message.gateways.iter().any(|gateway| outage.separates(*gateway, home))
         })
+    }
+
+    /// Returns whether the session moved while the message's gateway was cut off, in a mesh that is large enough for
+    /// the new gateway to have had no replica.
+    fn has_moved_unseen(&self, subscription: &Subscription, message: &Message) -> bool {
+        let has_moved = |outage: &Outage| {
+            subscription.arrivals.iter().any(|&(at, gateway)| {
+                (outage.from..=outage.until).contains(&at)
+                    && message.gateways.iter().any(|source| outage.separates(*source, gateway))
+            })
+        };
+        let mut outages = self.history.outages.iter().filter(|outage| outage.cause == Cause::Network);
+        self.facts.gateways.len() > SESSION_HOLDERS
+            && outages
+                .any(|outage| (outage.from..=outage.until).contains(&message.first_sent) && has_moved(outage))
     }
 
     /// Returns the publisher's moves between its first transmission of `earlier` and its last one of `later`.

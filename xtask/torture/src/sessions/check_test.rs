@@ -124,6 +124,18 @@ fn subscriber_move_across_an_outage_allows_duplicates_and_reordering_but_no_loss
 }
 
 #[test]
+fn a_move_that_the_publisher_cannot_see_allows_reordering_only_among_many_gateways() {
+    let moved = |other_gateway, after: &[u32]| {
+        let other = connect("other", other_gateway, Presence::Clean);
+        isolated(persistent(&[other, connect("sub", 2, Presence::Present), deliver(after)]), 0, 4)
+    };
+    assert!(kinds(&moved(3, &[3, 1, 2])).is_empty());
+    assert_eq!(kinds(&moved(3, &[3, 1])), [Kind::Lost]);
+    assert_eq!(kinds(&moved(3, &[1, 2, 3, 1])), [Kind::Duplicated]);
+    assert_eq!(kinds(&moved(2, &[1, 3, 2])), [Kind::Reordered]);
+}
+
+#[test]
 fn publisher_move_allows_reordering_only_across_it() {
     let moved = |order: &[u32]| {
         isolated(persistent(&[connect("pub", 2, Presence::Absent), publish(&[4, 5]), deliver(order)]), 0, 10)

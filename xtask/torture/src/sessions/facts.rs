@@ -10,6 +10,8 @@ pub(super) struct Facts {
     pub(super) messages: BTreeMap<MessageId, Message>,
     pub(super) subscriptions: Vec<Subscription>,
     pub(super) moves: Vec<SeparatedMove>,
+    /// The gateways that have accepted a client.
+    pub(super) gateways: BTreeSet<usize>,
     /// Connections that found no session although the client's previous gateway was reachable.
     pub(super) lost_sessions: Vec<Entry>,
 }
@@ -31,6 +33,8 @@ pub(super) struct Subscription {
     /// The time and the gateway of the first SUBACK.
     pub(super) start: Option<(Duration, usize)>,
     pub(super) deliveries: Vec<Delivery>,
+    /// The times at which a persistent client changed its gateway, and the new ones.
+    pub(super) arrivals: Vec<(Duration, usize)>,
     /// Whether the client is connected at the end of the history.
     pub(super) is_open: bool,
     /// The time at which the last connection ended.
@@ -82,6 +86,7 @@ impl Facts {
                         self.subscriptions.push(subscription);
                         subscription = Subscription { client, ..Subscription::default() };
                     } else if has_connected {
+                        subscription.arrivals.extend((gateway != current).then_some((at, gateway)));
                         let is_resumed = session == Presence::Present;
                         let outages = separations(history, &owners, gateway, connecting_at, at);
                         let is_failover =
@@ -104,6 +109,7 @@ impl Facts {
                     subscription.is_open = true;
                     has_connected = true;
                     current = gateway;
+                    self.gateways.insert(gateway);
                     owners = vec![gateway];
                 }
                 Event::Closed(_) => {
