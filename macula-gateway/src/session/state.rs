@@ -454,7 +454,7 @@ impl State {
         let is_owner = self.ownership.follows().is_none();
         // A QoS 2 delivery must keep its number even if the gateway is killed.
         let is_held = is_owner && delivery.quality == Quality::ExactlyOnce;
-        // A restored session has not reported its earlier numbers, so its later ones would overtake them.
+        // A restored session reports its numbers when it turns out to be the owner.
         if self.ownership.is_owner()
             && self.is_persistent()
             && self.replicates_number(&delivery)
@@ -478,6 +478,14 @@ impl State {
     /// delivery would overtake earlier ones without a number.
     pub(super) fn replicates_number(&self, delivery: &Delivery) -> bool {
         self.has_exactly_once || delivery.quality == Quality::ExactlyOnce
+    }
+
+    /// Sends the numbers of all queued deliveries to the replicas, which may have missed some of them.
+    pub(super) fn replicate_numbers(&self) {
+        for (delivery, _) in self.queue.to_confirm().filter(|(delivery, _)| self.replicates_number(delivery))
+        {
+            self.notify(|of| Note::Numbered { of, message: delivery.message.key(), number: delivery.number });
+        }
     }
 
     /// Starts persisting the session and its queue, if there is a `writer`.

@@ -211,7 +211,10 @@ impl Sessions {
         match decision {
             Decision::Nothing => {}
             Decision::DiscardWill => state.will = None,
-            Decision::Replicate => state.changed(),
+            Decision::Replicate => {
+                state.changed();
+                state.replicate_numbers();
+            }
             Decision::Correct(gateway) => {
                 state.ownership.replicated();
                 self.replication().notify_one(&gateway, Note::Session(state.record()));
