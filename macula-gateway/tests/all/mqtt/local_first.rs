@@ -84,8 +84,8 @@ async fn an_unreachable_member_of_an_ordinary_group_is_reported() {
     assert_eq!(home.node().publish("jobs", "").await.unwrap().groups, 1);
 
     sites.mesh.partition(&[&home], &[&server]);
-    let (report, mut missed) = mpsc::unbounded_channel::<Option<NodeId>>();
-    let on_miss = MissHandler::new(move |_, node| _ = report.send(node));
+    let (report, mut missed) = mpsc::channel::<Option<NodeId>>(1);
+    let on_miss = MissHandler::new(move |_, node| _ = report.try_send(node));
     let message = Publish::new("jobs", "").unwrap().local_first(on_miss);
     let publishing = home.node().publish_acknowledged(message, 10 * SECOND);
     let acknowledged = timeout(DETECTION_TIMEOUT, publishing).await.expect("a prompt result").unwrap();
