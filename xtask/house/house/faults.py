@@ -4,7 +4,7 @@ import asyncio
 import contextlib
 import time
 from collections import Counter
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable
 from random import Random
 
 from .ledger import Ledger
@@ -47,7 +47,7 @@ class Faults:
 
     async def _kill(self, node: Node) -> bool:
         was_running = node.is_running
-        with self._outage("kill", node):
+        async with self._outage("kill", node):
             await node.kill()
             await asyncio.sleep(self.random.uniform(1, 15))
             await node.start()
@@ -61,7 +61,7 @@ class Faults:
         return await self._cut(node, "inbound cut" if inbound else "outbound cut", inbound, not inbound)
 
     async def _cut(self, node: Node, cause: str, inbound: bool, outbound: bool) -> bool:
-        with self._outage(cause, node):
+        async with self._outage(cause, node):
             node.site.cut(inbound, outbound)
             await asyncio.sleep(self.random.uniform(2, 30))
             return node.site.heal() > 0
@@ -73,7 +73,7 @@ class Faults:
             return node.name not in await peer.live_members()
 
         was_alive = not await is_declared_dead()
-        with self._outage("pause", node):
+        async with self._outage("pause", node):
             node.pause()
             is_dead = await _eventually(is_declared_dead)
             await asyncio.sleep(self.random.uniform(0, 20))
@@ -90,7 +90,7 @@ class Faults:
             await asyncio.sleep(0.1)
         took_effect = DISK_FULL in node.log.read_bytes()[logged_bytes:]
         if self.random.random() < 0.5 and node.is_running:
-            with self._outage("kill with a full disk", node):
+            async with self._outage("kill with a full disk", node):
                 await node.kill()
                 node.disk.free()
                 await node.start()
@@ -103,17 +103,20 @@ class Faults:
         async def is_reconnected() -> bool:
             return node.site.has_answered_mapping()
 
-        with self._outage(f"new {'symmetric' if is_symmetric else 'port-preserving'} NAT", node):
+        async with self._outage(f"new {'symmetric' if is_symmetric else 'port-preserving'} NAT", node):
             node.site.rebind(is_symmetric)
             return await _eventually(is_reconnected)
 
-    @contextlib.contextmanager
-    def _outage(self, cause: str, node: Node) -> Iterator[None]:
+    @contextlib.asynccontextmanager
+    async def _outage(self, cause: str, node: Node) -> AsyncIterator[None]:
         """Records that `node` is unreachable while the block runs."""
         isolated = {node.name}
         if node.site.is_public:
             # It is the only relay.
-            isolated |= {other.name for other in self.nodes if other.site.is_symmetric}
+            one, other = (peer for peer in self.nodes if peer is not node)
+            if not await one.has_direct_path(other):
+                isolated |= {one.name, other.name}
+                self.ledger.log(f"{one.name} and {other.name} depend on their relay")
         outage = Outage(f"{cause} of {node.name}", frozenset(isolated), is_kill=cause == "kill" and len(isolated) == 1)
         self.ledger.outages.append(outage)
         self.ledger.log(outage.cause)

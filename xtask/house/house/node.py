@@ -70,6 +70,11 @@ class Node:
         members: list[dict[str, Any]] = json.loads(await self.command("members", "--output", "json"))
         return {member["name"] for member in members}
 
+    async def has_direct_path(self, other: "Node") -> bool:
+        """Returns whether this node is connected to `other` without a relay."""
+        members: list[dict[str, Any]] = json.loads(await self.command("members", "--output", "json"))
+        return any(member["name"] == other.name and member["path"] == "direct" for member in members)
+
     async def command(self, *words: str) -> str:
         """Runs a `macula_ctl` command on this node, and returns its output."""
         pipe = asyncio.subprocess.PIPE
