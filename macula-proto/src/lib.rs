@@ -41,6 +41,7 @@ mod network;
 mod rate_limit;
 mod realm;
 mod series;
+pub mod spelling;
 mod timers;
 mod varint;
 mod version;

@@ -1,10 +1,9 @@
 //! Mapping between MQTT topics and mesh topics: `home/light` becomes `home.light`, and `+` becomes `*`.
-//!
-//! A byte that is not allowed in a mesh segment is escaped as `-_` and two hexadecimal digits, and an empty
-//! level as `-_`. For example, `spBv1.0/été` becomes `spBv1-_2e0.-_c3-_a9t-_c3-_a9`.
 
 use macula::Name;
 use macula::pubsub::Pattern;
+use macula_proto::spelling::push_level;
+pub(crate) use macula_proto::spelling::to_mqtt as topic;
 
 use super::codec::{Fault, Reason};
 
@@ -45,7 +44,11 @@ pub(crate) fn name(topic: &str) -> Result<Name, TopicError> {
         }));
     }
     let mut name = String::with_capacity(topic.len());
-    escape(topic, &mut name);
+    for level in topic.split('/') {
+        push_level(level, &mut name);
+        name.push('.');
+    }
+    name.pop();
     name.parse().map_err(|_| TopicError::TooLong)
 }
 
@@ -76,76 +79,13 @@ pub(crate) fn filter(filter: &str) -> Result<Filter<'_>, TopicError> {
             level if level.contains(['+', '#']) => {
                 return Err(TopicError::malformed("misplaced wildcard in a topic filter"));
             }
-            level => escape_level(level, &mut pattern),
+            level => push_level(level, &mut pattern),
         }
         if levels.peek().is_some() {
             pattern.push('.');
         }
     }
     Ok(Filter { pattern: pattern.parse().map_err(|_| TopicError::TooLong)?, group })
-}
-
-/// Converts a mesh name to a Topic Name. Segments with invalid escapes are left unchanged.
-pub(crate) fn topic(name: &str) -> String {
-    if !name.contains("-_") {
-        return name.replace('.', "/");
-    }
-    let mut topic = String::with_capacity(name.len());
-    for (at, segment) in name.split('.').enumerate() {
-        if at > 0 {
-            topic.push('/');
-        }
-        match unescape(segment) {
-            Some(level) => topic.push_str(&level),
-            None => topic.push_str(segment),
-        }
-    }
-    topic
-}
-
-fn escape(topic: &str, into: &mut String) {
-    for (at, level) in topic.split('/').enumerate() {
-        if at > 0 {
-            into.push('.');
-        }
-        escape_level(level, into);
-    }
-}
-
-fn escape_level(level: &str, into: &mut String) {
-    const DIGITS: &[u8; 16] = b"0123456789abcdef";
-    if level.is_empty() {
-        return into.push_str("-_");
-    }
-    let bytes = level.as_bytes();
-    for (at, &byte) in bytes.iter().enumerate() {
-        let begins_escape = byte == b'-' && bytes.get(at + 1) == Some(&b'_');
-        if Name::allows(byte.into()) && !begins_escape {
-            into.push(byte.into());
-        } else {
-            into.push_str("-_");
-            into.extend([byte >> 4, byte & 0xF].map(|digit| char::from(DIGITS[usize::from(digit)])));
-        }
-    }
-}
-
-/// Reverses [`escape_level`]. Returns `None` if no valid level escapes to `segment`.
-fn unescape(segment: &str) -> Option<String> {
-    if segment == "-_" {
-        return Some(String::new());
-    }
-    let mut level = Vec::with_capacity(segment.len());
-    let mut rest = segment;
-    while let Some(at) = rest.find("-_") {
-        level.extend(rest[..at].bytes());
-        level.push(u8::from_str_radix(rest.get(at + 2..at + 4)?, 16).ok()?);
-        rest = &rest[at + 4..];
-    }
-    level.extend(rest.bytes());
-    let level = String::from_utf8(level).ok()?;
-    let mut again = String::with_capacity(segment.len());
-    escape_level(&level, &mut again);
-    (again == segment && !level.contains(['/', '\0'])).then_some(level)
 }
 
 #[cfg(test)]

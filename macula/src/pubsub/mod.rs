@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use macula_diagnostics::spans;
 pub use macula_proto::limits::PAYLOAD_BYTES_MAX;
+pub use macula_proto::spelling;
 use macula_proto::{Access, Action, Gate as _, Key, Name, Realm};
 pub use macula_pubsub::tree::LinkInfo;
 pub use macula_pubsub::{
