@@ -291,6 +291,7 @@ fn unused_settings(all: &Sections, settings: &[Setting]) -> Vec<String> {
     let has_https = all.admin.http.is_some() || has_gateway && gateway.cert_file.is_none();
     let rules = [
         ("gateway.cert_file", has_gateway, NO_LISTENER),
+        ("gateway.rsa_cert_file", has_gateway, NO_LISTENER),
         ("gateway.client_ca_file", has_gateway, NO_LISTENER),
         ("admin.https_cert_file", has_https, "no listener uses it yet, such as `admin.http`"),
         (

@@ -53,6 +53,16 @@ pub(crate) const CONSTRAINTS: &[Constraint] = &[
         rule: "a key needs its certificate: set `gateway.cert_file` too",
     },
     Constraint {
+        keys: &["gateway.rsa_key_file", "gateway.rsa_cert_file"],
+        holds: |all| all.gateway.rsa_key_file.is_none() || all.gateway.rsa_cert_file.is_some(),
+        rule: "a key needs its certificate: set `gateway.rsa_cert_file` too",
+    },
+    Constraint {
+        keys: &["gateway.client_crl_file", "gateway.client_ca_file"],
+        holds: |all| all.gateway.client_crl_file.is_none() || all.gateway.client_ca_file.is_some(),
+        rule: "a revocation list needs its CA: set `gateway.client_ca_file` too",
+    },
+    Constraint {
         keys: &["security.passphrase_file", "quic.cert_file"],
         holds: |all| all.security.passphrase_file.is_none() || all.quic.cert_file.is_none(),
         rule: "it has no effect with `quic.cert_file`: it protects the key of a mesh's own authority, and does not decrypt `quic.key_file`",

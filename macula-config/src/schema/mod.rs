@@ -553,10 +553,30 @@ schema! {
         /// Unencrypted private key for `cert_file`. If unset, the key is read from the certificate file.
         key_file: Option<PathBuf> = Kind::Path, None, Change::Live;
 
+        /// Additional certificate chain with an RSA key (PEM or DER), for clients that cannot use the main
+        /// certificate, such as Tasmota on an ESP8266. It is reloaded when it changes. If unset, only a
+        /// self-signed main certificate has an RSA counterpart, which the node generates.
+        rsa_cert_file: Option<PathBuf> = Kind::Path, None, Change::Live;
+
+        /// Unencrypted private key for `rsa_cert_file`. If unset, the key is read from the certificate file.
+        rsa_key_file: Option<PathBuf> = Kind::Path, None, Change::Live;
+
+        /// Maximum size of the data in a TLS record sent to an MQTT client, in bytes. Lower it for devices that
+        /// have a small TLS buffer and do not request smaller records. It applies to new connections.
+        mqtt_tls_record_bytes_max: usize = size(512, 16_384), Some("16384"), Change::Live;
+
+        /// Maximum size of the data in a TLS record sent by the HTTP and WebSocket listeners, in bytes. See
+        /// `mqtt_tls_record_bytes_max`.
+        http_tls_record_bytes_max: usize = size(512, 16_384), Some("16384"), Change::Live;
+
         /// Certificate authorities for client certificates (PEM or DER). A client with a valid certificate
         /// needs no password, and the certificate's common name is its user name. If unset, client
         /// certificates are not used.
         client_ca_file: Option<PathBuf> = Kind::Path, None, Change::Live;
+
+        /// Revocation lists for client certificates (PEM or DER), reloaded when they change. Clients with a
+        /// revoked certificate are rejected and disconnected. Lists in `client_ca_file` apply too.
+        client_crl_file: Option<PathBuf> = Kind::Path, None, Change::Live;
 
         /// Origins of the web pages that may use the HTTP listeners from a browser, such as
         /// `https://home.example.org`. `*` allows all origins. Pages served by the node itself are always
