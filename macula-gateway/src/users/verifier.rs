@@ -101,7 +101,10 @@ impl Verifier {
         }
         let source_turn = self.sources.acquire(source(attempt.from)).await;
         let _permit = self.waiting.try_acquire().map_err(|_| SignInError::Unavailable)?;
-        let core = self.hashing.clone().acquire_owned().await.map_err(|_| SignInError::Unavailable)?;
+        // A memory-hard hash takes all permits, so that only one is in memory at a time.
+        let permits = if hashed.is_memory_hard() { HASHED_AT_ONCE as u32 } else { 1 };
+        let core =
+            self.hashing.clone().acquire_many_owned(permits).await.map_err(|_| SignInError::Unavailable)?;
         if let Some(result) = self.without_hashing(&attempt) {
             return result;
         }
@@ -110,7 +113,7 @@ impl Verifier {
         // The task finishes and records its result even if the client does not wait for it.
         let hashing = tokio::task::spawn_blocking(move || {
             let _permits = (credential_turn, source_turn, core);
-            let is_right = hashed.is(&password);
+            let is_right = hashed.matches(&password).ok_or(SignInError::Unavailable)?;
             verifier.hashes.inc();
             verifier.cache(attempt.fingerprint, is_right);
             verifier.conclude(&attempt, is_right)
@@ -194,6 +197,7 @@ impl<K: Eq + Hash> KeyedSemaphore<K> {
 mod tests {
     use std::net::Ipv4Addr;
 
+    use futures_util::FutureExt as _;
     use futures_util::future::join_all;
 
     use super::*;
@@ -214,6 +218,20 @@ mod tests {
             assert_eq!(result, if n % 2 == 0 { Err(SignInError::Wrong) } else { Ok(()) }, "{n}");
         }
         assert_eq!(verifier.hashes.get(), 2);
+    }
+
+    #[tokio::test]
+    async fn memory_hard_hash_waits_until_no_other_hash_runs() {
+        let verifier = Verifier::new(Counter::default());
+        let hashed = PasswordHash::read("$argon2id$v=19$m=64,t=1,p=1$c2FsdHNhbHQ$c2FsdHNhbHQ").unwrap();
+        let other = verifier.hashing.acquire().await.unwrap();
+        let mut attempt = Box::pin(verifier.verify("anna", Some(Arc::new(hashed)), b"secret", HOME));
+        assert_eq!((&mut attempt).now_or_never(), None);
+        assert_eq!(verifier.waiting.available_permits(), WAITING_MAX - 1);
+        // A hash that had started would own a reference to the verifier, or be counted already.
+        assert_eq!((Arc::strong_count(&verifier), verifier.hashes.get()), (1, 0));
+        drop(other);
+        assert_eq!(attempt.await, Err(SignInError::Wrong));
     }
 
     #[tokio::test]
