@@ -196,7 +196,14 @@ fn listener_findings(config: &Config, keys: &[&str]) -> Vec<StartupFinding> {
             setting("gateway.key_file", &gateway.key_file),
             keys,
         ),
-        selected("gateway.client_ca_file", &gateway.client_ca_file).and_then(startup::ca_bundle),
+        selected("gateway.client_ca_file", &gateway.client_ca_file)
+            .or_else(|| selected("gateway.client_crl_file", &gateway.client_crl_file))
+            .and_then(|_| {
+                startup::client_authorities(
+                    setting("gateway.client_ca_file", &gateway.client_ca_file),
+                    setting("gateway.client_crl_file", &gateway.client_crl_file),
+                )
+            }),
         selected("gateway.users_file", &gateway.users_file).and_then(startup::readable),
     ];
     findings.into_iter().flatten().collect()
@@ -369,7 +376,11 @@ mod tests {
             ),
             ("[admin]\nhttps_cert_file = 'server.pem'", "admin.https_cert_file", "expected a private key"),
             ("[gateway]\nclient_ca_file = 'server.key'", "gateway.client_ca_file", "expected a certificate"),
-            ("[gateway]\nclient_ca_file = 'with-list.pem'", "gateway.client_ca_file", "revocation list"),
+            (
+                "[gateway]\nclient_ca_file = 'with-list.pem'\nclient_crl_file = 'server.pem'",
+                "gateway.client_crl_file",
+                "expected a revocation list",
+            ),
             ("[security]\npassphrase_file = 'missing'", "security.passphrase_file", "No such file"),
             (&format!("{certified}\nca_file = 'with-list.pem'"), "quic.ca_file", "revocation list"),
             (

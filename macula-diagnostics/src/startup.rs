@@ -47,9 +47,11 @@ pub fn readable(setting: FileSetting<'_>) -> Option<StartupFinding> {
     std::fs::read(setting.path?).err().map(|error| setting.failure(&error))
 }
 
-/// Fails if the file is not a usable bundle of CA certificates.
-pub fn ca_bundle(setting: FileSetting<'_>) -> Option<StartupFinding> {
-    tls_files::authorities(setting.path?).err().map(|error| setting.failure(&error.cause))
+/// Fails if the CAs for client certificates or their revocation lists are unusable.
+pub fn client_authorities(authorities: FileSetting<'_>, lists: FileSetting<'_>) -> Option<StartupFinding> {
+    let error = tls_files::ClientAuthorities::load(authorities.path?, lists.path).err()?;
+    let at_fault = if authorities.path == Some(error.path.as_path()) { authorities } else { lists };
+    Some(at_fault.failure(&error.cause))
 }
 
 /// Checks a listener's certificate chain and private key files.

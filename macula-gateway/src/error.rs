@@ -51,6 +51,9 @@ impl GatewayError {
         if matches!(self, Self::Certificate { key: "gateway.client_ca_file", .. }) {
             return "specify a file with the CA certificates that sign client certificates";
         }
+        if matches!(self, Self::Certificate { key: "gateway.client_crl_file", .. }) {
+            return "specify a file with revocation lists from the CAs in `gateway.client_ca_file`";
+        }
         if let Self::UsersFile { .. } = self {
             return "correct the path, or let the node's user read the file; `macula_ctl user add NAME --file PATH` creates one";
         }
@@ -92,6 +95,9 @@ pub(crate) enum CertificateRejection {
     Expired,
     NotYetValid,
     UnknownIssuer,
+    Revoked,
+    /// `gateway.client_crl_file` cannot be loaded, so the certificate may be revoked.
+    RevocationUnknown,
     Purpose,
     NoCommonName,
     Unreadable,
@@ -107,6 +113,10 @@ impl CertificateRejection {
             Self::Expired => "it has expired: issue a new one",
             Self::NotYetValid => "it is not valid yet: check the clocks of both machines",
             Self::UnknownIssuer => "it is not signed by a CA in `gateway.client_ca_file`",
+            Self::Revoked => "it has been revoked",
+            Self::RevocationUnknown => {
+                "the gateway cannot use its revocation lists: an operator can see the cause with `macula_ctl health`"
+            }
             Self::Purpose => {
                 "its extended key usage does not include `clientAuth`: reissue it with `clientAuth` or without that extension"
             }
@@ -135,7 +145,7 @@ pub(crate) enum SignInError {
         "this node is not known by the host name in the request: add the name to `admin.http_names`, or sign in as a user"
     )]
     UnknownHost,
-    /// The client sent no user name, and its certificate was rejected.
+    /// The client's certificate is revoked, or it was rejected and the client sent no user name.
     #[error("the client certificate was rejected: {0}")]
     Certificate(CertificateRejection),
     /// The user is unknown or the password is wrong. The two cases are deliberately indistinguishable.

@@ -14,7 +14,7 @@ use tokio_util::task::TaskTracker;
 
 use crate::client::{ANONYMOUS, Authentication, Client, Clients, NewClient};
 use crate::durable::Reservations;
-use crate::error::{Revocation, SignInError};
+use crate::error::{CertificateRejection, Revocation, SignInError};
 use crate::links::Links;
 use crate::listen::Peer;
 use crate::metrics::{Metrics, Protocol};
@@ -173,6 +173,10 @@ impl Hub {
         };
         if let Some(why) = rejection {
             self.users.authorities.log_rejection(peer.from, why);
+            // A lost device may have a stored password too.
+            if matches!(why, CertificateRejection::Revoked | CertificateRejection::RevocationUnknown) {
+                return Err(SignInError::Certificate(why));
+            }
         }
         let anonymous = Authentication::Anonymous { is_local: peer.is_local };
         match login.name.filter(|name| !name.is_empty()) {

@@ -4,19 +4,22 @@
 //! order marks or any line endings, and be concatenated. Unlike a node's key, the keys may be RSA, ECDSA or
 //! Ed25519, in PKCS#8, PKCS#1 or SEC 1 form.
 
+mod client_authorities;
+
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use der::asn1::ObjectIdentifier;
 use rustls::SignatureAlgorithm;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, TrustAnchor};
 use rustls::sign::{CertifiedKey, SigningKey};
 use webpki::{EndEntityCert, anchor_from_trusted_cert};
 
 use crate::credential::{self, asn1};
 use crate::quic::certificate::{display_name, flaw};
 use crate::quic::provider;
+pub use client_authorities::ClientAuthorities;
 
 /// An error from loading a certificate or key file.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -51,11 +54,7 @@ pub fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsFile
 pub fn authorities(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsFileError> {
     let content = read(path)?;
     let certificates = parse_certificates(path, &content)?;
-    for (index, certificate) in certificates.iter().enumerate() {
-        anchor_from_trusted_cert(certificate).map_err(|error| {
-            TlsFileError::new(path, format!("its certificate {} cannot be used: {}", index + 1, flaw(&error)))
-        })?;
-    }
+    trust_anchors(path, &certificates)?;
     if credential::revocation_lists(&content).is_ok() {
         let cause = "it holds a revocation list, which has no effect in this file: remove the list";
         return Err(TlsFileError::new(path, cause));
@@ -142,6 +141,20 @@ fn parse_certificates(path: &Path, content: &[u8]) -> Result<Vec<CertificateDer<
         Some(index) => Err(TlsFileError::new(path, format!("its certificate {} is damaged", index + 1))),
         None => Ok(certificates),
     }
+}
+
+fn trust_anchors(
+    path: &Path,
+    certificates: &[CertificateDer<'_>],
+) -> Result<Vec<TrustAnchor<'static>>, TlsFileError> {
+    let mut anchors = Vec::with_capacity(certificates.len());
+    for (index, certificate) in certificates.iter().enumerate() {
+        let anchor = anchor_from_trusted_cert(certificate).map_err(|error| {
+            TlsFileError::new(path, format!("its certificate {} cannot be used: {}", index + 1, flaw(&error)))
+        })?;
+        anchors.push(anchor.to_owned());
+    }
+    Ok(anchors)
 }
 
 fn parse_key(path: &Path, content: &[u8]) -> Result<Arc<dyn SigningKey>, TlsFileError> {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use macula::Node;
 use macula::config::GatewaySection;
-use macula::config::tls_files::{self, TlsFileError};
+use macula::config::tls_files::{self, ClientAuthorities, TlsFileError};
 use macula::data_dir::file::is_pipe;
 use macula::gateway::GatewayListener;
 use macula_http::{Certificates, ConnectionLimits, PlaintextPolicy, Port, Tls};
@@ -66,7 +66,7 @@ impl Ports {
         let node = hub.node.clone();
         let tls = |protocols: &'static [&'static [u8]]| {
             let hub = Arc::downgrade(&hub);
-            let authorities = move || hub.upgrade().map(|hub| hub.users.authorities.certificates().to_vec());
+            let authorities = move || hub.upgrade().map(|hub| hub.users.authorities.certificates());
             Tls::new(&node, move |node| certificates(node, authorities().unwrap_or_default(), protocols))
         };
         let http_tls = tls(&[b"http/1.1"]);
@@ -254,7 +254,13 @@ fn check_files(config: &GatewaySection) -> Result<(), GatewayError> {
         }
     }
     if let Some(bundle) = config.client_ca_file.as_deref().filter(|bundle| !is_pipe(bundle)) {
-        tls_files::authorities(bundle).map_err(|error| failed("gateway.client_ca_file", error))?;
+        let lists = config.client_crl_file.as_deref().filter(|lists| !is_pipe(lists));
+        ClientAuthorities::load(bundle, lists).map_err(|error| {
+            failed(
+                if error.path == bundle { "gateway.client_ca_file" } else { "gateway.client_crl_file" },
+                error,
+            )
+        })?;
     }
     Ok(())
 }

@@ -111,7 +111,7 @@ impl Users {
 
     /// Rereads the files that have changed.
     pub(crate) fn refresh(&self) {
-        self.authorities.refresh(self.node.operator().config().gateway.client_ca_file.as_ref());
+        self.authorities.refresh(&self.node.operator().config().gateway);
         self.reload();
     }
 
@@ -175,9 +175,9 @@ impl Users {
         Some((error.to_string(), error.hint().to_owned()))
     }
 
-    /// Returns warnings about the users file and the client CA file.
+    /// Returns warnings about the users file, the client CAs and their revocation lists.
     pub(crate) fn troubles(&self) -> impl Iterator<Item = String> {
-        self.read.lock().faults.clone().into_iter().chain(self.authorities.trouble())
+        self.read.lock().faults.clone().into_iter().chain(self.authorities.troubles())
     }
 
     /// Returns a message and a fix while an address is blocked for guessing passwords.

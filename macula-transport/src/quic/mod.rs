@@ -55,7 +55,7 @@ mod pool;
 mod receive;
 mod refusal_log;
 mod reload;
-mod revocation;
+pub(crate) mod revocation;
 #[cfg(unix)]
 mod socket;
 mod stream;

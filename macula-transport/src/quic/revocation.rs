@@ -8,8 +8,10 @@
 //! in the chain of this node or of a verified peer. The list then covers all certificates with that issuer
 //! name, whichever key signed them.
 
+use std::collections::HashSet;
 use std::sync::OnceLock;
 
+use der::Tag;
 use rustls::pki_types::{CertificateRevocationListDer, SignatureVerificationAlgorithm, TrustAnchor};
 use webpki::{Cert, CertRevocationList, OwnedCertRevocationList, VerifiedPath};
 
@@ -22,7 +24,11 @@ type Algorithms = &'static [&'static dyn SignatureVerificationAlgorithm];
 #[derive(Debug)]
 pub(crate) struct RevocationList {
     der: CertificateRevocationListDer<'static>,
-    list: CertRevocationList<'static>,
+    /// The issuer's name, without the outer SEQUENCE.
+    issuer: Vec<u8>,
+    /// The issuing distribution point, if the list covers only some of the issuer's certificates.
+    scope: Option<Vec<u8>>,
+    serials: HashSet<Vec<u8>>,
     issued: Date,
     /// The list's `nextUpdate` time.
     due: Date,
@@ -46,20 +52,43 @@ impl<'a> From<&'a TrustAnchor<'_>> for Issuer<'a> {
 impl RevocationList {
     /// Parses a list. It has no effect until [`try_signer`](Self::try_signer) identifies its signer.
     pub(crate) fn new(der: &CertificateRevocationListDer<'static>) -> Result<Self, String> {
-        let list = OwnedCertRevocationList::from_der(der).map_err(|cause| match cause {
-            webpki::Error::UnsupportedDeltaCrl => "it is a delta list, but a full revocation list is required".into(),
-            webpki::Error::UnsupportedCrlVersion => {
-                "it has version 1, but version 2 is required (set `crl_extensions` or `crlnumber` in the OpenSSL configuration)".into()
-            }
-            other => other.to_string(),
-        })?;
-        let (issued, due) = dates(der).ok_or("its dates cannot be read")?;
-        Ok(Self { der: der.clone(), list: list.into(), issued, due, signer: OnceLock::new() })
+        let mut list = Self::parse(der).ok_or("it is malformed, or has no date for its next update")?;
+        // webpki validates the extensions, but rejects a list that has none. `openssl ca -gencrl` writes such
+        // lists unless `crlnumber` is configured.
+        if asn1::signed_fields(der).into_iter().flatten().any(|field| field.tag == asn1::CONTEXT_0) {
+            let validated = OwnedCertRevocationList::from_der(der).map_err(|cause| match cause {
+                webpki::Error::UnsupportedDeltaCrl => {
+                    "it is a delta list, but a full revocation list is required".to_owned()
+                }
+                other => other.to_string(),
+            })?;
+            list.scope = CertRevocationList::from(validated).issuing_distribution_point().map(<[u8]>::to_vec);
+        }
+        Ok(list)
+    }
+
+    /// Reads the fields that versions 1 and 2 have in common (RFC 5280 §5.1.2).
+    fn parse(list: &CertificateRevocationListDer<'static>) -> Option<Self> {
+        // Skip the optional version and the signature algorithm.
+        let mut fields = asn1::signed_fields(list)?.skip_while(|field| field.tag == Tag::Integer).skip(1);
+        let issuer = fields.next()?.content.to_vec();
+        let issued = Date::read(fields.next()?)?;
+        let due = Date::read(fields.next()?)?;
+        let entries = fields.next().filter(|field| field.tag == Tag::Sequence);
+        let mut entries = entries.map(|field| field.content).unwrap_or_default();
+        let mut serials = HashSet::new();
+        while !entries.is_empty() {
+            let (entry, rest) = asn1::split(entries)?;
+            let (serial, _) = asn1::split(entry.content)?;
+            serials.insert(serial.content.to_vec());
+            entries = rest;
+        }
+        Some(Self { der: list.clone(), issuer, scope: None, serials, issued, due, signer: OnceLock::new() })
     }
 
     /// Returns the issuer's common name, for messages.
     pub(crate) fn issuer(&self) -> String {
-        display_name(self.list.issuer())
+        display_name(&self.issuer)
     }
 
     /// Returns whether the signer has been identified.
@@ -76,16 +105,15 @@ impl RevocationList {
     /// before.
     pub(crate) fn try_signer(&self, issuer: Issuer<'_>, algorithms: Algorithms) -> bool {
         !self.has_signer()
-            && self.list.issuer() == issuer.name
+            && self.issuer == issuer.name
             && self.verify(issuer.key, algorithms).is_some()
             && self.signer.set(issuer.key.to_vec()).is_ok()
     }
 
     /// Returns whether `newer` supersedes this list.
     pub(crate) fn is_replaced_by(&self, newer: &Self) -> bool {
-        let scope = |list: &Self| list.list.issuing_distribution_point().map(<[u8]>::to_vec);
-        let same = self.signer.get() == newer.signer.get() && self.list.issuer() == newer.list.issuer();
-        same && newer.issued > self.issued && scope(self) == scope(newer)
+        let same = self.signer.get() == newer.signer.get() && self.issuer == newer.issuer;
+        same && newer.issued > self.issued && self.scope == newer.scope
     }
 
     /// Verifies the list's signature (RFC 5280 §5.1.1) with `key`.
@@ -134,15 +162,9 @@ pub(crate) fn is_revoked(path: &VerifiedPath<'_>, lists: &[RevocationList]) -> b
     let end: &Cert<'_> = path.end_entity();
     let mut certificates = std::iter::once(end).chain(path.intermediate_certificates());
     certificates.any(|certificate| {
-        let counts = |list: &&RevocationList| list.has_signer() && list.list.issuer() == certificate.issuer();
+        let counts = |list: &&RevocationList| list.has_signer() && list.issuer == certificate.issuer();
         let lists: Vec<&RevocationList> = lists.iter().filter(counts).collect();
         let newest = lists.iter().filter(|list| !lists.iter().any(|other| list.is_replaced_by(other)));
-        newest.into_iter().any(|list| !matches!(list.list.find_serial(certificate.serial()), Ok(None)))
+        newest.into_iter().any(|list| list.serials.contains(certificate.serial()))
     })
-}
-
-/// Returns a list's `thisUpdate` and `nextUpdate` times (RFC 5280 §5.1.2).
-fn dates(list: &[u8]) -> Option<(Date, Date)> {
-    let mut dates = asn1::signed_fields(list)?.filter_map(Date::read);
-    Some((dates.next()?, dates.next()?))
 }

@@ -1,0 +1,221 @@
+//! Verification of client certificates against CAs and their revocation lists.
+
+use std::path::Path;
+
+use rustls::CertificateError;
+use rustls::pki_types::{CertificateDer, SignatureVerificationAlgorithm, TrustAnchor, UnixTime};
+use webpki::{EndEntityCert, KeyUsage, VerifiedPath};
+
+use super::{TlsFileError, parse_certificates, read, trust_anchors};
+use crate::credential::{self, CredentialError};
+use crate::quic::provider;
+use crate::quic::revocation::{RevocationList, is_revoked, note_signers};
+
+/// The CAs that a server trusts to sign client certificates, and their revocation lists.
+///
+/// A CA needs no list. The newest list of each signing key applies, even after its next update is due.
+#[derive(Debug)]
+pub struct ClientAuthorities {
+    certificates: Vec<CertificateDer<'static>>,
+    anchors: Vec<TrustAnchor<'static>>,
+    lists: Vec<RevocationList>,
+    algorithms: &'static [&'static dyn SignatureVerificationAlgorithm],
+}
+
+impl ClientAuthorities {
+    /// Reads the CAs in `ca_path`, and the revocation lists in both files.
+    ///
+    /// # Errors
+    /// Fails if a file cannot be read, if `ca_path` has no certificate or `crl_path` no list, if one of them
+    /// is unusable, or if the CAs signed none of a file's lists.
+    pub fn load(ca_path: &Path, crl_path: Option<&Path>) -> Result<Self, TlsFileError> {
+        let content = read(ca_path)?;
+        let certificates = parse_certificates(ca_path, &content)?;
+        let anchors = trust_anchors(ca_path, &certificates)?;
+        let algorithms = provider().signature_verification_algorithms.all;
+        let mut authorities = Self { certificates, anchors, lists: Vec::new(), algorithms };
+        let has_no_lists =
+            matches!(credential::revocation_lists(&content), Err(CredentialError::OtherKind { .. }));
+        if !has_no_lists || crl_path == Some(ca_path) {
+            authorities.add_lists(ca_path, &content)?;
+        }
+        if let Some(path) = crl_path.filter(|path| *path != ca_path) {
+            authorities.add_lists(path, &read(path)?)?;
+        }
+        Ok(authorities)
+    }
+
+    /// Returns the certificates of the CAs.
+    pub fn certificates(&self) -> &[CertificateDer<'static>] {
+        &self.certificates
+    }
+
+    /// Verifies a client's certificate. Proof of key possession must be checked separately.
+    ///
+    /// # Errors
+    /// The chain is invalid at `now`, does not lead to one of the CAs, or contains a revoked certificate.
+    pub fn verify(
+        &self,
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<(), CertificateError> {
+        let leaf = EndEntityCert::try_from(leaf).map_err(|cause| certificate_error(&cause))?;
+        let not_revoked = |path: &VerifiedPath<'_>| {
+            note_signers(path, &self.lists, self.algorithms);
+            if is_revoked(path, &self.lists) { Err(webpki::Error::CertRevoked) } else { Ok(()) }
+        };
+        let usage = KeyUsage::client_auth();
+        leaf.verify_for_usage(
+            self.algorithms,
+            &self.anchors,
+            intermediates,
+            now,
+            usage,
+            None,
+            Some(&not_revoked),
+        )
+        .map(|_path| ())
+        .map_err(|cause| certificate_error(&cause))
+    }
+
+    /// Describes the lists that are overdue at `now`, or whose signer is unknown.
+    pub fn warnings(&self, now: UnixTime) -> Vec<String> {
+        let mut warnings = Vec::new();
+        for list in &self.lists {
+            let issuer = list.issuer();
+            if !list.has_signer() {
+                warnings.push(unknown_signer(list));
+            } else if let Some(due) = list.overdue(now.as_secs())
+                && !self.lists.iter().any(|other| list.is_replaced_by(other))
+            {
+                warnings.push(format!(
+                    "the revocation list of `{issuer}` for client certificates expired on {due}, and applies until \
+                     it is replaced: issue a new list"
+                ));
+            }
+        }
+        warnings
+    }
+
+    fn add_lists(&mut self, path: &Path, content: &[u8]) -> Result<(), TlsFileError> {
+        let found = credential::revocation_lists(content).map_err(|error| TlsFileError::new(path, error))?;
+        let mut lists = Vec::with_capacity(found.len());
+        for (index, der) in found.iter().enumerate() {
+            let list = RevocationList::new(der).map_err(|cause| {
+                TlsFileError::new(path, format!("its revocation list {} cannot be used: {cause}", index + 1))
+            })?;
+            for anchor in &self.anchors {
+                list.try_signer(anchor.into(), self.algorithms);
+            }
+            lists.push(list);
+        }
+        if let Some(first) = lists.first()
+            && !lists.iter().any(RevocationList::has_signer)
+        {
+            return Err(TlsFileError::new(path, unknown_signer(first)));
+        }
+        self.lists.extend(lists);
+        Ok(())
+    }
+}
+
+fn unknown_signer(list: &RevocationList) -> String {
+    format!(
+        "the revocation list of `{}` has no effect, because no client CA signed it with a supported algorithm: use a \
+         list from one of the CAs, signed with SHA-256 or better, or add its issuer's certificate to them",
+        list.issuer()
+    )
+}
+
+fn certificate_error(cause: &webpki::Error) -> CertificateError {
+    match cause {
+        webpki::Error::CertExpired { .. } | webpki::Error::InvalidCertValidity => CertificateError::Expired,
+        webpki::Error::CertNotValidYet { .. } => CertificateError::NotValidYet,
+        webpki::Error::CertRevoked => CertificateError::Revoked,
+        // A wrong signature means that another CA has the same name as a trusted one.
+        webpki::Error::UnknownIssuer | webpki::Error::InvalidSignatureForPublicKey => {
+            CertificateError::UnknownIssuer
+        }
+        webpki::Error::RequiredEkuNotFoundContext(_) => CertificateError::InvalidPurpose,
+        _ => CertificateError::BadEncoding,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+    use std::time::Duration;
+
+    use super::*;
+    use crate::Identity;
+    use crate::credential::pem;
+    use crate::quic::testing::{Dates, TestAuthority};
+
+    /// A time in 2026.
+    const NOW: UnixTime = UnixTime::since_unix_epoch(Duration::from_secs(1_780_000_000));
+
+    fn load(ca_file: &str, crl_file: Option<&[u8]>) -> Result<ClientAuthorities, TlsFileError> {
+        let directory = tempfile::tempdir().unwrap();
+        let ca_path = directory.path().join("ca");
+        let crl_path = directory.path().join("crl");
+        fs::write(&ca_path, ca_file).unwrap();
+        fs::write(&crl_path, crl_file.unwrap_or_default()).unwrap();
+        ClientAuthorities::load(&ca_path, crl_file.map(|_| crl_path.as_path()))
+    }
+
+    fn verify(authorities: &ClientAuthorities, client: &Identity) -> Result<(), CertificateError> {
+        authorities.verify(&client.chain()[0], &client.chain()[1..], NOW)
+    }
+
+    #[test]
+    fn lists_apply_from_either_file() {
+        let ca = TestAuthority::new(1);
+        let lost = ca.issue(Dates::Good);
+        let root = pem("CERTIFICATE", &ca.root);
+        let list = ca.list(2026, &[&lost]);
+        let both = format!("{root}{}", pem("X509 CRL", &list));
+        for authorities in [load(&root, Some(&list[..])).unwrap(), load(&both, None).unwrap()] {
+            assert_eq!(verify(&authorities, &lost), Err(CertificateError::Revoked));
+            assert_eq!(verify(&authorities, &ca.issue(Dates::Good)), Ok(()));
+            assert_eq!(authorities.warnings(NOW), [""; 0]);
+        }
+    }
+
+    #[test]
+    fn expired_list_applies_and_warns() {
+        let ca = TestAuthority::new(1);
+        let lost = ca.issue(Dates::Good);
+        let authorities = load(&pem("CERTIFICATE", &ca.root), Some(&ca.list(2020, &[&lost])[..])).unwrap();
+        assert_eq!(verify(&authorities, &lost), Err(CertificateError::Revoked));
+        assert_eq!(verify(&authorities, &ca.issue(Dates::Good)), Ok(()));
+        assert!(authorities.warnings(NOW)[0].contains("expired on 2021-01-01"));
+    }
+
+    #[test]
+    fn list_of_an_intermediate_applies_once_a_client_presents_it() {
+        let ca = TestAuthority::new(1);
+        let intermediate = ca.below(2, 2, |_| ());
+        let lost = intermediate.issue(Dates::Good);
+        let lists =
+            [ca.list(2026, &[]), intermediate.list(2026, &[&lost])].map(|list| pem("X509 CRL", &list));
+        let authorities = load(&pem("CERTIFICATE", &ca.root), Some(lists.concat().as_bytes())).unwrap();
+        assert!(authorities.warnings(NOW)[0].contains("`Authority 2` has no effect"));
+        assert_eq!(verify(&authorities, &lost), Err(CertificateError::Revoked));
+        assert_eq!(authorities.warnings(NOW), [""; 0]);
+    }
+
+    #[test]
+    fn unusable_list_is_an_error_of_its_file() {
+        let root = pem("CERTIFICATE", &TestAuthority::new(1).root);
+        let same_name = TestAuthority::named_as(1, 2).list(2026, &[]);
+        for (content, cause) in [
+            (&same_name[..], "no client CA signed it"),
+            (root.as_bytes(), "expected a revocation list"),
+            (&b""[..], "it is empty"),
+        ] {
+            let error = load(&root, Some(content)).unwrap_err();
+            assert!(error.path.ends_with("crl") && error.cause.contains(cause), "{error}");
+        }
+    }
+}
