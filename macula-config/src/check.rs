@@ -196,6 +196,11 @@ fn listener_findings(config: &Config, keys: &[&str]) -> Vec<StartupFinding> {
             setting("gateway.key_file", &gateway.key_file),
             keys,
         ),
+        startup::tls_pair(
+            setting("gateway.rsa_cert_file", &gateway.rsa_cert_file),
+            setting("gateway.rsa_key_file", &gateway.rsa_key_file),
+            keys,
+        ),
         selected("gateway.client_ca_file", &gateway.client_ca_file)
             .or_else(|| selected("gateway.client_crl_file", &gateway.client_crl_file))
             .and_then(|_| {

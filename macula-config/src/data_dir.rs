@@ -12,6 +12,7 @@
 //!  ├── tokens.json            hashes of access tokens (docs/CONSOLE.md)
 //!  ├── sessions.json          browser sessions, keyed by cookie hash
 //!  ├── https.pem              the generated HTTPS certificate, if none is configured
+//!  ├── https-rsa.pem          its RSA counterpart, once a gateway client has needed it
 //!  ├── groups.redb            Raft state of elections, locks and logs
 //!  ├── groups.redb.journal    recent writes; must be kept together with groups.redb
 //!  ├── groups.redb.made       marks that both were created, so that their loss is detected

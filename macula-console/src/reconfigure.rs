@@ -19,6 +19,7 @@ const GATEWAY_PREFIX: &str = "gateway.";
 /// The keys that name a certificate and its private key.
 const ADMIN_PAIR: [&str; 2] = ["admin.https_cert_file", "admin.https_key_file"];
 const GATEWAY_PAIR: [&str; 2] = ["gateway.cert_file", "gateway.key_file"];
+const RSA_PAIR: [&str; 2] = ["gateway.rsa_cert_file", "gateway.rsa_key_file"];
 
 /// Changes the keys, and waits until the log and the listeners use the new values.
 pub(crate) async fn set(request: &Request, mut values: Vec<(String, String)>) -> Result<Vec<Entry>, Failure> {
@@ -60,12 +61,12 @@ pub(crate) async fn set(request: &Request, mut values: Vec<(String, String)>) ->
 }
 
 fn is_of_pair(key: &str) -> bool {
-    ADMIN_PAIR.contains(&key) || GATEWAY_PAIR.contains(&key)
+    ADMIN_PAIR.contains(&key) || GATEWAY_PAIR.contains(&key) || RSA_PAIR.contains(&key)
 }
 
 /// Returns advice if a certificate is changed without its private key, or the reverse.
 fn half_of_pair(keys: &[&str]) -> Option<String> {
-    let mut pairs = [ADMIN_PAIR, GATEWAY_PAIR].into_iter();
+    let mut pairs = [ADMIN_PAIR, GATEWAY_PAIR, RSA_PAIR].into_iter();
     let [chain, key] = pairs.find(|[chain, key]| keys.contains(chain) != keys.contains(key))?;
     Some(format!(
         "change a certificate and its key together, in one command: `macula_ctl config set {chain} FILE {key} FILE`"

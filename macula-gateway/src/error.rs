@@ -54,6 +54,9 @@ impl GatewayError {
         if matches!(self, Self::Certificate { key: "gateway.client_crl_file", .. }) {
             return "specify a file with revocation lists from the CAs in `gateway.client_ca_file`";
         }
+        if matches!(self, Self::Certificate { key: "gateway.rsa_cert_file" | "gateway.rsa_key_file", .. }) {
+            return "set `gateway.rsa_cert_file` to an RSA certificate, and `gateway.rsa_key_file` if the key is in a separate file";
+        }
         if let Self::UsersFile { .. } = self {
             return "correct the path, or let the node's user read the file; `macula_ctl user add NAME --file PATH` creates one";
         }

@@ -50,7 +50,7 @@ pub use revocation::{OpenStreams, RequiredRight, revocable};
 pub use route::{Route, Section, router};
 pub use sign_in_limiter::{SignInLimiter, TooManyFailures, source};
 pub use strict::JsonObject;
-pub use tls::{Certificates, Tls};
+pub use tls::{Certificates, DeviceSettings, Tls};
 pub use whole_numbers::{Whole, whole, whole_if_any};
 
 /// Replaces a file atomically. A new file is readable by its owner only.

@@ -15,7 +15,6 @@ use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
-use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 
 use crate::client_user::{self, ClientUser};
@@ -258,10 +257,11 @@ impl Port {
         let info = ConnectionInfo::new(from, stream.local_addr().ok(), permit);
         let from = info.from;
         if first == [TLS] {
-            let tls = self.tls.config();
-            let tls =
-                tls.inspect_err(|error| tracing::warn!(%error, "no TLS certificate is available")).ok()?;
-            let accepted = timeout(CLIENT_TIMEOUT, TlsAcceptor::from(tls).accept(stream)).await.ok()?;
+            if let Err(error) = self.tls.config() {
+                tracing::warn!(%error, "no TLS certificate is available");
+                return None;
+            }
+            let accepted = timeout(CLIENT_TIMEOUT, self.tls.accept(stream)).await.ok()?;
             // The client only gets a numeric TLS alert, so log the details here.
             let stream = accepted.inspect_err(|error| self.tls.log_failure(from, error)).ok()?;
             let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();

@@ -3,48 +3,46 @@
 //! Browsers do not accept the node's own Ed25519 certificate, so listeners use a configured certificate or a
 //! generated self-signed one.
 
-use std::fs;
+mod client_hello;
+mod self_signed;
+
 use std::io;
 use std::net::IpAddr;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
-use aws_lc_rs::rand::SystemRandom;
-use aws_lc_rs::signature::{ECDSA_P256_SHA256_ASN1_SIGNING, EcdsaKeyPair, KeyPair as _};
 use macula::config::tls_files::certified_key;
-use macula::data_dir::file::{digest, is_pipe, replace_own};
+use macula::data_dir::file::{digest, is_pipe};
 use macula::mesh::version_one_key;
 use macula::{Node, WeakNode};
 use parking_lot::Mutex;
-use rcgen::{
-    CertificateParams, DnType, PKCS_ECDSA_P256_SHA256, PublicKeyData, SerialNumber, SignatureAlgorithm,
-    SigningKey, date_time_ymd,
-};
 use rustls::client::danger::HandshakeSignatureValid;
-use rustls::client::verify_server_name;
 use rustls::crypto::{
     self, CryptoProvider, verify_tls12_signature, verify_tls13_signature, verify_tls13_signature_with_raw_key,
 };
-use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
-use rustls::server::ParsedCertificate;
+use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::sign::{CertifiedKey, SigningKey, SingleCertAndKey};
 use rustls::version::{TLS12, TLS13};
-use rustls::{DigitallySignedStruct, DistinguishedName, Error, RootCertStore, ServerConfig, SignatureScheme};
+use rustls::{
+    DigitallySignedStruct, DistinguishedName, Error, RootCertStore, ServerConfig, SignatureAlgorithm,
+    SignatureScheme,
+};
+use tokio::net::TcpStream;
+use tokio::sync::OnceCell;
+use tokio_rustls::StartHandshake;
+use tokio_rustls::server::TlsStream;
 
-/// Validity period of a generated certificate. Browsers reject longer ones.
-const LIFETIME: Duration = Duration::from_secs(825 * 86_400);
+use client_hello::Hello;
+use self_signed::KeyType;
 
-/// Age at which a generated certificate is replaced the next time it is loaded.
-const AGE_MAX: Duration = Duration::from_secs(600 * 86_400);
+/// Maximum size of the data in a record, and the size of a record's header (RFC 8446 §5.1).
+const RECORD_BYTES_MAX: usize = 16_384;
+const RECORD_HEADER_BYTES: usize = 5;
 
 /// Minimum interval between log messages about failed handshakes.
 const FAILURE_LOG_INTERVAL: Duration = Duration::from_secs(60);
-
-/// Serializes certificate generation, because all listeners of a node share one file.
-static GENERATION_LOCK: Mutex<()> = Mutex::new(());
 
 /// TLS settings of a listener.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -60,12 +58,27 @@ pub struct Certificates {
     pub protocols: &'static [&'static [u8]],
 }
 
+/// Additional TLS settings of a listener that serves small devices.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct DeviceSettings {
+    /// Path of an RSA certificate chain for clients that cannot use the main one. If `None`, the node
+    /// generates one if it also generates the main one.
+    pub rsa_certificate: Option<PathBuf>,
+    /// Path of its private key. If `None`, the key is read from the certificate file.
+    pub rsa_key: Option<PathBuf>,
+    /// Maximum size of the data in a record, at least 32 bytes. A client may request less.
+    pub record_bytes_max: Option<usize>,
+}
+
+/// Returns the current settings of a listener.
+type SettingsSource = Box<dyn Fn(&Node) -> (Certificates, Option<DeviceSettings>) + Send + Sync>;
+
 /// The TLS configuration of a listener, which can be reloaded while the node runs.
 pub struct Tls {
     node: WeakNode,
-    wanted: Box<dyn Fn(&Node) -> Certificates + Send + Sync>,
+    wanted: SettingsSource,
     /// Built on first use.
-    made: Mutex<Option<Loaded>>,
+    made: Mutex<Option<Arc<Loaded>>>,
     /// Time at which a failed handshake was last logged.
     failure_logged_at: Mutex<Option<Instant>>,
 }
@@ -73,28 +86,29 @@ pub struct Tls {
 struct Loaded {
     of: TlsInputs,
     config: Arc<ServerConfig>,
+    /// The key of the main certificate.
+    key: Arc<dyn SigningKey>,
+    /// The RSA certificate. A self-signed one is loaded or generated when a client first needs it.
+    rsa: OnceCell<Arc<SingleCertAndKey>>,
 }
 
 /// The inputs of a TLS configuration, compared to detect changes.
 #[derive(PartialEq)]
 struct TlsInputs {
     wanted: Certificates,
-    /// Digests of the certificate file and the key file.
-    digests: [Option<u64>; 2],
+    devices: Option<DeviceSettings>,
+    /// Digests of the certificate files and the key files.
+    digests: Vec<Option<u64>>,
     /// Configured host names for the generated certificate.
     names: Vec<String>,
 }
 
 impl TlsInputs {
-    fn of(node: &Node, mut wanted: Certificates) -> Self {
-        wanted.key = wanted.key.or_else(|| wanted.certificate.clone());
-        let digests = [&wanted.certificate, &wanted.key].map(|path| path.as_deref().and_then(digest));
-        let names = if wanted.certificate.is_none() {
-            node.operator().config().admin.http_names.clone()
-        } else {
-            Vec::new()
-        };
-        Self { wanted, digests, names }
+    /// Returns the configured certificate files and key files.
+    fn files(&self) -> impl Iterator<Item = &PathBuf> {
+        let rsa =
+            self.devices.iter().flat_map(|devices| devices.rsa_certificate.iter().chain(&devices.rsa_key));
+        self.wanted.certificate.iter().chain(&self.wanted.key).chain(rsa)
     }
 }
 
@@ -102,9 +116,22 @@ impl Tls {
     /// Creates a configuration that gets its settings from `wanted`. No file is read or generated until first
     /// use.
     pub fn new(node: &Node, wanted: impl Fn(&Node) -> Certificates + Send + Sync + 'static) -> Arc<Self> {
+        Self::with_source(node, Box::new(move |node: &Node| (wanted(node), None)))
+    }
+
+    /// Like [`new`](Self::new), for a listener that also offers an RSA certificate and can limit its records.
+    pub fn for_devices(
+        node: &Node,
+        wanted: impl Fn(&Node) -> Certificates + Send + Sync + 'static,
+        devices: impl Fn(&Node) -> DeviceSettings + Send + Sync + 'static,
+    ) -> Arc<Self> {
+        Self::with_source(node, Box::new(move |node: &Node| (wanted(node), Some(devices(node)))))
+    }
+
+    fn with_source(node: &Node, wanted: SettingsSource) -> Arc<Self> {
         Arc::new(Self {
             node: node.downgrade(),
-            wanted: Box::new(wanted),
+            wanted,
             made: Mutex::default(),
             failure_logged_at: Mutex::default(),
         })
@@ -115,26 +142,78 @@ impl Tls {
     /// # Errors
     /// The certificate or key cannot be loaded, or the node is closed.
     pub fn config(&self) -> Result<Arc<ServerConfig>, String> {
-        let mut made = self.made.lock();
-        if let Some(made) = &*made {
-            return Ok(made.config.clone());
-        }
-        let node = self.node.upgrade().ok_or("the node is closed")?;
-        let of = TlsInputs::of(&node, (self.wanted)(&node));
-        let config = Arc::new(build_config(&node, &of.wanted)?);
-        *made = Some(Loaded { of, config: config.clone() });
-        Ok(config)
+        self.loaded().map(|loaded| loaded.config.clone())
     }
 
-    /// Loads the configured certificate now instead of at the first handshake, so that handshakes keep
-    /// working while its files are being replaced. Does nothing if no certificate is configured.
+    /// Loads the configured certificates now instead of at the first handshake, so that handshakes keep
+    /// working while their files are being replaced. Does nothing if no certificate is configured.
     ///
     /// # Errors
-    /// The certificate or key cannot be loaded.
+    /// A certificate or key cannot be loaded.
     pub fn load_configured(&self) -> Result<(), String> {
-        let wanted = self.node.upgrade().map(|node| (self.wanted)(&node)).unwrap_or_default();
-        let has_pipe = wanted.certificate.iter().chain(&wanted.key).any(|path| is_pipe(path));
-        if wanted.certificate.is_some() && !has_pipe { self.config().map(drop) } else { Ok(()) }
+        let Some(node) = self.node.upgrade() else { return Ok(()) };
+        let inputs = self.inputs(&node);
+        let is_loadable = inputs.files().next().is_some() && !inputs.files().any(|path| is_pipe(path));
+        if is_loadable { self.loaded().map(drop) } else { Ok(()) }
+    }
+
+    /// Performs a handshake, with the certificate and the record size that suit the client.
+    pub(crate) async fn accept(&self, mut stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
+        let loaded = self.loaded().map_err(io::Error::other)?;
+        let hello = Hello::read(&mut stream).await?;
+        let mut config = loaded.config.clone();
+        let devices = loaded.of.devices.as_ref();
+
+        let configured = devices.and_then(|devices| devices.record_bytes_max);
+        let limit = configured.into_iter().chain(hello.record_bytes_max).min();
+        if let Some(limit) = limit.filter(|limit| *limit < RECORD_BYTES_MAX) {
+            Arc::make_mut(&mut config).max_fragment_size = Some(limit + RECORD_HEADER_BYTES);
+        }
+
+        let mut rsa_error = None;
+        if devices.is_some() && hello.needs_rsa(&*loaded.key, config.crypto_provider()) {
+            match loaded.rsa.get_or_try_init(|| self.self_signed_rsa(&loaded)).await {
+                Ok(rsa) => Arc::make_mut(&mut config).cert_resolver = rsa.clone(),
+                // Continue, so that rustls sends its alert.
+                Err(cause) => rsa_error = Some(format!("the client needs an RSA certificate: {cause}")),
+            }
+        }
+        let accepted = StartHandshake::from_parts(hello.accepted, stream).into_stream(config).await;
+        accepted.map_err(|error| rsa_error.map_or(error, io::Error::other))
+    }
+
+    async fn self_signed_rsa(&self, loaded: &Loaded) -> Result<Arc<SingleCertAndKey>, String> {
+        if loaded.of.wanted.certificate.is_some() {
+            return Err("set `gateway.rsa_cert_file` and `gateway.rsa_key_file`".to_owned());
+        }
+        let node = self.node.upgrade().ok_or("the node is closed")?;
+        let provider = loaded.config.crypto_provider().clone();
+        let task =
+            tokio::task::spawn_blocking(move || self_signed::certificate(&node, KeyType::Rsa, &provider));
+        task.await.map_err(|error| error.to_string())?.map(resolver)
+    }
+
+    fn loaded(&self) -> Result<Arc<Loaded>, String> {
+        let mut made = self.made.lock();
+        if let Some(made) = &*made {
+            return Ok(made.clone());
+        }
+        let node = self.node.upgrade().ok_or("the node is closed")?;
+        let loaded = Arc::new(load(&node, self.inputs(&node))?);
+        *made = Some(loaded.clone());
+        Ok(loaded)
+    }
+
+    fn inputs(&self, node: &Node) -> TlsInputs {
+        let (wanted, devices) = (self.wanted)(node);
+        let names = if wanted.certificate.is_none() {
+            node.operator().config().admin.http_names.clone()
+        } else {
+            Vec::new()
+        };
+        let mut inputs = TlsInputs { wanted, devices, digests: Vec::new(), names };
+        inputs.digests = inputs.files().map(|path| digest(path)).collect();
+        inputs
     }
 
     /// Logs a failed handshake, at most once per minute.
@@ -162,20 +241,49 @@ impl Tls {
     pub fn reload(&self) -> Result<(), String> {
         let mut made = self.made.lock();
         let (Some(made), Some(node)) = (&mut *made, self.node.upgrade()) else { return Ok(()) };
-        let parts = TlsInputs::of(&node, (self.wanted)(&node));
-        if parts != made.of {
-            let config = build_config(&node, &parts.wanted);
-            made.config =
-                Arc::new(config.map_err(|error| format!("{error}; the previous certificate stays in use"))?);
-            made.of = parts;
+        let inputs = self.inputs(&node);
+        if inputs != made.of {
+            let loaded = load(&node, inputs);
+            *made =
+                Arc::new(loaded.map_err(|error| format!("{error}; the previous certificate stays in use"))?);
         }
         Ok(())
     }
 }
 
-fn build_config(node: &Node, wanted: &Certificates) -> Result<ServerConfig, String> {
+fn load(node: &Node, inputs: TlsInputs) -> Result<Loaded, String> {
+    let wanted = &inputs.wanted;
     let provider = Arc::new(crypto::aws_lc_rs::default_provider());
-    let server_certificate = server_certificate(node, wanted, &provider)?;
+    let certificate = match &wanted.certificate {
+        Some(chain) => {
+            certified_key(chain, wanted.key.as_ref().unwrap_or(chain)).map_err(|error| error.to_string())?
+        }
+        None => self_signed::certificate(node, KeyType::Ecdsa, &provider)?,
+    };
+    let rsa = match &inputs.devices {
+        Some(DeviceSettings { rsa_certificate: Some(chain), rsa_key, .. }) => {
+            let rsa =
+                certified_key(chain, rsa_key.as_ref().unwrap_or(chain)).map_err(|error| error.to_string())?;
+            if rsa.key.algorithm() != SignatureAlgorithm::RSA {
+                return Err(format!(
+                    "{}: it is set as the RSA certificate, but has no RSA key",
+                    chain.display()
+                ));
+            }
+            Some(resolver(rsa))
+        }
+        _ => None,
+    };
+    let key = certificate.key.clone();
+    let config = Arc::new(build_config(wanted, certificate, provider)?);
+    Ok(Loaded { of: inputs, config, key, rsa: OnceCell::new_with(rsa) })
+}
+
+fn build_config(
+    wanted: &Certificates,
+    certificate: CertifiedKey,
+    provider: Arc<CryptoProvider>,
+) -> Result<ServerConfig, String> {
     let mut authorities = RootCertStore::empty();
     for authority in &wanted.authorities {
         let added = authorities.add(CertificateDer::from(&**authority));
@@ -184,122 +292,13 @@ fn build_config(node: &Node, wanted: &Certificates) -> Result<ServerConfig, Stri
     let clients = DeferredClientVerifier { provider: provider.clone(), authorities: authorities.subjects() };
     let config = ServerConfig::builder_with_provider(provider).with_protocol_versions(&[&TLS13, &TLS12]);
     let config = config.map_err(|error| error.to_string())?.with_client_cert_verifier(Arc::new(clients));
-    let mut config = config.with_cert_resolver(Arc::new(SingleCertAndKey::from(server_certificate)));
+    let mut config = config.with_cert_resolver(resolver(certificate));
     config.alpn_protocols = wanted.protocols.iter().map(|name| name.to_vec()).collect();
     Ok(config)
 }
 
-fn server_certificate(
-    node: &Node,
-    wanted: &Certificates,
-    provider: &CryptoProvider,
-) -> Result<CertifiedKey, String> {
-    match (&wanted.certificate, &wanted.key) {
-        (Some(certificate), Some(key)) => certified_key(certificate, key).map_err(|error| error.to_string()),
-        _ => self_signed_certificate(node, provider),
-    }
-}
-
-/// Loads the node's self-signed certificate, or generates one.
-fn self_signed_certificate(node: &Node, provider: &CryptoProvider) -> Result<CertifiedKey, String> {
-    let _one_at_a_time = GENERATION_LOCK.lock();
-    let stored_path = node.operator().data_dir().map(|directory| directory.join("https.pem"));
-    let is_fresh = |path: &&PathBuf| {
-        let made = fs::metadata(path).and_then(|file| file.modified());
-        made.is_ok_and(|made| made.elapsed().unwrap_or_default() < AGE_MAX)
-    };
-    let names = names(node);
-    // Regenerate the certificate if it is too old, is corrupt or does not cover every name.
-    let known = stored_path.as_ref().filter(is_fresh).and_then(|path| certified_key(path, path).ok());
-    if let Some(known) = known.filter(|known| covers(known, &names)) {
-        return Ok(known);
-    }
-    // Reuse the previous key, because gateways in other meshes may have pinned it.
-    let previous_key = stored_path.as_deref().and_then(stored_key);
-    let (certificate, key) =
-        generate_certificate(node, names, previous_key).map_err(|error| error.to_string())?;
-    if let Some(path) = &stored_path {
-        let text = format!("{}{}", pem("CERTIFICATE", &certificate), pem("PRIVATE KEY", key.secret_der()));
-        if let Err(error) = replace_own(path, text.as_bytes()) {
-            tracing::warn!(%error, path = %path.display(), "could not save the self-signed HTTPS certificate; it will change at the next start");
-        }
-    }
-    CertifiedKey::from_der(vec![certificate], key, provider).map_err(|error| error.to_string())
-}
-
-/// Returns the key of the previously generated certificate, unless it is missing or corrupt.
-fn stored_key(path: &Path) -> Option<EcdsaKeyPair> {
-    let key = PrivateKeyDer::from_pem_file(path).ok()?;
-    EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_ASN1_SIGNING, key.secret_der()).ok()
-}
-
-/// Returns the host names and addresses that the generated certificate must cover.
-fn names(node: &Node) -> Vec<String> {
-    let mut names = vec!["localhost".to_owned(), "127.0.0.1".into(), "::1".into()];
-    names.extend(node.operator().config().admin.http_names.iter().cloned());
-    names.extend(node.operator().contact().addrs.iter().map(|addr| addr.ip().to_string()));
-    names.sort_unstable();
-    names.dedup();
-    names
-}
-
-fn covers(certificate: &CertifiedKey, names: &[String]) -> bool {
-    let certificate = certificate.end_entity_cert().and_then(ParsedCertificate::try_from);
-    certificate.is_ok_and(|certificate| {
-        let lacks = |name: &String| {
-            ServerName::try_from(&**name).is_ok_and(|name| verify_server_name(&certificate, &name).is_err())
-        };
-        !names.iter().any(lacks)
-    })
-}
-
-/// Generates a self-signed certificate. Uses `key` if given, and a new key otherwise.
-fn generate_certificate(
-    node: &Node,
-    names: Vec<String>,
-    key: Option<EcdsaKeyPair>,
-) -> Result<(CertificateDer<'static>, PrivateKeyDer<'static>), rcgen::Error> {
-    let mut params = CertificateParams::new(names)?;
-    params.distinguished_name.push(DnType::CommonName, format!("Macula node {}", node.name()));
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let yesterday = now.saturating_sub(Duration::from_secs(86_400));
-    params.not_before = date_time_ymd(1970, 1, 1) + yesterday;
-    params.not_after = date_time_ymd(1970, 1, 1) + yesterday + LIFETIME;
-    let mut serial: [u8; 16] = rand::random();
-    serial[0] = serial[0] & 0x7f | 0x40;
-    params.serial_number = Some(SerialNumber::from(serial.to_vec()));
-    let key = key.map_or_else(|| EcdsaKeyPair::generate(&ECDSA_P256_SHA256_ASN1_SIGNING), Ok);
-    let key = key.map_err(|_| rcgen::Error::RemoteKeyError)?;
-    let secret = key.to_pkcs8v1().map_err(|_| rcgen::Error::RemoteKeyError)?.as_ref().to_vec();
-    let certificate = params.self_signed(&BrowserKey(key))?.der().clone();
-    Ok((certificate, PrivateKeyDer::Pkcs8(secret.into())))
-}
-
-/// Adapts an ECDSA P-256 key to rcgen's signing traits.
-struct BrowserKey(EcdsaKeyPair);
-
-impl PublicKeyData for BrowserKey {
-    fn der_bytes(&self) -> &[u8] {
-        self.0.public_key().as_ref()
-    }
-
-    fn algorithm(&self) -> &'static SignatureAlgorithm {
-        &PKCS_ECDSA_P256_SHA256
-    }
-}
-
-impl SigningKey for BrowserKey {
-    fn sign(&self, message: &[u8]) -> Result<Vec<u8>, rcgen::Error> {
-        let signature = self.0.sign(&SystemRandom::new(), message);
-        signature.map(|signature| signature.as_ref().to_vec()).map_err(|_| rcgen::Error::RemoteKeyError)
-    }
-}
-
-/// Encodes `der` as PEM with 64-character lines (RFC 7468).
-fn pem(label: &str, der: &[u8]) -> String {
-    let text = data_encoding::BASE64.encode(der);
-    let lines = text.as_bytes().chunks(64).map(|line| String::from_utf8_lossy(line).into_owned() + "\n");
-    format!("-----BEGIN {label}-----\n{}-----END {label}-----\n", lines.collect::<String>())
+fn resolver(certificate: CertifiedKey) -> Arc<SingleCertAndKey> {
+    Arc::new(SingleCertAndKey::from(certificate))
 }
 
 /// Accepts any client certificate whose key the client possesses. The chain is validated on each request

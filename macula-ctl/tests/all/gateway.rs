@@ -22,7 +22,7 @@ const WRONG: [u8; 2] = [4, 5];
 pub(crate) struct Device(TcpStream);
 
 /// Builds a CONNECT packet (§3.1).
-fn hello(id: &str, login: Option<(&str, &str)>) -> Vec<u8> {
+pub(crate) fn hello(id: &str, login: Option<(&str, &str)>) -> Vec<u8> {
     let text = |text: &str| [&(text.len() as u16).to_be_bytes()[..], text.as_bytes()].concat();
     let flags = if login.is_some() { 0b1100_0010 } else { 0b0000_0010 };
     let mut body = [text("MQTT"), vec![4, flags, 0, 60], text(id)].concat();

@@ -29,6 +29,7 @@ mod fanout;
 mod faults;
 mod files;
 mod gateway;
+mod gateway_tls;
 mod health;
 mod input;
 mod leader_calls;

@@ -10,7 +10,7 @@ use macula::config::GatewaySection;
 use macula::config::tls_files::{self, ClientAuthorities, TlsFileError};
 use macula::data_dir::file::is_pipe;
 use macula::gateway::GatewayListener;
-use macula_http::{Certificates, ConnectionLimits, PlaintextPolicy, Port, Tls};
+use macula_http::{Certificates, ConnectionLimits, DeviceSettings, PlaintextPolicy, Port, Tls};
 use macula_proto::report;
 use parking_lot::Mutex;
 use tokio::net::{TcpListener, TcpSocket};
@@ -64,13 +64,17 @@ impl Ports {
     pub(crate) fn new(hub: Arc<Hub>) -> Self {
         let connection_limits = new_connection_limits(&hub.node);
         let node = hub.node.clone();
-        let tls = |protocols: &'static [&'static [u8]]| {
+        let tls = |protocols: &'static [&'static [u8]], record_bytes_max: fn(&GatewaySection) -> usize| {
             let hub = Arc::downgrade(&hub);
             let authorities = move || hub.upgrade().map(|hub| hub.users.authorities.certificates());
-            Tls::new(&node, move |node| certificates(node, authorities().unwrap_or_default(), protocols))
+            Tls::for_devices(
+                &node,
+                move |node| certificates(node, authorities().unwrap_or_default(), protocols),
+                move |node| device_settings(node, record_bytes_max),
+            )
         };
-        let http_tls = tls(&[b"http/1.1"]);
-        let mqtt_tls = tls(&[]);
+        let http_tls = tls(&[b"http/1.1"], |config| config.http_tls_record_bytes_max);
+        let mqtt_tls = tls(&[], |config| config.mqtt_tls_record_bytes_max);
         Self {
             hub,
             connection_limits,
@@ -245,11 +249,15 @@ impl Ports {
 /// Checks the TLS files, whether or not a listener uses them yet.
 fn check_files(config: &GatewaySection) -> Result<(), GatewayError> {
     let failed = |key, error: TlsFileError| GatewayError::Certificate { key, cause: error.to_string() };
-    if let Some(chain) = &config.cert_file {
-        let key = config.key_file.as_ref().unwrap_or(chain);
+    for (chain, key, [chain_setting, key_setting]) in [
+        (&config.cert_file, &config.key_file, ["gateway.cert_file", "gateway.key_file"]),
+        (&config.rsa_cert_file, &config.rsa_key_file, ["gateway.rsa_cert_file", "gateway.rsa_key_file"]),
+    ] {
+        let Some(chain) = chain else { continue };
+        let key = key.as_ref().unwrap_or(chain);
         if !is_pipe(chain) && !is_pipe(key) {
             tls_files::certified_key(chain, key).map_err(|error| {
-                failed(if error.path == *chain { "gateway.cert_file" } else { "gateway.key_file" }, error)
+                failed(if error.path == *chain { chain_setting } else { key_setting }, error)
             })?;
         }
     }
@@ -292,4 +300,13 @@ fn certificates(node: &Node, authorities: Vec<Vec<u8>>, protocols: &'static [&'s
         None => (config.admin.https_cert_file.clone(), config.admin.https_key_file.clone()),
     };
     Certificates { certificate, key, authorities, protocols }
+}
+
+fn device_settings(node: &Node, record_bytes_max: fn(&GatewaySection) -> usize) -> DeviceSettings {
+    let config = node.operator().config();
+    DeviceSettings {
+        rsa_certificate: config.gateway.rsa_cert_file.clone(),
+        rsa_key: config.gateway.rsa_key_file.clone(),
+        record_bytes_max: Some(record_bytes_max(&config.gateway)),
+    }
 }

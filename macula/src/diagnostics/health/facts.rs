@@ -155,6 +155,10 @@ impl Node {
             let status = host::listener_certificate(chain, gateway.key_file.as_deref());
             certificates.push(ListenerCertificate { key: "gateway.cert_file", status });
         }
+        if let Some(chain) = gateway.rsa_cert_file.as_deref().filter(|_| is_gateway_open) {
+            let status = host::listener_certificate(chain, gateway.rsa_key_file.as_deref());
+            certificates.push(ListenerCertificate { key: "gateway.rsa_cert_file", status });
+        }
         certificates
     }
 
