@@ -25,6 +25,19 @@ pub const NAME_BYTES_MAX: usize = 255;
 /// Maximum number of segments in a topic or procedure name.
 pub const NAME_SEGMENTS_MAX: usize = 16;
 
+/// Maximum length of a name that every node accepts, even without
+/// [`LARGE_MESSAGES`](crate::Capabilities::LARGE_MESSAGES), in bytes.
+pub const BASE_NAME_BYTES_MAX: usize = 255;
+
+/// Maximum number of segments in a name that every node accepts.
+pub const BASE_NAME_SEGMENTS_MAX: usize = 16;
+
+/// Returns whether a name or pattern exceeds [`BASE_NAME_BYTES_MAX`] or [`BASE_NAME_SEGMENTS_MAX`].
+pub fn is_long_name(name: &str) -> bool {
+    name.len() > BASE_NAME_BYTES_MAX
+        || (name.len() > 2 * BASE_NAME_SEGMENTS_MAX && name.split('.').count() > BASE_NAME_SEGMENTS_MAX)
+}
+
 /// Maximum length of a realm name, in bytes.
 pub const REALM_BYTES_MAX: usize = 63;
 

@@ -76,6 +76,10 @@ impl Capabilities {
     pub const RELAY: Self = Self(32);
     /// The node gossips durable subscriptions and stores its messages for them.
     pub const DURABLE: Self = Self(64);
+    /// The node receives topics beyond [`BASE_NAME_BYTES_MAX`](crate::limits::BASE_NAME_BYTES_MAX) and
+    /// [`BASE_NAME_SEGMENTS_MAX`](crate::limits::BASE_NAME_SEGMENTS_MAX), and messages beyond
+    /// [`PAYLOAD_BYTES_MAX`](crate::limits::PAYLOAD_BYTES_MAX).
+    pub const LARGE_MESSAGES: Self = Self(128);
     /// All capabilities that this version supports.
     pub const CURRENT: Self = Self::DIRECTORY
         .with(Self::NUMBERED_CALLS)
@@ -83,7 +87,8 @@ impl Capabilities {
         .with(Self::NOTICES)
         .with(Self::PATHS)
         .with(Self::RELAY)
-        .with(Self::DURABLE);
+        .with(Self::DURABLE)
+        .with(Self::LARGE_MESSAGES);
 
     /// Returns the union of both sets.
     #[must_use]
