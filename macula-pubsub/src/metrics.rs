@@ -76,7 +76,7 @@ metrics! {
 pub enum DropReason {
     /// The queue to the peer was full.
     PeerFull,
-    /// There was no connection to the peer, or it broke.
+    /// There was no connection to the peer, it broke, or the peer's release cannot receive the message.
     PeerFailed,
     /// A subscriber's queue was full.
     SubscriberFull,

@@ -366,6 +366,9 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         self.inner.metrics.register(registry);
         let help = "Cached routes evicted because the cache was full";
         registry.register("pubsub_route_overflows", help, self.inner.routes.cache.overflows().clone());
+        let help =
+            "Copies not sent because the peer's release does not support long topics or large messages";
+        registry.register("pubsub_unsupported", help, self.inner.routes.outdated.withheld.clone());
     }
 
     /// Returns the source of subscription events.

@@ -11,7 +11,7 @@ use super::{Health, HealthFinding, name};
 use crate::Finding;
 use crate::checkup::network::REJOIN_ADVICE;
 use crate::probe::runtime::{SLOW_AFTER, STUCK_AFTER};
-use crate::text::count;
+use crate::text::{count, list};
 
 /// Time after startup during which a failure to join is not reported.
 const JOIN_GRACE_PERIOD: Duration = Duration::from_secs(10);
@@ -128,6 +128,15 @@ fn pubsub(facts: &HealthFacts) -> HealthFinding {
         );
         let advice = "move ids from topic names into headers or payloads, or raise `pubsub.max_cache_size`";
         return Finding::warning(name::PUBSUB, message, advice);
+    }
+    if !facts.outdated_subscribers.is_empty() {
+        let describe = |(node, missed): &(String, u64)| format!("{node} has missed {missed}");
+        let nodes: Vec<String> = facts.outdated_subscribers.iter().map(describe).collect();
+        let message = format!(
+            "older releases cannot receive messages with long topics or large payloads: {}",
+            list(&nodes)
+        );
+        return Finding::warning(name::PUBSUB, message, "upgrade these nodes");
     }
     Finding::ok(name::PUBSUB, "responding")
 }

@@ -43,6 +43,9 @@ pub struct HealthFacts {
     pub topic_cache_size: usize,
     /// Whether the node publishes to more topics than it can cache.
     pub is_topic_cache_thrashing: bool,
+    /// Names of the nodes that have missed messages because their release does not support long topics or large
+    /// payloads, each with the number of messages.
+    pub outdated_subscribers: Vec<(String, u64)>,
     /// Whether the node calls more procedures than it can cache.
     pub is_procedure_cache_thrashing: bool,
     /// Result of [`descriptors::shortage`](crate::probe::descriptors::shortage).

@@ -21,6 +21,7 @@ fn healthy() -> HealthFacts {
         handler_delay: None,
         topic_cache_size: 100,
         is_topic_cache_thrashing: false,
+        outdated_subscribers: Vec::new(),
         is_procedure_cache_thrashing: false,
         descriptor_shortage: None,
         policy_error: None,
@@ -164,4 +165,12 @@ fn shared_state_warns_about_replicas_and_memory() {
         let finding = shared_state(std::slice::from_ref(&state), is_alone);
         assert_eq!(finding.is_problem(), is_problem, "{state:?}");
     }
+}
+
+#[test]
+fn outdated_subscribers_are_named() {
+    let facts = HealthFacts { outdated_subscribers: vec![("shed".into(), 3)], ..healthy() };
+    assert_eq!(severity(&facts, name::PUBSUB), Severity::Warning);
+    let health = Health::from_findings(&evaluate(&facts).findings);
+    assert!(matches!(&health, Health::Degraded(why) if why.contains("shed has missed 3")), "{health:?}");
 }

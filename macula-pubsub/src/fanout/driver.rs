@@ -108,7 +108,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
     ) -> bool {
         let sent = match link.offer(frame, false, &self.transport, &self.tasks) {
             Offered::Sent => return true,
-            Offered::Full => return false,
+            Offered::Full | Offered::Unsupported => return false,
             Offered::Waits(_, sent) => sent,
         };
         let inner = self.clone();

@@ -27,6 +27,7 @@ use crate::interest::subscribers::{self, Subscribers, TreeSubscribers};
 use crate::metrics::PubSubMetrics;
 use crate::sealed;
 use crate::send::link::{Link, LinkLimits};
+use crate::send::outdated::OutdatedPeers;
 use crate::send::plan::Plan;
 
 /// Maximum number of dead or departed subscribers remembered per topic.
@@ -41,6 +42,7 @@ pub(crate) struct Routes<D> {
     me: NodeId,
     link_limits: LinkLimits,
     resent: Counter,
+    pub(crate) outdated: Arc<OutdatedPeers>,
     /// Highest sequence number used by any evicted route. New routes continue from this number, so that a
     /// topic's sequence numbers never decrease.
     sequence_floor: AtomicU64,
@@ -130,6 +132,7 @@ impl<D: Directory> Routes<D> {
             me,
             link_limits,
             resent,
+            outdated: Arc::default(),
             sequence_floor: AtomicU64::new(0),
             outside_generation: AtomicU64::new(0),
             direct_max: OnceLock::new(),
@@ -282,7 +285,12 @@ impl<D: Directory> Routes<D> {
             }
             return link;
         }
-        let link = Arc::new(Link::new(contact.clone(), self.link_limits, self.resent.clone()));
+        let link = Arc::new(Link::new(
+            contact.clone(),
+            self.link_limits,
+            self.resent.clone(),
+            self.outdated.clone(),
+        ));
         links.insert(contact.id, Arc::downgrade(&link));
         link
     }

@@ -122,6 +122,9 @@ pub enum MissReason {
     /// The message waits for the node's durable subscriptions in memory only, and is lost if this node stops.
     #[error("waiting in memory only, because this node has no data directory or its disk is not responding")]
     NotStored,
+    /// The message was not sent, because the node's release does not support the length of its topic or its size.
+    #[error("its release does not support long topics or large messages: upgrade it")]
+    Unsupported,
 }
 
 /// A copy for one node, which is retransmitted until it is acknowledged or this handle is dropped.
@@ -552,7 +555,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         loop {
             let next_check = (Instant::now() + RECONNECT_INTERVAL).min(until);
             if let Ok(outcome) = tokio::time::timeout_at(next_check, &mut unacked_copy.outcome).await {
-                return read_outcome(outcome.ok());
+                return read_outcome(Some(outcome.map_err(|_| MissReason::Unsupported)?));
             }
             // Stop waiting for dead peers, which new messages would skip as well.
             let is_lost = self.routes.is_gone(&peer) && !self.transport.is_connected(&peer);

@@ -103,7 +103,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         let plan = self.plan_for(route, &mut order.plan);
         plan.local.renew(&self.local, &plan.content);
         let first = payloads.peek().filter(|first| can_share(first))?;
-        if !plan.remote.is_plain() || !plan.local.is_empty() {
+        if plan.has_long_topic || !plan.remote.is_plain() || !plan.local.is_empty() {
             return None;
         }
         let first_bytes = first.bytes.len();

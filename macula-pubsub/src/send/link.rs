@@ -26,6 +26,7 @@ use tokio_util::task::TaskTracker;
 use crate::deliver::acks::AckNumber;
 use crate::deliver::alias::ALIASES_MAX;
 use crate::deliver::receipt::Outcome;
+use crate::send::outdated::{self, OutdatedPeers};
 use crate::send::plan::{Batch, alias_header};
 
 /// Number of times that queue groups try a peer last after it was found unreachable.
@@ -38,6 +39,7 @@ pub(crate) struct Link {
     limits: LinkLimits,
     /// Counts retransmitted frames.
     resent: Counter,
+    outdated: Arc<OutdatedPeers>,
 }
 
 /// Queue limits and dial timeout of a link.
@@ -57,6 +59,8 @@ struct State {
     lanes: u64,
     /// Number of aliases assigned on the current lane, or `None` if the peer does not support them.
     numbers: Option<u32>,
+    /// Whether the peer on the current lane lacks [`Capabilities::LARGE_MESSAGES`].
+    is_outdated: bool,
     waiting: VecDeque<Waiting>,
     waiting_bytes: usize,
     /// Frames to resend on each new connection until they are acknowledged or abandoned.
@@ -72,6 +76,8 @@ struct State {
 #[derive(Debug)]
 struct Waiting {
     frame: Frame,
+    /// The frame's key in [`State::unacked`], if it is to be acknowledged.
+    number: Option<AckNumber>,
     /// Reports whether the frame was sent. The frame is discarded if the receiver is dropped.
     notify: oneshot::Sender<Sent>,
 }
@@ -79,7 +85,7 @@ struct Waiting {
 #[derive(Debug)]
 struct Unacked {
     frame: Frame,
-    /// Reports the acknowledgement.
+    /// Reports the acknowledgement. Dropped if the peer's release cannot receive the frame.
     notify: oneshot::Sender<Outcome>,
     /// Whether the frame was written to a lane at least once.
     was_sent: bool,
@@ -92,7 +98,7 @@ struct Unacked {
 pub(crate) enum Sent {
     /// The frame was written to a lane.
     Yes,
-    /// No connection could be established.
+    /// No connection could be established, or the peer's release cannot receive the frame.
     Failed,
 }
 
@@ -109,6 +115,8 @@ pub(crate) enum Offered {
     Sent,
     /// The frame was dropped for lack of room.
     Full,
+    /// The frame was dropped because the peer's release cannot receive it.
+    Unsupported,
     /// The frame was queued. Dropping the receiver discards it.
     Waits(WaitsFor, oneshot::Receiver<Sent>),
 }
@@ -126,12 +134,18 @@ pub(crate) struct PeerAlias {
 }
 
 impl Link {
-    pub(crate) fn new(contact: Contact, limits: LinkLimits, resent: Counter) -> Self {
+    pub(crate) fn new(
+        contact: Contact,
+        limits: LinkLimits,
+        resent: Counter,
+        outdated: Arc<OutdatedPeers>,
+    ) -> Self {
         let state = State {
             contact,
             lane: None,
             lanes: 0,
             numbers: None,
+            is_outdated: false,
             waiting: VecDeque::new(),
             waiting_bytes: 0,
             unacked: BTreeMap::new(),
@@ -140,7 +154,7 @@ impl Link {
             blocked: false,
             passes: 0,
         };
-        Self { peer: state.contact.id, state: Mutex::new(state), limits, resent }
+        Self { peer: state.contact.id, state: Mutex::new(state), limits, resent, outdated }
     }
 
     pub(crate) fn peer(&self) -> NodeId {
@@ -222,6 +236,9 @@ impl Link {
         tasks: &TaskTracker,
     ) -> Offered {
         let mut state = self.state.lock();
+        if self.withholds(&state, &frame) {
+            return Offered::Unsupported;
+        }
         let frame = match state.try_send(frame.into()) {
             Attempt::Sent => return Offered::Sent,
             Attempt::Lost => return Offered::Full,
@@ -241,7 +258,7 @@ impl Link {
         if bytes > self.limits.waiting_bytes_max && !state.waiting.is_empty() {
             return Offered::Full;
         }
-        let sent = state.wait(frame);
+        let sent = state.wait(frame, None);
         self.start_to_drain(state, transport, tasks);
         Offered::Waits(waits_for, sent)
     }
@@ -249,7 +266,8 @@ impl Link {
     /// Sends a frame, and resends it ahead of newer frames on each new connection until it is
     /// [acknowledged](Self::acknowledge) or [abandoned](Self::forget).
     ///
-    /// Returns `None` if `may_refuse` is set and too much data is unacknowledged.
+    /// Returns `None` if `may_refuse` is set and too much data is unacknowledged. The returned channel closes
+    /// without an outcome if the peer's release cannot receive the frame.
     pub(crate) fn send_reliably<T: Transport>(
         self: &Arc<Self>,
         number: AckNumber,
@@ -259,6 +277,10 @@ impl Link {
         tasks: &TaskTracker,
     ) -> Option<oneshot::Receiver<Outcome>> {
         let mut state = self.state.lock();
+        let (notify, outcome) = oneshot::channel();
+        if self.withholds(&state, &frame) {
+            return Some(outcome);
+        }
         let bytes = state.unacked_bytes + frame.wire_len();
         if may_refuse && bytes > self.limits.unacked_bytes_max && !state.unacked.is_empty() {
             return None;
@@ -267,9 +289,8 @@ impl Link {
         let (was_sent, sent) = match state.try_send(frame.clone().into()) {
             Attempt::Sent => (true, None),
             Attempt::Lost => (false, None),
-            Attempt::Back(frame) => (false, Some(state.wait(frame))),
+            Attempt::Back(frame) => (false, Some(state.wait(frame, Some(number)))),
         };
-        let (notify, outcome) = oneshot::channel();
         state.unacked.insert(number, Unacked { frame, notify, was_sent, sent });
         self.start_to_drain(state, transport, tasks);
         Some(outcome)
@@ -301,6 +322,28 @@ impl Link {
         tasks.spawn(self.clone().drain(transport.clone()));
     }
 
+    /// Returns whether the peer on the open lane cannot receive `frame`, and records the miss if so.
+    fn withholds(&self, state: &State, frame: &Frame) -> bool {
+        // A closed lane says nothing about the peer, which may have been upgraded since.
+        let is_withheld = state.is_outdated
+            && state.lane.as_ref().is_some_and(|lane| !lane.is_closed())
+            && outdated::is_large(frame);
+        if is_withheld {
+            self.outdated.record(self.peer);
+        }
+        is_withheld
+    }
+
+    /// Like [`withholds`](Self::withholds) for a queued frame, which then no longer awaits an acknowledgement.
+    fn withholds_queued(&self, waiting: &Waiting) -> bool {
+        let mut state = self.state.lock();
+        let is_withheld = self.withholds(&state, &waiting.frame);
+        if is_withheld && let Some(number) = waiting.number {
+            state.take_unacked(number);
+        }
+        is_withheld
+    }
+
     /// Spawns the drain task if frames are queued and it is not already running.
     fn start_to_drain<T: Transport>(
         self: &Arc<Self>,
@@ -330,6 +373,10 @@ impl Link {
             let Some(lane) = self.lane(transport).await else { break };
             if waiting.notify.is_closed() {
                 // The publisher has already reported this copy as undelivered.
+                return;
+            }
+            if self.withholds_queued(&waiting) {
+                let _ = waiting.notify.send(Sent::Failed);
                 return;
             }
             let sent = match lane.try_send(waiting.frame) {
@@ -373,8 +420,13 @@ impl Link {
         }
         match tokio::time::timeout(self.limits.dial_timeout, dial(transport, contact)).await {
             Ok(Ok((lane, capabilities))) => {
-                self.resend_unacked(&lane).await.ok()?;
+                let is_outdated = !capabilities.contains(Capabilities::LARGE_MESSAGES);
+                if !is_outdated {
+                    self.outdated.forget(&self.peer);
+                }
+                self.resend_unacked(&lane, is_outdated).await.ok()?;
                 let mut state = self.state.lock();
+                state.is_outdated = is_outdated;
                 state.lane = Some(lane.clone());
                 state.lanes += 1;
                 state.numbers = capabilities.contains(Capabilities::NUMBERED_TOPICS).then_some(0);
@@ -413,7 +465,7 @@ impl Link {
     }
 
     /// Resends unacknowledged frames on a new lane, since they may have been lost with an earlier one.
-    async fn resend_unacked(&self, lane: &LaneSender) -> Result<(), LaneError> {
+    async fn resend_unacked(&self, lane: &LaneSender, is_outdated: bool) -> Result<(), LaneError> {
         let unacked: Vec<(AckNumber, Frame)> = {
             let mut state = self.state.lock();
             let lost = |(number, unacked): (&AckNumber, &mut Unacked)| {
@@ -422,6 +474,11 @@ impl Link {
             state.unacked.iter_mut().filter_map(lost).collect()
         };
         for (number, frame) in unacked {
+            if is_outdated && !lane.is_closed() && outdated::is_large(&frame) {
+                self.outdated.record(self.peer);
+                self.state.lock().take_unacked(number);
+                continue;
+            }
             lane.send(frame).await?;
             if let Some(unacked) = self.state.lock().unacked.get_mut(&number)
                 && std::mem::replace(&mut unacked.was_sent, true)
@@ -450,10 +507,10 @@ impl Unacked {
 
 impl State {
     /// Appends a frame to the send queue.
-    fn wait(&mut self, frame: Frame) -> oneshot::Receiver<Sent> {
+    fn wait(&mut self, frame: Frame, number: Option<AckNumber>) -> oneshot::Receiver<Sent> {
         let (notify, sent) = oneshot::channel();
         self.waiting_bytes += frame.wire_len();
-        self.waiting.push_back(Waiting { frame, notify });
+        self.waiting.push_back(Waiting { frame, number, notify });
         sent
     }
 
@@ -523,7 +580,7 @@ mod tests {
     #[tokio::test]
     async fn only_blocked_lane_reports_full() {
         let transport = MemoryNetwork::new(1).node(1);
-        let link = Arc::new(Link::new(transport.local(), LIMITS, Counter::default()));
+        let link = Arc::new(Link::new(transport.local(), LIMITS, Counter::default(), Arc::default()));
         let frame = || Frame::new(FrameKind::PUBLISH, &wire::Publish::default(), Bytes::new()).unwrap();
         let offer = || link.offer(frame(), false, &transport, &TaskTracker::new());
         let (lane, mut queue) = lane_queue(10_000);
@@ -543,8 +600,8 @@ mod tests {
     #[tokio::test]
     async fn only_the_recipient_can_acknowledge_and_only_once() {
         let transport = MemoryNetwork::new(1).node(1);
-        let [asked, other] =
-            [0; 2].map(|_| Arc::new(Link::new(transport.local(), LIMITS, Counter::default())));
+        let [asked, other] = [0; 2]
+            .map(|_| Arc::new(Link::new(transport.local(), LIMITS, Counter::default(), Arc::default())));
         let (lane, _queue) = lane_queue(10_000);
         asked.state.lock().lane = Some(lane);
         let payload = Bytes::from(vec![0; 80]);

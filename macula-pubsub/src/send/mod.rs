@@ -6,6 +6,7 @@
 //!         └ dispatch.rs        numbers the message and hands it to the recipients
 //!             ├ link.rs        lane and send queue of one peer
 //!             └ selective.rs   filters, trees, group.rs, acknowledged.rs, traced.rs
+//!   outdated.rs                peers that cannot receive long topics or large payloads
 //!   progress.rs, pause.rs      wait for queued copies and yield to the sending tasks
 //!   sequence.rs                holds a message back until earlier ones on other topics are sent
 //! ```
@@ -15,6 +16,7 @@ pub(crate) mod context;
 pub(crate) mod dispatch;
 pub(crate) mod group;
 pub(crate) mod link;
+pub(crate) mod outdated;
 mod pause;
 pub(crate) mod plan;
 pub(crate) mod progress;

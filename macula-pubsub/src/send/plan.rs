@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use macula_dht::Directory;
+use macula_proto::limits::{PAYLOAD_BYTES_MAX, is_long_name};
 use macula_proto::{Frame, FrameKind, ProtoError, Series, SeriesKinds, wire};
 use macula_transport::{Outgoing, Transport};
 use prost::Message as _;
@@ -32,6 +33,8 @@ pub(crate) struct Plan {
     pub(crate) content: Content,
     /// How long the message may wait for room.
     wait: Duration,
+    /// Whether the topic exceeds the limits of older releases.
+    pub(crate) has_long_topic: bool,
     /// Remote subscribers.
     pub(crate) remote: Subscribers,
     /// Local subscribers.
@@ -80,7 +83,13 @@ impl Plan {
     /// Returns whether every subscriber gets the loaded message unchanged.
     pub(crate) fn is_plain(&self) -> bool {
         let Content { payload, retained_as, .. } = &self.content;
-        self.remote.is_plain() && payload.headers.is_empty() && *retained_as == 0
+        self.remote.is_plain() && payload.headers.is_empty() && *retained_as == 0 && !self.is_large()
+    }
+
+    /// Returns whether only peers with [`LARGE_MESSAGES`](macula_proto::Capabilities::LARGE_MESSAGES) can receive
+    /// the loaded message.
+    pub(crate) fn is_large(&self) -> bool {
+        self.has_long_topic || self.content.payload.bytes.len() > PAYLOAD_BYTES_MAX
     }
 }
 
@@ -122,6 +131,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             Box::new(Plan {
                 content: self.content(route.realm(), route.topic(), Payload::default()),
                 wait: Duration::ZERO,
+                has_long_topic: is_long_name(route.topic().as_str()),
                 remote: self.routes.subscribers(route, self.gate.as_ref(), &self.metrics),
                 local: Audience::default(),
                 aliases: Vec::new(),

@@ -75,6 +75,12 @@ impl Progress {
                     self.pending().unserved.extend(picks);
                 }
             }
+            Offered::Unsupported => {
+                self.published.failed += self.messages;
+                if !picks.is_empty() {
+                    self.pending().unserved.extend(picks);
+                }
+            }
             Offered::Waits(waits_for, sent) => {
                 self.pending().waiting.push(WaitingCopy { waits_for, sent, picks });
             }
@@ -192,7 +198,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             };
             let sent = match self.offer(&link, content.to_frame(options.wait, &scope).ok()?, options) {
                 Offered::Sent => return Some(0),
-                Offered::Full => continue,
+                Offered::Full | Offered::Unsupported => continue,
                 Offered::Waits(_, sent) => timeout_at(deadline, sent).await,
             };
             if matches!(sent, Ok(Ok(Sent::Yes))) {

@@ -31,7 +31,8 @@ pub struct Published {
     pub local: usize,
     /// Copies dropped because the send queue to a peer, or a local subscription's queue, was full.
     pub dropped: usize,
-    /// Remote nodes to which no connection could be established in time.
+    /// Remote nodes to which no connection could be established in time, or whose release does not support the
+    /// length of the topic or the size of the message.
     pub failed: usize,
     /// Remote nodes that were not sent the message because the directory returned only a sample of the
     /// subscribers. This is an estimated upper bound, since some of those nodes may not want this topic.

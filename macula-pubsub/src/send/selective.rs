@@ -55,7 +55,8 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         let Plan { content, remote, local, .. } = plan;
         let number = is_acknowledged.then(|| self.next_number());
         let has_trees = !copies.spread.is_empty();
-        let recipients: &[Arc<Link>] = if is_acknowledged { &remote.links } else { remote.direct() };
+        let recipients: &[Arc<Link>] =
+            if is_acknowledged || plan.is_large() { &remote.links } else { remote.direct() };
         let links = recipients.iter().chain(&copies.links);
         // A node chosen for a queue group gets a separate frame, which normally also serves its ungrouped
         // subscriptions. With trees, that frame is only for the groups, so the node needs the common frame as
@@ -95,10 +96,14 @@ impl<T: Transport, D: Directory> Inner<T, D> {
 
     fn copies(&self, plan: &Plan, is_acknowledged: bool) -> Copies {
         let Plan { content, remote, local, .. } = plan;
-        let Chosen { links, mut groups } = remote.choose(&content.payload, is_acknowledged, &self.metrics);
-        let mut copies =
-            Copies { links, spread: self.positions(remote, content.sequence - 1), ..Copies::default() };
-        copies.scope.apart = is_acknowledged && !copies.spread.is_empty();
+        // A large message bypasses the trees, because a member of an older release could not forward it.
+        let is_large = plan.is_large();
+        let Chosen { links, mut groups } =
+            remote.choose(&content.payload, is_acknowledged || is_large, &self.metrics);
+        let spread = if is_large { Spread::default() } else { self.positions(remote, content.sequence - 1) };
+        let mut copies = Copies { links, spread, ..Copies::default() };
+        copies.scope.apart =
+            if is_large { !remote.trees.is_empty() } else { is_acknowledged && !copies.spread.is_empty() };
         if is_acknowledged || !groups.is_empty() {
             copies.local.grouped = true;
             for group in local.groups(&content.payload) {
@@ -139,7 +144,8 @@ fn frames_for_groups(
     let frame = |(_, picks): &(Arc<Link>, Vec<Pick>)| {
         let groups = picks.iter().map(|pick| pick.group.clone()).collect();
         let handed_over = !copies.spread.is_empty();
-        content.to_frame(options.wait, &Scope { grouped: true, groups, handed_over, apart: false })
+        content
+            .to_frame(options.wait, &Scope { grouped: true, groups, handed_over, apart: copies.scope.apart })
     };
     copies.picked.values().map(frame).collect()
 }

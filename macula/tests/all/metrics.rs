@@ -28,7 +28,7 @@ const FAULT_METRICS: &str = "
     durable_backlogs_full durable_duplicates durable_malformed durable_missed durable_refused
     group_behind group_refused group_sessions_lost group_store_failures group_voters_silent
     pubsub_announce_failures pubsub_duplicates pubsub_group_handovers pubsub_group_missed pubsub_group_unserved pubsub_resent
-    pubsub_retained pubsub_retained_failures pubsub_unresolved pubsub_unwanted
+    pubsub_retained pubsub_retained_failures pubsub_unresolved pubsub_unsupported pubsub_unwanted
     pubsub_tree_answered pubsub_tree_duplicates pubsub_tree_grafts pubsub_tree_links_lost pubsub_tree_links_refused pubsub_tree_lost
     pubsub_tree_prunes pubsub_tree_slow pubsub_tree_wanted
     rpc_cache_evicted rpc_calls_retried rpc_frames_dropped rpc_handlers_timed_out rpc_provider_overflows

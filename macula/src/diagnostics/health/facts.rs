@@ -15,6 +15,7 @@ use macula_transport::QuicTransport;
 
 use crate::Node;
 use crate::data_dir::DataDir;
+use crate::diagnostics::display_name;
 use crate::node::core::task;
 use crate::supervisor::{TaskState, TaskStatus};
 
@@ -36,6 +37,7 @@ impl Node {
             .chain(self.gateway_checks());
         let settled = positions.members.iter().filter(|it| it.is_settled && positions.is_routable(it));
         let kademlia = core.directory.as_kademlia();
+        let outdated = core.pubsub.outdated_subscribers().into_iter();
         HealthFacts {
             uptime: self.operator().uptime(),
             is_shutting_down: self.operator().is_shutting_down(),
@@ -63,6 +65,9 @@ impl Node {
             handler_delay: handlers.map(RuntimeProbe::delay),
             topic_cache_size: config.pubsub.max_cache_size,
             is_topic_cache_thrashing: core.pubsub.is_cache_thrashing(),
+            outdated_subscribers: outdated
+                .map(|(id, missed)| (display_name(&core.names, id), missed))
+                .collect(),
             is_procedure_cache_thrashing: core.rpc.is_cache_thrashing(),
             descriptor_shortage: descriptors::shortage(),
             policy_error: self.operator().policy().trouble,
