@@ -150,7 +150,10 @@ impl Client {
         }
         let request = request.body(Full::new(body)).map_err(|error| {
             let message = format!("an argument is too long, or has characters that are not allowed: {error}");
-            CliError::usage(message, "names are limited to 255 bytes and values to 1,024")
+            CliError::usage(
+                message,
+                "topics are limited to 5,120 bytes, other names to 255 and values to 1,024",
+            )
         })?;
         let response = sender.send_request(request).await.map_err(broken)?;
         let status = response.status();

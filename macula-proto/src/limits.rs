@@ -19,11 +19,12 @@ pub const SERIES_BYTES_MAX: usize = 16 * 1024;
 /// Maximum number of addresses in a [`Contact`](crate::Contact).
 pub const CONTACT_ADDRS_MAX: usize = 8;
 
-/// Maximum length of a topic or procedure name, in bytes.
-pub const NAME_BYTES_MAX: usize = 255;
+/// Maximum length of a topic or procedure name, in bytes. Holds an MQTT topic of 1,024 bytes that are all
+/// [escaped](crate::spelling), and a link's prefix.
+pub const NAME_BYTES_MAX: usize = 5 * 1024;
 
-/// Maximum number of segments in a topic or procedure name.
-pub const NAME_SEGMENTS_MAX: usize = 16;
+/// Maximum number of segments in a topic or procedure name. Pattern matchers need it to be below 64.
+pub const NAME_SEGMENTS_MAX: usize = 48;
 
 /// Maximum length of a name that every node accepts, even without
 /// [`LARGE_MESSAGES`](crate::Capabilities::LARGE_MESSAGES), in bytes.

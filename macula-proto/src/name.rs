@@ -5,9 +5,11 @@ use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
-use crate::limits::{NAME_BYTES_MAX, NAME_SEGMENTS_MAX};
+use crate::limits::{
+    BASE_NAME_BYTES_MAX, BASE_NAME_SEGMENTS_MAX, NAME_BYTES_MAX, NAME_SEGMENTS_MAX, is_long_name,
+};
 
-/// A case-sensitive topic or procedure name of 1–255 bytes, with at most 16 dot-separated segments of
+/// A case-sensitive topic or procedure name of 1–5,120 bytes, with at most 48 dot-separated segments of
 /// `[A-Za-z0-9_-]`.
 ///
 /// ```
@@ -23,10 +25,10 @@ pub struct Name(Arc<str>);
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum NameError {
-    /// Empty, or longer than 255 bytes.
+    /// Empty, or longer than [`NAME_BYTES_MAX`].
     #[error("invalid name length: {0} bytes (expected 1 to {NAME_BYTES_MAX})")]
     Length(usize),
-    /// More than 16 segments.
+    /// More than [`NAME_SEGMENTS_MAX`] segments.
     #[error("`{name}` has {segments} segments: at most {NAME_SEGMENTS_MAX} are allowed")]
     Segments {
         /// The name as given.
@@ -45,6 +47,12 @@ pub enum NameError {
         /// The offending character.
         found: char,
     },
+    /// The name is valid for a topic, but too long for a replicated object. See [`Name::for_object`].
+    #[error(
+        "the name of a lock, election, log or shared object is limited to {BASE_NAME_BYTES_MAX} bytes and \
+         {BASE_NAME_SEGMENTS_MAX} segments"
+    )]
+    TooLongForObject,
 }
 
 impl Name {
@@ -56,6 +64,15 @@ impl Name {
     /// Returns the segments from left to right.
     pub fn segments(&self) -> std::str::Split<'_, char> {
         self.0.split('.')
+    }
+
+    /// Checks that this name may be used for a lock, an election, a log or a shared object. Every release
+    /// replicates these objects, so their names must be valid in every release.
+    ///
+    /// # Errors
+    /// [`NameError::TooLongForObject`] if the name exceeds [`BASE_NAME_BYTES_MAX`] or [`BASE_NAME_SEGMENTS_MAX`].
+    pub fn for_object(self) -> Result<Self, NameError> {
+        if is_long_name(&self.0) { Err(NameError::TooLongForObject) } else { Ok(self) }
     }
 
     /// Returns whether `c` is valid in a segment.
@@ -110,21 +127,30 @@ mod tests {
     #[test]
     fn invalid_input_reports_the_violated_rule() {
         assert_eq!("".parse::<Name>(), Err(NameError::Length(0)));
-        assert_eq!("a".repeat(256).parse::<Name>(), Err(NameError::Length(256)));
+        assert_eq!("a".repeat(5_121).parse::<Name>(), Err(NameError::Length(5_121)));
         for bad in [".", "a.", ".a", "a..b"] {
             assert_eq!(bad.parse::<Name>(), Err(NameError::EmptySegment(bad.into())), "{bad}");
         }
         for (bad, found) in [("a.*", '*'), ("a b", ' '), ("é", 'é'), ("a\0", '\0')] {
             assert_eq!(bad.parse::<Name>(), Err(NameError::Character { name: bad.into(), found }), "{bad}");
         }
-        let deep = vec!["s"; 17].join(".");
-        assert_eq!(deep.parse::<Name>(), Err(NameError::Segments { name: deep.clone(), segments: 17 }));
+        let deep = vec!["s"; 49].join(".");
+        assert_eq!(deep.parse::<Name>(), Err(NameError::Segments { name: deep.clone(), segments: 49 }));
     }
 
     #[test]
     fn the_limits_themselves_are_allowed() {
-        assert!(vec!["s"; 16].join(".").parse::<Name>().is_ok());
-        assert!("a".repeat(255).parse::<Name>().is_ok());
+        assert!(vec!["s"; 48].join(".").parse::<Name>().is_ok());
+        assert!("a".repeat(5_120).parse::<Name>().is_ok());
         assert!("Ab-9_".parse::<Name>().is_ok());
+    }
+
+    #[test]
+    fn object_names_are_valid_in_every_release() {
+        let check = |name: String| name.parse::<Name>().unwrap().for_object().map(drop);
+        assert_eq!(check("a".repeat(255)), Ok(()));
+        assert_eq!(check(["s"; 16].join(".")), Ok(()));
+        assert_eq!(check("a".repeat(256)), Err(NameError::TooLongForObject));
+        assert_eq!(check(["s"; 17].join(".")), Err(NameError::TooLongForObject));
     }
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use macula_dht::Directory;
+use macula_proto::limits::NAME_BYTES_MAX;
 use macula_proto::{
     Access, Action, Clock as _, Forbidden, Frame, FrameKind, Gate, Name, NodeId, RateLimit, RateLimiter,
     Realm, SystemClock, Timestamp, wire,
@@ -33,11 +34,11 @@ const SIMILAR_MAX: usize = 8;
 /// Maximum number of entries in the response to a survey.
 pub(super) const SURVEY_ENTRIES_MAX: usize = 256;
 
-/// Maximum total size of the entries in a survey response, which must fit in a frame header of 64 KiB.
+/// Maximum total size of the entries in a response, which must fit in a frame header of 64 KiB.
 const SURVEY_BYTES_MAX: usize = 48 * 1024;
 
 /// Upper bound on the encoded size of one entry.
-const ENTRY_BYTES_MAX: usize = 2 * 1024;
+const ENTRY_BYTES_MAX: usize = NAME_BYTES_MAX + 2 * 1024;
 
 /// Limit on the queries served for all peers together. Each query may scan many subscriptions.
 const TOTAL_RATE: RateLimit = RateLimit::per(20, Duration::from_secs(1));
@@ -136,20 +137,12 @@ impl<T: Transport, D: Directory> TraceService<T, D> {
             let refusal = truncate(&forbidden.to_string(), REFUSAL_BYTES_MAX);
             return wire::TraceTold { refusal, ..Default::default() };
         }
-        let entries = self.entries_near(requester, target).iter().map(entry_to_wire).collect();
+        let entries = encode_entries(&self.entries_near(requester, target));
         wire::TraceTold { is_outside: !self.realms.contains(&target.realm), entries, ..Default::default() }
     }
 
     fn survey_response(&self, requester: NodeId, realm: &Realm) -> wire::TraceTold {
-        let mut entries = Vec::new();
-        let mut bytes = 0;
-        for entry in self.entries_in(requester, realm).iter().map(entry_to_wire) {
-            bytes += entry.encoded_len();
-            if bytes > SURVEY_BYTES_MAX {
-                break;
-            }
-            entries.push(entry);
-        }
+        let entries = encode_entries(&self.entries_in(requester, realm));
         wire::TraceTold { is_outside: !self.realms.contains(realm), entries, ..Default::default() }
     }
 
@@ -349,6 +342,16 @@ impl QueryLimiter {
         }
         is_admitted
     }
+}
+
+/// Encodes as many of the leading entries as fit in a response.
+fn encode_entries(entries: &[TracedEntry]) -> Vec<wire::TraceEntry> {
+    let mut bytes = 0;
+    let fits = |entry: &wire::TraceEntry| {
+        bytes += entry.encoded_len();
+        bytes <= SURVEY_BYTES_MAX
+    };
+    entries.iter().map(entry_to_wire).take_while(fits).collect()
 }
 
 #[cfg(test)]

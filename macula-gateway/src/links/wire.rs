@@ -102,7 +102,8 @@ impl Writer {
 /// Splits off the next frame to write.
 fn next_part(outgoing: &mut Frame) -> Frame {
     let mut room = FRAME_BYTES;
-    let messages = first(&mut outgoing.messages, &mut room, |message| message.payload.len());
+    let messages =
+        first(&mut outgoing.messages, &mut room, |message| message.topic.len() + message.payload.len());
     let calls = first(&mut outgoing.calls, &mut room, |call| call.payload.len());
     let answers = first(&mut outgoing.answers, &mut room, |answer| answer.payload.len());
     let hello = outgoing.hello.take();

@@ -141,8 +141,16 @@ mod tests {
     }
 
     #[test]
+    fn any_topic_of_1024_bytes_and_32_levels_is_accepted() {
+        for long in ["é".repeat(512), vec!["-_".repeat(15); 32].join("/"), "/".repeat(31)] {
+            assert_eq!(topic(name(&long).unwrap().as_str()), long);
+            assert!(filter(&format!("$share/workers/{long}/#")).is_ok());
+        }
+    }
+
+    #[test]
     fn overlong_topics_are_reported_as_too_long() {
-        for long in ["a".repeat(256), ["a"; 17].join("/"), "é".repeat(40)] {
+        for long in ["a".repeat(5_121), ["a"; 49].join("/"), "é".repeat(641)] {
             assert_eq!(name(&long), Err(TopicError::TooLong));
             assert_eq!(filter(&long), Err(TopicError::TooLong));
         }

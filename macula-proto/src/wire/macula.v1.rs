@@ -367,7 +367,7 @@ pub struct Publish {
     /// empty: the default realm
     #[prost(string, tag = "1")]
     pub realm: ::prost::alloc::string::String,
-    /// a name, 1-255 bytes; never a pattern
+    /// a name, 1-5,120 bytes; never a pattern
     #[prost(string, tag = "2")]
     pub topic: ::prost::alloc::string::String,
     /// 32 bytes, or empty for the sender; a direct delivery must not name another node
@@ -420,7 +420,7 @@ pub struct Publish {
 /// The position of a message among its publisher's messages in one tree.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TreePlace {
-    /// the pattern that identifies the tree within the message's realm; 1-255 bytes
+    /// the pattern that identifies the tree within the message's realm; 1-5,120 bytes
     #[prost(string, tag = "1")]
     pub pattern: ::prost::alloc::string::String,
     /// random value chosen whenever the publisher restarts its numbering
@@ -563,7 +563,7 @@ pub struct PublishHeader {
 /// ignores `conditions` sends too many messages but never too few, and the subscriber's node filters again.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Interest {
-    /// 1-255 bytes each, at most 128; the whole value has at most 1 KiB
+    /// 1-5,120 bytes each, at most 128; the whole value has at most 1 KiB
     #[prost(string, repeated, tag = "1")]
     pub patterns: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// at most 128; a pattern without a condition is unconditional
@@ -591,7 +591,7 @@ pub struct InterestCondition {
 /// Inside a KeptValue the topic is always set, and the value is cleared by expiring.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Retained {
-    /// 1-255 bytes
+    /// 1-5,120 bytes
     #[prost(string, tag = "1")]
     pub topic: ::prost::alloc::string::String,
     /// as in Publish
@@ -714,7 +714,7 @@ pub struct Call {
     /// empty: the default realm
     #[prost(string, tag = "1")]
     pub realm: ::prost::alloc::string::String,
-    /// a name, 1 to 255 bytes
+    /// a name, 1 to 5,120 bytes
     #[prost(string, tag = "2")]
     pub procedure: ::prost::alloc::string::String,
     /// remaining time until the caller's deadline, in milliseconds; 0: expired

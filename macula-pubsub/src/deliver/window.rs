@@ -12,6 +12,7 @@
 
 use std::collections::BTreeMap;
 
+use macula_proto::limits::BASE_NAME_BYTES_MAX;
 use macula_proto::{Name, NodeId, Realm};
 
 use crate::message::Content;
@@ -29,6 +30,8 @@ pub(crate) struct Window {
     slots: BTreeMap<(NodeId, Realm, Name), usize>,
     marks: Vec<Mark>,
     entries_max: usize,
+    /// Total length of the topics in `slots`. Long topics fill the window before it has `entries_max` entries.
+    topic_bytes: usize,
     last_active: u64,
     /// Number of times that entries were evicted. Each eviction invalidates every cached `Slot`.
     forgotten: u64,
@@ -60,6 +63,7 @@ impl Window {
             slots: BTreeMap::new(),
             marks: Vec::new(),
             entries_max: entries_max.max(2),
+            topic_bytes: 0,
             last_active: 0,
             forgotten: 0,
         }
@@ -83,9 +87,12 @@ impl Window {
             *slot = Some(Slot { at: *at, forgotten });
             return self.marks[*at].check(content.epoch, content.sequence, last_active, is_relayed);
         }
-        if self.marks.len() >= self.entries_max {
+        if self.marks.len() >= self.entries_max
+            || self.topic_bytes > self.entries_max.saturating_mul(BASE_NAME_BYTES_MAX)
+        {
             self.forget_half();
         }
+        self.topic_bytes += content.topic.as_str().len();
         let epoch = content.epoch;
         let sequence = content.sequence;
         let mark = Mark { epoch, superseded: None, sequence, last_active, relayed: None };
@@ -123,6 +130,7 @@ impl Window {
             keep
         });
         self.marks = survivors;
+        self.topic_bytes = self.slots.keys().map(|(_, _, topic)| topic.as_str().len()).sum();
         self.forgotten += 1;
     }
 }

@@ -8,6 +8,7 @@ use macula_proto::{Access, Action, Forbidden, Name, NodeId, Realm};
 use macula_transport::Transport;
 use tokio::time::Instant;
 
+use crate::interest::abbreviation;
 use crate::interest::keys::{self, Want};
 use crate::pubsub::{Inner, PubSub};
 
@@ -68,8 +69,9 @@ impl<T: Transport, D: Directory> Inner<T, D> {
     ) {
         let node = record.announcer.id;
         let value = self.gate.unseal(realm, &record.key, &record.value).filter(|_| node != self.me);
-        let wants = value.map(|value| keys::decode(&value).wants).unwrap_or_default();
-        for want in wants.into_iter().filter(|want| want.pattern.matches(topic)) {
+        let mut wants = value.map(|value| keys::decode(&value).wants).unwrap_or_default();
+        wants.retain_mut(|want| abbreviation::resolve(&mut want.pattern, topic));
+        for want in wants {
             let action = Action::Subscribe(want.pattern.as_str());
             let refused = self.gate.check(Access { peer: node, realm, action }).err();
             let subscriber = known.entry(node).or_insert_with(|| KnownSubscriber {

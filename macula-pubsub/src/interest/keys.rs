@@ -18,6 +18,7 @@ use macula_proto::limits::SEAL_BYTES_MAX;
 use macula_proto::{Key, Name, Realm, wire};
 use prost::Message as _;
 
+use crate::interest::abbreviation;
 use crate::sealed::RealmRecords;
 use crate::{Filter, Group, Pattern};
 
@@ -342,7 +343,7 @@ fn encode(wants: impl IntoIterator<Item = Want>, trees: &BTreeSet<Pattern>) -> O
     let mut message = wire::Interest::default();
     let mut in_trees = Vec::new();
     for (index, (pattern, mut conditions)) in by_pattern.into_iter().enumerate() {
-        message.patterns.push(pattern.to_string());
+        message.patterns.push(abbreviation::announced(&pattern));
         if trees.contains(&pattern) {
             in_trees.push(u8::try_from(index).ok()?);
         }

@@ -1,5 +1,6 @@
 //! Interest records, which subscribers announce in the directory and publishers look up.
 
+mod abbreviation;
 pub(crate) mod inspect;
 pub(crate) mod keys;
 pub(crate) mod route;

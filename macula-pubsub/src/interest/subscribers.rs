@@ -7,6 +7,7 @@ use macula_dht::Record;
 use macula_proto::{Access, Action, Contact, Gate, Name, NodeId, Realm};
 
 use crate::fanout::TreeKey;
+use crate::interest::abbreviation;
 use crate::interest::keys::{self, Decoded};
 use crate::metrics::{FilterPlace, PubSubMetrics, RefuseReason};
 use crate::send::group::{GROUPS_MAX, Member};
@@ -233,7 +234,7 @@ fn allowed(
         metrics.refuse(RefuseReason::Interest);
     }
     let wants = &mut decoded.wants;
-    wants.retain(|want| want.pattern.matches(topic));
+    wants.retain_mut(|want| abbreviation::resolve(&mut want.pattern, topic));
     let wanted = wants.len();
     wants.retain(|want| {
         let action = Action::Subscribe(want.pattern.as_str());

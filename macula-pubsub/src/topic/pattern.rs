@@ -28,10 +28,10 @@ pub struct Pattern(Arc<str>);
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum PatternError {
-    /// Empty, or longer than 255 bytes.
+    /// Empty, or longer than [`NAME_BYTES_MAX`].
     #[error("a pattern must be 1 to {NAME_BYTES_MAX} bytes long, not {0}")]
     Length(usize),
-    /// More than 16 segments.
+    /// More than [`NAME_SEGMENTS_MAX`] segments.
     #[error("`{pattern}` has {segments} segments: at most {NAME_SEGMENTS_MAX} are allowed")]
     Segments {
         /// The pattern as given.
@@ -84,7 +84,7 @@ impl Pattern {
     pub fn matches(&self, topic: &Name) -> bool {
         let pattern: Vec<Segment<'_>> = self.segments().collect();
         // Simulate an NFA whose states are the bits of `states`: bit i is set if the first i pattern segments
-        // have matched. With at most 17 states, the cost is bounded by 16 × 17 steps.
+        // have matched. The limit on segments keeps them within 64 bits.
         let mut states = close_over_many(&pattern, 1);
         for segment in topic.segments() {
             let next = pattern.iter().enumerate().filter(|(at, _)| states & (1 << at) != 0);
@@ -132,7 +132,7 @@ impl Pattern {
 }
 
 /// Activates the state that follows each active `#`, since `#` may match zero segments.
-fn close_over_many(pattern: &[Segment<'_>], states: u32) -> u32 {
+fn close_over_many(pattern: &[Segment<'_>], states: u64) -> u64 {
     pattern.iter().enumerate().fold(states, |states, (at, segment)| match segment {
         Segment::Many if states & (1 << at) != 0 => states | (1 << (at + 1)),
         _ => states,

@@ -57,7 +57,7 @@ fn the_documented_cases() {
 #[test]
 fn each_rule_has_its_error() {
     assert_eq!("".parse::<Pattern>(), Err(PatternError::Length(0)));
-    assert_eq!("a".repeat(256).parse::<Pattern>(), Err(PatternError::Length(256)));
+    assert_eq!("a".repeat(5_121).parse::<Pattern>(), Err(PatternError::Length(5_121)));
     assert!(matches!("a.b!".parse::<Pattern>(), Err(PatternError::Character { found: '!', .. })));
     for bad in [".", "a.", ".#", "a..b"] {
         assert_eq!(bad.parse::<Pattern>(), Err(PatternError::EmptySegment(bad.into())));
@@ -66,9 +66,9 @@ fn each_rule_has_its_error() {
         let expected = PatternError::PartialWildcard { pattern: bad.into(), segment: segment.into() };
         assert_eq!(bad.parse::<Pattern>(), Err(expected));
     }
-    let deep = vec!["*"; 17].join(".");
-    assert_eq!(deep.parse::<Pattern>(), Err(PatternError::Segments { pattern: deep.clone(), segments: 17 }));
-    assert!(vec!["#"; 16].join(".").parse::<Pattern>().is_ok());
+    let deep = vec!["*"; 49].join(".");
+    assert_eq!(deep.parse::<Pattern>(), Err(PatternError::Segments { pattern: deep.clone(), segments: 49 }));
+    assert!(vec!["#"; 48].join(".").parse::<Pattern>().is_ok());
 }
 
 #[test]
@@ -96,5 +96,13 @@ proptest! {
     #[test]
     fn matching_agrees_with_reference(wanted in any_pattern(), topic in any_topic()) {
         prop_assert_eq!(matches(&wanted, &topic), naive_match(&wanted, &topic));
+    }
+}
+
+#[test]
+fn the_deepest_patterns_match() {
+    let deep = |last: &str| format!("{}{last}", "a.".repeat(47));
+    for (pattern, is_match) in [("*", true), ("#", true), ("b", true), ("c", false)] {
+        assert_eq!(deep(pattern).parse::<Pattern>().unwrap().matches(&deep("b").parse().unwrap()), is_match);
     }
 }

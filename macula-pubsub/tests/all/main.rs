@@ -15,6 +15,7 @@ mod faults;
 mod feeds;
 mod filters;
 mod groups;
+mod large;
 mod publisher;
 mod retained;
 mod routes;

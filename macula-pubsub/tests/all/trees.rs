@@ -462,3 +462,21 @@ async fn forwarded_messages_authenticate_their_publisher() {
         }
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn long_topic_bypasses_the_tree() {
+    let mut mesh = crowded();
+    let mut subscribers = subscribers(&mut mesh, "news.*").await;
+    let publisher = mesh.node(100);
+    let first = until_announced(&publisher, &subscribers, "news.today").await;
+    let published = publish(&publisher, &format!("news.{}", "x".repeat(300)), first).await;
+    assert_eq!((published.peers, published.by_trees), (usize::from(SUBSCRIBERS), 0));
+    publish(&publisher, "news.today", first + 1).await;
+    let_pass(Duration::from_secs(2)).await;
+    for (node, subscription) in &mut subscribers {
+        let mut numbers = received(subscription);
+        numbers.sort_unstable();
+        assert_eq!(numbers, (0..first + 2).collect::<Vec<_>>());
+        assert_eq!(node.metrics().tree.lost.get(), 0);
+    }
+}

@@ -3,11 +3,14 @@
 //! A pattern matches too many names to test individually, but a few representatives decide coverage. Replace
 //! each wildcard in the pattern with segments that appear in no rule. A rule that matches the resulting name
 //! must have wildcards in those positions, so it also matches every other name of the same *shape*. Shapes
-//! differ only in the number of segments that each `#` expands to. Names have at most 16 segments, so there
-//! are at most 24,310 shapes. [`uncovered`] enumerates them segment by segment, merging shapes that the rules
-//! cannot distinguish.
+//! differ only in the number of segments that each `#` expands to. [`uncovered`] enumerates them segment by
+//! segment, merging shapes that the rules cannot distinguish.
 
 use macula_proto::limits::NAME_SEGMENTS_MAX;
+
+/// Maximum number of prefixes that a search visits. A pattern that needs more is treated as not covered, which takes
+/// many `#` in the pattern and rules that tell their expansions apart.
+const STEPS_MAX: usize = 100_000;
 
 /// A pattern from a policy, compiled for matching.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -22,9 +25,8 @@ pub(super) struct Rule {
     endless: Positions,
 }
 
-/// A set of matcher states. Bit n is set if the first n segments of the pattern have been consumed. A pattern
-/// has at most 16 segments.
-type Positions = u32;
+/// A set of matcher states. Bit n is set if the first n segments of the pattern have been consumed.
+type Positions = u64;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Segment {
@@ -162,7 +164,10 @@ impl Search<'_> {
             for prefix in &prefixes {
                 self.steps += 1;
                 let is_complete = prefix.at == self.wanted.len();
-                if prefix.live.is_empty() || (is_complete && len > 0 && !self.is_matched(prefix)) {
+                if self.steps > STEPS_MAX
+                    || prefix.live.is_empty()
+                    || (is_complete && len > 0 && !self.is_matched(prefix))
+                {
                     return Some(self.shape(prefix, len));
                 }
                 if !is_complete && len < self.segments_max {

@@ -75,7 +75,7 @@ fn documented_cases() {
 }
 
 #[test]
-fn names_end_after_sixteen_segments() {
+fn names_end_at_the_segment_limit() {
     let ladder: Vec<String> = (1..=NAME_SEGMENTS_MAX).map(|len| vec!["*"; len].join(".")).collect();
     let ladder = rules(&ladder);
     assert_eq!(search(&ladder, "#", NAME_SEGMENTS_MAX).0, None);
@@ -86,12 +86,18 @@ fn names_end_after_sixteen_segments() {
 #[test]
 fn worst_case_search_is_bounded() {
     // Worst case: the search cannot merge any prefixes, and no single rule covers the pattern.
-    let ladder = (1..=NAME_SEGMENTS_MAX).map(|len| vec!["*"; len].join("."));
-    let from_the_end = (0..14).map(|behind| format!("#.a{}", ".*".repeat(behind)));
-    let rules = rules(&ladder.chain(from_the_end).collect::<Vec<_>>());
-    let (shape, steps) = search(&rules, "#.a.#.a.#.a.#.a.#.a.#.a.#.a.#", NAME_SEGMENTS_MAX);
+    let worst_case = |segments_max: usize| {
+        let ladder = (1..=segments_max).map(|len| vec!["*"; len].join("."));
+        let from_the_end = (0..14).map(|behind| format!("#.a{}", ".*".repeat(behind)));
+        let rules = rules(&ladder.chain(from_the_end).collect::<Vec<_>>());
+        search(&rules, "#.a.#.a.#.a.#.a.#.a.#.a.#.a.#", segments_max)
+    };
+    let (shape, steps) = worst_case(16);
     assert_eq!(shape, None);
     assert!((10_000..=90_000).contains(&steps), "{steps} steps");
+    let (shape, steps) = worst_case(NAME_SEGMENTS_MAX);
+    assert!(shape.is_some(), "an unfinished search must deny");
+    assert_eq!(steps, STEPS_MAX + 1);
 }
 
 proptest! {

@@ -27,7 +27,7 @@ pub use macula_platform::{
     JobReceipt,
 };
 pub use macula_platform::{CoordinationError, LogPage};
-use macula_proto::{Name, Realm};
+use macula_proto::Realm;
 
 use crate::node::wiring::capture::Target;
 use crate::payload::{CodecError, IntoEntry};
@@ -74,7 +74,7 @@ impl Node {
     /// [`Error::Name`] for an invalid name, [`CoordinationError::NotInRealm`] for a realm that the node is
     /// not in.
     pub fn election_in(&self, realm: Realm, name: &str) -> Result<Election, Error> {
-        let name = ElectionName::from(name.parse::<Name>()?);
+        let name: ElectionName = name.parse()?;
         let inner = self.inner.groups.layer.election(&realm, name)?;
         Ok(Election { node: self.clone(), realm, inner })
     }
@@ -104,7 +104,7 @@ impl Node {
     /// [`Error::Name`] for an invalid name, [`CoordinationError::NotInRealm`] for a realm that the node is
     /// not in.
     pub fn lock_in(&self, realm: Realm, name: &str) -> Result<Lock, Error> {
-        let name = LockName::from(name.parse::<Name>()?);
+        let name: LockName = name.parse()?;
         Ok(Lock { node: self.clone(), inner: self.inner.groups.layer.lock(&realm, name)? })
     }
 
@@ -136,7 +136,7 @@ impl Node {
     /// [`Error::Name`] for an invalid name, [`CoordinationError::NotInRealm`] for a realm that the node is
     /// not in.
     pub fn log_in(&self, realm: Realm, name: &str) -> Result<Log, Error> {
-        let name = LogName::from(name.parse::<Name>()?);
+        let name: LogName = name.parse()?;
         let inner = self.inner.groups.layer.log(&realm, name.clone())?;
         Ok(Log { node: self.clone(), inner, target: Target { realm, log: name } })
     }

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use macula_proto::Name;
 use macula_pubsub::Pattern;
 
 use super::{
@@ -64,7 +63,7 @@ impl Log {
     /// # Errors
     /// [`Error::Name`] if the name is invalid.
     pub fn consumer(&self, name: &str) -> Result<Consumer, Error> {
-        Ok(Consumer { log: self.clone(), name: ConsumerName::from(name.parse::<Name>()?) })
+        Ok(Consumer { log: self.clone(), name: name.parse()? })
     }
 
     /// Lists the log's consumers, sorted by name.

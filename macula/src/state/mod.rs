@@ -136,6 +136,7 @@ impl State {
     }
 
     async fn open_here(self, id: ObjectId) -> Result<Shared, Error> {
+        let id = ObjectId { name: id.name.for_object()?, kind: id.kind };
         // Until it has joined, a new node would consider itself the only replica.
         self.node
             .inner

@@ -89,7 +89,7 @@ fn publish_is_acknowledged_according_to_qos() {
 #[test]
 fn rejected_topics_do_not_close_the_connection() {
     let mut client = Client::new(CONNECT_5, &[]);
-    let long = [&[0, 34][..], "a/".repeat(17).as_bytes(), &[0]].concat();
+    let long = [&[0, 98][..], "a/".repeat(49).as_bytes(), &[0]].concat();
     for (body, reason) in [
         (&long[..], Reason::TopicInvalid),
         (b"\0\x06$SYS/a\0", Reason::NotAuthorized),
@@ -226,8 +226,8 @@ fn disconnect_reason_decides_whether_will_is_published() {
 #[test]
 fn filters_are_validated_individually() {
     let mut client = Client::new(CONNECT_5, &[]);
-    let long = "a/".repeat(20);
-    let begin = b"\0\x01\x02\x0B\x05\0\x01a\x2D\0\x08$serve/a\0\0\x28";
+    let long = "a/".repeat(49);
+    let begin = b"\0\x01\x02\x0B\x05\0\x01a\x2D\0\x08$serve/a\0\0\x62";
     let body = [&begin[..], long.as_bytes(), &[1]].concat();
     let Ok(Some(Request::Subscribe(subscriptions))) = client.sends(0x82, &body) else {
         panic!("expected a subscribe request")

@@ -10,7 +10,7 @@ macro_rules! name {
     ($(#[$doc:meta])* $name:ident) => {
         $(#[$doc])*
         ///
-        /// Uses the same syntax as topics and procedures ([`Name`]): 1 to 255 bytes, in at most 16
+        /// Uses the same syntax as topics and procedures ([`Name`]), but has 1 to 255 bytes, in at most 16
         /// dot-separated segments of `[A-Za-z0-9_-]`.
         #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
         pub struct $name(Name);
@@ -37,7 +37,7 @@ macro_rules! name {
             type Err = NameError;
 
             fn from_str(name: &str) -> Result<Self, NameError> {
-                name.parse().map(Self)
+                name.parse::<Name>()?.for_object().map(Self)
             }
         }
 

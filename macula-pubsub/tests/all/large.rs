@@ -1,0 +1,74 @@
+//! Long topics and large payloads, and peers whose release supports neither.
+
+use std::time::Duration;
+
+use macula_proto::Capabilities;
+use macula_proto::limits::NAME_SEGMENTS_MAX;
+use macula_pubsub::{MissReason, Missed, Payload, PublishOptions, SubscribeOptions};
+use macula_transport::memory::MemoryConfig;
+
+use crate::mesh::{Mesh, Node, name, next, number, publish, realm, subscribe};
+
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Returns a topic with the maximum number of segments and nearly the maximum length.
+fn long_topic(last: &str) -> String {
+    format!("{}{last}", format!("{}.", "x".repeat(105)).repeat(NAME_SEGMENTS_MAX - 1))
+}
+
+fn outdated_node(mesh: &mut Mesh, n: u8) -> Node {
+    let capabilities = Capabilities::CURRENT.without(Capabilities::LARGE_MESSAGES);
+    mesh.node_with(n, MemoryConfig { capabilities, ..MemoryConfig::from(n) })
+}
+
+#[tokio::test(start_paused = true)]
+async fn long_patterns_receive_only_their_topics() {
+    let mut mesh = Mesh::new();
+    let [anna, bert, cora] = mesh.nodes();
+    let topic = long_topic("temperature-and-humidity");
+    let mut exact = subscribe(&bert, &topic).await;
+    let options = SubscribeOptions::default().group("workers").unwrap();
+    let mut worker = cora.subscribe(&realm(), long_topic("*").parse().unwrap(), options).await.unwrap();
+    // The third message on a short topic would use an alias.
+    for n in 0..3 {
+        assert_eq!(publish(&anna, &topic, n).await.peers, 2);
+        assert_eq!((number(&mut exact).await, number(&mut worker).await), (n, n));
+    }
+    let other = topic.replace("x.temperature", "y.temperature");
+    assert_eq!(publish(&anna, &other, 3).await.peers, 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_an_outdated_node_misses_a_long_topic() {
+    let mut mesh = Mesh::new();
+    let [anna, bert] = mesh.nodes();
+    let cora = outdated_node(&mut mesh, 3);
+    let mut current = subscribe(&bert, "#").await;
+    let mut outdated = subscribe(&cora, "#").await;
+    let topic = long_topic("a");
+    // The first message is queued before the peer's release is known.
+    for n in 0..2 {
+        let published = publish(&anna, &topic, n).await;
+        assert_eq!((published.peers, published.failed), (1, 1));
+        assert_eq!(number(&mut current).await, n);
+    }
+    assert_eq!(publish(&anna, "short", 2).await.peers, 2);
+    assert_eq!(number(&mut outdated).await, 2);
+    assert_eq!(anna.outdated_subscribers(), [(mesh.id(3), 2)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn acknowledged_publish_reports_an_outdated_node() {
+    let mut mesh = Mesh::new();
+    let [anna] = mesh.nodes();
+    let bert = outdated_node(&mut mesh, 2);
+    let mut subscription = subscribe(&bert, "#").await;
+    let topic = name(&long_topic("a"));
+    for _ in 0..2 {
+        let options = PublishOptions::default();
+        let result = anna.publish_acknowledged(&realm(), &topic, Payload::new("1"), options, TIMEOUT).await;
+        assert_eq!(result.unwrap().missed, [Missed { node: mesh.id(2), reason: MissReason::Unsupported }]);
+    }
+    publish(&anna, "short", 2).await;
+    assert_eq!(next(&mut subscription).await.topic.as_str(), "short");
+}
