@@ -13,7 +13,10 @@ use std::fmt;
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
 
-use crate::limits::{FRAME_BYTES_MAX, FRAME_PENDING_FACTOR, HEADER_BYTES_MAX, PAYLOAD_BYTES_MAX};
+use crate::limits::{
+    FRAME_BYTES_MAX, FRAME_PENDING_FACTOR, HEADER_BYTES_MAX, LARGE_FRAME_BYTES_MAX, LARGE_PAYLOAD_BYTES_MAX,
+    PAYLOAD_BYTES_MAX,
+};
 use crate::message::{MessageError, decode};
 use crate::varint;
 
@@ -22,13 +25,17 @@ use crate::varint;
 #[non_exhaustive]
 pub enum ProtoError {
     /// The declared frame length exceeds the limit.
-    #[error("a frame of {0} bytes: at most {FRAME_BYTES_MAX} are allowed")]
+    #[error(
+        "a frame of {0} bytes: at most {FRAME_BYTES_MAX} are allowed, or {LARGE_FRAME_BYTES_MAX} for a message"
+    )]
     FrameTooLong(u64),
     /// The header exceeds the size limit.
     #[error("a frame header of {0} bytes: at most {HEADER_BYTES_MAX} are allowed")]
     HeaderTooLong(u64),
     /// The payload exceeds the size limit.
-    #[error("a payload of {0} bytes: at most {PAYLOAD_BYTES_MAX} are allowed")]
+    #[error(
+        "a payload of {0} bytes: at most {PAYLOAD_BYTES_MAX} are allowed, or {LARGE_PAYLOAD_BYTES_MAX} in a message"
+    )]
     PayloadTooLong(usize),
     /// The frame's fields extend beyond its declared length.
     #[error("malformed frame: its fields extend beyond its declared length")]
@@ -233,6 +240,13 @@ impl FrameKind {
             _ => Service::Unknown,
         }
     }
+
+    const fn payload_bytes_max(self) -> usize {
+        match self {
+            Self::PUBLISH => LARGE_PAYLOAD_BYTES_MAX,
+            _ => PAYLOAD_BYTES_MAX,
+        }
+    }
 }
 
 impl fmt::Display for FrameKind {
@@ -263,7 +277,7 @@ impl Prefix {
         if header_len > HEADER_BYTES_MAX {
             return Err(ProtoError::HeaderTooLong(header_len as u64));
         }
-        if payload_len > PAYLOAD_BYTES_MAX {
+        if payload_len > kind.payload_bytes_max() {
             return Err(ProtoError::PayloadTooLong(payload_len));
         }
         Ok(Self::unchecked(kind, header_len, payload_len))
@@ -437,16 +451,12 @@ impl Frame {
         if payload_at > frame.len() {
             return Err(ProtoError::Malformed);
         }
-        if frame.len() - payload_at > PAYLOAD_BYTES_MAX {
+        // A kind that overflows 32 bits is treated like any other unknown kind.
+        let kind = FrameKind(u32::try_from(kind).unwrap_or(u32::MAX));
+        if frame.len() - payload_at > kind.payload_bytes_max() {
             return Err(ProtoError::PayloadTooLong(frame.len() - payload_at));
         }
-        Ok(Self {
-            // A kind that overflows 32 bits is treated like any other unknown kind.
-            kind: FrameKind(u32::try_from(kind).unwrap_or(u32::MAX)),
-            head: frame.split_to(payload_at),
-            header_at,
-            payload: frame,
-        })
+        Ok(Self { kind, head: frame.split_to(payload_at), header_at, payload: frame })
     }
 }
 
@@ -461,7 +471,7 @@ impl fmt::Debug for Frame {
 ///
 /// Feed it each chunk as it arrives, then take frames until none is left. A frame within a single chunk
 /// shares that chunk's memory, and a frame that spans chunks is copied once. The decoder buffers at most one
-/// incomplete frame, which is at most [`FRAME_BYTES_MAX`] bytes in addition to the current chunk.
+/// incomplete frame, which is at most [`LARGE_FRAME_BYTES_MAX`] bytes in addition to the current chunk.
 #[derive(Debug, Default)]
 pub struct FrameDecoder {
     /// The beginning of a frame that spans chunks.
@@ -495,6 +505,10 @@ impl FrameDecoder {
             return self.next_in_chunk();
         }
         self.fill_partial(VARINT_BYTES_MAX);
+        if frame_len(&self.partial)?.is_none() {
+            // The length of a large frame is only valid for some kinds, so read the kind too.
+            self.fill_partial(2 * VARINT_BYTES_MAX);
+        }
         let Some((total, length_bytes)) = frame_len(&self.partial)? else { return Ok(None) };
         self.fill_partial(total);
         if self.partial.len() < total {
@@ -562,12 +576,18 @@ impl FrameDecoder {
     }
 }
 
-/// Returns the total length of the first frame in `bytes` and the size of its length field, or `None` if that
-/// field is incomplete.
+/// Returns the total length of the first frame in `bytes` and the size of its length field, or `None` if more
+/// bytes are needed to check it.
 fn frame_len(bytes: &[u8]) -> Result<Option<(usize, usize)>, ProtoError> {
     let Some((body, length_bytes)) = varint::get(bytes) else { return Ok(None) };
-    if body > FRAME_BYTES_MAX as u64 {
+    if body > LARGE_FRAME_BYTES_MAX as u64 {
         return Err(ProtoError::FrameTooLong(body));
+    }
+    if body > FRAME_BYTES_MAX as u64 {
+        let Some((kind, _)) = varint::get(&bytes[length_bytes..]) else { return Ok(None) };
+        if kind != u64::from(FrameKind::PUBLISH.0) {
+            return Err(ProtoError::FrameTooLong(body));
+        }
     }
     Ok(Some((length_bytes + body as usize, length_bytes)))
 }

@@ -55,15 +55,34 @@ fn a_frame_within_one_chunk_shares_its_memory() {
 
 #[test]
 fn lengths_are_refused_before_anything_is_allocated() {
-    let mut claim = BytesMut::new();
-    varint::put(&mut claim, FRAME_BYTES_MAX as u64 + 1);
-    let mut decoder = FrameDecoder::default();
-    decoder.feed(claim.freeze());
-    assert_eq!(decoder.next_frame(), Err(ProtoError::FrameTooLong(FRAME_BYTES_MAX as u64 + 1)));
+    for (kind, frame_max, payload_max) in [
+        (FrameKind::CALL, FRAME_BYTES_MAX, PAYLOAD_BYTES_MAX),
+        (FrameKind::PUBLISH, LARGE_FRAME_BYTES_MAX, LARGE_PAYLOAD_BYTES_MAX),
+    ] {
+        let mut claim = BytesMut::new();
+        varint::put(&mut claim, frame_max as u64 + 1);
+        varint::put(&mut claim, u64::from(kind.0));
+        let mut decoder = FrameDecoder::default();
+        decoder.feed(claim.freeze());
+        assert_eq!(decoder.next_frame(), Err(ProtoError::FrameTooLong(frame_max as u64 + 1)));
 
-    let too_long = Bytes::from(vec![0; PAYLOAD_BYTES_MAX + 1]);
-    let refused = Frame::new(FrameKind::PUBLISH, &LaneOpen { lane: 0 }, too_long);
-    assert_eq!(refused, Err(ProtoError::PayloadTooLong(PAYLOAD_BYTES_MAX + 1)));
+        let refused = Frame::new(kind, &LaneOpen { lane: 0 }, vec![0; payload_max + 1].into());
+        assert_eq!(refused, Err(ProtoError::PayloadTooLong(payload_max + 1)));
+    }
+}
+
+#[test]
+fn the_largest_message_is_decoded_wherever_its_prefix_is_split() {
+    let payload = Bytes::from(vec![7; LARGE_PAYLOAD_BYTES_MAX]);
+    let sent = Frame::new(FrameKind::PUBLISH, &LaneOpen { lane: 1 }, payload).unwrap();
+    let bytes = sent.to_bytes();
+    for at in 1..8 {
+        let mut decoder = FrameDecoder::default();
+        decoder.feed(bytes.slice(..at));
+        assert_eq!(decoder.next_frame(), Ok(None));
+        decoder.feed(bytes.slice(at..));
+        assert_eq!(drain(&mut decoder), std::slice::from_ref(&sent));
+    }
 }
 
 #[test]

@@ -1,17 +1,26 @@
 //! Size limits that every node enforces. Lengths are checked *before* any memory is allocated.
 //!
 //! These limits bound the memory that a peer can tie up with one frame. The frame itself takes at most
-//! [`FRAME_BYTES_MAX`], and its payload is shared without copying. The decoded header takes at most
+//! [`LARGE_FRAME_BYTES_MAX`], and its payload is shared without copying. The decoded header takes at most
 //! [`DECODED_BYTES_PER_BYTE`] · header size + [`DECODED_BYTES_FREE`].
 
 /// Maximum size of a frame's protobuf header, in bytes.
 pub const HEADER_BYTES_MAX: usize = 64 * 1024;
 
-/// Maximum size of a frame's payload, in bytes. Larger data is sent as several frames on a stream.
+/// Maximum size of a frame's payload, in bytes. This also limits calls and, by default, published messages.
 pub const PAYLOAD_BYTES_MAX: usize = 1024 * 1024;
 
 /// Maximum size of a frame, in bytes, excluding its length field.
 pub const FRAME_BYTES_MAX: usize = HEADER_BYTES_MAX + PAYLOAD_BYTES_MAX + 32;
+
+/// Maximum payload size of a published message, in bytes, and so the highest value of `pubsub.payload_bytes_max`.
+///
+/// Only a [`PUBLISH`](crate::FrameKind::PUBLISH) frame may exceed [`PAYLOAD_BYTES_MAX`], and only for a peer with
+/// [`LARGE_MESSAGES`](crate::Capabilities::LARGE_MESSAGES).
+pub const LARGE_PAYLOAD_BYTES_MAX: usize = 16 * 1024 * 1024;
+
+/// Maximum size of a [`PUBLISH`](crate::FrameKind::PUBLISH) frame, in bytes, excluding its length field.
+pub const LARGE_FRAME_BYTES_MAX: usize = FRAME_BYTES_MAX - PAYLOAD_BYTES_MAX + LARGE_PAYLOAD_BYTES_MAX;
 
 /// Maximum size of a frame that batches several messages, in bytes. The receiver processes a batch in one go.
 pub const SERIES_BYTES_MAX: usize = 16 * 1024;
@@ -68,7 +77,7 @@ pub const DECODED_BYTES_FREE: usize = 256 * 1024;
 /// Maximum ratio of allocated to received bytes for an incomplete frame.
 ///
 /// The buffer grows with the received data and not with the declared length, so it never exceeds this
-/// multiple of [`FRAME_BYTES_MAX`].
+/// multiple of [`LARGE_FRAME_BYTES_MAX`].
 pub const FRAME_PENDING_FACTOR: usize = 3;
 
 /// Maximum number of bytes that [sealing](crate::Gate::seal) adds to a directory value.

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use macula_dht::DirectoryError;
-use macula_proto::limits::PAYLOAD_BYTES_MAX;
 use macula_proto::{Forbidden, ProtoError, Realm};
 
 use crate::message::{CONTENT_TYPE_BYTES_MAX, HEADER_NAME_BYTES_MAX, HEADERS_BYTES_MAX, HEADERS_MAX};
@@ -15,7 +14,9 @@ use crate::{Pattern, Published, RETAINED_BYTES_MAX, RETAINED_TOPICS_MAX, STORED_
 #[non_exhaustive]
 pub enum PayloadError {
     /// The content is too large.
-    #[error("message of {0} bytes exceeds the limit of {PAYLOAD_BYTES_MAX} bytes")]
+    #[error(
+        "message of {0} bytes exceeds `pubsub.payload_bytes_max`, which is 1 MiB by default and at most 16 MiB"
+    )]
     Bytes(usize),
     /// The content type is too long.
     #[error("content type of {0} bytes exceeds the limit of {CONTENT_TYPE_BYTES_MAX} bytes")]

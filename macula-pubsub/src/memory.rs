@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use macula_dht::Announced;
+use macula_proto::limits::PAYLOAD_BYTES_MAX;
 use macula_proto::{Name, NodeId, Realm};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::oneshot;
@@ -97,7 +98,7 @@ impl Bus for MemoryBus {
         payload: Payload,
         options: PublishOptions,
     ) -> Result<Published, PublishError> {
-        payload.check()?;
+        payload.check_within(PAYLOAD_BYTES_MAX)?;
         let (mut published, deliveries) = self.dispatch(realm, topic, payload, !options.wait.is_zero());
         let deadline = Instant::now() + options.wait;
         for (node, delivery) in deliveries {
@@ -118,7 +119,7 @@ impl Bus for MemoryBus {
         options: PublishOptions,
         within: Duration,
     ) -> Result<Acknowledged, PublishError> {
-        payload.check()?;
+        payload.check_within(PAYLOAD_BYTES_MAX)?;
         let deadline = Instant::now() + within;
         let (content, matching, copies) = self.dispatch_tracked(realm, topic, payload, options);
         let mut acknowledged = Acknowledged::default();

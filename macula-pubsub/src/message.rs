@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use macula_proto::limits::PAYLOAD_BYTES_MAX;
+use macula_proto::limits::LARGE_PAYLOAD_BYTES_MAX;
 use macula_proto::{Frame, FrameKind, Name, NodeId, Realm, wire};
 
 use crate::deliver::acks::AckNumber;
@@ -39,7 +39,7 @@ pub const MESSAGE_ID: &str = "deduplication-id";
 /// ```
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Payload {
-    /// The content, up to 1 MiB. It is treated as opaque and never copied.
+    /// The content, up to 1 MiB unless the node has a higher limit. It is treated as opaque and never copied.
     pub bytes: Bytes,
     /// Media type of the content, or empty if unspecified.
     pub content_type: Arc<str>,
@@ -188,12 +188,21 @@ impl Payload {
         self.header(MESSAGE_ID, id.to_owned())
     }
 
-    /// Checks the payload against the size limits.
+    /// Checks the payload against the limits of the protocol. A node may have a lower limit for the content that it
+    /// publishes; see [`check_within`](Self::check_within).
     ///
     /// # Errors
     /// Returns the first limit that is exceeded.
     pub fn check(&self) -> Result<(), PayloadError> {
-        if self.bytes.len() > PAYLOAD_BYTES_MAX {
+        self.check_within(LARGE_PAYLOAD_BYTES_MAX)
+    }
+
+    /// Like [`check`](Self::check), but limits the content to `bytes_max` bytes.
+    ///
+    /// # Errors
+    /// Returns the first limit that is exceeded.
+    pub fn check_within(&self, bytes_max: usize) -> Result<(), PayloadError> {
+        if self.bytes.len() > bytes_max.min(LARGE_PAYLOAD_BYTES_MAX) {
             return Err(PayloadError::Bytes(self.bytes.len()));
         }
         if self.content_type.len() > CONTENT_TYPE_BYTES_MAX {
@@ -537,8 +546,9 @@ mod tests {
         assert_eq!(heavy.check(), Err(PayloadError::HeadersBytes(HEADERS_BYTES_MAX + 1)));
         let long = Payload::new("").content_type(&"x".repeat(129));
         assert_eq!(long.check(), Err(PayloadError::ContentType(129)));
-        let large = Payload::new(vec![0; PAYLOAD_BYTES_MAX + 1]);
-        assert_eq!(large.check(), Err(PayloadError::Bytes(PAYLOAD_BYTES_MAX + 1)));
+        let large = Payload::new(vec![0; LARGE_PAYLOAD_BYTES_MAX + 1]);
+        assert_eq!(large.check(), Err(PayloadError::Bytes(LARGE_PAYLOAD_BYTES_MAX + 1)));
+        assert_eq!(Payload::new("abc").check_within(2), Err(PayloadError::Bytes(3)));
     }
 
     proptest! {

@@ -1,11 +1,12 @@
 //! [`PubSub`], the pub/sub service of one node.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use macula_dht::{Announcer, Directory, DirectoryError};
+use macula_proto::limits::PAYLOAD_BYTES_MAX;
 use macula_proto::{
     Access, Action, Clock, Events, Forbidden, Gate, Liveness, Name, NodeId, Realm, Signer, Verifier, report,
 };
@@ -68,6 +69,8 @@ pub(crate) struct Inner<T: Transport, D: Directory> {
     gate_generation: AtomicU64,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) config: PubSubConfig,
+    /// See [`PubSub::set_payload_bytes_max`].
+    pub(crate) payload_bytes_max: AtomicUsize,
     pub(crate) metrics: PubSubMetrics,
     pub(crate) events: Events,
     pub(crate) local: LocalTable,
@@ -144,6 +147,7 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
             gate,
             clock,
             config,
+            payload_bytes_max: AtomicUsize::new(PAYLOAD_BYTES_MAX),
             metrics,
             events: Events::default(),
         };
@@ -171,6 +175,13 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
             // Only the first call takes effect.
             let _ = inner.shared.set(Shared::new(values, reader, fanout.signer.clone()));
         }
+    }
+
+    /// Sets the maximum payload size of the messages that this node publishes, up to 16 MiB. Defaults to 1 MiB.
+    ///
+    /// Messages from other nodes are received regardless of this limit.
+    pub fn set_payload_bytes_max(&self, bytes_max: usize) {
+        self.inner.payload_bytes_max.store(bytes_max, Ordering::Relaxed);
     }
 
     /// Sets a callback for each remote message that has headers and local subscribers. Call it once, before

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use macula_proto::limits::FRAME_BYTES_MAX;
 use macula_proto::{Frame, Part};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -26,7 +27,7 @@ impl LaneId {
 }
 
 /// Creates a lane queue that holds up to `bytes_max` bytes. An empty queue also accepts a single larger
-/// frame.
+/// frame. One frame above [`FRAME_BYTES_MAX`] does not count, so that it and its neighbours are not refused.
 ///
 /// Senders copy small frames into a shared buffer, so each frame is freed on the thread that allocated it.
 /// Consecutive messages of a series share one frame.
@@ -79,6 +80,8 @@ struct State {
     batch: FrameBatch,
     /// Upper bound on the size of the queued frames. Zero only if the queue is empty.
     bytes: usize,
+    /// Size of the queued frame that does not count towards the limit, or zero.
+    exempt_bytes: usize,
     closed: bool,
 }
 
@@ -139,8 +142,11 @@ impl LaneSender {
         if state.closed {
             return Err(LaneError::Closed(what.into()));
         }
-        let bytes = state.bytes + what.bytes_max();
-        if bytes > self.shared.bytes_max && state.bytes > 0 {
+        let size = what.bytes_max();
+        let bytes = state.bytes + size;
+        if size > FRAME_BYTES_MAX && state.exempt_bytes == 0 {
+            state.exempt_bytes = size;
+        } else if bytes - state.exempt_bytes > self.shared.bytes_max && state.bytes > 0 {
             return Err(LaneError::Full(what.into()));
         }
         let was_empty = state.bytes == 0;
@@ -209,6 +215,7 @@ impl LaneQueue {
         let mut state = self.shared.state.lock();
         let taken = state.batch.take();
         state.bytes = 0;
+        state.exempt_bytes = 0;
         drop(state);
         if !taken.is_empty() {
             self.shared.drained.notify_waiters();
@@ -260,6 +267,20 @@ mod tests {
         let mut batch = Vec::new();
         assert_eq!(queue.take(&mut batch), 1);
         sender.try_send(frame(2)).unwrap();
+    }
+
+    #[test]
+    fn one_large_frame_does_not_displace_its_neighbours() {
+        let (sender, mut queue) = lane_queue(250);
+        let payload = Bytes::from(vec![0; 2 * FRAME_BYTES_MAX]);
+        let large = Frame::new(FrameKind::PUBLISH, &wire::LaneOpen { lane: 0 }, payload).unwrap();
+        for _ in 0..2 {
+            for frame in [frame(1), large.clone(), frame(2)] {
+                sender.try_send(frame).unwrap();
+            }
+            assert!(matches!(sender.try_send(large.clone()), Err(LaneError::Full(_))));
+            assert_eq!(queue.take(&mut Vec::new()), 3);
+        }
     }
 
     #[tokio::test]

@@ -229,7 +229,9 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         within: Duration,
     ) -> Result<bool, PublishError> {
         let deadline = Instant::now() + within;
-        let route = self.inner.route_for(realm, topic, &payload)?;
+        // The message was accepted earlier, possibly under a higher size limit.
+        payload.check()?;
+        let route = self.inner.route_for(realm, topic, &Payload::default())?;
         route.ready(Instant::now() + within.min(self.inner.config.lookup_timeout)).await;
         let Some((mut content, pick)) = self.inner.address_group(&route, payload, group) else {
             return Ok(false);

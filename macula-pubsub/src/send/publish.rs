@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -220,7 +221,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             return Err(PublishError::Closed);
         }
         self.may_publish_to(realm, topic)?;
-        payload.check()?;
+        payload.check_within(self.payload_bytes_max.load(Relaxed))?;
         Ok(())
     }
 
@@ -230,7 +231,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             return Err(PublishError::Closed);
         }
         route.permit.check(&*self.gate, || self.may_publish_to(route.realm(), route.topic()))?;
-        payload.check()?;
+        payload.check_within(self.payload_bytes_max.load(Relaxed))?;
         Ok(())
     }
 

@@ -3,8 +3,10 @@
 use std::time::Duration;
 
 use macula_proto::Capabilities;
-use macula_proto::limits::NAME_SEGMENTS_MAX;
-use macula_pubsub::{MissReason, Missed, Payload, PublishOptions, SubscribeOptions};
+use macula_proto::limits::{LARGE_PAYLOAD_BYTES_MAX, NAME_SEGMENTS_MAX};
+use macula_pubsub::{
+    MissReason, Missed, Payload, PayloadError, PublishError, PublishOptions, SubscribeOptions,
+};
 use macula_transport::memory::MemoryConfig;
 
 use crate::mesh::{Mesh, Node, name, next, number, publish, realm, subscribe};
@@ -71,4 +73,25 @@ async fn acknowledged_publish_reports_an_outdated_node() {
     }
     publish(&anna, "short", 2).await;
     assert_eq!(next(&mut subscription).await.topic.as_str(), "short");
+}
+
+#[tokio::test(start_paused = true)]
+async fn size_limit_applies_only_to_the_publishing_node() {
+    let mut mesh = Mesh::new();
+    let [anna, bert] = mesh.nodes();
+    let cora = outdated_node(&mut mesh, 3);
+    let mut current = subscribe(&bert, "t").await;
+    let mut outdated = subscribe(&cora, "t").await;
+    let large = Payload::new(vec![7; LARGE_PAYLOAD_BYTES_MAX]);
+    let refused = anna.publish(&realm(), &name("t"), large.clone()).await;
+    assert_eq!(refused, Err(PublishError::Payload(PayloadError::Bytes(LARGE_PAYLOAD_BYTES_MAX))));
+
+    anna.set_payload_bytes_max(LARGE_PAYLOAD_BYTES_MAX);
+    publish(&anna, "t", 1).await;
+    assert_eq!(number(&mut current).await, 1);
+    let published = anna.publish(&realm(), &name("t"), large).await.unwrap();
+    assert_eq!((published.peers, published.failed), (1, 1));
+    assert_eq!(next(&mut current).await.payload.len(), LARGE_PAYLOAD_BYTES_MAX);
+    publish(&anna, "t", 2).await;
+    assert_eq!((number(&mut outdated).await, number(&mut outdated).await), (1, 2));
 }

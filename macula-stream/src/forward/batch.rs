@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use macula_proto::limits::PAYLOAD_BYTES_MAX;
+use macula_proto::limits::{LARGE_PAYLOAD_BYTES_MAX, PAYLOAD_BYTES_MAX};
 use macula_proto::{Frame, FrameKind, decode, wire};
 use macula_transport::StreamRx;
 use prost::Message as _;
@@ -14,7 +14,7 @@ use crate::store::{Entry, ReaderId};
 /// Target batch size. Kept small so that a slow, unreliable link can still make progress.
 pub(super) const BATCH_BYTES: usize = 64 * 1024;
 /// Maximum size of a batch before compression, which leaves room for a message of the maximum size.
-const BATCH_BYTES_MAX: usize = 2 * PAYLOAD_BYTES_MAX;
+const BATCH_BYTES_MAX: usize = LARGE_PAYLOAD_BYTES_MAX + PAYLOAD_BYTES_MAX;
 /// Maximum number of entries accepted in a batch. The sender's byte limit keeps valid batches below this.
 const ENTRIES_MAX: usize = 4_096;
 /// Use the fastest compression level, since embedded boards have limited CPU.
@@ -130,7 +130,7 @@ mod tests {
             assert!(batch.is_deflated);
             batch.decode().map(|entries| entries[0].message.len())
         };
-        assert_eq!(inflated(PAYLOAD_BYTES_MAX), Some(PAYLOAD_BYTES_MAX));
+        assert_eq!(inflated(LARGE_PAYLOAD_BYTES_MAX), Some(LARGE_PAYLOAD_BYTES_MAX));
         assert_eq!(inflated(BATCH_BYTES_MAX), None);
     }
 }

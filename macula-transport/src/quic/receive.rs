@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
+use macula_proto::limits::FRAME_BYTES_MAX;
 use macula_proto::{Frame, FrameDecoder, FrameKind, Service, wire};
 use quinn::{RecvStream, SendStream};
 use tokio::task::coop::consume_budget;
@@ -217,7 +218,8 @@ async fn read_bi<H: Inbound<QuicTransport>>(
     send: SendStream,
     recv: RecvStream,
 ) {
-    let (mut tx, mut rx) = halves(&link, send, FrameReader::new(recv));
+    // Only lanes carry large messages. A peer can open many streams, so each of them may buffer less.
+    let (mut tx, mut rx) = halves(&link, send, FrameReader::with_partial_max(recv, 2 * FRAME_BYTES_MAX));
     let Some(first) = first_frame(&inner, &link, rx.reader_mut()).await else { return };
     link.count_received(&first);
     match first.kind().service() {
