@@ -30,8 +30,11 @@ const UPLOAD_BYTES_PER_TICK = 5_000;
 const RESPONSE_TIMEOUT_MS = 30_000;
 const CALL_GRACE_MS = 5_000;
 
-/** Maximum message size. The gateway closes the connection if it is exceeded. */
+/** Maximum message size, unless the gateway announces another. It closes the connection if this is exceeded. */
 const MESSAGE_BYTES_MAX = 8 * 1024 * 1024;
+
+/** Maximum size of a received message, which may come from a node with a higher limit than the gateway's. */
+const RECEIVED_BYTES_MAX = 128 * 1024 * 1024;
 
 /** Bounds of the reconnection delay, which doubles after each failed attempt. */
 const BACKOFF_MIN_MS = 500;
@@ -154,6 +157,7 @@ export class Mesh extends EventTarget {
   #lostTotal = 0;
   /** The gateway's default call timeout. Gateways before 0.2 do not report it. */
   #callTimeoutMs = 60_000;
+  #messageBytesMax = MESSAGE_BYTES_MAX;
   /** @type {Map<number, Waiting>} */
   #requests = new Map();
   /** @type {Map<string, Interest>} */
@@ -412,7 +416,7 @@ export class Mesh extends EventTarget {
         watchdog.received(part.length);
         const text = beginning + part;
         beginning = typeof data === 'string' ? '' : text;
-        if (text.length > MESSAGE_BYTES_MAX) throw new Error('received an oversized message');
+        if (text.length > RECEIVED_BYTES_MAX) throw new Error('received an oversized message');
         if (typeof data === 'string') this.#receive(JSON.parse(text));
       } catch (error) {
         this.#drop(`${this.#address.host} does not speak the gateway protocol: ${describe(error)}`);
@@ -436,6 +440,7 @@ export class Mesh extends EventTarget {
     this.#watchdog?.signedIn();
     this.#session = welcome.session;
     this.#callTimeoutMs = welcome.call_timeout_ms ?? this.#callTimeoutMs;
+    this.#messageBytesMax = welcome.message_bytes_max ?? MESSAGE_BYTES_MAX;
     if (!welcome.resumed) {
       this.#acks.reset();
       this.#lostTotal = 0;
@@ -690,7 +695,7 @@ export class Mesh extends EventTarget {
    */
   #request(request, answerMs = RESPONSE_TIMEOUT_MS) {
     const id = request.id ?? this.#newId();
-    const text = serialize({ ...request, id });
+    const text = serialize({ ...request, id }, this.#messageBytesMax);
     return new Promise((resolve, reject) => {
       if (this.#sendText(text)) this.#requests.set(id, { resolve, reject, leftMs: answerMs, sentBytes: this.#watchdog?.sentBytes ?? 0 });
       else reject(unreachable('not connected'));
@@ -1016,11 +1021,11 @@ async function notify(callback, value) {
 }
 
 /** @param {object} message */
-function serialize(message) {
+function serialize(message, bytesMax = MESSAGE_BYTES_MAX) {
   const text = JSON.stringify(message);
   // A UTF-16 code unit takes at most three bytes in UTF-8, so short messages need not be encoded.
-  if (3 * text.length > MESSAGE_BYTES_MAX && new TextEncoder().encode(text).length > MESSAGE_BYTES_MAX) {
-    throw invalid('the encoded message is too large: the limit is 8 MiB');
+  if (3 * text.length > bytesMax && new TextEncoder().encode(text).length > bytesMax) {
+    throw invalid(`the encoded message is too large: the limit is ${Math.floor(bytesMax / 2 ** 20)} MiB`);
   }
   return text;
 }

@@ -31,8 +31,8 @@ use crate::{
     survey, web,
 };
 
-/// Maximum request size. JSON escaping can inflate a 1 MiB payload up to sixfold.
-const REQUEST_BYTES_MAX: usize = 8 * 1024 * 1024;
+/// Maximum request size as a multiple of `pubsub.payload_bytes_max`. JSON escaping can inflate a payload up to sixfold.
+const REQUEST_SIZE_FACTOR: usize = 8;
 
 /// For routes that reveal nothing about the node.
 const PUBLIC: Option<AdminLevel> = None;
@@ -46,6 +46,7 @@ const OPERATOR: Option<AdminLevel> = Some(AdminLevel::Operator);
 /// State shared by all requests.
 pub(crate) struct Shared {
     pub(crate) node: WeakNode,
+    request_bytes_max: usize,
     pub(crate) control: Control,
     /// Clients that serve a procedure.
     pub(crate) servers: Arc<IdTable<Arc<Server>>>,
@@ -63,6 +64,7 @@ impl Shared {
         let sources = Sources::default();
         Arc::new(Self {
             node: node.downgrade(),
+            request_bytes_max: REQUEST_SIZE_FACTOR * node.operator().config().pubsub.payload_bytes_max,
             control,
             servers,
             calls,
@@ -374,6 +376,7 @@ fn sessions_routes() -> Vec<Route> {
 pub(crate) fn router(shared: Arc<Shared>) -> Router {
     let routes = sections().into_iter().flat_map(|section| section.routes).chain(console_routes());
     let node = shared.node.clone();
+    let bytes_max = shared.request_bytes_max;
     let admit = move |request: HttpRequest, level: Option<AdminLevel>| {
         let shared = shared.clone();
         async move {
@@ -390,7 +393,7 @@ pub(crate) fn router(shared: Arc<Shared>) -> Router {
     macula_http::router(routes, admit)
         .fallback(unknown)
         .layer(from_fn_with_state(node, name_nodes))
-        .layer(DefaultBodyLimit::max(REQUEST_BYTES_MAX))
+        .layer(DefaultBodyLimit::max(bytes_max))
         .layer(from_fn(restrict_reserve))
 }
 

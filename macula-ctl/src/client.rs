@@ -24,7 +24,7 @@ use crate::socket_discovery;
 use crate::{group_wait, output};
 
 /// Maximum size of a response body, or of one line of a streaming response.
-const RESPONSE_BYTES_MAX: usize = 64 * 1024 * 1024;
+const RESPONSE_BYTES_MAX: usize = 128 * 1024 * 1024;
 
 /// Interval between liveness probes while a response is outstanding.
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);

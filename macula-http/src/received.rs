@@ -79,7 +79,12 @@ impl Received {
                 Err(_) => return Err(refused(StatusCode::REQUEST_TIMEOUT, SLOW)),
             }
         };
-        let body = body.map_err(|error| refused(error.status(), &error.body_text()))?;
+        let body = body.map_err(|error| match error.status() {
+            status @ StatusCode::PAYLOAD_TOO_LARGE if bytes_max.is_none() => {
+                refused(status, "the request is too large: send less, or raise `pubsub.payload_bytes_max`")
+            }
+            status => refused(status, &error.body_text()),
+        })?;
         Ok(Self { head, body })
     }
 

@@ -82,7 +82,8 @@ impl Operator<'_> {
     pub fn trace_publish(self, message: Publish, options: TraceOptions) -> Answer<Trace> {
         let node = self.node.clone();
         self.node.on_node(async move {
-            message.payload.check().map_err(PublishError::from)?;
+            let bytes_max = node.operator().config().pubsub.payload_bytes_max;
+            message.payload.check_within(bytes_max).map_err(PublishError::from)?;
             node.inner.discovery.arrived_or_timeout(options.within).await;
             let realm = message.realm.unwrap_or_else(|| node.realm());
             let durable = matching_durable(&node, &realm, &message.topic, &message.payload);

@@ -133,6 +133,13 @@ test('an oversized message is rejected with the limit in bytes', async (context)
   }
 });
 
+test('a gateway can announce a higher size limit', async (context) => {
+  const welcome = () => ({ session: 'first', resumed: false, message_bytes_max: 16 * 1024 * 1024 });
+  const mesh = await scripted(context, { hello: welcome, publish: done })[1];
+  await mesh.publish('a', 'x'.repeat(9_000_000));
+  await assert.rejects(mesh.publish('a', 'x'.repeat(17_000_000)), { code: 'invalid', message: /the limit is 16 MiB/ });
+});
+
 test('each gap is reported once, even before the first message or if resubscribing is interrupted', async (context) => {
   const gaps = [];
   const [gateway, connecting] = scripted(context, { hello, subscribe: done }, { onGap: ({ lost }) => gaps.push(lost) });

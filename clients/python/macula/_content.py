@@ -7,7 +7,10 @@ from typing import Any
 from ._errors import MaculaError
 
 MESSAGE_BYTES_MAX = 8 * 1024 * 1024
-"""Maximum message size. The gateway closes the connection if it is exceeded."""
+"""Maximum message size, unless the gateway announces another. It closes the connection if this is exceeded."""
+
+RECEIVED_BYTES_MAX = 128 * 1024 * 1024
+"""Maximum size of a received message, which may come from a node with a higher limit than the gateway's."""
 
 Content = Any
 """A payload: `str`, bytes, or any JSON-serializable value."""
@@ -26,14 +29,14 @@ def decode(message: dict[str, Any]) -> Content:
     return base64.b64decode(payload) if message.get("encoding") == "base64" and payload is not None else payload
 
 
-def serialize(message: dict[str, Any]) -> str:
+def serialize(message: dict[str, Any], bytes_max: int = MESSAGE_BYTES_MAX) -> str:
     """Encodes a message as JSON. Raises if the gateway would be unable to parse it and respond."""
     try:
         text = json.dumps(message, allow_nan=False)
     except ValueError as error:
         raise MaculaError("invalid", f"the content cannot be encoded as JSON: {error}") from error
-    if len(text) > MESSAGE_BYTES_MAX:
-        raise MaculaError("invalid", "the encoded message is too large: the limit is 8 MiB")
+    if len(text) > bytes_max:
+        raise MaculaError("invalid", f"the encoded message is too large: the limit is {bytes_max >> 20} MiB")
     return text
 
 

@@ -17,7 +17,7 @@ from websockets.exceptions import ConnectionClosed
 from websockets.protocol import State
 
 from . import _watchdog
-from ._content import MESSAGE_BYTES_MAX, Content, decode, encode, parse, serialize
+from ._content import MESSAGE_BYTES_MAX, RECEIVED_BYTES_MAX, Content, decode, encode, parse, serialize
 from ._errors import MaculaError, Unsent, unreachable
 from ._subscription import AckTracker, DurableSubscription, Message, Subscription
 from ._watchdog import WatchedConnection
@@ -169,6 +169,7 @@ class Mesh:
         self._on_gap = on_gap
         self._socket: WatchedConnection | None = None
         self._session: str | None = None
+        self._message_bytes_max = MESSAGE_BYTES_MAX
         self._last_id = 0
         self._connections = 0
         self._sessions = 0
@@ -367,7 +368,7 @@ class Mesh:
         # WebSocket pings are only keep-alives. They get no timeout, because a large message can delay the
         # pong.
         opened = await open_socket(
-            self._address, max_size=MESSAGE_BYTES_MAX, ping_timeout=None, create_connection=WatchedConnection
+            self._address, max_size=RECEIVED_BYTES_MAX, ping_timeout=None, create_connection=WatchedConnection
         )
         socket = self._socket = cast(WatchedConnection, opened)
         tasks: list[asyncio.Task[None]] = []
@@ -398,6 +399,7 @@ class Mesh:
                 raise MaculaError.read(answer["error"])
             welcome = answer["ok"]
             self._session, is_resumed = welcome["session"], welcome["resumed"]
+            self._message_bytes_max = int(welcome.get("message_bytes_max", MESSAGE_BYTES_MAX))
         except (ValueError, TypeError, KeyError):
             raise self._unreachable("the server does not speak the gateway protocol") from None
         if not is_resumed:
@@ -693,7 +695,7 @@ class Mesh:
     async def _request(self, what: str, request: int | None = None, **fields: Any) -> Any:
         request = request or self._new_id()
         present = {name: value for name, value in fields.items() if value is not None or name == "payload"}
-        text = serialize({"id": request, "do": what, **present})
+        text = serialize({"id": request, "do": what, **present}, self._message_bytes_max)
         socket = self._socket
         if not socket or socket.state is not State.OPEN:
             # The socket is closing, but the connection task has not noticed yet.

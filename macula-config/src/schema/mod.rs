@@ -288,6 +288,10 @@ schema! {
         /// eight connections. For further patterns, publishers send to this node directly. Set it to 0 to
         /// join no trees.
         trees_max: usize = count(0, 1_000, "trees"), Some("8"), STARTUP;
+
+        /// Maximum payload size of a message that is published on this node, by the application or by a client.
+        /// Messages from other nodes are received regardless of it. Calls are always limited to 1 MiB.
+        payload_bytes_max: usize = size(1 << 20, 1 << 24), Some("1MiB"), STARTUP;
     }
 
     /// The outbox and the queues of durable subscriptions.

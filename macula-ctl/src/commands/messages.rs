@@ -21,8 +21,8 @@ use crate::error::{CliError, Kind};
 use crate::output::{self, count};
 use crate::signals;
 
-/// Maximum size of a message read from stdin, which is the mesh's payload limit.
-const INPUT_BYTES_MAX: usize = macula::pubsub::PAYLOAD_BYTES_MAX;
+/// Maximum size of a message read from stdin, which is the highest limit that a node can have.
+const INPUT_BYTES_MAX: usize = macula::pubsub::LARGE_PAYLOAD_BYTES_MAX;
 
 pub(crate) async fn publish(client: &Client, args: &cli::Publish) -> Result<(), CliError> {
     let id = args.id.iter().map(|id| (macula::pubsub::MESSAGE_ID.to_owned(), id.clone()));
@@ -266,7 +266,7 @@ fn fits(bytes: usize) -> Result<(), CliError> {
     }
     Err(CliError::usage(
         format!("stdin holds more than {INPUT_BYTES_MAX} bytes"),
-        "messages are limited to 1 MiB: split larger data into parts",
+        "messages are limited to 16 MiB and calls to 1 MiB: split larger data into parts",
     ))
 }
 

@@ -29,7 +29,7 @@ use crate::hub::Hub;
 use crate::listen::Connection;
 use upgraded::Upgrades;
 
-pub(crate) use socket::{UNSENT_BYTES_MAX, WebSocket};
+pub(crate) use socket::{WebSocket, link_config};
 
 /// Serves a connection on the `gateway.http` listener until it closes.
 pub(crate) async fn serve(hub: Arc<Hub>, connection: Connection) {

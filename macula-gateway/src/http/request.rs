@@ -19,9 +19,6 @@ use crate::error::SignInError;
 use crate::hub::{Hub, Login};
 use crate::metrics::Protocol;
 
-/// Maximum size of a payload, and therefore of a request body.
-pub(super) const PAYLOAD_BYTES_MAX: usize = 1024 * 1024;
-
 /// Access level of a route.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Users {
@@ -81,8 +78,10 @@ impl Request {
         };
         let length =
             request.headers().get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok());
-        if length.is_some_and(|length: usize| length > PAYLOAD_BYTES_MAX) {
-            let why = format!("the payload exceeds the limit of {PAYLOAD_BYTES_MAX} bytes");
+        let payload_max = hub.node.operator().config().pubsub.payload_bytes_max;
+        if length.is_some_and(|length: usize| length > payload_max) {
+            let why =
+                format!("the payload exceeds the limit of {payload_max} bytes (`pubsub.payload_bytes_max`)");
             return Err(Failure::invalid(why).status(StatusCode::PAYLOAD_TOO_LARGE));
         }
         let bytes_max = client.is_none().then_some(Received::ANONYMOUS_BYTES_MAX);

@@ -13,7 +13,7 @@ use macula_http::{Failure, Operation, name_nodes, router as routed};
 use serde_json::{Value, json};
 
 use super::origin::guard;
-use super::request::{PAYLOAD_BYTES_MAX, Request, Users};
+use super::request::{Request, Users};
 use super::{durable, procedures, socket, state, topics};
 use crate::hub::Hub;
 
@@ -101,7 +101,7 @@ pub(super) fn router(hub: &Arc<Hub>) -> Router {
     routed(routes, admit)
         .fallback(unknown)
         .layer(from_fn_with_state(hub.node.downgrade(), name_nodes))
-        .layer(DefaultBodyLimit::max(PAYLOAD_BYTES_MAX))
+        .layer(DefaultBodyLimit::max(hub.node.operator().config().pubsub.payload_bytes_max))
         .layer(from_fn_with_state(hub.clone(), guard))
 }
 

@@ -16,7 +16,6 @@ use tokio_tungstenite::client_async_with_config;
 use tokio_tungstenite::tungstenite::Error as SocketError;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest as _;
 use tokio_tungstenite::tungstenite::http::{HeaderValue, header::AUTHORIZATION};
-use tokio_tungstenite::tungstenite::protocol::WebSocketConfig;
 use tokio_util::sync::CancellationToken;
 
 use super::endpoint::{LinkContext, LinkEndpoint};
@@ -26,7 +25,7 @@ use super::permit::Permit;
 use super::status::Status;
 use super::wire::Wire;
 use super::{subscriptions, tls};
-use crate::http::UNSENT_BYTES_MAX;
+use crate::http::link_config;
 use crate::hub::Hub;
 use crate::progress::Progress;
 use crate::router::hash;
@@ -167,8 +166,7 @@ async fn connect(link: &Link) -> Result<Wire, String> {
         request.headers_mut().insert(AUTHORIZATION, credentials);
     }
     let progress = Progress::default();
-    let config = WebSocketConfig::default().max_write_buffer_size(UNSENT_BYTES_MAX);
-    let upgraded = client_async_with_config(request, progress.watch(stream), Some(config)).await;
+    let upgraded = client_async_with_config(request, progress.watch(stream), Some(link_config())).await;
     let (socket, _) = upgraded.map_err(|error| refusal(&error))?;
     Ok(Wire::new(socket, progress))
 }

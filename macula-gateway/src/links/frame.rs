@@ -78,6 +78,9 @@ pub(super) struct Hello {
     /// Whether the dialling side has removed the link, and connects only to have its queue deleted.
     #[prost(bool, tag = "11")]
     pub(super) is_removed: bool,
+    /// Whether the sender can receive payloads above 1 MiB. Set by the [writer](super::wire::Writer).
+    #[prost(bool, tag = "12")]
+    pub(super) accepts_large_messages: bool,
 }
 
 /// A message forwarded over a link.

@@ -1,18 +1,21 @@
 //! Reads and writes link frames over a WebSocket.
 
 use std::future::poll_fn;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream::{SplitSink, SplitStream};
 use futures_util::{SinkExt as _, StreamExt as _};
+use macula::pubsub::PAYLOAD_BYTES_MAX;
 use macula_http::SHUTDOWN_GRACE;
 use prost::Message as _;
 use tokio::time::timeout;
 use tokio_tungstenite::tungstenite::{Error, Message};
 
-use super::frame::Frame;
+use super::frame::{Frame, LinkMessage};
 use crate::http::WebSocket;
 use crate::progress::Progress;
 
@@ -34,20 +37,24 @@ pub(super) struct Wire {
 pub(super) struct Reader {
     frames: SplitStream<WebSocket>,
     progress: Progress,
+    is_peer_outdated: Arc<AtomicBool>,
 }
 
 pub(super) struct Writer {
     frames: SplitSink<WebSocket, Message>,
     is_flushed: bool,
+    /// Whether the peer's hello shows that it cannot receive large messages. Set by the reader.
+    is_peer_outdated: Arc<AtomicBool>,
 }
 
 impl Wire {
     /// Wraps a WebSocket whose reads are recorded in `progress`.
     pub(super) fn new(socket: WebSocket, progress: Progress) -> Self {
         let (sink, stream) = socket.split();
+        let is_peer_outdated = Arc::<AtomicBool>::default();
         Self {
-            reader: Reader { frames: stream, progress },
-            writer: Writer { frames: sink, is_flushed: true },
+            reader: Reader { frames: stream, progress, is_peer_outdated: is_peer_outdated.clone() },
+            writer: Writer { frames: sink, is_flushed: true, is_peer_outdated },
         }
     }
 }
@@ -64,7 +71,13 @@ impl Reader {
                 None => return Err(format!("the other end has been silent for {IDLE_TIMEOUT:?}")),
             }
         };
-        Frame::read(bytes).map_err(|error| format!("the other end does not speak the link protocol: {error}"))
+        let mut frame = Frame::read(bytes)
+            .map_err(|error| format!("the other end does not speak the link protocol: {error}"))?;
+        if let Some(hello) = &mut frame.hello {
+            // The flag describes the connection, and is not one of the link's settings.
+            self.is_peer_outdated.store(!std::mem::take(&mut hello.accepts_large_messages), Relaxed);
+        }
+        Ok(frame)
     }
 }
 
@@ -89,13 +102,31 @@ impl Writer {
     fn poll_write(&mut self, outgoing: &mut Frame, context: &mut Context<'_>) -> Poll<Result<(), Error>> {
         if !outgoing.is_empty() {
             ready!(self.frames.poll_ready_unpin(context))?;
-            let frame = Bytes::from(next_part(outgoing).encode_to_vec());
-            self.frames.start_send_unpin(Message::Binary(frame))?;
+            let mut frame = next_part(outgoing);
+            if let Some(hello) = &mut frame.hello {
+                hello.accepts_large_messages = true;
+            }
+            if self.is_peer_outdated.load(Relaxed) {
+                frame.messages.iter_mut().for_each(withhold_if_large);
+            }
+            self.frames.start_send_unpin(Message::Binary(frame.encode_to_vec().into()))?;
             self.is_flushed = false;
         }
         ready!(self.frames.poll_flush_unpin(context))?;
         self.is_flushed = true;
         Poll::Ready(Ok(()))
+    }
+}
+
+/// Replaces a large message, which could make an older release close the connection, by one without a topic. The peer
+/// refuses that and reports it as missed.
+fn withhold_if_large(message: &mut LinkMessage) {
+    if message.payload.len() > PAYLOAD_BYTES_MAX {
+        tracing::warn!(
+            topic = %message.topic,
+            "the other end of a link misses a message because its release is limited to 1 MiB: upgrade it"
+        );
+        *message = LinkMessage { number: message.number, ..LinkMessage::default() };
     }
 }
 
@@ -131,6 +162,33 @@ mod tests {
     use tokio_tungstenite::tungstenite::protocol::Role;
 
     use super::*;
+    use crate::links::frame::Hello;
+
+    #[tokio::test]
+    async fn only_an_older_peer_misses_large_messages() {
+        for accepts_large_messages in [false, true] {
+            let (near, far) = duplex(4 * PAYLOAD_BYTES_MAX);
+            let progress = Progress::default();
+            let near = WebSocket::from_raw_socket(progress.watch(Box::new(near)), Role::Client, None).await;
+            let mut wire = Wire::new(near, progress);
+            let mut far = WebSocket::from_raw_socket(Box::new(far), Role::Server, None).await;
+            let hello = Frame {
+                hello: Some(Hello { accepts_large_messages, ..Hello::default() }),
+                ..Frame::default()
+            };
+            far.send(Message::Binary(hello.encode_to_vec().into())).await.unwrap();
+            wire.reader.next().await.unwrap();
+
+            let payload = Bytes::from(vec![0; PAYLOAD_BYTES_MAX + 1]);
+            let large = LinkMessage { number: 7, topic: "a".into(), payload, ..LinkMessage::default() };
+            wire.writer.write(&mut Frame { messages: vec![large], ..Frame::default() }).await.unwrap();
+            let received = Frame::read(far.next().await.unwrap().unwrap().into_data()).unwrap();
+            let message = &received.messages[0];
+            assert_eq!(message.number, 7);
+            assert_eq!(message.topic.is_empty(), !accepts_large_messages);
+            assert_eq!(message.payload.is_empty(), !accepts_large_messages);
+        }
+    }
 
     #[tokio::test]
     async fn partial_frame_resets_idle_timeout() {

@@ -93,7 +93,8 @@ pub(super) async fn open(
         let why = "CONNACK exceeds the client's maximum packet size";
         return Err(Fault { reason: Reason::PacketTooLarge, why }.into());
     }
-    let machine = Machine::new(&connect, &resumed.received, Instant::now());
+    let mut machine = Machine::new(&connect, &resumed.received, Instant::now());
+    machine.payload_bytes_max = hub.node.operator().config().pubsub.payload_bytes_max;
     machine.resume(&mut transport.out);
     Ok(Box::new(ClientConnection::new(hub.clone(), client, attached, machine, transport)))
 }

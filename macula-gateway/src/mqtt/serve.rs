@@ -18,7 +18,7 @@ use super::machine::{
     Destination, Machine, Message, Publishing, Refused, Request, Subscription, Subscriptions, Unsubscription,
 };
 use super::statistics;
-use super::transport::{PACKET_BYTES_MAX, Transport};
+use super::transport::{PACKET_OVERHEAD_BYTES, Transport};
 use crate::client::Client;
 use crate::clock;
 use crate::error::is_forbidden;
@@ -203,8 +203,9 @@ impl ClientConnection {
 
     /// Handles buffered packets until none is left or backpressure applies.
     async fn take_packets(&mut self) -> Result<(), CloseReason> {
+        let bytes_max = self.machine.payload_bytes_max + PACKET_OVERHEAD_BYTES;
         while self.can_accept_packets() && self.transport.has_room() {
-            let Some(frame) = self.transport.frame(PACKET_BYTES_MAX)? else { return Ok(()) };
+            let Some(frame) = self.transport.frame(bytes_max)? else { return Ok(()) };
             let now = Instant::now();
             if let Some(request) =
                 self.machine.read(&frame, now, clock::unix().as_secs(), &mut self.transport.out)?

@@ -14,8 +14,8 @@ use super::codec::{Fault, Frame, Framer, Outbox};
 use crate::listen::Stream;
 use crate::progress::Progress;
 
-/// Maximum packet size before truncation: a 1 MiB payload plus topic and properties.
-pub(super) const PACKET_BYTES_MAX: usize = macula::pubsub::PAYLOAD_BYTES_MAX + 256 * 1024;
+/// Room for the topic and properties. A packet is truncated if it exceeds the largest payload by more than this.
+pub(super) const PACKET_OVERHEAD_BYTES: usize = 256 * 1024;
 
 /// Maximum number of bytes per read.
 const READ_BYTES: usize = 32 * 1024;

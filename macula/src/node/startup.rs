@@ -17,6 +17,7 @@ use macula_diagnostics::probe::runtime::RuntimeProbes;
 use macula_discovery::multicast::MulticastPeers;
 use macula_discovery::{Resolver, SavedFiles};
 use macula_membership::SwimConfig;
+use macula_proto::limits::PAYLOAD_BYTES_MAX;
 use macula_proto::{AllowAll, Capabilities, Clock, Contact, Gate, Signer, report};
 use macula_pubsub::PubSubConfig;
 use macula_rpc::RpcConfig;
@@ -244,6 +245,7 @@ fn open(
     let runtime_probes = RuntimeProbes::of(Handle::current(), handlers_on.clone());
     let layers = core_config(&config, data.as_ref(), seed, handlers_on)?;
     let core = Core::new(transport, book, layers, env, custom)?;
+    core.pubsub.set_payload_bytes_max(config.pubsub.payload_bytes_max);
     tags::check_supported(&core, &config)?;
     let advertiser = network::advertiser(&core, &config);
     core.feed.follow(Layer::Node, credentials.events());
@@ -496,13 +498,18 @@ fn core_config(
         record_ttl: config.pubsub.announce_interval * 3,
         ..KademliaConfig::default()
     };
+    let defaults = PubSubConfig::default();
+    // A message above the default size must not fill a peer's queues by itself.
+    let extra_bytes = config.pubsub.payload_bytes_max.saturating_sub(PAYLOAD_BYTES_MAX);
     let pubsub = PubSubConfig {
         realms: config.node.realms.iter().cloned().collect(),
         cache_ttl: config.pubsub.cache_ttl,
         max_cache_size: config.pubsub.max_cache_size.try_into().unwrap_or(std::num::NonZeroUsize::MIN),
         direct_max: config.pubsub.direct_max,
         trees_max: config.pubsub.trees_max,
-        ..PubSubConfig::default()
+        link_queue_bytes: defaults.link_queue_bytes + 2 * extra_bytes,
+        unacked_bytes: defaults.unacked_bytes + 2 * extra_bytes,
+        ..defaults
     };
     let rpc = RpcConfig {
         timeout: config.rpc.default_timeout,

@@ -9,7 +9,7 @@ use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use macula_diagnostics::spans;
-pub use macula_proto::limits::PAYLOAD_BYTES_MAX;
+pub use macula_proto::limits::{LARGE_PAYLOAD_BYTES_MAX, PAYLOAD_BYTES_MAX};
 pub use macula_proto::spelling;
 use macula_proto::{Access, Action, Gate as _, Key, Name, Realm};
 pub use macula_pubsub::tree::LinkInfo;
@@ -238,8 +238,8 @@ impl Node {
         self.on_node(async move { Ok(subscription.unsubscribe().await?) })
     }
 
-    /// Publishes a payload of at most 1 MiB, and returns the number of nodes and local subscriptions that it
-    /// was sent to.
+    /// Publishes a payload up to `pubsub.payload_bytes_max`, and returns the number of nodes and local
+    /// subscriptions that it was sent to.
     ///
     /// This does not confirm delivery. A broken connection can take up to 75 s to detect, and messages sent
     /// over it are lost unless it recovers. Use [`publish_acknowledged`](Self::publish_acknowledged) for

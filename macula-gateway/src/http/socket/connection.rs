@@ -134,6 +134,8 @@ struct Welcome {
     stays_ms: u64,
     /// Default timeout of calls.
     call_timeout_ms: u64,
+    /// Maximum size of a WebSocket message from the client.
+    message_bytes_max: usize,
     /// Total number of messages that the session has dropped. An earlier notice may have been lost with the
     /// previous connection.
     lost_total: u64,
@@ -238,6 +240,7 @@ async fn hello(
         resumed: session.is_resumed,
         stays_ms: millis(SESSION_EXPIRY),
         call_timeout_ms: millis(hub.node.operator().config().rpc.default_timeout),
+        message_bytes_max: super::handshake::message_bytes_max(&hub.node),
         lost_total: session.attached.dropped(),
     };
     let missed = session.attached.last_taken().saturating_sub(after);

@@ -9,6 +9,8 @@ use axum::http::{HeaderValue, Request, StatusCode};
 use axum::response::Response;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
+use macula::Node;
+use macula::pubsub::LARGE_PAYLOAD_BYTES_MAX;
 use macula_http::{Failure, Stream};
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::handshake::server::create_response;
@@ -16,17 +18,33 @@ use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
 
 use crate::progress::Progress;
 
-/// Maximum message size. JSON escaping can expand the largest payload sixfold.
-const MESSAGE_BYTES_MAX: usize = 8 * 1024 * 1024;
+/// Maximum size of a link's WebSocket messages. It does not depend on the configuration, because the two meshes may
+/// have different limits, and an oversized message would close the connection each time that it is resent.
+pub(super) const LINK_MESSAGE_BYTES_MAX: usize = 2 * LARGE_PAYLOAD_BYTES_MAX;
 
 /// Size of the read buffer and of the write buffer. Both stay allocated while a client is idle.
 const BUFFER_BYTES: usize = 4 * 1024;
 
-/// Limit for unsent frames. tungstenite queues a pong for every ping, even if the peer reads nothing.
-pub(crate) const UNSENT_BYTES_MAX: usize = MESSAGE_BYTES_MAX + 1024 * 1024;
-
 /// An open WebSocket, accepted or dialled.
 pub(crate) type WebSocket = WebSocketStream<Box<dyn Stream>>;
+
+/// Returns the maximum size of a client's WebSocket messages. JSON escaping can expand a payload sixfold.
+pub(super) fn message_bytes_max(node: &Node) -> usize {
+    8 * node.operator().config().pubsub.payload_bytes_max
+}
+
+/// Returns the settings for the dialling side of a link.
+pub(crate) fn link_config() -> WebSocketConfig {
+    limited_to(LINK_MESSAGE_BYTES_MAX)
+}
+
+fn limited_to(bytes_max: usize) -> WebSocketConfig {
+    WebSocketConfig::default()
+        .max_message_size(Some(bytes_max))
+        .max_frame_size(Some(bytes_max))
+        // tungstenite queues a pong for every ping, even if the peer reads nothing.
+        .max_write_buffer_size(bytes_max + 1024 * 1024)
+}
 
 /// A validated WebSocket upgrade request.
 pub(super) struct Handshake {
@@ -57,9 +75,11 @@ impl Handshake {
         self
     }
 
-    /// Returns the response. Once that is sent, `serve` gets the socket and the progress of its reads.
+    /// Returns the response. Once that is sent, `serve` gets the socket and the progress of its reads. A message of
+    /// more than `bytes_max` bytes closes the socket.
     pub(super) fn on_upgrade<F>(
         self,
+        bytes_max: usize,
         serve: impl FnOnce(WebSocket, Progress) -> F + Send + 'static,
     ) -> Response
     where
@@ -68,12 +88,7 @@ impl Handshake {
         self.on_raw_upgrade(move |stream| async move {
             let progress = Progress::default();
             let stream = progress.watch(stream);
-            let config = WebSocketConfig::default()
-                .max_message_size(Some(MESSAGE_BYTES_MAX))
-                .max_frame_size(Some(MESSAGE_BYTES_MAX))
-                .read_buffer_size(BUFFER_BYTES)
-                .write_buffer_size(BUFFER_BYTES)
-                .max_write_buffer_size(UNSENT_BYTES_MAX);
+            let config = limited_to(bytes_max).read_buffer_size(BUFFER_BYTES).write_buffer_size(BUFFER_BYTES);
             let socket = WebSocket::from_raw_socket(stream, Role::Server, Some(config)).await;
             serve(socket, progress).await;
         })

@@ -27,10 +27,10 @@ use macula_http::{ConnectionInfo, ErrorCode, Failure};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-pub(crate) use self::handshake::{UNSENT_BYTES_MAX, WebSocket};
+pub(crate) use self::handshake::{WebSocket, link_config};
 
 use self::byte_stream::ByteStream;
-use self::handshake::Handshake;
+use self::handshake::{Handshake, LINK_MESSAGE_BYTES_MAX, message_bytes_max};
 use self::output::Framing;
 use super::request::{Credentials, Request, sign_in};
 use super::routes::UpgradeResponse;
@@ -60,7 +60,7 @@ pub(super) async fn open(
     let serve = move |socket, progress| {
         upgraded.run(connection::serve(hub, line, headers, allowance, socket, progress, framing))
     };
-    Ok(UpgradeResponse(upgrade.on_upgrade(serve)))
+    Ok(UpgradeResponse(upgrade.on_upgrade(message_bytes_max(&request.hub.node), serve)))
 }
 
 /// Authenticates another mesh and accepts its link.
@@ -70,7 +70,7 @@ pub(super) async fn open_link(mut request: Request) -> Result<UpgradeResponse, F
     let headers = &request.head.headers;
     let client = sign_in(&hub, &line, &Credentials::of(headers)?, Protocol::WebSocket).await?;
     let serve = move |socket, progress| upgraded.run(links::accept(hub, client, socket, progress));
-    Ok(UpgradeResponse(upgrade.on_upgrade(serve)))
+    Ok(UpgradeResponse(upgrade.on_upgrade(LINK_MESSAGE_BYTES_MAX, serve)))
 }
 
 /// Accepts a tunnel. It needs no credentials, because the QUIC connection inside it authenticates the node.
@@ -108,7 +108,7 @@ pub(super) async fn open_mqtt(mut request: Request) -> Result<UpgradeResponse, F
         let progress = stream.progress();
         upgraded.run(mqtt::serve_with(hub, Connection { stream: Box::new(stream), line }, progress))
     };
-    Ok(UpgradeResponse(upgrade.on_upgrade(serve)))
+    Ok(UpgradeResponse(upgrade.on_upgrade(message_bytes_max(&request.hub.node), serve)))
 }
 
 fn upgrade(request: &mut Request) -> Result<(Handshake, Upgraded, ConnectionInfo), Failure> {

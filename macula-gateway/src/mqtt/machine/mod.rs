@@ -16,6 +16,7 @@ mod tests;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use macula::pubsub::PAYLOAD_BYTES_MAX;
 use tokio::time::Instant;
 
 use aliases::Aliases;
@@ -42,6 +43,8 @@ pub(crate) struct Machine {
     is_bridge: bool,
     /// The client's Maximum Packet Size.
     bytes_max: usize,
+    /// Maximum payload size of the client's messages.
+    pub(crate) payload_bytes_max: usize,
     aliases: Aliases,
     /// Unacknowledged deliveries by Packet Identifier.
     sent: BTreeMap<u16, Sent>,
@@ -108,6 +111,7 @@ impl Machine {
             version: connect.version,
             is_bridge: connect.is_bridge,
             bytes_max: connect.properties.maximum_packet_size.map_or(usize::MAX, |bytes| bytes as usize),
+            payload_bytes_max: PAYLOAD_BYTES_MAX,
             aliases: Aliases::new(connect.properties.topic_alias_maximum),
             sent: received.iter().map(half).collect(),
             receiving: 0,

@@ -4,7 +4,7 @@ use std::fmt::Display;
 use std::time::Duration;
 
 use macula::Name;
-use macula::pubsub::{PAYLOAD_BYTES_MAX, Payload};
+use macula::pubsub::Payload;
 
 use super::{Machine, RECEIVE_MAXIMUM};
 use crate::mqtt::codec::{Fault, Publish, Reason};
@@ -66,7 +66,7 @@ impl Machine {
         }
         let topic = self.aliases.resolve(topic, properties.topic_alias)?;
         let to = match destination(topic) {
-            Ok(_) if is_cut || bytes.len() > PAYLOAD_BYTES_MAX => Err(Reason::QuotaExceeded),
+            Ok(_) if is_cut || bytes.len() > self.payload_bytes_max => Err(Reason::QuotaExceeded),
             Ok(to) => Ok(to),
             Err(TopicError::Malformed(fault)) => return Err(fault),
             Err(TopicError::TooLong) => Err(Reason::TopicInvalid),
