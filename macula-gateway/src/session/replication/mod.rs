@@ -34,6 +34,8 @@ use macula::network::Reachability;
 use macula::pubsub::MissHandler;
 use macula::rpc::RegisterOptions;
 use macula::{Call, HandlerError, Name, Node, NodeId, Reply};
+use macula_proto::Capabilities;
+use macula_proto::limits::{PAYLOAD_BYTES_MAX, is_long_name};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -51,6 +53,7 @@ use self::trust::Gateway;
 use super::protocol::{Duty, Epoch, EpochClock};
 use crate::clock;
 use crate::session::{SessionName, Sessions};
+use crate::store::SavedDelivery;
 
 /// Number of other gateways that replicate a gateway's sessions.
 const REPLICAS: usize = 2;
@@ -442,12 +445,12 @@ async fn answer(node: Node, sessions: Sessions, call: Call) -> Result<Reply, Han
                 let marks = replication.node.operator().outbox_marks(call.caller);
                 snapshot.outbox_marks = marks.await.unwrap_or_default();
             }
-            send(&call, snapshot).await?;
+            send(&replication.node, &call, snapshot).await?;
         }
         Request::Copy { of } => {
             let name = of.name();
             let is_allowed = gateway.may_take(&sessions, &name);
-            send(&call, is_allowed.then(|| sessions.snapshot(&name)).flatten()).await?;
+            send(&replication.node, &call, is_allowed.then(|| sessions.snapshot(&name)).flatten()).await?;
         }
         Request::More { of } => {
             if gateway.may_change(&sessions, &of.name()) {
@@ -468,11 +471,33 @@ async fn answer(node: Node, sessions: Sessions, call: Call) -> Result<Reply, Han
     Ok(Reply::default())
 }
 
-async fn send(call: &Call, snapshot: Option<Snapshot>) -> Result<(), HandlerError> {
+async fn send(node: &Node, call: &Call, mut snapshot: Option<Snapshot>) -> Result<(), HandlerError> {
+    if let Some(snapshot) = snapshot.as_mut().filter(|snapshot| snapshot.queue.iter().any(is_large))
+        && is_outdated(node, call.caller)
+    {
+        // An older release discards the whole snapshot if it cannot read one message.
+        let queued = snapshot.queue.len();
+        snapshot.queue.retain(|saved| !is_large(saved));
+        tracing::warn!(
+            gateway = %call.caller.short(),
+            messages = queued - snapshot.queue.len(),
+            "a session misses messages on a gateway that does not support long topics or large payloads: upgrade it"
+        );
+    }
     let mut bytes = snapshot.map_or_else(Bytes::new, Snapshot::into_bytes);
     while !bytes.is_empty() {
         let part = bytes.split_to(PART_BYTES.min(bytes.len()));
         call.progress(part).await.map_err(|error| HandlerError::new(error.to_string()))?;
     }
     Ok(())
+}
+
+fn is_large(saved: &SavedDelivery) -> bool {
+    let message = &saved.delivery.message;
+    is_long_name(message.topic.as_str()) || message.payload.bytes.len() > PAYLOAD_BYTES_MAX
+}
+
+fn is_outdated(node: &Node, id: NodeId) -> bool {
+    let peers = node.operator().peers();
+    peers.iter().any(|peer| peer.id == id && !peer.capabilities.contains(Capabilities::LARGE_MESSAGES))
 }
