@@ -33,13 +33,20 @@ pub(crate) struct ExplainQuery {
     object: String,
     /// Realm name. Defaults to the node's first realm.
     realm: Option<String>,
+    /// MQTT client identifier of a user, which replaces `{client}` in the policy.
+    client: Option<String>,
 }
 
 pub(crate) async fn explain(
     request: Request,
     Query(params): Query<ExplainQuery>,
 ) -> Document<api::Explanation> {
-    let who: Principal = params.who.parse().map_err(Failure::invalid)?;
+    let mut who: Principal = params.who.parse().map_err(Failure::invalid)?;
+    if let Some(id) = &params.client {
+        who = who
+            .with_client(id)
+            .ok_or_else(|| Failure::invalid("only `user:NAME` has a client identifier"))?;
+    }
     let wanted = Permission::new(&params.right, &params.object).map_err(Failure::invalid)?;
     let realm = request.realm(params.realm.as_deref())?;
     json(api::Explanation::from(request.node.operator().explain(&who, &realm, &wanted)))

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 
+use crate::spelling::readable;
 use crate::{Key, Name, NodeId, Realm};
 
 /// An action that requires authorization.
@@ -44,9 +45,11 @@ pub enum Action<'a> {
 impl fmt::Display for Action<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Publish(topic) => write!(f, "publish to `{topic}`"),
-            Self::Subscribe(pattern) => write!(f, "subscribe to `{pattern}`"),
-            Self::SubscribeDurably(pattern) => write!(f, "have a durable subscription to `{pattern}`"),
+            Self::Publish(topic) => write!(f, "publish to `{}`", readable(topic.as_str())),
+            Self::Subscribe(pattern) => write!(f, "subscribe to `{}`", readable(pattern)),
+            Self::SubscribeDurably(pattern) => {
+                write!(f, "have a durable subscription to `{}`", readable(pattern))
+            }
             Self::Call(procedure) => write!(f, "call `{procedure}`"),
             Self::Register(procedure) => write!(f, "register `{procedure}`"),
             Self::Announce(key) => write!(f, "announce at key {}", key.short()),
@@ -135,6 +138,14 @@ pub trait Gate: Send + Sync + 'static {
     /// Returns [`Forbidden`] if the policy denies the access.
     fn check_further(&self, _access: Access<'_>) -> Result<(), Forbidden> {
         Ok(())
+    }
+
+    /// Returns whether a subscription that [`check`](Self::check) denies may still receive `topic`, which its pattern
+    /// matches. Without a `topic`, returns whether it may receive any topic.
+    ///
+    /// The action is [`Action::Subscribe`] or [`Action::SubscribeDurably`]. The default implementation returns `false`.
+    fn allows_part(&self, _access: Access<'_>, _topic: Option<&Name>) -> bool {
+        false
     }
 
     /// Encrypts a directory value at `key` for the members of a realm, since the nodes that store it may

@@ -76,6 +76,24 @@ impl Operator<'_> {
         self.node.inner.authorization.gate.allows(who, realm, right, names)
     }
 
+    /// Returns patterns within `names` that together match all the names to which `who` has `right`. Each of them
+    /// matches at least one such name, but may also match names that a deny rule excludes.
+    pub fn allowed_parts(self, who: &Principal, realm: &Realm, right: Right, names: &str) -> Vec<String> {
+        self.node.inner.authorization.gate.allowed_parts(who, realm, right, names)
+    }
+
+    /// Returns whether `who` has `right` to all those names of a pattern to which `other` has it.
+    pub fn allows_as_much_as(
+        self,
+        who: &Principal,
+        other: &Principal,
+        realm: &Realm,
+        right: Right,
+        names: &str,
+    ) -> bool {
+        self.node.inner.authorization.gate.allows_as_much_as(who, other, realm, right, names)
+    }
+
     /// Returns a counter that grows whenever the policy is replaced. Use it to invalidate cached results of
     /// [`allows`](Self::allows).
     pub fn policy_generation(self) -> u64 {

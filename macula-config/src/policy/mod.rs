@@ -99,6 +99,11 @@ impl Policy {
         self.inner.warnings()
     }
 
+    /// Returns whether any rule has the placeholder `{client}`. If none has, all clients of a user have the same rights.
+    pub fn uses_client(&self) -> bool {
+        self.inner.uses_client()
+    }
+
     /// Returns the nodes and users that have a section.
     pub fn principals(&self) -> impl Iterator<Item = &Principal> {
         self.inner.principals()
@@ -143,7 +148,7 @@ pub struct Explanation {
     pub is_allowed: bool,
     /// A human-readable reason.
     pub reason: String,
-    /// The rule that allows the request, or several if they only do so in combination.
+    /// The rule that allows or denies the request, or several if they only allow it in combination.
     pub rules: Vec<DecidingRule>,
 }
 

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
+use macula_proto::spelling::{canonical, readable};
 use macula_pubsub::{Pattern, PatternError};
 use macula_trust::policy::{ADMIN_KEY, AdminLevel, Request, Right};
 
@@ -55,8 +56,8 @@ fn suggestion(word: &str) -> String {
 }
 
 impl Permission {
-    /// Parses a permission. `right` is a key of the policy file, and `object` is a name, a pattern or, for
-    /// `admin`, a level.
+    /// Parses a permission. `right` is a key of the policy file, and `object` is a name or pattern in any
+    /// spelling or, for `admin`, a level.
     ///
     /// # Errors
     /// Returns a [`PermissionError`] that suggests a correction.
@@ -66,7 +67,7 @@ impl Permission {
             return level.ok_or_else(|| PermissionError::Level(object.into()));
         }
         let right = Right::from_key(right).ok_or_else(|| PermissionError::Right { word: right.into() })?;
-        Ok(Self::To(right, Pattern::from_str(object)?))
+        Ok(Self::To(right, Pattern::from_str(&canonical(object))?))
     }
 
     /// Returns the corresponding request for the policy engine.
@@ -82,7 +83,7 @@ impl Permission {
 impl fmt::Display for Permission {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::To(right, names) => write!(f, "{} `{names}`", right.key()),
+            Self::To(right, names) => write!(f, "{} `{}`", right.key(), readable(names.as_str())),
             Self::Admin(level) => write!(f, "{ADMIN_KEY} `{}`", level.word()),
         }
     }

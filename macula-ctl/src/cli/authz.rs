@@ -31,6 +31,9 @@ pub(crate) struct Explain {
     /// Name or pattern that the right applies to; for `admin`, viewer or operator
     #[arg(value_name = "OBJECT")]
     pub(crate) object: String,
+    /// MQTT client identifier of a user, which replaces `{client}` in the policy
+    #[arg(long, value_name = "ID")]
+    pub(crate) client: Option<String>,
     /// Evaluate this policy file instead of querying a node; `-` reads stdin
     #[arg(long, value_name = "FILE", value_parser = path)]
     pub(crate) policy: Option<PathBuf>,

@@ -55,7 +55,10 @@ fn by_file(args: &Explain, file: &Path) -> Result<api::Explanation, CliError> {
     let wanted = Permission::new(&args.right, &args.object).map_err(|error| wrong(error.to_string()))?;
     let realm = args.scope.realm.as_deref().map(str::parse::<Realm>).transpose();
     let realm = realm.map_err(|error| wrong(error.to_string()))?.unwrap_or_default();
-    let who = named_in(&policy, &args.who)?;
+    let mut who = named_in(&policy, &args.who)?;
+    if let Some(id) = &args.client {
+        who = who.with_client(id).ok_or_else(|| wrong("only `user:NAME` has a client identifier".into()))?;
+    }
     Ok(policy.explain(&who, &[], &realm, &wanted).into())
 }
 
@@ -82,7 +85,8 @@ async fn by_node(args: &Explain, client: &Client) -> Result<api::Explanation, Cl
         _ => format!("node:{}", ids::resolve(client, args.who.trim_start_matches("node:")).await?),
     };
     let params = format!("who={}&right={}&object={}", query(&who), query(&args.right), query(&args.object));
-    client.get(&format!("/v1/authz/explain?{params}{}", args.scope.query())).await
+    let client_id = args.client.as_deref().map(|id| format!("&client={}", query(id))).unwrap_or_default();
+    client.get(&format!("/v1/authz/explain?{params}{client_id}{}", args.scope.query())).await
 }
 
 fn print_result(explained: &api::Explanation) -> Result<(), CliError> {

@@ -4,6 +4,8 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use macula_proto::spelling::readable;
+
 use super::Request;
 
 /// Whether a request is allowed, and why.
@@ -13,7 +15,7 @@ pub struct Decision {
     pub is_allowed: bool,
     /// A human-readable reason.
     pub reason: String,
-    /// The rule that allows the request, or several rules if no single one is sufficient.
+    /// The rule that allows or denies the request, or several rules if no single one is sufficient to allow it.
     pub rules: Vec<MatchedRule>,
 }
 
@@ -38,6 +40,11 @@ impl Decision {
         Self { is_allowed, reason: reason.into(), rules: Vec::new() }
     }
 
+    /// Creates the decision of a deny rule.
+    pub(super) fn denied_by(rule: MatchedRule) -> Self {
+        Self { is_allowed: false, reason: rule.to_string(), rules: vec![rule] }
+    }
+
     /// Describes a policy's decision. `missing` is a pattern for requested names that no rule allows, and
     /// `sections` are the sections that apply to the principal.
     pub(super) fn of(
@@ -57,7 +64,7 @@ impl Decision {
         }
         let what = match (request, missing) {
             (Request::To(_, names), Some(missing)) if names != missing => {
-                format!("`{missing}`, which `{names}` also matches")
+                format!("`{}`, which `{}` also matches", readable(&missing), readable(names))
             }
             _ => "it".into(),
         };

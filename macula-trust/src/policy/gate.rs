@@ -30,6 +30,9 @@ const GROUP_RIGHTS: [Right; 3] = [Right::Elect, Right::Lock, Right::Log];
 /// Suffix of a denial's message that marks the policy as its cause.
 const BY_POLICY: &str = " allows it)";
 
+/// Like [`BY_POLICY`], for a request that a deny rule matches.
+const BY_DENY_RULE: &str = " denies it)";
+
 /// Rights to shared state and retained values.
 const STATE_RIGHTS: [Right; 3] = [Right::State, Right::Subscribe, Right::Publish];
 
@@ -141,34 +144,62 @@ impl NodeGate {
 
     /// Returns whether `principal` has `right` to a name, or to every name that a pattern matches.
     pub fn allows(&self, principal: &Principal, realm: &Realm, right: Right, names: &str) -> bool {
-        let (id, roles) = match principal {
-            Principal::Node(id) => match self.roles(id, Some(realm)) {
-                Ok(roles) => (Some(*id), roles),
-                Err(_) => return false,
-            },
-            Principal::User(_) | Principal::Role(_) => (None, Roles::default()),
-        };
+        let Ok(roles) = self.roles_of(principal, realm) else { return false };
         let policy = self.policy.load();
         policy.as_ref().is_none_or(|policy| policy.allows(principal, roles.as_slice(), realm, right, names))
-            && id.is_none_or(|id| self.application_allows(id, realm, right, names))
+            && self.application_allows(principal, realm, right, names)
+    }
+
+    /// Returns patterns within `names` that together match all the names to which `principal` has `right`. Each of
+    /// them matches at least one such name, but may also match denied ones.
+    pub fn allowed_parts(
+        &self,
+        principal: &Principal,
+        realm: &Realm,
+        right: Right,
+        names: &str,
+    ) -> Vec<String> {
+        let Ok(roles) = self.roles_of(principal, realm) else { return Vec::new() };
+        if !self.application_allows(principal, realm, right, names) {
+            return Vec::new();
+        }
+        let Some(policy) = self.policy() else { return vec![names.to_owned()] };
+        let parts = policy.rule_set(principal, roles.as_slice(), realm, right).parts(names);
+        parts.into_iter().flatten().collect()
+    }
+
+    /// Returns whether `principal` has `right` to all those names of a pattern to which `other` has it.
+    pub fn allows_as_much_as(
+        &self,
+        principal: &Principal,
+        other: &Principal,
+        realm: &Realm,
+        right: Right,
+        names: &str,
+    ) -> bool {
+        let Ok(roles) = self.roles_of(principal, realm) else { return false };
+        let Ok(other_roles) = self.roles_of(other, realm) else { return false };
+        let is_included = self.policy().is_none_or(|policy| {
+            let own = policy.rule_set(principal, roles.as_slice(), realm, right);
+            let others = policy.rule_set(other, other_roles.as_slice(), realm, right);
+            own.includes(&others, names)
+        });
+        is_included && self.application_allows(principal, realm, right, names)
     }
 
     /// Checks a request, and reports the rule or stage that decided it.
     pub fn explain(&self, principal: &Principal, realm: &Realm, request: Request<'_>) -> Decision {
-        let roles = match principal {
-            Principal::Node(id) => match self.roles(id, Some(realm)) {
-                Ok(roles) => roles,
-                Err(denied_by) => return Decision::without_rule(false, denied_by.reason()),
-            },
-            Principal::User(_) | Principal::Role(_) => Roles::default(),
+        let roles = match self.roles_of(principal, realm) {
+            Ok(roles) => roles,
+            Err(denied_by) => return Decision::without_rule(false, denied_by.reason()),
         };
         let decision = match self.policy() {
             Some(policy) => policy.explain(principal, roles.as_slice(), realm, request),
             None => Decision::without_rule(true, "there is no policy, so everything is allowed"),
         };
-        match (principal, request) {
-            (Principal::Node(id), Request::To(right, names))
-                if decision.is_allowed && !self.application_allows(*id, realm, right, names) =>
+        match request {
+            Request::To(right, names)
+                if decision.is_allowed && !self.application_allows(principal, realm, right, names) =>
             {
                 Decision::without_rule(false, DeniedBy::Program.reason())
             }
@@ -176,7 +207,9 @@ impl NodeGate {
         }
     }
 
-    fn application_allows(&self, peer: NodeId, realm: &Realm, right: Right, names: &str) -> bool {
+    /// Consults the application's gate, which only decides about nodes.
+    fn application_allows(&self, principal: &Principal, realm: &Realm, right: Right, names: &str) -> bool {
+        let &Principal::Node(peer) = principal else { return true };
         let check = |action| self.application.check(Access { peer, realm, action }).is_ok();
         let name = names.parse::<Name>();
         let object = match (right, &name) {
@@ -194,6 +227,14 @@ impl NodeGate {
             (Right::Log, _) => Object::Log(names),
         };
         check(Action::Coordinate) && self.application.check_object(peer, realm, object).is_ok()
+    }
+
+    /// Like [`roles`](Self::roles), for any principal.
+    fn roles_of(&self, principal: &Principal, realm: &Realm) -> Result<Roles, DeniedBy> {
+        match principal {
+            Principal::Node(id) => self.roles(id, Some(realm)),
+            Principal::User(_) | Principal::Role(_) | Principal::Client { .. } => Ok(Roles::default()),
+        }
     }
 
     /// Returns the roles in a node's certificate, or an error if the node may not be in `realm`.
@@ -242,11 +283,24 @@ impl NodeGate {
     ) -> Result<(), Forbidden> {
         self.evaluate(peer, realm, query).map_err(|denied_by| {
             let action = match denied_by {
-                DeniedBy::Policy => format!("{action} (no rule{}{BY_POLICY}", self.sections(peer)),
+                DeniedBy::Policy => match self.denying_section(peer, realm, query) {
+                    Some(section) => format!("{action} (a rule in {section}{BY_DENY_RULE}"),
+                    None => format!("{action} (no rule{}{BY_POLICY}", self.sections(peer)),
+                },
                 denied_by => format!("{action} ({})", denied_by.reason()),
             };
             Forbidden { peer, realm: realm.clone(), action }
         })
+    }
+
+    /// Returns the header of a section whose deny rule matches a node's request.
+    fn denying_section(&self, peer: NodeId, realm: &Realm, query: Query<'_>) -> Option<String> {
+        let Query::Name(right, names) = query else { return None };
+        let roles = self.roles(&peer, None).unwrap_or_default();
+        let principal = Principal::Node(peer);
+        let policy = self.policy()?;
+        let rules = policy.rule_set(&principal, roles.as_slice(), realm, right);
+        rules.denying(names).map(|deny| deny.grant.section.clone())
     }
 
     /// Formats the policy sections that apply to a node, for use in a denial.
@@ -285,6 +339,18 @@ impl Gate for NodeGate {
         self.application.check_further(access)
     }
 
+    fn allows_part(&self, access: Access<'_>, topic: Option<&Name>) -> bool {
+        let Query::Name(right, pattern) = Query::of(access.action, None) else { return false };
+        let principal = Principal::Node(access.peer);
+        match topic {
+            Some(topic) => {
+                self.allows(&principal, access.realm, right, topic.as_str())
+                    && self.application.check(access).is_ok()
+            }
+            None => !self.allowed_parts(&principal, access.realm, right, pattern).is_empty(),
+        }
+    }
+
     /// Returns the sum of this gate's counters and the application gate's generation. If the application's
     /// gate reports `UNCOUNTED` to disable caching, the sum is at least `UNCOUNTED` too, but still
     /// reflects other changes.
@@ -304,7 +370,9 @@ impl Gate for NodeGate {
     fn refused(&self, forbidden: &Forbidden) {
         let denied_by = match self.roles(&forbidden.peer, Some(&forbidden.realm)) {
             Err(denied_by) => denied_by,
-            Ok(_) if forbidden.action.ends_with(BY_POLICY) => DeniedBy::Policy,
+            Ok(_) if forbidden.action.ends_with(BY_POLICY) || forbidden.action.ends_with(BY_DENY_RULE) => {
+                DeniedBy::Policy
+            }
             Ok(_) => DeniedBy::Program,
         };
         self.decided.get_or_create(&DenialLabel { by: denied_by.label() }).inc();

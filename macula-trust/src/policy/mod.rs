@@ -8,11 +8,14 @@ mod cover;
 mod decision;
 mod denial_log;
 mod gate;
+mod intersection;
 mod loader;
 mod parser;
 mod principal;
 mod rights;
+mod rule_set;
 mod source;
+mod template;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -22,6 +25,8 @@ use macula_proto::{Key, Realm};
 
 use self::cover::{Name, Rule, uncovered};
 use self::parser::Parser;
+use self::rule_set::{Resolved, RuleSet};
+use self::template::{Effect, Template};
 
 pub use self::decision::{Decision, MatchedRule};
 pub use self::gate::NodeGate;
@@ -36,6 +41,8 @@ pub struct Policy {
     path: Arc<PathBuf>,
     grants: Vec<Grant>,
     everybody: Vec<GrantNumber>,
+    all_nodes: Vec<GrantNumber>,
+    all_users: Vec<GrantNumber>,
     roles: BTreeMap<String, Vec<GrantNumber>>,
     /// Grants of nodes and users, including those of their roles.
     holders: BTreeMap<Principal, Vec<GrantNumber>>,
@@ -49,7 +56,7 @@ type Digest = [u8; 8];
 /// An index into [`Policy::grants`].
 type GrantNumber = usize;
 
-/// The rights granted by one section of the policy file.
+/// The rights granted and denied by one section of the policy file.
 #[derive(Clone, Debug)]
 struct Grant {
     /// The section header, such as `[role.sensor]`.
@@ -58,9 +65,11 @@ struct Grant {
     is_for_nodes: bool,
     /// The realms in which the section applies, or `None` for all.
     realms: Option<Vec<Realm>>,
-    /// The rules for each right, indexed by [`Right`].
-    rules: [Vec<Rule>; Right::ALL.len()],
-    /// Whether the rules cover every name, indexed by [`Right`].
+    /// The allow rules for each right, indexed by [`Right`].
+    rules: [Vec<Template>; Right::ALL.len()],
+    /// The deny rules for each right, indexed by [`Right`].
+    deny_rules: [Vec<Template>; Right::ALL.len()],
+    /// Whether a node with this section has the right to every name, indexed by [`Right`].
     are_all: [bool; Right::ALL.len()],
     /// The admin level and its line number.
     admin: Option<(AdminLevel, usize)>,
@@ -70,6 +79,8 @@ struct Grant {
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Subject {
     Everybody,
+    AllNodes,
+    AllUsers,
     One(Principal),
 }
 
@@ -102,21 +113,21 @@ impl Policy {
             path,
             grants: Vec::new(),
             everybody: Vec::new(),
+            all_nodes: Vec::new(),
+            all_users: Vec::new(),
             roles: BTreeMap::new(),
             holders: BTreeMap::new(),
             digest: digest(&sections),
             warnings,
         };
         let mut given = Vec::new();
-        for Section { subject, mut grant, roles } in sections {
-            grant.are_all = Right::ALL.map(|right| {
-                let rules: Vec<&Rule> = grant.rules[right as usize].iter().collect();
-                uncovered(&rules, "#").is_none()
-            });
+        for Section { subject, grant, roles } in sections {
             let number = policy.grants.len();
             policy.grants.push(grant);
             match subject {
                 Subject::Everybody => policy.everybody.push(number),
+                Subject::AllNodes => policy.all_nodes.push(number),
+                Subject::AllUsers => policy.all_users.push(number),
                 Subject::One(Principal::Role(role)) => policy.roles.entry(role).or_default().push(number),
                 Subject::One(one) => {
                     policy.holders.entry(one.clone()).or_default().push(number);
@@ -128,7 +139,19 @@ impl Policy {
             let granted = roles.iter().filter_map(|role| policy.roles.get(role)).flatten();
             policy.holders.entry(one).or_default().extend(granted);
         }
+        for number in 0..policy.grants.len() {
+            let are_all = Right::ALL.map(|right| policy.grants_all(&policy.grants[number], right));
+            policy.grants[number].are_all = are_all;
+        }
         Ok(policy)
+    }
+
+    /// Returns whether a node with `grant` has `right` to every name.
+    fn grants_all(&self, grant: &Grant, right: Right) -> bool {
+        let rules: Vec<&Rule> = grant.node_rules(right, Effect::Allow).collect();
+        let common = self.everybody.iter().chain(&self.all_nodes).map(|number| &self.grants[*number]);
+        let denies = |grant: &Grant| grant.node_rules(right, Effect::Deny).next().is_some();
+        uncovered(&rules, "#").is_none() && !common.chain([grant]).any(denies)
     }
 
     /// Returns the path of the policy file.
@@ -138,10 +161,7 @@ impl Policy {
 
     /// Returns the number of rules.
     pub fn len(&self) -> usize {
-        let rules = |grant: &Grant| {
-            grant.rules.iter().map(Vec::len).sum::<usize>() + usize::from(grant.admin.is_some())
-        };
-        self.grants.iter().map(rules).sum()
+        self.grants.iter().map(Grant::rule_count).sum()
     }
 
     /// Returns whether there are no rules. Always false, because parsing rejects a policy without rules.
@@ -157,6 +177,11 @@ impl Policy {
     /// Returns likely mistakes that did not prevent parsing.
     pub fn warnings(&self) -> &[String] {
         &self.warnings
+    }
+
+    /// Returns whether any rule has the placeholder `{client}`. If none has, all clients of a user have the same rights.
+    pub fn uses_client(&self) -> bool {
+        self.grants.iter().flat_map(Grant::templates).any(Template::uses_client)
     }
 
     /// Returns the nodes and users that have a section.
@@ -175,11 +200,15 @@ impl Policy {
         right: Right,
         name: &str,
     ) -> bool {
-        let mut rules = self.rules(principal, roles, realm, right);
         if name.contains(['*', '#']) {
-            return uncovered(&rules.collect::<Vec<_>>(), name).is_none();
+            let rules = self.rule_set(principal, roles, realm, right);
+            return rules.denying(name).is_none() && rules.missing(name).is_none();
         }
-        Name::of(name).is_some_and(|name| rules.any(|rule| rule.matches(&name)))
+        let Some(name) = Name::of(name) else { return false };
+        let is_matched = |effect| {
+            self.rules(principal, roles, realm, right, effect).any(|resolved| resolved.rule.matches(&name))
+        };
+        is_matched(Effect::Allow) && !is_matched(Effect::Deny)
     }
 
     /// Returns whether `principal` has any of `rights` to at least one name.
@@ -216,11 +245,38 @@ impl Policy {
         realm: &Realm,
         request: Request<'_>,
     ) -> Decision {
-        let (rules, missing) = match request {
-            Request::To(right, names) => self.deciding(principal, roles, realm, right, names),
-            Request::Admin(level) => (self.admin(principal, roles, level), None),
+        let sections = self.sections(principal, roles);
+        let (right, names) = match request {
+            Request::To(right, names) => (right, names),
+            Request::Admin(level) => {
+                return Decision::of(
+                    self.path(),
+                    request,
+                    self.admin(principal, roles, level),
+                    None,
+                    &sections,
+                );
+            }
         };
-        Decision::of(self.path(), request, rules, missing, &self.sections(principal, roles))
+        let rules = self.rule_set(principal, roles, realm, right);
+        let mut decision = match (rules.denying(names), rules.missing(names)) {
+            (Some(deny), _) => Decision::denied_by(self.matched(deny, right.deny_key())),
+            (None, None) => {
+                Decision::of(self.path(), request, self.allowing(&rules, right, names), None, &sections)
+            }
+            (None, missing) => Decision::of(self.path(), request, Vec::new(), missing, &sections),
+        };
+        let is_user = matches!(principal, Principal::User(_) | Principal::Client { .. });
+        if !decision.is_allowed
+            && is_user
+            && right == Right::Subscribe
+            && rules.parts(names).is_some_and(|parts| !parts.is_empty())
+        {
+            decision
+                .reason
+                .push_str("; by default, an MQTT client may subscribe and gets only the allowed topics");
+        }
+        decision
     }
 
     /// Returns the headers of the sections that apply to `principal`.
@@ -234,30 +290,16 @@ impl Policy {
         sections
     }
 
-    /// Returns the rules that allow `names`. If some of the names are not allowed, returns a pattern for
-    /// those instead.
-    fn deciding(
-        &self,
-        principal: &Principal,
-        roles: &[String],
-        realm: &Realm,
-        right: Right,
-        names: &str,
-    ) -> (Vec<MatchedRule>, Option<String>) {
-        let rules: Vec<&Rule> = self.rules(principal, roles, realm, right).collect();
-        if let Some(shape) = uncovered(&rules, names) {
-            return (Vec::new(), Some(shape));
+    /// Returns a rule that allows all of `names`, or all allow rules if they only do so in combination.
+    fn allowing(&self, rules: &RuleSet<'_>, right: Right, names: &str) -> Vec<MatchedRule> {
+        match rules.allow.iter().find(|allow| uncovered(&[&*allow.rule], names).is_none()) {
+            Some(alone) => vec![self.matched(alone, right.key())],
+            None => rules.allow.iter().map(|allow| self.matched(allow, right.key())).collect(),
         }
-        let alone = rules.iter().copied().find(|rule| uncovered(&[*rule], names).is_none());
-        let mut deciding = Vec::new();
-        for grant in self.granted(principal, roles).filter(|grant| grant.is_for(realm)) {
-            for rule in &grant.rules[right as usize] {
-                if alone.is_none_or(|alone| std::ptr::eq(alone, rule)) {
-                    deciding.push(self.named(grant, right.key(), rule.pattern.as_str(), rule.line));
-                }
-            }
-        }
-        (deciding, None)
+    }
+
+    fn matched(&self, resolved: &Resolved<'_>, key: &'static str) -> MatchedRule {
+        self.named(resolved.grant, key, &resolved.template.text, resolved.rule.line)
     }
 
     fn admin(&self, principal: &Principal, roles: &[String], wanted: AdminLevel) -> Vec<MatchedRule> {
@@ -279,15 +321,33 @@ impl Policy {
         }
     }
 
+    fn rule_set<'s>(
+        &'s self,
+        principal: &'s Principal,
+        roles: &'s [String],
+        realm: &'s Realm,
+        right: Right,
+    ) -> RuleSet<'s> {
+        RuleSet {
+            allow: self.rules(principal, roles, realm, right, Effect::Allow).collect(),
+            deny: self.rules(principal, roles, realm, right, Effect::Deny).collect(),
+        }
+    }
+
     fn rules<'s>(
         &'s self,
         principal: &'s Principal,
         roles: &'s [String],
         realm: &'s Realm,
         right: Right,
-    ) -> impl Iterator<Item = &'s Rule> {
+        effect: Effect,
+    ) -> impl Iterator<Item = Resolved<'s>> {
         let granted = self.granted(principal, roles).filter(move |grant| grant.is_for(realm));
-        granted.flat_map(move |grant| &grant.rules[right as usize])
+        granted.flat_map(move |grant| {
+            grant.rules_for(right, effect).iter().filter_map(move |template| {
+                Some(Resolved { grant, template, rule: template.resolve(principal, effect)? })
+            })
+        })
     }
 
     /// Returns the grants that apply to `principal` in any realm.
@@ -298,10 +358,16 @@ impl Policy {
     ) -> impl Iterator<Item = &'s Grant> {
         let own = match principal {
             Principal::Role(role) => self.roles.get(role),
+            Principal::Client { user, .. } => self.holders.get(&Principal::User(user.clone())),
             one => self.holders.get(one),
         };
+        let of_kind: &[GrantNumber] = match principal {
+            Principal::Node(_) => &self.all_nodes,
+            Principal::User(_) | Principal::Client { .. } => &self.all_users,
+            Principal::Role(_) => &[],
+        };
         let by_role = roles.iter().filter_map(move |role| self.roles.get(role)).flatten();
-        let numbers = self.everybody.iter().chain(own.into_iter().flatten()).chain(by_role);
+        let numbers = self.everybody.iter().chain(of_kind).chain(own.into_iter().flatten()).chain(by_role);
         numbers.map(move |number| &self.grants[*number])
     }
 }
@@ -311,14 +377,18 @@ fn digest(sections: &[Section]) -> Digest {
     for Section { subject, grant, roles } in sections {
         let subject = match subject {
             Subject::Everybody => "everybody".into(),
+            Subject::AllNodes => "all_nodes".into(),
+            Subject::AllUsers => "all_users".into(),
             Subject::One(one) => one.to_string(),
         };
         let mut realms: Vec<&str> = grant.realms.iter().flatten().map(Realm::as_str).collect();
         realms.sort_unstable();
         let realms = if grant.realms.is_some() { realms.join(",") } else { "*".into() };
         for right in Right::ALL {
-            let rules = grant.rules[right as usize].iter();
-            entries.extend(rules.map(|rule| format!("{subject} {realms} {} {}", right.key(), rule.pattern)));
+            for (effect, key) in [(Effect::Allow, right.key()), (Effect::Deny, right.deny_key())] {
+                let patterns = grant.rules_for(right, effect).iter().map(|template| &template.rule.pattern);
+                entries.extend(patterns.map(|pattern| format!("{subject} {realms} {key} {pattern}")));
+            }
         }
         entries.extend(roles.iter().map(|role| format!("{subject} has {role}")));
         entries.extend(grant.admin.map(|(level, _)| format!("{subject} {ADMIN_KEY} {}", level.word())));
@@ -331,8 +401,30 @@ fn digest(sections: &[Section]) -> Digest {
 impl Grant {
     /// Creates an empty grant.
     fn new(section: String, is_for_nodes: bool) -> Self {
-        let (rules, are_all) = Default::default();
-        Self { section, is_for_nodes, realms: None, rules, are_all, admin: None }
+        let (rules, deny_rules, are_all) = Default::default();
+        Self { section, is_for_nodes, realms: None, rules, deny_rules, are_all, admin: None }
+    }
+
+    fn rule_count(&self) -> usize {
+        self.templates().count() + usize::from(self.admin.is_some())
+    }
+
+    /// Returns the allow and deny rules of all rights.
+    fn templates(&self) -> impl Iterator<Item = &Template> {
+        self.rules.iter().chain(&self.deny_rules).flatten()
+    }
+
+    fn rules_for(&self, right: Right, effect: Effect) -> &[Template] {
+        match effect {
+            Effect::Allow => &self.rules[right as usize],
+            Effect::Deny => &self.deny_rules[right as usize],
+        }
+    }
+
+    /// Returns the rules that can apply to nodes, which are those without placeholders.
+    fn node_rules(&self, right: Right, effect: Effect) -> impl Iterator<Item = &Rule> {
+        let templates = self.rules_for(right, effect).iter();
+        templates.filter(|template| !template.has_placeholder).map(|template| &template.rule)
     }
 
     fn is_for(&self, realm: &Realm) -> bool {
@@ -340,7 +432,7 @@ impl Grant {
     }
 
     fn has_some(&self, rights: &[Right]) -> bool {
-        rights.iter().any(|right| !self.rules[*right as usize].is_empty())
+        rights.iter().any(|right| self.node_rules(*right, Effect::Allow).next().is_some())
     }
 }
 

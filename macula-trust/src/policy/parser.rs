@@ -25,7 +25,7 @@ use macula_proto::{NodeId, Realm};
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
-use super::cover::Rule;
+use super::template::Template;
 use super::{
     ADMIN_KEY, AdminLevel, Grant, PolicyError, PolicyErrors, PolicyLoader, Principal, PrincipalError, Right,
     Section, Subject,
@@ -38,8 +38,8 @@ const ROLES: &str = "roles";
 const REALMS: &str = "realms";
 
 /// Hint that lists the kinds of section.
-const SECTION_HINT: &str = "write `[role.NAME]` for a role, `[node.ID]` for a node, `[user.NAME]` for a user, and \
-                       `[everybody]` for all";
+const SECTION_HINT: &str = "write `[role.NAME]` for a role, `[node.ID]` for a node, `[user.NAME]` for a user, \
+                       `[all_nodes]` or `[all_users]` for all of one kind, and `[everybody]` for all";
 
 pub(super) struct Parser {
     path: Arc<PathBuf>,
@@ -103,6 +103,8 @@ impl Parser {
         let name = &**name.get_ref();
         let read: fn(&str) -> Result<Principal, PrincipalError> = match name {
             "everybody" => return self.sections_of(&Subject::Everybody, line, content),
+            "all_nodes" => return self.sections_of(&Subject::AllNodes, line, content),
+            "all_users" => return self.sections_of(&Subject::AllUsers, line, content),
             "role" | "roles" => Principal::role,
             "node" | "nodes" => Principal::node,
             "user" | "users" => Principal::user,
@@ -181,16 +183,18 @@ impl Parser {
     }
 
     fn section(&mut self, subject: &Subject, line: usize, keys: &DeTable<'_>) {
-        let is_for_nodes = !matches!(subject, Subject::One(Principal::User(_)));
+        let is_for_nodes = !matches!(subject, Subject::AllUsers | Subject::One(Principal::User(_)));
         let mut grant = Grant::new(header(subject), is_for_nodes);
         let mut roles = Vec::new();
         for (key, value) in keys {
             let line = self.line(key.span().start);
             let key = &**key.get_ref();
             if let Some(right) = Right::from_key(key) {
-                let loader = self.loader;
-                let rules = self.all(key, value, |text, line| read_rule(&loader, text, line));
-                grant.rules[right as usize] = rules;
+                grant.rules[right as usize] = self.templates(subject, key, value);
+                continue;
+            }
+            if let Some(right) = Right::ALL.into_iter().find(|right| right.deny_key() == key) {
+                grant.deny_rules[right as usize] = self.templates(subject, key, value);
                 continue;
             }
             match key {
@@ -215,11 +219,24 @@ impl Parser {
         if grant.admin.is_some() && grant.realms.is_some() {
             self.error(line, "`admin` applies to all realms: put it in a section without `realms`");
         }
-        let is_empty = grant.rules.iter().all(Vec::is_empty) && grant.admin.is_none();
-        if is_empty && roles.is_empty() {
+        if grant.rule_count() == 0 && roles.is_empty() {
             self.warn(line, format!("`{}` allows nothing", grant.section));
         }
         self.sections.push(Section { subject: subject.clone(), grant, roles });
+    }
+
+    fn templates(&mut self, subject: &Subject, key: &str, value: &Spanned<DeValue<'_>>) -> Vec<Template> {
+        let loader = self.loader;
+        let templates = self.all(key, value, |text, line| Template::parse(&loader, text, line));
+        if matches!(subject, Subject::AllNodes | Subject::One(Principal::Node(_))) {
+            for Template { rule, text, .. } in templates.iter().filter(|template| template.has_placeholder) {
+                self.warn(
+                    rule.line,
+                    format!("`{text}` has no effect, as placeholders do not apply to nodes"),
+                );
+            }
+        }
+        templates
     }
 
     fn unknown_key(&mut self, key: &str, line: usize, subject: &Subject, value: &Spanned<DeValue<'_>>) {
@@ -299,8 +316,7 @@ impl Parser {
 
     /// Rejects a file without rules, which is more likely to be half-written than meant to deny everything.
     fn require_rules(&mut self) {
-        let is_empty =
-            |Section { grant, .. }: &Section| grant.rules.iter().all(Vec::is_empty) && grant.admin.is_none();
+        let is_empty = |section: &Section| section.grant.rule_count() == 0;
         if self.errors.is_empty() && self.sections.iter().all(is_empty) {
             self.error(1, format!("the policy has no rules: {SECTION_HINT}, followed by the rules"));
         }
@@ -323,21 +339,22 @@ impl Parser {
 fn header(subject: &Subject) -> String {
     match subject {
         Subject::Everybody => "[everybody]".into(),
+        Subject::AllNodes => "[all_nodes]".into(),
+        Subject::AllUsers => "[all_users]".into(),
         Subject::One(Principal::Role(name)) => format!("[role.{name}]"),
-        Subject::One(Principal::User(name)) => format!("[user.{name}]"),
+        Subject::One(Principal::User(name) | Principal::Client { user: name, .. }) => {
+            format!("[user.{name}]")
+        }
         Subject::One(Principal::Node(id)) => format!("[node.{}…]", id.short()),
     }
 }
 
-fn read_rule(loader: &PolicyLoader, text: &str, line: usize) -> Result<Rule, String> {
-    let advice = if text.contains('/') { ". Dots separate the segments" } else { "" };
-    (loader.check_pattern)(text)
-        .map(|()| Rule::new(text.to_owned(), line))
-        .map_err(|error| format!("{error}{advice}"))
-}
-
 fn keys() -> impl Iterator<Item = &'static str> + Clone {
-    Right::ALL.map(Right::key).into_iter().chain([ADMIN_KEY, ROLES, REALMS])
+    Right::ALL
+        .map(Right::key)
+        .into_iter()
+        .chain(Right::ALL.map(Right::deny_key))
+        .chain([ADMIN_KEY, ROLES, REALMS])
 }
 
 fn is_key(name: &str) -> bool {

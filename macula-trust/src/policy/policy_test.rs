@@ -152,6 +152,87 @@ fn likely_mistakes_are_warnings() {
     assert_eq!(empty, "p.toml:3: `[user.x]` allows nothing");
 }
 
+#[test]
+fn placeholders_become_exactly_one_segment() {
+    let policy = parse("[everybody]\npublish = [\"own/{user}/#\", \"tele.{client}\"]\n");
+    let may = |user: &str, id: &str, name| {
+        let client = Principal::Client { user: user.into(), id: id.into() };
+        policy.allows(&client, &[], &Realm::default(), Right::Publish, name)
+    };
+    assert!(may("anna", "lamp", "own.anna.#") && may("anna", "lamp", "tele.lamp"));
+    assert!(!may("anna", "lamp", "own.ben") && !may("anna", "lamp", "tele.*"));
+    assert!(may("a@b.c", "x", "own.a-_40b-_2ec"));
+    for name in ["#", "*", "+", "ben.x", "ben/x", "{client}", "-_62en", ""] {
+        for topic in ["own.ben", "own.ben.x", "own.*", "tele.ben", "tele", "tele.-_"] {
+            assert!(!may(name, name, topic), "{name} {topic}");
+        }
+    }
+}
+
+#[test]
+fn missing_placeholder_values_allow_nothing_and_deny_everything() {
+    let policy = parse(
+        "[everybody]\npublish = [\"own.{user}\", \"tele.{client}\", \"set.*\"]\ndeny_publish = [\"set.{client}\"]\n",
+    );
+    let node = format!("node:{ID}");
+    assert!(may(&policy, "user:anna", &[], "publish own.anna"));
+    assert!(!may(&policy, "user:anonymous", &[], "publish own.anonymous"));
+    assert!(!may(&policy, "user:anna", &[], "publish tele.-_"));
+    assert!(!may(&policy, "user:anna", &[], "publish set.lamp"));
+    assert!(!may(&policy, &node, &[], &format!("publish own.{ID}")));
+    assert!(may(&policy, &node, &[], "publish set.lamp"));
+}
+
+#[test]
+fn deny_rules_win_in_any_section() {
+    let policy = parse(
+        "[all_users]\ndeny_subscribe = [\"home/Küche/#\"]\n[user.anna]\nsubscribe = [\"#\"]\n[all_nodes]\nsubscribe = [\"#\"]\n",
+    );
+    let anna = Principal::User("anna".into());
+    for (names, is_allowed) in [
+        ("home.hall.#", true),
+        ("home", true),
+        ("home.K-_c3-_bcche", false),
+        ("home.*.light", false),
+        ("#.light", false),
+    ] {
+        assert_eq!(policy.allows(&anna, &[], &Realm::default(), Right::Subscribe, names), is_allowed);
+        assert_eq!(may(&policy, "user:anna", &[], &format!("subscribe {names}")), is_allowed, "{names}");
+    }
+    assert_eq!(
+        explained(&policy, "user:anna", &[], "subscribe home.K-_c3-_bcche").reason,
+        "[all_users] has deny_subscribe = \"home/Küche/#\" (p.toml:2)"
+    );
+    assert!(may(&policy, &format!("node:{ID}"), &[], "subscribe #"));
+    assert!(!may(&policy, "user:ben", &[], "subscribe home"));
+    assert_eq!(policy.warnings(), [""; 0]);
+    let digest = |key: &str| parse(&format!("[everybody]\n{key} = [\"a\"]\n")).digest();
+    assert_ne!(digest("call"), digest("deny_call"));
+}
+
+#[test]
+fn partly_allowed_patterns_are_compared_by_their_allowed_names() {
+    let policy = parse(
+        "[user.wide]\nsubscribe = [\"#\"]\ndeny_subscribe = [\"a.secret.#\"]\n\
+         [user.same]\nsubscribe = [\"a.#\"]\ndeny_subscribe = [\"*.secret.#\"]\n\
+         [user.spy]\nsubscribe = [\"a.secret.code\", \"b.#\"]\n",
+    );
+    let realm = Realm::default();
+    let users = ["wide", "same", "spy"].map(|name| Principal::User(name.into()));
+    let [wide, same, spy] = users.each_ref().map(|user| policy.rule_set(user, &[], &realm, Right::Subscribe));
+    assert_eq!(Vec::from_iter(spy.parts("*.*").unwrap()), ["b.*"]);
+    assert!(wide.parts("a.secret.*").unwrap().is_empty());
+    assert!(wide.includes(&same, "#") && same.includes(&wide, "a.#") && wide.includes(&spy, "b.#"));
+    assert!(!same.includes(&wide, "#") && !wide.includes(&spy, "#"));
+}
+
+#[test]
+fn a_deny_rule_for_all_nodes_leaves_replicas() {
+    let policy = parse("[all_nodes]\nstate = [\"#\"]\n[everybody]\ndeny_state = [\"secret\"]\n");
+    let node: Principal = format!("node:{ID}").parse().unwrap();
+    assert!(policy.may_replicate(&node, &[], &Realm::default(), Right::State, &[Right::State]));
+}
+
 proptest! {
     #[test]
     fn parsing_never_panics(

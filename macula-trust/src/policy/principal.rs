@@ -31,6 +31,13 @@ pub enum Principal {
     User(String),
     /// Any principal with this role.
     Role(String),
+    /// One MQTT client of a user. It has the user's rights, and a value for the placeholder `{client}`.
+    Client {
+        /// The user's name.
+        user: String,
+        /// The MQTT client identifier.
+        id: String,
+    },
 }
 
 /// An error from parsing a [`Principal`].
@@ -57,6 +64,14 @@ pub enum PrincipalError {
 }
 
 impl Principal {
+    /// Returns this user's client with the identifier `id`, or `None` if the principal is a node or a role.
+    pub fn with_client(self, id: &str) -> Option<Self> {
+        match self {
+            Self::User(user) | Self::Client { user, .. } => Some(Self::Client { user, id: id.into() }),
+            Self::Node(_) | Self::Role(_) => None,
+        }
+    }
+
     pub(super) fn node(id: &str) -> Result<Self, PrincipalError> {
         id.parse().map(Self::Node).map_err(|_| PrincipalError::Node(id.into()))
     }
@@ -92,6 +107,7 @@ impl fmt::Display for Principal {
             Self::Node(id) => write!(f, "node:{id}"),
             Self::User(name) => write!(f, "user:{name}"),
             Self::Role(name) => write!(f, "role:{name}"),
+            Self::Client { user, id } => write!(f, "user:{user} (client {})", id.escape_debug()),
         }
     }
 }

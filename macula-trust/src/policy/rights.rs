@@ -53,6 +53,21 @@ impl Right {
         }
     }
 
+    /// Returns the key that denies this right in a policy file.
+    pub const fn deny_key(self) -> &'static str {
+        match self {
+            Self::Publish => "deny_publish",
+            Self::Subscribe => "deny_subscribe",
+            Self::Call => "deny_call",
+            Self::Register => "deny_register",
+            Self::Elect => "deny_elect",
+            Self::Lock => "deny_lock",
+            Self::Log => "deny_log",
+            Self::State => "deny_state",
+            Self::Durable => "deny_durable",
+        }
+    }
+
     /// Returns the right that `key` grants in a policy file.
     pub fn from_key(key: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|right| right.key() == key)

@@ -1,0 +1,87 @@
+//! The intersection of two patterns.
+
+use std::collections::BTreeSet;
+
+/// Maximum number of steps for one intersection. Only patterns with many `#` come near it.
+const STEPS_MAX: usize = 10_000;
+
+/// Returns patterns that together match exactly the names that both `one` and `other` match. Returns `None` if
+/// that takes more than [`STEPS_MAX`] steps.
+pub(super) fn intersection(one: &str, other: &str) -> Option<BTreeSet<String>> {
+    let one: Vec<&str> = one.split('.').collect();
+    let other: Vec<&str> = other.split('.').collect();
+    let mut search = Search { prefix: Vec::new(), found: BTreeSet::new(), steps: 0 };
+    search.visit(&one, &other);
+    (search.steps <= STEPS_MAX).then_some(search.found)
+}
+
+struct Search<'a> {
+    /// A pattern for the segments that both patterns have consumed.
+    prefix: Vec<&'a str>,
+    found: BTreeSet<String>,
+    steps: usize,
+}
+
+impl<'a> Search<'a> {
+    /// Intersects the remaining segments of both patterns.
+    fn visit(&mut self, one: &[&'a str], other: &[&'a str]) {
+        self.steps += 1;
+        if self.steps > STEPS_MAX {
+            return;
+        }
+        match (one.first().copied(), other.first().copied()) {
+            (None, None) => _ = self.found.insert(self.prefix.join(".")),
+            (Some("#"), Some("#")) => {
+                // Both consume any number of segments, until either of them ends.
+                self.append("#", &one[1..], other);
+                self.append("#", one, &other[1..]);
+            }
+            (Some("#"), next) => {
+                self.visit(&one[1..], other);
+                if let Some(next) = next {
+                    self.append(next, one, &other[1..]);
+                }
+            }
+            (_, Some("#")) => self.visit(other, one),
+            (Some("*"), Some(segment)) | (Some(segment), Some("*")) => {
+                self.append(segment, &one[1..], &other[1..]);
+            }
+            (Some(left), Some(right)) if left == right => self.append(left, &one[1..], &other[1..]),
+            _ => {}
+        }
+    }
+
+    fn append(&mut self, segment: &'a str, one: &[&'a str], other: &[&'a str]) {
+        self.prefix.push(segment);
+        self.visit(one, other);
+        self.prefix.pop();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::policy::cover::{Name, Rule};
+
+    #[test]
+    fn overly_complex_patterns_are_given_up() {
+        assert_eq!(intersection("#.a.#.a.#.a.#.a.#.a.#.a.#.a.#", "#.b.#.b.#.b.#.b.#.b.#.b.#.b.#"), None);
+    }
+
+    proptest! {
+        #[test]
+        fn intersection_matches_the_common_names(
+            one in "[ab*#](\\.[ab*#]){0,3}",
+            other in "[ab*#](\\.[ab*#]){0,3}",
+            names in prop::collection::vec("[abx](\\.[abx]){0,4}", 32),
+        ) {
+            let parts = intersection(&one, &other).unwrap();
+            for name in &names {
+                let matches = |pattern: &String| Rule::new(pattern.clone(), 1).matches(&Name::of(name).unwrap());
+                prop_assert_eq!(parts.iter().any(matches), matches(&one) && matches(&other), "{}", name);
+            }
+        }
+    }
+}

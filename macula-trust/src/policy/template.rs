@@ -1,0 +1,116 @@
+//! Patterns as they are written in a policy file: in any spelling, and with placeholders.
+
+use std::borrow::Cow;
+
+use macula_proto::spelling::{canonical, push_level, readable};
+
+use super::cover::Rule;
+use super::{PolicyLoader, Principal};
+
+const USER: &str = "{user}";
+const CLIENT: &str = "{client}";
+
+/// The user name of gateway clients without credentials, which is no value for `{user}`.
+const ANONYMOUS: &str = "anonymous";
+
+/// Whether a rule allows or denies the names that it matches.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Effect {
+    Allow,
+    Deny,
+}
+
+/// A rule whose placeholders, if any, have yet to be replaced.
+#[derive(Clone, Debug)]
+pub(super) struct Template {
+    /// The pattern in canonical spelling. Its placeholders are literal segments, which match no valid name.
+    pub(super) rule: Rule,
+    /// The pattern as shown in messages.
+    pub(super) text: String,
+    pub(super) has_placeholder: bool,
+}
+
+impl Template {
+    pub(super) fn parse(loader: &PolicyLoader, text: &str, line: usize) -> Result<Self, String> {
+        let separator = if text.contains('/') { "/" } else { "." };
+        let written: Vec<&str> = text.split(separator).collect();
+        written.iter().try_for_each(|segment| check_placeholder(segment))?;
+        let sample: Vec<&str> =
+            written.iter().map(|segment| if is_placeholder(segment) { "x" } else { *segment }).collect();
+        let sample = sample.join(separator);
+        let sample = canonical(&sample);
+        let quoted = format!("`{}`", text.escape_debug());
+        (loader.check_pattern)(&sample).map_err(|error| error.replace(&format!("`{sample}`"), &quoted))?;
+        let mut segments: Vec<&str> = sample.split('.').collect();
+        if segments.len() != written.len() {
+            return Err(format!("{quoted}: `+` and `#` must be whole levels of an MQTT filter"));
+        }
+        let mut has_placeholder = false;
+        for (segment, written) in segments.iter_mut().zip(written) {
+            if is_placeholder(written) {
+                *segment = written;
+                has_placeholder = true;
+            }
+        }
+        let pattern = segments.join(".");
+        let text = if pattern == text { readable(text).into_owned() } else { text.to_owned() };
+        Ok(Self { rule: Rule::new(pattern, line), text, has_placeholder })
+    }
+
+    pub(super) fn uses_client(&self) -> bool {
+        self.rule.pattern.split('.').any(|segment| segment == CLIENT)
+    }
+
+    /// Returns the rule for `principal`, or `None` if it does not apply.
+    pub(super) fn resolve(&self, principal: &Principal, effect: Effect) -> Option<Cow<'_, Rule>> {
+        if !self.has_placeholder {
+            return Some(Cow::Borrowed(&self.rule));
+        }
+        let (user, client) = match principal {
+            Principal::Node(_) => return None,
+            Principal::User(user) => (Some(user.as_str()), None),
+            Principal::Client { user, id } => (Some(user.as_str()), Some(id.as_str())),
+            Principal::Role(_) => (None, None),
+        };
+        let mut pattern = String::new();
+        for segment in self.rule.pattern.split('.') {
+            if is_placeholder(segment) {
+                let value = if segment == USER { user.filter(|user| *user != ANONYMOUS) } else { client };
+                match value.filter(|value| !value.is_empty()) {
+                    Some(value) => push_level(value, &mut pattern),
+                    // Otherwise a client could evade the rule by switching to a protocol without identifiers.
+                    None if effect == Effect::Deny => pattern.push('*'),
+                    None => return None,
+                }
+            } else {
+                pattern.push_str(segment);
+            }
+            pattern.push('.');
+        }
+        pattern.pop();
+        Some(Cow::Owned(Rule::new(pattern, self.rule.line)))
+    }
+}
+
+fn is_placeholder(segment: &str) -> bool {
+    matches!(segment, USER | CLIENT)
+}
+
+/// Rejects misplaced and misspelled placeholders, which would silently match nothing.
+fn check_placeholder(segment: &str) -> Result<(), String> {
+    if is_placeholder(segment) {
+        return Ok(());
+    }
+    let shown = segment.escape_debug();
+    if segment.contains(USER) || segment.contains(CLIENT) {
+        return Err(format!("`{USER}` and `{CLIENT}` must be whole segments, unlike `{shown}`"));
+    }
+    let word = segment.strip_prefix('{').and_then(|rest| rest.strip_suffix('}'));
+    if word.is_some_and(|word| !word.is_empty() && word.chars().all(|c| c.is_ascii_alphabetic() || c == '_'))
+    {
+        return Err(format!(
+            "unknown placeholder `{shown}`: use `{USER}` or `{CLIENT}`. In a pattern with dots, `-_7b` and `-_7d` are literal braces"
+        ));
+    }
+    Ok(())
+}
