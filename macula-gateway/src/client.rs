@@ -73,7 +73,7 @@ impl Client {
         self.rights.user()
     }
 
-    /// Returns the user's rights, which can outlive the connection.
+    /// Returns the client's rights, which can outlive the connection.
     pub(crate) fn rights(&self) -> &Arc<Rights> {
         &self.rights
     }

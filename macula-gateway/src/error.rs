@@ -212,7 +212,8 @@ pub(crate) struct Forbidden {
 
 impl fmt::Display for Forbidden {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { user, name, .. } = self;
+        let user = &self.user;
+        let name = macula_proto::spelling::readable(&self.name);
         let right = if self.right == Right::Durable { "subscribe durably to" } else { self.right.key() };
         match self.revocation {
             None => write!(f, "the policy does not allow the user `{user}` to {right} `{name}`"),

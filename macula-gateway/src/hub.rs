@@ -142,7 +142,7 @@ impl Hub {
         if login.peer.has_unknown_host && matches!(proof, Authentication::Anonymous { .. }) {
             return Err(SignInError::UnknownHost);
         }
-        let rights = self.users.rights(&user);
+        let rights = self.users.rights(&user, login.client_id);
         let connection =
             self.quotas.connections.user(rights.user()).try_charge(1).map_err(SignInError::Full)?;
         let new = NewClient {

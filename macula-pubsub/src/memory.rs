@@ -14,6 +14,7 @@ use tokio::time::Instant;
 use crate::deliver::audience::{Audience, Delivery, Offering};
 use crate::deliver::dedup::{Deduplicator, IdKey};
 use crate::deliver::local::{LocalTable, Subscriber};
+use crate::deliver::partial::Coverage;
 use crate::deliver::receipt::{Outcome, Tracker};
 use crate::deliver::subscription::{SubscriptionOwner, Withdrawal};
 use crate::message::Content;
@@ -85,7 +86,7 @@ impl Bus for MemoryBus {
         pattern: Pattern,
         options: SubscribeOptions,
     ) -> Result<Subscription, SubscribeError> {
-        let subscriber = self.node.local.add(realm, pattern, &options, None)?;
+        let subscriber = self.node.local.add(realm, pattern, &options, None, Coverage::Whole, None)?;
         let mut subscription = Subscription::new(subscriber, self.node.clone());
         subscription.announced = Announced { holders: 1, ..Announced::default() };
         Ok(subscription)

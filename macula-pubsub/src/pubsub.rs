@@ -22,6 +22,7 @@ use crate::deliver::audience::ToWake;
 use crate::deliver::dedup::Deduplicator;
 use crate::deliver::feed::SharedQueue;
 use crate::deliver::local::{LocalTable, Subscriber};
+use crate::deliver::partial::Coverage;
 use crate::deliver::subscription::{SubscriptionOwner, Withdrawal};
 use crate::deliver::window::Window;
 use crate::fanout::{Fanout, TreeInfo};
@@ -207,7 +208,7 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         pattern: Pattern,
         options: SubscribeOptions,
     ) -> Result<Subscription, SubscribeError> {
-        self.subscribe_from(realm, pattern, options, None, false).await
+        self.subscribe_from(realm, pattern, options, None, false, Coverage::Whole).await
     }
 
     /// Subscribes, delivering into the feed queue `shared` if given. `is_catching_up` raises the queue's
@@ -219,13 +220,15 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         options: SubscribeOptions,
         shared: Option<SharedQueue<'_>>,
         is_catching_up: bool,
+        required: Coverage,
     ) -> Result<Subscription, SubscribeError> {
         let inner = &self.inner;
         if !inner.config.realms.contains(realm) {
             return Err(SubscribeError::NotInRealm(realm.clone()));
         }
-        inner.check(realm, Action::Subscribe(pattern.as_str()))?;
-        let subscriber = inner.local.add(realm, pattern, &options, shared)?;
+        let allowed = inner.check_subscription(realm, &pattern, required)?;
+        let topic_check = (required == Coverage::Part).then(|| inner.topic_check());
+        let subscriber = inner.local.add(realm, pattern, &options, shared, allowed, topic_check)?;
         if is_catching_up {
             subscriber.mailbox.begin_catch_up();
         }

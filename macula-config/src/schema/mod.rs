@@ -625,6 +625,10 @@ schema! {
         /// `rate_messages_max`.
         rate_bytes_max: usize = size(1 << 20, 1 << 40), Some("1073741824"), Change::Live;
 
+        /// Whether an MQTT subscription is granted if the policy allows only some of its topics. The client then
+        /// receives only those. Otherwise the subscription is refused. See docs/POLICY.md.
+        filter_subscriptions: bool = Kind::Flag, Some("true"), Change::Live;
+
         /// Maximum time for which the subscriptions and queued messages of a disconnected client are
         /// retained.
         session_expiry_max: Duration = duration(secs(1), secs(3_650 * 86_400)), Some("30d"), Change::Live;

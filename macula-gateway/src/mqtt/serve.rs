@@ -6,6 +6,7 @@ use std::pin::pin;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use macula::authorization::Right;
 use macula::pubsub::{MESSAGE_ID, Turn};
 use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, sleep_until, timeout};
@@ -414,7 +415,7 @@ impl ClientConnection {
         }
         self.machine.subscribed(packet_id, &results, &mut self.transport.out);
         for (index, statistic) in statistics {
-            if results[index].is_ok() {
+            if results[index].is_ok() && self.client.rights().allows(Right::Subscribe, statistic.0.as_str()) {
                 self.deliver_once(statistic, true);
             }
         }

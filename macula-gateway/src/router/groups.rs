@@ -9,7 +9,7 @@ use std::sync::{Arc, Weak};
 
 use data_encoding::BASE32_NOPAD;
 use macula::pubsub::{self, Pattern, SubscribeOptions};
-use macula::{Message, Node, Subscription};
+use macula::{Message, Name, Node, Subscription};
 use parking_lot::Mutex;
 use sha2::{Digest as _, Sha256};
 use tokio::sync::OnceCell;
@@ -17,6 +17,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::audience::is_hidden;
 use super::routed::{hash, is_for_connected};
+use super::unreadable::Offers;
 use super::{Recipient, Routed};
 use crate::session::{Delivery, Incoming, Session, SessionId, Wanted};
 
@@ -81,9 +82,11 @@ impl Groups {
         let begin = || async {
             let mesh_group: pubsub::Group = mesh_group(name, &wanted.pattern).parse()?;
             let options = SubscribeOptions { group: Some(mesh_group.clone()), ..SubscribeOptions::default() };
+            let offers = Offers::new(self.node.clone(), mesh_group.clone());
             let share = Arc::new(Share { mesh_group, local: Arc::downgrade(&group) });
-            let subscription = self.node.subscribe_in(self.node.realm(), wanted.pattern.as_str(), options);
-            let serving = serve(share, subscription.await?);
+            let subscription =
+                self.node.operator().subscribe_partly(self.node.realm(), wanted.pattern.as_str(), options);
+            let serving = serve(share, subscription.await?, offers);
             Ok::<_, macula::Error>(AbortOnDropHandle::new(tokio::spawn(serving)))
         };
         group.task.get_or_try_init(begin).await?;
@@ -115,13 +118,19 @@ pub(crate) fn mesh_group(name: &str, pattern: &Pattern) -> String {
     format!("shared.{}", BASE32_NOPAD.encode(&digest[..HASH_BYTES]).to_lowercase())
 }
 
-async fn serve(share: Arc<Share>, mut subscription: Subscription) {
+async fn serve(share: Arc<Share>, mut subscription: Subscription, offers: Offers) {
     while let Some(mut message) = subscription.recv().await {
         if is_hidden(&message.topic, &message.pattern) {
             continue;
         }
         let Some(group) = share.local.upgrade() else { return message.decline() };
-        group.members.lock().give(&message, group.key, &share);
+        let mut members = group.members.lock();
+        if members.is_hidden_from_all(&message.topic) {
+            drop(members);
+            offers.pass_on(message);
+        } else {
+            members.give(&message, group.key, &share);
+        }
     }
 }
 
@@ -131,7 +140,9 @@ pub(crate) fn redeliver(delivery: &Delivery) -> bool {
     let Some(group) = message.share.as_ref().and_then(|share| share.local.upgrade()) else { return false };
     let mut members = group.members.lock();
     let bytes = message.payload.bytes.len();
-    let Some(recipient) = members.choose().filter(|it| it.session.has_room(bytes)) else { return false };
+    let Some(recipient) = members.choose(&message.topic).filter(|it| it.session.has_room(bytes)) else {
+        return false;
+    };
     recipient.session.inherit(Incoming {
         message: message.clone(),
         quality: recipient.quality_of(delivery.quality),
@@ -148,11 +159,17 @@ impl Members {
         self.last_number
     }
 
-    /// Selects the least loaded member, breaking ties round-robin.
-    fn choose(&mut self) -> Option<&Recipient> {
+    /// Returns whether there are members, and the policy lets none of them read `topic`.
+    fn is_hidden_from_all(&self, topic: &Name) -> bool {
+        !self.recipients.is_empty()
+            && !self.recipients.values().any(|(_, recipient)| recipient.session.may_read(topic))
+    }
+
+    /// Selects the least loaded member that may read `topic`, breaking ties round-robin.
+    fn choose(&mut self, topic: &Name) -> Option<&Recipient> {
         let after = |id: &SessionId| self.last.is_some_and(|last| *id <= last);
-        let best =
-            self.recipients.iter().min_by_key(|(id, (_, recipient))| (recipient.session.load(), after(id)));
+        let readers = self.recipients.iter().filter(|(_, (_, recipient))| recipient.session.may_read(topic));
+        let best = readers.min_by_key(|(id, (_, recipient))| (recipient.session.load(), after(id)));
         let (id, (_, recipient)) = best?;
         self.last = Some(*id);
         Some(recipient)
@@ -163,7 +180,7 @@ impl Members {
             let session = &recipient.session;
             !is_for_connected(message) || (session.is_connected() && session.has_room(message.payload.len()))
         };
-        let Some(recipient) = self.choose().filter(is_eligible) else {
+        let Some(recipient) = self.choose(&message.topic).filter(is_eligible) else {
             // Let another node take the message.
             return message.clone().decline();
         };

@@ -4,6 +4,7 @@
 //!   feed: all patterns of all clients ──► audience of the topic ──► queue of each session
 //!   cursors.rs: the live or the durable copy of a message ──► persistent sessions
 //!   groups.rs: one mesh subscription per shared subscription ──► one member
+//!   unreadable.rs: messages that no member here may read ──► the members on other nodes
 //!   retained.rs: retained values for new subscriptions
 //! ```
 //!
@@ -15,6 +16,7 @@ mod groups;
 mod retained;
 mod routed;
 mod similar;
+mod unreadable;
 
 use std::collections::BTreeMap;
 use std::num::NonZeroUsize;
@@ -22,6 +24,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use macula::authorization::{Access, Action, Principal, Right};
 use macula::directory::DirectoryError;
 use macula::pubsub::durable::{DurableCopy, OutboxPosition};
 use macula::pubsub::{Feed, FeedHandle, FeedInterest, Pattern, SubscribeError, SubscribeOptions};
@@ -99,7 +102,7 @@ impl Router {
     pub(crate) fn new(node: Node) -> Arc<Self> {
         let feed = node.feed(&FEED);
         let router = Arc::new(Self {
-            feed: feed.handle().clone(),
+            feed: feed.handle().partial(),
             overflowed: Notify::new(),
             audiences: Mutex::default(),
             interests: Mutex::default(),
@@ -223,8 +226,8 @@ impl Router {
             return Ok(Interest::Group { _membership: membership });
         }
         let wider = self.similar.lock().wider(&wanted.pattern);
-        let interest = match wider {
-            // Fall back to the exact pattern if this fails, since the node may not be authorized for the wider one.
+        let interest = match wider.filter(|wider| self.check_whole(wider).is_ok()) {
+            // Fall back to the exact pattern if this fails.
             Some(wider) => match self.subscribe_feed(&wider).await {
                 Ok(interest) => interest,
                 Err(_) => self.subscribe_feed(&wanted.pattern).await?,
@@ -233,6 +236,16 @@ impl Router {
         };
         self.put(session, wanted);
         Ok(interest)
+    }
+
+    /// Checks that this node may subscribe to all of `pattern`. [`subscribe`](Self::subscribe) also accepts a part.
+    pub(crate) fn check_whole(&self, pattern: &Pattern) -> Result<(), SubscribeError> {
+        let peer = self.node.node_id();
+        let realm = self.node.realm();
+        if self.node.operator().allows(&Principal::Node(peer), &realm, Right::Subscribe, pattern.as_str()) {
+            return Ok(());
+        }
+        Err(Access { peer, realm: &realm, action: Action::Subscribe(pattern.as_str()) }.forbidden().into())
     }
 
     /// Subscribes the feed to `pattern` unless it is already subscribed.
@@ -301,7 +314,7 @@ impl Router {
 /// Returns a congested session, if any. The message stays in the durable subscription until that session has room.
 fn congested<'a>(audience: &'a [Recipient], message: &Message) -> Option<&'a Session> {
     let mut sessions = audience.iter().filter(|it| it.is_reliable()).map(|recipient| &*recipient.session);
-    sessions.find(|session| session.is_congested(message.payload.len()))
+    sessions.find(|session| session.is_congested(message.payload.len()) && session.may_read(&message.topic))
 }
 
 /// Fills `cell` with the feed's subscription to `pattern`. Retries while the directory is unreachable and a session

@@ -91,8 +91,13 @@ impl Attached {
     }
 
     fn may_subscribe(&self, place: &Place) -> Result<(), SubscribeError> {
-        let state = self.checked_state().ok_or(SubscribeError::Displaced)?;
-        state.rights.check(Right::Subscribe, place.0.as_str())?;
+        let mut state = self.checked_state().ok_or(SubscribeError::Displaced)?;
+        state.rights.check_subscription(place.0.as_str())?;
+        if !state.rights.is_filtered() {
+            self.sessions.router().check_whole(&place.0).map_err(macula::Error::Subscribe)?;
+        }
+        // Messages arrive before the subscription is recorded.
+        state.filter_unless_allowed(&place.0);
         if state.subscriptions.contains_key(place) {
             return Ok(());
         }

@@ -180,24 +180,55 @@ impl Sessions {
         if !self.node().operator().is_outbox_persistent() {
             return (groups, None);
         }
+        let mut problem = None;
         for session in self.all() {
             let state = session.state.lock();
-            if state.is_persistent() {
-                groups.extend(
-                    state.subscriptions.values().filter_map(|subscribed| subscribed.wanted.durable_group()),
-                );
+            let shared =
+                state.subscriptions.values().filter_map(|subscribed| subscribed.wanted.durable_group());
+            for (group, pattern) in shared.filter(|_| state.is_persistent()) {
+                if state.rights.allows(Right::Subscribe, pattern.as_str()) {
+                    groups.insert((group, pattern));
+                    continue;
+                }
+                // Announce only what the member may read, since a message that nobody takes blocks the backlog.
+                for part in state.rights.readable_parts(pattern.as_str()) {
+                    if state.rights.allows(Right::Subscribe, &part) {
+                        groups.extend(part.parse::<Pattern>().ok().map(|part| (group.clone(), part)));
+                    } else {
+                        problem =
+                            Some(format!("a deny rule overlaps the shared subscription to `{pattern}`"));
+                    }
+                }
             }
         }
         let forbidden: Vec<(Group, Pattern)> =
             groups.extract_if(.., |(_, pattern)| !self.may_announce(pattern)).collect();
-        (groups, forbidden.first().map(|(_, pattern)| describe_forbidden(pattern)))
+        (groups, forbidden.first().map(|(_, pattern)| describe_forbidden(pattern)).or(problem))
     }
 
+    /// Returns whether this node may subscribe durably to some of `pattern`. Publishers store only the allowed topics.
     fn may_announce(&self, pattern: &Pattern) -> bool {
+        let me = Principal::Node(self.node().node_id());
+        let realm = self.node().realm();
+        let allows =
+            |right| !self.node().operator().allowed_parts(&me, &realm, right, pattern.as_str()).is_empty();
+        allows(Right::Subscribe) && allows(Right::Durable)
+    }
+
+    fn may_announce_whole(&self, pattern: &Pattern) -> bool {
         let me = Principal::Node(self.node().node_id());
         let realm = self.node().realm();
         let allows = |right| self.node().operator().allows(&me, &realm, right, pattern.as_str());
         allows(Right::Subscribe) && allows(Right::Durable)
+    }
+
+    /// Returns whether this node has the right `durable` wherever it may subscribe within `pattern`.
+    fn stores_all_readable(&self, pattern: &Pattern) -> bool {
+        let me = Principal::Node(self.node().node_id());
+        let realm = self.node().realm();
+        let operator = self.node().operator();
+        let parts = operator.allowed_parts(&me, &realm, Right::Subscribe, pattern.as_str());
+        !parts.is_empty() && parts.iter().all(|part| operator.allows(&me, &realm, Right::Durable, part))
     }
 
     /// Returns the patterns that the sessions need, and the reason if some had to be left out.
@@ -209,9 +240,17 @@ impl Sessions {
             let durable = wanted.filter(|wanted| wanted.is_durable());
             patterns.extend(durable.filter(|_| state.is_persistent()).map(|wanted| wanted.pattern.clone()));
         }
-        let is_allowed = |pattern: &Pattern| self.may_announce(pattern);
-        let forbidden: Vec<Pattern> = patterns.extract_if(.., |pattern| !is_allowed(pattern)).collect();
-        let problem = forbidden.first().map(describe_forbidden);
+        let is_allowed = |pattern: &Pattern| self.may_announce_whole(pattern);
+        let partial: Vec<Pattern> = patterns.iter().filter(|pattern| !is_allowed(pattern)).cloned().collect();
+        let mut problem = None;
+        for pattern in &partial {
+            if !self.may_announce(pattern) {
+                patterns.remove(pattern);
+            }
+            if !self.stores_all_readable(pattern) {
+                problem = Some(describe_forbidden(pattern));
+            }
+        }
         // Keep wider patterns while they are used, so that the list changes rarely.
         let announced = self.inbox().announced.borrow().patterns.clone();
         for wider in announced.into_iter().filter(|pattern| !pattern.is_exact() && is_allowed(pattern)) {

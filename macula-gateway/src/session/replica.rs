@@ -292,7 +292,7 @@ impl Sessions {
     /// Returns the named session, or creates an unconfirmed one.
     pub(super) fn known_or_new(&self, name: &SessionName) -> Arc<Session> {
         self.known(name).unwrap_or_else(|| {
-            let rights = Arc::new(Rights::new(self.node(), &name.user));
+            let rights = Arc::new(Rights::new(self.node(), &name.user).with_client(&name.id));
             let session = self.make(name, rights, self.limits(u16::MAX));
             session.state.lock().ownership = Ownership::unconfirmed(Default::default(), false, true);
             self.add(session)

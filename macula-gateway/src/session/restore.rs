@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use macula::Error;
-use macula::authorization::Right;
 use macula::directory::DirectoryError;
 use macula::pubsub::SubscribeError;
 use tokio::sync::Semaphore;
@@ -68,7 +67,7 @@ impl Sessions {
             return self.restore_will(id, &record);
         }
         let name = record.name();
-        let rights = Arc::new(Rights::new(self.node(), &name.user));
+        let rights = Arc::new(Rights::new(self.node(), &name.user).with_client(&name.id));
         let session = self.make_with_id(id, &name, rights, self.limits(u16::MAX));
         let expires_after = Duration::from_secs(record.expires_after_secs);
         let away = time_offline(record.away_since, unix_millis(), expires_after);
@@ -122,7 +121,7 @@ impl Sessions {
     /// of the client's messages. The will is discarded if another gateway turns out to have the client.
     fn restore_will(&self, id: SessionId, record: &SavedSession) -> Arc<Session> {
         let name = record.name();
-        let rights = Arc::new(Rights::new(self.node(), &name.user));
+        let rights = Arc::new(Rights::new(self.node(), &name.user).with_client(&name.id));
         let session = self.make(&name, rights, self.limits(u16::MAX));
         self.replication().observe_epoch(record.epoch());
         // Claim it as inherited, because it has no messages to forward to a later owner.
@@ -193,7 +192,7 @@ impl Sessions {
 
     pub(super) async fn subscribe_again(&self, session: &Arc<Session>, wanted: Arc<Wanted>) {
         let rights = session.state.lock().rights.clone();
-        if rights.check(Right::Subscribe, wanted.pattern.as_str()).is_err() {
+        if rights.check_subscription(wanted.pattern.as_str()).is_err() {
             // Skip the forbidden subscription. `enforce_policy` will remove it.
             return;
         }

@@ -85,12 +85,30 @@ impl Sessions {
     }
 }
 
+impl Session {
+    /// Returns whether a message that matches one of the session's subscriptions may be queued for it.
+    pub(crate) fn may_read(&self, topic: &Name) -> bool {
+        self.state.lock().may_read(topic)
+    }
+}
+
 impl State {
+    /// Starts filtering the session's messages unless the policy allows all of `pattern`.
+    pub(super) fn filter_unless_allowed(&mut self, pattern: &Pattern) {
+        self.is_filtered |= !self.rights.allows(Right::Subscribe, pattern.as_str());
+    }
+
+    pub(super) fn may_read(&self, topic: &Name) -> bool {
+        !self.is_filtered || self.rights.allows(Right::Subscribe, topic.as_str())
+    }
+
     fn end_forbidden_subscriptions(&mut self) -> Vec<Subscribed> {
         let mut forbidden = Vec::new();
         for place in self.subscriptions.keys() {
-            if let Err(error) = self.rights.check(Right::Subscribe, place.0.as_str()) {
-                forbidden.push((place.clone(), error));
+            let pattern = place.0.as_str();
+            match self.rights.check_subscription(pattern) {
+                Ok(()) => self.is_filtered |= !self.rights.allows(Right::Subscribe, pattern),
+                Err(error) => forbidden.push((place.clone(), error)),
             }
         }
         let mut ended = Vec::new();

@@ -53,6 +53,8 @@ pub(super) struct State {
     pub(super) credential: Option<Credential>,
     /// The policy generation that the subscriptions and queue were last checked against, or 0 if unchecked.
     pub(super) policy_generation: u64,
+    /// Whether any subscription has been allowed only in part, so that messages are checked before they are queued.
+    pub(super) is_filtered: bool,
     /// Subscriptions that the policy ended, until the client is notified.
     pub(super) withdrawn: BTreeMap<Place, Withdrawn>,
     /// The charge against the session quota. Only the owner is charged, not the replicas.
@@ -131,6 +133,7 @@ impl Session {
             rights,
             credential: None,
             policy_generation: 0,
+            is_filtered: false,
             withdrawn: BTreeMap::new(),
             session_charge: None,
             subscription_charge: None,
@@ -168,8 +171,10 @@ impl Session {
         if !state.own.is_empty() && state.is_own(message, &incoming) && recipient.no_local {
             return;
         }
-        state.take(incoming, message);
-        state.wake();
+        if state.may_read(&message.topic) {
+            state.take(incoming, message);
+            state.wake();
+        }
     }
 
     pub(crate) fn is_persistent(&self) -> bool {
@@ -260,6 +265,9 @@ impl Session {
         }
         let identifiers: Arc<[u32]> = wanted.identifier.into_iter().collect();
         for (message, quality) in given.into_iter().map(|at| &found.values[at]) {
+            if !state.may_read(&message.topic) {
+                continue;
+            }
             let message = message.clone();
             let quality = wanted.quality_of(*quality);
             let identifiers = identifiers.clone();

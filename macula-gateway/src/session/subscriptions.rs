@@ -55,6 +55,7 @@ impl Wanted {
 impl State {
     /// Adds and persists a subscription. Returns the one that it replaces.
     pub(super) fn subscribe(&mut self, subscribed: Subscribed) -> Option<Subscribed> {
+        self.filter_unless_allowed(&subscribed.wanted.pattern);
         self.has_no_local |= subscribed.wanted.no_local;
         self.has_exactly_once |= subscribed.wanted.quality == Quality::ExactlyOnce;
         if let Some(writer) = &self.writer {

@@ -32,6 +32,7 @@ use file::Table;
 pub use file::{UsersError, UsersFile};
 pub(crate) use password::PasswordHash;
 pub(crate) use rights::Rights;
+use rights::UserRights;
 use verifier::Verifier;
 
 /// Maximum number of invalid lines listed in a warning.
@@ -43,7 +44,7 @@ pub(crate) struct Users {
     read: Mutex<LoadedFile>,
     pub(crate) authorities: Authorities,
     /// Rights of the users that have a connection or a session.
-    rights: Mutex<HashMap<Arc<str>, Weak<Rights>>>,
+    rights: Mutex<HashMap<Arc<str>, Weak<UserRights>>>,
     metrics: Arc<Metrics>,
     events: Events,
     verifier: Arc<Verifier>,
@@ -188,8 +189,12 @@ impl Users {
         Some((message, "find the client at that address; the block ends within a minute".into()))
     }
 
-    /// Returns the rights of `user`, which all its clients share.
-    pub(crate) fn rights(&self, user: &str) -> Arc<Rights> {
+    /// Returns the rights of a client of `user`. `client_id` is empty for protocols other than MQTT.
+    pub(crate) fn rights(&self, user: &str, client_id: &str) -> Arc<Rights> {
+        Arc::new(Rights::of(self.user_rights(user)).with_client(client_id))
+    }
+
+    fn user_rights(&self, user: &str) -> Arc<UserRights> {
         let mut all = self.rights.lock();
         if let Some(rights) = all.get(user).and_then(Weak::upgrade) {
             return rights;
@@ -197,9 +202,10 @@ impl Users {
         if all.len().is_power_of_two() {
             all.retain(|_, rights| rights.strong_count() > 0);
         }
-        let rights = Rights::new(&self.node, user).with_reporting(self.metrics.clone(), self.events.clone());
+        let rights =
+            UserRights::new(&self.node, user).with_reporting(self.metrics.clone(), self.events.clone());
         let rights = Arc::new(rights);
-        all.insert(rights.user().clone(), Arc::downgrade(&rights));
+        all.insert(user.into(), Arc::downgrade(&rights));
         rights
     }
 

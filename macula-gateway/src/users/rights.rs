@@ -1,12 +1,15 @@
-//! Per-user authorization. Decisions are cached until the policy changes.
+//! Authorization of users and their clients. Decisions are cached until the policy changes.
 
 use std::collections::HashMap;
+use std::fmt::Write as _;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use macula::authorization::{Principal, Right};
 use macula::gateway::SESSIONS_PROCEDURE;
 use macula::{Node, Realm};
+use macula_proto::spelling::readable;
 use macula_proto::{Events, report};
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -20,11 +23,24 @@ const DECISIONS_MAX: usize = 4_096;
 /// Minimum interval between log lines about a user's denials.
 const PERIOD: Duration = Duration::from_secs(60);
 
-/// The rights of one user, shared by all of its clients.
+/// The rights of a client or its session.
 pub(crate) struct Rights {
+    shared: Arc<UserRights>,
+    /// Set for MQTT clients.
+    client: Option<ClientId>,
+}
+
+/// An MQTT client identifier.
+struct ClientId {
+    id: Box<str>,
+    /// A unique number that stands for `id` in the cache, since an identifier can have 64 KiB.
+    number: u64,
+}
+
+/// The state that all clients of one user share.
+pub(super) struct UserRights {
     node: Node,
     realm: Realm,
-    principal: Principal,
     user: Arc<str>,
     cache: Mutex<DecisionCache>,
     refused: Mutex<Refused>,
@@ -37,7 +53,12 @@ pub(crate) struct Rights {
 struct DecisionCache {
     /// The policy generation that made them.
     generation: u64,
+    /// Whether the policy has `{client}`, so that clients cannot share decisions.
+    is_per_client: bool,
+    /// Decisions by name, followed by the client's number (or 0) if they are per client.
     decisions: HashMap<Box<str>, Decisions>,
+    /// Buffer for a key of `decisions`.
+    key: String,
 }
 
 /// The decisions for one name, as bit sets indexed by [`Right`].
@@ -57,13 +78,70 @@ struct Refused {
 impl Rights {
     /// Creates the rights of `user`, without reporting denials.
     pub(crate) fn new(node: &Node, user: &str) -> Self {
-        let node = node.clone();
-        let realm = node.realm();
-        let principal = Principal::User(user.into());
+        Self::of(Arc::new(UserRights::new(node, user)))
+    }
+
+    pub(super) const fn of(shared: Arc<UserRights>) -> Self {
+        Self { shared, client: None }
+    }
+
+    /// Makes these the rights of the MQTT client `id`. An empty `id` stands for a client of another protocol.
+    pub(crate) fn with_client(self, id: &str) -> Self {
+        static NEXT_NUMBER: AtomicU64 = AtomicU64::new(1);
+        let client =
+            (!id.is_empty()).then(|| ClientId { id: id.into(), number: NEXT_NUMBER.fetch_add(1, Relaxed) });
+        Self { client, ..self }
+    }
+
+    /// Returns the user name without the policy's `user:` prefix.
+    pub(crate) fn user(&self) -> &Arc<str> {
+        &self.shared.user
+    }
+
+    /// Checks that the user holds `right` for a name, or for every name that a pattern matches.
+    pub(crate) fn check(&self, right: Right, name: &str) -> Result<(), Forbidden> {
+        if self.allows(right, name) {
+            return Ok(());
+        }
+        self.shared.note(right, name);
+        Err(Forbidden { user: self.user().clone(), right, name: name.into(), revocation: None })
+    }
+
+    /// Checks that the client may subscribe to `pattern`, for which a part suffices if [`is_filtered`](Self::is_filtered).
+    pub(crate) fn check_subscription(&self, pattern: &str) -> Result<(), Forbidden> {
+        if self.allows(Right::Subscribe, pattern)
+            || (self.is_filtered() && !self.readable_parts(pattern).is_empty())
+        {
+            return Ok(());
+        }
+        self.check(Right::Subscribe, pattern)
+    }
+
+    /// Returns whether a partly allowed subscription is granted, and its messages are filtered.
+    pub(crate) fn is_filtered(&self) -> bool {
+        self.client.is_some() && self.shared.node.operator().config().gateway.filter_subscriptions
+    }
+
+    /// Returns the [allowed parts](macula::Operator::allowed_parts) of a subscription's pattern.
+    pub(crate) fn readable_parts(&self, pattern: &str) -> Vec<String> {
+        let principal = self.shared.principal(self.client.as_ref());
+        self.shared.node.operator().allowed_parts(&principal, &self.shared.realm, Right::Subscribe, pattern)
+    }
+
+    /// Like [`check`](Self::check), but does not count or log a denial.
+    pub(crate) fn allows(&self, right: Right, name: &str) -> bool {
+        let generation = self.shared.node.operator().policy_generation();
+        let is_internal = matches!(right, Right::Call | Right::Register) && name == SESSIONS_PROCEDURE;
+        // Generation 0 means that there has never been a policy.
+        !is_internal && (generation == 0 || self.shared.decide(generation, self.client.as_ref(), right, name))
+    }
+}
+
+impl UserRights {
+    pub(super) fn new(node: &Node, user: &str) -> Self {
         Self {
-            node,
-            realm,
-            principal,
+            node: node.clone(),
+            realm: node.realm(),
             user: user.into(),
             cache: Mutex::default(),
             refused: Mutex::default(),
@@ -76,44 +154,43 @@ impl Rights {
         Self { reporting: Some((metrics, events)), ..self }
     }
 
-    /// Returns the user name without the policy's `user:` prefix.
-    pub(crate) fn user(&self) -> &Arc<str> {
-        &self.user
-    }
-
-    /// Checks that the user holds `right` for a name, or for every name that a pattern matches.
-    pub(crate) fn check(&self, right: Right, name: &str) -> Result<(), Forbidden> {
-        if self.allows(right, name) {
-            return Ok(());
+    fn principal(&self, client: Option<&ClientId>) -> Principal {
+        let user = self.user.to_string();
+        match client {
+            Some(client) => Principal::Client { user, id: client.id.to_string() },
+            None => Principal::User(user),
         }
-        self.note(right, name);
-        Err(Forbidden { user: self.user.clone(), right, name: name.into(), revocation: None })
     }
 
-    /// Like [`check`](Self::check), but does not count or log a denial.
-    pub(crate) fn allows(&self, right: Right, name: &str) -> bool {
-        let generation = self.node.operator().policy_generation();
-        let is_internal = matches!(right, Right::Call | Right::Register) && name == SESSIONS_PROCEDURE;
-        // Generation 0 means that there has never been a policy.
-        !is_internal && (generation == 0 || self.decide(generation, right, name))
-    }
-
-    fn decide(&self, generation: u64, right: Right, name: &str) -> bool {
+    fn decide(&self, generation: u64, client: Option<&ClientId>, right: Right, name: &str) -> bool {
+        let operator = self.node.operator();
         let mut cache = self.cache.lock();
         if cache.generation != generation {
-            *cache = DecisionCache { generation, decisions: HashMap::new() };
+            let is_per_client = operator.policy().policy.is_some_and(|policy| policy.uses_client());
+            *cache = DecisionCache { generation, is_per_client, ..DecisionCache::default() };
         }
+        let cache = &mut *cache;
+        // A shared decision is made without the id, so it stays safe even if the policy has just been replaced.
+        let client = client.filter(|_| cache.is_per_client);
+        let key = if cache.is_per_client {
+            cache.key.clear();
+            // Writing to a string cannot fail.
+            let _ = write!(cache.key, "{name} {}", client.map_or(0, |client| client.number));
+            cache.key.as_str()
+        } else {
+            name
+        };
         let bit = 1 << right as u8;
-        let mut decisions = cache.decisions.get(name).copied().unwrap_or_default();
+        let mut decisions = cache.decisions.get(key).copied().unwrap_or_default();
         if decisions.decided & bit == 0 {
             decisions.decided |= bit;
-            if self.node.operator().allows(&self.principal, &self.realm, right, name) {
+            if operator.allows(&self.principal(client), &self.realm, right, name) {
                 decisions.allowed |= bit;
             }
             if cache.decisions.len() >= DECISIONS_MAX {
                 cache.decisions.clear();
             }
-            cache.decisions.insert(name.into(), decisions);
+            cache.decisions.insert(key.into(), decisions);
         }
         decisions.allowed & bit != 0
     }
@@ -131,6 +208,7 @@ impl Rights {
         refused.logged = Some(Instant::now());
         drop(refused);
         let user = self.user.escape_debug();
+        let name = readable(name);
         let name = name.escape_debug();
         report!(
             events,
@@ -168,6 +246,19 @@ mod tests {
         assert!(!may(Right::Publish, "home.door") && may(Right::Call, "home.door"));
         let forbidden = rights.check(Right::Publish, "home.door").unwrap_err().to_string();
         assert_eq!(forbidden, "the policy does not allow the user `anna` to publish `home.door`");
+        node.shutdown().await;
+    }
+
+    #[tokio::test]
+    async fn clients_of_one_user_do_not_share_decisions_that_depend_on_their_id() {
+        let policy = Policy::parse("test", "[user.house]\npublish = [\"tele.{client}\"]\n").unwrap();
+        let node = Node::builder().listen("127.0.0.1:0").policy(policy).start().await.unwrap();
+        let shared = Arc::new(UserRights::new(&node, "house"));
+        let [lamp, plug, http] = ["lamp", "plug", ""].map(|id| Rights::of(shared.clone()).with_client(id));
+        for _ in 0..2 {
+            assert!(lamp.allows(Right::Publish, "tele.lamp") && plug.allows(Right::Publish, "tele.plug"));
+            assert!(!plug.allows(Right::Publish, "tele.lamp") && !http.allows(Right::Publish, "tele.lamp"));
+        }
         node.shutdown().await;
     }
 }

@@ -8,6 +8,7 @@ use macula_proto::Realm;
 use macula_transport::Transport;
 
 use crate::deliver::mailbox::Mailbox;
+use crate::deliver::partial::Coverage;
 use crate::{
     LagPolicy, Message, Pattern, PubSub, SubscribeError, SubscribeOptions, Subscription, SubscriptionId,
 };
@@ -27,6 +28,7 @@ pub struct FeedHandle {
     id: SubscriptionId,
     mailbox: Arc<Mailbox>,
     lag: LagPolicy,
+    pub(crate) coverage: Coverage,
 }
 
 /// One pattern of a [`Feed`]. Dropping it removes the pattern but leaves the feed open.
@@ -43,7 +45,8 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
     /// Creates a feed with no patterns. The filter and group in `options` are ignored.
     pub fn feed(&self, options: &SubscribeOptions) -> Feed {
         let mailbox = Arc::new(Mailbox::new(options));
-        Feed(FeedHandle { id: self.inner.local.add_feed(&mailbox), mailbox, lag: options.lag })
+        let id = self.inner.local.add_feed(&mailbox);
+        Feed(FeedHandle { id, mailbox, lag: options.lag, coverage: Coverage::Whole })
     }
 
     /// Adds a pattern to a feed. Like [`subscribe`](Self::subscribe), returns once the pattern has been
@@ -59,7 +62,9 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
     ) -> Result<FeedInterest, SubscribeError> {
         let options = SubscribeOptions { lag: feed.lag, ..SubscribeOptions::default() };
         let shared = SharedQueue { id: feed.id, mailbox: &feed.mailbox };
-        Ok(FeedInterest(self.subscribe_from(realm, pattern, options, Some(shared), false).await?))
+        Ok(FeedInterest(
+            self.subscribe_from(realm, pattern, options, Some(shared), false, feed.coverage).await?,
+        ))
     }
 }
 
@@ -88,6 +93,13 @@ impl Feed {
 }
 
 impl FeedHandle {
+    /// Returns a handle that also accepts patterns that the gate [allows in part](macula_proto::Gate::allows_part).
+    /// The feed then receives only their allowed topics and retained values.
+    #[must_use]
+    pub fn partial(&self) -> Self {
+        Self { coverage: Coverage::Part, ..self.clone() }
+    }
+
     /// Returns the number of [awaited](Message::is_awaited) messages that the feed has evicted under
     /// [`LagPolicy::DropOldest`].
     pub fn evicted_awaited(&self) -> u64 {

@@ -9,6 +9,7 @@ use parking_lot::RwLock;
 
 use crate::deliver::feed::SharedQueue;
 use crate::deliver::mailbox::Mailbox;
+use crate::deliver::partial::{Coverage, TopicCheck};
 use crate::interest::keys::Want;
 use crate::message::Content;
 use crate::send::group::GROUPS_MAX;
@@ -32,8 +33,10 @@ pub(crate) struct Subscriber {
     pub(crate) mailbox: Arc<Mailbox>,
     /// Owner of the mailbox: either this subscription or a feed.
     pub(crate) receiver: SubscriptionId,
-    /// Whether a policy change has forbidden this subscription. It receives nothing while this is set.
+    /// Whether the policy forbids any of the pattern. The subscription then receives only what `topic_check` allows.
     is_forbidden: AtomicBool,
+    /// Set if the subscription accepts a part of its pattern.
+    topic_check: Option<TopicCheck>,
 }
 
 #[derive(Debug)]
@@ -75,6 +78,8 @@ impl LocalTable {
         pattern: Pattern,
         options: &SubscribeOptions,
         shared: Option<SharedQueue<'_>>,
+        allowed: Coverage,
+        topic_check: Option<TopicCheck>,
     ) -> Result<Arc<Subscriber>, SubscribeError> {
         let mut state = self.state.write();
         if self.is_closed() {
@@ -100,9 +105,10 @@ impl LocalTable {
         };
         let want = Want { pattern, filter: options.filter.clone(), group: options.group.clone() };
         let realm = realm.clone();
-        let is_forbidden = AtomicBool::new(false);
+        let is_forbidden = AtomicBool::new(allowed == Coverage::Part);
         let lag = options.lag;
-        let subscriber = Arc::new(Subscriber { id, realm, want, lag, mailbox, receiver, is_forbidden });
+        let subscriber =
+            Arc::new(Subscriber { id, realm, want, lag, mailbox, receiver, is_forbidden, topic_check });
         state.by_id.insert(id, subscriber.clone());
         let trie = state.realms.entry(subscriber.realm.clone()).or_default();
         trie.insert(&subscriber.want.pattern, id, subscriber.clone());
@@ -157,7 +163,7 @@ impl LocalTable {
         if let Some(trie) = self.state.read().realms.get(realm) {
             trie.matching(topic, |_, subscriber| found.push(subscriber.clone()));
         }
-        found.retain(|subscriber| !subscriber.is_forbidden.load(Acquire));
+        found.retain(|subscriber| subscriber.may_receive(Some(topic)));
         found
     }
 
@@ -186,9 +192,11 @@ impl LocalTable {
             let realm = &subscriber.realm;
             let pattern = &subscriber.want.pattern;
             let is_forbidden = !may_subscribe(realm, pattern);
+            // The allowed part may have changed.
+            has_changed |= is_forbidden && subscriber.topic_check.is_some();
             if subscriber.is_forbidden.swap(is_forbidden, Release) != is_forbidden {
                 has_changed = true;
-                if is_forbidden {
+                if !subscriber.may_receive(None) {
                     report!(
                         events,
                         Warn,
@@ -260,9 +268,15 @@ impl Subscriber {
         self.want.filter.as_ref().is_none_or(|filter| filter.accepts(payload))
     }
 
+    /// Returns whether the policy lets the subscription receive `topic`, or any topic if that is `None`.
+    fn may_receive(&self, topic: Option<&Name>) -> bool {
+        let allows = |check: &TopicCheck| check.allows(&self.realm, &self.want.pattern, topic);
+        !self.is_forbidden.load(Acquire) || self.topic_check.as_ref().is_some_and(allows)
+    }
+
     fn state(&self) -> SubscriptionState {
         let (is_full, _) = self.mailbox.load(1);
-        SubscriptionState { info: self.info(), is_full, is_barred: self.is_forbidden.load(Acquire) }
+        SubscriptionState { info: self.info(), is_full, is_barred: !self.may_receive(None) }
     }
 
     fn info(&self) -> SubscriptionInfo {

@@ -7,6 +7,7 @@
 //!     └ audience.rs     finds the matching subscriptions in local.rs
 //!         └ mailbox.rs  bounded queue of one subscription ──▶ subscription.rs, the public handle
 //!   receipt.rs, acks.rs track and acknowledge the outcome of delivery
+//!   partial.rs          filters the topics of a partly allowed pattern
 //!   dedup.rs            deduplicates by message id, across publishers
 //! ```
 
@@ -17,6 +18,7 @@ pub(crate) mod dedup;
 pub(crate) mod feed;
 pub(crate) mod local;
 pub(crate) mod mailbox;
+pub(crate) mod partial;
 pub(crate) mod queue;
 pub(crate) mod receipt;
 pub(crate) mod receive;

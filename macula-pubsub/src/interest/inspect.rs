@@ -73,7 +73,9 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         wants.retain_mut(|want| abbreviation::resolve(&mut want.pattern, topic));
         for want in wants {
             let action = Action::Subscribe(want.pattern.as_str());
-            let refused = self.gate.check(Access { peer: node, realm, action }).err();
+            let access = Access { peer: node, realm, action };
+            let refused =
+                self.gate.check(access).err().filter(|_| !self.gate.allows_part(access, Some(topic)));
             let subscriber = known.entry(node).or_insert_with(|| KnownSubscriber {
                 node,
                 wants: Vec::new(),

@@ -236,9 +236,18 @@ fn allowed(
     let wants = &mut decoded.wants;
     wants.retain_mut(|want| abbreviation::resolve(&mut want.pattern, topic));
     let wanted = wants.len();
-    wants.retain(|want| {
+    wants.retain_mut(|want| {
         let action = Action::Subscribe(want.pattern.as_str());
-        gate.admit(Access { peer: record.announcer.id, realm, action }).is_ok()
+        let access = Access { peer: record.announcer.id, realm, action };
+        let Err(forbidden) = gate.check(access) else { return true };
+        if !gate.allows_part(access, Some(topic)) {
+            gate.refused(&forbidden);
+            return false;
+        }
+        // Narrow the interest to this topic, since the pattern's tree also carries forbidden ones.
+        let Ok(narrowed) = topic.as_str().parse::<Pattern>() else { return false };
+        want.pattern = narrowed;
+        true
     });
     if wants.is_empty() && wanted > 0 {
         metrics.refuse(RefuseReason::Forbidden);

@@ -18,6 +18,7 @@ use macula_transport::Transport;
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::Instant;
 
+use crate::deliver::partial::Coverage;
 use crate::message::Content;
 use crate::metrics::RefuseReason;
 use crate::pubsub::{Inner, PubSub};
@@ -254,7 +255,8 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
     /// Returns [`SubscribeError::NotInRealm`] or [`SubscribeError::Forbidden`] unless this node may subscribe
     /// to `pattern`.
     pub async fn retained(&self, realm: &Realm, pattern: &Pattern) -> Result<RetainedFound, SubscribeError> {
-        let Values { contents, failed } = self.inner.may_find_retained(realm, pattern).await?;
+        let Values { contents, failed } =
+            self.inner.may_find_retained(realm, pattern, Coverage::Whole).await?;
         let shown = |Content { topic, payload, publisher, .. }| RetainedMessage { topic, payload, publisher };
         Ok(RetainedFound { values: contents.into_iter().map(shown).collect(), failed })
     }
@@ -273,7 +275,7 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         realm: &Realm,
         pattern: &Pattern,
     ) -> Result<(Vec<Message>, usize), SubscribeError> {
-        let Values { contents, failed } = self.inner.may_find_retained(realm, pattern).await?;
+        let Values { contents, failed } = self.inner.may_find_retained(realm, pattern, feed.coverage).await?;
         let message =
             |content: &Content| Message { is_retained: true, ..content.to_message(feed.id(), pattern) };
         Ok((contents.iter().map(message).collect(), failed))
@@ -298,7 +300,8 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
             return Err(SubscribeError::RetainedInGroup);
         }
         let is_shared = self.inner.shared.get().is_some();
-        let mut subscription = self.subscribe_from(realm, pattern.clone(), options, None, is_shared).await?;
+        let mut subscription =
+            self.subscribe_from(realm, pattern.clone(), options, None, is_shared, Coverage::Whole).await?;
         let Values { contents, failed } = self.inner.find_retained(realm, &pattern).await;
         subscription.put_retained(&contents, failed);
         self.inner.metrics.retained_delivered.inc_by(subscription.retained().queued as u64);
@@ -381,12 +384,22 @@ impl<T: Transport, D: Directory> Inner<T, D> {
     }
 
     /// Looks up the values that match `pattern`, if this node may subscribe to it.
-    async fn may_find_retained(&self, realm: &Realm, pattern: &Pattern) -> Result<Values, SubscribeError> {
+    async fn may_find_retained(
+        &self,
+        realm: &Realm,
+        pattern: &Pattern,
+        required: Coverage,
+    ) -> Result<Values, SubscribeError> {
         if !self.config.realms.contains(realm) {
             return Err(SubscribeError::NotInRealm(realm.clone()));
         }
-        self.check(realm, Action::Subscribe(pattern.as_str()))?;
-        Ok(self.find_retained(realm, pattern).await)
+        let allowed = self.check_subscription(realm, pattern, required)?;
+        let mut values = self.find_retained(realm, pattern).await;
+        if allowed == Coverage::Part {
+            let check = self.topic_check();
+            values.contents.retain(|content| check.allows(realm, pattern, Some(&content.topic)));
+        }
+        Ok(values)
     }
 
     /// Looks up the values of all topics that match.

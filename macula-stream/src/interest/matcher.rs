@@ -11,7 +11,7 @@ use macula_proto::{Gate, Name, NodeId, Permit, Realm};
 use macula_pubsub::{Filter, Group, Pattern, Trie};
 use parking_lot::RwLock;
 
-use super::check_subscriber;
+use super::{check_gateway, check_subscriber};
 use crate::Outgoing;
 use crate::groups::backlog_name;
 use crate::store::{Ledger, ReaderId};
@@ -129,7 +129,7 @@ impl Matcher {
             trie.matching(message.topic, |(id, group), target| {
                 if group.is_none()
                     && (message.is_acknowledged || !target.is_gateway)
-                    && target.is_allowed(message.realm, me, gate)
+                    && target.is_allowed(message.realm, message.topic, me, gate)
                     && target.filter.as_ref().is_none_or(|filter| filter.accepts(message.payload))
                 {
                     if target.is_gateway && target.owner.is_none() {
@@ -163,7 +163,7 @@ impl Matcher {
         if let Some(trie) = self.tries.read().get(realm) {
             trie.matching(topic, |(id, group), target| {
                 if let Some(group) = group
-                    && gate.is_none_or(|gate| target.is_allowed(realm, me, gate))
+                    && gate.is_none_or(|gate| target.is_allowed(realm, topic, me, gate))
                 {
                     groups.push((*id, group.clone()));
                 }
@@ -174,8 +174,10 @@ impl Matcher {
 }
 
 impl Target {
-    fn is_allowed(&self, realm: &Realm, me: NodeId, gate: &dyn Gate) -> bool {
-        let check = || check_subscriber(gate, self.owner.unwrap_or(me), realm, self.pattern.as_str());
-        self.permit.check(gate, check).is_ok()
+    fn is_allowed(&self, realm: &Realm, topic: &Name, me: NodeId, gate: &dyn Gate) -> bool {
+        let owner = self.owner.unwrap_or(me);
+        let pattern = self.pattern.as_str();
+        self.permit.check(gate, || check_subscriber(gate, owner, realm, pattern)).is_ok()
+            || (self.is_gateway && check_gateway(gate, owner, realm, pattern, Some(topic)).is_ok())
     }
 }

@@ -12,7 +12,7 @@ mod matcher;
 mod registry;
 mod table;
 
-use macula_proto::{Access, Action, Forbidden, Gate, NodeId, Realm};
+use macula_proto::{Access, Action, Forbidden, Gate, Name, NodeId, Realm};
 
 pub(crate) use self::gossip::Gossip;
 pub(crate) use self::matcher::Matcher;
@@ -30,4 +30,24 @@ pub(crate) fn check_subscriber(
 ) -> Result<(), Forbidden> {
     gate.check(Access { peer, realm, action: Action::Subscribe(pattern) })?;
     gate.check(Access { peer, realm, action: Action::SubscribeDurably(pattern) })
+}
+
+/// Like [`check_subscriber`], but for a gateway, whose pattern only has to be allowed for `topic`, or for any topic if
+/// that is `None`.
+pub(crate) fn check_gateway(
+    gate: &dyn Gate,
+    peer: NodeId,
+    realm: &Realm,
+    pattern: &str,
+    topic: Option<&Name>,
+) -> Result<(), Forbidden> {
+    for action in [Action::Subscribe(pattern), Action::SubscribeDurably(pattern)] {
+        let access = Access { peer, realm, action };
+        if let Err(forbidden) = gate.check(access)
+            && !gate.allows_part(access, topic)
+        {
+            return Err(forbidden);
+        }
+    }
+    Ok(())
 }

@@ -10,8 +10,8 @@ use bytes::Bytes;
 use macula_proto::{Key, Name, NodeId, Realm, decode, wire};
 use prost::Message as _;
 
-use super::check_subscriber;
 use super::table::{Announcement, Table};
+use super::{check_gateway, check_subscriber};
 use crate::DurableError;
 use crate::metrics::DropReason;
 use crate::service::{GATEWAY_SUBSCRIPTION, Shared};
@@ -40,9 +40,7 @@ impl Shared {
         if self.is_volatile {
             return Err(DurableError::NoDataDirectory);
         }
-        for pattern in &definition.patterns {
-            check_subscriber(&*self.gate, self.me, realm, pattern)?;
-        }
+        self.check_patterns(self.me, realm, &definition)?;
         let expiry = expiry.unwrap_or_else(|| *self.default_expiry.lock());
 
         self.update(|table, ledger| {
@@ -261,10 +259,24 @@ impl Shared {
 
     /// Returns whether the policy allows a remote subscription.
     pub(crate) fn is_allowed(&self, destination: &Destination, owner: NodeId) -> bool {
-        Realm::from_wire(&destination.realm).is_ok_and(|realm| {
-            let mut patterns = destination.definition.patterns.iter();
-            patterns.all(|pattern| check_subscriber(&*self.gate, owner, &realm, pattern).is_ok())
-        })
+        Realm::from_wire(&destination.realm)
+            .is_ok_and(|realm| self.check_patterns(owner, &realm, &destination.definition).is_ok())
+    }
+
+    fn check_patterns(
+        &self,
+        owner: NodeId,
+        realm: &Realm,
+        definition: &wire::DurableDefinition,
+    ) -> Result<(), macula_proto::Forbidden> {
+        for pattern in &definition.patterns {
+            if definition.is_gateway {
+                check_gateway(&*self.gate, owner, realm, pattern, None)?;
+            } else {
+                check_subscriber(&*self.gate, owner, realm, pattern)?;
+            }
+        }
+        Ok(())
     }
 
     /// Returns the subscription that an entry describes, if it is in one of this node's realms.

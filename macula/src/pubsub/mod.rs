@@ -565,6 +565,23 @@ impl Operator<'_> {
         Ok(self.node.inner.core.pubsub.silent_subscribers(realm, &topic.parse()?))
     }
 
+    /// Like [`Node::subscribe_in`], but also accepts a pattern of which the policy allows only some topics. The
+    /// subscription then receives only those. [`FeedHandle::partial`] does the same for a feed.
+    ///
+    /// # Errors
+    /// As for [`Node::subscribe_in`].
+    pub fn subscribe_partly(
+        self,
+        realm: Realm,
+        pattern: &str,
+        options: SubscribeOptions,
+    ) -> Answer<Subscription> {
+        let pubsub = self.node.inner.core.pubsub.clone();
+        self.node.on_node_with(pattern.parse::<Pattern>(), |pattern| async move {
+            Ok(pubsub.subscribe_partly(&realm, pattern, options).await?)
+        })
+    }
+
     /// Returns this node's subscriptions.
     pub fn subscriptions(self) -> Vec<SubscriptionInfo> {
         self.node.inner.core.pubsub.subscriptions()

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 
 use macula::authorization::{Principal, Right};
 use macula::gateway::SESSIONS_PROCEDURE;
+use macula::pubsub::Pattern;
 use macula::{Node, NodeId};
 
 use super::note::{Note, Of};
@@ -28,6 +29,23 @@ impl Gateway {
         self.node.operator().allows(&Principal::Node(self.id), &self.node.realm(), right, names)
     }
 
+    /// Returns whether the gateway may read every topic that a session can receive here through `pattern`.
+    fn may_subscribe(&self, name: &SessionName, pattern: &Pattern) -> bool {
+        let pattern = pattern.as_str();
+        if self.may(Right::Subscribe, pattern) {
+            return true;
+        }
+        let operator = self.node.operator();
+        let realm = self.node.realm();
+        let gateway = Principal::Node(self.id);
+        let client = Principal::Client { user: name.user.to_string(), id: name.id.to_string() };
+        let reads_as_much_as = |other: &Principal| {
+            operator.allows_as_much_as(&gateway, other, &realm, Right::Subscribe, pattern)
+        };
+        !operator.allowed_parts(&gateway, &realm, Right::Subscribe, pattern).is_empty()
+            && (reads_as_much_as(&client) || reads_as_much_as(&Principal::Node(self.node.node_id())))
+    }
+
     /// Returns whether the gateway may hold any session: either there is no policy, or it may call the
     /// sessions procedure.
     fn is_trusted(&self) -> bool {
@@ -43,22 +61,21 @@ impl Gateway {
     fn may_have(&self, session: &SavedSession) -> bool {
         let will = session.will.as_ref().and_then(SavedWill::read);
         self.is_trusted()
-            || session.subscriptions().all(|wanted| self.may(Right::Subscribe, wanted.pattern.as_str()))
+            || session.subscriptions().all(|wanted| self.may_subscribe(&session.name(), &wanted.pattern))
                 && will.is_none_or(|will| self.may(Right::Publish, will.message.topic.as_str()))
     }
 
-    fn may_have_subscription(&self, subscription: &SavedSubscription) -> bool {
-        let may_have = |wanted: Wanted| self.may(Right::Subscribe, wanted.pattern.as_str());
+    fn may_have_subscription(&self, of: &Of, subscription: &SavedSubscription) -> bool {
+        let may_have = |wanted: Wanted| self.may_subscribe(&of.name(), &wanted.pattern);
         self.is_trusted() || subscription.read().is_none_or(may_have)
     }
 
     /// Returns whether the gateway may hold a session, including its messages.
     fn may_have_all(&self, session: &Session) -> bool {
         let state = session.state.lock();
-        let patterns = state.subscriptions.keys().map(|(pattern, _)| pattern.as_str());
         let topics: BTreeSet<&str> =
             state.queue.to_confirm().map(|(delivery, _)| delivery.message.topic.as_str()).collect();
-        self.may_have(&state.head()) && patterns.chain(topics).all(|names| self.may(Right::Subscribe, names))
+        self.may_have(&state.record()) && topics.into_iter().all(|topic| self.may(Right::Subscribe, topic))
     }
 
     /// Returns whether to accept `note` from this gateway, which must own the session or be allowed to hold it.
@@ -67,7 +84,9 @@ impl Gateway {
             Note::Session(record) => (record.name(), self.may_have(record)),
             Note::Ended { of, .. } => (of.name(), true),
             // These are applied only if they come from the owner.
-            Note::Subscription { subscription, .. } => return self.may_have_subscription(subscription),
+            Note::Subscription { of, subscription, .. } => {
+                return self.may_have_subscription(of, subscription);
+            }
             Note::Numbered { .. } | Note::Received { .. } | Note::Done { .. } | Note::Seen { .. } => {
                 return true;
             }
@@ -128,7 +147,7 @@ impl NoteFilter {
                 false
             }
             Note::Subscription { of, subscription, has_ended } => {
-                if !has_ended && !self.gateway.may_have_subscription(subscription) {
+                if !has_ended && !self.gateway.may_have_subscription(of, subscription) {
                     self.withheld.insert(of.name());
                 }
                 self.is_known(of)
@@ -193,6 +212,22 @@ mod tests {
         assert!(others.allows(&one_more("home.door")));
         assert!(!others.allows(&one_more("garage.door")));
         assert!(!others.allows(&one_more("home.window")) && !others.allows(&done));
+        node.shutdown().await;
+    }
+
+    #[tokio::test]
+    async fn a_broad_subscription_is_shared_with_nodes_that_may_read_its_allowed_part() {
+        let node = Node::builder().listen("127.0.0.1:0").start().await.unwrap();
+        let enough = NodeId::from_bytes([1; 32]);
+        let less = NodeId::from_bytes([2; 32]);
+        let policy = format!(
+            "[everybody]\nsubscribe = ['home.#']\n[node.{}]\nsubscribe = ['#']\n[node.{less}]\ndeny_subscribe = ['home.door']\n",
+            node.node_id()
+        );
+        node.operator().set_policy(Some(Policy::parse("test", &policy).unwrap()));
+        let note = Note::Session(session("#", None));
+        assert!(NoteFilter::of(Gateway::new(node.clone(), enough)).allows(&note));
+        assert!(!NoteFilter::of(Gateway::new(node.clone(), less)).allows(&note));
         node.shutdown().await;
     }
 }

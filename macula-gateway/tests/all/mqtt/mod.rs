@@ -11,6 +11,7 @@ mod mosquitto;
 mod needs_mosquitto;
 mod order;
 mod outages;
+mod policy;
 mod probe;
 mod restarts;
 mod simulated;
