@@ -5,7 +5,7 @@
 //!   gateway.http ──►   │                  └───► http ─┤
 //!                      │ TLS, connection limits       │ authentication, authorization
 //!                                                     └──► hub ── users, rights, clients ──► macula::Node
-//!   gateway.links_file ──► links: to the gateways of other meshes ──────────────────────────────────┘
+//!   gateway.links_file ──► links: to the gateways of other meshes, and to MQTT brokers ─────────────┘
 //! ```
 //!
 //! The gateway runs on a dedicated thread with a current-thread runtime, so a busy application does not delay

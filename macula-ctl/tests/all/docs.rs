@@ -54,6 +54,7 @@ pages! {
     calls: "docs/CALLS.md";
     gateway: "docs/GATEWAY.md";
     links: "docs/LINKS.md";
+    bridges: "docs/BRIDGES.md";
     mqtt_needs_mosquitto: "docs/MQTT.md";
     http_needs_curl: "docs/HTTP.md";
     policy: "docs/POLICY.md";

@@ -32,6 +32,12 @@ impl CheckpointFile {
         (!patterns.is_empty()).then(|| Self { path, settings: hash(&[settings.as_bytes()]) })
     }
 
+    /// Returns the file of a bridge, whose checkpoint is only valid for the same `settings`.
+    pub(super) fn with_settings(link: &LinkContext, settings: &str) -> Option<Self> {
+        let path = link.hub.node.operator().data_dir()?.join("links").join(&link.name);
+        Some(Self { path, settings: hash(&[settings.as_bytes()]) })
+    }
+
     pub(super) fn read(&self) -> Option<Checkpoint> {
         let text = fs::read_to_string(&self.path).ok()?;
         let mut fields = text.strip_suffix('\n')?.split(' ').map(|field| field.parse::<u64>().ok());

@@ -8,6 +8,7 @@ use macula::Node;
 use macula::tunnel::{Proxy, ProxyError};
 use macula_http::{ErrorBody, Stream};
 use macula_proto::report;
+use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
@@ -31,7 +32,7 @@ use crate::progress::Progress;
 use crate::router::hash;
 
 /// Timeout for connecting and exchanging hellos.
-const DIAL_TIMEOUT: Duration = Duration::from_secs(15);
+pub(super) const DIAL_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Timeout for connecting through a proxy, and for the direct attempt that follows its failure.
 const PROXY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -52,25 +53,10 @@ pub(super) async fn maintain(hub: Arc<Hub>, link: Link, status: Arc<Status>) {
         is_transient: false,
         scope: link.scope.clone(),
         permit: Permit::new(&hub.node, &link.realm, &link.scope, None),
-        status: status.clone(),
+        status,
     });
-    let mut end = loop {
-        match LinkEndpoint::open(&context).await {
-            Ok(end) => break end,
-            Err(error) => {
-                note(
-                    &hub,
-                    &link,
-                    &status,
-                    &format!("this node cannot subscribe to the link's topics: {error}"),
-                );
-            }
-        }
-        sleep(BACKOFF_MAX).await;
-    };
-    // Wait for the node to join first. Messages received before then would not reach the rest of the mesh.
-    let _ = end.outbox.while_down(timeout(JOIN_TIMEOUT, hub.node.arrived())).await;
-    let mut pause = BACKOFF_MIN;
+    let mut end = open(&context).await;
+    let mut backoff = Backoff::default();
     loop {
         let began = Instant::now();
         let hello = end.hello(Hello { link_id: link_id(&hub.node, &link), ..link.hello() });
@@ -83,13 +69,38 @@ pub(super) async fn maintain(hub: Arc<Hub>, link: Link, status: Arc<Status>) {
             Err(why) => why,
         };
         end.inbox.save();
-        note(&hub, &link, &status, &why);
-        if began.elapsed() > BACKOFF_MAX {
-            pause = BACKOFF_MIN;
+        note(&context, &why);
+        end.outbox.while_down(sleep(backoff.after(began.elapsed()))).await;
+    }
+}
+
+/// Opens the queue of a link or bridge, retrying until that succeeds, and waits until it is time to dial.
+pub(super) async fn open(context: &Arc<LinkContext>) -> LinkEndpoint {
+    let mut end = loop {
+        match LinkEndpoint::open(context).await {
+            Ok(end) => break end,
+            Err(error) => note(context, &format!("this node cannot subscribe to the link's topics: {error}")),
         }
+        sleep(BACKOFF_MAX).await;
+    };
+    // Wait for the node to join first. Messages received before then would not reach the rest of the mesh.
+    let _ = end.outbox.while_down(timeout(JOIN_TIMEOUT, context.hub.node.arrived())).await;
+    end
+}
+
+/// Exponential backoff between connection attempts.
+#[derive(Default)]
+pub(super) struct Backoff {
+    pause: Duration,
+}
+
+impl Backoff {
+    /// Returns the delay after an attempt whose connection ended `lasted` after it was dialled.
+    pub(super) fn after(&mut self, lasted: Duration) -> Duration {
+        let doubled = (self.pause * 2).clamp(BACKOFF_MIN, BACKOFF_MAX);
+        self.pause = if lasted > BACKOFF_MAX { BACKOFF_MIN } else { doubled };
         // Jitter keeps links that failed together from reconnecting together.
-        end.outbox.while_down(sleep(pause.mul_f64(rand::random_range(0.5..1.0)))).await;
-        pause = (pause * 2).min(BACKOFF_MAX);
+        self.pause.mul_f64(rand::random_range(0.5..1.0))
     }
 }
 
@@ -112,15 +123,16 @@ fn link_id(node: &Node, link: &Link) -> u64 {
 }
 
 /// Marks the link as down, and logs the reason if it has changed.
-fn note(hub: &Hub, link: &Link, status: &Status, why: &str) {
+pub(super) fn note(context: &LinkContext, why: &str) {
+    let LinkContext { hub, status, .. } = context;
     if status.down(why) {
-        let link = &link.name;
+        let link = status.name();
         let why = why.escape_debug();
         report!(
             hub.events,
             Warn,
             "link_down",
-            "a link to another mesh is down; retrying without further log messages",
+            "a link or bridge is down; retrying without further log messages",
             link = link,
             error = why
         );
@@ -141,9 +153,12 @@ async fn dial(link: &Link, hello: Hello) -> Result<(Wire, Hello), String> {
     timeout(DIAL_TIMEOUT, dialling).await.map_err(|_| format!("no answer within {DIAL_TIMEOUT:?}"))?
 }
 
-async fn connect(link: &Link) -> Result<Wire, String> {
-    let host = link.host.as_str();
-    let port = link.port;
+/// Opens a TCP connection, through the proxy if there is one, and with TLS if `tls` is set.
+pub(super) async fn connect_stream(
+    host: &str,
+    port: u16,
+    tls: Option<&Arc<ClientConfig>>,
+) -> Result<Box<dyn Stream>, String> {
     let unreachable = |why: String| format!("{host}:{port} cannot be reached: {why}");
     let stream = connect_tcp(host, port, Proxy::from_env(host)).await.map_err(unreachable)?;
     stream.set_nodelay(true).map_err(|error| unreachable(error.to_string()))?;
@@ -151,7 +166,7 @@ async fn connect(link: &Link) -> Result<Wire, String> {
     // small.
     #[cfg(target_os = "linux")]
     let _ = socket2::SockRef::from(&stream).set_tcp_notsent_lowat(128 * 1024);
-    let stream: Box<dyn Stream> = match &link.tls {
+    let stream: Box<dyn Stream> = match tls {
         None => Box::new(stream),
         Some(tls) => {
             let name = ServerName::try_from(host.to_owned()).map_err(|error| error.to_string())?;
@@ -159,6 +174,11 @@ async fn connect(link: &Link) -> Result<Wire, String> {
             Box::new(encrypted.map_err(|error| tls::failure(&error))?)
         }
     };
+    Ok(stream)
+}
+
+async fn connect(link: &Link) -> Result<Wire, String> {
+    let stream = connect_stream(&link.host, link.port, link.tls.as_ref()).await?;
     let mut request = link.url().into_client_request().map_err(|error| error.to_string())?;
     if let Some((user, password)) = &link.login {
         let credentials = format!("Basic {}", BASE64.encode(format!("{user}:{password}").as_bytes()));

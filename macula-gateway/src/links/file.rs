@@ -1,4 +1,4 @@
-//! Parses `gateway.links_file`, which has one TOML table for each link that this node dials.
+//! Parses `gateway.links_file`, which has one TOML table for each link and bridge that this node dials.
 //!
 //! Errors appear in logs and health reports, and users sometimes put passwords in the wrong field. Errors
 //! therefore give a line number and only quote text that cannot be a password.
@@ -16,19 +16,42 @@ use macula::pubsub::Pattern;
 use macula::{Name, Realm};
 use rustls::ClientConfig;
 use toml::Spanned;
-use toml::de::{DeTable, DeValue};
+use toml::de::{DeString, DeTable, DeValue};
 
 use super::accept::NAMES_MAX;
+use super::bridges::Bridge;
 use super::calls::Procedures;
 use super::endpoint::LinkScope;
 use super::frame::Hello;
 use super::tls;
 
-/// Maximum number of links in the file.
+/// Maximum number of links and bridges in the file.
 const LINKS_MAX: usize = 64;
 
 /// Maximum size of the links file and of a password file.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
+
+/// A key and its value in a TOML table.
+pub(super) type Entry<'a, 'i> = (&'a Spanned<DeString<'i>>, &'a Spanned<DeValue<'i>>);
+
+/// The contents of a links file.
+#[derive(Default)]
+pub(super) struct LinksFile {
+    pub(super) links: Vec<Link>,
+    pub(super) bridges: Vec<Bridge>,
+}
+
+/// An error at a byte offset of the links file.
+pub(super) struct ParseError {
+    at: usize,
+    why: String,
+}
+
+impl ParseError {
+    pub(super) fn at<T>(item: &Spanned<T>, why: impl Into<String>) -> Self {
+        Self { at: item.span().start, why: why.into() }
+    }
+}
 
 /// A link that this node dials.
 #[derive(Clone)]
@@ -90,7 +113,7 @@ const USER: Rule = Rule {
     },
 };
 
-const REALM: Rule = Rule {
+pub(super) const REALM: Rule = Rule {
     expects: "a realm",
     check: |text| text.parse::<Realm>().map(drop).map_err(|error| error.to_string()),
 };
@@ -118,17 +141,23 @@ fn parse_url(url: &str) -> Option<(String, u16, bool)> {
         "http" | "ws" => false,
         _ => return None,
     };
+    let (host, port) = parse_authority(rest, if is_encrypted { 443 } else { 80 })?;
+    Some((host, port, is_encrypted))
+}
+
+/// Parses the part of a URL after its scheme into a host and a port.
+pub(super) fn parse_authority(rest: &str, default_port: u16) -> Option<(String, u16)> {
     let rest = rest.strip_suffix('/').unwrap_or(rest);
     let (host, port) = match rest.rsplit_once(':').filter(|(_, port)| !port.ends_with(']')) {
         Some((host, port)) => (host, port.parse().ok()?),
-        None => (rest, if is_encrypted { 443 } else { 80 }),
+        None => (rest, default_port),
     };
     let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
     let is_name =
         |name: &str| !name.is_empty() && name.chars().all(|c| c.is_alphanumeric() || ".-_".contains(c));
     let (address, zone) = host.split_once('%').unwrap_or((host, "0"));
     let is_host = is_name(host) || address.parse::<Ipv6Addr>().is_ok() && is_name(zone);
-    is_host.then(|| (host.into(), port, is_encrypted))
+    is_host.then(|| (host.into(), port))
 }
 
 /// Returns whether `text` may contain `user:password`, a URL, or later lines of the file after a missing
@@ -145,43 +174,67 @@ fn is_evidently_a_path(written: &str, path: &Path) -> bool {
 }
 
 /// Reads and parses a links file. Parse errors include the line number.
-pub(super) fn read(path: &Path, here: &Realm) -> Result<Vec<Link>, String> {
+pub(super) fn read(path: &Path, here: &Realm) -> Result<LinksFile, String> {
     parse(&text_of(path)?, path, here)
 }
 
 /// Parses the contents of the links file at `path`.
-pub(super) fn parse(text: &str, path: &Path, here: &Realm) -> Result<Vec<Link>, String> {
-    let line = |at: usize| 1 + text.bytes().take(at).filter(|byte| *byte == b'\n').count();
-    let failed = |at: usize, why: &str| format!("{}:{}: {why}", path.display(), line(at));
-    let table = DeTable::parse(text);
-    let table = table.map_err(|error| failed(error.span().map_or(0, |span| span.start), error.message()))?;
-    if table.get_ref().len() > LINKS_MAX {
-        return Err(failed(0, &format!("at most {LINKS_MAX} links are allowed")));
-    }
-    let mut links = Vec::new();
+pub(super) fn parse(text: &str, path: &Path, here: &Realm) -> Result<LinksFile, String> {
+    parse_tables(text, path, here).map_err(|ParseError { at, why }| {
+        let line = 1 + text.bytes().take(at).filter(|byte| *byte == b'\n').count();
+        format!("{}:{line}: {why}", path.display())
+    })
+}
+
+fn parse_tables(text: &str, path: &Path, here: &Realm) -> Result<LinksFile, ParseError> {
+    let table = DeTable::parse(text).map_err(|error| ParseError {
+        at: error.span().map_or(0, |span| span.start),
+        why: error.message().into(),
+    })?;
+    let mut file = LinksFile::default();
     for (name, content) in table.get_ref() {
-        let at = name.span().start;
-        if name.get_ref().contains(':') && name.get_ref().contains('@') {
-            return Err(failed(
-                at,
-                "a link needs a name such as `[garden]`, and its address belongs in `url`",
-            ));
-        }
+        check_name(name)?;
         let DeValue::Table(fields) = content.get_ref() else {
             let key = keys().into_iter().map(|(key, _)| key).find(|key| *key == &**name.get_ref());
             let what = key.map_or_else(|| "this line".into(), |key| format!("`{key}`"));
-            return Err(failed(at, &format!("{what} belongs below the name of a link, as in `[garden]`")));
+            return Err(ParseError::at(
+                name,
+                format!("{what} belongs below the name of a link, as in `[garden]`"),
+            ));
         };
-        let mut values = BTreeMap::new();
-        for (key, value) in fields {
-            let key_at = key.span().start;
-            let (key, value) = field(key.get_ref(), value).map_err(|why| failed(key_at, &why))?;
-            values.insert(key, value);
+        // A link may be named `bridge` too, so only the tables within that table are bridges.
+        let may_have_bridges = &**name.get_ref() == "bridge";
+        let (bridges, fields): (Vec<_>, Vec<_>) =
+            fields.iter().partition(|(_, value)| may_have_bridges && value.get_ref().is_table());
+        if !may_have_bridges || !fields.is_empty() {
+            let values = Values::read("a link", &keys(), fields)?;
+            let link = Link::new(name.get_ref(), values, path, here);
+            file.links
+                .push(link.map_err(|why| ParseError::at(name, format!("[{}]: {why}", name.get_ref())))?);
         }
-        let link = Link::new(name.get_ref(), Values(values), path, here);
-        links.push(link.map_err(|why| failed(at, &format!("[{}]: {why}", name.get_ref())))?);
+        for (name, content) in bridges {
+            check_name(name)?;
+            file.bridges.push(Bridge::read((name, content), path, here)?);
+        }
+        if file.links.len() + file.bridges.len() > LINKS_MAX {
+            return Err(ParseError {
+                at: 0,
+                why: format!("at most {LINKS_MAX} links are allowed, including bridges"),
+            });
+        }
     }
-    Ok(links)
+    Ok(file)
+}
+
+/// Rejects a table name that looks like a URL with a password.
+fn check_name(name: &Spanned<DeString<'_>>) -> Result<(), ParseError> {
+    if name.get_ref().contains(':') && name.get_ref().contains('@') {
+        return Err(ParseError::at(
+            name,
+            "a link needs a name such as `[garden]`, and its address belongs in `url`",
+        ));
+    }
+    Ok(())
 }
 
 fn text_of(path: &Path) -> Result<String, String> {
@@ -193,27 +246,36 @@ fn text_of(path: &Path) -> Result<String, String> {
     decoded(&bytes).map(Cow::into_owned).map_err(|error| failed(&error))
 }
 
-/// Validates one key and its value.
-fn field(key: &str, value: &Spanned<DeValue<'_>>) -> Result<(&'static str, Value), String> {
-    let Some((key, kind)) = keys().into_iter().find(|(known, _)| *known == key) else {
-        let known: Vec<&str> = keys().iter().map(|(key, _)| *key).collect();
-        let is_word = key.chars().all(|c| c.is_ascii_alphabetic() || "_-".contains(c));
-        let quoted = if is_word { format!(" `{key}`") } else { String::new() };
-        return Err(format!("unknown key{quoted}: a link may have {}", known.join(", ")));
-    };
+/// Describes a key that is not among the `known` keys of a table, such as "a link".
+pub(super) fn unknown_key(table: &str, known: &[&str], key: &str) -> String {
+    let is_word = key.chars().all(|c| c.is_ascii_alphabetic() || "_-".contains(c));
+    let quoted = if is_word { format!(" `{key}`") } else { String::new() };
+    format!("unknown key{quoted}: {table} may have {}", known.join(", "))
+}
+
+/// Validates the value of one key.
+fn field(key: &str, kind: Kind, value: &Spanned<DeValue<'_>>) -> Result<Value, String> {
     let text = |item: &Spanned<DeValue<'_>>| item.get_ref().as_str().map(String::from);
     let raw = match value.get_ref() {
         DeValue::Array(items) => items.iter().map(text).collect::<Option<Vec<_>>>().map(Raw::List),
+        DeValue::Boolean(flag) => Some(Raw::Flag(*flag)),
+        DeValue::Integer(number)
+            if matches!(kind, Kind::Duration { .. } | Kind::Size { .. } | Kind::Choice(_)) =>
+        {
+            Some(Raw::Plain(number.to_string()))
+        }
         one => one.as_str().map(|text| match kind {
             Kind::List { .. } => Raw::List(vec![text.into()]),
             _ => Raw::Text(text.into()),
         }),
     };
     let raw = raw.ok_or_else(|| format!("`{key}`: expected {}", kind.rule()))?;
-    kind.read(&raw).map(|value| (key, value)).map_err(|rule| match (key, &raw) {
+    kind.read(&raw).map_err(|rule| match (key, &raw) {
         // The validation errors of these keys never quote the value.
         ("url" | "user" | "password_file", _) => format!("`{key}`: {rule}"),
-        (_, Raw::Text(text)) if !may_hold_password(text) => format!("`{key}` is {raw}: {rule}"),
+        (_, Raw::Text(text) | Raw::Plain(text)) if !may_hold_password(text) => {
+            format!("`{key}` is {raw}: {rule}")
+        }
         (_, Raw::List(items)) if !items.iter().any(|item| may_hold_password(item)) => {
             format!("`{key}` is {raw}: {rule}")
         }
@@ -221,10 +283,28 @@ fn field(key: &str, value: &Spanned<DeValue<'_>>) -> Result<(&'static str, Value
     })
 }
 
-struct Values(BTreeMap<&'static str, Value>);
+/// The validated values of one table.
+pub(super) struct Values(pub(super) BTreeMap<&'static str, Value>);
 
 impl Values {
-    fn text(&self, key: &str) -> Option<&str> {
+    /// Validates the entries of a table, such as "a link", against its `keys`.
+    pub(super) fn read(
+        table: &str,
+        keys: &[(&'static str, Kind)],
+        entries: Vec<Entry<'_, '_>>,
+    ) -> Result<Self, ParseError> {
+        let mut values = BTreeMap::new();
+        for (written, value) in entries {
+            let Some(&(key, kind)) = keys.iter().find(|(key, _)| *key == &**written.get_ref()) else {
+                let known: Vec<&str> = keys.iter().map(|(key, _)| *key).collect();
+                return Err(ParseError::at(written, unknown_key(table, &known, written.get_ref())));
+            };
+            values.insert(key, field(key, kind, value).map_err(|why| ParseError::at(written, why))?);
+        }
+        Ok(Self(values))
+    }
+
+    pub(super) fn text(&self, key: &str) -> Option<&str> {
         if let Some(Value::Text(text)) = self.0.get(key) { Some(text) } else { None }
     }
 
@@ -235,7 +315,7 @@ impl Values {
     }
 
     /// Returns the path configured under `key`. Relative paths are resolved against the directory of `links_file`.
-    fn path(&self, key: &str, links_file: &Path) -> Result<Option<PathBuf>, String> {
+    pub(super) fn path(&self, key: &str, links_file: &Path) -> Result<Option<PathBuf>, String> {
         let Some(written) = self.text(key) else { return Ok(None) };
         let directory = links_file.parent().unwrap_or(Path::new(""));
         let path = expanded(written)
@@ -260,7 +340,7 @@ impl Values {
 }
 
 /// Returns the first line of a file.
-fn read_password(path: &Path) -> Result<String, String> {
+pub(super) fn read_password(path: &Path) -> Result<String, String> {
     let text = text_of(path)?;
     match text.split(['\r', '\n']).next() {
         Some(password) if !password.is_empty() => Ok(password.to_owned()),
@@ -354,7 +434,9 @@ mod tests {
         fs::write(directory.path().join("password"), "secret\r\n").unwrap();
         let path = directory.path().join("links.toml");
         fs::write(&path, text).unwrap();
-        read(&path, &Realm::default()).map_err(|error| error.replace(path.to_str().unwrap(), "links.toml"))
+        read(&path, &Realm::default())
+            .map(|file| file.links)
+            .map_err(|error| error.replace(path.to_str().unwrap(), "links.toml"))
     }
 
     #[test]

@@ -23,7 +23,8 @@ impl Decoders {
 
     /// Parses a links file. Input that might refer to another file is skipped, to avoid disk access.
     pub fn links_file(text: &str) -> bool {
-        let may_name_a_file = text.contains("_file") || text.contains('\\');
+        // A bridge with TLS reads the system's CA certificates.
+        let may_name_a_file = ["_file", "\\", "mqtts:", "ssl:"].iter().any(|part| text.contains(*part));
         !may_name_a_file && file::parse(text, "links.toml".as_ref(), &Realm::default()).is_ok()
     }
 }

@@ -381,8 +381,7 @@ impl Importer {
                 None
             }
             Err(error) => {
-                tracing::debug!(%error, "could not publish a message of another mesh");
-                self.link.status.refused();
+                self.link.status.refused_because(&error.to_string());
                 Some(false)
             }
         }

@@ -10,9 +10,10 @@
 //! The dialling side is a client of the other mesh. Once connected, both ends behave alike: `source` queues
 //! local messages in a durable subscription, `outbox` sends them until they are confirmed, `inbox` publishes
 //! remote ones, and `calls` forwards calls. `path` records the nodes that a message has passed, to prevent
-//! loops.
+//! loops. `bridges` connects the same queues to an MQTT broker instead.
 
 mod accept;
+mod bridges;
 mod calls;
 mod checkpoint;
 mod dial;
@@ -47,7 +48,8 @@ pub(crate) use accept::accept;
 pub(crate) use path::HEADER;
 
 use self::accept::Accepted;
-use self::file::Link;
+use self::bridges::RunningBridge;
+use self::file::{Link, LinksFile};
 use self::status::Status;
 use crate::hub::Hub;
 use crate::users::FileStamp;
@@ -62,6 +64,7 @@ pub(crate) struct Links {
 #[derive(Default)]
 struct Dialled {
     links: BTreeMap<String, DialledLink>,
+    bridges: Vec<RunningBridge>,
     /// Links that were removed from the file, and whose remote gateways have not been notified.
     removed: Vec<Link>,
     /// File metadata from the last read, for detecting changes.
@@ -77,11 +80,18 @@ struct DialledLink {
     _task: JoinSet<()>,
 }
 
+impl Dialled {
+    fn statuses(&self) -> impl Iterator<Item = &Arc<Status>> {
+        let links = self.links.values().map(|entry| &entry.status);
+        links.chain(self.bridges.iter().map(|entry| &entry.status))
+    }
+}
+
 impl Links {
-    /// Returns the status of all dialled and accepted links.
+    /// Returns the status of all dialled links, bridges and accepted links.
     pub(crate) fn all(&self, node: &Node) -> Vec<MeshLink> {
         let dialled = self.dialled.lock();
-        let dialled = dialled.links.values().map(|entry| entry.status.info());
+        let dialled = dialled.statuses().map(|status| status.info());
         dialled.chain(self.accepted.all(node)).collect()
     }
 
@@ -95,22 +105,27 @@ impl Links {
         metrics::register(&self.all(node), registry);
     }
 
-    /// Returns a message and a fix for an invalid links file and for each dialled link that is down.
+    /// Returns a message and a fix for an invalid links file, for each dialled link or bridge that is down,
+    /// and for subscriptions that a broker has refused.
     pub(crate) fn troubles(&self) -> Vec<(String, String)> {
         let dialled = self.dialled.lock();
         let file = dialled
             .trouble
             .clone()
             .map(|trouble| (trouble, "correct the file; it is reloaded automatically".into()));
-        let down = dialled.links.values().filter_map(|entry| {
-            let MeshLink { name, with, trouble, .. } = entry.status.info();
+        let down = dialled.statuses().filter_map(|status| {
+            let MeshLink { name, with, trouble, .. } = status.info();
             let trouble = trouble?;
             Some((
                 format!("the link `{name}` to {with} is down: {trouble}"),
                 "run `macula_ctl links` for details".into(),
             ))
         });
-        file.into_iter().chain(down).collect()
+        let warnings = dialled.statuses().filter_map(|status| {
+            let message = format!("`{}`: {}", status.name(), status.warning()?);
+            Some((message, "check the bridge's `topics`, and its user's permissions on the broker".into()))
+        });
+        file.into_iter().chain(down).chain(warnings).collect()
     }
 }
 
@@ -125,14 +140,16 @@ pub(crate) fn refresh(hub: &Arc<Hub>) -> Result<(), String> {
     tokio::spawn(async move { cleaning.links.accepted.delete_obsolete(&cleaning).await });
     let mut dialled = hub.links.dialled.lock();
     let needed = dialled.links.values().flat_map(|entry| &entry.link.files);
+    let needed = needed.chain(dialled.bridges.iter().flat_map(|entry| &entry.bridge.files));
     let stamps: Vec<FileStamp> = file.iter().chain(needed).map(|path| FileStamp::of(path)).collect();
     if stamps == dialled.stamps && dialled.trouble.is_none() {
         // Queues are deleted only once the file is stable, because it may be empty while an editor saves it.
         delete_removed(hub, &mut dialled);
         return Ok(());
     }
-    let links = match file.map_or(Ok(Vec::new()), |path| file::read(&path, &hub.node.realm())) {
-        Ok(links) => links,
+    let read = file.map_or(Ok(LinksFile::default()), |path| file::read(&path, &hub.node.realm()));
+    let LinksFile { links, bridges } = match read {
+        Ok(contents) => contents,
         Err(trouble) if dialled.trouble.as_ref() == Some(&trouble) => return Ok(()),
         Err(trouble) => {
             tracing::warn!("{trouble}");
@@ -156,6 +173,12 @@ pub(crate) fn refresh(hub: &Arc<Hub>) -> Result<(), String> {
             DialledLink { link, status, _task: task }
         });
     }
+    dialled.bridges.retain(|entry| bridges.iter().any(|bridge| bridge.is(&entry.bridge)));
+    for bridge in bridges {
+        if !dialled.bridges.iter().any(|entry| entry.bridge.name == bridge.name) {
+            dialled.bridges.push(RunningBridge::start(hub, bridge));
+        }
+    }
     Ok(())
 }
 
@@ -168,7 +191,15 @@ fn delete_removed(hub: &Arc<Hub>, dialled: &mut Dialled) {
         let is_owner = |entry: &DialledLink| {
             entry.link.realm == backlog.realm && subscriptions::dialled_name(&entry.link.name) == backlog.name
         };
-        if subscriptions::is_dialled(&backlog.name) && !dialled.links.values().any(is_owner) {
+        let is_owning_bridge = |entry: &RunningBridge| {
+            entry.bridge.realm == backlog.realm
+                && subscriptions::bridge_name(&entry.bridge.name) == backlog.name
+        };
+        let is_dialled = subscriptions::is_dialled(&backlog.name) || subscriptions::is_bridge(&backlog.name);
+        if is_dialled
+            && !dialled.links.values().any(is_owner)
+            && !dialled.bridges.iter().any(is_owning_bridge)
+        {
             let hub = hub.clone();
             tokio::spawn(async move { subscriptions::delete(&hub, &backlog.realm, &backlog.name).await });
         }

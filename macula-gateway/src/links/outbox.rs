@@ -371,6 +371,25 @@ impl Outbox {
         self.finish_snapshot_if_confirmed();
     }
 
+    /// Drops a message that the peer will never accept, and counts it.
+    pub(super) fn discard(&mut self, number: u64) {
+        let Some(Sent { original, encoded }) = self.sent.remove(&number) else { return };
+        self.sent_bytes -= encoded.payload.len();
+        self.link.status.dropped(1);
+        original.finish(false);
+        self.finish_snapshot_if_confirmed();
+    }
+
+    /// Returns the position at which the current backlog on disk ends.
+    pub(super) fn backlog_end(&self) -> u64 {
+        self.source.backlog_end()
+    }
+
+    /// Returns whether [`next`](Self::next) has returned all messages up to `position`.
+    pub(super) fn has_reached(&self, position: u64) -> bool {
+        self.source.position() >= position && self.waiting.is_empty()
+    }
+
     /// Counts a stored message that the peer missed. Its publisher can no longer be notified.
     fn note_missed(&mut self, topic: &Name) {
         self.link.status.dropped(1);

@@ -25,6 +25,8 @@ pub(super) struct Status {
     waiting: AtomicU64,
     subscription: Mutex<Option<SubscriptionRef>>,
     has_warned: AtomicBool,
+    /// A problem that persists while the link is up.
+    warning: Mutex<Option<String>>,
 }
 
 /// The durable subscription whose backlog is a link's queue.
@@ -59,6 +61,7 @@ impl Status {
             waiting,
             subscription: Mutex::default(),
             has_warned: AtomicBool::new(false),
+            warning: Mutex::default(),
         }
     }
 
@@ -101,6 +104,24 @@ impl Status {
     /// Counts a message or call that was not allowed to cross.
     pub(super) fn refused(&self) {
         self.refused.fetch_add(1, Relaxed);
+    }
+
+    /// Counts an incoming message that cannot be published. Logs `why` less often as the count grows.
+    pub(super) fn refused_because(&self, why: &str) {
+        let refused = self.refused.fetch_add(1, Relaxed) + 1;
+        if refused.is_power_of_two() {
+            tracing::warn!(link = %self.name, why, refused, "refused a message from a link or bridge");
+        } else {
+            tracing::debug!(link = %self.name, why, refused, "refused a message from a link or bridge");
+        }
+    }
+
+    pub(super) fn set_warning(&self, warning: Option<String>) {
+        *self.warning.lock() = warning;
+    }
+
+    pub(super) fn warning(&self) -> Option<String> {
+        self.warning.lock().clone()
     }
 
     /// Counts a call in either direction.

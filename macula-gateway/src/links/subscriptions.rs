@@ -1,6 +1,7 @@
 //! Names of the durable subscriptions that links own, and their deletion.
 //!
-//! A dialled link owns `macula-link.to.NAME`, and an accepted link owns `macula-link.from.USER.ID`.
+//! A dialled link owns `macula-link.to.NAME`, an accepted link owns `macula-link.from.USER.ID`, and a bridge
+//! owns `macula-link.bridge.NAME`.
 
 use macula::pubsub::durable::Backlog;
 use macula::{Node, Realm};
@@ -10,6 +11,7 @@ use super::snapshot;
 use crate::hub::Hub;
 
 const DIALLED: &str = "macula-link.to.";
+const BRIDGE: &str = "macula-link.bridge.";
 const ACCEPTED: &str = "macula-link.from.";
 
 /// Returns the subscription name of the dialled link `link`.
@@ -25,6 +27,16 @@ pub(super) fn accepted_name(user: &str, id: u64) -> String {
 /// Returns whether `name` is the subscription of a dialled link.
 pub(super) fn is_dialled(name: &str) -> bool {
     name.starts_with(DIALLED)
+}
+
+/// Returns the subscription name of the bridge `bridge`.
+pub(super) fn bridge_name(bridge: &str) -> String {
+    format!("{BRIDGE}{}", escape(bridge))
+}
+
+/// Returns whether `name` is the subscription of a bridge.
+pub(super) fn is_bridge(name: &str) -> bool {
+    name.starts_with(BRIDGE)
 }
 
 /// Returns the user of an accepted link's subscription, or `None` for any other subscription.

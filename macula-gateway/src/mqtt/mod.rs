@@ -6,16 +6,16 @@
 //! ```
 
 mod calls;
-mod codec;
+pub(crate) mod codec;
 #[cfg(feature = "testing")]
 mod fuzzing;
 mod in_order;
 mod machine;
 mod open;
-mod payload;
+pub(crate) mod payload;
 mod serve;
 mod statistics;
-mod topics;
+pub(crate) mod topics;
 mod transport;
 
 use std::io;

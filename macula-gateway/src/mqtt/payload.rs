@@ -80,7 +80,7 @@ fn topic(message: &Routed) -> Vec<u8> {
 /// Publishers can set arbitrary headers, but a subscriber must disconnect on a duplicate Response Topic or
 /// Correlation Data, or an invalid Response Topic (section 3.3.2.3). Only the first header of each name is
 /// therefore used, and only if it is valid.
-fn put_properties(into: &mut Vec<u8>, payload: &Payload) {
+pub(crate) fn put_properties(into: &mut Vec<u8>, payload: &Payload) {
     if payload.headers.get(PAYLOAD_FORMAT).is_some() {
         into.extend([id::PAYLOAD_FORMAT, 1]);
     }

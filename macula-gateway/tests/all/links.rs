@@ -1,5 +1,7 @@
 //! Links between meshes of real nodes.
 
+mod bridges;
+
 use std::net::SocketAddr;
 use std::sync::Arc;
 

@@ -3,6 +3,7 @@
 //!
 //! Section numbers refer to the MQTT 5 specification.
 
+pub(crate) mod client;
 mod fields;
 mod frame;
 mod incoming;

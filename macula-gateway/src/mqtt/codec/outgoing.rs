@@ -163,7 +163,7 @@ impl Outbox {
         self.packet(first, &body);
     }
 
-    fn packet(&mut self, first: u8, body: &[u8]) {
+    pub(super) fn packet(&mut self, first: u8, body: &[u8]) {
         self.head(first, body.len());
         self.put(body);
     }
@@ -201,21 +201,21 @@ pub(crate) fn put_text(into: &mut Vec<u8>, id: u8, text: &str) {
     put_field(into, text.as_bytes());
 }
 
-fn put_u16(into: &mut Vec<u8>, id: u8, number: Option<u16>) {
+pub(super) fn put_u16(into: &mut Vec<u8>, id: u8, number: Option<u16>) {
     if let Some(number) = number {
         into.push(id);
         into.extend(number.to_be_bytes());
     }
 }
 
-fn put_u32(into: &mut Vec<u8>, id: u8, number: Option<u32>) {
+pub(super) fn put_u32(into: &mut Vec<u8>, id: u8, number: Option<u32>) {
     if let Some(number) = number {
         into.push(id);
         into.extend(number.to_be_bytes());
     }
 }
 
-fn put_variable(into: &mut Vec<u8>, number: usize) {
+pub(super) fn put_variable(into: &mut Vec<u8>, number: usize) {
     let (bytes, taken) = variable(number);
     into.extend(&bytes[..taken]);
 }

@@ -7,7 +7,7 @@ mod durable;
 mod interop;
 mod local_first;
 mod long_queues;
-mod mosquitto;
+pub(crate) mod mosquitto;
 mod needs_mosquitto;
 mod order;
 mod outages;

@@ -23,14 +23,14 @@ pub(super) async fn compare(scenario: impl AsyncFn(u16) -> Vec<String>) {
 }
 
 /// A broker on loopback that accepts anonymous clients. It is killed on drop.
-struct Mosquitto {
+pub(crate) struct Mosquitto {
     process: Child,
-    port: u16,
+    pub(crate) port: u16,
     _config: TempDir,
 }
 
 impl Mosquitto {
-    fn start() -> Self {
+    pub(crate) fn start() -> Self {
         let config = tempfile::tempdir().unwrap();
         let port = reserve_port();
         let path = config.path().join("mosquitto.conf");

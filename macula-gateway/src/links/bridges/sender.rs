@@ -1,0 +1,232 @@
+//! Sends messages to the broker in order, and tracks their acknowledgements. A sans-IO state machine.
+//!
+//! ```text
+//!   push ──► waiting ──► in flight ──► outcome
+//!               ▲────────────┘ new connection
+//! ```
+
+use std::collections::{BTreeSet, VecDeque};
+
+use bytes::Bytes;
+
+use crate::links::frame::LinkMessage;
+use crate::mqtt::codec::client::{Connack, describe};
+use crate::mqtt::codec::{Answer, Message, Outbox, Reason, Version, put_field};
+use crate::session::Quality;
+
+/// Maximum number of unacknowledged messages, and their highest Packet Identifier. MQTT 3.1.1 cannot negotiate
+/// this limit, so it is the default of mosquitto.
+pub(super) const IN_FLIGHT_MAX: u16 = 20;
+
+/// Write backlog at which no further message is encoded.
+const BACKLOG_BYTES: usize = 64 * 1024;
+
+/// Reason Codes after which a retry may succeed: the server is unavailable or busy, the Packet Identifier is in
+/// use, or a rate or quota is exceeded.
+const TEMPORARY: [u8; 5] = [0x88, 0x89, 0x91, 0x96, 0x97];
+
+/// A message for the broker.
+#[derive(Default)]
+pub(super) struct Publication {
+    /// The message's number in the bridge's outbox.
+    pub(super) number: u64,
+    pub(super) topic: String,
+    /// Encoded MQTT 5 properties, except for the expiry.
+    pub(super) properties: Vec<u8>,
+    pub(super) payload: Bytes,
+    pub(super) qos: Quality,
+    pub(super) retain: bool,
+    /// Expiry as Unix time in seconds.
+    pub(super) expires: Option<u64>,
+    /// The original, if it changes a retained value that the broker can change too.
+    pub(super) shared_change: Option<LinkMessage>,
+    /// The Packet Identifier under which the broker's session may know the message, or 0.
+    pub(super) packet_id: u16,
+}
+
+/// The result of sending a message.
+pub(super) enum Outcome {
+    /// The broker has acknowledged the message, or its QoS or expiry requires no more.
+    Done(Publication),
+    /// The broker will never accept the message.
+    Refused { publication: Publication, why: String },
+}
+
+/// The outgoing half of an MQTT session. It outlives connections.
+pub(super) struct Sender {
+    version: Version,
+    broker: Connack,
+    waiting: VecDeque<Publication>,
+    in_flight: VecDeque<InFlight>,
+    outcomes: VecDeque<Outcome>,
+    last_packet_id: u16,
+    /// Identifiers that an earlier process may have left unreleased. The broker would discard a new QoS 2
+    /// message with such an identifier as a duplicate.
+    unknown: BTreeSet<u16>,
+}
+
+struct InFlight {
+    publication: Publication,
+    /// Whether PUBREL has been sent.
+    is_released: bool,
+}
+
+impl Sender {
+    pub(super) fn new(version: Version, uses_qos_2: bool) -> Self {
+        Self {
+            version,
+            broker: Connack::default(),
+            waiting: VecDeque::new(),
+            in_flight: VecDeque::new(),
+            outcomes: VecDeque::new(),
+            last_packet_id: 0,
+            unknown: (1..=IN_FLIGHT_MAX).filter(|_| uses_qos_2).collect(),
+        }
+    }
+
+    /// Starts a connection, on which the unacknowledged messages are sent again (section 4.4 of MQTT 5).
+    pub(super) fn begin(&mut self, broker: Connack, out: &mut Outbox) {
+        self.broker = broker;
+        for sent in std::mem::take(&mut self.in_flight).into_iter().rev() {
+            if sent.is_released && broker.has_session {
+                self.in_flight.push_front(sent);
+            } else {
+                self.waiting.push_front(sent.publication);
+            }
+        }
+        if !broker.has_session {
+            self.waiting.iter_mut().for_each(|publication| publication.packet_id = 0);
+        }
+        if !broker.has_session || broker.qos_max < Quality::ExactlyOnce {
+            self.unknown.clear();
+        }
+        let released = self.in_flight.iter().map(|sent| &sent.publication.packet_id);
+        for packet_id in self.unknown.iter().chain(released) {
+            out.answer(self.version, Answer::Pubrel, *packet_id, Reason::Success);
+        }
+    }
+
+    pub(super) fn push(&mut self, publication: Publication) {
+        self.waiting.push_back(publication);
+    }
+
+    /// Returns whether all messages have been written.
+    pub(super) fn is_idle(&self) -> bool {
+        self.waiting.is_empty()
+    }
+
+    /// Returns the oldest message that the broker has not acknowledged.
+    pub(super) fn oldest(&self) -> Option<&Publication> {
+        self.in_flight.front().map(|sent| &sent.publication)
+    }
+
+    pub(super) fn next_outcome(&mut self) -> Option<Outcome> {
+        self.outcomes.pop_front()
+    }
+
+    /// Writes as many waiting messages as the limits allow, and passes each to `on_write`. `now` is Unix time
+    /// in seconds.
+    pub(super) fn write(&mut self, now: u64, out: &mut Outbox, mut on_write: impl FnMut(&Publication)) {
+        let window = usize::from(self.broker.receive_maximum.min(IN_FLIGHT_MAX));
+        while self.unknown.is_empty()
+            && self.in_flight.len() < window
+            && out.len() < BACKLOG_BYTES
+            && let Some(mut publication) = self.waiting.pop_front()
+        {
+            let is_repeated = publication.packet_id != 0;
+            if !is_repeated && publication.expires.is_some_and(|expires| expires <= now) {
+                self.outcomes.push_back(Outcome::Done(Publication { shared_change: None, ..publication }));
+                continue;
+            }
+            publication.qos = publication.qos.min(self.broker.qos_max);
+            let is_acknowledged = publication.qos != Quality::AtMostOnce;
+            if is_acknowledged && !is_repeated {
+                publication.packet_id = self.free_packet_id();
+            }
+            if !publication.write(self.version, &self.broker, is_repeated && is_acknowledged, now, out) {
+                let why =
+                    format!("it exceeds the limit of {} bytes for a packet", self.broker.packet_bytes_max);
+                self.outcomes.push_back(Outcome::Refused { publication, why });
+                continue;
+            }
+            on_write(&publication);
+            if is_acknowledged {
+                self.in_flight.push_back(InFlight { publication, is_released: false });
+            } else {
+                self.outcomes.push_back(Outcome::Done(publication));
+            }
+        }
+    }
+
+    /// Handles a PUBACK or PUBREC. Fails if the message must be sent again on a new connection.
+    pub(super) fn acknowledged(&mut self, packet_id: u16, code: u8, out: &mut Outbox) -> Result<(), String> {
+        let Some(index) = self.position(packet_id) else { return Ok(()) };
+        let sent = &mut self.in_flight[index];
+        if TEMPORARY.contains(&code) {
+            return Err(format!("the broker cannot accept a message now: {}", describe(code)));
+        }
+        if code < 0x80 && sent.publication.qos == Quality::ExactlyOnce {
+            sent.is_released = true;
+            out.answer(self.version, Answer::Pubrel, packet_id, Reason::Success);
+        } else if let Some(InFlight { publication, .. }) = self.in_flight.remove(index) {
+            self.outcomes.push_back(if code < 0x80 {
+                Outcome::Done(publication)
+            } else {
+                Outcome::Refused { publication, why: describe(code) }
+            });
+        }
+        Ok(())
+    }
+
+    /// Handles a PUBCOMP.
+    pub(super) fn completed(&mut self, packet_id: u16) {
+        self.unknown.remove(&packet_id);
+        let index = self.position(packet_id).filter(|index| self.in_flight[*index].is_released);
+        if let Some(sent) = index.and_then(|index| self.in_flight.remove(index)) {
+            self.outcomes.push_back(Outcome::Done(sent.publication));
+        }
+    }
+
+    fn position(&self, packet_id: u16) -> Option<usize> {
+        self.in_flight.iter().position(|sent| sent.publication.packet_id == packet_id)
+    }
+
+    /// Returns an unused identifier. Waiting messages hold none by now, since repeated ones are sent first.
+    fn free_packet_id(&mut self) -> u16 {
+        loop {
+            self.last_packet_id = self.last_packet_id % IN_FLIGHT_MAX + 1;
+            if self.position(self.last_packet_id).is_none() {
+                return self.last_packet_id;
+            }
+        }
+    }
+}
+
+impl Publication {
+    /// Writes the PUBLISH. Returns `false` if it is too large for the broker.
+    pub(super) fn write(
+        &self,
+        version: Version,
+        broker: &Connack,
+        is_repeated: bool,
+        now: u64,
+        out: &mut Outbox,
+    ) -> bool {
+        let mut topic = Vec::new();
+        put_field(&mut topic, self.topic.as_bytes());
+        let remaining = |expires: u64| u32::try_from(expires.saturating_sub(now).max(1)).unwrap_or(u32::MAX);
+        let message = Message {
+            topic: &topic,
+            properties: &self.properties,
+            payload: &self.payload,
+            qos: self.qos,
+            retain: self.retain && broker.can_retain,
+            is_repeated,
+            packet_id: self.packet_id,
+            topic_alias: None,
+            expiry: self.expires.map(remaining),
+            subscription_ids: &[],
+        };
+        out.publish(version, &message, broker.packet_bytes_max)
+    }
+}

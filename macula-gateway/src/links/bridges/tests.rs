@@ -1,0 +1,171 @@
+//! Tests of a bridge's settings and state machines.
+
+use std::time::Duration;
+
+use bytes::BytesMut;
+use macula::Realm;
+use tokio::time::Instant;
+
+use super::echoes::Echoes;
+use super::receiver::Receiver;
+use super::sender::{IN_FLIGHT_MAX, Outcome, Publication, Sender};
+use crate::links::file::{self, LinksFile};
+use crate::mqtt::codec::client::{BrokerPacket, Connack};
+use crate::mqtt::codec::{Framer, Outbox, Version};
+use crate::session::Quality;
+
+fn parse(text: &str) -> Result<LinksFile, String> {
+    file::parse(text, "links.toml".as_ref(), &Realm::default())
+}
+
+fn with_topics(topics: &str) -> String {
+    format!("[bridge.a]\nurl = 'mqtt://broker'\ntopics = [{topics}]\n")
+}
+
+#[test]
+fn bridges_coexist_with_a_link_named_bridge() {
+    let settings = "protocol = 5\nkeep_alive = '10s'\nclean_session = true\npacket_bytes_max = 1000";
+    let text = format!("[bridge]\nurl = 'http://garden'\n{}{settings}", with_topics("{ filter = '#' }"));
+    let LinksFile { links, bridges } = parse(&text).unwrap();
+    assert_eq!((links.len(), bridges.len()), (1, 1));
+    let bridge = &bridges[0];
+    assert_eq!(bridge.url(), "mqtt://broker:1883");
+    assert_eq!((bridge.version, bridge.keep_alive), (Version::V5, Duration::from_secs(10)));
+    assert_eq!((bridge.is_clean, bridge.packet_bytes_max), (true, 1000));
+}
+
+#[test]
+fn errors_name_the_line_and_never_a_password() {
+    let valid = with_topics("{ filter = '#' }");
+    for (text, expected) in [
+        (with_topics(""), "links.toml:1: [bridge.a]: `topics` is missing or empty"),
+        (with_topics("'a/# out'"), "links.toml:3: `topics`: expected a table"),
+        (with_topics("{ filter = 'a', qos = 3 }"), "links.toml:3: `qos`: expected 0, 1 or 2"),
+        (with_topics("{ filter = 'a', direction = 'up' }"), "links.toml:3: `topics`: `direction` must be"),
+        (
+            with_topics("{ filter = '#', prefix = 'a' }"),
+            "links.toml:3: `topics`: `prefix` and `filter`: misplaced",
+        ),
+        (
+            format!("{valid}password = 'meadow4711'"),
+            "links.toml:4: unknown key `password`: a bridge may have",
+        ),
+        (format!("{valid}alpn = 'mqtt'"), "links.toml:1: [bridge.a]: `alpn` has no effect without TLS"),
+        ("[bridge.a]\nurl = 'mqtt://ann:meadow4711@broker'".into(), "links.toml:2: `url`: expected"),
+    ] {
+        let error = parse(&text).err().unwrap();
+        assert!(error.starts_with(expected) && !error.contains("meadow"), "{error}");
+    }
+}
+
+#[test]
+fn mappings_replace_prefixes_and_respect_directions() {
+    let topics = "{ filter = '+/state', direction = 'both', qos = 1, prefix = 'home/', prefix_there = 'house 1/' }, \
+                  { filter = '', prefix = 'alarm', prefix_there = 'siren' }, \
+                  { filter = '#', direction = 'in', prefix_there = 'all/' }";
+    let file = parse(&with_topics(topics)).unwrap();
+    let mappings = &file.bridges[0].mappings;
+    assert_eq!(
+        mappings.outgoing("home/Küche/state"),
+        Some(("house 1/Küche/state".into(), Quality::AtLeastOnce))
+    );
+    assert_eq!(mappings.outgoing("alarm"), Some(("siren".into(), Quality::AtMostOnce)));
+    assert_eq!(mappings.outgoing("home/hall/state/more"), None);
+    assert_eq!(mappings.incoming("house 1/hall/state").as_deref(), Some("home/hall/state"));
+    assert_eq!(mappings.incoming("all/a/b").as_deref(), Some("a/b"));
+    for remote in ["siren", "all", "all/", "all/$SYS/broker/uptime"] {
+        assert_eq!(mappings.incoming(remote), None, "{remote}");
+    }
+}
+
+fn push(sender: &mut Sender, number: u64, qos: Quality) {
+    sender.push(Publication { number, topic: "t".into(), qos, ..Publication::default() });
+}
+
+fn written(sender: &mut Sender, out: &mut Outbox) -> Vec<u8> {
+    sender.write(0, out, |_| {});
+    out.take().to_vec()
+}
+
+fn resumed() -> Connack {
+    Connack { has_session: true, ..Connack::default() }
+}
+
+#[test]
+fn unacknowledged_packets_are_repeated_with_their_identifiers() {
+    let mut sender = Sender::new(Version::V311, true);
+    let mut out = Outbox::default();
+    sender.begin(Connack::default(), &mut out);
+    push(&mut sender, 1, Quality::ExactlyOnce);
+    push(&mut sender, 2, Quality::AtLeastOnce);
+    assert_eq!(written(&mut sender, &mut out), b"\x34\x05\0\x01t\0\x01\x32\x05\0\x01t\0\x02");
+    sender.acknowledged(1, 0, &mut Outbox::default()).unwrap();
+    assert!(sender.next_outcome().is_none(), "PUBREC does not complete a message");
+
+    sender.begin(resumed(), &mut out);
+    assert_eq!(written(&mut sender, &mut out), b"\x62\x02\0\x01\x3a\x05\0\x01t\0\x02");
+    sender.begin(Connack::default(), &mut out);
+    assert_eq!(written(&mut sender, &mut out), b"\x34\x05\0\x01t\0\x03\x32\x05\0\x01t\0\x04");
+}
+
+#[test]
+fn identifiers_of_an_earlier_process_are_released_before_they_are_reused() {
+    let mut sender = Sender::new(Version::V311, true);
+    let mut out = Outbox::default();
+    push(&mut sender, 1, Quality::ExactlyOnce);
+    sender.begin(resumed(), &mut out);
+    let releases: Vec<u8> = (1..=IN_FLIGHT_MAX).flat_map(|id| [0x62, 2, 0, id as u8]).collect();
+    assert_eq!(written(&mut sender, &mut out), releases);
+    (1..=IN_FLIGHT_MAX).for_each(|id| sender.completed(id));
+    assert_eq!(written(&mut sender, &mut out), b"\x34\x05\0\x01t\0\x01");
+}
+
+#[test]
+fn only_a_permanent_refusal_drops_a_message() {
+    let mut sender = Sender::new(Version::V5, false);
+    let mut out = Outbox::default();
+    push(&mut sender, 7, Quality::AtLeastOnce);
+    written(&mut sender, &mut out);
+    assert!(sender.acknowledged(1, 0x97, &mut out).is_err());
+    assert_eq!(sender.oldest().map(|oldest| oldest.number), Some(7));
+    sender.acknowledged(1, 0x87, &mut out).unwrap();
+    assert!(
+        matches!(sender.next_outcome(), Some(Outcome::Refused { why, .. }) if why.contains("not authorized"))
+    );
+}
+
+fn receive(receiver: &mut Receiver, packet: &[u8], out: &mut Outbox) -> Option<u64> {
+    let frame = Framer::default().next(&mut BytesMut::from(packet), 1024).unwrap().unwrap();
+    let Ok(BrokerPacket::Publish(publish)) = BrokerPacket::read(&frame, Version::V311) else {
+        panic!("not a PUBLISH");
+    };
+    receiver.receive(&publish, out)
+}
+
+#[test]
+fn messages_are_acknowledged_in_order_once_they_are_stored() {
+    let mut receiver = Receiver::new(Version::V311);
+    let mut out = Outbox::default();
+    let first = receive(&mut receiver, b"\x32\x05\0\x01t\0\x08", &mut out).unwrap();
+    let second = receive(&mut receiver, b"\x34\x05\0\x01t\0\x09", &mut out).unwrap();
+    receiver.stored(second, &mut out);
+    assert!(out.is_empty());
+    receiver.stored(first, &mut out);
+    assert_eq!(out.take().to_vec(), b"\x40\x02\0\x08\x50\x02\0\x09");
+
+    receiver.begin(true);
+    assert_eq!(receive(&mut receiver, b"\x3c\x05\0\x01t\0\x09", &mut out), None, "a repeated QoS 2 message");
+    assert_eq!(out.take().to_vec(), b"\x50\x02\0\x09");
+}
+
+#[test]
+fn each_sent_message_hides_one_echo_for_a_limited_time() {
+    let mut echoes = Echoes::default();
+    let now = Instant::now();
+    echoes.record("t", b"on", now);
+    assert!(!echoes.take("t", b"off", now));
+    assert!(echoes.take("t", b"on", now));
+    assert!(!echoes.take("t", b"on", now));
+    echoes.record("t", b"on", now);
+    assert!(!echoes.take("t", b"on", now + Duration::from_secs(60)));
+}

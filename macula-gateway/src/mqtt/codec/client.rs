@@ -1,0 +1,299 @@
+//! The packets of a bridge, which is the client of another broker.
+
+use super::fields::Fields;
+use super::outgoing::{put_u16, put_u32, put_variable};
+use super::{Fault, Frame, Incoming, Outbox, Publish, Version, id, put_field, qos_of};
+use crate::session::Quality;
+
+/// Identifiers of the properties that only servers send (section 3.2.2.3).
+const SERVER_KEEP_ALIVE: u8 = 0x13;
+const RESPONSE_INFORMATION: u8 = 0x1A;
+const SERVER_REFERENCE: u8 = 0x1C;
+const MAXIMUM_QOS: u8 = 0x24;
+const RETAIN_AVAILABLE: u8 = 0x25;
+const WILDCARDS_AVAILABLE: u8 = 0x28;
+const SUBSCRIPTION_IDS_AVAILABLE: u8 = 0x29;
+const SHARING_AVAILABLE: u8 = 0x2A;
+
+/// The contents of a CONNECT (section 3.1).
+#[derive(Clone, Copy)]
+pub(crate) struct ConnectRequest<'a> {
+    pub(crate) version: Version,
+    /// Whether to set the highest bit of the protocol level, as bridges do before MQTT 5.
+    pub(crate) is_bridge: bool,
+    pub(crate) is_clean: bool,
+    pub(crate) keep_alive_secs: u16,
+    pub(crate) receive_maximum: u16,
+    pub(crate) client_id: &'a str,
+    /// Topic and payload of a will, which is retained and has QoS 1.
+    pub(crate) will: Option<(&'a str, &'a str)>,
+    pub(crate) user: Option<&'a str>,
+    pub(crate) password: Option<&'a str>,
+}
+
+/// A filter to subscribe to. MQTT 5 also requests No Local and Retain As Published.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct BridgedFilter<'a> {
+    pub(crate) filter: &'a str,
+    pub(crate) qos: Quality,
+    /// Whether an MQTT 5 broker omits the retained messages if the subscription already exists.
+    pub(crate) is_resumed: bool,
+}
+
+/// A CONNACK (section 3.2). Absent properties have their default value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Connack {
+    /// The Reason Code, or the return code of MQTT 3.1.1.
+    pub(crate) code: u8,
+    pub(crate) has_session: bool,
+    pub(crate) receive_maximum: u16,
+    pub(crate) qos_max: Quality,
+    pub(crate) can_retain: bool,
+    pub(crate) packet_bytes_max: usize,
+    pub(crate) keep_alive_secs: Option<u16>,
+}
+
+/// A packet from a broker.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum BrokerPacket<'a> {
+    Connack(Connack),
+    Publish(Box<Publish<'a>>),
+    Puback { packet_id: u16, code: u8 },
+    Pubrec { packet_id: u16, code: u8 },
+    Pubrel { packet_id: u16 },
+    Pubcomp { packet_id: u16 },
+
+    Suback { packet_id: u16, code: u8 },
+    Pong,
+    Disconnect { code: u8 },
+}
+
+impl<'a> BrokerPacket<'a> {
+    /// Decodes a packet.
+    ///
+    /// # Errors
+    /// Fails if the packet is malformed, or is not one that a broker sends to a bridge.
+    pub(crate) fn read(frame: &'a Frame, version: Version) -> Result<Self, Fault> {
+        let mut fields = Fields(&frame.body);
+        // A missing Reason Code means success.
+        let code = |fields: &Fields<'_>| fields.0.first().copied().unwrap_or(0);
+        Ok(match frame.first >> 4 {
+            2 => Self::Connack(Connack::read(&mut fields)?),
+            4 => Self::Puback { packet_id: fields.packet_id()?, code: code(&fields) },
+            5 => Self::Pubrec { packet_id: fields.packet_id()?, code: code(&fields) },
+            6 => Self::Pubrel { packet_id: fields.packet_id()? },
+            7 => Self::Pubcomp { packet_id: fields.packet_id()? },
+            9 => {
+                let packet_id = fields.packet_id()?;
+                if version == Version::V5 {
+                    property_block(&mut fields)?;
+                }
+                Self::Suback { packet_id, code: fields.u8()? }
+            }
+            13 => Self::Pong,
+            14 => Self::Disconnect { code: code(&fields) },
+            _ => match Incoming::read(frame, version)? {
+                Incoming::Publish(publish) => Self::Publish(publish),
+                _ => return Err(Fault::protocol("packet type is not valid from a broker")),
+            },
+        })
+    }
+}
+
+impl Default for Connack {
+    fn default() -> Self {
+        Self {
+            code: 0,
+            has_session: false,
+            receive_maximum: u16::MAX,
+            qos_max: Quality::ExactlyOnce,
+            can_retain: true,
+            packet_bytes_max: usize::MAX,
+            keep_alive_secs: None,
+        }
+    }
+}
+
+impl Connack {
+    /// Reads the format of either version, since an older broker refuses MQTT 5 in its own format.
+    fn read(fields: &mut Fields<'_>) -> Result<Self, Fault> {
+        let has_session = fields.u8()? & 1 != 0;
+        let mut connack = Self { has_session, code: fields.u8()?, ..Self::default() };
+        if fields.is_empty() {
+            return Ok(connack);
+        }
+        let mut block = property_block(fields)?;
+        while !block.is_empty() {
+            match block.u8()? {
+                id::RECEIVE_MAXIMUM => connack.receive_maximum = block.u16()?.max(1),
+                id::MAXIMUM_PACKET_SIZE => connack.packet_bytes_max = block.u32()? as usize,
+                MAXIMUM_QOS => connack.qos_max = qos_of(block.u8()?)?,
+                RETAIN_AVAILABLE => connack.can_retain = block.u8()? != 0,
+                SERVER_KEEP_ALIVE => connack.keep_alive_secs = Some(block.u16()?),
+                unused => skip_property(unused, &mut block)?,
+            }
+        }
+        Ok(connack)
+    }
+}
+
+fn property_block<'a>(fields: &mut Fields<'a>) -> Result<Fields<'a>, Fault> {
+    let length = fields.variable()?;
+    fields.take(length as usize).map(Fields)
+}
+
+/// Skips the value of a CONNACK property.
+fn skip_property(property: u8, block: &mut Fields<'_>) -> Result<(), Fault> {
+    let value = match property {
+        WILDCARDS_AVAILABLE | SUBSCRIPTION_IDS_AVAILABLE | SHARING_AVAILABLE => block.take(1),
+        id::TOPIC_ALIAS_MAXIMUM => block.take(2),
+        id::SESSION_EXPIRY => block.take(4),
+        id::ASSIGNED_CLIENT_ID
+        | id::REASON_STRING
+        | id::AUTHENTICATION_METHOD
+        | id::AUTHENTICATION_DATA
+        | RESPONSE_INFORMATION
+        | SERVER_REFERENCE => block.binary(),
+        id::USER => block.binary().and_then(|_| block.binary()),
+        _ => Err(Fault::malformed("unknown property")),
+    };
+    value.map(drop)
+}
+
+/// Describes a Reason Code that indicates failure (section 2.4), or a return code of MQTT 3.1.1.
+pub(crate) fn describe(code: u8) -> String {
+    let meaning = match code {
+        1 | 0x84 => "unsupported protocol version",
+        2 | 0x85 => "invalid client id",
+        3 | 0x88 => "server unavailable",
+        4 | 0x86 => "wrong user or password",
+        5 | 0x87 => "not authorized",
+        0x81 | 0x82 => "protocol error",
+        0x89 => "server busy",
+        0x8A => "banned",
+        0x8B => "server shutting down",
+        0x8D => "keep-alive timeout",
+        0x8E => "another client uses the same client id",
+        0x8F | 0x90 => "invalid topic",
+        0x95 => "packet too large",
+        0x96 | 0x97 | 0x9F => "quota exceeded",
+        0x99 => "invalid payload format",
+        0x9A => "retained messages are not supported",
+        0x9B => "QoS not supported",
+        _ => "failure",
+    };
+    format!("{meaning} (code {code:#04x})")
+}
+
+impl Outbox {
+    /// Writes a CONNECT. A session that is not clean never expires.
+    pub(crate) fn request_connection(&mut self, request: &ConnectRequest<'_>) {
+        let is_v5 = request.version == Version::V5;
+        let flag = |is_set: bool, bits: u8| if is_set { bits } else { 0 };
+        let level = if is_v5 { 5 } else { 4 | flag(request.is_bridge, 0x80) };
+        let flags = flag(request.is_clean, 0b0000_0010)
+            | flag(request.will.is_some(), 0b0010_1100)
+            | flag(request.password.is_some(), 0b0100_0000)
+            | flag(request.user.is_some(), 0b1000_0000);
+        let mut body = Vec::new();
+        put_field(&mut body, b"MQTT");
+        body.extend([level, flags]);
+        body.extend(request.keep_alive_secs.to_be_bytes());
+        if is_v5 {
+            let mut properties = Vec::new();
+            put_u32(&mut properties, id::SESSION_EXPIRY, (!request.is_clean).then_some(u32::MAX));
+            put_u16(&mut properties, id::RECEIVE_MAXIMUM, Some(request.receive_maximum));
+            put_variable(&mut body, properties.len());
+            body.extend(properties);
+        }
+        put_field(&mut body, request.client_id.as_bytes());
+        if let Some((topic, payload)) = request.will {
+            if is_v5 {
+                put_variable(&mut body, 0);
+            }
+            put_field(&mut body, topic.as_bytes());
+            put_field(&mut body, payload.as_bytes());
+        }
+        for field in request.user.into_iter().chain(request.password) {
+            put_field(&mut body, field.as_bytes());
+        }
+        self.packet(0x10, &body);
+    }
+
+    /// Writes a SUBSCRIBE with one filter, since some brokers limit the number of filters in a packet.
+    pub(crate) fn request_subscription(
+        &mut self,
+        version: Version,
+        packet_id: u16,
+        wanted: BridgedFilter<'_>,
+    ) {
+        const NO_LOCAL: u8 = 0b0000_0100;
+        const RETAIN_AS_PUBLISHED: u8 = 0b0000_1000;
+        let mut body = packet_id.to_be_bytes().to_vec();
+        let mut options = wanted.qos.number();
+        if version == Version::V5 {
+            put_variable(&mut body, 0);
+            options |= NO_LOCAL | RETAIN_AS_PUBLISHED | (u8::from(wanted.is_resumed) << 4);
+        }
+        put_field(&mut body, wanted.filter.as_bytes());
+        body.push(options);
+        self.packet(0x82, &body);
+    }
+
+    pub(crate) fn request_pong(&mut self) {
+        self.packet(0xC0, &[]);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::BytesMut;
+
+    use super::super::{Connect, Framer};
+    use super::*;
+
+    fn frame(mut bytes: BytesMut) -> Frame {
+        Framer::default().next(&mut bytes, 1024).unwrap().unwrap()
+    }
+
+    #[test]
+    fn server_decodes_the_connect_of_a_bridge() {
+        for version in [Version::V311, Version::V5] {
+            let mut out = Outbox::default();
+            out.request_connection(&ConnectRequest {
+                version,
+                is_bridge: true,
+                is_clean: false,
+                keep_alive_secs: 7,
+                receive_maximum: 9,
+                client_id: "house",
+                will: Some(("state", "0")),
+                user: Some("ann"),
+                password: Some("secret"),
+            });
+            let frame = frame(out.take());
+            let connect = Connect::read(&frame).unwrap();
+            assert_eq!((connect.version, connect.is_bridge), (version, version == Version::V311));
+            assert_eq!((connect.client_id, connect.keep_alive, connect.starts_clean), ("house", 7, false));
+            assert_eq!((connect.user, connect.password), (Some("ann"), Some(&b"secret"[..])));
+            let will = connect.will.unwrap();
+            assert_eq!((will.topic, will.retain, will.qos), ("state", true, Quality::AtLeastOnce));
+        }
+    }
+
+    #[test]
+    fn connack_reports_the_limits_of_the_broker() {
+        let bytes = b"\x20\x15\x01\0\x12\x22\0\x0a\x21\0\x05\x24\x01\x25\0\x27\0\0\x01\0\x13\0\x1e";
+        let expected = Connack {
+            code: 0,
+            has_session: true,
+            receive_maximum: 5,
+            qos_max: Quality::AtLeastOnce,
+            can_retain: false,
+            packet_bytes_max: 256,
+            keep_alive_secs: Some(30),
+        };
+        let frame = frame(BytesMut::from(&bytes[..]));
+        assert_eq!(BrokerPacket::read(&frame, Version::V5), Ok(BrokerPacket::Connack(expected)));
+    }
+}

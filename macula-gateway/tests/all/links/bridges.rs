@@ -1,0 +1,240 @@
+//! Bridges, with another gateway, mosquitto or a script as the broker.
+
+use std::net::SocketAddr;
+
+use macula::Publish;
+use macula::authorization::Policy;
+use macula_testkit::{TIMEOUT, in_time, wait_for, wait_until};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpListener, TcpStream};
+
+use super::{Site, next, next_stored};
+use crate::mqtt::mosquitto::Mosquitto;
+use crate::support::{Gateway, local_node};
+
+const PROTOCOLS: [&str; 2] = ["3.1.1", "5"];
+
+const BOTH: &str = "topics = [{ filter = 'home/#', direction = 'both', qos = 1, prefix_there = 'house/' }]";
+
+/// Returns a bridge's table. `what` holds its additional lines.
+fn table(broker: SocketAddr, protocol: &str, what: &str) -> String {
+    format!("[bridge.cloud]\nurl = 'mqtt://{broker}'\nprotocol = '{protocol}'\n{what}\n")
+}
+
+impl Site {
+    async fn start_broker(&self) -> Gateway {
+        let addr = self.addr.to_string();
+        let builder = local_node().set("gateway.mqtt", addr.as_str());
+        Gateway::start(builder.data_dir(self.directory.path())).await
+    }
+
+    /// Starts a node with a bridge, and waits until the bridge is up.
+    async fn start_bridged(&self, table: &str) -> Gateway {
+        self.write_links(table);
+        let gateway = self.start().await;
+        gateway.bridge_drained().await;
+        gateway
+    }
+}
+
+impl Gateway {
+    async fn bridge_drained(&self) {
+        let is_drained =
+            || self.links().first().is_some_and(|link| link.trouble.is_none() && link.waiting == 0);
+        wait_until("the bridge to drain", is_drained).await;
+    }
+
+    async fn bridge_fails_with(&self, text: &str) {
+        let has_failed = || self.links()[0].trouble.as_ref().is_some_and(|trouble| trouble.contains(text));
+        wait_until(text, has_failed).await;
+    }
+
+    async fn wait_for_values(&self, expected: &[&str]) {
+        wait_for("the retained values", async || {
+            let values = self.values().await;
+            if values == expected { Ok(()) } else { Err(values) }
+        })
+        .await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn messages_cross_in_both_directions_and_do_not_return() {
+    for (protocol, extra) in [("5", ""), ("3.1.1", ""), ("3.1.1", "bridge_protocol = false")] {
+        let site = Site::new();
+        let broker = Gateway::mqtt().await;
+        let house = site.start_bridged(&table(broker.addr, protocol, &format!("{BOTH}\n{extra}"))).await;
+        let mut here = house.node.subscribe("home.#").await.unwrap();
+        let mut there = broker.node.subscribe("house.#").await.unwrap();
+        for round in ["1", "2"] {
+            house.node.publish("home.hall", round).await.unwrap();
+            assert_eq!(next(&mut here).await, format!("home.hall {round}"), "{protocol} {extra}");
+            assert_eq!(next(&mut there).await, format!("house.home.hall {round}"));
+            broker.node.publish("house.home.pump", round).await.unwrap();
+            assert_eq!(next(&mut there).await, format!("house.home.pump {round}"));
+            assert_eq!(next(&mut here).await, format!("home.pump {round}"), "{protocol} {extra}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn queues_survive_restarts_of_both_sides_in_order() {
+    for (protocol, qos) in [("3.1.1", 2), ("5", 1)] {
+        let site = Site::new();
+        let cloud = Site::new();
+        let topics = format!(
+            "topics = [{{ filter = 'up/#', qos = {qos} }}, {{ filter = 'down/#', direction = 'in', qos = {qos} }}]"
+        );
+        let broker = cloud.start_broker().await;
+        drop(broker.archive("up.#").await);
+        let house = site.start_bridged(&table(cloud.addr, protocol, &topics)).await;
+        drop(house.archive("down.#").await);
+
+        broker.node.shutdown().await;
+        for number in 0..50 {
+            let message = Publish::new(&format!("up.{}", number % 3), number.to_string()).unwrap();
+            let message = message.header("mqtt-qos", qos.to_string());
+            assert!(house.node.publish_acknowledged(message, TIMEOUT).await.unwrap().is_complete());
+        }
+        house.node.shutdown().await;
+        let broker = cloud.start_broker().await;
+        for number in 0..50 {
+            broker.publish_stored("down.pump", &number.to_string()).await;
+        }
+
+        let house = site.start().await;
+        let mut up = broker.archive("up.#").await;
+        let mut down = house.archive("down.#").await;
+        for number in 0..50 {
+            assert_eq!(next_stored(&mut up).await, number.to_string(), "{protocol}");
+            assert_eq!(next_stored(&mut down).await, number.to_string(), "{protocol}");
+        }
+        house.bridge_drained().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn retained_values_and_the_state_reach_the_broker() {
+    let site = Site::new();
+    let broker = Gateway::mqtt().await;
+    let house = site.start().await;
+    house.change_value("home.mode", Some("day")).await;
+    let what = format!("{BOTH}\nstate_topic = 'home/bridge'\nstate_topic_there = 'state'");
+    house.write_links(&table(broker.addr, "5", &what)).await;
+    broker.wait_for_values(&["house.home.mode day", "state 1"]).await;
+    house.wait_for_values(&["home.bridge 1", "home.mode day"]).await;
+    house.change_value("home.mode", None).await;
+    broker.wait_for_values(&["state 1"]).await;
+
+    house.write_links("").await;
+    broker.wait_for_values(&["state 0"]).await;
+    house.wait_for_values(&["home.bridge 0"]).await;
+    wait_until("the queue to be deleted", || house.link_queues() == 0).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn two_meshes_share_retained_values_needs_mosquitto() {
+    for protocol in PROTOCOLS {
+        let mosquitto = Mosquitto::start();
+        let table = table(([127, 0, 0, 1], mosquitto.port).into(), protocol, BOTH);
+        let sites = [Site::new(), Site::new()];
+        let a = sites[0].start_bridged(&table).await;
+        let b = sites[1].start_bridged(&table).await;
+        a.change_value("home.mode", Some("day")).await;
+        b.wait_for_values(&["home.mode day"]).await;
+        b.change_value("home.mode", None).await;
+        a.wait_for_values(&[]).await;
+        assert_eq!((a.links()[0].received, b.links()[0].received), (1, 1), "{protocol}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn refused_messages_and_subscriptions_are_reported_and_block_nothing() {
+    let site = Site::new();
+    let broker = Gateway::mqtt().await;
+    broker.allow("publish = ['home.allowed']");
+    let mut there = broker.node.subscribe("home.#").await.unwrap();
+    let what = "clean_session = true\npacket_bytes_max = 1000\ntopics = [{ filter = 'home/#', direction = 'both', qos = 1 }]";
+    let house = site.start_bridged(&table(broker.addr, "5", what)).await;
+    house.publish_stored("home.forbidden", "1").await;
+    house.publish_stored("home.allowed", &"2".repeat(1000)).await;
+    house.publish_stored("home.allowed", "3").await;
+    assert_eq!(next(&mut there).await, "home.allowed 3");
+    house.bridge_drained().await;
+    assert_eq!(house.links()[0].dropped, 2);
+    house.nth_event("link_dropped", 2).await;
+    let troubles = house.node.operator().gateway().unwrap().troubles();
+    assert!(
+        troubles.iter().any(|(why, _)| why.contains("refused the subscription to `home/#`")),
+        "{troubles:?}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn policy_stops_a_bridge() {
+    let site = Site::new();
+    let broker = Gateway::mqtt().await;
+    let house = site.start_bridged(&table(broker.addr, "5", BOTH)).await;
+    let policy = format!("[node.{}]\nsubscribe = ['#']\ndurable = ['#']", house.node.node_id());
+    house.node.operator().set_policy(Some(Policy::parse("policy.toml", &policy).unwrap()));
+    // The bridge checks the policy before it handles the next packet.
+    broker.node.publish("house.home.pump", "on").await.unwrap();
+    house.bridge_fails_with("does not allow the link's node to publish").await;
+    assert_eq!(house.links()[0].received, 0);
+}
+
+/// Reads a packet of less than 128 bytes, and returns its body.
+async fn read_packet(stream: &mut TcpStream) -> Vec<u8> {
+    let [_, length] = in_time("a packet", stream.read_u16()).await.unwrap().to_be_bytes();
+    let mut body = vec![0; usize::from(length)];
+    stream.read_exact(&mut body).await.unwrap();
+    body
+}
+
+/// Accepts connections until one does not ask for the bridge protocol.
+async fn accept_plain_client(listener: &TcpListener) -> TcpStream {
+    loop {
+        let (mut stream, _) = in_time("a connection", listener.accept()).await.unwrap();
+        let is_bridge = read_packet(&mut stream).await[6] == 0x84;
+        stream.write_all(&[0x20, 2, 0, u8::from(is_bridge)]).await.unwrap();
+        if !is_bridge {
+            return stream;
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn message_that_makes_a_plain_broker_disconnect_is_named_and_kept() {
+    let site = Site::new();
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let table = table(listener.local_addr().unwrap(), "3.1.1", "topics = [{ filter = 'camera', qos = 1 }]");
+    let (house, mut stream) = tokio::join!(site.start_bridged(&table), accept_plain_client(&listener));
+    house.publish_stored("camera", "picture").await;
+    assert!(read_packet(&mut stream).await.ends_with(b"picture"));
+    drop(stream);
+    assert!(read_packet(&mut accept_plain_client(&listener).await).await.ends_with(b"picture"));
+    house.bridge_fails_with("blocked by a message of 7 bytes on `camera`").await;
+    assert_eq!((house.links()[0].waiting, house.links()[0].dropped), (1, 0));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn tls_bridge_verifies_the_broker() {
+    let clouds = [Site::new(), Site::new()];
+    let mut brokers = Vec::new();
+    for cloud in &clouds {
+        let builder = local_node().set("gateway.mqtt_tls", "0").data_dir(cloud.directory.path());
+        brokers.push(Gateway::start(builder).await);
+    }
+    let trusting = |cloud: &Site| {
+        let file = cloud.directory.path().join("https.pem");
+        format!(
+            "[bridge.cloud]\nurl = 'mqtts://{}'\ncertificate_file = '{}'\n{BOTH}",
+            brokers[0].addr,
+            file.display()
+        )
+    };
+    let site = Site::new();
+    let house = site.start_bridged(&trusting(&clouds[0])).await;
+    house.write_links(&trusting(&clouds[1])).await;
+    house.bridge_fails_with("TLS handshake failed").await;
+}
