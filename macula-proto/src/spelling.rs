@@ -8,12 +8,49 @@
 //!
 //! The canonical spelling escapes each byte that [`Name`] does not allow as `-_` and two hexadecimal digits,
 //! and an empty MQTT level as `-_`.
+//!
+//! The library takes and returns only the canonical spelling:
+//!
+//! ```
+//! use macula_proto::{Name, spelling};
+//! let topic: Name = spelling::canonical("lamps/Living room").parse()?;
+//! assert_eq!(spelling::readable(topic.as_str()), "lamps.Living room");
+//! # Ok::<(), macula_proto::NameError>(())
+//! ```
 
 use std::borrow::Cow;
 
 use crate::Name;
 
 const ESCAPE: &str = "-_";
+
+/// The spelling in which a command or an API reports topics to a subscriber.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Spelling {
+    /// The result of [`readable`].
+    Readable,
+    /// The name with its escapes.
+    Canonical,
+}
+
+impl Spelling {
+    /// Returns the spelling for a subscriber that wrote `pattern`.
+    ///
+    /// A subscriber that writes escapes receives escapes, so that it can compare topics with its own names.
+    pub fn for_pattern(pattern: &str) -> Self {
+        let is_escaped = pattern.contains(ESCAPE) && canonical(pattern) == pattern;
+        if is_escaped { Self::Canonical } else { Self::Readable }
+    }
+
+    /// Converts a canonical topic or pattern to this spelling.
+    pub fn apply(self, name: &str) -> Cow<'_, str> {
+        match self {
+            Self::Readable => readable(name),
+            Self::Canonical => Cow::Borrowed(name),
+        }
+    }
+}
 
 /// Converts a topic or pattern from any spelling to the canonical one. Text with a `/` is in MQTT spelling.
 ///
@@ -26,6 +63,9 @@ const ESCAPE: &str = "-_";
 /// assert_eq!(canonical("home/Küche/+"), "home.K-_c3-_bcche.*");
 /// ```
 pub fn canonical(text: &str) -> Cow<'_, str> {
+    if text == "+" {
+        return Cow::Borrowed("*");
+    }
     let needs_escape = |c: char| !Name::allows(c) && !c.is_control() && !matches!(c, '.' | '*' | '#' | '+');
     if !text.contains(needs_escape) {
         return Cow::Borrowed(text);
@@ -146,6 +186,7 @@ mod tests {
             ("spBv1-_2e0.-_c3-_a9t-_c3-_a9", "spBv1.0/été", "spBv1.0/été"),
             ("-_.a.-_", "/a/", "/a/"),
             ("a.-_2a", "a/*", "a/*"),
+            ("*", "*", "+"),
             ("-_24SYS.broker", "$SYS.broker", "$SYS/broker"),
         ] {
             assert_eq!(readable(name), text);
@@ -160,6 +201,15 @@ mod tests {
     fn ambiguous_and_unprintable_names_keep_their_escapes() {
         for name in ["v1-_2e0", "a.-_1b", "a.b-_0ac", "a.-_ff", "a.-_2f"] {
             assert_eq!(readable(name), name);
+        }
+    }
+
+    #[test]
+    fn only_an_escaped_pattern_receives_escaped_topics() {
+        let topic = "home.K-_c3-_bcche";
+        assert_eq!(Spelling::for_pattern("*.K-_c3-_bcche").apply(topic), topic);
+        for pattern in ["#", "home.Küche", "home/+", "a-_b/#"] {
+            assert_eq!(Spelling::for_pattern(pattern).apply(topic), "home.Küche", "{pattern}");
         }
     }
 
