@@ -1,6 +1,7 @@
 //! Handlers for durable subscriptions and the outbox.
 
 use macula::pubsub::durable::Backlog;
+use macula::pubsub::spelling::{Spelling, readable};
 use macula::{Node, NodeId};
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -39,9 +40,10 @@ pub(crate) async fn pull(
     if let Some(admitted) = request.head.extensions.get::<StillAdmitted>() {
         admitted.check()?;
     }
+    let spelling = Spelling::for_pattern(&params.pull.pattern);
     json(api::DurableBatch {
         gap: batch.gap,
-        messages: batch.messages.iter().map(messages::to_api).collect(),
+        messages: batch.messages.iter().map(|message| messages::to_api(message, spelling)).collect(),
     })
 }
 
@@ -103,7 +105,7 @@ fn to_api(node: &Node, backlog: Backlog) -> api::Backlog {
         node: backlog.owner.to_string(),
         node_name: node.operator().name_of(&backlog.owner).map(|name| name.to_string()),
         local: backlog.is_local,
-        patterns: backlog.patterns,
+        patterns: backlog.patterns.iter().map(|pattern| readable(pattern).into_owned()).collect(),
         filter: backlog.filter,
         messages: backlog.messages,
         bytes: backlog.bytes,

@@ -9,6 +9,7 @@ use macula::coordination::{
     RealmStatus, Refusal, Retention, RivalGroup, VoterId,
 };
 use macula::error::NameError;
+use macula::pubsub::spelling::readable;
 use macula::{Error, Node, NodeId, Realm};
 use macula_http::RequiredRight;
 use schemars::JsonSchema;
@@ -477,7 +478,7 @@ pub(crate) fn entry(entry: &macula::coordination::LogEntry) -> api::LogEntry {
     let payload = api::Payload::show(&message.payload, &message.content_type);
     let headers = message.headers.into_iter();
     let message = api::CapturedMessage {
-        topic: message.topic.to_string(),
+        topic: readable(message.topic.as_str()).into_owned(),
         publisher: message.publisher.to_string(),
         content_type: message.content_type,
         headers: headers.map(|(name, value)| (name, String::from_utf8_lossy(&value).into_owned())).collect(),

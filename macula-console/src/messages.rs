@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use macula::authorization::Right;
+use macula::pubsub::spelling::{Spelling, canonical};
 use macula::pubsub::{MissReason, Missed, SubscribeOptions};
 use macula::{Error, Message, Publish, Subscription};
 use macula_http::RequiredRight;
@@ -58,7 +59,8 @@ fn silent(
         silent_ms: millis(silent.silent_for),
     };
     let realm = request.realm(params.realm.as_deref())?;
-    Ok(request.node.operator().silent_subscribers(&realm, &params.topic)?.into_iter().map(to_api).collect())
+    let silent = request.node.operator().silent_subscribers(&realm, &canonical(&params.topic))?;
+    Ok(silent.into_iter().map(to_api).collect())
 }
 
 fn delivery_counts(published: macula::pubsub::Published) -> api::Published {
@@ -86,9 +88,10 @@ pub(crate) async fn retained(
     request: Request,
     Query(Topics { pattern, realm }): Query<Topics>,
 ) -> Document<api::RetainedFound> {
-    let found = request.node.retained(request.realm(realm.as_deref())?, &pattern).await?;
+    let found = request.node.retained(request.realm(realm.as_deref())?, &canonical(&pattern)).await?;
+    let spelling = Spelling::for_pattern(&pattern);
     let value = |value: macula::pubsub::RetainedMessage| api::RetainedValue {
-        topic: value.topic.to_string(),
+        topic: spelling.apply(value.topic.as_str()).into_owned(),
         publisher: value.publisher.to_string(),
         payload: api::Payload::show(&value.payload.bytes, &value.payload.content_type),
         headers: text_headers(&value.payload.headers),
@@ -109,7 +112,7 @@ pub(crate) async fn clear_retained(
     request: Request,
     Query(Topic { topic, realm }): Query<Topic>,
 ) -> Document<api::RetainedCleared> {
-    let cleared = request.node.clear_retained(request.realm(realm.as_deref())?, &topic).await?;
+    let cleared = request.node.clear_retained(request.realm(realm.as_deref())?, &canonical(&topic)).await?;
     json(api::RetainedCleared { cleared })
 }
 
@@ -159,7 +162,7 @@ pub(crate) fn message(request: &Request, params: &api::Publish) -> Result<Publis
 
 fn retained_message(request: &Request, params: &api::Publish) -> Result<Publish, Failure> {
     let (bytes, content_type) = params.payload.to_bytes().map_err(Failure::invalid)?;
-    let mut message = Publish::new(&params.topic, (bytes, content_type))?;
+    let mut message = Publish::new(&canonical(&params.topic), (bytes, content_type))?;
     message = message.realm(request.realm(params.realm.as_deref())?);
     for (name, value) in crate::trace::headers(request, &params.headers) {
         message = message.header(&name, value);
@@ -226,10 +229,12 @@ pub(crate) async fn subscribe(request: Request, Query(params): Query<Subscribe>)
     // Wait for the join, so that `subscribed` means that the mesh knows the subscription. If joining fails,
     // subscribe anyway.
     let _ = timeout(JOIN_TIMEOUT, node.arrived()).await;
-    let right = RequiredRight::new(node, &realm, Right::Subscribe, &params.pattern);
+    let pattern = canonical(&params.pattern).into_owned();
+    let spelling = Spelling::for_pattern(&params.pattern);
+    let right = RequiredRight::new(node, &realm, Right::Subscribe, &pattern);
     let subscription = match params.retained {
-        true => node.subscribe_with_retained(realm, &params.pattern, options).await?,
-        false => node.subscribe_in(realm, &params.pattern, options).await?,
+        true => node.subscribe_with_retained(realm, &pattern, options).await?,
+        false => node.subscribe_in(realm, &pattern, options).await?,
     };
     if params.look {
         node.operator().hide_from_traces(&subscription);
@@ -244,12 +249,16 @@ pub(crate) async fn subscribe(request: Request, Query(params): Query<Subscribe>)
     };
     request.stream(LINES_MAX, |lines| async move {
         send(&lines, &first).await?;
-        right.guard(&lines, forward(subscription, &lines)).await
+        right.guard(&lines, forward(subscription, spelling, &lines)).await
     })
 }
 
 /// Streams messages until the subscription ends.
-async fn forward(mut subscription: Subscription, lines: &LineSender<SubscribeEvent>) -> Option<()> {
+async fn forward(
+    mut subscription: Subscription,
+    spelling: Spelling,
+    lines: &LineSender<SubscribeEvent>,
+) -> Option<()> {
     let mut lost = subscription.retained().lost;
     loop {
         let message = subscription.recv().await?;
@@ -258,7 +267,7 @@ async fn forward(mut subscription: Subscription, lines: &LineSender<SubscribeEve
             send(lines, &SubscribeEvent::Lagged { lost: lagged - lost }).await?;
             lost = lagged;
         }
-        let text = line(&SubscribeEvent::Message(to_api(&message)));
+        let text = line(&SubscribeEvent::Message(to_api(&message, spelling)));
         lines
             .send(Bytes::from_owner(PendingMessage { text, message, lines: lines.downgrade() }))
             .await
@@ -288,9 +297,9 @@ impl Drop for PendingMessage {
     }
 }
 
-pub(crate) fn to_api(message: &Message) -> api::Message {
+pub(crate) fn to_api(message: &Message, spelling: Spelling) -> api::Message {
     api::Message {
-        topic: message.topic.to_string(),
+        topic: spelling.apply(message.topic.as_str()).into_owned(),
         realm: message.realm.to_string(),
         publisher: message.publisher.to_string(),
         sequence: message.sequence,

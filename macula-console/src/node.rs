@@ -7,6 +7,7 @@ use macula::bootstrap::TargetStatus;
 use macula::config::{self, Change, Entry};
 use macula::diagnostics::Health;
 use macula::directory::{Key, StepOutcome};
+use macula::pubsub::spelling::{canonical, readable};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::Value;
@@ -134,7 +135,7 @@ pub(crate) async fn lookup(request: Request, Query(sought): Query<LookupQuery>) 
             key.parse().map_err(Failure::invalid)?
         }
         LookupQuery { key: None, topic: Some(topic), procedure: None } => {
-            node.operator().topic_key(&topic)?
+            node.operator().topic_key(&canonical(&topic))?
         }
         LookupQuery { key: None, topic: None, procedure: Some(procedure) } => {
             node.operator().procedure_key(&procedure)?
@@ -178,7 +179,7 @@ impl From<macula::pubsub::SubscriptionInfo> for api::Subscription {
         Self {
             id: info.id.0,
             realm: info.realm.to_string(),
-            pattern: info.pattern.to_string(),
+            pattern: readable(info.pattern.as_str()).into_owned(),
             filter: info.filter.map(|filter| filter.to_string()),
             group: info.group.map(|group| group.to_string()),
             lag: info.lag.into(),
@@ -196,7 +197,7 @@ pub(crate) async fn trees(request: Request) -> Document<Vec<api::Tree>> {
             |links: Vec<&macula::pubsub::LinkInfo>| links.iter().map(|link| link.peer.to_string()).collect();
         api::Tree {
             realm: info.realm.to_string(),
-            pattern: info.pattern.to_string(),
+            pattern: readable(info.pattern.as_str()).into_owned(),
             eager: ids(eager),
             lazy: ids(lazy),
             announced: info.is_announced,

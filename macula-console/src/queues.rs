@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use macula::coordination::{ConsumerId, ConsumerInfo, ConsumerOptions, Job, JobReceipt, LogOffset};
+use macula::pubsub::spelling::{canonical, readable};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
@@ -35,7 +36,7 @@ pub(crate) async fn captures(
         log: name,
         node: capture.owner.to_string(),
         node_name: request.node.operator().name_of(&capture.owner).map(|name| name.to_string()),
-        pattern: capture.pattern,
+        pattern: readable(&capture.pattern).into_owned(),
         stored: capture.stored,
         missed: capture.missed,
     });
@@ -44,7 +45,7 @@ pub(crate) async fn captures(
 
 pub(crate) async fn start_capture(request: Request, Body(params): Body<api::StartCapture>) -> Document<()> {
     let log = log(&request, &params.log, params.realm.as_deref())?;
-    log.capture(&params.pattern).await?;
+    log.capture(&canonical(&params.pattern)).await?;
     done()
 }
 

@@ -1,5 +1,6 @@
 //! Handler that queries the nodes of a realm for their subscriptions and procedures.
 
+use macula::pubsub::spelling::readable;
 use macula::trace::{TracedAnswer, TracedEntry, TracedNode};
 use macula::{Error, Node, Realm};
 
@@ -51,7 +52,7 @@ impl From<&TracedEntry> for SurveyEntry {
 impl From<&TracedEntry> for NodeEntry {
     fn from(entry: &TracedEntry) -> Self {
         Self {
-            name: entry.name.clone(),
+            name: if entry.is_procedure { entry.name.clone() } else { readable(&entry.name).into_owned() },
             filter: entry.filter.clone(),
             group: entry.group.clone(),
             waiting: entry.waiting,

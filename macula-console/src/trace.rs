@@ -3,11 +3,13 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use macula::pubsub::spelling::readable;
 use macula::trace::{
     Trace, TraceCause, TraceOptions, TraceOutcome, TraceReason, TraceStep, TracedAnswer, TracedEntry,
     TracedNode,
 };
 use macula::{Error, Node};
+use macula_http::messaging::with_readable_topics;
 
 use crate::answer::{Document, json};
 use crate::api;
@@ -57,7 +59,24 @@ pub(crate) async fn publish(
     }
     let begun = Instant::now();
     let trace = request.node.operator().trace_publish(message(&request, &params.message)?, options).await?;
-    json(to_api(&request.node, trace, false, begun))
+    let mut document = to_api(&request.node, trace, false, begun);
+    make_topics_readable(&mut document.trace);
+    json(document)
+}
+
+fn make_topics_readable(trace: &mut api::Trace) {
+    trace.name = readable(&trace.name).into_owned();
+    trace.summary = with_readable_topics(&trace.summary);
+    for step in &mut trace.steps {
+        step.text = with_readable_topics(&step.text);
+    }
+    for reason in &mut trace.reasons {
+        reason.text = with_readable_topics(&reason.text);
+        reason.mend = with_readable_topics(&reason.mend);
+        if let (api::TraceCause::Name, Some(pattern)) = (reason.cause, &mut reason.instead) {
+            *pattern = readable(pattern).into_owned();
+        }
+    }
 }
 
 pub(crate) async fn call(

@@ -47,7 +47,7 @@ pub(crate) use settings::{ConfigCommand, ContextCommand, TagsCommand};
 pub(crate) use state::{Elements, Replication, StateCommand, StatePath};
 pub(crate) use trace::{TraceCall, TraceCommand, TracePublish};
 use usage_error::refuse;
-use values::{duration, lifetime, one_of, pair, path, text};
+use values::{canonical_topic, duration, lifetime, one_of, pair, path, text};
 
 use crate::output;
 
@@ -317,7 +317,7 @@ pub(crate) struct Lookup {
     /// Key as 52 base32 characters, as printed by `lookup --topic` and `lookup --procedure`
     pub(crate) key: Option<String>,
     /// Look up the announcements for this topic
-    #[arg(long)]
+    #[arg(long, value_parser = canonical_topic)]
     pub(crate) topic: Option<String>,
     /// Look up the announcements for this procedure
     #[arg(long)]
@@ -336,7 +336,8 @@ pub(crate) struct RealmArg {
 
 #[derive(Debug, Args)]
 pub(crate) struct Subscribe {
-    /// Topic or pattern; `*` matches one segment, `#` matches zero or more
+    /// Topic or pattern, e.g. home.*.light or home/+/light; `#` matches zero or more segments
+    #[arg(value_parser = text)]
     pub(crate) pattern: String,
     /// Print only messages that match this filter, e.g. 'header.kind == "order" && json.amount > 10'
     #[arg(long, value_name = "FILTER")]
@@ -376,7 +377,8 @@ pub(crate) struct Subscribe {
 
 #[derive(Debug, Args)]
 pub(crate) struct Publish {
-    /// Topic to publish to
+    /// Topic to publish to, e.g. home.light or home/light
+    #[arg(value_parser = canonical_topic)]
     pub(crate) topic: String,
     /// Message as JSON or plain text; `-` reads it from stdin
     #[arg(value_parser = text)]
@@ -409,7 +411,8 @@ pub(crate) struct Publish {
 
 #[derive(Debug, Args)]
 pub(crate) struct Retained {
-    /// Topic or pattern; `*` matches one segment, `#` matches zero or more
+    /// Topic or pattern, e.g. home.*.light or home/+/light; `#` matches zero or more segments
+    #[arg(value_parser = text)]
     pub(crate) pattern: String,
     /// Clear the topic's retained value, regardless of its publisher
     #[arg(long)]

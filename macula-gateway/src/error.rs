@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use macula::authorization::Right;
+use macula::pubsub::spelling::readable;
 
 use crate::quota::Exceeded;
 
@@ -212,8 +213,9 @@ pub(crate) struct Forbidden {
 
 impl fmt::Display for Forbidden {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let user = &self.user;
-        let name = macula_proto::spelling::readable(&self.name);
+        let Self { user, name, .. } = self;
+        let is_topic = matches!(self.right, Right::Publish | Right::Subscribe | Right::Durable);
+        let name = if is_topic { readable(name) } else { name.as_str().into() };
         let right = if self.right == Right::Durable { "subscribe durably to" } else { self.right.key() };
         match self.revocation {
             None => write!(f, "the policy does not allow the user `{user}` to {right} `{name}`"),

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use macula::pubsub::SubscribeOptions;
 use macula::pubsub::durable::{Backlog, Delivery, DurableError, DurableOptions, DurableSubscription};
+use macula::pubsub::spelling::canonical;
 use macula::{Error, Message, Node, Realm};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -84,7 +85,7 @@ pub async fn pull(node: &Node, realm: Realm, name: &str, params: &Pull) -> Resul
         // Publishers store messages only once they know the subscription. If joining fails, subscribe anyway.
         let _ = timeout(JOIN_TIMEOUT, node.arrived()).await;
     }
-    let subscription = node.subscribe_durable(realm, &params.pattern, options).await?;
+    let subscription = node.subscribe_durable(realm, &canonical(&params.pattern), options).await?;
     let mut consumer = Consumer { subscription, queued: queued.unwrap_or(0), batch: Batch::default() };
     let max = params.max.unwrap_or(MESSAGES_DEFAULT).min(MESSAGES_MAX);
     if after > 0 {

@@ -20,6 +20,8 @@ use macula::{Error, Node};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::messaging::with_readable_topics;
+
 /// The body of every error response.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct ErrorBody {
@@ -225,7 +227,15 @@ impl From<Error> for Failure {
         let of_policy = Some("`macula_ctl authz explain` shows what a node is allowed to do")
             .filter(|_| code == ErrorCode::Forbidden && !matches!(error, Error::Mesh(_)));
         let hint = hint.or(of_policy);
-        let mut message = error.to_string();
+        let mut message = match &error {
+            Error::Name(_)
+            | Error::Pattern(_)
+            | Error::Publish(_)
+            | Error::Retain(_)
+            | Error::Subscribe(_)
+            | Error::Durable(_) => with_readable_topics(&error.to_string()),
+            _ => error.to_string(),
+        };
         if let Error::Call(lost @ (CallError::Lost { .. } | CallError::Protocol { .. })) = &error {
             message.push_str(execution_note(lost.may_have_run()));
         }

@@ -34,7 +34,7 @@ pub fn description<R, U>(about: &About<'_, U>, sections: &[Section<R, U>]) -> Va
     for Section { name, routes } in sections {
         for route in routes {
             let operation = Operation::describe(route, name, (about.users)(&route.users), &mut schemas);
-            let path = paths.entry(route.path).or_insert_with(|| json!({}));
+            let path = paths.entry(route.path.replace("{*", "{")).or_insert_with(|| json!({}));
             path[route.method.as_str().to_ascii_lowercase()] = operation;
         }
     }
@@ -189,7 +189,7 @@ impl<'d> Operation<'d> {
             Some(Value::Array(schemas)) => schemas.clone(),
             _ => vec![schema.to_value()],
         };
-        let names = self.path.split(['{', '}']).skip(1).step_by(2);
+        let names = self.path.split(['{', '}']).skip(1).step_by(2).map(|name| name.trim_start_matches('*'));
         let parameter =
             |(name, schema)| json!({ "in": "path", "name": name, "required": true, "schema": schema });
         self.parameters.extend(names.zip(schemas).map(parameter));

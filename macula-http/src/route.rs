@@ -23,7 +23,7 @@ use crate::strict::Accepted;
 pub struct Route<R, U> {
     /// The HTTP method.
     pub method: Method,
-    /// The path template, such as `/v1/config/{key}`.
+    /// The path template, such as `/v1/config/{key}`. A final parameter written as `{*key}` may contain slashes.
     pub path: &'static str,
     /// The access requirement.
     pub users: U,

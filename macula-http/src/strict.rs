@@ -90,6 +90,7 @@ impl Accepted {
     /// Validates the query parameters. Returns whether the request has any.
     fn check_query(&self, request: &Received) -> Result<bool, Failure> {
         let Some(query) = request.head.uri.query() else { return Ok(false) };
+        check_wildcards(query)?;
         let mut seen = BTreeSet::new();
         let mut replacements = 0;
         for (name, value) in request.query::<Vec<(String, String)>>()? {
@@ -221,6 +222,19 @@ pub(crate) fn check_encodings(request: &Received) -> Result<(), Failure> {
             return Err(Failure::invalid(message)
                 .hint(Some("send the content uncompressed, without this header"))
                 .status(StatusCode::UNSUPPORTED_MEDIA_TYPE));
+        }
+    }
+    Ok(())
+}
+
+/// Rejects an unencoded MQTT wildcard in a pattern, which the query decoder would turn into a space.
+fn check_wildcards(query: &str) -> Result<(), Failure> {
+    for (name, value) in query.split('&').filter_map(|pair| pair.split_once('=')) {
+        if matches!(name, "pattern" | "topic" | "also") && value.split('/').any(|level| level == "+") {
+            return Err(Failure::invalid(format!(
+                "`{name}` contains `+`, which stands for a space in a query"
+            ))
+            .hint(Some("write the wildcard `+` as `%2B`, or a space as `%20`")));
         }
     }
     Ok(())

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 
-use super::values::{size_within, wait};
+use super::values::{canonical_topic, size_within, wait};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Bench {
@@ -60,7 +60,7 @@ pub(crate) struct Pubsub {
     #[arg(long, default_value_t = 256, value_name = "BYTES", value_parser = |text: &str| size_within(16, 1_048_576, text))]
     pub(crate) size: u32,
     /// Topic [default: a topic unique to this run]
-    #[arg(long)]
+    #[arg(long, value_parser = canonical_topic)]
     pub(crate) topic: Option<String>,
     /// Maximum time to wait for space in a full queue; 0 drops the message instead
     #[arg(long, value_parser = wait, value_name = "TIME", default_value = "5s")]

@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 
 use super::RealmArg;
-use super::values::{age, duration, path, size, text, wait};
+use super::values::{age, canonical_topic, duration, path, size, text, wait};
 
 /// Name and realm of an election or log.
 #[derive(Debug, Args)]
@@ -91,7 +91,8 @@ pub(crate) enum LogCommand {
     Capture {
         #[command(flatten)]
         named: Named,
-        /// Topic or pattern; `*` matches one segment, `#` matches zero or more
+        /// Topic or pattern, e.g. home.*.light or home/+/light; `#` matches zero or more segments
+        #[arg(value_parser = canonical_topic)]
         pattern: String,
     },
     /// List the captures

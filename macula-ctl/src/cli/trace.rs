@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 
 use super::RealmArg;
-use super::values::{duration, pair, text};
+use super::values::{canonical_topic, duration, pair, text};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum TraceCommand {
@@ -19,6 +19,7 @@ pub(crate) enum TraceCommand {
 #[derive(Debug, Args)]
 pub(crate) struct TracePublish {
     /// Topic to publish to
+    #[arg(value_parser = canonical_topic)]
     pub(crate) topic: String,
     /// Message as JSON or plain text; `-` reads it from stdin
     #[arg(default_value = "", value_parser = text)]

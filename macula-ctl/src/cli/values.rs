@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use macula::config::{Kind, Raw, Value, expanded};
+use macula::pubsub::spelling::canonical;
 use serde::de::DeserializeOwned;
 
 /// Valid range of a timeout.
@@ -46,6 +47,11 @@ fn begins_with_dash(text: &str) -> bool {
 /// Parses free text, undoing [`escape_dashes`].
 pub(super) fn text(typed: &str) -> Result<String, Infallible> {
     Ok(typed.strip_prefix(' ').filter(|text| begins_with_dash(text)).unwrap_or(typed).into())
+}
+
+/// Converts a topic or pattern to its canonical spelling, which nodes of every release accept.
+pub(super) fn canonical_topic(typed: &str) -> Result<String, Infallible> {
+    text(typed).map(|topic| canonical(&topic).into_owned())
 }
 
 /// Parses a `NAME=VALUE` header or tag. The node validates the contents.

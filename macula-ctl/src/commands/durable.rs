@@ -6,13 +6,14 @@ use std::pin::pin;
 use std::time::Duration;
 
 use hyper::Method;
+use macula::pubsub::spelling::canonical;
 use macula_console::api::{
     Backlog, BacklogDiscarded, BacklogState, DurableBatch, DurableDeleted, DurablePull, Outbox, Pull,
 };
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::messages::{line, millis, query};
+use super::messages::{millis, print_message, query};
 use super::{ids, names};
 use crate::cli::{self, DurableCommand, Format, OutboxArgs, OutboxCommand};
 use crate::client::Client;
@@ -46,9 +47,9 @@ pub(crate) async fn subscribe(client: &Client, args: &cli::Subscribe, name: &str
                 outcome = &mut stop_or_stdout_closed => return outcome,
             },
         };
-        print_batch(&batch)?;
         printed = batch.messages.last().map(|message| message.sequence);
         left = left.map(|left| left.saturating_sub(batch.messages.len() as u64));
+        print_batch(batch, &args.pattern)?;
         tokio::select! {
             biased;
             outcome = &mut stop_or_stdout_closed => {
@@ -75,7 +76,7 @@ impl Consumer<'_> {
     /// Acknowledges the messages up to `after`, and fetches up to `max` more.
     async fn pull(&self, after: Option<u64>, max: u64, wait: Duration) -> Result<DurableBatch, CliError> {
         let pull = Pull {
-            pattern: self.args.pattern.clone(),
+            pattern: canonical(&self.args.pattern).into_owned(),
             filter: self.args.filter.clone(),
             expiry_ms: self.args.expiry.map(millis),
             after,
@@ -91,14 +92,14 @@ impl Consumer<'_> {
     }
 }
 
-fn print_batch(batch: &DurableBatch) -> Result<(), CliError> {
+fn print_batch(batch: DurableBatch, pattern: &str) -> Result<(), CliError> {
     if batch.gap > 0 {
         output::say(&format!("gap: {} dropped before delivery", count(batch.gap, "message")));
         if !output::is_human_readable() {
             output::line(&json!({ "gap": batch.gap }))?;
         }
     }
-    batch.messages.iter().try_for_each(|message| output::next(message, || line(message)))
+    batch.messages.into_iter().try_for_each(|message| print_message(message, pattern))
 }
 
 pub(crate) async fn durable(client: &Client, command: DurableCommand) -> Result<(), CliError> {

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use hyper::Method;
 use macula::config::decoded;
+use macula::pubsub::spelling::{Spelling, canonical};
 use macula_console::api::{
     Acknowledged, Encoding, Mesh, Message, Payload, Publish, PublishAcknowledged, Published, Sent,
     SilentNode, Status, SubscribeEvent,
@@ -141,8 +142,11 @@ fn not_taken(acknowledged: &Acknowledged, node_names: &BTreeMap<String, String>)
 
 pub(crate) async fn subscribe(client: &Client, args: &cli::Subscribe) -> Result<(), CliError> {
     let cli::Subscribe { pattern, lag, queue, scope, .. } = args;
-    let mut path =
-        format!("/v1/subscribe?pattern={}&lag={lag}&queue={queue}{}", query(pattern), scope.query());
+    let mut path = format!(
+        "/v1/subscribe?pattern={}&lag={lag}&queue={queue}{}",
+        query(&canonical(pattern)),
+        scope.query()
+    );
     for (name, value) in [("filter", &args.filter), ("group", &args.group)] {
         if let Some(value) = value {
             path += &format!("&{name}={}", query(value));
@@ -161,9 +165,7 @@ pub(crate) async fn subscribe(client: &Client, args: &cli::Subscribe) -> Result<
         };
         match event {
             None => return Err(CliError::stopped()),
-            Some(SubscribeEvent::Subscribed {
-                pattern, retained, retained_lost, retained_failed, ..
-            }) => {
+            Some(SubscribeEvent::Subscribed { retained, retained_lost, retained_failed, .. }) => {
                 output::say(&format!("subscribed to {pattern}; press Ctrl-C to stop"));
                 if args.retained {
                     output::say(&count(retained, "retained value"));
@@ -184,7 +186,7 @@ pub(crate) async fn subscribe(client: &Client, args: &cli::Subscribe) -> Result<
                 ));
             }
             Some(SubscribeEvent::Message(message)) => {
-                output::next(&message, || line(&message))?;
+                print_message(message, pattern)?;
                 left = left.map(|left| left - 1);
             }
         }
@@ -192,11 +194,17 @@ pub(crate) async fn subscribe(client: &Client, args: &cli::Subscribe) -> Result<
     Ok(())
 }
 
+/// Prints a message of a subscription to `pattern`, as the user typed it.
+pub(super) fn print_message(mut message: Message, pattern: &str) -> Result<(), CliError> {
+    message.topic = Spelling::for_pattern(pattern).apply(&message.topic).into_owned();
+    output::next(&message, || line(&message))
+}
+
 /// Internal headers that table output hides: the message id and the links it has crossed.
 const INTERNAL_HEADERS: [&str; 2] = [macula::pubsub::MESSAGE_ID, "macula-link"];
 
 /// Formats a message as its topic, headers (if any) and payload.
-pub(super) fn line(message: &Message) -> String {
+fn line(message: &Message) -> String {
     let text = in_a_line(&message.payload);
     let shown = message.headers.iter().filter(|(name, _)| !INTERNAL_HEADERS.contains(&name.as_str()));
     let header = |(name, value): (&String, &String)| format!("{name}={value}");

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use data_encoding::BASE64;
 use hyper::Method;
+use macula::pubsub::spelling::readable;
 use macula_console::api::{
     Capture, Consumer, ConsumerPull, ConsumerSettle, DeleteConsumer, ErrorCode, Job, JobBatch, OpenConsumer,
     StartCapture, StopCapture,
@@ -39,7 +40,7 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) async fn capture(client: &Client, named: Named, pattern: String) -> Result<(), CliError> {
     let body = StartCapture { log: named.name, realm: named.scope.realm, pattern };
     let _: Value = client.send(Method::POST, "/v1/logs/captures", &body).await?;
-    output::done(&body, &format!("capturing {} into log {}", body.pattern, body.log))
+    output::done(&body, &format!("capturing {} into log {}", readable(&body.pattern), body.log))
 }
 
 pub(super) async fn stop_capture(client: &Client, named: Named) -> Result<(), CliError> {

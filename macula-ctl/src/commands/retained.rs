@@ -1,6 +1,7 @@
 //! `publish --retain` and `retained`.
 
 use hyper::Method;
+use macula::pubsub::spelling::{Spelling, canonical};
 use macula_console::api::{Publish, Retained, RetainedCleared, RetainedFound, RetainedValue, Sent};
 use serde_json::Value;
 
@@ -25,7 +26,7 @@ pub(crate) async fn publish(client: &Client, message: &Publish) -> Result<(), Cl
 pub(crate) async fn retained(client: &Client, args: &cli::Retained) -> Result<(), CliError> {
     let realm = args.scope.query();
     if args.clear {
-        let path = format!("/v1/retained?topic={}{realm}", query(&args.pattern));
+        let path = format!("/v1/retained?topic={}{realm}", query(&canonical(&args.pattern)));
         let answer: RetainedCleared = client.send(Method::DELETE, &path, &Value::Null).await?;
         let done = match answer.cleared {
             true => "cleared: that topic has no retained value",
@@ -33,9 +34,13 @@ pub(crate) async fn retained(client: &Client, args: &cli::Retained) -> Result<()
         };
         return output::done(&answer, done);
     }
-    let path = format!("/v1/retained?pattern={}{realm}", query(&args.pattern));
+    let path = format!("/v1/retained?pattern={}{realm}", query(&canonical(&args.pattern)));
     let progress = super::progress("looking up retained values");
-    let found: RetainedFound = client.get(&path).await?;
+    let mut found: RetainedFound = client.get(&path).await?;
+    let spelling = Spelling::for_pattern(&args.pattern);
+    for value in &mut found.values {
+        value.topic = spelling.apply(&value.topic).into_owned();
+    }
     names::refresh(client).await;
     progress.finish_and_clear();
     match output::format() {

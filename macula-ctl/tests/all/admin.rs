@@ -218,7 +218,7 @@ fn invalid_arguments_have_their_exit_codes() {
     let _node = user.start("node", &[]);
     for (args, code) in [
         (&["publish", "", "x"][..], 2),
-        (&["publish", "a b", "x"], 2),
+        (&["publish", "a b..c", "x"], 2),
         (&["subscribe", ""], 2),
         (&["call", ""], 2),
         (&["call", "a/../b?c#d"], 2),

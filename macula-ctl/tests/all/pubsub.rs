@@ -52,6 +52,26 @@ fn filters_are_applied_at_the_publisher() {
 }
 
 #[test]
+fn topics_are_accepted_in_every_spelling_and_shown_as_written() {
+    let user = User::new();
+    let _node = user.start("a", &[]);
+    let mut readable = user.stream(&["subscribe", "/Küche/+"], "subscribed to /Küche/+");
+    let mut escaped = user.stream(&["subscribe", "-_.K-_c3-_bcche.*"], "subscribed");
+    assert_eq!(user.json(&["subscriptions"])[0]["pattern"], "/Küche/+");
+    for topic in ["/Küche/Licht 1", "-_.K-_c3-_bcche.Licht-_201"] {
+        assert_eq!(user.ctl(&["publish", topic, "on", "--retain"]).code(), 0);
+        assert_eq!(readable.line(), "/Küche/Licht 1  on");
+        assert_eq!(escaped.line(), "-_.K-_c3-_bcche.Licht-_201  on");
+    }
+    assert_eq!(user.json(&["retained", "/Küche/#"])["values"][0]["topic"], "/Küche/Licht 1");
+    assert_eq!(user.json(&["retained", "/Küche/Licht 1", "--clear"])["cleared"], true);
+
+    let wrong = user.ctl(&["publish", "Küche..Licht", "on"]);
+    assert_eq!(wrong.code(), 2);
+    assert!(wrong.stderr().contains("`Küche..Licht` has an empty segment"), "{}", wrong.stderr());
+}
+
+#[test]
 fn queue_group_shares_messages_and_survives_a_crash() {
     let user = User::new();
     let mut nodes = mesh(&user, &["a", "b", "c"]);

@@ -3,6 +3,7 @@
 use macula::Error;
 use macula::pubsub::Message;
 use macula::pubsub::durable::Backlog;
+use macula::pubsub::spelling::{Spelling, readable};
 use macula_http::answer::{Document, json, millis};
 use macula_http::durable::{self, Pull};
 use macula_http::input::{Path, Query};
@@ -91,6 +92,7 @@ pub(super) async fn pull(
     let hub = &request.hub;
     let client = request.client()?;
     let pattern = pattern(&options.pattern)?;
+    let spelling = Spelling::for_pattern(&options.pattern);
     let admitted = hub.admit_durable(client, &name, pattern.as_str())?;
     let params = Pull {
         pattern: options.pattern,
@@ -114,7 +116,7 @@ pub(super) async fn pull(
         response.after = message.sequence;
         if may_read(client, message.topic.as_str()) {
             client.count_out(message.payload.len());
-            response.messages.push(DurableMessage::of(message));
+            response.messages.push(DurableMessage::of(message, spelling));
         } else {
             response.lost += 1;
         }
@@ -133,12 +135,12 @@ pub(super) async fn delete(request: Request, Path(name): Path<String>) -> Docume
 }
 
 impl DurableMessage {
-    pub(super) fn of(message: &Message) -> Self {
+    pub(super) fn of(message: &Message, spelling: Spelling) -> Self {
         let mut headers = messaging::text_headers(&message.headers);
         headers.retain(|name, _| is_shown(name));
         Self {
             sequence: message.sequence,
-            topic: message.topic.to_string(),
+            topic: spelling.apply(message.topic.as_str()).into_owned(),
             content: JsonPayload::new(&message.payload, &message.content_type, headers),
         }
     }
@@ -147,6 +149,7 @@ impl DurableMessage {
 impl From<Backlog> for DurableStatus {
     fn from(backlog: Backlog) -> Self {
         let Backlog { name, patterns, messages, bytes, age, dropped, is_active, .. } = backlog;
+        let patterns = patterns.iter().map(|pattern| readable(pattern).into_owned()).collect();
         Self { name, patterns, messages, bytes, age_ms: age.map(millis), dropped, active: is_active }
     }
 }

@@ -118,6 +118,7 @@ pub(super) async fn subscribe(
             keeps_retain_flag: false,
             identifier: None,
         };
+        attached.adopt_spelling(text);
         attached.subscribe(wanted).await?;
     }
     attached.expire_after(SESSION_EXPIRY);
@@ -203,6 +204,7 @@ impl Writer {
     /// Writes events until the client disconnects or another connection takes over the session.
     async fn run(mut self, is_session_lost: bool, events: LineSender<Event>) -> Option<()> {
         events.send(self.opening(is_session_lost).into()).await.ok()?;
+        let spelling = self.attached.spelling();
         let mut deliveries = Vec::new();
         loop {
             if let Some(report) = self.dropped_messages() {
@@ -216,7 +218,7 @@ impl Writer {
             for delivery in deliveries.drain(..) {
                 self.client.count_out(delivery.message.payload.bytes.len());
                 self.position.number = delivery.number;
-                let text = format!("id: {}\ndata: {}\n\n", self.position, as_event(&delivery));
+                let text = format!("id: {}\ndata: {}\n\n", self.position, as_event(&delivery, spelling));
                 let bytes = text.len();
                 events.send(text.into()).await.ok()?;
                 self.replay.add(delivery.number, bytes, &self.attached);

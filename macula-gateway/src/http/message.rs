@@ -1,35 +1,44 @@
 //! JSON encoding of delivered messages.
 
+use std::borrow::Cow;
+
 use bytes::Bytes;
+use macula::pubsub::spelling::{Spelling, readable};
 
 use super::content::JsonPayload;
 use super::topics::TopicValue;
 use crate::router::{Form, Routed};
 use crate::session::Delivery;
 
-/// Returns the JSON fields that are the same for all clients, without braces. They are encoded once per
-/// message.
-fn fields(message: &Routed) -> &str {
-    let encode = |message: &Routed| {
-        let value =
-            TopicValue { topic: message.topic.to_string(), content: JsonPayload::of(&message.payload) };
-        let json = serde_json::to_string(&value).expect("all map keys are strings");
-        Bytes::from(json[1..json.len() - 1].to_owned())
-    };
-    std::str::from_utf8(message.encoded(Form::Json, encode)).expect("JSON is valid UTF-8")
+/// Returns the JSON fields of the topic and payload, without braces. With the readable topic, they are encoded
+/// once per message.
+fn fields(message: &Routed, spelling: Spelling) -> Cow<'_, str> {
+    let topic = message.topic.as_str();
+    if spelling == Spelling::Canonical && readable(topic) != topic {
+        return Cow::Owned(encode(message, spelling));
+    }
+    let shared = message.encoded(Form::Json, |message| Bytes::from(encode(message, Spelling::Readable)));
+    Cow::Borrowed(std::str::from_utf8(shared).expect("JSON is valid UTF-8"))
+}
+
+fn encode(message: &Routed, spelling: Spelling) -> String {
+    let topic = spelling.apply(message.topic.as_str()).into_owned();
+    let value = TopicValue { topic, content: JsonPayload::of(&message.payload) };
+    let json = serde_json::to_string(&value).expect("all map keys are strings");
+    json[1..json.len() - 1].to_owned()
 }
 
 /// Encodes a delivery as a WebSocket message.
-pub(super) fn on_socket(delivery: &Delivery) -> String {
+pub(super) fn on_socket(delivery: &Delivery, spelling: Spelling) -> String {
     let Delivery { number, identifiers, message, .. } = delivery;
-    let fields = fields(message);
+    let fields = fields(message, spelling);
     let retained = retained(delivery);
     format!(r#"{{"message":{{"number":{number},"subscriptions":{identifiers:?},{fields}{retained}}}}}"#)
 }
 
 /// Encodes a delivery as the data of a server-sent event.
-pub(super) fn as_event(delivery: &Delivery) -> String {
-    format!("{{{}{}}}", fields(&delivery.message), retained(delivery))
+pub(super) fn as_event(delivery: &Delivery, spelling: Spelling) -> String {
+    format!("{{{}{}}}", fields(&delivery.message, spelling), retained(delivery))
 }
 
 const fn retained(delivery: &Delivery) -> &'static str {

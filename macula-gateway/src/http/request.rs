@@ -10,6 +10,7 @@ use axum::http::{HeaderMap, StatusCode};
 use data_encoding::BASE64;
 use macula::Error;
 use macula::pubsub::Pattern;
+use macula::pubsub::spelling::canonical;
 use macula_http::headers::credentials;
 use macula_http::{ConnectionInfo, ErrorCode, Failure, Received};
 use tokio::time::Instant;
@@ -140,8 +141,9 @@ pub(super) async fn sign_in(
     Ok(hub.sign_in(login).await?)
 }
 
+/// Parses a pattern in any spelling.
 pub(super) fn pattern(text: &str) -> Result<Pattern, Failure> {
-    text.parse().map_err(|error| Error::Pattern(error).into())
+    canonical(text).parse().map_err(|error| Error::Pattern(error).into())
 }
 
 #[cfg(test)]

@@ -22,19 +22,19 @@ type Section = macula_http::Section<Request, Users>;
 fn sections() -> Vec<Section> {
     let topics = vec![
         post(
-            "/v1/topics/{topic}",
+            "/v1/topics/{*topic}",
             Users::Clients,
             topics::publish,
             "Publishes the request body unchanged. `Macula-NAME` headers become message headers.",
         ),
         get(
-            "/v1/topics/{topic}",
+            "/v1/topics/{*topic}",
             Users::Clients,
             topics::read,
             "Returns the retained value of a topic, or the retained values of all topics that match a pattern. \
              With `Accept: text/event-stream`, streams messages as they are published.",
         ),
-        delete("/v1/topics/{topic}", Users::Clients, topics::clear, "Clears the retained value of a topic."),
+        delete("/v1/topics/{*topic}", Users::Clients, topics::clear, "Clears the retained value of a topic."),
     ];
     let durable = vec![
         get(

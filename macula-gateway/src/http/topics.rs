@@ -5,6 +5,7 @@ use std::time::Duration;
 use axum::http::HeaderValue;
 use axum::response::{IntoResponse as _, Response};
 use macula::authorization::Right;
+use macula::pubsub::spelling::{Spelling, canonical};
 use macula::pubsub::{Payload, RetainedFound, Turn};
 use macula_http::answer::{Answer, Document, Events, Replicated, json};
 use macula_http::input::{Path, Query};
@@ -59,7 +60,7 @@ impl PublishOptions {
     pub(super) fn message(&self, topic: &str, payload: Payload) -> Result<Outgoing, Failure> {
         check_lifetime(self.for_ms, self.retain)
             .map_err(|failure| failure.hint(Some("add `retain`, or leave it out")))?;
-        let topic = name(topic)?;
+        let topic = name(&canonical(topic))?;
         let lifetime = self.for_ms.map(Duration::from_millis);
         let quality = if self.acknowledged { Quality::AtLeastOnce } else { Quality::AtMostOnce };
         Ok(Outgoing {
@@ -143,9 +144,10 @@ pub(super) async fn read(
     let node = &request.hub.node;
     let RetainedFound { mut values, failed } = node.retained(node.realm(), pattern.as_str()).await?;
     let is_complete = failed == 0;
-    if name(&topic).is_err() {
+    if !pattern.is_exact() {
+        let spelling = Spelling::for_pattern(&topic);
         let shown = |value: macula::pubsub::RetainedMessage| TopicValue {
-            topic: value.topic.to_string(),
+            topic: spelling.apply(value.topic.as_str()).into_owned(),
             content: JsonPayload::of(&visible(value.payload)),
         };
         return Ok(Replicated { answer: Read::All(values.into_iter().map(shown).collect()), is_complete });

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use macula::Name;
 use macula::authorization::Right;
+use macula::pubsub::spelling::Spelling;
 use macula::pubsub::{Pattern, Turn};
 use parking_lot::MutexGuard;
 use tokio::task::JoinHandle;
@@ -42,6 +43,19 @@ impl Attached {
         if let Some(mut state) = self.state() {
             state.reconnects_on_loss = true;
         }
+    }
+
+    /// Switches the session to escaped topics if the client wrote `pattern` with escapes. This outlasts the
+    /// connection, because a client that resumes does not subscribe again.
+    pub(crate) fn adopt_spelling(&self, pattern: &str) {
+        if Spelling::for_pattern(pattern) == Spelling::Canonical {
+            self.session.state.lock().spelling = Spelling::Canonical;
+        }
+    }
+
+    /// Returns the spelling of topics for an HTTP or WebSocket client.
+    pub(crate) fn spelling(&self) -> Spelling {
+        self.session.state.lock().spelling
     }
 
     /// Returns whether this connection still has the session.

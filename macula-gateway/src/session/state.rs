@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use macula::pubsub::Sequence;
+use macula::pubsub::spelling::Spelling;
 use macula::{Message, Name};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -80,6 +81,8 @@ pub(super) struct State {
     pub(super) to_release: Vec<u16>,
     /// Whether any subscription has set `no_local`.
     pub(super) has_no_local: bool,
+    /// The spelling of topics for an HTTP or WebSocket client.
+    pub(super) spelling: Spelling,
     /// Whether any subscription has had QoS 2.
     pub(super) has_exactly_once: bool,
     /// The session's own messages that `no_local` has to filter out.
@@ -149,6 +152,7 @@ impl Session {
             exchanges: Exchanges::new(rand::random::<u64>().max(1)),
             to_release: Vec::new(),
             has_no_local: false,
+            spelling: Spelling::Readable,
             has_exactly_once: false,
             own: VecDeque::new(),
             expires_after: Duration::ZERO,

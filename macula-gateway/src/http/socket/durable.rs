@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use futures_util::FutureExt as _;
 use macula::pubsub::durable::{Delivery, DurableError, DurableSubscription};
+use macula::pubsub::spelling::Spelling;
 use macula::pubsub::{Message, Pattern, SubscribeOptions};
 use macula_http::{ErrorCode, Failure, whole};
 use parking_lot::Mutex;
@@ -59,6 +60,7 @@ struct Consumer {
     /// Id of the `subscribe` request, which each event repeats.
     id: u32,
     pattern: Pattern,
+    spelling: Spelling,
     window: Arc<Window>,
 }
 
@@ -112,7 +114,8 @@ impl Consumers {
         }
         let window = Arc::<Window>::default();
         window.acknowledge(after);
-        let consumer = Consumer { hub, client, responses, id, pattern, window: window.clone() };
+        let spelling = Spelling::for_pattern(&wanted);
+        let consumer = Consumer { hub, client, responses, id, pattern, spelling, window: window.clone() };
         let task = tokio::spawn(consumer.run(name.clone(), after));
         self.0.insert(name, ConsumerHandle { task, window });
         Ok(())
@@ -154,7 +157,8 @@ impl Consumer {
         // Do not report a shutdown. The connection is about to close, and the client resubscribes after reconnecting.
         if failure.code() != ErrorCode::Closed {
             let error = failure.with_names(&self.hub.node).into_info();
-            let ended = json!({ "subscription": self.id, "pattern": self.pattern.as_str(), "error": error });
+            let pattern = self.spelling.apply(self.pattern.as_str());
+            let ended = json!({ "subscription": self.id, "pattern": pattern, "error": error });
             self.responses.send_event(&json!({ "unsubscribed": ended })).await;
         }
     }
@@ -222,7 +226,10 @@ impl Consumer {
 
     /// Sends a message, preceded by a gap of `lost` messages.
     async fn send_message(&self, message: Unacknowledged, lost: u64) {
-        let durable = SubscribedMessage { subscription: self.id, message: DurableMessage::of(&message.0) };
+        let durable = SubscribedMessage {
+            subscription: self.id,
+            message: DurableMessage::of(&message.0, self.spelling),
+        };
         self.client.count_out(message.0.payload.len());
         self.window.push(message);
         self.send_gap(lost).await;

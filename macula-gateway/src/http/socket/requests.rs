@@ -223,12 +223,12 @@ impl Requests {
 
     async fn subscribe(&mut self, command: Command<'_>) -> Result<(), Failure> {
         let id = needed(command.id)?;
-        let Subscribe { pattern: wanted, group, retained } = command.rest()?;
+        let Subscribe { pattern: text, group, retained } = command.rest()?;
         if retained && group.is_some() {
             return Err(macula::Error::Subscribe(macula::pubsub::SubscribeError::RetainedInGroup).into());
         }
         let wanted = Wanted {
-            pattern: pattern(&wanted)?,
+            pattern: pattern(&text)?,
             group: group.map(Into::into),
             quality: Quality::AtLeastOnce,
             raises_quality: true,
@@ -237,6 +237,7 @@ impl Requests {
             keeps_retain_flag: false,
             identifier: Some(id),
         };
+        self.session.adopt_spelling(&text);
         let session = self.session.clone();
         let subscribing =
             async move { session.subscribe(wanted).await.map(|()| json!({})).map_err(Failure::from) };

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use macula::pubsub::spelling::Spelling;
 use macula_http::{ErrorCode, ErrorInfo, Failure};
 use serde::Serialize;
 use serde_json::json;
@@ -132,14 +133,15 @@ pub(super) async fn write(
             // Hold the permit until the write completes.
             Some(QueuedText { text, _room }) = answers.recv() => output.send([text]).await,
             _ = pings.tick() => output.heartbeat().await,
-            withdrawn = session.withdrawn() => output.send([written_withdrawn(withdrawn)]).await,
+            withdrawn = session.withdrawn() => output.send([written_withdrawn(withdrawn, session.spelling())]).await,
             count = session.next(&mut deliveries, BATCH_MAX) => {
                 if count == 0 || client.revocation().is_some() {
                     return CloseReason::Displaced;
                 }
                 deliveries.iter().for_each(|delivery| client.count_out(delivery.message.payload.bytes.len()));
                 let last = deliveries.iter().map(|delivery| delivery.number).max().unwrap_or_default();
-                let sent = output.send(deliveries.drain(..).map(|delivery| on_socket(&delivery))).await;
+                let spelling = session.spelling();
+                let sent = output.send(deliveries.drain(..).map(|delivery| on_socket(&delivery, spelling))).await;
                 if sent.is_ok() && !confirms {
                     session.taken_up_to(last);
                 }
@@ -152,10 +154,9 @@ pub(super) async fn write(
     }
 }
 
-fn written_withdrawn(withdrawn: Withdrawn) -> String {
+fn written_withdrawn(withdrawn: Withdrawn, spelling: Spelling) -> String {
     let Withdrawn { pattern, identifier, error } = withdrawn;
     let error = Failure::from(error).into_info();
-    written(
-        &json!({ "unsubscribed": { "subscription": identifier, "pattern": pattern.as_str(), "error": error } }),
-    )
+    let pattern = spelling.apply(pattern.as_str());
+    written(&json!({ "unsubscribed": { "subscription": identifier, "pattern": pattern, "error": error } }))
 }

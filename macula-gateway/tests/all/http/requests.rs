@@ -58,6 +58,28 @@ async fn retained_value_is_returned_unchanged() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn topics_are_accepted_in_every_spelling() {
+    let gateway = Gateway::http(&[]).await;
+    let sent = gateway.ask("POST /v1/topics/home/K%C3%BCche%201?retain=true", &[], b"on").await;
+    assert_eq!(sent.status, 200);
+    for topic in ["home.K%C3%BCche%201", "home%2FK%C3%BCche%201", "home.K-_c3-_bcche-_201"] {
+        assert_eq!(gateway.ask(&format!("GET /v1/topics/{topic}"), &[], b"").await.body, b"on", "{topic}");
+    }
+    for (pattern, topic) in [("home/+", "home.Küche 1"), ("*.K-_c3-_bcche-_201", "home.K-_c3-_bcche-_201")] {
+        let line = format!("GET /v1/topics/{pattern}");
+        assert_eq!(gateway.ask(&line, &[], b"").await.json()[0]["topic"], topic);
+        let line = format!("{line}?retained=true");
+        let mut events = begin(gateway.addr, &line, &["accept: text/event-stream"], b"").await;
+        read_until(&mut events, &format!(r#"data: {{"topic":"{topic}","#)).await;
+    }
+
+    let wrong = gateway.ask("POST /v1/topics/K%C3%BCche..light", &[], b"").await.json();
+    assert!(wrong["error"]["message"].as_str().unwrap().contains("`Küche..light`"), "{wrong}");
+    let unencoded = gateway.ask("POST /v1/durable/archive?pattern=home/+", &[], b"").await.json();
+    assert!(unencoded["error"]["hint"].as_str().unwrap().contains("%2B"), "{unencoded}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn remote_call_succeeds_and_is_cancelled_on_disconnect() {
     let [a, b] = Gateway::http_pair().await;
     let handler = |call: Call| async move {

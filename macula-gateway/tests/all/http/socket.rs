@@ -64,6 +64,19 @@ impl Client {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn resumed_session_keeps_the_spelling_of_its_patterns() {
+    let gateway = Gateway::http(&[]).await;
+    for (pattern, topic) in [("+/Küche", "home.Küche"), ("*.K-_c3-_bcche", "home.K-_c3-_bcche")] {
+        let (mut first, welcome) = Client::connect(gateway.addr, json!({})).await;
+        first.ask(json!({ "id": 2, "do": "subscribe", "pattern": pattern })).await.unwrap();
+        let resume = json!({ "resume": { "session": welcome["session"] } });
+        let (mut second, _) = Client::connect(gateway.addr, resume).await;
+        second.send(json!({ "do": "publish", "topic": "home/Küche", "payload": 1 })).await;
+        assert_eq!(second.next().await.unwrap()["message"]["topic"], topic);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn every_command_refuses_unknown_repeated_and_inapplicable_keys() {
     let gateway = Gateway::http(&[]).await;
     let (mut client, _) = Client::connect(gateway.addr, json!({})).await;
