@@ -113,6 +113,23 @@ const unreachable = (message, mayHaveRun = false) => new MaculaError({ code: 'un
 const invalid = (message) => new MaculaError({ code: 'invalid', message });
 
 /**
+ * Returns the same key for all spellings of a pattern, because the gateway treats them as one subscription.
+ * @param {string} pattern
+ * @param {string} [group]
+ */
+function interestKey(pattern, group) {
+  const escaped = (/** @type {string} */ text) =>
+    [...new TextEncoder().encode(text)].map((byte) => `-_${byte.toString(16).padStart(2, '0')}`).join('');
+  const segment = (/** @type {string} */ level) => {
+    if (level === '+') return '*';
+    return level === '#' ? level : level.replace(/-(?=_)|[^\w-]/gu, escaped) || '-_';
+  };
+  const text = String(pattern);
+  const isMqtt = text === '+' || text.includes('/');
+  return JSON.stringify([isMqtt ? text.split('/').map(segment).join('.') : text.replace(/[^\w.*#-]/gu, escaped), group]);
+}
+
+/**
  * Connects to a gateway. `address` is its `gateway.http` listener, such as `ws://127.0.0.1:8081`, or a
  * `wss://` URL for `gateway.http_tls`. Rejects if the gateway is unreachable or refuses the user.
  * @param {string | URL} address
@@ -210,7 +227,7 @@ export class Mesh extends EventTarget {
       if (retained || group !== undefined) throw invalid('`durable` cannot be combined with `retained` or `group`');
       return this.#subscribeDurably(durable, pattern, listener, onEnd);
     }
-    const key = JSON.stringify([pattern, group]);
+    const key = interestKey(pattern, group);
     const earlier = this.#interests.get(key);
     const interest = earlier ?? { ids: new Set(), isActive: false, pattern, group, retained, listeners: new Map(), onEnd: new Map() };
     interest.onEnd.set(listener, onEnd);
@@ -517,7 +534,7 @@ export class Mesh extends EventTarget {
    * @param {MaculaError} error
    */
   #withdraw(interest, error) {
-    this.#interests.delete(JSON.stringify([interest.pattern, interest.group]));
+    this.#interests.delete(interestKey(interest.pattern, interest.group));
     for (const onEnd of interest.onEnd.values()) notify(onEnd, error);
   }
 

@@ -93,6 +93,17 @@ test('each listener gets its own retained values and unsubscribes independently'
   assert.deepEqual([first, second], [['cold'], ['cold', 'warm']]);
 });
 
+test('two spellings of a pattern share one subscription', async (context) => {
+  const home = await client(context);
+  const topics = [];
+  await home.subscribe('Küche.*', ({ topic }) => topics.push(topic));
+  const stop = await home.subscribe('Küche/+', () => {});
+  await stop();
+  await home.publish('Küche/Licht 1', 'on');
+  await until('the message arrives', () => topics.length === 1);
+  assert.deepEqual(topics, ['Küche.Licht 1']);
+});
+
 test('clients and nodes call each other', async (context) => {
   const [home, other] = [await client(context), await client(context)];
   const stopped = Promise.withResolvers?.() ?? deferred();

@@ -19,6 +19,7 @@ from websockets.protocol import State
 from . import _watchdog
 from ._content import MESSAGE_BYTES_MAX, RECEIVED_BYTES_MAX, Content, decode, encode, parse, serialize
 from ._errors import MaculaError, Unsent, unreachable
+from ._spelling import canonical
 from ._subscription import AckTracker, DurableSubscription, Message, Subscription
 from ._watchdog import WatchedConnection
 
@@ -208,7 +209,7 @@ class Mesh:
         if durable is not None:
             return await self._subscribe_durably(pattern, durable)
         subscription = Subscription(pattern, group, retained, self._leave)
-        interest = self._interests.setdefault((pattern, group), _Interest())
+        interest = self._interests.setdefault((canonical(pattern), group), _Interest())
         interest.subscriptions[subscription] = 0
         try:
             if retained or not interest.is_active:
@@ -536,7 +537,7 @@ class Mesh:
 
     def _forget(self, subscription: Subscription) -> bool:
         """Removes a subscription and returns whether it was the last one with its pattern and group."""
-        key = (subscription.pattern, subscription.group)
+        key = (canonical(subscription.pattern), subscription.group)
         interest = self._interests.get(key)
         if not interest or interest.subscriptions.pop(subscription, None) is None or interest.subscriptions:
             return False

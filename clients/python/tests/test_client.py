@@ -78,6 +78,15 @@ async def test_each_subscription_has_its_own_retained_values(node):
         assert (await anext(second)).content == "warm"
 
 
+async def test_two_spellings_of_a_pattern_share_one_subscription(node):
+    async with macula.connect(f"ws://{node.gateway}") as mesh:
+        first = await mesh.subscribe("Küche.*")
+        second = await mesh.subscribe("Küche/+")
+        await second.end()
+        await mesh.publish("Küche/Licht 1", "on")
+        assert (await anext(first)).topic == "Küche.Licht 1"
+
+
 async def test_calls_go_both_ways(node):
     async with macula.connect(f"ws://{node.gateway}") as mesh, macula.connect(f"ws://{node.gateway}") as other:
         stopped = asyncio.Event()
