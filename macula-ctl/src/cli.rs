@@ -11,6 +11,7 @@ mod durable;
 mod groups;
 mod health;
 mod help;
+mod import;
 mod mesh;
 mod monitoring;
 #[cfg(test)]
@@ -39,6 +40,7 @@ pub(crate) use groups::{
 };
 pub(crate) use health::{Health, Metrics};
 use help::no_node;
+pub(crate) use import::{ImportCommand, ImportMosquitto};
 use macula_console::api;
 pub(crate) use mesh::{CertCommand, Invite, InviteCommand, MeshCommand, PassphraseSource, StoppedNodeArgs};
 pub(crate) use monitoring::{DebugCommand, Events, Top};
@@ -107,6 +109,7 @@ impl Command {
             Self::User(command) if command.file().is_some() => {
                 "`--file` edits a file without contacting a node"
             }
+            Self::Import(_) => "`import` sets up a new node; `--to DIR` selects its directory",
             Self::Completions { .. } | Self::Man { .. } => "this command does not contact a node",
             Self::Bench(bench) if bench.target().is_elsewhere() => {
                 "`--join` and `--alone` already select the mesh"
@@ -254,6 +257,9 @@ pub(crate) enum Command {
     /// Manage gateway users and their passwords
     #[command(subcommand)]
     User(UserCommand),
+    /// Set up a node that replaces a mosquitto broker
+    #[command(subcommand, arg(no_node()))]
+    Import(ImportCommand),
     /// Show or change the seed addresses used to join a mesh
     #[command(subcommand)]
     Seeds(SeedsCommand),

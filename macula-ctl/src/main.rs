@@ -127,6 +127,7 @@ async fn run(cli: Cli) -> Result<(), CliError> {
         Command::Clients(args) => clients::clients(&node().await?, args).await,
         Command::Links => clients::links(&node().await?).await,
         Command::User(command) => clients::user(global, command).await,
+        Command::Import(command) => commands::import::import(command).await,
         Command::Seeds(command) => manage::seeds(&node().await?, &command).await,
         Command::Tags(command) => manage::tags(&node().await?, command).await,
         Command::Log(LogArgs { command: Some(command), .. }) => logs::log(&node().await?, command).await,

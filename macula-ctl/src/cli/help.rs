@@ -19,7 +19,7 @@ const GROUPS: [(&str, &[&str]); 9] = [
     ("Shared state and coordination", &["state", "lock", "election", "log", "raft"]),
     ("Nodes and membership", &["nodes", "join", "leave", "seeds", "tags", "config"]),
     ("Security", &["mesh", "invite", "cert", "authz", "token"]),
-    ("Gateway", &["clients", "user", "links"]),
+    ("Gateway", &["clients", "user", "links", "import"]),
     ("Monitoring", &["top", "health", "events", "metrics", "bench"]),
     ("Troubleshooting", &["check", "trace", "peers", "routing-table", "lookup", "trees", "debug"]),
     ("Shell integration", &["context", "completions", "man"]),

@@ -15,6 +15,7 @@ pub(crate) mod generate;
 pub(crate) mod groups;
 pub(crate) mod health;
 mod ids;
+pub(crate) mod import;
 pub(crate) mod inspect;
 mod lines;
 mod lock_run;

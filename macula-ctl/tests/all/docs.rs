@@ -68,6 +68,7 @@ pages! {
     guide_deployment: "docs/guide/3-deployment.md";
     guide_operations_needs_curl: "docs/guide/4-operations.md";
     guide_sites: "docs/guide/6-sites.md";
+    guide_migration_needs_mosquitto: "docs/guide/7-mosquitto.md";
 }
 
 #[test]

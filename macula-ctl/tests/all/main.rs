@@ -31,6 +31,7 @@ mod files;
 mod gateway;
 mod gateway_tls;
 mod health;
+mod import;
 mod input;
 mod leader_calls;
 mod links;

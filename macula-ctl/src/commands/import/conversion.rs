@@ -1,0 +1,114 @@
+//! The result of converting a configuration: settings, files, and notes on what was not converted.
+
+use std::fmt::{self, Display};
+use std::path::{Path, PathBuf};
+
+use serde::Serialize;
+
+use super::conf::{Directive, Section};
+use super::directives;
+
+/// The files and settings of the new node. Nothing is on disk yet.
+#[derive(Debug, Default)]
+pub(super) struct Conversion {
+    /// The directory for the generated files.
+    pub(super) directory: PathBuf,
+    /// The keys of the `[gateway]` section.
+    pub(super) gateway: Table,
+    /// The keys of the `[pubsub]` section.
+    pub(super) pubsub: Table,
+    pub(super) policy_file: Option<PathBuf>,
+    pub(super) files: Vec<GeneratedFile>,
+    pub(super) notes: Vec<Note>,
+}
+
+impl Conversion {
+    /// Adds a file and returns its path.
+    pub(super) fn add_file(&mut self, name: &str, content: String, is_secret: bool) -> PathBuf {
+        let path = self.directory.join(name);
+        self.files.push(GeneratedFile { path: path.clone(), content, is_secret });
+        path
+    }
+
+    /// Records that a directive was not converted, or only in part.
+    pub(super) fn note(&mut self, directive: &Directive, consequence: impl Into<String>) {
+        self.notes.push(Note {
+            file: directive.file().display().to_string(),
+            line: directive.line,
+            directive: directive.name.clone(),
+            consequence: consequence.into(),
+        });
+    }
+
+    /// Records a note for each directive that remains in a section.
+    pub(super) fn note_rest(&mut self, section: &Section) {
+        for directive in &section.0 {
+            self.note(directive, directives::consequence(&directive.name));
+        }
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct GeneratedFile {
+    pub(super) path: PathBuf,
+    pub(super) content: String,
+    /// Whether the file contains passwords or their hashes.
+    pub(super) is_secret: bool,
+}
+
+/// A line that was not converted. Its value is omitted, because it may be a password.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+pub(super) struct Note {
+    pub(super) file: String,
+    pub(super) line: usize,
+    pub(super) directive: String,
+    pub(super) consequence: String,
+}
+
+impl Display for Note {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}:{}: {}: {}", self.file, self.line, self.directive, self.consequence)
+    }
+}
+
+/// The `key = value` lines of a TOML table.
+#[derive(Debug, Default)]
+pub(super) struct Table(String);
+
+impl Table {
+    /// Adds a number, a boolean or a value that is already in TOML syntax.
+    pub(super) fn set(&mut self, key: &str, value: impl Display) {
+        self.0 += &format!("{key} = {value}\n");
+    }
+
+    pub(super) fn set_text(&mut self, key: &str, text: &str) {
+        self.set(key, quoted(text));
+    }
+
+    /// Adds a path, if there is one.
+    pub(super) fn set_path(&mut self, key: &str, path: Option<&Path>) {
+        if let Some(path) = path {
+            self.set_text(key, &path.to_string_lossy());
+        }
+    }
+
+    /// Adds an array of values that are in TOML syntax, unless it is empty.
+    pub(super) fn set_list(&mut self, key: &str, items: &[String]) {
+        match items {
+            [] => {}
+            [item] => self.set(key, format!("[{item}]")),
+            _ => self.set(key, format!("[\n  {},\n]", items.join(",\n  "))),
+        }
+    }
+}
+
+impl Display for Table {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+/// Formats a TOML string, which differs from a JSON string only in that DEL must be escaped.
+pub(super) fn quoted(text: &str) -> String {
+    serde_json::Value::from(text).to_string().replace('\u{7f}', "\\u007f")
+}

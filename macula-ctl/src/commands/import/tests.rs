@@ -1,0 +1,272 @@
+//! Conversions of configurations that need no running node.
+
+use std::fs;
+
+use super::{config_text, convert, shell_word};
+use crate::error::CliError;
+
+const HASH: &str = "$6$c2FsdA==$aGFzaA==";
+
+/// The generated files by name, and the notes, with `DIR` for the directory of the input.
+struct Imported {
+    files: Vec<(String, String)>,
+    notes: Vec<String>,
+}
+
+impl Imported {
+    fn file(&self, name: &str) -> &str {
+        self.files.iter().find(|file| file.0 == name).map_or("", |file| file.1.as_str())
+    }
+
+    /// Returns the value of a key in the configuration.
+    fn value(&self, key: &str) -> Option<&str> {
+        let prefix = format!("{key} = ");
+        let value = self.file("macula.toml").lines().find_map(|line| line.strip_prefix(prefix.as_str()));
+        value.map(|value| value.trim_matches('"'))
+    }
+
+    #[track_caller]
+    fn assert_note(&self, place: &str, words: &str) {
+        let is_noted = self.notes.iter().any(|note| note.contains(place) && note.contains(words));
+        assert!(is_noted, "no note on {place} says `{words}`: {:#?}", self.notes);
+    }
+}
+
+/// Converts `conf`, with `files` beside it and a password file named `passwd`.
+fn try_import(conf: &str, files: &[(&str, &str)]) -> Result<Imported, CliError> {
+    let directory = tempfile::tempdir().unwrap();
+    let root = directory.path();
+    let shown = root.to_str().unwrap();
+    let passwords = format!("anna:{HASH}\nben:{HASH}\n");
+    for (name, content) in [("mosquitto.conf", conf), ("passwd", passwords.as_str())].iter().chain(files) {
+        let path = root.join(name);
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(path, content.replace("DIR", shown)).unwrap();
+    }
+    let (conversion, _) = convert(&root.join("mosquitto.conf"), root)?;
+    let mut files =
+        vec![("macula.toml".to_owned(), config_text(&conversion, root, None).replace(shown, "DIR"))];
+    for file in &conversion.files {
+        let name = file.path.file_name().unwrap().to_str().unwrap();
+        files.push((name.to_owned(), file.content.replace(shown, "DIR")));
+    }
+    let notes = conversion.notes.iter().map(|note| note.to_string().replace(shown, "DIR")).collect();
+    Ok(Imported { files, notes })
+}
+
+fn import(conf: &str, files: &[(&str, &str)]) -> Imported {
+    try_import(conf, files).unwrap()
+}
+
+fn import_acl(acl: &str) -> Imported {
+    import("listener 1883 0.0.0.0\npassword_file passwd\nacl_file acl\n", &[("acl", acl)])
+}
+
+#[test]
+fn debian_default_serves_anonymous_clients_on_loopback() {
+    let conf = "pid_file /run/mosquitto/mosquitto.pid\n\npersistence true\n\
+                log_dest file /var/log/mosquitto/mosquitto.log\ninclude_dir DIR/conf.d\n";
+    let imported = import(conf, &[("conf.d/README", "Any files placed in this directory")]);
+    assert_eq!(imported.value("mqtt"), Some("127.0.0.1:1883"));
+    assert_eq!(imported.value("anonymous"), Some("local"));
+    assert_eq!(imported.value("users_file"), None);
+    imported.assert_note("DIR/mosquitto.conf:4: log_dest", "stderr");
+    assert_eq!(imported.notes.len(), 3);
+}
+
+#[test]
+fn included_files_are_read_in_order_and_not_recursively() {
+    let files = [
+        ("conf.d/a.conf", "\u{feff}listener 1884 0.0.0.0 # house\r\nallow_anonymous true \r\n"),
+        ("conf.d/B.conf", "allow_anonymous false\npassword_file passwd\ninclude_dir nested\n"),
+        ("conf.d/c.conf.disabled", "allow_anonymous true\n"),
+        ("nested/d.conf", "allow_anonymous true\n"),
+    ];
+    let imported = import("include_dir conf.d\n", &files);
+    assert_eq!(imported.value("mqtt"), Some("0.0.0.0:1884"));
+    assert_eq!(imported.value("anonymous"), Some("never"));
+    imported.assert_note("B.conf:3: include_dir", "ignores");
+}
+
+#[test]
+fn docker_paths_are_found_beside_the_configuration() {
+    let conf = "persistence_location /mosquitto/data/\nlistener 1883\nsocket_domain ipv4\n\
+                listener 9001 0.0.0.0\nprotocol websockets\npassword_file /mosquitto/config/passwd\n";
+    let imported = import(conf, &[]);
+    assert_eq!(imported.value("mqtt"), Some("0.0.0.0:1883"));
+    assert_eq!(imported.value("mqtt_ws"), Some("0.0.0.0:9001"));
+    assert_eq!(imported.value("origins"), Some("[\"*\"]"));
+    assert_eq!(imported.value("anonymous"), Some("never"), "local clients need a password too");
+    assert_eq!(imported.file("users"), format!("anna:{HASH}\nben:{HASH}\n"));
+}
+
+#[test]
+fn home_assistant_add_on_keeps_its_listeners_but_admits_no_client() {
+    let tls = "cafile chain.pem\ncertfile chain.pem\nkeyfile key.pem\nrequire_certificate false\n";
+    let conf = format!(
+        "protocol mqtt\nuser root\nauth_plugin /usr/share/mosquitto/go-auth.so\nauth_opt_jwt_secret hunter2\n\
+         allow_anonymous true\npassword_file passwd\nlistener 1883\nlistener 1884\nprotocol websockets\n\
+         listener 8883\nprotocol mqtt\n{tls}listener 8884\nprotocol websockets\n{tls}"
+    );
+    let imported = import(&conf, &[("chain.pem", ""), ("key.pem", "")]);
+    for (key, port) in [("mqtt", ":1883"), ("mqtt_ws", ":1884"), ("mqtt_tls", ":8883"), ("http_tls", ":8884")]
+    {
+        assert!(imported.value(key).unwrap().ends_with(port), "{key}");
+    }
+    assert_eq!(imported.value("key_file"), Some("DIR/key.pem"));
+    assert_eq!(imported.value("client_ca_file"), None, "`cafile` alone admits no certificates");
+    assert_eq!(imported.value("anonymous"), Some("never"));
+    assert_eq!((imported.value("users_file"), imported.file("users")), (Some("DIR/users"), ""));
+    imported.assert_note(":3: auth_plugin", "admit no client");
+    assert!(!imported.notes.concat().contains("hunter2"));
+}
+
+#[test]
+fn restrictions_without_an_equivalent_fail_closed() {
+    let open = "port 1884\nbind_address 0.0.0.0\nallow_anonymous true\n";
+    assert_eq!(import(open, &[]).value("anonymous"), Some("always"));
+    for line in ["clientid_prefixes secure-", "acl_fiel acl", "global_plugin dynsec.so"] {
+        let imported = import(&format!("{open}{line}\n"), &[]);
+        assert_eq!(imported.value("anonymous"), Some("never"), "{line}");
+        imported.assert_note(":4: ", "no client");
+    }
+    for line in ["mount_point guests/", "psk_hint house", "bind_interface eth0", "require_certificate true"] {
+        let imported = import(&format!("{open}{line}\n"), &[]);
+        assert_eq!(imported.value("mqtt"), None, "{line}");
+        imported.assert_note(":4: ", "not opened");
+    }
+}
+
+#[test]
+fn listeners_share_the_stricter_settings_or_stay_closed() {
+    let files = [("acl", "topic read #\n"), ("other", "")];
+    let local = "per_listener_settings true\nlistener 1883 127.0.0.1\nallow_anonymous true\n";
+    let remote = "listener 9001 0.0.0.0\nprotocol websockets\npassword_file passwd\nacl_file acl\n";
+    let imported = import(&format!("{local}{remote}"), &files);
+    assert_eq!(imported.value("mqtt"), Some("127.0.0.1:1883"));
+    assert_eq!(imported.value("anonymous"), Some("never"));
+    assert_eq!(imported.value("policy_file"), Some("DIR/policy.toml"));
+    imported.assert_note(":2: listener", "anonymous clients are refused");
+
+    let imported = import(&format!("{local}acl_file other\n{remote}"), &files);
+    assert_eq!((imported.value("mqtt"), imported.value("mqtt_ws")), (None, Some("0.0.0.0:9001")));
+    imported.assert_note(":2: listener", "not opened");
+}
+
+#[test]
+fn client_certificates_neither_replace_nor_admit_passwords() {
+    let files = [("ca.pem", ""), ("crl.pem", ""), ("chain.pem", ""), ("key.pem", "")];
+    let conf = "password_file passwd\nlistener 8883 0.0.0.0\ncertfile chain.pem\nkeyfile key.pem\n\
+                cafile ca.pem\ncrlfile crl.pem\nrequire_certificate true\n";
+    assert_eq!(import(conf, &files).value("mqtt_tls"), None, "mosquitto demands both");
+    let imported = import(&format!("{conf}use_identity_as_username true\n"), &files);
+    assert_eq!(imported.value("client_ca_file"), Some("DIR/ca.pem"));
+    assert_eq!(imported.value("client_crl_file"), Some("DIR/crl.pem"));
+    assert_eq!(imported.file("users"), "");
+}
+
+#[test]
+fn unusable_password_entries_are_reported_without_their_secrets() {
+    let passwords = format!(" anna : {HASH} \r\nben:hunter2\nanonymous:{HASH}\ndora:{HASH}\ndora:$6$x$y\n");
+    let imported = import("password_file users.txt\n", &[("users.txt", passwords.as_str())]);
+    assert_eq!(imported.file("users"), format!("anna:{HASH}\n"));
+    for line in 2..=4 {
+        imported.assert_note(&format!("users.txt:{line}:"), "cannot sign in");
+    }
+    assert!(!imported.notes.concat().contains("hunter2"));
+}
+
+#[test]
+fn acl_rules_reach_only_their_users() {
+    let imported = import_acl(
+        "topic read open/#\nuser anna\ntopic write  my room/+\ntopic deny v1.0\npattern write tele/%u/%c\n\
+         user anonymous\ntopic secret\nuser ben\ntopic read #\n",
+    );
+    let expected = r##"
+[all_users]
+publish = ["tele/{user}/{client}"]
+
+[user."anna"]
+deny_publish = ["v1-_2e0"]
+deny_subscribe = ["v1-_2e0"]
+publish = ["my room/+"]
+
+[user."anonymous"]
+subscribe = ["open/#"]
+
+[user."ben"]
+deny_subscribe = ["$SYS/#"]
+subscribe = ["#"]
+"##;
+    assert!(imported.file("policy.toml").ends_with(expected), "{}", imported.file("policy.toml"));
+    imported.assert_note("acl:6: user", "reserved");
+}
+
+#[test]
+fn narrowed_acl_rules_are_reported() {
+    let imported = import_acl(
+        "pattern read a/#\npattern deny a/b\npattern write dev-%c\npattern write by-%u\n\
+         user anna\ntopic read #\ntopic read $SYS/broker/uptime\n",
+    );
+    imported.assert_note("acl:3: pattern", "allows nothing");
+    imported.assert_note("acl:6: topic", "line 2 now overrides it");
+    imported.assert_note("acl:7: topic", "wildcard in line 6");
+    assert!(imported.file("policy.toml").ends_with("[user.\"ben\"]\npublish = [\"by-ben\"]\n"));
+}
+
+#[test]
+fn bridges_keep_their_mappings_and_hide_their_passwords() {
+    let conf = "connection my.cloud\naddress broker.example.org:8883 spare.example.org\n\
+                bridge_cafile ca.pem\nremote_username house\nremote_password a # secret\n\
+                remote_clientid h1\nnotifications false\ntopic # both 1 \"\" house/ # all\ntopic \"a b\"\n\
+                connection keyed\naddress old.example.org\nbridge_psk 00\ntopic #\n";
+    let imported = import(conf, &[("ca.pem", "")]);
+    let expected = r##"[bridge.my-cloud]
+url = "mqtts://broker.example.org:8883"
+certificate_file = "DIR/ca.pem"
+user = "house"
+password_file = "DIR/bridge-my-cloud.password"
+client_id = "h1"
+topics = [
+  { filter = "#", direction = "both", qos = 1, prefix_there = "house/" },
+  { filter = "a b", direction = "out", qos = 0 },
+]
+"##;
+    assert_eq!(imported.file("links.toml"), expected);
+    assert_eq!(imported.file("bridge-my-cloud.password"), "a # secret\n");
+    imported.assert_note(":2: address", "only the first");
+    imported.assert_note(":12: bridge_psk", "not converted");
+}
+
+#[test]
+fn limits_are_converted() {
+    let conf = "listener 1883\nmax_connections 50\nmax_queued_messages 200\nmessage_size_limit 2000000\n\
+                persistent_client_expiration 2w\nmax_queued_bytes 10\n";
+    let imported = import(conf, &[]);
+    let keys =
+        ["clients_max", "queue_messages_max", "payload_bytes_max", "session_expiry_max", "queue_bytes_max"];
+    assert_eq!(keys.map(|key| imported.value(key).unwrap()), ["50", "200", "2000000", "14d", "65536"]);
+    imported.assert_note(":6: max_queued_bytes", "out of range");
+}
+
+#[test]
+fn mistakes_are_reported_with_their_line() {
+    for (conf, acl, place) in [
+        ("\nallow_anonymous yes\n", "", "mosquitto.conf:2:"),
+        ("listener mqtt\n", "", "mosquitto.conf:1:"),
+        ("acl_file missing\n", "", "mosquitto.conf:1:"),
+        ("acl_file acl\nper_listener_settings true\n", "", "mosquitto.conf:2:"),
+        ("topic #\n", "", "mosquitto.conf:1:"),
+        ("acl_file acl\n", "topic a\ntopic my room\n", "acl:2:"),
+        ("acl_file acl\n", "topic deny a/#/b\n", "acl:1:"),
+    ] {
+        let error = try_import(conf, &[("acl", acl)]).err().expect(conf);
+        assert!(error.to_string().contains(place), "{conf}: {error}");
+    }
+}
+
+#[test]
+fn start_command_is_quoted() {
+    assert_eq!(shell_word("/etc/macula/macula.toml"), "/etc/macula/macula.toml");
+    assert_eq!(shell_word("/srv/anna's $x"), r"'/srv/anna'\''s $x'");
+}

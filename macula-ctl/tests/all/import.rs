@@ -1,0 +1,349 @@
+//! `import mosquitto`, with the imported node running and compared to a real mosquitto.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+use std::net::TcpStream;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+
+use macula_testkit::process::Process;
+use macula_testkit::{TIMEOUT, reserve_port};
+use serde_json::Value;
+
+use crate::support::{NodeProcess, Outcome, User};
+
+/// The password of all users, and its hash from `mosquitto_passwd`.
+const PASSWORD: &str = "secret";
+const HASH: &str = "$7$101$OeSvI54RJcQo4747$nXsuZH6MCso71llqbtBrjFFH6AXhm+GmI4Xe/8mdHRVE96k3qmUvHQqIaoOqBjTED8x90GgO1zYK/mc6rYKueg==";
+
+const USERS: [&str; 5] = ["admin", "anna", "ben", "dr. who", "a+b"];
+
+#[test]
+fn imported_node_needs_passwords_and_admits_no_other_node() {
+    let house = House::new("log_dest stdout\n", None);
+    let outcome = house.import(&[]);
+    assert_eq!(outcome.code(), 0, "{outcome:?}");
+    let printed = outcome.stdout();
+    assert!(printed.contains("mosquitto.conf:4: log_dest: "), "{printed}");
+    let start = format!("macula_ctl start --config {}\n", house.path("new/macula.toml").display());
+    assert!(printed.ends_with(&start), "{printed}");
+    assert_eq!(fs::metadata(house.path("new/users")).unwrap().permissions().mode() & 0o777, 0o600);
+
+    let node = house.start_node();
+    assert!(Client::connect(house.port, None, "a").is_none(), "local clients need a password");
+    assert!(Client::connect(house.port, Some("mallory"), "a").is_none());
+    assert!(Client::connect(house.port, Some("anna"), "a").unwrap().publish("home/door", "open", false));
+    assert_eq!(house.user.json(&["mesh", "show"])["closed"], true);
+
+    node.kill();
+    fs::remove_dir_all(house.path("new/data")).unwrap();
+    let config = house.path("new/macula.toml");
+    let outcome = house.user.ctl(&["start", "--listen", "127.0.0.1:0", "--config", config.to_str().unwrap()]);
+    assert!(outcome.code() != 0 && outcome.stderr().contains("node.id"), "{outcome:?}");
+}
+
+#[test]
+fn files_are_replaced_only_with_consent_and_all_together() {
+    let house = House::new("", Some("topic read #\n"));
+    let users = house.path("new/users");
+    fs::create_dir(house.path("new")).unwrap();
+    fs::write(&users, "mine").unwrap();
+    fs::set_permissions(&users, fs::Permissions::from_mode(0o644)).unwrap();
+    let assert_unchanged = |outcome: Outcome, code: i32| {
+        assert_eq!(outcome.code(), code, "{outcome:?}");
+        assert_eq!(fs::read_dir(house.path("new")).unwrap().count(), 1);
+        assert_eq!(fs::read_to_string(&users).unwrap(), "mine");
+    };
+    let conf = house.path("mosquitto.conf");
+    let typed = format!("import mosquitto '{}' --to '{}'", conf.display(), house.path("new").display());
+    assert_unchanged(house.import(&[]), 9);
+    assert_unchanged(house.user.ctl_in_terminal(&typed, "n\n"), 9);
+    // No broker is running.
+    assert_unchanged(house.import(&["--force", "--retained"]), 10);
+    let valid = fs::read_to_string(&conf).unwrap();
+    fs::write(&conf, format!("{valid}certfile passwd\nkeyfile passwd\n")).unwrap();
+    assert_unchanged(house.import(&["--force"]), 2);
+
+    fs::write(&conf, valid).unwrap();
+    assert_eq!(house.user.ctl_in_terminal(&typed, "y\n").code(), 0);
+    assert!(fs::read_to_string(&users).unwrap().contains(HASH));
+    assert_eq!(fs::metadata(&users).unwrap().permissions().mode() & 0o777, 0o600);
+    let first = fs::read_to_string(house.path("new/macula.toml")).unwrap();
+    assert_eq!(house.import(&["--force"]).code(), 0);
+    assert_eq!(fs::read_to_string(house.path("new/macula.toml")).unwrap(), first, "the node keeps its id");
+}
+
+#[test]
+fn retained_messages_survive_the_takeover_of_the_port_needs_mosquitto() {
+    // More messages than mosquitto queues for a client that acknowledges them one by one.
+    let house = House::new("max_queued_messages 100\n", None);
+    let mut topics: BTreeSet<String> = (0..150).map(|number| format!("house/{number}")).collect();
+    topics.extend(["Küche/v1.0 lamp", "/leading"].map(String::from));
+    let mosquitto = house.start_mosquitto();
+    // The node keeps its default queue.
+    let conf = house.path("mosquitto.conf");
+    fs::write(&conf, fs::read_to_string(&conf).unwrap().replace("max_queued_messages 100\n", "")).unwrap();
+    let mut publisher = Client::connect(house.port, Some("anna"), "p").unwrap();
+    for topic in &topics {
+        assert!(publisher.publish(topic, topic, true));
+    }
+    let outcome = house.import(&["--retained", "--user", "ben", "-o", "json"]);
+    let report: Value = serde_json::from_str(&outcome.stdout()).unwrap();
+    assert_eq!(report["retained"], topics.len(), "{report}");
+    drop(mosquitto);
+
+    let _node = house.start_node();
+    let mut subscriber = Client::connect(house.port, Some("anna"), "s").unwrap();
+    subscriber.subscribe("#");
+    while !topics.is_empty() {
+        let (topic, payload) = subscriber.receive();
+        assert!(topic == payload && topics.remove(&topic), "{topic}: {payload}");
+    }
+}
+
+/// Rules that convert exactly. `admin` publishes the messages that the other users try to read.
+const EXACT_ACL: &str = "\
+topic read open/#
+topic write open/door
+pattern read end
+user anna
+topic home/#
+topic deny home/safe/#
+topic read  my room/+
+pattern write tele/%u/#
+user ben
+topic read #
+topic write +/door
+topic deny cmnd/#
+user dr. who
+topic write v1.0
+pattern readwrite cmnd/%c
+pattern deny home/safe/key
+pattern write by-%u
+user admin
+topic readwrite #
+topic readwrite $aws/#
+";
+
+/// Further rules that a policy can only approximate.
+const NARROWED_ACL: &str = "\
+pattern readwrite open/#
+pattern deny open/%u
+pattern deny tele/x%c/#
+pattern write by-%c
+user ben
+topic read $aws/door
+";
+
+const TOPICS: [&str; 18] = [
+    "open",
+    "open/door",
+    "open/anna",
+    "home",
+    "home/door",
+    "home/safe/key",
+    "my room/lamp",
+    "my room/lamp/2",
+    "tele/anna/state",
+    "tele/dr. who",
+    "tele/anonymous",
+    "cmnd/lamp",
+    "cmnd/plug.1",
+    "by-anna",
+    "by-lamp",
+    "v1.0",
+    "v1/0",
+    "$aws/door",
+];
+
+#[test]
+fn access_decisions_equal_those_of_mosquitto_needs_mosquitto() {
+    let users = [None, Some("anna"), Some("ben"), Some("dr. who")];
+    let (original, imported) = permissions(EXACT_ACL, &users, &["lamp", "plug.1", "anna"]);
+    assert!(original.len() > 50, "{original:#?}");
+    assert_eq!(imported, original);
+}
+
+#[test]
+fn approximated_rules_never_grant_more_needs_mosquitto() {
+    let acl = format!("{EXACT_ACL}{NARROWED_ACL}user a+b\ntopic read end\n");
+    let users = [None, Some("anna"), Some("ben")];
+    let (original, imported) = permissions(&acl, &users, &["lamp", "cmnd/lamp", "*"]);
+    assert_eq!(imported.difference(&original).next(), None);
+    assert!((50..original.len()).contains(&imported.len()), "{imported:#?}");
+}
+
+/// Returns the operations that mosquitto allows, and those that the imported node allows.
+fn permissions(acl: &str, users: &[Option<&str>], ids: &[&str]) -> (BTreeSet<String>, BTreeSet<String>) {
+    let house = House::new("allow_anonymous true\n", Some(acl));
+    let probe = || {
+        let mut allowed = BTreeSet::new();
+        let mut admin = Client::connect(house.port, Some("admin"), "admin").unwrap();
+        for (user, id) in users.iter().flat_map(|user| ids.iter().map(move |id| (*user, *id))) {
+            let round = format!("{user:?} {id}");
+            let mut client = Client::connect(house.port, user, id).unwrap();
+            for topic in TOPICS {
+                if client.publish(topic, "own", false) {
+                    allowed.insert(format!("{round} writes {topic}"));
+                }
+            }
+            client.subscribe("#");
+            client.subscribe("$aws/#");
+            for topic in TOPICS.into_iter().chain(["end"]) {
+                admin.publish(topic, &round, false);
+            }
+            loop {
+                match client.receive() {
+                    (_, payload) if payload != round => {}
+                    (topic, _) if topic == "end" => break,
+                    (topic, _) => _ = allowed.insert(format!("{round} reads {topic}")),
+                }
+            }
+        }
+        // Mosquitto applies no `pattern` to a name with a wildcard.
+        if Client::connect(house.port, Some("a+b"), "lamp").unwrap().publish("cmnd/lamp", "own", false) {
+            allowed.insert("a+b writes cmnd/lamp".to_owned());
+        }
+        allowed
+    };
+    let mosquitto = house.start_mosquitto();
+    let original = probe();
+    drop(mosquitto);
+    let outcome = house.import(&[]);
+    assert_eq!(outcome.code(), 0, "{outcome:?}");
+    let _node = house.start_node();
+    (original, probe())
+}
+
+/// A mosquitto configuration with one loopback listener and a password file.
+struct House {
+    user: User,
+    port: u16,
+}
+
+impl House {
+    fn new(more: &str, acl: Option<&str>) -> Self {
+        let house = Self { user: User::new(), port: reserve_port() };
+        let passwords = house.path("passwd");
+        fs::write(&passwords, USERS.map(|name| format!("{name}:{HASH}\n")).concat()).unwrap();
+        // Without `user`, a mosquitto that root starts switches to a user that cannot read these files.
+        let mut conf = format!(
+            "user root\nlistener {} 127.0.0.1\npassword_file {}\n{more}",
+            house.port,
+            passwords.display()
+        );
+        if let Some(acl) = acl {
+            fs::write(house.path("acl"), acl).unwrap();
+            conf += &format!("acl_file {}\n", house.path("acl").display());
+        }
+        fs::write(house.path("mosquitto.conf"), conf).unwrap();
+        house
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.user.home().join(name)
+    }
+
+    /// Imports into the directory `new`, with the password on stdin.
+    fn import(&self, options: &[&str]) -> Outcome {
+        let conf = self.path("mosquitto.conf");
+        let to = self.path("new");
+        let command = ["import", "mosquitto", conf.to_str().unwrap(), "--to", to.to_str().unwrap()];
+        self.user.ctl_with(&[&command[..], options].concat(), PASSWORD.as_bytes())
+    }
+
+    fn start_node(&self) -> NodeProcess {
+        let config = self.path("new/macula.toml");
+        self.user.start("node", &["--config", config.to_str().unwrap()])
+    }
+
+    fn start_mosquitto(&self) -> Process {
+        let conf = self.path("mosquitto.conf");
+        let start =
+            |program: &str| Process::spawn(Command::new(program).arg("-c").arg(&conf).stderr(Stdio::piped()));
+        // Debian installs it in /usr/sbin, which is only on root's PATH.
+        let mut process = start("mosquitto").or_else(|_| start("/usr/sbin/mosquitto")).unwrap();
+        let mut log = BufReader::new(process.take_stderr().unwrap()).lines();
+        assert!(log.any(|line| line.unwrap().ends_with("running")), "mosquitto failed to start");
+        // Drain the log so that mosquitto never blocks on a full pipe.
+        std::thread::spawn(move || log.map_while(Result::ok).for_each(drop));
+        process
+    }
+}
+
+/// A minimal MQTT 5 client, which unlike earlier versions learns whether a publish was allowed.
+struct Client(TcpStream);
+
+impl Client {
+    /// Returns `None` if the server refuses the client.
+    fn connect(port: u16, user: Option<&str>, id: &str) -> Option<Self> {
+        let stream = TcpStream::connect(("127.0.0.1", port)).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+        stream.set_nodelay(true).unwrap();
+        let mut client = Self(stream);
+        let flags = if user.is_some() { 0xC2 } else { 0x02 };
+        let login = user.map(|user| [field(user), field(PASSWORD)].concat()).unwrap_or_default();
+        client.send(0x10, &[field("MQTT"), vec![5, flags, 0, 60, 0], field(id), login].concat());
+        (client.next(0x20)[1] == 0).then_some(client)
+    }
+
+    /// Publishes at QoS 1, and returns whether the message was accepted.
+    fn publish(&mut self, topic: &str, payload: &str, retain: bool) -> bool {
+        self.send(
+            0x32 | u8::from(retain),
+            &[field(topic), vec![0, 1, 0], payload.as_bytes().to_vec()].concat(),
+        );
+        self.next(0x40).get(2).is_none_or(|reason| *reason < 0x80)
+    }
+
+    /// Subscribes at QoS 0. A refusal shows in that no message arrives.
+    fn subscribe(&mut self, filter: &str) {
+        self.send(0x82, &[vec![0, 1, 0], field(filter), vec![0]].concat());
+        self.next(0x90);
+    }
+
+    /// Returns the topic and payload of the next message.
+    fn receive(&mut self) -> (String, String) {
+        let body = self.next(0x30);
+        let (topic, rest) = body[2..].split_at(usize::from(body[1]));
+        let payload = &rest[1 + usize::from(rest[0])..];
+        (String::from_utf8_lossy(topic).into(), String::from_utf8_lossy(payload).into())
+    }
+
+    /// Sends a packet of less than 128 bytes.
+    fn send(&mut self, first: u8, body: &[u8]) {
+        self.0.write_all(&[&[first, body.len() as u8][..], body].concat()).unwrap();
+    }
+
+    /// Returns the body of the next packet of this type.
+    fn next(&mut self, kind: u8) -> Vec<u8> {
+        loop {
+            let first = self.byte();
+            let mut length = 0;
+            for shift in [0, 7, 14, 21] {
+                let byte = self.byte();
+                length |= usize::from(byte & 0x7F) << shift;
+                if byte < 0x80 {
+                    break;
+                }
+            }
+            let mut body = vec![0; length];
+            self.0.read_exact(&mut body).unwrap();
+            if first & 0xF0 == kind {
+                return body;
+            }
+        }
+    }
+
+    fn byte(&mut self) -> u8 {
+        let mut byte = [0];
+        self.0.read_exact(&mut byte).unwrap();
+        byte[0]
+    }
+}
+
+fn field(text: &str) -> Vec<u8> {
+    [&[0, text.len() as u8][..], text.as_bytes()].concat()
+}
