@@ -134,14 +134,15 @@ pub enum SubscribeError {
     Closed,
 
     // Overload.
-    /// This node is already in 64 queue groups.
+    /// Never returned, because the number of queue groups is not limited.
     #[error("this node is in {GROUPS_MAX} queue groups already")]
     Groups,
     /// Retained values were requested for a queue group, which is not supported.
     #[error("queue groups cannot receive retained values: subscribe without one or the other")]
     RetainedInGroup,
-    /// This node's queue groups under one pattern prefix do not fit in a single announcement.
-    #[error("the queue groups of this node on patterns like `{0}` do not fit into one announcement")]
+    /// This node has tens of thousands of queue groups on the same pattern, or the pattern and its filter are too
+    /// long for a directory record.
+    #[error("the queue groups of this node on patterns like `{0}` do not fit into the directory")]
     GroupsAnnounced(Pattern),
     /// This node has reached its subscription limit.
     #[error("this node has {0} subscriptions already, which is the maximum")]

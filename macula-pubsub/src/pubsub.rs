@@ -132,7 +132,15 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
             retained: Arc::new(retained),
             resumed: config.realms.iter().map(|realm| (realm.clone(), OnceCell::new())).collect(),
             directory: directory.clone(),
-            routes: Routes::new(directory, liveness, me, config.max_cache_size.get(), limits, resent),
+            routes: Routes::new(
+                directory,
+                liveness,
+                gate.clone(),
+                me,
+                config.max_cache_size.get(),
+                limits,
+                resent,
+            ),
             recent: RecentRoutes::new(),
             windows: std::array::from_fn(|_| Mutex::new(Window::new(config.window_topics / WINDOW_SHARDS))),
             to_wake: Mutex::default(),
@@ -246,8 +254,16 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
             inner.forget(&subscriber);
             return Err(SubscribeError::GroupsAnnounced(subscriber.want.pattern.clone()));
         };
+        let page = inner.announcer.with(|interests| interests.page_of(realm, &subscriber.want));
+        if let Some(page) = page {
+            subscriber.page.get_or_init(|| page);
+        }
         // From here on, dropping `subscription` rolls everything back.
         let mut subscription = Subscription::new(subscriber, inner.clone());
+        if let Some(page) = page {
+            // The page goes first, so that a publisher finds it as soon as the record refers to it.
+            inner.announcer.sync(&page).await?;
+        }
         subscription.announced = inner.announce_subscription(&subscription, &key).await?;
         Ok(subscription)
     }
@@ -446,13 +462,19 @@ impl<T: Transport, D: Directory> SubscriptionOwner for Inner<T, D> {
         if self.forget(subscriber) {
             let realm = &subscriber.realm;
             let want = &subscriber.want;
-            self.announcer.sync_later([self.announcer.with(|interests| interests.remove(realm, want))]);
+            let key = self.announcer.with(|interests| interests.remove(realm, want));
+            self.announcer.sync_later(subscriber.page.get().copied().into_iter().chain([key]));
         }
     }
 
     fn left<'a>(&'a self, subscriber: &'a Subscriber) -> Withdrawal<'a> {
         let key = crate::interest::keys::announced_at(&subscriber.realm, &subscriber.want.pattern);
-        Box::pin(async move { self.announcer.sync(&key).await.map(drop) })
+        Box::pin(async move {
+            if let Some(page) = subscriber.page.get() {
+                self.announcer.sync(page).await?;
+            }
+            self.announcer.sync(&key).await.map(drop)
+        })
     }
 }
 

@@ -572,6 +572,15 @@ pub struct Interest {
     /// indexes, one byte each, of the patterns whose trees the announcer has joined
     #[prost(bytes = "bytes", tag = "3")]
     pub trees: ::prost::bytes::Bytes,
+    /// at most 9 shapes (4 bytes), each with its number of pages (2), big-endian
+    #[prost(bytes = "bytes", tag = "4")]
+    pub overflow: ::prost::bytes::Bytes,
+    /// replaces `conditions` in a record with `overflow`
+    #[prost(message, repeated, tag = "5")]
+    pub overflow_conditions: ::prost::alloc::vec::Vec<InterestCondition>,
+    /// the patterns without a group are only for publishers that ignore `overflow`
+    #[prost(bool, tag = "6")]
+    pub is_fallback: bool,
 }
 /// A condition on a pattern. Several conditions on the same pattern are alternatives.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

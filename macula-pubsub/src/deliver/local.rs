@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Acquire, Ordering::Release};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 
-use macula_proto::{Events, Name, Realm, report};
+use macula_proto::{Events, Key, Name, Realm, report};
 use parking_lot::RwLock;
 
 use crate::deliver::feed::SharedQueue;
@@ -12,10 +12,9 @@ use crate::deliver::mailbox::Mailbox;
 use crate::deliver::partial::{Coverage, TopicCheck};
 use crate::interest::keys::Want;
 use crate::message::Content;
-use crate::send::group::GROUPS_MAX;
 use crate::{
-    Group, LagPolicy, Message, Pattern, Payload, SubscribeError, SubscribeOptions, SubscriptionId,
-    SubscriptionInfo, SubscriptionState, Trie,
+    LagPolicy, Message, Pattern, Payload, SubscribeError, SubscribeOptions, SubscriptionId, SubscriptionInfo,
+    SubscriptionState, Trie,
 };
 
 /// Maximum number of subscriptions reported for one topic.
@@ -33,6 +32,8 @@ pub(crate) struct Subscriber {
     pub(crate) mailbox: Arc<Mailbox>,
     /// Owner of the mailbox: either this subscription or a feed.
     pub(crate) receiver: SubscriptionId,
+    /// Key of the overflow page on which the subscription is announced, if any.
+    pub(crate) page: OnceLock<Key>,
     /// Whether the policy forbids any of the pattern. The subscription then receives only what `topic_check` allows.
     is_forbidden: AtomicBool,
     /// Set if the subscription accepts a part of its pattern.
@@ -53,8 +54,6 @@ pub(crate) struct LocalTable {
 struct State {
     realms: BTreeMap<Realm, Trie<SubscriptionId, Arc<Subscriber>>>,
     by_id: BTreeMap<SubscriptionId, Arc<Subscriber>>,
-    /// Number of subscriptions per queue group.
-    groups: BTreeMap<(Realm, Group), usize>,
     /// Number of subscriptions per pattern, excluding queue groups.
     plain: BTreeMap<(Realm, Pattern), usize>,
     feeds: Vec<Weak<Mailbox>>,
@@ -88,13 +87,7 @@ impl LocalTable {
         if state.by_id.len() >= self.subscriptions_max {
             return Err(SubscribeError::Full(self.subscriptions_max));
         }
-        if let Some(group) = &options.group {
-            let name = (realm.clone(), group.clone());
-            if state.groups.len() >= GROUPS_MAX && !state.groups.contains_key(&name) {
-                return Err(SubscribeError::Groups);
-            }
-            *state.groups.entry(name).or_insert(0) += 1;
-        } else {
+        if options.group.is_none() {
             *state.plain.entry((realm.clone(), pattern.clone())).or_insert(0) += 1;
         }
         state.last_id += 1;
@@ -107,8 +100,9 @@ impl LocalTable {
         let realm = realm.clone();
         let is_forbidden = AtomicBool::new(allowed == Coverage::Part);
         let lag = options.lag;
+        let page = OnceLock::new();
         let subscriber =
-            Arc::new(Subscriber { id, realm, want, lag, mailbox, receiver, is_forbidden, topic_check });
+            Arc::new(Subscriber { id, realm, want, lag, mailbox, receiver, page, is_forbidden, topic_check });
         state.by_id.insert(id, subscriber.clone());
         let trie = state.realms.entry(subscriber.realm.clone()).or_default();
         trie.insert(&subscriber.want.pattern, id, subscriber.clone());
@@ -142,7 +136,9 @@ impl LocalTable {
                 state.realms.remove(&subscriber.realm);
             }
         }
-        state.leave_group(subscriber);
+        if subscriber.want.group.is_none() {
+            count_down(&mut state.plain, &(subscriber.realm.clone(), subscriber.want.pattern.clone()));
+        }
         self.generation.fetch_add(1, Release);
         drop(state);
         if subscriber.receiver == subscriber.id {
@@ -232,16 +228,6 @@ impl LocalTable {
 
     pub(crate) fn infos(&self) -> Vec<SubscriptionInfo> {
         self.state.read().by_id.values().map(|subscriber| subscriber.info()).collect()
-    }
-}
-
-impl State {
-    fn leave_group(&mut self, subscriber: &Subscriber) {
-        let realm = subscriber.realm.clone();
-        match &subscriber.want.group {
-            Some(group) => count_down(&mut self.groups, &(realm, group.clone())),
-            None => count_down(&mut self.plain, &(realm, subscriber.want.pattern.clone())),
-        }
     }
 }
 

@@ -8,7 +8,8 @@
 //! ```
 //!
 //! A node has one record per key, listing its patterns and their filters. If they do not all fit, the record
-//! is simplified so that it matches more messages, never fewer. This module performs no I/O.
+//! is simplified so that it matches more messages, never fewer. Queue groups cannot be simplified, and continue
+//! on overflow pages. This module performs no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,6 +19,7 @@ use macula_proto::limits::SEAL_BYTES_MAX;
 use macula_proto::{Key, Name, Realm, wire};
 use prost::Message as _;
 
+use super::overflow::{Overflow, Pages, RESERVED_BYTES};
 use crate::interest::abbreviation;
 use crate::sealed::RealmRecords;
 use crate::{Filter, Group, Pattern};
@@ -80,11 +82,11 @@ pub(crate) fn prefixes(topic: &Name) -> impl Iterator<Item = &str> {
 /// Decodes another node's interest record. Invalid patterns are skipped and counted, and filters that this
 /// version cannot parse are ignored.
 pub fn decode(value: &Bytes) -> Decoded {
-    let message = Some(value).filter(|value| value.len() <= INTEREST_BYTES_MAX);
-    let message = message.and_then(|value| macula_proto::decode::<wire::Interest>(value.clone()).ok());
-    let Some(wire::Interest { patterns, conditions, trees }) = message else {
+    let Some(message) = parse(value) else {
         return Decoded { invalid: 1, ..Decoded::default() };
     };
+    let wire::Interest { patterns, conditions, trees, overflow, overflow_conditions, is_fallback } = message;
+    let conditions = if overflow.is_empty() { conditions } else { overflow_conditions };
     let conditions = &conditions[..conditions.len().min(INTEREST_PATTERNS_MAX)];
     let invalid = patterns.len().saturating_sub(INTEREST_PATTERNS_MAX);
     let mut decoded = Decoded { invalid, ..Decoded::default() };
@@ -100,7 +102,16 @@ pub fn decode(value: &Bytes) -> Decoded {
             Err(_) => decoded.invalid += 1,
         }
     }
+    if is_fallback {
+        decoded.wants.retain(|want| want.group.is_some());
+    }
     decoded
+}
+
+/// Parses a record's value without validating its contents.
+pub(super) fn parse(value: &Bytes) -> Option<wire::Interest> {
+    let value = Some(value).filter(|value| value.len() <= INTEREST_BYTES_MAX)?;
+    macula_proto::decode(value.clone()).ok()
 }
 
 /// The contents of an interest record.
@@ -141,6 +152,7 @@ impl Decoded {
 #[derive(Debug, Default)]
 pub(crate) struct Interests {
     keys: BTreeMap<Key, AtKey>,
+    pages: Pages,
 }
 
 #[derive(Debug)]
@@ -154,6 +166,8 @@ struct AtKey {
     plain: BTreeMap<Pattern, usize>,
     /// The interests that belong to a queue group.
     grouped: BTreeSet<Want>,
+    /// The queue group interests that did not fit. They are in neither `wants` nor `grouped`.
+    overflow: Overflow,
     /// Patterns for which this node has joined the fan-out tree.
     trees: BTreeSet<Pattern>,
     /// Patterns left out of the record because the directory key is full. Publishers reach this node through
@@ -162,27 +176,40 @@ struct AtKey {
 }
 
 impl Interests {
-    /// Adds a subscription and returns the key to announce it at.
+    /// Adds a subscription and returns the key to announce it at. Its [page](Self::page_of), if any, must be
+    /// announced too.
     ///
-    /// Returns `None` if the queue group interests at that key would no longer fit in one record. Unlike
-    /// other interests, they cannot be simplified.
+    /// Returns `None` if a queue group interest fits neither in the record nor on a page.
     pub(crate) fn add(&mut self, realm: &Realm, want: &Want) -> Option<Key> {
         let key = announced_at(realm, &want.pattern);
         let at_key = self.keys.entry(key).or_insert_with(|| AtKey::new(realm, &want.pattern));
-        at_key.add(want);
-        if want.group.is_some() && at_key.encode_covering().is_none() {
-            self.remove(realm, want);
-            return None;
+        if at_key.overflow.page_of(want).is_none() {
+            at_key.add(want);
+            if want.group.is_none() || at_key.has_room_for_groups() {
+                return Some(key);
+            }
+            at_key.remove(want);
         }
-        Some(key)
+        let added = at_key.overflow.add(&mut self.pages, realm, want);
+        if at_key.is_empty() {
+            self.keys.remove(&key);
+        }
+        added.map(|()| key)
     }
 
-    /// Removes a subscription and returns the key to update.
+    /// Returns the key of the overflow page that lists `want`, if any.
+    pub(crate) fn page_of(&self, realm: &Realm, want: &Want) -> Option<Key> {
+        want.group.as_ref()?;
+        self.keys.get(&announced_at(realm, &want.pattern))?.overflow.page_of(want)
+    }
+
+    /// Removes a subscription and returns the key to update, in addition to its [page](Self::page_of).
     pub(crate) fn remove(&mut self, realm: &Realm, want: &Want) -> Key {
         let key = announced_at(realm, &want.pattern);
         if let Some(at_key) = self.keys.get_mut(&key) {
             at_key.remove(want);
-            if at_key.wants.is_empty() {
+            at_key.overflow.remove(&mut self.pages, want);
+            if at_key.is_empty() {
                 self.keys.remove(&key);
             }
         }
@@ -228,13 +255,17 @@ impl Records for Interests {
     type Name = Key;
 
     fn value(&self, key: &Key) -> Option<Bytes> {
-        self.keys.get(key)?.encode()
+        match self.keys.get(key) {
+            Some(at_key) => at_key.encode(),
+            None => self.pages.get(key)?.encode(),
+        }
     }
 }
 
 impl RealmRecords for Interests {
     fn realm(&self, key: &Key) -> Option<&Realm> {
-        self.keys.get(key).map(|at_key| &at_key.realm)
+        let of_page = || self.pages.get(key).map(|page| &page.realm);
+        self.keys.get(key).map(|at_key| &at_key.realm).or_else(of_page)
     }
 }
 
@@ -257,9 +288,19 @@ impl AtKey {
             wants: BTreeMap::new(),
             plain: BTreeMap::new(),
             grouped: BTreeSet::new(),
+            overflow: Overflow::default(),
             trees: BTreeSet::new(),
             unlisted: BTreeSet::new(),
         }
+    }
+
+    fn is_empty(&self) -> bool {
+        self.wants.is_empty() && self.overflow.is_empty()
+    }
+
+    /// Returns whether the queue groups fit in the record, whatever else is added later.
+    fn has_room_for_groups(&self) -> bool {
+        self.encode_covering().is_some_and(|value| value.len() + RESERVED_BYTES <= ANNOUNCED_BYTES_MAX)
     }
 
     fn add(&mut self, want: &Want) {
@@ -292,6 +333,9 @@ impl AtKey {
     /// membership flags, and finally replaces all ungrouped patterns by one that covers them.
     fn encode(&self) -> Option<Bytes> {
         let is_listed = |pattern: &Pattern| !self.unlisted.contains(pattern);
+        if !self.overflow.is_empty() {
+            return self.encode_with_overflow(self.plain.keys().any(is_listed));
+        }
         if self.grouped.is_empty() && !self.plain.keys().any(is_listed) {
             return None;
         }
@@ -306,6 +350,18 @@ impl AtKey {
             .or_else(|| encode(unfiltered()?, &BTreeSet::new()))
             .or_else(|| self.encode_covering());
         Some(encoded.expect("`add` rejects interests that do not fit with the covering pattern"))
+    }
+
+    /// Encodes a record that refers to pages.
+    ///
+    /// Publishers of older releases cannot read the pages. The record shows them the covering pattern and no
+    /// groups, so that they send a copy for all of this node's groups.
+    fn encode_with_overflow(&self, has_plain: bool) -> Option<Bytes> {
+        let mut message = parse(&self.encode_covering()?)?;
+        message.overflow = self.overflow.encode();
+        message.overflow_conditions = std::mem::take(&mut message.conditions);
+        message.is_fallback = !has_plain;
+        Some(message.encode_to_vec().into())
     }
 
     fn encode_covering(&self) -> Option<Bytes> {
@@ -335,7 +391,7 @@ fn count_down<K: Ord>(counts: &mut BTreeMap<K, usize>, key: &K) -> bool {
 type Conditions = BTreeSet<(Option<Group>, Option<Filter>)>;
 
 /// Encodes `wants` as a record value, or returns `None` if they do not fit.
-fn encode(wants: impl IntoIterator<Item = Want>, trees: &BTreeSet<Pattern>) -> Option<Bytes> {
+pub(super) fn encode(wants: impl IntoIterator<Item = Want>, trees: &BTreeSet<Pattern>) -> Option<Bytes> {
     let mut by_pattern: BTreeMap<Pattern, Conditions> = BTreeMap::new();
     for want in wants {
         by_pattern.entry(want.pattern).or_default().insert((want.group, want.filter));

@@ -155,7 +155,7 @@ fn unlisted_patterns_are_omitted() {
 }
 
 #[test]
-fn groups_are_listed_whole_or_refused() {
+fn groups_are_never_simplified() {
     let realm = Realm::default();
     let mut interests = Interests::default();
     let mut groups = vec![
@@ -178,14 +178,65 @@ fn groups_are_listed_whole_or_refused() {
         interests.add(&realm, &want(&format!("a.*.some-long-segment-{n}")));
     }
     assert_eq!(listed(&interests), [vec![want("a.#")], groups.clone()].concat());
-    let added = (0..100).take_while(|n| {
-        let long = want_in(&format!("a.*.{}", "x".repeat(100)), &format!("group-{n}"));
-        interests.add(&realm, &long).is_some()
-    });
-    let added = added.count();
-    assert!((10..100).contains(&added), "{added}");
-    assert_eq!(listed(&interests).len(), 1 + groups.len() + added);
-    assert!(interests.add(&realm, &want("a.*")).is_some(), "ungrouped interests always fit");
+}
+
+/// Returns the interests that a publisher of `topic` finds, and the number of pages that it reads.
+fn resolve(interests: &Interests, topic: &str) -> (Vec<Want>, usize) {
+    let realm = Realm::default();
+    let topic: Name = topic.parse().unwrap();
+    let records: Vec<Bytes> =
+        resolved_at(&realm, &topic).iter().filter_map(|key| interests.value(key)).collect();
+    let pages: BTreeSet<Key> = records
+        .iter()
+        .flat_map(|value| crate::interest::overflow::resolved_at(&realm, &topic, &parse(value).unwrap()))
+        .collect();
+    let values = records.into_iter().chain(pages.iter().filter_map(|key| interests.value(key)));
+    let values = values.inspect(|value| assert!(value.len() <= ANNOUNCED_BYTES_MAX));
+    let wants = values.flat_map(|value| decode(&value).wants).filter(|want| want.pattern.matches(&topic));
+    (wants.collect(), pages.len())
+}
+
+#[test]
+fn publisher_reads_only_the_pages_of_its_topic() {
+    let realm = Realm::default();
+    let mut interests = Interests::default();
+    let wants: Vec<Want> = (0..1_000).map(|n| want_in(&format!("a.*.x{n}.#"), &format!("g{n}"))).collect();
+    for want in &wants {
+        interests.add(&realm, want).unwrap();
+    }
+    for (n, want) in wants.iter().enumerate() {
+        assert_eq!(resolve(&interests, &format!("a.b.x{n}")), (vec![want.clone()], 1));
+    }
+    for want in &wants {
+        interests.remove(&realm, want);
+    }
+    assert!(interests.keys.is_empty() && interests.pages.is_empty());
+}
+
+#[test]
+fn groups_of_any_shape_are_found() {
+    let realm = Realm::default();
+    let mut interests = Interests::default();
+    for n in 0..640 {
+        let segments: Vec<&str> = (0..6).map(|bit| if n & (1 << bit) == 0 { "*" } else { "x" }).collect();
+        interests.add(&realm, &want_in(&format!("a.*.{}", segments.join(".")), &format!("g{n}"))).unwrap();
+    }
+    assert_eq!(resolve(&interests, "a.b.x.x.x.x.x.x").0.len(), 640);
+    assert_eq!(resolve(&interests, "a.b.y.y.y.y.y.y").0.len(), 10);
+    interests.add(&realm, &want("a.*")).unwrap();
+    assert_eq!(resolve(&interests, "a.b").0, [want("a.#")]);
+}
+
+#[test]
+fn older_publisher_sees_overflowing_groups_as_an_ordinary_subscription() {
+    let realm = Realm::default();
+    let mut interests = Interests::default();
+    for n in 0..200 {
+        interests.add(&realm, &want_in("a.b", &format!("g{n}"))).unwrap();
+    }
+    let record = parse(&interests.value(&announced_at(&realm, &pattern("a.b"))).unwrap()).unwrap();
+    assert_eq!(record.patterns, ["a.b"]);
+    assert!(record.conditions.is_empty());
 }
 
 #[test]

@@ -3,5 +3,7 @@
 mod abbreviation;
 pub(crate) mod inspect;
 pub(crate) mod keys;
+mod overflow;
+mod page_watches;
 pub(crate) mod route;
 pub(crate) mod subscribers;

@@ -2,7 +2,8 @@
 //!
 //! ```text
 //!   (realm, topic) ─▶ Route ─▶ Watch of the topic's key      ┐ shared between
-//!                       │      Watch of each prefix's key    ┘ topics
+//!                       │      Watch of each prefix's key    │ topics
+//!                       │      Watch of each overflow page   ┘
 //!                       └────▶ peers, as of the sum of the watches' generations
 //! ```
 //!
@@ -15,15 +16,16 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use macula_dht::{Cached, Directory, DirectoryError, Found, Watch, WatchCache};
-use macula_proto::{Contact, Gate, Key, Liveness, Name, NodeId, Permit, Realm, Timestamp};
+use macula_proto::{Access, Action, Contact, Gate, Key, Liveness, Name, NodeId, Permit, Realm, Timestamp};
 use parking_lot::{Mutex, MutexGuard};
 use prometheus_client::metrics::counter::Counter;
 use tokio::time::Instant;
 
 use crate::Pattern;
 use crate::fanout::TreeKey;
-use crate::interest::keys;
+use crate::interest::page_watches::PageWatches;
 use crate::interest::subscribers::{self, Subscribers, TreeSubscribers};
+use crate::interest::{keys, overflow};
 use crate::metrics::PubSubMetrics;
 use crate::sealed;
 use crate::send::link::{Link, LinkLimits};
@@ -33,11 +35,15 @@ use crate::send::plan::Plan;
 /// Maximum number of dead or departed subscribers remembered per topic.
 const LOST_MAX: usize = 16;
 
+/// Maximum number of overflow pages that are watched for one topic.
+const PAGE_WATCHES_MAX: usize = 2 * overflow::PAGES_MAX as usize;
+
 pub(crate) struct Routes<D> {
     directory: D,
     liveness: Arc<dyn Liveness>,
     pub(crate) cache: WatchCache<(Realm, Name), TopicRoute>,
-    watches: Mutex<SharedWatches>,
+    watches: Arc<Mutex<SharedWatches>>,
+    context: Arc<RouteContext>,
     links: Mutex<BTreeMap<NodeId, Weak<Link>>>,
     me: NodeId,
     link_limits: LinkLimits,
@@ -53,6 +59,13 @@ pub(crate) struct Routes<D> {
     pub(crate) direct_max: OnceLock<usize>,
 }
 
+/// The services with which a route finds and watches overflow pages.
+struct RouteContext {
+    me: NodeId,
+    gate: Arc<dyn Gate>,
+    watch: Box<dyn Fn(Key) -> Arc<Watch> + Send + Sync>,
+}
+
 /// Directory watches shared between routes.
 #[derive(Default)]
 struct SharedWatches {
@@ -62,6 +75,21 @@ struct SharedWatches {
 }
 
 impl SharedWatches {
+    /// Returns the watch of `key`, starting it if necessary.
+    fn get(&mut self, directory: &impl Directory, key: Key) -> Arc<Watch> {
+        if let Some(watch) = self.by_key.get(&key).and_then(Weak::upgrade) {
+            return watch;
+        }
+        let watch = Arc::new(directory.watch(key));
+        self.by_key.insert(key, Arc::downgrade(&watch));
+        // Evicted routes leave stale keys behind. Pruning only when the table has doubled keeps the amortized
+        // cost per key constant.
+        if self.by_key.len() > 2 * self.live {
+            self.prune();
+        }
+        watch
+    }
+
     /// Forgets the watches that no route uses any more.
     fn prune(&mut self) {
         self.by_key.retain(|_, watch| watch.strong_count() > 0);
@@ -77,8 +105,10 @@ pub(crate) struct TopicRoute {
     realm: Realm,
     topic: Name,
     watches: Vec<Arc<Watch>>,
+    pages: PageWatches,
+    context: Arc<RouteContext>,
     order: Mutex<Order>,
-    /// Whether every lookup has succeeded at least once.
+    /// Whether every lookup in `watches` has succeeded at least once.
     complete: AtomicBool,
     /// Whether the route was evicted. Only written while `order` is locked.
     retired: AtomicBool,
@@ -118,16 +148,24 @@ impl<D: Directory> Routes<D> {
     pub(crate) fn new(
         directory: D,
         liveness: Arc<dyn Liveness>,
+        gate: Arc<dyn Gate>,
         me: NodeId,
         routes_max: usize,
         link_limits: LinkLimits,
         resent: Counter,
     ) -> Self {
+        let watches: Arc<Mutex<SharedWatches>> = Arc::default();
+        let watch = {
+            let watches = watches.clone();
+            let directory = directory.clone();
+            move |key: Key| watches.lock().get(&directory, key)
+        };
         Self {
             directory,
             liveness,
             cache: WatchCache::new(routes_max),
-            watches: Mutex::default(),
+            watches,
+            context: Arc::new(RouteContext { me, gate, watch: Box::new(watch) }),
             links: Mutex::default(),
             me,
             link_limits,
@@ -194,7 +232,9 @@ impl<D: Directory> Routes<D> {
         TopicRoute {
             realm: realm.clone(),
             topic: topic.clone(),
-            watches: keys::resolved_at(realm, topic).into_iter().map(|key| self.watch(key)).collect(),
+            watches: keys::resolved_at(realm, topic).into_iter().map(&self.context.watch).collect(),
+            pages: PageWatches::default(),
+            context: self.context.clone(),
             order: Mutex::new(Order { last_sequence, plan: None }),
             complete: AtomicBool::new(false),
             retired: AtomicBool::new(false),
@@ -204,24 +244,9 @@ impl<D: Directory> Routes<D> {
         }
     }
 
-    fn watch(&self, key: Key) -> Arc<Watch> {
-        let mut watches = self.watches.lock();
-        if let Some(watch) = watches.by_key.get(&key).and_then(Weak::upgrade) {
-            return watch;
-        }
-        let watch = Arc::new(self.directory.watch(key));
-        watches.by_key.insert(key, Arc::downgrade(&watch));
-        // Evicted routes leave stale keys behind. Pruning only when the table has doubled keeps the amortized
-        // cost per key constant.
-        if watches.by_key.len() > 2 * watches.live {
-            watches.prune();
-        }
-        watch
-    }
-
     /// Returns a counter that changes whenever the result of [`subscribers`](Self::subscribers) may change.
     pub(crate) fn generation(&self, route: &Route, gate: &dyn Gate) -> u64 {
-        let changes: u64 = route.watches.iter().map(|watch| watch.generation()).sum();
+        let changes = route.records_generation() + route.pages.generation();
         // All counters are monotonic, so any change alters the sum.
         (changes + self.outside_generation.load(Ordering::Acquire)).wrapping_add(gate.generation())
     }
@@ -231,8 +256,8 @@ impl<D: Directory> Routes<D> {
         // Read the generation first, so that a concurrent change invalidates the result.
         let generation = self.generation(route, gate);
         let mut peers = BTreeMap::new();
-        for watch in &route.watches {
-            for record in &watch.current().records {
+        for found in route.found() {
+            for record in &found.records {
                 let id = record.announcer.id;
                 if id != self.me && !self.liveness.is_gone(&id) {
                     subscribers::collect(record, &route.realm, &route.topic, gate, metrics, &mut peers);
@@ -308,20 +333,20 @@ impl<D: Directory> Routes<D> {
 impl TopicRoute {
     /// Waits until `deadline` for the subscriber lookups. Returns the number that did not succeed.
     pub(crate) async fn ready(&self, deadline: Instant) -> usize {
-        if self.complete.load(Ordering::Acquire) {
-            return 0;
-        }
         let mut failed = 0;
-        let mut alone = false;
-        for watch in &self.watches {
-            match tokio::time::timeout_at(deadline, watch.ready()).await {
-                Ok(Ok(_)) => {}
-                // A node without peers has no subscribers to miss.
-                Ok(Err(DirectoryError::NoPeers)) => alone = true,
-                Ok(Err(_)) | Err(_) => failed += 1,
-            }
+        if !self.complete.load(Ordering::Acquire) {
+            let lookups = Lookups::wait(&self.watches, deadline).await;
+            self.complete.store(lookups.is_complete(), Ordering::Release);
+            failed += lookups.failed;
         }
-        self.complete.store(failed == 0 && !alone, Ordering::Release);
+        if !self.has_current_pages() {
+            let pages = self.watch_pages();
+            let lookups = Lookups::wait(&pages, deadline).await;
+            if lookups.is_complete() {
+                self.pages.mark_ready(&pages);
+            }
+            failed += lookups.failed;
+        }
         failed
     }
 
@@ -332,6 +357,45 @@ impl TopicRoute {
                 let _ = tokio::time::timeout_at(deadline, watch.retried()).await;
             }
         }
+        if !self.has_current_pages() {
+            for watch in self.watch_pages() {
+                let _ = tokio::time::timeout_at(deadline, watch.retried()).await;
+            }
+        }
+    }
+
+    fn records_generation(&self) -> u64 {
+        self.watches.iter().map(|watch| watch.generation()).sum()
+    }
+
+    /// Returns whether all pages that the records refer to have been looked up.
+    fn has_current_pages(&self) -> bool {
+        let generation = self.records_generation().wrapping_add(self.context.gate.generation());
+        self.pages.is_current(generation, || self.page_keys())
+    }
+
+    fn watch_pages(&self) -> Vec<Arc<Watch>> {
+        self.pages.update(|| self.page_keys(), &self.context.watch)
+    }
+
+    /// Returns the keys of the topic's pages, ignoring the nodes that may not subscribe to it.
+    fn page_keys(&self) -> BTreeSet<Key> {
+        let RouteContext { me, gate, .. } = &*self.context;
+        let realm = &self.realm;
+        let mut pages = BTreeSet::new();
+        for found in self.watches.iter().map(|watch| watch.current()) {
+            for record in found.records.iter().filter(|record| record.announcer.id != *me) {
+                let value = gate.unseal(realm, &record.key, &record.value);
+                let Some(interest) = value.and_then(|value| keys::parse(&value)) else { continue };
+                let action = Action::Subscribe(self.topic.as_str());
+                let access = Access { peer: record.announcer.id, realm, action };
+                if !interest.overflow.is_empty() && gate.check(access).is_ok() {
+                    let room = PAGE_WATCHES_MAX - pages.len();
+                    pages.extend(overflow::resolved_at(realm, &self.topic, &interest).into_iter().take(room));
+                }
+            }
+        }
+        pages
     }
 
     pub(crate) const fn realm(&self) -> &Realm {
@@ -344,7 +408,7 @@ impl TopicRoute {
 
     /// Returns whether all lookups have succeeded and no message is still waiting for them.
     pub(crate) fn is_complete(&self) -> bool {
-        self.complete.load(Ordering::Acquire) && self.waiting.try_lock().is_ok()
+        self.complete.load(Ordering::Acquire) && self.has_current_pages() && self.waiting.try_lock().is_ok()
     }
 
     /// Returns whether the route was evicted and must not be used for further messages.
@@ -359,7 +423,7 @@ impl TopicRoute {
 
     /// Returns the current result of each watch.
     pub(crate) fn found(&self) -> impl Iterator<Item = Arc<Found>> {
-        self.watches.iter().map(|watch| watch.current())
+        self.watches.iter().cloned().chain(self.pages.watches()).map(|watch| watch.current())
     }
 
     fn unnamed(&self) -> usize {
@@ -370,5 +434,31 @@ impl TopicRoute {
     pub(crate) fn order(&self) -> Option<MutexGuard<'_, Order>> {
         let order = self.order.lock();
         (!self.is_retired()).then_some(order)
+    }
+}
+
+/// The outcome of several lookups.
+#[derive(Default)]
+struct Lookups {
+    failed: usize,
+    /// Whether the node had no peers, and so no subscribers to miss.
+    is_alone: bool,
+}
+
+impl Lookups {
+    async fn wait(watches: &[Arc<Watch>], deadline: Instant) -> Self {
+        let mut lookups = Self::default();
+        for watch in watches {
+            match tokio::time::timeout_at(deadline, watch.ready()).await {
+                Ok(Ok(_)) => {}
+                Ok(Err(DirectoryError::NoPeers)) => lookups.is_alone = true,
+                Ok(Err(_)) | Err(_) => lookups.failed += 1,
+            }
+        }
+        lookups
+    }
+
+    const fn is_complete(&self) -> bool {
+        self.failed == 0 && !self.is_alone
     }
 }

@@ -10,7 +10,7 @@ use crate::fanout::TreeKey;
 use crate::interest::abbreviation;
 use crate::interest::keys::{self, Decoded};
 use crate::metrics::{FilterPlace, PubSubMetrics, RefuseReason};
-use crate::send::group::{GROUPS_MAX, Member};
+use crate::send::group::Member;
 use crate::send::link::Link;
 use crate::{Filter, Group, Pattern, Payload};
 
@@ -211,11 +211,7 @@ pub(crate) fn collect(
                 interest.patterns.insert(want.pattern, is_in);
                 interest.plain.get_or_insert_default().add(want.filter);
             }
-            // A well-behaved node never exceeds this limit.
-            Some(group) if interest.groups.len() < GROUPS_MAX || interest.groups.contains_key(&group) => {
-                interest.groups.entry(group).or_default().add(want.filter);
-            }
-            Some(_) => metrics.refuse(RefuseReason::Interest),
+            Some(group) => interest.groups.entry(group).or_default().add(want.filter),
         }
     }
 }

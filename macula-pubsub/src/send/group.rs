@@ -19,7 +19,7 @@ use crate::send::link::Link;
 /// Maximum length of a queue group name, in bytes.
 pub const GROUP_BYTES_MAX: usize = 64;
 
-/// Maximum number of queue groups per node.
+/// Maximum number of queue groups that one frame addresses. A node that is chosen for more gets several frames.
 pub const GROUPS_MAX: usize = 64;
 
 /// The name of a queue group. Each message goes to one of the realm's subscriptions in the group, even if

@@ -20,7 +20,7 @@ use crate::interest::subscribers::Chosen;
 use crate::message::{Content, TreePosition};
 use crate::pubsub::Inner;
 use crate::send::dispatch::SendOptions;
-use crate::send::group::{Member, Pick, Scope};
+use crate::send::group::{GROUPS_MAX, Member, Pick, Scope};
 use crate::send::link::Link;
 use crate::send::plan::Plan;
 use crate::send::progress::Progress;
@@ -74,8 +74,8 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             None => progress.add(self.offer(link, frame.clone(), options), Vec::new()),
             Some(number) => progress.send_reliably(self.send_reliably(link, frame.clone(), number, terms)),
         });
-        for (frame, (link, picks)) in picked.into_iter().zip(copies.picked.values()) {
-            progress.add(self.offer(link, frame, options), picks.clone());
+        for GroupFrame { link, picks, frame } in picked {
+            progress.add(self.offer(link, frame, options), picks.to_vec());
         }
         progress.published.peers += self.spread(content, &copies.spread, number);
         self.count_sent(remote, &mut progress);
@@ -135,17 +135,28 @@ impl<T: Transport, D: Directory> Inner<T, D> {
     }
 }
 
-/// Encodes a frame for each node in `copies.picked`, in the same order.
-fn frames_for_groups(
+/// A frame for some of the queue groups for which a node was chosen.
+struct GroupFrame<'a> {
+    link: &'a Arc<Link>,
+    picks: &'a [Pick],
+    frame: Frame,
+}
+
+/// Encodes the frames for the nodes in `copies.picked`.
+fn frames_for_groups<'a>(
     content: &Content,
-    copies: &Copies,
+    copies: &'a Copies,
     options: PublishOptions,
-) -> Result<Vec<Frame>, PayloadError> {
-    let frame = |(_, picks): &(Arc<Link>, Vec<Pick>)| {
-        let groups = picks.iter().map(|pick| pick.group.clone()).collect();
-        let handed_over = !copies.spread.is_empty();
-        content
-            .to_frame(options.wait, &Scope { grouped: true, groups, handed_over, apart: copies.scope.apart })
-    };
-    copies.picked.values().map(frame).collect()
+) -> Result<Vec<GroupFrame<'a>>, PayloadError> {
+    let mut frames = Vec::new();
+    for (link, picks) in copies.picked.values() {
+        for (index, picks) in picks.chunks(GROUPS_MAX).enumerate() {
+            let groups = picks.iter().map(|pick| pick.group.clone()).collect();
+            // Only a node's first frame may also serve its ungrouped subscriptions.
+            let handed_over = index > 0 || !copies.spread.is_empty();
+            let scope = Scope { grouped: true, groups, handed_over, apart: copies.scope.apart };
+            frames.push(GroupFrame { link, picks, frame: content.to_frame(options.wait, &scope)? });
+        }
+    }
+    Ok(frames)
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use macula_proto::{Frame, FrameKind, NodeId, wire};
 use macula_pubsub::{
-    GROUPS_MAX, LagPolicy, Payload, PublishOptions, Published, SubscribeError, SubscribeOptions, Subscription,
+    GROUPS_MAX, LagPolicy, Payload, PublishOptions, Published, SubscribeOptions, Subscription,
 };
 use macula_testkit::yield_until;
 
@@ -219,24 +219,33 @@ async fn legacy_publisher_reaches_one_member_per_node() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn group_limit_rejects_without_side_effects() {
+async fn each_of_many_groups_gets_every_message_once() {
     let mut mesh = Mesh::new();
-    let [anna] = mesh.nodes();
-    let mut kept = Vec::new();
-    for n in 0..GROUPS_MAX {
-        let options = SubscribeOptions::default().group(&format!("g{n}")).unwrap();
-        kept.push(join(&anna, &format!("t.{n}"), options).await);
+    let [anna, bert, cleo] = mesh.nodes();
+    let mut plain = subscribe(&bert, "t").await;
+    // The publisher already has a route when the groups overflow.
+    publish(&anna, "t", 9).await;
+    let mut groups = Vec::new();
+    for n in 0..5 * GROUPS_MAX {
+        let options = || SubscribeOptions::default().group(&format!("group-{n}")).unwrap();
+        groups.push([join(&bert, "t", options()).await, join(&cleo, "t", options()).await]);
     }
-    let refused = anna.subscribe(&realm(), "t".parse().unwrap(), workers()).await;
-    assert_eq!(refused.unwrap_err(), SubscribeError::Groups);
-    kept.truncate(1);
-    let filter = format!("header.x == \"{}\"", "x".repeat(495));
-    let _first = join(&anna, "a.*", workers().filter(&filter).unwrap()).await;
-    let second = anna.subscribe(&realm(), "a.#".parse().unwrap(), workers().filter(&filter).unwrap()).await;
-    assert_eq!(second.unwrap_err(), SubscribeError::GroupsAnnounced("a.#".parse().unwrap()));
-    assert_eq!(anna.subscriptions().len(), 2);
-    let metrics = anna.metrics();
-    assert_eq!(metrics.subscriptions_added.get() - metrics.subscriptions_removed.get(), 2);
+    for report in publish_all(&anna, 4).await {
+        assert_eq!((report.groups, report.unserved), (groups.len(), 0));
+    }
+    let_pass(Duration::from_secs(1)).await;
+    for members in &mut groups {
+        let mut served: Vec<u32> = members.iter_mut().flat_map(numbers).collect();
+        served.sort_unstable();
+        assert_eq!(served, [0, 1, 2, 3]);
+    }
+    assert_eq!(numbers(&mut plain), [9, 0, 1, 2, 3]);
+
+    for member in groups.pop().unwrap() {
+        member.unsubscribe().await.unwrap();
+    }
+    let_pass(Duration::from_secs(1)).await;
+    assert_eq!(publish(&anna, "t", 4).await.groups, groups.len());
 }
 
 #[tokio::test(start_paused = true)]
