@@ -30,7 +30,14 @@ type Key = (Arc<str>, Pattern);
 /// The shared subscriptions of this node's sessions.
 pub(super) struct Groups {
     node: Node,
-    groups: Mutex<BTreeMap<Key, Weak<Group>>>,
+    groups: Mutex<Registry>,
+}
+
+#[derive(Default)]
+struct Registry {
+    by_key: BTreeMap<Key, Weak<Group>>,
+    /// Number of groups that had members when the others were last removed.
+    live: usize,
 }
 
 #[derive(Default)]
@@ -95,13 +102,17 @@ impl Groups {
 
     fn group(&self, key: Key) -> Arc<Group> {
         let mut groups = self.groups.lock();
-        groups.retain(|_, group| group.strong_count() > 0);
-        if let Some(known) = groups.get(&key).and_then(Weak::upgrade) {
+        // Pruning only when the table has doubled keeps the amortized cost per group constant.
+        if groups.by_key.len() > 2 * groups.live {
+            groups.by_key.retain(|_, group| group.strong_count() > 0);
+            groups.live = groups.by_key.len();
+        }
+        if let Some(known) = groups.by_key.get(&key).and_then(Weak::upgrade) {
             return known;
         }
         let (name, pattern) = &key;
         let new = Arc::new(Group { key: group_key(name, pattern), ..Group::default() });
-        groups.insert(key, Arc::downgrade(&new));
+        groups.by_key.insert(key, Arc::downgrade(&new));
         new
     }
 }

@@ -36,6 +36,12 @@ const BATCH_MAX: usize = 256;
 /// Maximum number of batches waiting to be written to disk.
 const UNWRITTEN_BATCHES_MAX: usize = 16;
 
+/// Space for queue groups in the node's list of durable subscriptions, which must also hold the patterns.
+const GROUPS_BYTES_MAX: usize = 900 * 1024;
+
+/// Upper bound on the encoded size of a queue group, without its name and pattern.
+const GROUP_OVERHEAD_BYTES: usize = 8;
+
 /// The patterns of the durable subscription.
 #[derive(Default)]
 pub(super) struct Inbox {
@@ -203,7 +209,22 @@ impl Sessions {
         }
         let forbidden: Vec<(Group, Pattern)> =
             groups.extract_if(.., |(_, pattern)| !self.may_announce(pattern)).collect();
-        (groups, forbidden.first().map(|(_, pattern)| describe_forbidden(pattern)).or(problem))
+        let mut problem = forbidden.first().map(|(_, pattern)| describe_forbidden(pattern)).or(problem);
+        let announced = self.inbox().announced.borrow().groups.clone();
+        let (known, new): (Vec<_>, Vec<_>) = groups.into_iter().partition(|group| announced.contains(group));
+        // A new group must not displace one that publishers already store messages for.
+        let mut fitting = BTreeSet::new();
+        let mut bytes = 0;
+        for (group, pattern) in known.into_iter().chain(new) {
+            bytes += group.as_str().len() + pattern.as_str().len() + GROUP_OVERHEAD_BYTES;
+            if bytes > GROUPS_BYTES_MAX {
+                problem =
+                    Some("too many persistent shared subscriptions; spread them over more gateways".into());
+                break;
+            }
+            fitting.insert((group, pattern));
+        }
+        (fitting, problem)
     }
 
     /// Returns whether this node may subscribe durably to some of `pattern`. Publishers store only the allowed topics.

@@ -124,7 +124,14 @@ impl Sessions {
         }
         // A session that ends with its connection is only replicated for its will.
         let is_persistent = state.is_persistent();
-        let changes = state.subscribe_as(record.subscriptions().filter(|_| is_persistent));
+        let wanted = record.subscriptions().filter(|_| is_persistent);
+        let changes = if record.has_more_subscriptions && is_persistent {
+            let mut changes = Changes::default();
+            wanted.for_each(|wanted| state.subscribe_too(wanted, &mut changes));
+            changes
+        } else {
+            state.subscribe_as(wanted)
+        };
         let has_any = record.has_messages || state.queue.len() > 0 || state.exchanges.seen().next().is_some();
         let is_unfinished = state.ownership.is_partial() && (has_moved || state.replica().fetch.is_none());
         // After missed notes, publishers may still forward messages that the client has completed since.

@@ -3,7 +3,7 @@
 //! The messages travel through the mesh queue group, so a member on any node can take them. An offline member keeps
 //! each message until another one has acknowledged it. QoS 2 messages stay with their member (MQTT 5, section 4.8.2).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -74,8 +74,8 @@ impl Sessions {
         let mut members: BTreeMap<Group, Vec<Arc<Session>>> = BTreeMap::new();
         for session in self.all() {
             let state = session.state.lock();
-            if state.is_absent() && state.queue.len() > 0 {
-                for (group, _) in state.subscriptions.values().filter_map(|it| it.wanted.durable_group()) {
+            if state.is_absent() && state.queue.len() > 0 && state.has_groups() {
+                for group in state.waiting_groups() {
                     members.entry(group).or_default().push(session.clone());
                 }
             }
@@ -222,6 +222,15 @@ impl State {
             && self.is_persistent()
             && self.ownership.is_owner()
             && self.since.elapsed() >= RECONNECT_GRACE_PERIOD
+    }
+
+    /// Returns the session's groups that have messages to offer.
+    fn waiting_groups(&self) -> Vec<Group> {
+        let deliveries = self.queue.to_confirm().map(|(delivery, _)| delivery);
+        let waiting: BTreeSet<Group> =
+            deliveries.filter_map(|delivery| self.group_to_pass_to(delivery)).collect();
+        let groups = self.subscriptions.values().filter_map(|it| it.wanted.durable_group());
+        groups.map(|(group, _)| group).filter(|group| waiting.contains(group)).collect()
     }
 
     /// Returns the oldest `count` messages to offer to `group`.

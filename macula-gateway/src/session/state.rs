@@ -371,6 +371,7 @@ impl State {
             clean_start,
             is_copy: self.ownership.is_copy(),
             is_first: false,
+            has_more_subscriptions: false,
             has_messages: self.backlog() > 0,
             away_since,
             subscriptions: Vec::new(),

@@ -41,6 +41,9 @@ pub(crate) struct SavedSession {
     /// stored.
     #[serde(default, skip_serializing_if = "is_false")]
     pub(crate) is_first: bool,
+    /// Whether further subscriptions follow in separate notes. Only sent between gateways, never stored.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub(crate) has_more_subscriptions: bool,
     /// Whether messages are queued for the client.
     #[serde(default)]
     pub(crate) has_messages: bool,

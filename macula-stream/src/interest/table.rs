@@ -9,8 +9,8 @@ use prost::Message as _;
 use super::SUBSCRIPTIONS_MAX;
 use crate::store::{IDLE_SAVE_SECS, Ledger, ReaderId, node_key};
 
-/// Maximum size of one signed announcement.
-const ANNOUNCEMENT_BYTES_MAX: usize = 256 * 1024;
+/// Maximum size of one signed announcement. It must fit in a frame.
+const ANNOUNCEMENT_BYTES_MAX: usize = 1_000 * 1024;
 /// Maximum number of announcements. Once it is reached, announcements from new nodes are rejected.
 const NODES_MAX: usize = 16_384;
 /// Maximum total size of all announcements.

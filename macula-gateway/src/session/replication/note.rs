@@ -82,6 +82,22 @@ pub(super) enum Request {
 }
 
 impl Note {
+    /// Splits a session's record into one with a single subscription, and a note for each of the others. Returns
+    /// other notes unchanged.
+    pub(super) fn split(&self) -> Vec<Self> {
+        let Self::Session(record) = self else { return vec![self.clone()] };
+        let mut head = SavedSession { has_more_subscriptions: true, ..record.clone() };
+        let rest = head.subscriptions.split_off(head.subscriptions.len().min(1));
+        let of = Of::from(&record.name());
+        let mut notes = vec![Self::Session(head)];
+        // A session that ends with its connection is only replicated for its will.
+        if record.expires_after_secs > 0 {
+            let added = |subscription| Self::Subscription { of: of.clone(), subscription, has_ended: false };
+            notes.extend(rest.into_iter().map(added));
+        }
+        notes
+    }
+
     pub(crate) fn ended(name: &SessionName, epoch: Epoch) -> Self {
         Self::Ended { of: name.into(), stamp: epoch.stamp, fraction: Some(epoch.fraction), has_moved: false }
     }

@@ -21,6 +21,9 @@ use crate::session::Sessions;
 /// Maximum size of the notes in one request.
 const BATCH_BYTES: usize = 512 * 1024;
 
+/// Size above which a note is split, because a request of older releases holds at most 1 MiB.
+const NOTE_BYTES_MAX: usize = 1_023 * 1024;
+
 /// Maximum number of notes queued for an unresponsive peer. On overflow, the [`Peer`] is replaced by a new one.
 const WAITING_MAX: usize = 100_000;
 
@@ -152,14 +155,17 @@ async fn serve(shared: Arc<Shared>, node: Node, id: NodeId, sessions: Sessions) 
             if notes.is_empty() {
                 break;
             }
-            let allowed: Vec<&[u8]> =
-                notes.iter().filter(|it| filter.allows(&it.note)).map(|it| &*it.json).collect();
-            while !allowed.is_empty() && !notify(&node, id, &allowed).await {
-                let was_responding = !shared.has_failed.send_replace(true);
-                if was_responding || sessions.replication().has_only_failing_replicas(&id) {
-                    sessions.stop_waiting_for_replicas();
+            let allowed: Vec<Arc<EncodedNote>> =
+                notes.iter().filter(|it| filter.allows(&it.note)).cloned().collect();
+            for batch in batches(allowed) {
+                let batch: Vec<&[u8]> = batch.iter().map(|it| &*it.json).collect();
+                while !notify(&node, id, &batch).await {
+                    let was_responding = !shared.has_failed.send_replace(true);
+                    if was_responding || sessions.replication().has_only_failing_replicas(&id) {
+                        sessions.stop_waiting_for_replicas();
+                    }
+                    tokio::time::sleep(RETRY).await;
                 }
-                tokio::time::sleep(RETRY).await;
             }
             shared.has_failed.send_replace(false);
             {
@@ -175,11 +181,34 @@ async fn serve(shared: Arc<Shared>, node: Node, id: NodeId, sessions: Sessions) 
     }
 }
 
+/// Groups notes into requests, splitting a record that has too many subscriptions for one.
+fn batches(notes: Vec<Arc<EncodedNote>>) -> Vec<Vec<Arc<EncodedNote>>> {
+    let parts = notes.into_iter().flat_map(|encoded| {
+        if encoded.json.len() <= NOTE_BYTES_MAX {
+            return vec![encoded];
+        }
+        encoded.note.split().into_iter().map(|note| Arc::new(EncodedNote::from(note))).collect()
+    });
+    let mut batches: Vec<Vec<Arc<EncodedNote>>> = Vec::new();
+    let mut bytes = 0;
+    for part in parts {
+        bytes += part.json.len();
+        match batches.last_mut() {
+            Some(batch) if bytes <= BATCH_BYTES => batch.push(part),
+            _ => {
+                bytes = part.json.len();
+                batches.push(vec![part]);
+            }
+        }
+    }
+    batches
+}
+
 /// Sends a batch of notes. Returns `false` if it has to be retried.
 pub(super) async fn notify(node: &Node, id: NodeId, notes: &[&[u8]]) -> bool {
     let payload = Request::of_notes(notes.iter().copied());
     if payload.len() > PAYLOAD_BYTES_MAX {
-        tracing::warn!(bytes = payload.len(), "a session has too many subscriptions to be replicated");
+        tracing::warn!(bytes = payload.len(), "a session is too large to be replicated");
         return true;
     }
     let Ok(procedure) = SESSIONS_PROCEDURE.parse() else { return true };
@@ -187,4 +216,27 @@ pub(super) async fn notify(node: &Node, id: NodeId, notes: &[&[u8]]) -> bool {
     let result = node.call_with(request.timeout(PEER_TIMEOUT).idempotent(true)).await;
     // Retrying does not help if another release cannot parse the notes.
     matches!(result, Ok(_) | Err(Error::Call(CallError::Handler(_))))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_record_with_many_subscriptions_is_sent_in_several_requests() {
+        let subscription = |n: usize| json!({ "pattern": format!("site.{n}.{}", "x".repeat(100)), "group": "g", "quality": 1 });
+        let subscriptions: Vec<_> = (0..10_000).map(subscription).collect();
+        let record =
+            json!({ "user": "anna", "id": "a", "expires_after_secs": 1, "subscriptions": subscriptions });
+        let note = EncodedNote::from(Note::Session(serde_json::from_value(record).unwrap()));
+        let batches = batches(vec![Arc::new(note)]);
+        for batch in &batches {
+            assert!(batch.iter().map(|part| part.json.len()).sum::<usize>() <= BATCH_BYTES);
+        }
+        let notes: Vec<&Note> = batches.iter().flatten().map(|part| &part.note).collect();
+        assert!(matches!(notes[0], Note::Session(head) if head.has_more_subscriptions));
+        assert_eq!(notes.len(), 10_000);
+    }
 }

@@ -192,3 +192,19 @@ async fn client_of_a_partitioned_gateway_resumes_on_the_other_side() {
     mesh.network().heal_all();
     wait_until("the partition to heal", || [&a, &b, &c].map(TestGateway::other_gateways) == [2; 3]).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn hundreds_of_shared_subscriptions_work_across_gateways() {
+    let [a, b] = TestMesh::default().gateways().await;
+    let mut service = device("service").to(&a).await;
+    for n in 0..100 {
+        for filter in [format!("$share/service/site/{n}/#"), format!("$share/service/site/+/sensor{n}")] {
+            assert_eq!(service.try_subscribe(&filter).await, 1, "{filter}");
+        }
+    }
+    for topic in ["site/99/door", "site/x/sensor0", "site/x/sensor99"] {
+        publish(&b, topic, DAY).await;
+        assert_eq!(service.topic().await, topic);
+    }
+    assert_silent(&mut service, MINUTE).await;
+}
