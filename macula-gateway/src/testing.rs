@@ -165,6 +165,7 @@ impl TestGateway {
             chain: Arc::default(),
             has_unknown_host: false,
             cross_origin: None,
+            dead_peer_timeout: macula_http::DeadPeerTimeout::default(),
         };
         tokio::spawn(
             async move { mqtt::serve_peer(hub, Box::new(server), &peer, Progress::default()).await },

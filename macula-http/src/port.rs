@@ -11,7 +11,6 @@ use hyper::server::conn::http1;
 use hyper_util::rt::TokioTimer;
 use parking_lot::Mutex;
 use rustls::pki_types::CertificateDer;
-use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
@@ -20,6 +19,7 @@ use tokio_util::sync::CancellationToken;
 use crate::client_user::{self, ClientUser};
 use crate::connection_limits::{ConnectionLimits, ConnectionPermit};
 use crate::failure::{ErrorCode, Failure};
+use crate::socket::{DeadPeerTimeout, Socket};
 use crate::tls::Tls;
 use crate::{connection, proxy};
 
@@ -33,9 +33,6 @@ const CLIENT_TIMEOUT: Duration = Duration::from_secs(15);
 /// Size limit of the read buffer, which bounds the request head and is allocated before authentication. The
 /// limit is checked after each read, so heads of up to twice this size can pass.
 const BUFFER_BYTES_MAX: usize = 64 * 1024;
-
-/// Timeout after which a connection is dropped if the client stops acknowledging or reading data.
-const DEAD_PEER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Maximum number of unsent bytes in the kernel's socket buffer. A backlog of megabytes would delay pings for
 /// minutes on a slow connection, and would still be delivered after the client's access is revoked.
@@ -74,6 +71,7 @@ pub struct ConnectionInfo {
     forwarded_permit: Option<Arc<ConnectionPermit>>,
     has_unknown_host: bool,
     cross_origin: Option<Arc<str>>,
+    dead_peer_timeout: DeadPeerTimeout,
 }
 
 impl ConnectionInfo {
@@ -92,6 +90,7 @@ impl ConnectionInfo {
             forwarded_permit: None,
             has_unknown_host: false,
             cross_origin: None,
+            dead_peer_timeout: DeadPeerTimeout::default(),
         }
     }
 
@@ -144,6 +143,11 @@ impl ConnectionInfo {
     /// Returns the origin from [`note_cross_origin`](Self::note_cross_origin).
     pub fn cross_origin(&self) -> Option<Arc<str>> {
         self.cross_origin.clone()
+    }
+
+    /// Returns the connection's timeout for dead peers, which a protocol with its own keep-alive can raise.
+    pub fn dead_peer_timeout(&self) -> &DeadPeerTimeout {
+        &self.dead_peer_timeout
     }
 
     /// Returns the Unix user that owns the client's process.
@@ -240,21 +244,18 @@ impl Port {
 
     async fn open(
         &self,
-        mut stream: TcpStream,
+        stream: TcpStream,
         from: SocketAddr,
         permit: ConnectionPermit,
     ) -> Option<(Box<dyn Stream>, ConnectionInfo)> {
-        // These options are best effort. Without them, latency is higher and dead connections are detected
-        // later.
+        // These options are best effort. Without them, latency is higher.
         let _ = stream.set_nodelay(true);
         #[cfg(target_os = "linux")]
-        let _ = SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
-        let _ = SockRef::from(&stream).set_tcp_keepalive(&TcpKeepalive::new().with_time(DEAD_PEER_TIMEOUT));
-        #[cfg(target_os = "linux")]
-        let _ = SockRef::from(&stream).set_tcp_user_timeout(Some(DEAD_PEER_TIMEOUT));
+        let _ = socket2::SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
         let mut first = [0];
         timeout(CLIENT_TIMEOUT, stream.peek(&mut first)).await.ok()?.ok()?;
         let info = ConnectionInfo::new(from, stream.local_addr().ok(), permit);
+        let mut stream = Socket::new(stream, info.dead_peer_timeout.clone());
         let from = info.from;
         if first == [TLS] {
             if let Err(error) = self.tls.config() {
@@ -308,7 +309,7 @@ pub async fn serve_http(
 }
 
 /// Responds to a plaintext request with an error that asks for HTTPS.
-async fn refuse(stream: &mut TcpStream) {
+async fn refuse(stream: &mut Socket) {
     let text = "this node requires HTTPS from other machines: use https:// instead of http://\n";
     let head = "HTTP/1.1 400 Bad Request\r\ncontent-type: text/plain\r\nconnection: close\r\ncontent-length:";
     let answer = format!("{head} {}\r\n\r\n{text}", text.len());

@@ -17,6 +17,7 @@ mod ports;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use macula_http::DeadPeerTimeout;
 pub(crate) use macula_http::{ConnectionInfo, Stream};
 use rustls::pki_types::CertificateDer;
 
@@ -28,13 +29,14 @@ pub(crate) struct Connection {
     pub(crate) line: ConnectionInfo,
 }
 
-/// The parts of a [`ConnectionInfo`] that authentication depends on. Unlike that type, it needs no socket.
+/// The parts of a [`ConnectionInfo`] that a handshake depends on. Unlike that type, it needs no socket.
 pub(crate) struct Peer {
     pub(crate) from: IpAddr,
     pub(crate) is_local: bool,
     pub(crate) chain: Arc<[CertificateDer<'static>]>,
     pub(crate) has_unknown_host: bool,
     pub(crate) cross_origin: Option<Arc<str>>,
+    pub(crate) dead_peer_timeout: DeadPeerTimeout,
 }
 
 impl From<&ConnectionInfo> for Peer {
@@ -45,6 +47,7 @@ impl From<&ConnectionInfo> for Peer {
             chain: info.chain.clone(),
             has_unknown_host: info.has_unknown_host(),
             cross_origin: info.cross_origin(),
+            dead_peer_timeout: info.dead_peer_timeout().clone(),
         }
     }
 }

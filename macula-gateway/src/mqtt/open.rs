@@ -95,6 +95,7 @@ pub(super) async fn open(
     }
     let mut machine = Machine::new(&connect, &resumed.received, Instant::now());
     machine.payload_bytes_max = hub.node.operator().config().pubsub.payload_bytes_max;
+    peer.dead_peer_timeout.raise_to(machine.silence_max());
     machine.resume(&mut transport.out);
     Ok(Box::new(ClientConnection::new(hub.clone(), client, attached, machine, transport)))
 }

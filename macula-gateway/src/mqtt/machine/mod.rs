@@ -105,7 +105,7 @@ impl Machine {
     /// Creates the state for an accepted connection. `received` lists the deliveries that still await PUBCOMP
     /// from an earlier connection.
     pub(crate) fn new(connect: &Connect<'_>, received: &[u64], now: Instant) -> Self {
-        let idle_timeout = Duration::from_millis(u64::from(connect.keep_alive) * 1_500);
+        let idle_timeout = idle_timeout(connect.keep_alive);
         let half = |number: &u64| (packet_of(*number), Sent { number: *number, state: Expected::Pubcomp });
         Self {
             version: connect.version,
@@ -125,6 +125,12 @@ impl Machine {
     /// Returns the time at which the Keep Alive expires, if it is enabled.
     pub(crate) fn deadline(&self) -> Option<Instant> {
         Some(self.last_activity + self.idle_timeout?)
+    }
+
+    /// Returns how long TCP must tolerate a silent client. A client without a Keep Alive gets the longest one, so
+    /// that its connection does not stay open forever if it disappears.
+    pub(crate) fn silence_max(&self) -> Duration {
+        self.idle_timeout.unwrap_or_else(|| idle_timeout(u16::MAX))
     }
 
     /// Records client activity for the Keep Alive.
@@ -295,4 +301,9 @@ impl Machine {
         }
         Ok(Request::Leave { with_will: disconnect.with_will, session_expiry })
     }
+}
+
+/// Returns one and a half times the Keep Alive (section 3.1.2.10).
+fn idle_timeout(keep_alive_secs: u16) -> Duration {
+    Duration::from_millis(u64::from(keep_alive_secs) * 1_500)
 }

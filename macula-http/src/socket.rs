@@ -1,0 +1,134 @@
+//! TCP sockets that detect dead peers, with a timeout that the protocol can raise after its handshake.
+
+use std::io::{self, IoSlice};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use socket2::{SockRef, TcpKeepalive};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::TcpStream;
+
+/// Default value of [`DeadPeerTimeout`].
+const DEFAULT_TIMEOUT_SECS: u32 = 60;
+
+/// Longest idle time before the first keep-alive probe that Linux accepts.
+const PROBE_DELAY_MAX: Duration = Duration::from_secs(32_767);
+
+/// The time after which the operating system drops a connection whose client stops acknowledging or reading
+/// data. It defaults to one minute. Clones share the value.
+#[derive(Clone, Debug)]
+pub struct DeadPeerTimeout(Arc<AtomicU32>);
+
+impl Default for DeadPeerTimeout {
+    fn default() -> Self {
+        Self(Arc::new(AtomicU32::new(DEFAULT_TIMEOUT_SECS)))
+    }
+}
+
+impl DeadPeerTimeout {
+    /// Raises the timeout to at least `timeout`. This takes effect with the next write to the connection.
+    pub fn raise_to(&self, timeout: Duration) {
+        let secs = u32::try_from(timeout.as_millis().div_ceil(1_000)).unwrap_or(u32::MAX);
+        self.0.fetch_max(secs, Relaxed);
+    }
+}
+
+/// A TCP stream that follows a [`DeadPeerTimeout`]. The stream applies changes itself, because TLS and
+/// WebSocket layers hide it from the protocol, and a second descriptor would count against the open file limit.
+pub(crate) struct Socket {
+    stream: TcpStream,
+    timeout: DeadPeerTimeout,
+    applied_secs: u32,
+}
+
+impl Socket {
+    pub(crate) fn new(stream: TcpStream, timeout: DeadPeerTimeout) -> Self {
+        let mut socket = Self { stream, timeout, applied_secs: 0 };
+        socket.apply_timeout();
+        socket
+    }
+
+    fn apply_timeout(&mut self) {
+        let secs = self.timeout.0.load(Relaxed);
+        if std::mem::replace(&mut self.applied_secs, secs) == secs {
+            return;
+        }
+        let timeout = Duration::from_secs(secs.into());
+        let socket = SockRef::from(&self.stream);
+        // These options are best effort. Without them, the system's defaults apply.
+        let _ = socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(timeout.min(PROBE_DELAY_MAX)));
+        // This overrides the limits on both retransmissions and unanswered probes.
+        #[cfg(target_os = "linux")]
+        let _ = socket.set_tcp_user_timeout(Some(timeout));
+    }
+}
+
+impl AsyncRead for Socket {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        into: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_read(context, into)
+    }
+}
+
+impl AsyncWrite for Socket {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        self.apply_timeout();
+        Pin::new(&mut self.stream).poll_write(context, bytes)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        parts: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        self.apply_timeout();
+        Pin::new(&mut self.stream).poll_write_vectored(context, parts)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(context)
+    }
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use tokio::io::AsyncWriteExt as _;
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_raised_timeout_reaches_the_socket_with_the_next_write() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let timeout = DeadPeerTimeout::default();
+        let mut socket = Socket::new(stream, timeout.clone());
+        for (wanted, probe_delay, user_timeout) in
+            [(15, 60, 60), (1_800, 1_800, 1_800), (98_303, 32_767, 98_303)]
+        {
+            timeout.raise_to(Duration::from_secs(wanted));
+            socket.write_all(b"x").await.unwrap();
+            let options = SockRef::from(&socket.stream);
+            assert_eq!(options.tcp_keepalive_time().unwrap().as_secs(), probe_delay);
+            assert_eq!(options.tcp_user_timeout().unwrap(), Some(Duration::from_secs(user_timeout)));
+        }
+    }
+}
