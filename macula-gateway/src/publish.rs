@@ -15,7 +15,7 @@ use crate::client::Client;
 use crate::clock;
 use crate::error::Forbidden;
 use crate::hub::Hub;
-use crate::router::QUALITY;
+use crate::router::{CLEARED, QUALITY};
 use crate::session::{Quality, Session};
 use crate::users::Rights;
 
@@ -173,6 +173,13 @@ pub(crate) async fn publish(
         Quality::AtLeastOnce if is_retained => payload = payload.header(QUALITY, "1"),
         Quality::ExactlyOnce => payload = payload.header(QUALITY, "2"),
         Quality::AtMostOnce | Quality::AtLeastOnce => {}
+    }
+    if is_cleared {
+        // The value is already gone, so a message whose headers are full must still be published.
+        let marked = payload.clone().header(QUALITY, CLEARED);
+        if marked.check().is_ok() {
+            payload = marked;
+        }
     }
     let mut publish = Publish::to(topic, payload).turn(turn);
     if let Some(lifetime) = lifetime.filter(|_| is_retained) {

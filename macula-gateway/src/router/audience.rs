@@ -7,6 +7,7 @@ use macula::pubsub::{Pattern, Trie};
 use macula::{Message, Name};
 
 use super::Routed;
+use super::routed::has_retain_flag;
 use crate::session::{Incoming, Quality, Session, SessionId, Wanted};
 
 /// Maximum number of topics whose recipients are cached.
@@ -122,7 +123,7 @@ impl Recipient {
         Incoming {
             message: message.clone(),
             quality: self.quality_of(published),
-            retain: self.keeps_retain_flag && of.is_last_value(),
+            retain: self.keeps_retain_flag && has_retain_flag(of),
             identifiers: self.identifiers.clone(),
         }
     }

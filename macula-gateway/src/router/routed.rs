@@ -21,6 +21,10 @@ pub(crate) const QUALITY: &str = "mqtt-qos";
 /// releases hide the header and ignore this value.
 pub(crate) const CONNECTED_ONLY: &str = "1-connected";
 
+/// Value of an additional [`QUALITY`] header that marks an empty message as having cleared a retained value. Older
+/// releases hide the header and ignore this value.
+pub(crate) const CLEARED: &str = "cleared";
+
 /// A message for delivery to clients, with a cached encoding for each protocol.
 #[derive(Debug)]
 pub(crate) struct Routed {
@@ -200,6 +204,13 @@ pub(crate) fn hash(parts: &[&[u8]]) -> u64 {
 /// Returns whether `message` is marked as [`CONNECTED_ONLY`].
 pub(super) fn is_for_connected(message: &Message) -> bool {
     message.headers.get(QUALITY).is_some_and(|value| value[..] == *CONNECTED_ONLY.as_bytes())
+}
+
+/// Returns whether `message` was published with the retain flag, either to set a value or to clear it.
+pub(super) fn has_retain_flag(message: &Message) -> bool {
+    let is_mark = |name: &str, value: &[u8]| name == QUALITY && value == CLEARED.as_bytes();
+    message.is_last_value()
+        || (message.payload.is_empty() && message.headers.iter().any(|(name, value)| is_mark(name, value)))
 }
 
 fn quality_header(headers: &Headers) -> Option<Quality> {

@@ -208,3 +208,23 @@ async fn hundreds_of_shared_subscriptions_work_across_gateways() {
     }
     assert_silent(&mut service, MINUTE).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn clearing_message_keeps_its_retain_flag_as_published() {
+    let [a, b] = TestMesh::default().gateways().await;
+    let mut subscribers = Vec::new();
+    for (id, gateway, options, flag) in [("near", &a, 0b1000, 1), ("far", &b, 0b1000, 1), ("plain", &b, 0, 0)]
+    {
+        let mut client = Connect::new(id).to(gateway).await;
+        client.subscribe("lamp", options, 1, &mut vec![]).await;
+        subscribers.push((client, flag));
+    }
+    let mut lamp = Connect::new("lamp").to(&a).await;
+    for flags in [0b001, 0b011, 0b101, 0b000] {
+        lamp.publish(flags, "lamp", b"", &mut vec![]).await;
+        for (client, flag) in &mut subscribers {
+            let expected = [vec![0x30 | (flags & *flag), 7], text("lamp"), block(5, &[])].concat();
+            assert_eq!(client.next().await, expected, "flags {flags:b}");
+        }
+    }
+}
