@@ -23,7 +23,6 @@ pub(crate) enum Reason {
     FilterInvalid = 0x8F,
     TopicInvalid = 0x90,
     PacketIdNotFound = 0x92,
-    ReceiveMaximumExceeded = 0x93,
     TopicAliasInvalid = 0x94,
     PacketTooLarge = 0x95,
     QuotaExceeded = 0x97,

@@ -31,6 +31,10 @@ use super::{codec, payload};
 use crate::session::{Delivery, Quality, packet_of};
 
 /// Receive Maximum announced to MQTT 5 clients. Matches mosquitto's default.
+///
+/// It is not enforced, because popular clients ignore it. The connection stops reading while too many messages are
+/// being published, and a message that only awaits PUBREL costs no more than its Packet Identifier. Reading must not
+/// wait for PUBRELs, which may be queued behind further messages.
 pub(crate) const RECEIVE_MAXIMUM: u16 = 20;
 
 /// Topic Alias Maximum announced to MQTT 5 clients. Matches mosquitto's default.
@@ -48,13 +52,6 @@ pub(crate) struct Machine {
     aliases: Aliases,
     /// Unacknowledged deliveries by Packet Identifier.
     sent: BTreeMap<u16, Sent>,
-    /// Number of incoming QoS 2 messages in flight.
-    receiving: u16,
-    /// Whether exceeding [`RECEIVE_MAXIMUM`] closes the connection, as MQTT 5 requires.
-    ///
-    /// Many clients that resume a session send their whole backlog regardless of the limit. Disconnecting
-    /// them would only cause a reconnect loop.
-    has_receive_maximum: bool,
     /// One and a half times the Keep Alive.
     idle_timeout: Option<Duration>,
     last_activity: Instant,
@@ -114,8 +111,6 @@ impl Machine {
             payload_bytes_max: PAYLOAD_BYTES_MAX,
             aliases: Aliases::new(connect.properties.topic_alias_maximum),
             sent: received.iter().map(half).collect(),
-            receiving: 0,
-            has_receive_maximum: connect.version == Version::V5 && connect.starts_clean,
             idle_timeout: (!idle_timeout.is_zero()).then_some(idle_timeout),
             last_activity: now,
             ends_with_connection: open::session_expiry(connect).is_zero(),
@@ -176,15 +171,12 @@ impl Machine {
     }
 
     /// Acknowledges a PUBLISH. Must be called in the order in which the messages arrived.
-    pub(crate) fn answer(&mut self, qos: Quality, packet_id: u16, reason: Reason, out: &mut Outbox) {
+    pub(crate) fn answer(&self, qos: Quality, packet_id: u16, reason: Reason, out: &mut Outbox) {
         let answer = match qos {
             Quality::AtMostOnce => return,
             Quality::AtLeastOnce => Answer::Puback,
             Quality::ExactlyOnce => Answer::Pubrec,
         };
-        if qos == Quality::ExactlyOnce && reason.is_error() {
-            self.receiving = self.receiving.saturating_sub(1);
-        }
         out.answer(self.version, answer, packet_id, reason);
     }
 
@@ -194,8 +186,7 @@ impl Machine {
     }
 
     /// Sends PUBCOMP. Unknown identifiers are accepted because they may stem from an earlier connection.
-    pub(crate) fn released(&mut self, packet_id: u16, out: &mut Outbox) {
-        self.receiving = self.receiving.saturating_sub(1);
+    pub(crate) fn released(&self, packet_id: u16, out: &mut Outbox) {
         out.answer(self.version, Answer::Pubcomp, packet_id, Reason::Success);
     }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use macula::Name;
 use macula::pubsub::Payload;
 
-use super::{Machine, RECEIVE_MAXIMUM};
+use super::Machine;
 use crate::mqtt::codec::{Fault, Publish, Reason};
 use crate::mqtt::payload::payload;
 use crate::mqtt::topics::{self, TopicError};
@@ -55,15 +55,6 @@ impl Machine {
     pub(super) fn publish(&mut self, publish: Publish<'_>, unix: u64) -> Result<Publishing, Fault> {
         let Publish { topic, payload: bytes, is_cut, is_repeated, qos, retain, packet_id, properties } =
             publish;
-        // QoS 1 is not counted. Reconnecting clients send their whole backlog regardless of the limit, and
-        // backpressure slows them down.
-        if qos == Quality::ExactlyOnce {
-            self.receiving = self.receiving.saturating_add(1);
-            if self.has_receive_maximum && self.receiving > RECEIVE_MAXIMUM {
-                let why = "receive maximum exceeded by QoS 2 messages";
-                return Err(Fault { reason: Reason::ReceiveMaximumExceeded, why });
-            }
-        }
         let topic = self.aliases.resolve(topic, properties.topic_alias)?;
         let to = match destination(topic) {
             Ok(_) if is_cut || bytes.len() > self.payload_bytes_max => Err(Reason::QuotaExceeded),

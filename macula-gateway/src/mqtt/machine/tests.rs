@@ -181,27 +181,6 @@ fn message_properties_round_trip() {
 }
 
 #[test]
-fn exceeding_receive_maximum_closes_the_connection() {
-    let mut client = Client::new(CONNECT_5, &[]);
-    for id in 1..=100 {
-        client.publishes(0x32, &[0, 1, b'a', 0, id, 0]);
-    }
-    for id in 1..=20 {
-        client.publishes(0x34, &[0, 1, b'a', 0, id, 0]);
-    }
-    client.machine.released(1, &mut client.out);
-    client.publishes(0x34, &[0, 1, b'a', 0, 21, 0]);
-    assert_eq!(client.breaks(0x34, &[0, 1, b'a', 0, 22, 0]), Reason::ReceiveMaximumExceeded);
-
-    // A client that resumes a session may exceed the limit, with both resent and new messages.
-    let mut client = Client::new(b"\0\x04MQTT\x05\0\0\x0A\0\0\x01c", &[]);
-    for id in 1..=100 {
-        let publishing = client.publishes(if id < 50 { 0x3C } else { 0x34 }, &[0, 1, b'a', 0, id, 0]);
-        assert_eq!((publishing.packet_id, publishing.is_repeated), (id.into(), id < 50));
-    }
-}
-
-#[test]
 fn keep_alive_restarts_with_each_packet() {
     let mut client = Client::new(CONNECT_311, &[]);
     let first = client.machine.deadline().unwrap();

@@ -228,3 +228,21 @@ async fn clearing_message_keeps_its_retain_flag_as_published() {
         }
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn client_that_exceeds_the_receive_maximum_stays_connected() {
+    const COUNT: u8 = 200;
+    let [gateway] = TestMesh::default().gateways().await;
+    let mut client = Connect::new("flow").to(&gateway).await;
+    // All PUBRELs are queued behind the messages.
+    for id in 1..=COUNT {
+        client.send(0x34, &[text("out"), vec![0, id], block(5, &[])].concat()).await;
+    }
+    for id in 1..=COUNT {
+        assert_eq!(client.next().await, [0x50, 2, 0, id]);
+    }
+    for id in 1..=COUNT {
+        client.send(0x62, &[0, id]).await;
+        assert_eq!(client.next().await, [0x70, 2, 0, id]);
+    }
+}
