@@ -253,6 +253,12 @@ impl Clients {
         self.all().iter().filter(|client| client.revocation().is_none()).map(|client| client.info()).collect()
     }
 
+    /// Returns a later connection with the same user and client identifier, if there is one.
+    pub(crate) fn successor(&self, client: &Client) -> Option<Arc<Client>> {
+        let is_same = |other: &Client| other.id == client.id && other.user() == client.user();
+        self.all().into_iter().find(|other| other.number > client.number && is_same(other))
+    }
+
     pub(crate) fn count(&self, protocol: Protocol) -> usize {
         self.all().iter().filter(|client| client.protocol == protocol).count()
     }

@@ -13,6 +13,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::client::{ANONYMOUS, Authentication, Client, Clients, NewClient};
+use crate::client_log::{Claimed, ClientLog};
 use crate::durable::Reservations;
 use crate::error::{CertificateRejection, Revocation, SignInError};
 use crate::links::Links;
@@ -38,6 +39,7 @@ pub(crate) struct Hub {
     pub(crate) links: Links,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) events: Events,
+    pub(crate) client_log: ClientLog,
     pub(crate) quotas: Arc<Quotas>,
     pub(crate) durable_reservations: Reservations,
     /// Wakes the consumers of durable subscriptions when the policy changes.
@@ -87,6 +89,7 @@ impl Hub {
             offers: Offers::default(),
             links: Links::default(),
             metrics,
+            client_log: ClientLog::new(events.clone()),
             events,
             quotas,
             durable_reservations: Reservations::default(),
@@ -126,7 +129,9 @@ impl Hub {
             }
             Err(error) => {
                 self.metrics.note_refusal(error);
-                tracing::debug!(from = %login.peer.from, %error, "refused a client");
+                let user = login.name.unwrap_or_default();
+                let claimed = Claimed { from: login.peer.from, user, id: login.client_id };
+                self.client_log.refused(claimed, &error.to_string());
             }
         }
         client

@@ -26,6 +26,7 @@ use codec::{Fault, Reason};
 use tokio::time::timeout;
 use transport::Transport;
 
+use crate::client_log::Claimed;
 use crate::hub::Hub;
 use crate::listen::{Connection, Peer, Stream};
 use crate::progress::Progress;
@@ -88,11 +89,14 @@ pub(crate) async fn serve_peer(hub: Arc<Hub>, stream: Box<dyn Stream>, peer: &Pe
     let ended = match opening.await {
         Ok(Ok(served)) => served.run().await,
         Ok(Err(ended)) => ended,
-        Err(_) => CloseReason::Server(Reason::KeepAliveTimeout),
+        Err(_) => {
+            hub.client_log.refused(Claimed::unknown(peer.from), "the MQTT handshake timed out");
+            CloseReason::Server(Reason::KeepAliveTimeout)
+        }
     };
     match ended {
         CloseReason::Fault(Fault { reason, why }) => {
-            tracing::info!(from = %peer.from, ?reason, why, "disconnected an MQTT client");
+            tracing::debug!(from = %peer.from, ?reason, why, "closed an MQTT connection");
         }
         CloseReason::Io(error) => {
             tracing::debug!(from = %peer.from, %error, "lost the connection to an MQTT client");

@@ -5,11 +5,12 @@ use std::sync::Arc;
 use tokio::time::Instant;
 
 use super::CloseReason;
-use super::codec::{Accepted, Connect, Fault, Reason, Version};
+use super::codec::{Accepted, Connect, Fault, Frame, Reason, Version};
 use super::machine::{ConnectOptions, Machine, RECEIVE_MAXIMUM, TOPIC_ALIAS_MAXIMUM};
 use super::serve::ClientConnection;
 use super::transport::Transport;
 use crate::client::Client;
+use crate::client_log::Claimed;
 use crate::error::SignInError;
 use crate::hub::{Hub, Login};
 use crate::listen::Peer;
@@ -25,33 +26,41 @@ const CONNECT_BYTES_MAX: usize = 256 * 1024;
 /// Upper bound on the size of a CONNACK with a Reason String.
 const REASON_BYTES_MAX: u32 = 512;
 
-/// Reads CONNECT, authenticates the client, attaches its session and responds with CONNACK.
+/// Reads CONNECT, authenticates the client, attaches its session and responds with CONNACK. Logs any refusal.
 pub(super) async fn open(
     hub: &Arc<Hub>,
     mut transport: Transport,
     peer: &Peer,
 ) -> Result<Box<ClientConnection>, CloseReason> {
-    let frame = loop {
-        if !transport.may_begin_with(CONNECT) {
-            return Err(Fault::protocol("the first packet must be CONNECT").into());
+    let frame = first_packet(&mut transport).await.inspect_err(|ended| {
+        if let CloseReason::Fault(fault) = ended {
+            hub.client_log.refused(Claimed::unknown(peer.from), fault.why);
         }
-        match transport.frame(CONNECT_BYTES_MAX)? {
-            Some(frame) => break frame,
-            None => transport.turn(true).await?,
-        }
-    };
+    })?;
     let connect = match Connect::read(&frame) {
         Ok(connect) => connect,
-        Err(fault) => return refuse(transport, Connect::version(&frame), fault, false).await,
+        Err(fault) => {
+            hub.client_log.refused(Claimed::unknown(peer.from), fault.why);
+            return refuse(transport, Connect::version(&frame), fault, false).await;
+        }
     };
+    let claimed = Claimed { from: peer.from, user: connect.user.unwrap_or_default(), id: connect.client_id };
     let version = connect.version;
     // The Reason String must be omitted if it could exceed the client's Maximum Packet Size (section
     // 3.2.2.3.9).
     let takes_reasons = connect.properties.maximum_packet_size.is_none_or(|bytes| bytes > REASON_BYTES_MAX);
     let assigned = connect.client_id.is_empty().then(fresh_id);
     let id = assigned.as_deref().unwrap_or(connect.client_id);
-    let (opening, client) = match sign_in(hub, &connect, id, peer).await {
-        Ok(signed_in) => signed_in,
+    let opening = match ConnectOptions::of(&connect) {
+        Ok(opening) => opening,
+        Err(fault) => {
+            hub.client_log.refused(claimed, fault.why);
+            return refuse(transport, version, fault, takes_reasons).await;
+        }
+    };
+    // The hub logs a failed sign-in.
+    let client = match sign_in(hub, &connect, id, peer).await {
+        Ok(client) => client,
         Err(fault) => return refuse(transport, version, fault, takes_reasons).await,
     };
     let expires_after = opening.expires_after;
@@ -66,9 +75,9 @@ pub(super) async fn open(
     let name = SessionName { user: client.user().clone(), id: id.into() };
     let (attached, resumed) = match hub.sessions.attach(&client, name, options).await {
         Ok(attached) => attached,
-        // The quota already logs this once a minute.
         Err(AttachError::Full(exceeded)) => {
             let fault = Fault { reason: Reason::QuotaExceeded, why: exceeded.summary() };
+            hub.client_log.refused(claimed, fault.why);
             return refuse(transport, version, fault, takes_reasons).await;
         }
     };
@@ -91,6 +100,7 @@ pub(super) async fn open(
     {
         attached.drop_will();
         let why = "CONNACK exceeds the client's maximum packet size";
+        hub.client_log.refused(claimed, why);
         return Err(Fault { reason: Reason::PacketTooLarge, why }.into());
     }
     let mut machine = Machine::new(&connect, &resumed.received, Instant::now());
@@ -100,16 +110,27 @@ pub(super) async fn open(
     Ok(Box::new(ClientConnection::new(hub.clone(), client, attached, machine, transport)))
 }
 
+async fn first_packet(transport: &mut Transport) -> Result<Frame, CloseReason> {
+    loop {
+        if !transport.may_begin_with(CONNECT) {
+            return Err(Fault::protocol("the first packet must be CONNECT").into());
+        }
+        match transport.frame(CONNECT_BYTES_MAX)? {
+            Some(frame) => return Ok(frame),
+            None => transport.turn(true).await?,
+        }
+    }
+}
+
 async fn sign_in(
     hub: &Hub,
     connect: &Connect<'_>,
     client_id: &str,
     peer: &Peer,
-) -> Result<(ConnectOptions, Arc<Client>), Fault> {
-    let opening = ConnectOptions::of(connect)?;
+) -> Result<Arc<Client>, Fault> {
     let login =
         Login { name: connect.user, password: connect.password, peer, protocol: Protocol::Mqtt, client_id };
-    let client = hub.sign_in(login).await.map_err(|error| match error {
+    hub.sign_in(login).await.map_err(|error| match error {
         SignInError::PasswordNeeded => Fault { reason: Reason::NotAuthorized, why: "no user name" },
         SignInError::UnknownHost => Fault { reason: Reason::NotAuthorized, why: "unknown host name" },
         SignInError::Certificate(rejection) => Fault { reason: Reason::NotAuthorized, why: rejection.why() },
@@ -125,8 +146,7 @@ async fn sign_in(
             Fault { reason: Reason::ServerUnavailable, why: "passwords cannot be checked" }
         }
         SignInError::Starting => Fault { reason: Reason::ServerUnavailable, why: "the gateway is starting" },
-    })?;
-    Ok((opening, client))
+    })
 }
 
 /// Generates an Assigned Client Identifier in mosquitto's format.

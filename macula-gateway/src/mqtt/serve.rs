@@ -121,6 +121,7 @@ impl ClientConnection {
             self.attached.drop_will();
             ended = CloseReason::Server(Reason::NotAuthorized);
         }
+        self.log_close(&ended);
         if let Some(reason) = ended.reason() {
             self.machine.disconnect(reason, &mut self.transport.out);
         }
@@ -137,6 +138,24 @@ impl ClientConnection {
         }
         drop(client);
         ended
+    }
+
+    fn log_close(&self, ended: &CloseReason) {
+        let why = match ended {
+            CloseReason::Fault(fault) => fault.why,
+            CloseReason::Server(Reason::KeepAliveTimeout) => "it was silent for 1.5 times its keep-alive",
+            CloseReason::Server(Reason::ServerBusy) => {
+                "a message could not be published, and has to be resent"
+            }
+            CloseReason::Server(Reason::ImplementationSpecific) => {
+                "it has missed a message, or its will was published by mistake"
+            }
+            CloseReason::Server(Reason::SessionTakenOver) => {
+                return self.hub.client_log.replaced(&self.client, &self.hub.clients);
+            }
+            CloseReason::Server(_) | CloseReason::Io(_) | CloseReason::Left => return,
+        };
+        self.hub.client_log.disconnected(&self.client, why);
     }
 
     async fn serve(&mut self) -> Result<Infallible, CloseReason> {
@@ -400,7 +419,11 @@ impl ClientConnection {
                     let asked = statistics::of(&self.hub, &wanted.pattern);
                     statistics.extend(asked.into_iter().map(|statistic| (index, statistic)));
                     let attached = self.attached.clone();
-                    work.begin(async move { subscribe(&attached, wanted).await.map(|()| granted) })
+                    let hub = self.hub.clone();
+                    let client = self.client.clone();
+                    work.begin(
+                        async move { subscribe(&hub, &client, &attached, wanted).await.map(|()| granted) },
+                    )
                 }
                 Ok(Subscription::Calls { procedure, granted }) => {
                     let calls = self.calls.get_or_insert_default();
@@ -473,10 +496,10 @@ async fn next_call(calls: &mut Option<Box<Calls>>) -> DirectMessage {
     }
 }
 
-async fn subscribe(attached: &Attached, wanted: Wanted) -> Result<(), Reason> {
+async fn subscribe(hub: &Hub, client: &Client, attached: &Attached, wanted: Wanted) -> Result<(), Reason> {
     let pattern = wanted.pattern.clone();
     attached.subscribe(wanted).await.map_err(|error| {
-        tracing::info!(%pattern, %error, "refused a client's subscription");
+        hub.client_log.refused_subscription(client, pattern.as_str(), &error);
         match error {
             SubscribeError::Forbidden(_) => Reason::NotAuthorized,
             SubscribeError::Mesh(error) if is_forbidden(&error) => Reason::NotAuthorized,

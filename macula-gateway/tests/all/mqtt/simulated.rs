@@ -246,3 +246,24 @@ async fn client_that_exceeds_the_receive_maximum_stays_connected() {
         assert_eq!(client.next().await, [0x70, 2, 0, id]);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn shared_client_id_and_refusal_are_reported_once() {
+    let [gateway] = TestMesh::default().gateways().await;
+    let mut events = gateway.node().operator().events();
+    let mut earlier = Connect::new("ESP8266Client").to(&gateway).await;
+    for _ in 0..3 {
+        let later = Connect::new("ESP8266Client").to(&gateway).await;
+        assert_eq!(earlier.next().await, [0xE0, 1, 0x8E]);
+        earlier = later;
+    }
+    let without_id = Connect { level: 4, user: Some("anna"), ..device("") };
+    assert!(!without_id.to(&gateway).await.is_accepted());
+    let mut reports = Vec::new();
+    while !reports.last().is_some_and(|last: &String| last.contains("client_refused")) {
+        reports.push(format!("{:?}", timeout(MINUTE, events.recv()).await.unwrap()));
+    }
+    assert!(reports.last().unwrap().contains("anna"), "{reports:?}");
+    let replaced: Vec<_> = reports.iter().filter(|report| report.contains("client_replaced")).collect();
+    assert!(matches!(replaced[..], [only] if only.contains("ESP8266Client")), "{reports:?}");
+}
