@@ -19,6 +19,7 @@ use crate::error::{CertificateRejection, Revocation, SignInError};
 use crate::links::Links;
 use crate::listen::Peer;
 use crate::metrics::{Metrics, Protocol};
+use crate::mqtt::Statistics;
 use crate::offers::Offers;
 use crate::quota::Quotas;
 use crate::session::Sessions;
@@ -40,6 +41,7 @@ pub(crate) struct Hub {
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) events: Events,
     pub(crate) client_log: ClientLog,
+    pub(crate) statistics: Statistics,
     pub(crate) quotas: Arc<Quotas>,
     pub(crate) durable_reservations: Reservations,
     /// Wakes the consumers of durable subscriptions when the policy changes.
@@ -89,6 +91,7 @@ impl Hub {
             offers: Offers::default(),
             links: Links::default(),
             metrics,
+            statistics: Statistics::default(),
             client_log: ClientLog::new(events.clone()),
             events,
             quotas,

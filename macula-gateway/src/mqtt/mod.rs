@@ -23,6 +23,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use codec::{Fault, Reason};
+pub(crate) use statistics::Statistics;
 use tokio::time::timeout;
 use transport::Transport;
 
@@ -87,7 +88,10 @@ pub(crate) async fn serve_peer(hub: Arc<Hub>, stream: Box<dyn Stream>, peer: &Pe
     let opening =
         Box::pin(timeout(CONNECT_TIMEOUT, open::open(&hub, Transport::new(stream, progress), peer)));
     let ended = match opening.await {
-        Ok(Ok(served)) => served.run().await,
+        Ok(Ok(served)) => {
+            let _connected = hub.statistics.connect();
+            served.run().await
+        }
         Ok(Err(ended)) => ended,
         Err(_) => {
             hub.client_log.refused(Claimed::unknown(peer.from), "the MQTT handshake timed out");

@@ -18,7 +18,7 @@ use super::in_order::InOrder;
 use super::machine::{
     Destination, Machine, Message, Publishing, Refused, Request, Subscription, Subscriptions, Unsubscription,
 };
-use super::statistics;
+use super::statistics::{self, Updates};
 use super::transport::{PACKET_OVERHEAD_BYTES, Transport};
 use crate::client::Client;
 use crate::clock;
@@ -26,7 +26,9 @@ use crate::error::is_forbidden;
 use crate::hub::Hub;
 use crate::publish::{Outgoing, PublishFailure};
 use crate::router::{Origin, Routed, hash};
-use crate::session::{Attached, Begun, Delivery, Exchange, Quality, Session, SubscribeError, Wanted};
+use crate::session::{
+    Attached, Begun, Delivery, Exchange, Quality, RetainedWanted, Session, SubscribeError, Wanted,
+};
 use crate::throttle::Throttle;
 
 /// Maximum number of a client's messages being published concurrently. Reading pauses at this limit.
@@ -60,6 +62,8 @@ pub(super) struct ClientConnection {
     released: InOrder<Option<u16>>,
     /// Allocated on first use, since few clients make or serve calls.
     calls: Option<Box<Calls>>,
+    /// Allocated while the session subscribes to `$SYS` topics.
+    statistics: Option<Box<Updates>>,
     /// Time of the last log line about a rejected message.
     last_logged: Option<Instant>,
     /// Set when publishing fails temporarily. That message and all later ones stay unacknowledged and the
@@ -98,6 +102,7 @@ impl ClientConnection {
         machine: Machine,
         transport: Transport,
     ) -> Self {
+        let has_statistics = !attached.subscriptions(statistics::is_wanted).is_empty();
         Self {
             hub,
             client,
@@ -109,6 +114,7 @@ impl ClientConnection {
             received: InOrder::default(),
             released: InOrder::default(),
             calls: None,
+            statistics: has_statistics.then(Box::default),
             last_logged: None,
             is_stalled: false,
         }
@@ -193,7 +199,8 @@ impl ClientConnection {
                     self.deliver(&deliveries);
                 }
                 () = self.throttle.over() => {}
-                message = next_call(&mut self.calls), if has_room => self.deliver_once(message, false),
+                message = next_call(&mut self.calls), if has_room => self.deliver_once(message),
+                () = statistics_due(&mut self.statistics), if has_room => self.update_statistics(),
                 turned = self.transport.turn(may_read) => turned?,
                 () = &mut silence, if self.machine.deadline().is_some() => {
                     let now = Instant::now();
@@ -409,15 +416,16 @@ impl ClientConnection {
         let count = wanted.len();
         let mut results = Vec::new();
         let mut work = InOrder::default();
-        let mut statistics = Vec::new();
+        let mut for_statistics = Vec::new();
         for (index, wanted) in wanted.into_iter().enumerate() {
             if work.len() >= WORK_MAX {
                 results.push(work.next().await);
             }
             results.extend(match wanted {
                 Ok(Subscription::Topics { wanted, granted }) => {
-                    let asked = statistics::of(&self.hub, &wanted.pattern);
-                    statistics.extend(asked.into_iter().map(|statistic| (index, statistic)));
+                    if statistics::is_wanted(&wanted) {
+                        for_statistics.push((index, self.wants_retained(&wanted).then(|| wanted.clone())));
+                    }
                     let attached = self.attached.clone();
                     let hub = self.hub.clone();
                     let client = self.client.clone();
@@ -437,10 +445,35 @@ impl ClientConnection {
             results.push(work.next().await);
         }
         self.machine.subscribed(packet_id, &results, &mut self.transport.out);
-        for (index, statistic) in statistics {
-            if results[index].is_ok() && self.client.rights().allows(Right::Subscribe, statistic.0.as_str()) {
-                self.deliver_once(statistic, true);
+        for (_, retained) in for_statistics.into_iter().filter(|(index, _)| results[*index].is_ok()) {
+            let updates = self.statistics.get_or_insert_default();
+            // Values that do not fit in the write buffer follow with the next update.
+            if let Some(wanted) = retained.filter(|_| self.transport.has_room()) {
+                let deliveries = updates.retained(&self.hub, &self.client, &wanted);
+                self.deliver(&deliveries);
             }
+        }
+    }
+
+    /// Returns whether a subscription that is about to be made begins with retained values.
+    fn wants_retained(&self, wanted: &Wanted) -> bool {
+        match wanted.retained {
+            RetainedWanted::No => false,
+            RetainedWanted::Always => true,
+            RetainedWanted::IfNew => {
+                self.attached.subscriptions(|known| known.place() == wanted.place()).is_empty()
+            }
+        }
+    }
+
+    /// Sends the `$SYS` values that have changed, or stops the updates if no subscription needs them.
+    fn update_statistics(&mut self) {
+        let subscriptions = self.attached.subscriptions(statistics::is_wanted);
+        if subscriptions.is_empty() {
+            self.statistics = None;
+        } else if let Some(updates) = &mut self.statistics {
+            let deliveries = updates.changed(&self.hub, &self.client, &subscriptions);
+            self.deliver(&deliveries);
         }
     }
 
@@ -476,13 +509,13 @@ impl ClientConnection {
     }
 
     /// Sends a QoS 0 message directly to this connection, bypassing the session.
-    fn deliver_once(&mut self, (topic, payload): DirectMessage, retain: bool) {
+    fn deliver_once(&mut self, (topic, payload): DirectMessage) {
         let origin = Origin { publisher: self.hub.node.node_id(), epoch: 0, sequence: 0 };
         self.deliver(&[Delivery {
             number: 0,
             message: Arc::new(Routed::new(topic, payload, origin)),
             quality: Quality::AtMostOnce,
-            retain,
+            retain: false,
             repeated: false,
             identifiers: Arc::default(),
         }]);
@@ -492,6 +525,13 @@ impl ClientConnection {
 async fn next_call(calls: &mut Option<Box<Calls>>) -> DirectMessage {
     match calls {
         Some(calls) => calls.next().await,
+        None => pending().await,
+    }
+}
+
+async fn statistics_due(updates: &mut Option<Box<Updates>>) {
+    match updates {
+        Some(updates) => updates.due().await,
         None => pending().await,
     }
 }

@@ -156,6 +156,13 @@ impl Attached {
         Ok(None)
     }
 
+    /// Returns the subscriptions that satisfy `condition`.
+    pub(crate) fn subscriptions(&self, condition: impl Fn(&Wanted) -> bool) -> Vec<Arc<Wanted>> {
+        let Some(state) = self.checked_state() else { return Vec::new() };
+        let matching = state.subscriptions.values().filter(|subscribed| condition(&subscribed.wanted));
+        matching.map(|subscribed| subscribed.wanted.clone()).collect()
+    }
+
     /// Removes a subscription, and returns whether it existed. Wait for [`persisted`](Self::persisted) before
     /// acknowledging this to the client.
     pub(crate) fn unsubscribe(&self, pattern: &Pattern, group: Option<&Arc<str>>) -> bool {

@@ -267,3 +267,21 @@ async fn shared_client_id_and_refusal_are_reported_once() {
     let replaced: Vec<_> = reports.iter().filter(|report| report.contains("client_replaced")).collect();
     assert!(matches!(replaced[..], [only] if only.contains("ESP8266Client")), "{reports:?}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn statistics_are_retained_and_then_sent_when_they_change() {
+    const CONNECTED: &str = "$SYS/broker/clients/connected";
+    let [a, b] = TestMesh::default().gateways().await;
+    let message =
+        |first: u8, value: u8| [vec![first, 33], text(CONNECTED), block(5, &[]), vec![value]].concat();
+    let mut monitor = subscriber(&a, device("monitor"), CONNECTED).await;
+    assert_eq!(monitor.next().await, message(0x31, b'1'));
+    let _elsewhere = device("elsewhere").to(&b).await;
+    assert_silent(&mut monitor, MINUTE).await;
+    let _lamp = device("lamp").to(&a).await;
+    assert_eq!(timeout(11 * SECOND, monitor.next()).await.unwrap(), message(0x30, b'2'));
+
+    drop(monitor);
+    let mut resumed = device("monitor").to(&a).await;
+    assert_eq!(resumed.next().await, message(0x30, b'2'));
+}

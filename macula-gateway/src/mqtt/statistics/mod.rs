@@ -1,0 +1,97 @@
+//! The `$SYS/broker/…` topics, with mosquitto's names and formats.
+//!
+//! They describe one gateway, so they bypass the mesh and the sessions' queues. Each subscribed connection polls the
+//! gateway's [`Statistics`], and nothing is computed while there is no such connection.
+
+mod sample;
+
+use std::collections::HashMap;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use macula::Name;
+use macula::authorization::Right;
+use macula::pubsub::Payload;
+use tokio::time::{Instant, Sleep, sleep};
+
+pub(crate) use sample::Statistics;
+
+use crate::client::Client;
+use crate::hub::Hub;
+use crate::router::{Origin, Routed};
+use crate::session::{Delivery, Quality, Wanted};
+
+/// Interval between updates. Matches mosquitto's default.
+const INTERVAL: Duration = Duration::from_secs(10);
+
+/// Returns whether a subscription may match statistics. A leading wildcard matches none.
+pub(super) fn is_wanted(wanted: &Wanted) -> bool {
+    wanted.pattern.as_str().starts_with("-_24SYS.")
+}
+
+/// The state of a connection that subscribes to statistics.
+pub(super) struct Updates {
+    timer: Pin<Box<Sleep>>,
+    /// The last value that was sent on each topic.
+    sent: HashMap<Name, String>,
+}
+
+impl Default for Updates {
+    fn default() -> Self {
+        Self { timer: Box::pin(sleep(INTERVAL)), sent: HashMap::new() }
+    }
+}
+
+impl Updates {
+    /// Waits until the next update is due. Cancel-safe.
+    pub(super) async fn due(&mut self) {
+        self.timer.as_mut().await;
+        self.timer.as_mut().reset(Instant::now() + INTERVAL);
+    }
+
+    /// Returns the current values for a new subscription, as retained messages.
+    pub(super) fn retained(&mut self, hub: &Hub, client: &Client, wanted: &Wanted) -> Vec<Delivery> {
+        let mut deliveries = Vec::new();
+        for (topic, value) in hub.statistics.sample(hub).iter() {
+            if wanted.pattern.matches(topic) && may_read(client, topic) {
+                // An earlier subscription may not have this value yet, in which case the next update sends it.
+                self.sent.entry(topic.clone()).or_insert_with(|| value.clone());
+                deliveries.push(delivery(hub, topic, value, true, wanted.identifier.into_iter().collect()));
+            }
+        }
+        deliveries
+    }
+
+    /// Returns the values that have changed since they were last sent.
+    pub(super) fn changed(
+        &mut self,
+        hub: &Hub,
+        client: &Client,
+        subscriptions: &[Arc<Wanted>],
+    ) -> Vec<Delivery> {
+        let mut deliveries = Vec::new();
+        for (topic, value) in hub.statistics.sample(hub).iter() {
+            let matching = || subscriptions.iter().filter(|wanted| wanted.pattern.matches(topic));
+            if self.sent.get(topic) == Some(value) || matching().next().is_none() || !may_read(client, topic)
+            {
+                continue;
+            }
+            self.sent.insert(topic.clone(), value.clone());
+            let retain = matching().any(|wanted| wanted.keeps_retain_flag);
+            let identifiers = matching().filter_map(|wanted| wanted.identifier).collect();
+            deliveries.push(delivery(hub, topic, value, retain, identifiers));
+        }
+        deliveries
+    }
+}
+
+fn may_read(client: &Client, topic: &Name) -> bool {
+    client.rights().allows(Right::Subscribe, topic.as_str())
+}
+
+fn delivery(hub: &Hub, topic: &Name, value: &str, retain: bool, identifiers: Arc<[u32]>) -> Delivery {
+    let origin = Origin { publisher: hub.node.node_id(), epoch: 0, sequence: 0 };
+    let message = Arc::new(Routed::new(topic.clone(), Payload::new(value.to_owned()), origin));
+    Delivery { number: 0, message, quality: Quality::AtMostOnce, retain, repeated: false, identifiers }
+}

@@ -1,0 +1,173 @@
+//! Computes the values of the `$SYS/broker/…` topics on demand.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+
+use macula::Name;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use crate::hub::Hub;
+use crate::metrics::Protocol;
+use crate::mqtt::topics;
+
+/// How long a sample is shared between subscribers. Taking one visits every session.
+const SAMPLE_LIFETIME: Duration = Duration::from_secs(1);
+
+/// Periods of the load averages, in minutes.
+const LOAD_MINUTES: [u8; 3] = [1, 5, 15];
+
+/// Each topic with its value.
+pub(super) type Sample = Arc<[(Name, String)]>;
+
+/// The gateway's MQTT statistics that are not metrics, and the latest sample.
+#[derive(Default)]
+pub(crate) struct Statistics {
+    connections: AtomicU64,
+    connected: AtomicU64,
+    connected_max: AtomicU64,
+    sampler: Mutex<Sampler>,
+}
+
+#[derive(Default)]
+struct Sampler {
+    latest: Option<(Instant, Sample)>,
+    loads: BTreeMap<&'static str, Load>,
+}
+
+/// Exponential moving averages of a counter's increase per minute.
+#[derive(Default)]
+struct Load {
+    total: u64,
+    averages: [f64; LOAD_MINUTES.len()],
+}
+
+/// Counts a client as connected until it is dropped.
+pub(crate) struct Connected<'a>(&'a Statistics);
+
+impl Drop for Connected<'_> {
+    fn drop(&mut self) {
+        self.0.connected.fetch_sub(1, Relaxed);
+    }
+}
+
+impl Statistics {
+    /// Counts an accepted connection.
+    pub(crate) fn connect(&self) -> Connected<'_> {
+        self.connections.fetch_add(1, Relaxed);
+        let connected = self.connected.fetch_add(1, Relaxed) + 1;
+        self.connected_max.fetch_max(connected, Relaxed);
+        Connected(self)
+    }
+
+    /// Returns the current values.
+    pub(super) fn sample(&self, hub: &Hub) -> Sample {
+        let mut sampler = self.sampler.lock();
+        let elapsed = match &sampler.latest {
+            Some((at, sample)) if at.elapsed() < SAMPLE_LIFETIME => return sample.clone(),
+            Some((at, _)) => at.elapsed(),
+            None => hub.started.elapsed().max(SAMPLE_LIFETIME),
+        };
+        let mut values = vec![
+            ("version".to_owned(), format!("macula version {}", env!("CARGO_PKG_VERSION"))),
+            ("uptime".to_owned(), format!("{} seconds", hub.started.elapsed().as_secs())),
+        ];
+        let counts = self.counts(hub);
+        values.extend(counts.iter().map(|(name, count)| ((*name).to_owned(), count.to_string())));
+        for (name, total) in [
+            ("messages/received", counts["messages/received"]),
+            ("messages/sent", counts["messages/sent"]),
+            ("publish/received", counts["publish/messages/received"]),
+            ("publish/sent", counts["publish/messages/sent"]),
+            ("publish/dropped", counts["publish/messages/dropped"]),
+            ("bytes/received", counts["bytes/received"]),
+            ("bytes/sent", counts["bytes/sent"]),
+            ("connections", self.connections.load(Relaxed)),
+            ("sockets", self.connections.load(Relaxed)),
+        ] {
+            let load = sampler.loads.entry(name).or_default();
+            load.update(total, elapsed);
+            for (minutes, average) in LOAD_MINUTES.into_iter().zip(load.averages) {
+                values.push((format!("load/{name}/{minutes}min"), format!("{average:.2}")));
+            }
+        }
+        let sample: Sample = values
+            .into_iter()
+            .filter_map(|(name, value)| Some((topics::name(&format!("$SYS/broker/{name}")).ok()?, value)))
+            .collect();
+        sampler.latest = Some((Instant::now(), sample.clone()));
+        sample
+    }
+
+    fn counts(&self, hub: &Hub) -> BTreeMap<&'static str, u64> {
+        let traffic = hub.metrics.traffic(Protocol::Mqtt);
+        let sessions = hub.sessions.list();
+        let connected = self.connected.load(Relaxed);
+        let offline = sessions.iter().filter(|session| !session.is_attached).count() as u64;
+        let queued: u64 = sessions.iter().map(|session| session.queued).sum();
+        let mut counts = BTreeMap::from([
+            ("clients/connected", connected),
+            ("clients/active", connected),
+            ("clients/disconnected", offline),
+            ("clients/inactive", offline),
+            ("clients/total", connected + offline),
+            ("clients/maximum", self.connected_max.load(Relaxed)),
+            ("subscriptions/count", sessions.iter().map(|session| session.subscriptions as u64).sum::<u64>()),
+            ("messages/stored", queued),
+            ("store/messages/count", queued),
+            ("store/messages/bytes", sessions.iter().map(|session| session.queued_bytes).sum::<u64>()),
+            ("messages/received", traffic.received.get()),
+            ("messages/sent", traffic.sent.get()),
+            ("bytes/received", traffic.received_bytes.get()),
+            ("bytes/sent", traffic.sent_bytes.get()),
+            ("publish/messages/received", traffic.received.get()),
+            ("publish/messages/sent", traffic.sent.get()),
+            ("publish/messages/dropped", hub.sessions.dropped()),
+            ("publish/bytes/received", traffic.received_bytes.get()),
+            ("publish/bytes/sent", traffic.sent_bytes.get()),
+        ]);
+        // Only Linux has this file.
+        let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+        for (name, field) in [("heap/current", "VmRSS:"), ("heap/maximum", "VmHWM:")] {
+            counts.extend(memory_bytes(&status, field).map(|bytes| (name, bytes)));
+        }
+        counts
+    }
+}
+
+impl Load {
+    /// Advances the averages, assuming that the counter has risen evenly to `total` during `elapsed`.
+    fn update(&mut self, total: u64, elapsed: Duration) {
+        let minutes = elapsed.as_secs_f64() / 60.0;
+        let rate = total.saturating_sub(self.total) as f64 / minutes;
+        self.total = total;
+        for (average, period) in self.averages.iter_mut().zip(LOAD_MINUTES) {
+            *average = rate + (*average - rate) * (-minutes / f64::from(period)).exp();
+        }
+    }
+}
+
+/// Reads a line such as `VmRSS: 1024 kB` from the process's status.
+fn memory_bytes(status: &str, field: &str) -> Option<u64> {
+    let value = status.lines().find_map(|line| line.strip_prefix(field))?;
+    let kibibytes: u64 = value.split_whitespace().next()?.parse().ok()?;
+    Some(kibibytes * 1024)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn load_does_not_depend_on_how_often_it_is_sampled() {
+        for samples in [1, 6] {
+            let mut load = Load::default();
+            for n in 1..=samples {
+                load.update(600 * n / samples, Duration::from_secs(60 / samples));
+            }
+            assert_eq!(load.averages.map(|average| average.round() as u64), [379, 109, 39]);
+        }
+    }
+}
