@@ -83,6 +83,7 @@ pub(super) async fn open(
     };
     attached.reconnect_on_loss();
     attached.taken_over().await;
+    attached.resumed().await;
     let expiry_max = hub.node.operator().config().gateway.session_expiry_max;
     let accepted = Accepted {
         session_present: resumed.was_there && !connect.starts_clean && version != Version::V31,

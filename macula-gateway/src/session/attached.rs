@@ -73,6 +73,15 @@ impl Attached {
         }
     }
 
+    /// Waits until the disk shows the client as connected, if messages are queued for it. After a crash, they would
+    /// otherwise be resent as first deliveries.
+    pub(crate) async fn resumed(&self) {
+        let writer = self.state().filter(|state| state.backlog() > 0).and_then(|state| state.writer.clone());
+        if let Some(writer) = writer {
+            writer.written().await;
+        }
+    }
+
     /// Reserves the next slot in the client's publish order.
     pub(crate) fn turn(&self, topic: &Name) -> Turn {
         self.session.state.lock().sequence.turn(topic)

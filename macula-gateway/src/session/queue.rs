@@ -361,6 +361,12 @@ impl Queue {
         Some(delivery)
     }
 
+    /// Returns the highest number among the queued deliveries that the client may have seen, or 0.
+    pub(crate) fn sent_up_to(&self) -> u64 {
+        let mut sent = self.given.iter().filter(|(_, given)| given.delivery.repeated || given.is_received);
+        sent.next_back().map_or(0, |(number, _)| *number)
+    }
+
     /// Continues the numbering after `number`, or after a higher one with the same packet identifier.
     pub(crate) fn skip_to(&mut self, number: u64) {
         let number = number.min(NUMBER_MAX);

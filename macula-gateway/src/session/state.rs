@@ -374,6 +374,8 @@ impl State {
             has_more_subscriptions: false,
             has_messages: self.backlog() > 0,
             away_since,
+            sent_up_to: (self.attachment.is_none() && !self.ownership.is_copy())
+                .then(|| self.queue.sent_up_to()),
             subscriptions: Vec::new(),
             will: self.will.as_ref().map(SavedWill::of),
             exchanges: self.exchanges.ends().clone(),

@@ -50,6 +50,10 @@ pub(crate) struct SavedSession {
     /// Time of the disconnection in Unix milliseconds, or `None` while the client is connected.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) away_since: Option<u64>,
+    /// The highest number among the queued deliveries that may have been sent, or 0 if there is none. `None` while
+    /// the client is connected, and for a replica.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) sent_up_to: Option<u64>,
     /// Stored in a separate table on disk.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) subscriptions: Vec<SavedSubscription>,

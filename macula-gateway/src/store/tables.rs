@@ -244,7 +244,7 @@ fn read(database: &Database) -> Result<(Vec<LoadedSession>, RefCounts), Error> {
         };
         if let Some(loaded) = sessions.get_mut(&session) {
             *counts.entry(message).or_default() += 1;
-            saved.delivery.repeated = true;
+            saved.delivery.repeated |= loaded.record.sent_up_to.is_none_or(|last| number <= last);
             loaded.queue.push(saved);
         }
     }

@@ -285,3 +285,22 @@ async fn statistics_are_retained_and_then_sent_when_they_change() {
     let mut resumed = device("monitor").to(&a).await;
     assert_eq!(resumed.next().await, message(0x30, b'2'));
 }
+
+#[tokio::test(start_paused = true)]
+async fn only_sent_messages_are_duplicates_after_a_restart() {
+    let mesh = TestMesh::default();
+    let directory = tempfile::tempdir().unwrap();
+    let builder = || Node::builder().data_dir(directory.path());
+    let gateway = mesh.gateway(builder()).await;
+    let mut lamp = subscriber(&gateway, device("lamp"), "#").await;
+    publish(&gateway, "sent", DAY).await;
+    assert_eq!(lamp.topic().await, "sent");
+    drop(lamp);
+    sleep(SECOND).await;
+    publish(&gateway, "queued", DAY).await;
+    mesh.crash(gateway).await;
+
+    let gateway = mesh.gateway(builder()).await;
+    let mut lamp = device("lamp").to(&gateway).await;
+    assert_eq!([lamp.next().await[0], lamp.next().await[0]], [0x3A, 0x32]);
+}
