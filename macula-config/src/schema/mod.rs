@@ -631,7 +631,7 @@ schema! {
 
         /// Maximum time for which the subscriptions and queued messages of a disconnected client are
         /// retained.
-        session_expiry_max: Duration = duration(secs(1), secs(3_650 * 86_400)), Some("30d"), Change::Live;
+        session_expiry_max: Duration = duration(secs(1), secs(3_650 * 86_400)), Some("3650d"), Change::Live;
     }
 }
 

@@ -120,8 +120,19 @@ async fn queued_message_expires() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn session_expires_after_30_days_offline() {
+async fn session_outlives_a_month_offline() {
     let [gateway] = TestMesh::default().gateways().await;
+    drop(device("seasonal").to(&gateway).await);
+    sleep(SECOND).await;
+    advance(31 * DAY).await;
+    sleep(SECOND).await;
+    assert!(device("seasonal").to(&gateway).await.has_session());
+}
+
+#[tokio::test(start_paused = true)]
+async fn session_expires_after_the_configured_maximum() {
+    let mesh = TestMesh::default();
+    let gateway = mesh.gateway(Node::builder().set("gateway.session_expiry_max", "30d")).await;
     for id in ["early", "late"] {
         drop(device(id).to(&gateway).await);
     }
