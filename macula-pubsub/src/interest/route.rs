@@ -389,7 +389,8 @@ impl TopicRoute {
                 let Some(interest) = value.and_then(|value| keys::parse(&value)) else { continue };
                 let action = Action::Subscribe(self.topic.as_str());
                 let access = Access { peer: record.announcer.id, realm, action };
-                if !interest.overflow.is_empty() && gate.check(access).is_ok() {
+                // The result is cached, so only a gate that reports its changes may exclude a node here.
+                if !interest.overflow.is_empty() && (!gate.is_counting() || gate.check(access).is_ok()) {
                     let room = PAGE_WATCHES_MAX - pages.len();
                     pages.extend(overflow::resolved_at(realm, &self.topic, &interest).into_iter().take(room));
                 }
