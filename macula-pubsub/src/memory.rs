@@ -182,6 +182,7 @@ impl MemoryBus {
             sequence,
             retained_as: 0,
             outbox_position: bytes::Bytes::new(),
+            published_at: None,
         };
         let nodes: Vec<Arc<Node>> = self.network.nodes.read().values().cloned().collect();
         let matching = |node: Arc<Node>| {

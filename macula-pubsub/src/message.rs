@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use macula_proto::limits::LARGE_PAYLOAD_BYTES_MAX;
-use macula_proto::{Frame, FrameKind, Name, NodeId, Realm, wire};
+use macula_proto::{Frame, FrameKind, Name, NodeId, Realm, UnixMillis, wire};
 
 use crate::deliver::acks::AckNumber;
 use crate::deliver::receipt::Receipt;
@@ -99,6 +99,9 @@ pub struct Envelope {
     pub pattern: Pattern,
     /// The message's position in its publisher's outbox, or empty if it is unknown. Opaque to this layer.
     pub outbox_position: Bytes,
+    /// Time of publication of a [retained](Message::is_retained) value, by its publisher's clock. `None` for
+    /// live messages, and for values from a release that does not record it.
+    pub published_at: Option<UnixMillis>,
 }
 
 impl Deref for Message {
@@ -269,6 +272,8 @@ pub(crate) struct Content {
     pub(crate) retained_as: u64,
     /// See [`Envelope::outbox_position`].
     pub(crate) outbox_position: Bytes,
+    /// See [`Envelope::published_at`].
+    pub(crate) published_at: Option<UnixMillis>,
 }
 
 impl Content {
@@ -295,6 +300,7 @@ impl Content {
             subscription,
             pattern: pattern.clone(),
             outbox_position: self.outbox_position.clone(),
+            published_at: self.published_at,
         }
     }
 
@@ -467,8 +473,17 @@ impl Incoming {
         let retained_as = header.retained;
         let number = (header.acknowledge > 0).then_some(AckNumber(header.acknowledge));
         let outbox_position = number.map(|_| header.outbox_position).unwrap_or_default();
-        let content =
-            Content { realm, topic, payload, publisher: from, epoch, sequence, retained_as, outbox_position };
+        let content = Content {
+            realm,
+            topic,
+            payload,
+            publisher: from,
+            epoch,
+            sequence,
+            retained_as,
+            outbox_position,
+            published_at: None,
+        };
         Ok(Self { content, wait, scope, number, positions })
     }
 }
@@ -493,6 +508,7 @@ mod tests {
             sequence: 9,
             retained_as: 5,
             outbox_position: Bytes::new(),
+            published_at: None,
         }
     }
 

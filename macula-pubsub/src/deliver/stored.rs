@@ -53,6 +53,7 @@ impl StoredMessage {
             subscription,
             pattern,
             outbox_position,
+            published_at: None,
         };
         let receipt = Tracker::new(move |outcome| on_done(outcome == Outcome::Taken)).receipt();
         receipt.received();

@@ -174,6 +174,7 @@ mod tests {
             sequence,
             retained_as: 0,
             outbox_position: bytes::Bytes::new(),
+            published_at: None,
         }
     }
 

@@ -301,6 +301,7 @@ mod tests {
             sequence: 9,
             retained_as: 0,
             outbox_position: Bytes::new(),
+            published_at: None,
         };
         let position = TreePosition { pattern: key().pattern, run: 3, number: 5, since: 2, continued: true };
         let payload_hash = hash(&content.payload.bytes);

@@ -108,6 +108,7 @@ impl Claim {
             sequence,
             retained_as: sequence,
             outbox_position: Bytes::new(),
+            published_at: (1..TIME_MAX).contains(&body.published_unix_ms).then_some(UnixMillis(time)),
         };
         Some(Self {
             publisher,

@@ -15,6 +15,7 @@ fn content(publisher: u8, sequence: u64, payload: Payload) -> Content {
         sequence,
         retained_as: 0,
         outbox_position: Bytes::new(),
+        published_at: None,
     }
 }
 

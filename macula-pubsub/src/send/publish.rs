@@ -253,6 +253,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             sequence: 0,
             retained_as: 0,
             outbox_position: Bytes::new(),
+            published_at: None,
         }
     }
 

@@ -221,6 +221,7 @@ fn received(payload: &Payload) -> Payload {
         sequence: 1,
         retained_as: 0,
         outbox_position: bytes::Bytes::new(),
+        published_at: None,
     };
     let frame = content.to_frame(Duration::ZERO, &Scope::default()).unwrap();
     Incoming::from_frame(publisher, frame).unwrap().content.payload
