@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use macula::authorization::Right;
-use macula::gateway::ClientInfo;
+use macula::gateway::{ClientDetails, ClientInfo};
 use macula_proto::UnixMillis;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
@@ -51,6 +51,10 @@ pub(crate) struct Client {
     pub(crate) id: Box<str>,
     pub(crate) from: IpAddr,
     pub(crate) protocol: Protocol,
+    /// The MQTT version, set during the handshake.
+    pub(crate) version: OnceLock<&'static str>,
+    /// The session id of an HTTP or WebSocket client, set once it has a session.
+    pub(crate) session_id: OnceLock<Box<str>>,
     pub(crate) proof: Authentication,
     /// Origin of the client's web page, if its access depends on `gateway.origins`.
     pub(crate) origin: Option<Arc<str>>,
@@ -161,6 +165,17 @@ impl Client {
             ..ClientInfo::default()
         }
     }
+
+    /// Like [`info`](Self::info), with the connection's number, version and session id.
+    fn details(&self) -> ClientDetails {
+        let mut details = ClientDetails::from(self.info());
+        details.connection = Some(self.number);
+        details.version = self.version.get().map(|version| (*version).to_owned());
+        if let Some(id) = self.session_id.get() {
+            details.client = id.to_string();
+        }
+        details
+    }
 }
 
 impl Drop for Client {
@@ -224,6 +239,8 @@ impl Clients {
             id,
             from,
             protocol,
+            version: OnceLock::new(),
+            session_id: OnceLock::new(),
             proof,
             origin,
             rights,
@@ -257,6 +274,21 @@ impl Clients {
     pub(crate) fn successor(&self, client: &Client) -> Option<Arc<Client>> {
         let is_same = |other: &Client| other.id == client.id && other.user() == client.user();
         self.all().into_iter().find(|other| other.number > client.number && is_same(other))
+    }
+
+    /// Like [`infos`](Self::infos), with more details.
+    pub(crate) fn details(&self) -> Vec<ClientDetails> {
+        self.all()
+            .iter()
+            .filter(|client| client.revocation().is_none())
+            .map(|client| client.details())
+            .collect()
+    }
+
+    /// Returns the client with this connection number.
+    pub(crate) fn get(&self, number: u64) -> Option<Arc<Client>> {
+        let client = self.connected.lock().get(&number).cloned();
+        client?.upgrade()
     }
 
     pub(crate) fn count(&self, protocol: Protocol) -> usize {

@@ -4,12 +4,16 @@ use std::collections::HashMap;
 use std::pin::Pin;
 use std::sync::{Arc, Weak};
 
-use macula::gateway::{ClientInfo, GatewayHooks, GatewayListener, MeshLink, UserError};
+use macula::NodeId;
+use macula::gateway::{
+    ClientInfo, ClientReport, ClientRequest, GatewayHooks, GatewayListener, MeshLink, UserError,
+};
 use macula_proto::UnixMillis;
 use prometheus_client::registry::Registry;
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
+use crate::client_admin;
 use crate::clock;
 use crate::hub::Hub;
 use crate::listen::Ports;
@@ -64,6 +68,17 @@ impl GatewayHooks for GatewayControl {
         all.iter().for_each(|client| client.ended().cancel());
         let forgotten = if forgets { hub.sessions.end(user, client) } else { 0 };
         all.len().max(forgotten)
+    }
+
+    fn request_clients(
+        &self,
+        gateway: Option<NodeId>,
+        request: ClientRequest,
+    ) -> BoxFuture<'_, Option<ClientReport>> {
+        Box::pin(async move {
+            let hub = self.hub.upgrade()?;
+            Some(client_admin::send(&hub, gateway, request).await)
+        })
     }
 
     fn troubles(&self) -> Vec<(String, String)> {

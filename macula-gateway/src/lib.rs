@@ -14,6 +14,7 @@
 //! This crate must not depend on Raft, SWIM or the command line.
 
 mod client;
+mod client_admin;
 mod client_log;
 mod clock;
 mod control;

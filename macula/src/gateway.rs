@@ -3,15 +3,20 @@
 //! The `macula-gateway` crate implements [`GatewayHooks`]. The node uses them to include the gateway in its
 //! health, metrics, admin API and shutdown.
 
+mod clients;
+
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use macula_proto::UnixMillis;
+use macula_proto::{NodeId, UnixMillis};
 use prometheus_client::registry::Registry;
 
+pub use self::clients::{
+    ClientAction, ClientDetails, ClientReport, ClientRequest, ClientRequestError, ClientSubscription,
+};
 use crate::BoxFuture;
 
-/// The procedure that gateways use to transfer client sessions.
+/// The procedure that gateways use to transfer client sessions and to answer a [`ClientRequest`].
 ///
 /// Any node of a realm may register and call it regardless of the policy, because the gateway authorizes each
 /// request itself. Clients may not.
@@ -33,6 +38,16 @@ pub trait GatewayHooks: Send + Sync + 'static {
     /// Disconnects all clients of a user, or only `client`, and returns how many there were. If `forgets` is
     /// set, also discards their subscriptions and queued messages.
     fn disconnect(&self, user: &str, client: Option<&str>, forgets: bool) -> usize;
+
+    /// Sends a request to one gateway, or to all gateways of the node's first realm, including this one.
+    /// Returns `None` if this gateway is closed or does not support such requests.
+    fn request_clients(
+        &self,
+        _gateway: Option<NodeId>,
+        _request: ClientRequest,
+    ) -> BoxFuture<'_, Option<ClientReport>> {
+        Box::pin(async { None })
+    }
 
     /// Returns the current problems, each as a description and a suggested fix.
     fn troubles(&self) -> Vec<(String, String)>;

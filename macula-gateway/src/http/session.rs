@@ -57,6 +57,7 @@ pub(super) async fn resume(
         let (attached, resumed) = attach(&token).await?;
         if resumed.was_there {
             attached.taken_up_to(after);
+            client.session_id.get_or_init(|| session_id(&token).into());
             return Ok(Session { token, attached: Arc::new(attached), is_resumed: true });
         }
         // Never reuse the token for a new session. A client that missed the response would resume it without
@@ -65,6 +66,7 @@ pub(super) async fn resume(
     }
     let token = new_token();
     let (attached, _) = attach(&token).await?;
+    client.session_id.get_or_init(|| session_id(&token).into());
     Ok(Session { token, attached: Arc::new(attached), is_resumed: false })
 }
 

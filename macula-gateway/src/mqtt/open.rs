@@ -63,6 +63,7 @@ pub(super) async fn open(
         Ok(client) => client,
         Err(fault) => return refuse(transport, version, fault, takes_reasons).await,
     };
+    client.version.get_or_init(|| version.label());
     let expires_after = opening.expires_after;
     let options = SessionOptions {
         starts_clean: connect.starts_clean,

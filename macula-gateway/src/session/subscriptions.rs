@@ -4,11 +4,12 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use macula::gateway::ClientSubscription;
 use macula::pubsub::{Group, Pattern};
 
 use super::replication::{Note, Of};
 use super::state::State;
-use super::{Quality, Wanted};
+use super::{Quality, SessionName, Sessions, Wanted};
 use crate::router::{Interest, mesh_group};
 
 /// Pattern and group of a subscription.
@@ -49,6 +50,18 @@ impl Wanted {
     /// Returns whether two subscriptions are equal, ignoring how they handle retained values.
     fn is_like(&self, other: &Self) -> bool {
         Self { retained: other.retained, ..self.clone() } == *other
+    }
+}
+
+impl Sessions {
+    /// Describes up to `max` subscriptions of a session.
+    pub(crate) fn subscriptions(&self, name: &SessionName, max: usize) -> Vec<ClientSubscription> {
+        let Some(session) = self.known(name) else { return Vec::new() };
+        let describe = |Subscribed { wanted, .. }: &Subscribed| {
+            ClientSubscription::new(wanted.pattern.as_str(), wanted.group.as_deref(), wanted.quality.number())
+        };
+        let state = session.state.lock();
+        state.subscriptions.values().take(max).map(describe).collect()
     }
 }
 

@@ -36,6 +36,15 @@ pub(crate) enum Version {
 }
 
 impl Version {
+    /// Returns the version number as the specifications write it.
+    pub(crate) const fn label(self) -> &'static str {
+        match self {
+            Self::V31 => "3.1",
+            Self::V311 => "3.1.1",
+            Self::V5 => "5.0",
+        }
+    }
+
     /// Reads a property block. Only MQTT 5 has properties.
     fn properties<'a>(self, fields: &mut Fields<'a>, allowed: &[u8]) -> Result<Properties<'a>, Fault> {
         if self == Self::V5 { Properties::read(fields, allowed) } else { Ok(Properties::default()) }

@@ -21,8 +21,8 @@ mod snapshot;
 mod stored_lapses;
 mod trust;
 
-use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
@@ -30,6 +30,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use macula::gateway::SESSIONS_PROCEDURE;
+use macula::membership::MemberState;
 use macula::network::Reachability;
 use macula::pubsub::MissHandler;
 use macula::rpc::RegisterOptions;
@@ -51,6 +52,7 @@ use self::ranking::Ranking;
 use self::stored_lapses::StoredLapses;
 use self::trust::Gateway;
 use super::protocol::{Duty, Epoch, EpochClock};
+use crate::client_admin;
 use crate::clock;
 use crate::session::{SessionName, Sessions};
 use crate::store::SavedDelivery;
@@ -94,6 +96,8 @@ struct Inner {
     node: Node,
     /// All other gateways, in order of preference for this one's sessions.
     gateways: watch::Sender<Vec<NodeId>>,
+    /// The members that have been seen to run a gateway, including dead ones.
+    seen: Mutex<BTreeSet<NodeId>>,
     ranking: Mutex<Ranking>,
     /// The gateways that replicate this one's sessions.
     peers: Mutex<BTreeMap<NodeId, Arc<Peer>>>,
@@ -115,6 +119,22 @@ struct Inner {
     on_miss: MissHandler,
 }
 
+impl Sessions {
+    /// Records that `found` are gateways, and returns them in order with all that were recorded earlier. A
+    /// gateway is remembered until it leaves, or the membership forgets it.
+    pub(crate) fn remember_gateways(&self, found: &[NodeId]) -> Vec<NodeId> {
+        let inner = &self.replication().0;
+        let gone = inner.node.operator().gone_members();
+        let dead = gone.iter().filter(|member| member.state == MemberState::Dead);
+        let mut members: BTreeSet<NodeId> = dead.map(macula::Member::id).collect();
+        members.extend(inner.node.members().iter().map(macula::Member::id));
+        let mut seen = inner.seen.lock();
+        seen.retain(|id| members.contains(id));
+        seen.extend(found.iter().copied());
+        seen.iter().copied().collect()
+    }
+}
+
 impl Replication {
     /// Restores the events that have yet to be reported to other gateways. Blocks on disk I/O.
     pub(crate) fn new(node: Node, has_older: Arc<AtomicBool>) -> Self {
@@ -131,6 +151,7 @@ impl Replication {
             }),
             node,
             gateways: watch::Sender::default(),
+            seen: Mutex::default(),
             ranking: Mutex::default(),
             peers: Mutex::default(),
             has_peers: AtomicBool::new(false),
@@ -261,6 +282,7 @@ impl Replication {
         let named = providers.into_iter().flatten().map(|provider| provider.contact.id);
         listed.extend(named.filter_map(|id| instances.get(&id).map(|instance| (id, *instance))));
         listed.remove(&node.node_id());
+        sessions.remember_gateways(&listed.keys().copied().collect::<Vec<_>>());
         // A node that is leaving loses its members, which must not count as an outage.
         let has_newcomer = !node.operator().is_shutting_down()
             && self.0.lapses.with(|lapses| lapses.update(listed, self.uptime()));
@@ -415,6 +437,9 @@ impl Replication {
 
 /// Handles a request from another gateway.
 async fn answer(node: Node, sessions: Sessions, call: Call) -> Result<Reply, HandlerError> {
+    if let Some(request) = client_admin::decode(&call.payload) {
+        return client_admin::answer(&node, &call, request).await;
+    }
     let replication = &sessions.replication().0;
     if !replication.gateways.borrow().contains(&call.caller) {
         replication.has_newcomer.notify_one();
