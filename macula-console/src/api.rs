@@ -2,7 +2,7 @@
 //!
 //! Most routes respond with one JSON document. These stream one document per line:
 //!
-//! - `GET /v1/subscribe`, `/v1/events`, `/v1/members/events`, `/v1/state` and `/v1/state/watch`
+//! - `GET /v1/subscribe`, `/v1/previews`, `/v1/events`, `/v1/members/events`, `/v1/state` and `/v1/state/watch`
 //! - `GET /v1/serve`, `GET /v1/serve/{id}/{call}/parts` and `POST /v1/call-stream`
 //! - `GET /v1/elections/observe`, `/v1/elections/campaign`, `/v1/locks/hold` and `/v1/logs/tail`
 //!
@@ -41,7 +41,8 @@ pub use calls::{
     Strategy,
 };
 pub use clients::{
-    Disconnect, Disconnected, GatewayClient, GatewayListener, MeshLink, SetUser, User, UserChanged,
+    ClientPattern, Disconnect, DisconnectInMesh, Disconnected, GatewayClient, GatewayListener, MeshClient,
+    MeshClients, MeshLink, QueriedGateway, SetUser, User, UserChanged,
 };
 pub use deprecated::*;
 pub use discovery::{Check, CheckResult, Seed};

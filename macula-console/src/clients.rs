@@ -12,7 +12,7 @@ use crate::input::Body;
 use crate::request::{Request, millis};
 
 /// Returns the node's gateway, or a failure if it has none.
-fn gateway(node: &Node) -> Result<&Arc<dyn GatewayHooks>, Failure> {
+pub(crate) fn gateway(node: &Node) -> Result<&Arc<dyn GatewayHooks>, Failure> {
     node.operator().gateway().ok_or_else(|| {
         let why = "this node has no gateway";
         Failure::not_found(why).hint(Some("start it with `macula_ctl start`, or call `NodeBuilder::gateway`"))

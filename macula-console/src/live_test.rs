@@ -85,6 +85,29 @@ async fn view_sends_snapshot_then_changes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn topics_view_shows_publication_time_and_drops_cleared_values() {
+    let node = Node::builder().listen("127.0.0.1:0").start().await.unwrap();
+    let router = served(&node);
+    let topic = "home.K-_c3-_bcche";
+    let before = now_ms();
+    node.publish_retained(macula::Publish::new(topic, "x".repeat(5_000)).unwrap()).await.unwrap();
+    let after = now_ms();
+    let mut tab = Tab::open(&router, "/v1/live?view=topics").await;
+    let shown = tab.next("topics").await.unwrap();
+    let row = &shown["changed"][topic];
+    assert_eq!((&row["name"], &row["levels"]), (&json!("home.Küche"), &json!(["home", "Küche"])));
+    assert!((before..=after).contains(&row["retained_ms"].as_u64().unwrap()), "{row}");
+    assert_eq!(row["at_ms"], row["retained_ms"]);
+    assert_eq!((row["payload"].as_str().unwrap().len(), &row["bytes"]), (1_024, &json!(5_000)));
+
+    let clear = HttpRequest::post("/v1/retained/clear").header(CONTENT_TYPE, "application/json");
+    let clear = clear.body(Body::from(r#"{"pattern": "home/+"}"#)).unwrap();
+    assert_eq!(router.clone().oneshot(clear).await.unwrap().status(), StatusCode::OK);
+    assert_eq!(tab.next("topics").await.unwrap()["gone"], json!([topic]));
+    node.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn node_view_omits_ages() {
     let silent = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
     let seed = silent.local_addr().unwrap().to_string();

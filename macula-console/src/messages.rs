@@ -1,6 +1,7 @@
 //! Handlers for publishing, subscribing and retained values.
 
 use std::num::NonZeroUsize;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -113,6 +114,7 @@ pub(crate) async fn clear_retained(
     Query(Topic { topic, realm }): Query<Topic>,
 ) -> Document<api::RetainedCleared> {
     let cleared = request.node.clear_retained(request.realm(realm.as_deref())?, &canonical(&topic)).await?;
+    request.shared.sources.retained_clears.fetch_add(1, Relaxed);
     json(api::RetainedCleared { cleared })
 }
 

@@ -72,7 +72,7 @@ pub(crate) async fn node_status(node: &Node) -> Result<api::Status, Failure> {
         connections: node.operator().peers().len(),
         routing_contacts: node.operator().routing_table().await?.len(),
         subscriptions: node.operator().subscriptions().len(),
-        registrations: node.operator().registrations().len(),
+        registrations: visible_registrations(node).len(),
         state: state::held(node),
         tasks,
     })
@@ -208,7 +208,14 @@ pub(crate) async fn trees(request: Request) -> Document<Vec<api::Tree>> {
 }
 
 pub(crate) async fn registrations(request: Request) -> Document<Vec<api::Registration>> {
-    json(request.node.operator().registrations().into_iter().map(api::Registration::from).collect())
+    json(visible_registrations(&request.node).into_iter().map(api::Registration::from).collect())
+}
+
+/// Returns the node's procedures, except the one that gateways use among themselves.
+pub(crate) fn visible_registrations(node: &Node) -> Vec<macula::rpc::RegistrationInfo> {
+    let mut registrations = node.operator().registrations();
+    registrations.retain(|info| info.procedure.as_str() != macula::gateway::SESSIONS_PROCEDURE);
+    registrations
 }
 
 impl From<macula::rpc::RegistrationInfo> for api::Registration {

@@ -155,6 +155,7 @@ async fn responses_match_openapi_document() {
     }
     for path in [
         "/v1/subscribe?pattern=home.%23&retained=true",
+        "/v1/previews?pattern=home.%23",
         "/v1/retained?pattern=home.door",
         "/v1/state/get?name=guests",
         "/v1/state/watch?name=guests",

@@ -27,8 +27,8 @@ use crate::live::{self, Sources};
 use crate::request::Request;
 use crate::serve::{self, Server};
 use crate::{
-    authz, clients, durable, events, groups, health, members, mesh, messages, node, openapi, queues, state,
-    survey, web,
+    authz, clients, durable, events, groups, health, members, mesh, mesh_clients, messages, node, openapi,
+    previews, queues, retained, state, survey, web,
 };
 
 /// Maximum request size as a multiple of `pubsub.payload_bytes_max`. JSON escaping can inflate a payload up to sixfold.
@@ -167,6 +167,7 @@ fn messages_routes() -> Vec<Route> {
         ),
         get("/v1/subscriptions", VIEWER, node::subscriptions, "Lists the node's subscriptions."),
         get("/v1/subscribe", VIEWER, messages::subscribe, "Streams messages until the client disconnects."),
+        get("/v1/previews", VIEWER, previews::previews, "Streams the first 16 KiB of each message."),
         get("/v1/trees", VIEWER, node::trees, "Lists the fan-out trees that the node is in."),
         post("/v1/publish", OPERATOR, messages::publish, "Publishes a message."),
         post(
@@ -189,6 +190,12 @@ fn messages_routes() -> Vec<Route> {
         ),
         get("/v1/retained", VIEWER, messages::retained, "Returns the retained values that match a pattern."),
         delete("/v1/retained", OPERATOR, messages::clear_retained, "Clears the retained value of a topic."),
+        post(
+            "/v1/retained/clear",
+            OPERATOR,
+            retained::clear_matching,
+            "Clears the retained values that match a pattern.",
+        ),
         post(
             "/v1/trace/publish",
             VIEWER,
@@ -300,6 +307,13 @@ fn clients_routes() -> Vec<Route> {
     vec![
         get("/v1/clients", VIEWER, clients::clients, "Lists the gateway's clients."),
         delete("/v1/clients", OPERATOR, clients::disconnect, "Disconnects clients of a user."),
+        get("/v1/gateways/clients", VIEWER, mesh_clients::list, "Lists the clients of all gateways."),
+        delete(
+            "/v1/gateways/clients",
+            OPERATOR,
+            mesh_clients::disconnect,
+            "Disconnects clients of any gateway.",
+        ),
         get("/v1/links", VIEWER, clients::links, "Lists the links to other meshes."),
         get("/v1/users", VIEWER, clients::users, "Lists the users that have a gateway password."),
         put("/v1/users", OPERATOR, clients::set_user, "Sets a user's password."),

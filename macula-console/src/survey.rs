@@ -1,5 +1,6 @@
 //! Handler that queries the nodes of a realm for their subscriptions and procedures.
 
+use macula::gateway::SESSIONS_PROCEDURE;
 use macula::pubsub::spelling::readable;
 use macula::trace::{TracedAnswer, TracedEntry, TracedNode};
 use macula::{Error, Node, Realm};
@@ -29,10 +30,11 @@ impl From<&TracedNode> for SurveyedNode {
             TracedAnswer::Busy => Some("the node is busy with other queries".to_owned()),
             _ => Some("the node's release is too old to support this query".to_owned()),
         };
+        let is_visible = |entry: &&TracedEntry| !entry.is_procedure || entry.name != SESSIONS_PROCEDURE;
         Self {
             node: node.id.to_string(),
             silent,
-            entries: node.entries.iter().map(SurveyEntry::from).collect(),
+            entries: node.entries.iter().filter(is_visible).map(SurveyEntry::from).collect(),
             cut: node.is_cut,
         }
     }

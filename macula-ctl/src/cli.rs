@@ -32,7 +32,7 @@ use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use clap::{ArgGroup, Args, FromArgMatches, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
-pub(crate) use clients::{Clients, ClientsCommand, UserCommand};
+pub(crate) use clients::{Clients, ClientsCommand, GatewayScope, UserCommand};
 pub(crate) use discovery::{Check, Join, SeedsCommand};
 pub(crate) use durable::{DurableCommand, OutboxArgs, OutboxCommand};
 pub(crate) use groups::{
@@ -221,7 +221,7 @@ pub(crate) enum Command {
     Subscribe(Subscribe),
     /// Publish a message
     Publish(Publish),
-    /// Show the retained values of matching topics, or clear one
+    /// Show the retained values of matching topics, or clear them
     Retained(Retained),
     /// List or delete durable subscriptions
     #[command(subcommand)]
@@ -420,9 +420,12 @@ pub(crate) struct Retained {
     /// Topic or pattern, e.g. home.*.light or home/+/light; `#` matches zero or more segments
     #[arg(value_parser = text)]
     pub(crate) pattern: String,
-    /// Clear the topic's retained value, regardless of its publisher
+    /// Clear the matching retained values, regardless of their publishers. A pattern needs confirmation
     #[arg(long)]
     pub(crate) clear: bool,
+    /// Do not ask for confirmation
+    #[arg(long, requires = "clear")]
+    pub(crate) yes: bool,
     #[command(flatten)]
     pub(crate) scope: RealmArg,
 }

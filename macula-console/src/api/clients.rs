@@ -3,6 +3,8 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::ErrorInfo;
+
 /// A gateway listener for MQTT, HTTP or WebSocket clients.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "Door")]
@@ -45,6 +47,78 @@ pub struct GatewayClient {
     pub dropped: u64,
     /// Number of subscriptions.
     pub subscriptions: usize,
+}
+
+/// Response to `GET` and `DELETE /v1/gateways/clients`.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct MeshClients {
+    /// The listed or disconnected clients, sorted by gateway, user and client id.
+    pub clients: Vec<MeshClient>,
+    /// The queried gateways, including those that did not respond.
+    pub gateways: Vec<QueriedGateway>,
+    /// The reason why gateways may be missing from the list.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lookup_error: Option<ErrorInfo>,
+}
+
+/// A gateway that was asked for its clients.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct QueriedGateway {
+    /// Node id.
+    pub node: String,
+    /// The reason why its clients are missing. Absent if it responded.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error: Option<ErrorInfo>,
+}
+
+/// A client of any gateway in the mesh. For an HTTP or WebSocket client, `client` is the id of its session.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct MeshClient {
+    /// Node id of the client's gateway.
+    pub node: String,
+    /// Number of the connection on that gateway. Absent for a disconnected client.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub connection: Option<u64>,
+    /// MQTT version of the connection: `3.1`, `3.1.1` or `5.0`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub version: Option<String>,
+    /// The client's identity and counters.
+    #[serde(flatten)]
+    pub status: GatewayClient,
+    /// The client's subscriptions, up to the requested number.
+    pub patterns: Vec<ClientPattern>,
+}
+
+/// A subscription of a gateway client.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct ClientPattern {
+    /// The topic or pattern, in its readable spelling.
+    pub pattern: String,
+    /// The group of a shared subscription.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub group: Option<String>,
+    /// The maximum QoS of deliveries.
+    pub qos: u8,
+}
+
+/// Body of `DELETE /v1/gateways/clients`.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct DisconnectInMesh {
+    /// The user whose clients are disconnected.
+    pub user: String,
+    /// Restricts the request to the gateway with this node id.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node: Option<String>,
+    /// Restricts the request to the client with this identifier.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub client: Option<String>,
+    /// Restricts the request to the connection with this number. Requires `node`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub connection: Option<u64>,
+    /// Whether to also delete the clients' subscriptions and queued messages.
+    #[serde(default)]
+    pub forget: bool,
 }
 
 /// One element of `GET /v1/links`: a link to another mesh.

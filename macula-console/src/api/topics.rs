@@ -206,6 +206,91 @@ pub struct RetainedCleared {
     pub cleared: bool,
 }
 
+/// Body of `POST /v1/retained/clear`.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ClearRetained {
+    /// A topic or pattern.
+    pub pattern: String,
+    /// Realm name. Defaults to the node's first realm.
+    #[serde(default)]
+    pub realm: Option<String>,
+    /// Whether to only count the matching values.
+    #[serde(default)]
+    pub dry_run: bool,
+}
+
+/// Response to `POST /v1/retained/clear`.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct MatchingCleared {
+    /// Number of matching values.
+    pub matched: usize,
+    /// Number of cleared values.
+    pub cleared: usize,
+    /// The first ten matching topics.
+    pub examples: Vec<String>,
+    /// Number of incomplete lookups. If it is not 0, more values may exist.
+    pub failed: usize,
+}
+
+/// One line of `GET /v1/previews`. The first line is `subscribed`, and the retained values follow it.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase", tag = "event")]
+pub enum PreviewEvent {
+    /// The subscription is active.
+    Subscribed {
+        /// The topic or pattern, in its canonical spelling.
+        pattern: String,
+        /// The topic or pattern, in its readable spelling.
+        name: String,
+        /// Number of lookups of retained values that failed or timed out.
+        retained_failed: usize,
+    },
+    /// A message.
+    Message(Box<MessagePreview>),
+    /// A topic has no retained value after an empty message.
+    Cleared {
+        /// The topic, in its canonical spelling.
+        topic: String,
+    },
+    /// Messages were dropped because the client reads too slowly.
+    Lagged {
+        /// Number of messages dropped since the previous line.
+        lost: u64,
+    },
+}
+
+/// The beginning of a message.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct MessagePreview {
+    /// The topic, in its canonical spelling.
+    pub topic: String,
+    /// The topic, in its readable spelling.
+    pub name: String,
+    /// The publisher's node id.
+    pub publisher: String,
+    /// Sequence number per publisher and topic.
+    pub sequence: u64,
+    /// Arrival time of a live message, or publication time of a retained value, in Unix milliseconds. Absent
+    /// if the publisher's release does not record it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub at_ms: Option<u64>,
+    /// Whether the publisher retained the message.
+    pub retained: bool,
+    /// Whether the message was published after the subscription started.
+    pub live: bool,
+    /// Size of the whole content in bytes.
+    pub bytes: usize,
+    /// Whether `payload` has only the first bytes of the content.
+    pub truncated: bool,
+    /// The message's content.
+    #[serde(flatten)]
+    pub payload: Payload,
+    /// The message's first headers, by name.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty", default)]
+    pub headers: BTreeMap<String, String>,
+}
+
 /// One line of `GET /v1/subscribe`. The first line is `subscribed`.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase", tag = "event")]
@@ -261,19 +346,33 @@ pub struct Message {
 /// An active topic: a row of the live view `topics REALM PATTERN`, keyed by topic.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct TopicInUse {
-    /// The topic's name.
+    /// The topic, in its canonical spelling.
     pub topic: String,
+    /// The topic, in its readable spelling.
+    #[serde(default)]
+    pub name: String,
+    /// The topic's levels, as they were written.
+    #[serde(default)]
+    pub levels: Vec<String>,
     /// Number of messages since the view was opened.
     pub messages: u64,
-    /// Arrival time of the last message in Unix milliseconds.
+    /// Arrival time of the last message in Unix milliseconds. For a value that was retained before the view
+    /// was opened, its time of publication, or 0 if that is unknown.
     pub at_ms: u64,
     /// Node id of the last message's publisher.
     pub publisher: String,
     /// Whether the last message is a retained value from before the view was opened.
     #[serde(skip_serializing_if = "std::ops::Not::not", default)]
     pub retained: bool,
+    /// Publication time of the topic's retained value in Unix milliseconds, or 0 if that is unknown. Absent if
+    /// the topic has no retained value.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub retained_ms: Option<u64>,
     /// Size of the last message's content in bytes.
     pub bytes: usize,
+    /// Whether `payload` has only the first bytes of the content.
+    #[serde(skip_serializing_if = "std::ops::Not::not", default)]
+    pub truncated: bool,
     /// The last message's content, truncated to 1,024 bytes.
     #[serde(flatten)]
     pub payload: Payload,
@@ -289,6 +388,12 @@ pub struct TopicsSeen {
     pub messages: u64,
     /// Number of messages that arrived too fast to be counted by topic.
     pub lost: u64,
-    /// Number of topics evicted because of the limit of 10,000.
+    /// Number of topics evicted because of the limit of 20,000.
     pub forgotten: u64,
+    /// Number of retained values that are not listed because of that limit.
+    #[serde(default)]
+    pub retained_omitted: usize,
+    /// Number of incomplete lookups of retained values. If it is not 0, values may be missing.
+    #[serde(default)]
+    pub retained_failed: usize,
 }

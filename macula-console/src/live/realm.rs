@@ -9,7 +9,7 @@ use std::time::Duration;
 use macula::{Answer, Error, Node, Realm};
 use serde::Serialize;
 
-use super::source::Rows;
+use super::source::{Rows, Sources};
 use super::topics::TopicsInUse;
 use super::views::{View, rows, view};
 use crate::failure::Failure;
@@ -25,12 +25,12 @@ const ROWS_MAX: usize = 2_000;
 const SURVEY_PERIOD: Duration = Duration::from_secs(5);
 
 /// Returns the view called `name`, or `None` if it is not a realm view.
-pub(super) fn named(name: &str, arguments: &str) -> Result<Option<View>, Failure> {
+pub(super) fn named(name: &str, arguments: &str, sources: &Sources) -> Result<Option<View>, Failure> {
     let (realm, pattern) = arguments.split_once(' ').unwrap_or((arguments, "#"));
     let realm = Some(realm).filter(|realm| !realm.is_empty());
     let realm = realm.map(str::parse::<Realm>).transpose().map_err(Error::Realm)?;
     if name == "topics" {
-        let topics = Arc::new(TopicsInUse::new(realm, pattern.to_owned()));
+        let topics = Arc::new(TopicsInUse::new(realm, pattern, sources.retained_clears.clone()));
         return Ok(Some(view(move |node| {
             let topics = topics.clone();
             async move { Ok(topics.rows(&node).await?) }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::future::pending;
 use std::mem;
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Weak};
 
 use macula::WeakNode;
@@ -35,6 +36,8 @@ const SOURCES_MAX: usize = 64;
 pub(crate) struct Sources {
     /// Metric history, which is recorded even while no tab is open.
     pub(crate) history: Arc<History>,
+    /// Number of requests that have cleared retained values. Views of topics look them up again when it changes.
+    pub(crate) retained_clears: Arc<AtomicU64>,
     /// Running sources by view name.
     used: Mutex<HashMap<String, Weak<Source>>>,
 }
@@ -64,7 +67,7 @@ impl Sources {
             let why = format!("the limit of {SOURCES_MAX} live views across all tabs is reached");
             return Err(Failure::new(ErrorCode::Overloaded, why).hint(Some("close some tabs")));
         }
-        let view = views::named(name, &self.history)?;
+        let view = views::named(name, self)?;
         let (sender, latest) = watch::channel(None);
         let task = AbortOnDropHandle::new(tokio::spawn(read(view, node.clone(), sender)));
         let source = Arc::new(Source { latest, _task: task });

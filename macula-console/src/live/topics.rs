@@ -1,166 +1,195 @@
 //! The live view of active topics.
 //!
 //! Topics exist only through their messages, so the mesh has no list of them. The view subscribes to a
-//! pattern while it is open and counts what arrives. It also requests retained values, so that idle topics
-//! appear.
+//! pattern while it is open and counts what arrives. It also looks up the retained values, so that idle
+//! topics appear. It repeats the lookup, because no message announces that a value was cleared or has expired.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::mem;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
 
-use bytes::Bytes;
-use macula::pubsub::SubscribeOptions;
-use macula::{Error, Message, Name, Node, NodeId, Realm, Subscription};
+use macula::pubsub::{SubscribeOptions, spelling};
+use macula::{Error, Node, Realm, Subscription};
 use parking_lot::Mutex;
 use serde::Serialize;
 use serde_json::value::{RawValue, to_raw_value};
 use tokio::sync::OnceCell;
+use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::api::{Encoding, Payload, TopicInUse, TopicsSeen};
-use crate::request::now_ms;
+use crate::api::{MessagePreview, TopicInUse, TopicsSeen};
+use crate::previews::preview;
+use crate::retained;
 
 /// Maximum number of tracked topics. At the limit, the least recently active quarter is evicted.
-const TOPICS_MAX: usize = 10_000;
+const TOPICS_MAX: usize = 20_000;
 
 /// Maximum number of payload bytes stored from a topic's last message.
 const PREFIX_BYTES_MAX: usize = 1_024;
 
-/// Maximum total size of the header names and values stored from a topic's last message.
-const HEADER_BYTES_MAX: usize = 1_024;
+/// Minimum interval between periodic lookups of all retained values.
+const LOOKUP_INTERVAL: Duration = Duration::from_secs(15);
+
+/// Average data rate of those lookups, which lengthens the interval if the values are large.
+const LOOKUP_BYTES_PER_SECOND: u64 = 20_000;
+
+/// Maximum number of topics that are looked up individually in one poll.
+const SINGLE_LOOKUPS_MAX: usize = 16;
 
 /// Tracks the topics that match one pattern.
 pub(super) struct TopicsInUse {
     /// `None` for the node's first realm.
     realm: Option<Realm>,
     pattern: String,
-    /// Initialized by the first call to [`Self::rows`].
-    watching: OnceCell<Watching>,
-}
-
-struct Watching {
-    seen: Arc<Mutex<TopicStats>>,
-    /// Ends the subscription when dropped.
-    _task: AbortOnDropHandle<()>,
+    /// Number of requests that have cleared retained values on this node.
+    clears: Arc<AtomicU64>,
+    /// Time of the next periodic lookup, and the value of `clears` before the previous one.
+    schedule: Mutex<(Instant, u64)>,
+    stats: Arc<Mutex<TopicStats>>,
+    /// Started by the first call to [`Self::rows`]. Ends the subscription when dropped.
+    task: OnceCell<AbortOnDropHandle<()>>,
 }
 
 impl TopicsInUse {
-    pub(super) fn new(realm: Option<Realm>, pattern: String) -> Self {
-        Self { realm, pattern, watching: OnceCell::new() }
+    pub(super) fn new(realm: Option<Realm>, pattern: &str, clears: Arc<AtomicU64>) -> Self {
+        let pattern = spelling::canonical(pattern).into_owned();
+        let schedule = Mutex::new((Instant::now(), 0));
+        Self { realm, pattern, clears, schedule, stats: Arc::default(), task: OnceCell::new() }
     }
 
     /// Returns the current rows, as in [`TopicStats::rows`]. The first call subscribes.
     pub(super) async fn rows(&self, node: &Node) -> Result<BTreeMap<String, Box<RawValue>>, Error> {
-        let watching = self.watching.get_or_try_init(|| self.subscribe(node)).await?;
-        Ok(watching.seen.lock().rows())
+        let realm = self.realm.clone().unwrap_or_else(|| node.realm());
+        self.task.get_or_try_init(|| self.subscribe(node, realm.clone())).await?;
+        let emptied = mem::take(&mut self.stats.lock().emptied);
+        let clears = self.clears.load(Relaxed);
+        let (due, clears_before) = *self.schedule.lock();
+        if due <= Instant::now() || clears != clears_before || emptied.len() > SINGLE_LOOKUPS_MAX {
+            let bytes = self.look_up(node, &realm, None).await?;
+            let interval = LOOKUP_INTERVAL.max(Duration::from_secs(bytes / LOOKUP_BYTES_PER_SECOND));
+            *self.schedule.lock() = (Instant::now() + interval, clears);
+        } else {
+            for topic in &emptied {
+                self.look_up(node, &realm, Some(topic.as_str())).await?;
+            }
+        }
+        Ok(self.stats.lock().rows())
     }
 
-    async fn subscribe(&self, node: &Node) -> Result<Watching, Error> {
-        let realm = self.realm.clone().unwrap_or_else(|| node.realm());
-        let options = SubscribeOptions::default();
-        let subscription = node.subscribe_with_retained(realm, &self.pattern, options).await?;
+    async fn subscribe(&self, node: &Node, realm: Realm) -> Result<AbortOnDropHandle<()>, Error> {
+        let subscription = node.subscribe_in(realm, &self.pattern, SubscribeOptions::default()).await?;
         node.operator().hide_from_traces(&subscription);
-        let seen = Arc::new(Mutex::new(TopicStats::default()));
-        let task = AbortOnDropHandle::new(tokio::spawn(watch(subscription, seen.clone())));
-        Ok(Watching { seen, _task: task })
+        Ok(AbortOnDropHandle::new(tokio::spawn(watch(subscription, self.stats.clone()))))
+    }
+
+    /// Updates the retained value of one topic or of all. Returns the size of the values found.
+    async fn look_up(&self, node: &Node, realm: &Realm, topic: Option<&str>) -> Result<u64, Error> {
+        let started_at = self.stats.lock().summary.messages;
+        let (values, failed) = retained::find(node, realm, topic.unwrap_or(&self.pattern)).await?;
+        let bytes = values.iter().map(|value| value.payload.len() as u64).sum();
+        let values = values.iter().map(|value| preview(value, PREFIX_BYTES_MAX)).collect();
+        let mut stats = self.stats.lock();
+        let omitted = stats.set_retained(topic, values, started_at);
+        if topic.is_none() {
+            stats.summary.retained_failed = failed;
+            stats.summary.retained_omitted = omitted;
+        }
+        Ok(bytes)
     }
 }
 
-async fn watch(mut subscription: Subscription, seen: Arc<Mutex<TopicStats>>) {
+async fn watch(mut subscription: Subscription, stats: Arc<Mutex<TopicStats>>) {
     while let Some(message) = subscription.recv().await {
-        let last = LastMessage::from(&message);
-        let mut seen = seen.lock();
-        seen.summary.lost = subscription.lagged();
-        seen.take(&message.topic, now_ms(), last);
+        let last = preview(&message, PREFIX_BYTES_MAX);
+        let mut stats = stats.lock();
+        stats.summary.lost = subscription.lagged();
+        stats.take(last);
     }
 }
 
 /// Statistics since the view was opened.
 #[derive(Default)]
 struct TopicStats {
-    topics: HashMap<Name, Topic>,
+    topics: HashMap<String, Topic>,
+    /// Topics with a retained value that have received an empty message, which may have cleared it.
+    emptied: BTreeSet<String>,
     summary: TopicsSeen,
 }
 
 struct Topic {
     messages: u64,
-    at_ms: u64,
-    last: LastMessage,
-    /// Cached JSON row, cleared by the next message.
+    last: MessagePreview,
+    retained: Option<Retained>,
+    /// Cached JSON row, cleared by the next change.
     row: Option<Box<RawValue>>,
 }
 
-/// A copy of a topic's last message. A slice would keep the whole network packet alive.
-struct LastMessage {
-    prefix: Vec<u8>,
-    bytes: usize,
-    content_type: Arc<str>,
-    headers: BTreeMap<String, String>,
-    publisher: NodeId,
-    is_retained: bool,
-}
-
-impl From<&Message> for LastMessage {
-    fn from(message: &Message) -> Self {
-        let mut room = HEADER_BYTES_MAX;
-        let header = |(name, value): (&str, &Bytes)| {
-            room = room.checked_sub(name.len() + value.len())?;
-            Some((name.to_owned(), String::from_utf8_lossy(value).into_owned()))
-        };
-        Self {
-            prefix: message.payload[..message.payload.len().min(PREFIX_BYTES_MAX)].to_vec(),
-            bytes: message.payload.len(),
-            content_type: message.content_type.clone(),
-            headers: message.headers.iter().map_while(header).collect(),
-            publisher: message.publisher,
-            is_retained: message.is_retained,
-        }
-    }
-}
-
-impl LastMessage {
-    fn payload(&self) -> Payload {
-        if self.bytes == self.prefix.len() {
-            return Payload::show(&self.prefix, &self.content_type);
-        }
-        match std::str::from_utf8(&self.prefix) {
-            Ok(text) => text_payload(text),
-            // The truncation split a character.
-            Err(error) if error.error_len().is_none() => {
-                text_payload(&String::from_utf8_lossy(&self.prefix[..error.valid_up_to()]))
-            }
-            Err(_) => Payload::exact(&self.prefix),
-        }
-    }
-}
-
-fn text_payload(text: &str) -> Payload {
-    Payload { encoding: Encoding::Text, payload: text.into(), text: None }
+/// The view's record of a topic's retained value.
+#[derive(Clone, Copy)]
+struct Retained {
+    at_ms: Option<u64>,
+    /// The view's message count when the value arrived, or 0 if it was looked up.
+    arrival: u64,
 }
 
 impl TopicStats {
-    fn take(&mut self, name: &Name, now_ms: u64, last: LastMessage) {
-        // Retained values predate the view, so they are not counted.
-        let messages = u64::from(!last.is_retained);
-        self.summary.messages += messages;
-        if let Some(topic) = self.topics.get_mut(name) {
-            *topic = Topic { messages: topic.messages + messages, at_ms: now_ms, last, row: None };
-            return;
-        }
-        if self.topics.len() >= TOPICS_MAX {
+    /// Records a live message.
+    fn take(&mut self, last: MessagePreview) {
+        self.summary.messages += 1;
+        let before = self.topics.remove(&last.topic);
+        if before.is_none() && self.topics.len() >= TOPICS_MAX {
             self.evict();
         }
-        self.topics.insert(name.clone(), Topic { messages, at_ms: now_ms, last, row: None });
+        let retained = match last.retained {
+            true => Some(Retained { at_ms: last.at_ms, arrival: self.summary.messages }),
+            false => before.as_ref().and_then(|topic| topic.retained),
+        };
+        if retained.is_some() && last.bytes == 0 && self.emptied.len() <= SINGLE_LOOKUPS_MAX {
+            self.emptied.insert(last.topic.clone());
+        }
+        let messages = before.map_or(0, |topic| topic.messages) + 1;
+        self.topics.insert(last.topic.clone(), Topic { messages, last, retained, row: None });
+    }
+
+    /// Applies a lookup of `only` or of all topics, and returns the number of values that did not fit.
+    ///
+    /// The lookup began at the message count `started_at`, so values that arrived later are newer.
+    fn set_retained(&mut self, only: Option<&str>, values: Vec<MessagePreview>, started_at: u64) -> usize {
+        let mut found: BTreeMap<_, _> =
+            values.into_iter().map(|value| (value.topic.clone(), value)).collect();
+        self.topics.retain(|name, topic| {
+            let value = found.remove(name);
+            let is_newer = topic.retained.is_some_and(|retained| retained.arrival > started_at);
+            if is_newer || only.is_some_and(|only| only != name.as_str()) {
+                return true;
+            }
+            topic.retained = value.as_ref().map(|value| Retained { at_ms: value.at_ms, arrival: 0 });
+            topic.row = None;
+            if let Some(value) = value.filter(|_| topic.messages == 0) {
+                topic.last = value;
+            }
+            topic.messages > 0 || topic.retained.is_some()
+        });
+        let room = TOPICS_MAX.saturating_sub(self.topics.len());
+        let omitted = found.len().saturating_sub(room);
+        for (name, last) in found.into_iter().take(room) {
+            let retained = Some(Retained { at_ms: last.at_ms, arrival: 0 });
+            self.topics.insert(name, Topic { messages: 0, last, retained, row: None });
+        }
+        omitted
     }
 
     /// Evicts the least recently active quarter of the topics.
     fn evict(&mut self) {
-        let mut times: Vec<_> = self.topics.values().map(|topic| topic.at_ms).collect();
+        let mut times: Vec<_> = self.topics.values().map(|topic| topic.last.at_ms).collect();
         let (_, limit, _) = times.select_nth_unstable(TOPICS_MAX / 4);
         let limit = *limit;
         let before = self.topics.len();
         let mut spare = TOPICS_MAX / 4;
         self.topics.retain(|_, topic| {
-            let is_old = topic.at_ms <= limit && spare > 0;
+            let is_old = topic.last.at_ms <= limit && spare > 0;
             spare -= usize::from(is_old);
             !is_old
         });
@@ -170,9 +199,9 @@ impl TopicStats {
     /// Returns one JSON row per topic, and the totals under the empty key.
     fn rows(&mut self) -> BTreeMap<String, Box<RawValue>> {
         let topics = self.topics.iter_mut().map(|(name, topic)| {
-            let row = topic.row.take().unwrap_or_else(|| json(&topic.shown(name)));
+            let row = topic.row.take().unwrap_or_else(|| json(&topic.shown()));
             topic.row = Some(row.clone());
-            (name.to_string(), row)
+            (name.clone(), row)
         });
         let summary = (String::new(), json(&self.summary));
         topics.chain([summary]).collect()
@@ -184,16 +213,21 @@ fn json(document: &impl Serialize) -> Box<RawValue> {
 }
 
 impl Topic {
-    fn shown(&self, name: &Name) -> TopicInUse {
+    fn shown(&self) -> TopicInUse {
+        let last = self.last.clone();
         TopicInUse {
-            topic: name.to_string(),
+            levels: last.topic.split('.').map(|segment| spelling::level(segment).into_owned()).collect(),
+            topic: last.topic,
+            name: last.name,
             messages: self.messages,
-            at_ms: self.at_ms,
-            publisher: self.last.publisher.to_string(),
-            retained: self.last.is_retained,
-            bytes: self.last.bytes,
-            payload: self.last.payload(),
-            headers: self.last.headers.clone(),
+            at_ms: last.at_ms.unwrap_or(0),
+            publisher: last.publisher,
+            retained: !last.live,
+            retained_ms: self.retained.map(|retained| retained.at_ms.unwrap_or(0)),
+            bytes: last.bytes,
+            truncated: last.truncated,
+            payload: last.payload,
+            headers: last.headers,
         }
     }
 }
@@ -201,44 +235,71 @@ impl Topic {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api;
+    use crate::api::{self, Payload};
 
-    fn last(content: &[u8]) -> LastMessage {
-        LastMessage {
-            prefix: content[..content.len().min(PREFIX_BYTES_MAX)].to_vec(),
+    fn live(topic: &str, at_ms: u64, content: &[u8]) -> MessagePreview {
+        MessagePreview {
+            topic: topic.into(),
+            name: topic.into(),
+            publisher: String::new(),
+            sequence: 1,
+            at_ms: Some(at_ms),
+            retained: false,
+            live: true,
             bytes: content.len(),
-            content_type: api::JSON.into(),
+            truncated: false,
+            payload: Payload::show(content, api::JSON),
             headers: BTreeMap::new(),
-            publisher: NodeId::from_bytes([7; 32]),
-            is_retained: false,
         }
+    }
+
+    fn stored(topic: &str, at_ms: u64) -> MessagePreview {
+        MessagePreview { retained: true, live: false, ..live(topic, at_ms, b"1") }
+    }
+
+    fn row(stats: &mut TopicStats, topic: &str) -> Option<TopicInUse> {
+        stats.rows().get(topic).map(|row| serde_json::from_str(row.get()).unwrap())
     }
 
     #[test]
     fn topics_are_counted_and_idle_ones_evicted() {
         let mut seen = TopicStats::default();
-        for at in 0..TOPICS_MAX as u64 {
-            seen.take(&format!("topic.t{at}").parse().unwrap(), at, last(b"1"));
+        let limit = TOPICS_MAX as u64;
+        for at in 0..limit {
+            seen.take(live(&format!("topic.t{at}"), at, b"1"));
         }
-        let first: Name = "topic.t0".parse().unwrap();
-        seen.take(&first, TOPICS_MAX as u64, last(b"2"));
-        seen.take(&"topic.new".parse().unwrap(), TOPICS_MAX as u64, last(b"3"));
+        seen.take(live("topic.t0", limit, b"2"));
+        seen.take(live("topic.new", limit, b"3"));
         let rows = seen.rows();
         let summary: TopicsSeen = serde_json::from_str(rows[""].get()).unwrap();
-        assert_eq!((summary.messages, summary.forgotten), (TOPICS_MAX as u64 + 2, TOPICS_MAX as u64 / 4));
+        assert_eq!((summary.messages, summary.forgotten), (limit + 2, limit / 4));
         assert!(!rows.contains_key("topic.t1"), "the least recently active topic is evicted");
-        seen.take(&first, TOPICS_MAX as u64, last(b"4"));
-        let row: TopicInUse = serde_json::from_str(seen.rows()["topic.t0"].get()).unwrap();
+        seen.take(live("topic.t0", limit, b"4"));
+        let row = row(&mut seen, "topic.t0").unwrap();
         assert_eq!((row.messages, row.payload.payload), (3, 4.into()), "a recently active topic is kept");
     }
 
     #[test]
-    fn long_payload_is_truncated() {
-        let text = "é".repeat(PREFIX_BYTES_MAX);
-        let shown = last(format!("x{text}").as_bytes()).payload();
-        assert_eq!(shown.encoding, Encoding::Text);
-        let shown = shown.payload.as_str().unwrap().to_owned();
-        assert!(shown.len() >= PREFIX_BYTES_MAX - 1 && !shown.contains('\u{fffd}'), "{shown}");
-        assert_eq!(last(&[0xff; 5000]).payload().encoding, Encoding::Base64);
+    fn retained_mark_outlives_other_messages_until_a_lookup_misses_the_value() {
+        let mut seen = TopicStats::default();
+        seen.set_retained(None, vec![stored("busy", 5), stored("idle", 6)], 0);
+        seen.take(live("busy", 90, b""));
+        let busy = row(&mut seen, "busy").unwrap();
+        assert_eq!((busy.at_ms, busy.retained_ms), (90, Some(5)));
+        assert!(seen.emptied.contains("busy"));
+
+        seen.set_retained(Some("busy"), Vec::new(), 1);
+        assert_eq!(row(&mut seen, "busy").unwrap().retained_ms, None);
+        assert_eq!(row(&mut seen, "idle").unwrap().retained_ms, Some(6));
+        seen.set_retained(None, Vec::new(), 1);
+        assert!(row(&mut seen, "idle").is_none());
+    }
+
+    #[test]
+    fn a_value_that_arrives_during_a_lookup_stays_retained() {
+        let mut seen = TopicStats::default();
+        seen.take(MessagePreview { retained: true, ..live("new", 7, b"1") });
+        seen.set_retained(None, Vec::new(), 0);
+        assert_eq!(row(&mut seen, "new").unwrap().retained_ms, Some(7));
     }
 }

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use macula::directory::TableEntry;
+use macula::gateway::{ClientAction, ClientRequest};
 use macula::{Member, Node};
 use serde::Serialize;
 use serde_json::value::to_raw_value;
@@ -13,19 +14,26 @@ use serde_json::{Value, json};
 
 use super::history::{History, Range};
 use super::realm;
-use super::source::Rows;
+use super::source::{Rows, Sources};
 use crate::api::{self, LiveBucket, LiveCertificate, LiveContact, LiveMember, LiveName};
 use crate::clients;
 use crate::durable::backlogs;
 use crate::failure::Failure;
 use crate::groups::group;
 use crate::members::certificate;
+use crate::mesh_clients;
 use crate::network::{NodePaths, own_network};
-use crate::node::node_status;
+use crate::node::{node_status, visible_registrations};
 use crate::request::{micros, millis, now_ms, texts};
 
 /// Default polling interval of a view.
 const PERIOD: Duration = Duration::from_secs(1);
+
+/// Polling interval of the view `gateways`, which queries other nodes.
+const GATEWAYS_PERIOD: Duration = Duration::from_secs(3);
+
+/// Number of subscriptions that the view `gateways` lists for each client.
+const LISTED_SUBSCRIPTIONS_MAX: usize = 3;
 
 /// Smallest change of the wall clock that is treated as an adjustment rather than jitter.
 const CLOCK_SET_MS: u64 = 1000;
@@ -66,10 +74,10 @@ pub(super) fn rows<K: ToString, R: Serialize>(
 }
 
 /// Returns the view for `spec`, which is a name followed by space-separated arguments.
-pub(super) fn named(spec: &str, history: &Arc<History>) -> Result<View, Failure> {
+pub(super) fn named(spec: &str, sources: &Sources) -> Result<View, Failure> {
     let (name, arguments) = spec.split_once(' ').unwrap_or((spec, ""));
     let times = WallClock::default();
-    let history = history.clone();
+    let history = sources.history.clone();
     let view = match name {
         "node" => view(move |node| {
             let start_ms = times.start_ms(&node);
@@ -91,6 +99,7 @@ pub(super) fn named(spec: &str, history: &Arc<History>) -> Result<View, Failure>
             let clients = clients::of(&node).into_iter();
             rows(clients.enumerate().map(|(at, client)| (key_of(&client, at), client)))
         }),
+        "gateways" => view(gateways).every(GATEWAYS_PERIOD),
         "links" => view(|node| async move {
             let key = |link: &api::MeshLink| format!("{} {}", link.name, link.with);
             rows(clients::links_of(&node).into_iter().map(|link| (key(&link), without("since_s", link))))
@@ -117,8 +126,7 @@ pub(super) fn named(spec: &str, history: &Arc<History>) -> Result<View, Failure>
         "registrations" => view(|node| async move {
             let key = |info: &macula::rpc::RegistrationInfo| format!("{} {}", info.realm, info.procedure);
             rows(
-                node.operator()
-                    .registrations()
+                visible_registrations(&node)
                     .into_iter()
                     .map(|info| (key(&info), api::Registration::from(info))),
             )
@@ -144,7 +152,7 @@ pub(super) fn named(spec: &str, history: &Arc<History>) -> Result<View, Failure>
         }),
         _ => {
             let unknown = || Failure::not_found(format!("there is no live view `{name}`"));
-            return realm::named(name, arguments)?.ok_or_else(unknown);
+            return realm::named(name, arguments, sources)?.ok_or_else(unknown);
         }
     };
     if !arguments.is_empty() {
@@ -166,6 +174,18 @@ fn without(field: &str, document: impl Serialize) -> Value {
 fn key_of(client: &api::GatewayClient, at: usize) -> String {
     let place = if client.client.is_empty() { at.to_string() } else { String::new() };
     format!("{} {} {} {place}", client.user, client.client, client.protocol)
+}
+
+/// Returns one row per client of any gateway, and the gateways' status under the empty key.
+async fn gateways(node: Node) -> Result<Rows, Failure> {
+    let request = ClientRequest::new(ClientAction::List { subscriptions_max: LISTED_SUBSCRIPTIONS_MAX });
+    let mut found = mesh_clients::send(&node, None, request).await?;
+    let key = |client: &api::MeshClient| {
+        json!([client.node, client.connection, client.status.user, client.status.client]).to_string()
+    };
+    let mut all = rows(found.clients.drain(..).map(|client| (key(&client), client)))?;
+    all.extend(rows([("", found)])?);
+    Ok(all)
 }
 
 /// Returns the last events, keyed by zero-padded numbers so that they sort as text.

@@ -10,6 +10,28 @@ use super::values::path;
 pub(crate) struct Clients {
     #[command(subcommand)]
     pub(crate) command: Option<ClientsCommand>,
+    #[command(flatten)]
+    pub(crate) scope: GatewayScope,
+    /// List the clients' subscriptions, on all gateways unless `--gateway` selects one
+    #[arg(long)]
+    pub(crate) subscriptions: bool,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct GatewayScope {
+    /// Cover the clients of all gateways in the mesh [default: only this node's]
+    #[arg(long)]
+    pub(crate) all: bool,
+    /// Cover the clients of the gateway with this node name or id
+    #[arg(long, value_name = "NODE", conflicts_with = "all")]
+    pub(crate) gateway: Option<String>,
+}
+
+impl GatewayScope {
+    /// Returns whether the command covers only the selected node's own clients.
+    pub(crate) const fn is_local(&self) -> bool {
+        !self.all && self.gateway.is_none()
+    }
 }
 
 #[derive(Debug, Subcommand)]
@@ -24,6 +46,8 @@ pub(crate) enum ClientsCommand {
         /// Also delete their subscriptions and queued messages
         #[arg(long)]
         forget: bool,
+        #[command(flatten)]
+        scope: GatewayScope,
     },
 }
 

@@ -9,6 +9,7 @@ use macula_console::api::{
 use macula_gateway::{UsersError, UsersFile};
 use tokio::time::timeout;
 
+use super::mesh_clients;
 use crate::cli::{Clients, ClientsCommand, Global, UserCommand};
 use crate::client::Client;
 use crate::error::{CliError, Kind};
@@ -19,11 +20,24 @@ use crate::{context, passphrase};
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) async fn clients(client: &Client, args: Clients) -> Result<(), CliError> {
-    let Some(ClientsCommand::Disconnect { user, client: id, forget }) = args.command else {
+    let is_plain = args.scope.is_local() && !args.subscriptions;
+    let Some(ClientsCommand::Disconnect { user, client: id, forget, scope }) = args.command else {
+        if !is_plain {
+            return mesh_clients::list(client, &args.scope, args.subscriptions).await;
+        }
         let clients: Vec<GatewayClient> = client.get("/v1/clients").await?;
         return output::rows(&clients);
     };
+    if !is_plain {
+        return Err(CliError::usage(
+            "the options before `disconnect` apply only to listing",
+            "put `--all` or `--gateway` after `disconnect`",
+        ));
+    }
     let params = Disconnect { user, client: id, forget };
+    if !scope.is_local() {
+        return mesh_clients::disconnect(client, &scope, params).await;
+    }
     let ended: Disconnected = client.send(Method::DELETE, "/v1/clients", &params).await?;
     output::done(&ended, &format!("{} disconnected", count(ended.clients, "client")))
 }

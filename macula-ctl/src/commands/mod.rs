@@ -23,6 +23,7 @@ pub(crate) mod logs;
 pub(crate) mod manage;
 pub(crate) mod members;
 pub(crate) mod mesh;
+mod mesh_clients;
 pub(crate) mod messages;
 mod names;
 mod paths;

@@ -1,10 +1,14 @@
 //! `publish --retain` and `retained`.
 
 use hyper::Method;
+use macula::pubsub::Pattern;
 use macula::pubsub::spelling::{Spelling, canonical};
-use macula_console::api::{Publish, Retained, RetainedCleared, RetainedFound, RetainedValue, Sent};
+use macula_console::api::{
+    ClearRetained, MatchingCleared, Publish, Retained, RetainedCleared, RetainedFound, RetainedValue, Sent,
+};
 use serde_json::Value;
 
+use super::groups::confirm;
 use super::messages::{in_a_line, query};
 use super::names::{self, short};
 use crate::cli::{self, Format};
@@ -25,6 +29,9 @@ pub(crate) async fn publish(client: &Client, message: &Publish) -> Result<(), Cl
 
 pub(crate) async fn retained(client: &Client, args: &cli::Retained) -> Result<(), CliError> {
     let realm = args.scope.query();
+    if args.clear && has_wildcards(&args.pattern) {
+        return clear_matching(client, args).await;
+    }
     if args.clear {
         let path = format!("/v1/retained?topic={}{realm}", query(&canonical(&args.pattern)));
         let answer: RetainedCleared = client.send(Method::DELETE, &path, &Value::Null).await?;
@@ -48,6 +55,33 @@ pub(crate) async fn retained(client: &Client, args: &cli::Retained) -> Result<()
         Format::Table | Format::Ndjson => output::rows(&found.values)?,
     }
     if found.failed > 0 {
+        output::say(INCOMPLETE_WARNING);
+    }
+    Ok(())
+}
+
+fn has_wildcards(pattern: &str) -> bool {
+    canonical(pattern).parse::<Pattern>().is_ok_and(|pattern| !pattern.is_exact())
+}
+
+/// Clears all values that match a pattern, after a confirmation prompt unless `--yes` is given.
+async fn clear_matching(client: &Client, args: &cli::Retained) -> Result<(), CliError> {
+    const ROUTE: &str = "/v1/retained/clear";
+    let mut params =
+        ClearRetained { pattern: args.pattern.clone(), realm: args.scope.realm.clone(), dry_run: !args.yes };
+    let mut summary: MatchingCleared = client.send(Method::POST, ROUTE, &params).await?;
+    if params.dry_run && summary.matched > 0 {
+        let more = if summary.matched > summary.examples.len() { ", …" } else { "" };
+        confirm(&format!(
+            "this clears {} on all nodes: {}{more}. Continue? [yes/no]",
+            output::count(summary.matched, "retained value"),
+            output::one_line(&summary.examples.join(", "))
+        ))?;
+        params.dry_run = false;
+        summary = client.send(Method::POST, ROUTE, &params).await?;
+    }
+    output::done(&summary, &format!("{} cleared", output::count(summary.cleared, "retained value")))?;
+    if summary.failed > 0 {
         output::say(INCOMPLETE_WARNING);
     }
     Ok(())

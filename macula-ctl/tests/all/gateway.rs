@@ -194,6 +194,77 @@ fn passwords_admit_users_until_removed() {
     assert_eq!(user.ctl(&["user", "remove", "anna"]).code(), 4);
 }
 
+/// Waits until `clients --all` on `node` has a response from the gateway `id` that satisfies `is`.
+fn wait_for_gateway(user: &User, node: &str, id: &str, is: impl Fn(&Value) -> bool) -> Value {
+    user.wait_for(&["--node", node, "clients", "--all"], "the gateway's response", |found| {
+        found["gateways"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .any(|gateway| gateway["node"] == id && is(&gateway["error"]))
+    })
+}
+
+#[test]
+fn clients_of_other_gateways_are_listed_and_disconnected() {
+    let user = User::new();
+    let house = start(&user, "house", &[]);
+    let shed = user.start("shed", &["--join", &house.addr()]);
+    assert_eq!(user.ctl(&["--node", "shed", "config", "set", "gateway.mqtt", "127.0.0.1:0"]).code(), 0);
+    let addr = mqtt(&user, "shed");
+    let (mut lamp, _) = Device::connect(&addr, "lamp", None);
+    lamp.subscribe("home/Küche/+");
+    let (_pump, _) = Device::connect(&addr, "pump", None);
+    let id = shed.id();
+
+    let found = wait_for_gateway(&user, "house", &id, Value::is_null);
+    let listed = &found["clients"][0];
+    assert_eq!((&listed["client"], &listed["node"]), (&json!("lamp"), &json!(id)), "{found}");
+    assert_eq!(listed["version"], "3.1.1");
+    assert_eq!(listed["patterns"], json!([{ "pattern": "home.Küche.*", "qos": 1 }]));
+    assert!(user.ctl(&["--node", "house", "clients", "--subscriptions"]).stdout().contains("home.Küche.*"));
+    for command in ["registrations", "survey"] {
+        let shown = user.ctl(&["--node", "shed", command]).stdout();
+        assert!(!shown.contains("gateway.sessions"), "{shown}");
+    }
+
+    let disconnect = |client: &str| {
+        user.ctl(&["--node", "house", "clients", "disconnect", "anonymous", "--client", client, "--all"])
+    };
+    assert_eq!(disconnect("lamp").code(), 0);
+    lamp.ends();
+    assert_eq!(disconnect("unknown").code(), 4);
+    user.wait_for(&["--node", "shed", "clients"], "only the pump", |clients| {
+        clients.as_array().unwrap().len() == 1 && clients[0]["client"] == "pump"
+    });
+
+    shed.kill();
+    wait_for_gateway(&user, "house", &id, |error| error["code"] == "unreachable");
+}
+
+#[test]
+fn only_operators_administer_the_clients_of_a_closed_mesh() {
+    let user = User::new();
+    assert_eq!(user.ctl(&["mesh", "create", "home"]).code(), 0);
+    let server = start(&user, "node", &[]);
+    let _invited = ["sensor", "operator"].map(|role| {
+        let ticket = user.ctl(&["--node", "node", "invite", "--role", role]).stdout();
+        user.start(role, &["--join", ticket.trim()])
+    });
+    let (lamp, _) = Device::connect(&mqtt(&user, "node"), "lamp", None);
+    let id = server.id();
+
+    let refused = wait_for_gateway(&user, "sensor", &id, |error| error["code"] == "forbidden");
+    assert_eq!(refused["clients"], json!([]));
+    let disconnect =
+        |node: &str| user.ctl(&["--node", node, "clients", "disconnect", "anonymous", "--gateway", &id]);
+    assert_eq!(disconnect("sensor").code(), 6);
+    let found = wait_for_gateway(&user, "operator", &id, Value::is_null);
+    assert_eq!(found["clients"][0]["client"], "lamp");
+    assert_eq!(disconnect("operator").code(), 0);
+    lamp.ends();
+}
+
 #[test]
 fn password_requirement_and_disconnect_are_configurable() {
     let user = User::new();

@@ -19,6 +19,23 @@ fn mesh(user: &User, names: &[&str]) -> Vec<NodeProcess> {
 }
 
 #[test]
+fn a_retained_subtree_is_cleared_after_confirmation() {
+    let user = User::new();
+    let _node = user.start("node", &[]);
+    for topic in ["home.hall", "home.hall.light", "home.hall.fan", "home.hallway"] {
+        assert_eq!(user.ctl(&["publish", topic, "on", "--retain"]).code(), 0);
+    }
+    let left = || user.json(&["retained", "#"])["values"].as_array().unwrap().len();
+    let clear = ["retained", "home/hall/#", "--clear"];
+    let declined = user.ctl_with(&clear, b"no\n");
+    assert!(declined.stderr().contains("3 retained values"), "{}", declined.stderr());
+    assert_eq!((declined.code(), left()), (2, 4));
+    assert_eq!((user.ctl_with(&clear, b"yes\n").code(), left()), (0, 1));
+    assert_eq!(user.json(&["retained", "#", "--clear", "--yes"])["cleared"], 1);
+    assert_eq!(left(), 0);
+}
+
+#[test]
 fn filters_are_applied_at_the_publisher() {
     let user = User::new();
     let _nodes = mesh(&user, &["a", "b"]);

@@ -28,6 +28,7 @@ fn forbidden_commands_exit_with_code_6() {
         "retained door",
         "retained door --clear",
         "retained missing --clear",
+        "retained # --clear --yes",
         "subscribe door",
         "call open now",
         "serve open --exec cat",
