@@ -45,6 +45,8 @@ export interface Payload {
   encoding: 'json' | 'text' | 'base64';
   payload: any;
   text?: string | null;
+  /** Size of the whole content, if this is a preview. */
+  bytes?: number;
 }
 
 export interface Task {
@@ -120,18 +122,32 @@ export interface GatewayListener {
   addr: string;
 }
 
-/** A row of the live view `clients`. */
+/** A row of the live view `gateways`. */
 export interface Client {
+  node: string;
   user: string;
   client: string;
-  protocol: 'mqtt' | 'http' | 'websocket';
+  connection?: number;
+  protocol: 'mqtt' | 'http' | 'websocket' | '';
+  version?: string;
   from?: string;
   since_ms: number;
   received: number;
   sent: number;
+  refused: number;
+  paused_ms: number;
   queued: number;
   queued_bytes: number;
   dropped: number;
+  subscriptions: number;
+  patterns: { pattern: string; group?: string; qos: number }[];
+}
+
+/** Response of `/v1/gateways/clients`. Without clients, also the row of the view `gateways` with the empty key. */
+export interface MeshClients {
+  clients: Client[];
+  gateways: { node: string; error?: ErrorInfo }[];
+  lookup_error?: ErrorInfo;
 }
 
 /** A row of the live view `durable`. */
@@ -243,11 +259,15 @@ export interface HealthCheck {
 /** A row of the live view `topics REALM PATTERN`. */
 export interface TopicInUse extends Payload {
   topic: string;
+  name: string;
+  levels: string[];
   messages: number;
   at_ms: number;
   publisher: string;
   retained?: boolean;
+  retained_ms?: number;
   bytes: number;
+  truncated?: boolean;
   headers?: Record<string, string>;
 }
 
@@ -256,16 +276,30 @@ export interface TopicsSeen {
   messages: number;
   lost: number;
   forgotten: number;
+  retained_omitted: number;
+  retained_failed: number;
 }
 
-/** A message of `GET /v1/subscribe`. */
-export interface Message extends Payload {
+/** A message of `GET /v1/previews`. */
+export interface Preview extends Payload {
   topic: string;
-  realm: string;
+  name: string;
   publisher: string;
-  sequence: number;
-  retained?: boolean;
+  sequence?: number;
+  at_ms?: number;
+  retained: boolean;
+  live: boolean;
+  bytes: number;
+  truncated?: boolean;
   headers?: Record<string, string>;
+}
+
+/** Response of `POST /v1/retained/clear`. */
+export interface MatchingCleared {
+  matched: number;
+  cleared: number;
+  examples: string[];
+  failed: number;
 }
 
 /** A row of the live view `subscriptions`. */

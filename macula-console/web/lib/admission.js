@@ -1,6 +1,7 @@
 // Dialogs for inviting nodes to a closed mesh and for revoking members.
 
 import { post } from './api.js';
+import { openDialog } from './dialog.js';
 import { draw, h } from './dom.js';
 import { form, input, select } from './form.js';
 import { count, duration } from './format.js';
@@ -9,7 +10,6 @@ import { session } from './session.js';
 import { button, copy, facts, field, toast } from './ui.js';
 
 /** @typedef {import('../types.d.ts').Access} Access */
-/** @typedef {import('./dom.js').Child} Child */
 
 /** Maximum number of nodes that a ticket admits. */
 const USES_MAX = 1000;
@@ -106,24 +106,4 @@ function missingKey({ holds_key, key_locked, holders }) {
   return h('div', { class: 'stack' },
     h('p', {}, 'This node does not hold the authority’s key. Use the console of a node that does.'),
     holders.length > 0 && h('ul', { class: 'faces' }, holders.map((id) => h('li', {}, node(id)))));
-}
-
-/**
- * Opens a modal dialog. A click beside it does not close it, because that could discard a ticket.
- * @param {string} title
- * @param {Child} content
- * @param {AbortSignal} signal
- */
-function openDialog(title, content, signal) {
-  const close = () => dialog.close();
-  const onclose = () => {
-    signal.removeEventListener('abort', close);
-    dialog.remove();
-  };
-  const dialog = h('dialog', { class: 'details', 'aria-label': title, onclose },
-    h('div', { class: 'inside' }, h('header', {}, h('h2', {}, title), button('Close', close)), content));
-  signal.addEventListener('abort', close);
-  document.body.append(dialog);
-  dialog.showModal();
-  return dialog;
 }

@@ -23,11 +23,12 @@ export function typed(typed) {
 /**
  * Renders a payload with a copy button.
  * @param {Payload} payload
+ * @param {string} [what] completes the button's label
  */
-export function content(payload) {
+export function content(payload, what = 'the content') {
   const shown = text(payload);
   const whole = payload.encoding === 'json' ? (payload.text ?? JSON.stringify(payload.payload)) : payload.payload;
-  return h('div', { class: 'content' }, h('pre', { tabindex: 0, 'data-encoding': payload.encoding }, shown), copy(whole, 'the content'));
+  return h('div', { class: 'content' }, h('pre', { tabindex: 0, 'data-encoding': payload.encoding }, shown), copy(whole, what));
 }
 
 /** Maximum number of characters in a single-line preview. */

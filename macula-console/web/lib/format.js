@@ -129,8 +129,8 @@ const PAYLOAD_MAX = 100_000;
  * @param {Payload} payload
  * @param {boolean} [onOneLine]
  */
-export function payload({ encoding, payload: value, text }, onOneLine = false) {
-  if (encoding === 'base64') return `${bytes(base64Bytes(value))}, base64: ${cut(value)}`;
+export function payload({ encoding, payload: value, text, bytes: size }, onOneLine = false) {
+  if (encoding === 'base64') return `${bytes(size ?? base64Bytes(value))}, base64: ${cut(value)}`;
   if (encoding === 'text') return cut(value);
   // `text` holds the original JSON if it contains numbers that JavaScript would round.
   if (text !== undefined && text !== null) return cut(text);

@@ -1,71 +1,151 @@
-// Live list of a topic's latest messages, with pause, filter and details.
+// A topic's retained value, chart and history, or the latest messages that match a pattern.
 
-import { del } from './api.js';
 import { content, headerList, line } from './contents.js';
+import { openDialog } from './dialog.js';
 import { draw, h } from './dom.js';
-import { bytes, count, time } from './format.js';
+import { ago, bytes, count, time } from './format.js';
 import { input } from './form.js';
 import { nameOf, node } from './names.js';
+import { numberChart } from './plot.js';
 import { realmChoice } from './realms.js';
+import { clearButton } from './retained.js';
 import { to } from './route.js';
+import { samplesOf } from './samples.js';
 import { follow } from './stream.js';
 import { table } from './table.js';
-import { button, empty, facts, failure, toast } from './ui.js';
+import { badge, button, empty, facts, failure } from './ui.js';
 
 /** @typedef {import('../types.d.ts').Context} Context */
-/** @typedef {import('../types.d.ts').Message & {at: number, number: number}} Received */
+/** @typedef {import('../types.d.ts').Preview} Preview */
+/** @typedef {Preview & {number: number}} Received */
 
 /** Maximum number of buffered messages. The oldest are discarded first. */
 const BUFFERED_MAX = 500;
+
+/** Returns whether a name has wildcards, in any spelling. @param {string} name */
+export const isPattern = (name) => /[*#+]/.test(name);
 
 /**
  * @param {string} pattern
  * @param {Context} context
  */
 export function messages(pattern, context) {
-  const { params, signal } = context;
-  /** @type {Received[]} newest first */
-  let received = [];
-  let [isPaused, total, lost, number] = [false, 0, 0, 0];
+  const { params, signal, heading } = context;
+  const realm = params.get('realm') ?? undefined;
+  const filter = params.get('filter');
+  const isTopic = !isPattern(pattern);
+  let number = 0;
+  /** @type {Received[]} oldest first */
+  let received = (filter ? [] : samplesOf(pattern, realm)).map((sample) => ({ ...sample, number: number++ }));
+  let hasSamples = received.length > 0;
+  /** @type {Preview | null} */
+  let retained = null;
+  let name = pattern;
+  let isPaused = false;
+  let isIncomplete = false;
+  let total = 0;
+  let lost = 0;
   let streams = 0;
   const note = h('div', { class: 'about' });
-  const list = messageTable(pattern, [filterField(pattern, context), realmChoice('topics', context),
+  const value = h('div', {});
+  const chart = numberChart();
+  const list = messageTable(pattern, signal, [filterField(pattern, context), realmChoice('topics', context),
     button('Pause', (event) => {
       isPaused = !isPaused;
       draw(/** @type {HTMLElement} */ (event.currentTarget), isPaused ? 'Resume' : 'Pause');
       show();
     }),
-    button('Clear', () => {
-      [received, total, lost] = [[], 0, 0];
+    button('Reset history', () => {
+      received = [];
+      total = 0;
+      lost = 0;
+      hasSamples = false;
       streams = Math.min(streams, 1);
       list.update(received);
       show();
     })]);
+  const onCleared = () => {
+    retained = null;
+    show();
+  };
   const show = () => {
-    if (!isPaused) list.update(received);
+    if (!isPaused) {
+      list.update(received);
+      if (isTopic) chart.update(received);
+    }
+    const clear = clearButton({ pattern, name, realm, signal, done: onCleared });
+    draw(value, retained && (isTopic ? retainedCard(retained, clear) : clear && h('p', {}, 'Some matching topics have retained values. ', clear)));
     draw(note, isPaused ? 'Paused: new messages are buffered. ' : 'Listening. ', count(total, 'message'), ' so far',
       lost > 0 && `, and ${count(lost, 'message')} dropped because this page could not keep up`, '.',
+      hasSamples && ' Earlier entries are samples that the topic tree took once per second.',
+      isIncomplete && ' Some nodes did not respond, so retained values may be missing.',
       streams > 1 && ' The subscription was interrupted: messages published in the meantime are missing.');
   };
+  const add = (/** @type {Preview} */ message) => {
+    if (message.retained) retained = message;
+    // The retained value is sent at the start of each stream, and may already be the latest entry.
+    const latest = message.live ? undefined : received.findLast((entry) => entry.topic === message.topic && entry.retained);
+    if (latest && latest.bytes === message.bytes && line(latest) === line(message)) return;
+    total += 1;
+    received.push({ ...message, number: number++ });
+  };
   draw(note, 'Subscribing…');
-  const query = { pattern, realm: params.get('realm'), filter: params.get('filter'), retained: true, queue: BUFFERED_MAX, look: true };
-  follow('/v1/subscribe', query, {
-    begin: () => (streams += 1),
+  follow('/v1/previews', { pattern, realm, filter }, {
+    begin() {
+      streams += 1;
+      retained = null;
+    },
     take(events) {
-      const at = Date.now();
       for (const event of events) {
-        if (event.event === 'lagged') lost += event.lost;
-        if (event.event === 'message') {
-          total += 1;
-          received.push({ ...event, at, number: number++ });
+        if (event.event === 'subscribed') {
+          name = event.name;
+          isIncomplete = event.retained_failed > 0;
+          heading(h('span', { class: 'mono wrap' }, name));
         }
+        if (event.event === 'lagged') lost += event.lost;
+        if (event.event === 'cleared' && isTopic) retained = null;
+        if (event.event === 'message') add(event);
+        if (received.length > 2 * BUFFERED_MAX) received = received.slice(-BUFFERED_MAX);
       }
       received = received.slice(-BUFFERED_MAX);
       show();
     },
     fail: (error) => draw(note, failure(error)),
   }, signal);
-  return h('div', { class: 'messages' }, note, list.element);
+  return h('div', { class: 'messages' }, h('div', { class: 'cards' }, value, chart.element), h('h2', {}, 'History'), note, list.element);
+}
+
+/**
+ * @param {Preview} message
+ * @param {import('./dom.js').Child} clear
+ */
+const retainedCard = (message, clear) => h('section', { class: 'card' },
+  h('header', {}, h('h2', {}, 'Retained value'), clear),
+  body(message),
+  facts([
+    ['Published', message.at_ms ? [time(message.at_ms), ' (age: ', ago(message.at_ms), ')'] : 'at an unknown time'],
+    ['Publisher', node(message.publisher)],
+    ['Size', bytes(message.bytes)],
+    ['Headers', message.headers && h('span', { class: 'wrap' }, headerList(message.headers))],
+  ]));
+
+/** Renders a message's content, and says so if it is only the beginning. @param {Preview} message */
+const body = (message) => h('div', {}, content(indented(message), message.truncated ? 'the preview' : 'the value'),
+  message.truncated && h('p', { class: 'about' }, `Only the beginning of ${bytes(message.bytes)} is shown.`));
+
+/**
+ * Treats text as JSON, so that it is indented, if that loses nothing.
+ * @param {Preview} message
+ * @returns {import('../types.d.ts').Payload}
+ */
+function indented(message) {
+  try {
+    const payload = message.encoding === 'text' && JSON.parse(message.payload);
+    if (typeof payload === 'object' && JSON.stringify(payload) === message.payload) return { encoding: 'json', payload };
+  } catch {
+    // The text is not JSON.
+  }
+  return message;
 }
 
 /** Returns the searchable text of a message. @param {Received} message */
@@ -73,19 +153,21 @@ const searched = (message) => [line(message), ...Object.entries(message.headers 
 
 /**
  * @param {string} pattern
+ * @param {AbortSignal} signal
  * @param {import('./dom.js').Child} tools
  */
-function messageTable(pattern, tools) {
-  const hasTopics = /[*#]/.test(pattern);
+function messageTable(pattern, signal, tools) {
+  const hasTopics = isPattern(pattern);
   /** @type {import('./table.js').Column<Received>[]} */
   const columns = [
-    { title: 'Time', show: (row) => (row.retained ? 'retained' : time(row.at)), by: (row) => row.number, width: '6.5rem' },
-    { title: 'Content', show: (row) => [headerList(row.headers), ' ', line(row)], by: searched, kind: 'mono' },
+    { title: 'Time', show: (row) => (row.at_ms ? time(row.at_ms) : 'unknown'), by: (row) => row.number, width: '8rem' },
+    { title: 'Content', show: (row) => [row.retained && badge('retained'), ' ', headerList(row.headers), ' ', line(row)], by: searched, kind: 'mono' },
+    { title: 'Size', show: (row) => bytes(row.bytes), by: (row) => row.bytes, kind: 'number', width: '6rem', wide: true },
     { title: 'Publisher', show: (row) => node(row.publisher), by: (row) => nameOf(row.publisher), width: '10rem', wide: true },
   ];
-  if (hasTopics) columns.splice(1, 0, { title: 'Topic', show: (row) => row.topic, kind: 'mono', width: '25%' });
+  if (hasTopics) columns.splice(1, 0, { title: 'Topic', show: (row) => row.name, kind: 'mono', width: '25%' });
   return table({
-    label: 'Messages', columns, tools, key: (row) => String(row.number), open: details, filter: 'Search messages', sort: [0, 'descending'],
+    label: 'Messages', columns, tools, key: (row) => String(row.number), open: (row) => details(row, signal), filter: 'Search messages', sort: [0, 'descending'],
     empty: empty('No messages yet.', h('a', { href: to('trace', ['publish'], { name: hasTopics ? '' : pattern }) }, 'Trace a message')),
   });
 }
@@ -104,29 +186,20 @@ function filterField(pattern, { params }) {
   return h('label', {}, 'Filter ', input('filter', params.get('filter') ?? '', attributes));
 }
 
-/** @param {Received} message */
-function details(message) {
-  const close = () => dialog.close();
+/**
+ * @param {Received} message
+ * @param {AbortSignal} signal
+ */
+function details(message, signal) {
   const headers = Object.entries(message.headers ?? {});
-  const dialog = h('dialog', { class: 'details', 'aria-label': 'Message', onclose: () => dialog.remove(), onclick: (/** @type {Event} */ event) => event.target === dialog && close() },
-    h('div', { class: 'inside' },
-      h('header', {}, h('h2', { class: 'mono' }, message.topic), button('Close', close)),
-      facts([
-        [message.retained ? 'Retained value read at' : 'Received', time(message.at)],
-        ['Publisher', node(message.publisher)],
-        ['Realm', message.realm],
-        ['Sequence number', message.sequence],
-        ['Content', `${message.encoding}, ${bytes(new Blob([typeof message.payload === 'string' ? message.payload : (message.text ?? JSON.stringify(message.payload))]).size)}`],
-      ]),
-      headers.length > 0 && facts(headers),
-      content(message),
-      message.retained && h('div', { class: 'actions' }, button('Clear the retained value', () => clear(message).then(close, (error) => toast(error.message))))));
-  document.body.append(dialog);
-  dialog.showModal();
-}
-
-/** Clears a retained value, so that new subscribers no longer receive it. @param {Received} message */
-async function clear({ topic, realm }) {
-  const { cleared } = await del('/v1/retained', { topic, realm });
-  toast(cleared ? 'Cleared' : 'This topic has no retained value that this node can clear');
+  openDialog(message.name, [
+    facts([
+      [message.live ? 'Received' : 'Published', message.at_ms ? time(message.at_ms) : 'at an unknown time'],
+      ['Publisher', node(message.publisher)],
+      ['Sequence number', message.sequence],
+      ['Content', `${message.encoding}, ${bytes(message.bytes)}`],
+    ]),
+    headers.length > 0 && facts(headers),
+    body(message),
+  ], signal);
 }

@@ -27,6 +27,7 @@ import { here, note } from './route.js';
  * @property {Iterable<R>} [rows] initial rows; `update` replaces them
  * @property {string} label accessible name of the table
  * @property {string | false} [filter] placeholder of the filter input; omit it to hide the input
+ * @property {() => void} [onsearch] called when the filter changes. If set, the caller filters, sorts and counts the rows
  * @property {string} [param] URL parameter that stores the filter; defaults to `q`
  * @property {(row: R) => string} [href] link target of a row
  * @property {(row: R) => void} [open] click handler for rows without `href`
@@ -120,7 +121,7 @@ export class Table {
     this.all = [...rows];
     const isFirst = !this.isKnown;
     this.isKnown = true;
-    if (isFirst || !this.isInOrder(before)) return this.arrange();
+    if (isFirst || this.options.onsearch || !this.isInOrder(before)) return this.arrange();
     this.shown = this.indices.map((at) => this.all[at]);
     this.drawBody();
   }
@@ -145,7 +146,8 @@ export class Table {
     if (this.field.value !== words) this.field.value = words;
     this.words = words;
     note(this.param, words);
-    this.arrange();
+    if (this.options.onsearch) this.options.onsearch();
+    else this.arrange();
   }
 
   /** Returns the sort key of a row. @param {R} row */
@@ -180,16 +182,17 @@ export class Table {
 
   /** Returns a predicate for the current filter. @returns {(row: R) => boolean} */
   matcher() {
-    const words = this.words.toLowerCase().split(/\s+/).filter(Boolean);
-    if (!words.length) return () => true;
-    return (row) => {
-      const text = this.wordsOf(row);
-      return words.every((word) => (word.length > 1 && word.startsWith('-') ? !text.includes(word.slice(1)) : text.includes(word)));
-    };
+    if (!this.words.trim()) return () => true;
+    const matches = wordMatcher(this.words);
+    return (row) => matches(this.wordsOf(row));
   }
 
   /** Filters, sorts and draws. */
   arrange() {
+    if (this.options.onsearch) {
+      this.shown = this.all;
+      return this.drawBody();
+    }
     const matches = this.matcher();
     const indices = [...this.all.keys()].filter((at) => matches(this.all[at]));
     this.indices = sorted(indices, (at) => this.keyOf(this.all[at]), this.order);
@@ -201,6 +204,7 @@ export class Table {
 
   drawHead() {
     const heading = (/** @type {Column<R>} */ { title, kind, wide }, /** @type {number} */ at) => {
+      if (this.options.onsearch) return h('th', { scope: 'col', class: classes(kind, wide) }, title);
       const isSorted = at === this.column;
       const onclick = () => this.sort(at);
       return h('th', { scope: 'col', class: classes(kind, wide), 'aria-sort': isSorted ? this.order : undefined },
@@ -245,7 +249,7 @@ export class Table {
   }
 
   nothing() {
-    if (!this.all.length) return h('div', { class: 'empty' }, this.options.empty ?? 'No entries.');
+    if (!this.all.length && !(this.options.onsearch && this.words.trim())) return h('div', { class: 'empty' }, this.options.empty ?? 'No entries.');
     return h('div', { class: 'empty' }, h('p', {}, 'Nothing matches ', h('q', {}, this.words), '.'));
   }
 
@@ -299,6 +303,16 @@ export class Table {
     /** @type {HTMLElement | null | undefined} */ (element?.querySelector('a, button'))?.focus();
     element?.scrollIntoView({ block: 'nearest' });
   }
+}
+
+/**
+ * Returns a predicate for lower-case text, as described at `Table.search`.
+ * @param {string} filter
+ * @returns {(text: string) => boolean}
+ */
+export function wordMatcher(filter) {
+  const words = filter.toLowerCase().split(/\s+/).filter(Boolean);
+  return (text) => words.every((word) => (word.length > 1 && word.startsWith('-') ? !text.includes(word.slice(1)) : text.includes(word)));
 }
 
 /** Forwards a click anywhere in a row to the link in its first cell. @param {MouseEvent} event */

@@ -1,15 +1,24 @@
-// Clients page: gateway listeners, connected clients and links to other meshes.
+// Clients page: the clients of all gateways, and this node's listeners and links to other meshes.
 
-import { del } from '../lib/api.js';
+import { ApiError, del, get } from '../lib/api.js';
+import { openDialog } from '../lib/dialog.js';
 import { draw, h } from '../lib/dom.js';
-import { form, input } from '../lib/form.js';
-import { ago, count, number } from '../lib/format.js';
+import { checkbox, form, input } from '../lib/form.js';
+import { ago, bytes, count, duration, number } from '../lib/format.js';
 import { rows } from '../lib/live.js';
+import { nameOf, node } from '../lib/names.js';
+import { to } from '../lib/route.js';
 import { table } from '../lib/table.js';
-import { badge, card, empty, facts, field, prose } from '../lib/ui.js';
+import { badge, card, empty, facts, failure, field, prose, toast } from '../lib/ui.js';
 
 /** @typedef {import('../types.d.ts').Client} Client */
+/** @typedef {import('../types.d.ts').MeshClients} MeshClients */
 /** @typedef {import('../types.d.ts').MeshLink} MeshLink */
+
+const ROUTE = '/v1/gateways/clients';
+
+/** Maximum number of problems that are shown without being expanded. */
+const PROBLEMS_MAX = 3;
 
 /** @type {import('../types.d.ts').Page} */
 export default {
@@ -17,34 +26,100 @@ export default {
   title: 'Clients',
   count: (status) => (status.doors ? status.clients : undefined),
   open(root, { signal }) {
+    const note = h('div', { class: 'notices' });
     const listeners = h('div', {});
     const users = h('datalist', { id: 'users' });
     const clients = table({
       label: 'Clients',
-      key: ({ user, client, protocol, since_ms }) => `${user} ${client} ${protocol} ${since_ms}`,
-      filter: 'Filter by user, client, address',
-      columns: [
-        { title: 'User', show: ({ user }) => user, width: '9rem' },
-        { title: 'Client', kind: 'mono', show: ({ client }) => client },
-        { title: 'Protocol', width: '6rem', wide: true, show: ({ protocol }) => protocol },
-        { title: 'Address', kind: 'mono', width: '9rem', wide: true, show: ({ from }) => from ?? badge('offline') },
-        { title: 'Since', kind: 'number', by: ({ since_ms }) => -since_ms, width: '6.5rem', wide: true, show: ({ since_ms }) => ago(since_ms) },
-        { title: 'Published', kind: 'number', by: ({ received }) => received, width: '6rem', wide: true, show: ({ received }) => received },
-        { title: 'Received', kind: 'number', by: ({ sent }) => sent, width: '6rem', wide: true, show: ({ sent }) => sent },
-        { title: 'Queued', kind: 'number', by: ({ queued }) => queued, width: '5.5rem', wide: true, show: ({ queued }) => queued },
-        { title: 'Dropped', kind: 'number', by: ({ dropped }) => dropped, width: '5.5rem', show: ({ dropped }) => (dropped ? badge('warning', String(dropped)) : 0) },
-      ],
+      key: (row) => JSON.stringify([row.node, row.connection, row.user, row.client]),
+      open: (row) => details(row, signal),
+      filter: 'Filter by client, user, gateway, address',
+      columns: /** @type {import('../lib/table.js').Column<Client>[]} */ ([
+        { title: 'Client', kind: 'mono', show: ({ client }) => client || 'no id' },
+        { title: 'User', show: ({ user }) => user, width: '7.5rem' },
+        { title: 'Gateway', show: (row) => node(row.node), by: (row) => nameOf(row.node), width: '8rem' },
+        { title: 'Protocol', width: '7.5rem', wide: true, show: (row) => (row.from ? protocolOf(row) : badge('offline')) },
+        { title: 'Address', kind: 'mono', width: '9rem', wide: 'widest', show: ({ from }) => from },
+        { title: 'Subscriptions', kind: 'mono', wide: true, show: patternsOf },
+        { title: 'Since', kind: 'number', by: ({ since_ms }) => -since_ms, width: '6.5rem', wide: 'wider', show: ({ since_ms }) => ago(since_ms) },
+        { title: 'Queued', kind: 'number', by: ({ queued }) => queued, width: '5.5rem', wide: 'wider', show: ({ queued }) => number(queued) },
+        { title: 'Dropped', kind: 'number', by: ({ dropped }) => dropped, width: '6rem', wide: 'wider', show: ({ dropped }) => (dropped ? badge('warning', number(dropped)) : 0) },
+      ]),
       empty: 'No client is connected.',
     });
-    root.append(listeners, clients.element, links(signal), card('Disconnect', disconnectForm(), users));
-    rows('clients', (all) => {
-      const found = /** @type {Client[]} */ ([...all.values()]);
+    root.append(note, clients.element, listeners, links(signal), card('Disconnect a user', disconnectForm(), users));
+    rows('gateways', (all, { error }) => {
+      const status = /** @type {MeshClients | undefined} */ (all.get(''));
+      const found = /** @type {Client[]} */ ([...all.values()].filter((row) => row !== status));
       clients.update(found);
+      draw(note, error ? failure(error) : status && problemsOf(status));
       draw(users, [...new Set(found.map(({ user }) => user))].map((user) => h('option', { value: user })));
     }, signal);
-    rows('node', (all) => draw(listeners, card('Listeners', listenerList(all.get('node')?.doors))), signal);
+    rows('node', (all) => draw(listeners, card('Listeners of this node', listenerList(all.get('node')?.doors))), signal);
   },
 };
+
+/** @param {Client} client */
+const protocolOf = ({ protocol, version }) => (protocol === 'websocket' ? 'WebSocket' : `${protocol.toUpperCase()} ${version ?? ''}`.trim());
+
+/** Lists a client's first subscriptions, after their number if there are several. @param {Client} client */
+const patternsOf = ({ patterns, subscriptions }) =>
+  [subscriptions > 1 && h('span', { class: 'tag' }, number(subscriptions)), patterns.map(({ pattern }) => pattern).join(', '), subscriptions > patterns.length && ', …'];
+
+/** Names the gateways whose clients are missing. @param {MeshClients} status */
+function problemsOf({ gateways, lookup_error }) {
+  const errors = [lookup_error, ...gateways.map(({ error }) => error)].filter((error) => error !== undefined);
+  const notices = errors.map((error) => failure(new ApiError(error, 200)));
+  const more = notices.slice(PROBLEMS_MAX);
+  return [notices.slice(0, PROBLEMS_MAX),
+    more.length > 0 && h('details', {}, h('summary', {}, count(more.length, 'more gateway')), h('div', { class: 'notices' }, more))];
+}
+
+/**
+ * Opens the dialog with a client's counters and subscriptions, in which an operator can disconnect it.
+ * @param {Client} row
+ * @param {AbortSignal} signal
+ */
+async function details(row, signal) {
+  const { node: gateway, user, client, connection, from } = row;
+  const subscriptions = h('div', { class: 'stack' }, h('p', { class: 'about' }, 'Loading the subscriptions …'));
+  const option = from ? checkbox('forget', 'Also delete its subscriptions and queued messages')
+    : h('p', {}, 'Deleting the session discards its subscriptions and queued messages.');
+  const disconnect = form(from ? 'Disconnect' : 'Delete session', option, async ({ forget }) => {
+    await del(ROUTE, {}, { node: gateway, user, client, connection, forget: !from || Boolean(forget) });
+    dialog.close();
+    toast(from ? 'Client disconnected' : 'Session deleted');
+    return null;
+  }, { more: from && h('small', {}, 'The client can reconnect at once.') });
+  const dialog = openDialog(client || `Client of ${user}`, [
+    facts([
+      ['User', user],
+      ['Gateway', node(gateway)],
+      ['Protocol', from && protocolOf(row)],
+      ['Address', from],
+      [from ? 'Connected for' : 'Offline for', ago(row.since_ms)],
+      ['Messages', from && `${number(row.received)} published, ${number(row.refused)} refused, ${number(row.sent)} received`],
+      ['Queue', `${count(row.queued, 'message')} (${bytes(row.queued_bytes)}), ${number(row.dropped)} dropped`],
+      ['Throttled for', row.paused_ms > 0 && duration(row.paused_ms)],
+    ]),
+    subscriptions, disconnect,
+  ], signal);
+  try {
+    const found = /** @type {MeshClients} */ (await get(ROUTE, { node: gateway, user, client }, signal));
+    const current = found.clients.find((other) => other.client === client);
+    const problem = found.gateways[0]?.error;
+    draw(subscriptions, problem ? problemsOf(found) : current ? subscriptionList(current) : h('p', {}, 'The client has disconnected.'));
+  } catch (error) {
+    draw(subscriptions, failure(error));
+  }
+}
+
+/** @param {Client} client */
+const subscriptionList = ({ patterns }) => [
+  h('h3', {}, count(patterns.length, 'subscription')),
+  patterns.length > 0 && h('ul', { class: 'elements patterns' }, patterns.map(({ pattern, group, qos }) => h('li', {},
+    h('a', { class: 'mono wrap', href: to('topics', [pattern]) }, pattern), h('small', {}, group && `shared as ${group}, `, `QoS ${qos}`)))),
+];
 
 /**
  * Renders the links to other meshes, if there are any.
@@ -80,9 +155,9 @@ const listenerList = (open) => (open?.length
   : empty('No port is open for MQTT or HTTP.', ['Open one with ', h('code', {}, 'macula_ctl config set gateway.mqtt 1883'), '.']));
 
 /** Renders the disconnect form. Clients can reconnect immediately unless their password is revoked. */
-const disconnectForm = () => form('Disconnect',
+const disconnectForm = () => form('Disconnect all',
   field('Disconnect all clients of', input('user', '', { required: true, list: 'users', placeholder: 'user name' })),
   async ({ user }) => {
-    const { clients } = await del('/v1/clients', {}, { user: user.trim() });
-    return h('p', {}, `${count(clients, 'client')} disconnected`);
+    const ended = /** @type {MeshClients} */ (await del(ROUTE, {}, { user: user.trim() }));
+    return [h('p', {}, `${count(ended.clients.length, 'client')} disconnected`), problemsOf(ended)];
   });

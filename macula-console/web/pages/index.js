@@ -12,12 +12,13 @@ import procedures from './procedures.js';
 import state from './state.js';
 import topics from './topics.js';
 import trace from './trace.js';
+import users from './users.js';
 
 /** @type {{title?: string, pages: import('../types.d.ts').Page[]}[]} */
 export const groups = [
   { pages: [overview] },
   { title: 'Mesh', pages: [members, directory] },
-  { title: 'Messages', pages: [topics, procedures, clients, trace] },
+  { title: 'Messages', pages: [topics, procedures, clients, users, trace] },
   { title: 'Shared', pages: [coordination, state] },
   { title: 'Node', pages: [metrics, events, access] },
 ];

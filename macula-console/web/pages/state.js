@@ -163,7 +163,7 @@ function openObject(root, { path: [name, ...path], params, signal, heading }) {
 function objectContent(object, change, inside) {
   if (object.encoding) return content(/** @type {Payload} */ (object));
   if (object.values) {
-    return [object.values.length > 1 && h('p', { class: 'about' }, 'Several nodes wrote concurrently. Write a new value to resolve the conflict.'), object.values.map(content)];
+    return [object.values.length > 1 && h('p', { class: 'about' }, 'Several nodes wrote concurrently. Write a new value to resolve the conflict.'), object.values.map((value) => content(value))];
   }
   if (object.count !== undefined) return h('p', { class: 'big' }, number(object.count));
   if (object.elements) return object.elements.length ? h('ul', { class: 'elements' }, object.elements.map((element) => elementItem(element, change))) : 'The set is empty.';

@@ -1,17 +1,19 @@
-// Topics page: lists active topics and durable backlogs, and shows the messages of one topic.
+// Topics page: shows the topic tree, durable backlogs, and the messages of one topic.
 
-import { contentField, headerList, headersField, line, typed, typedHeaders } from '../lib/contents.js';
+import { contentField, headersField, typed, typedHeaders } from '../lib/contents.js';
 import { draw, h } from '../lib/dom.js';
 import { form, checkbox, input } from '../lib/form.js';
-import { ago, bytes, count, duration, number } from '../lib/format.js';
+import { bytes, count, duration, number } from '../lib/format.js';
 import { rows } from '../lib/live.js';
-import { messages } from '../lib/messages.js';
+import { isPattern, messages } from '../lib/messages.js';
 import { nameOf, node } from '../lib/names.js';
 import { realmChoice } from '../lib/realms.js';
 import { to } from '../lib/route.js';
+import { recordSamples } from '../lib/samples.js';
 import { subscriptions } from '../lib/survey.js';
 import { table } from '../lib/table.js';
 import { folded, tabs } from '../lib/tabs.js';
+import { topicTree } from '../lib/tree.js';
 import { badge, empty, failure, field } from '../lib/ui.js';
 import { post } from '../lib/api.js';
 
@@ -30,7 +32,7 @@ export default {
     const [topic] = context.path;
     return topic ? openTopic(root, topic, context) : openList(root, context);
   },
-  search: (text) => (/^[\w-]+(\.[\w*#-]+)+$/.test(text) ? [{ title: text, href: to('topics', [text]), hint: 'view messages', icon: 'topics' }] : []),
+  search: (text) => (/^[^./]+[./].+$/.test(text) ? [{ title: text, href: to('topics', [text]), hint: 'view messages', icon: 'topics' }] : []),
 };
 
 /**
@@ -53,32 +55,17 @@ function topicsInUse(context) {
   const { params, signal } = context;
   const realm = params.get('realm') ?? undefined;
   const pattern = params.get('pattern') || '#';
-  const href = (/** @type {string} */ topic) => to('topics', [topic], { realm });
-  const list = table({
-    label: 'Topics in use',
-    columns: /** @type {import('../lib/table.js').Column<TopicInUse>[]} */ ([
-      { title: 'Topic', show: (row) => row.topic, by: (row) => row.topic, kind: 'mono', width: '27%' },
-      { title: 'Last value', show: (row) => [headerList(row.headers), ' ', line(row)], by: (row) => line(row), kind: 'mono' },
-      { title: 'Size', show: (row) => bytes(row.bytes), by: (row) => row.bytes, kind: 'number', width: '6rem', wide: true },
-      { title: 'Publisher', show: (row) => node(row.publisher), by: (row) => nameOf(row.publisher), width: '10rem', wide: true },
-      { title: 'Messages', show: (row) => number(row.messages), by: (row) => row.messages, kind: 'number', width: '7rem', wide: true },
-      { title: 'Age', show: (row) => ago(row.at_ms), by: (row) => row.at_ms, kind: 'number', width: '6.5rem' },
-    ]),
-    key: (row) => row.topic,
-    href: (row) => href(row.topic),
-    filter: 'Filter topics and values',
-    tools: [patternField(pattern, context), realmChoice('topics', context)],
-    empty: empty('Nothing has been published since you opened this page, and no topic has a retained value.',
-      'Topics appear here as messages are published.'),
-  });
+  const tree = topicTree({ realm, signal, tools: [patternField(pattern, context), realmChoice('topics', context)] });
   const note = h('div', { class: 'about' });
   const view = ['topics', realm ?? '', pattern].join(' ');
   rows(view, (all, { error }) => {
     const seen = /** @type {import('../types.d.ts').TopicsSeen | undefined} */ (all.get(''));
-    list.update([...all.values()].filter((row) => row !== seen));
+    const topics = /** @type {TopicInUse[]} */ ([...all.values()].filter((row) => row !== seen));
+    recordSamples(topics, realm);
+    tree.update(topics);
     draw(note, error ? failure(error) : seen && explain(seen));
   }, signal);
-  return [note, list.element];
+  return [note, tree.element];
 }
 
 /**
@@ -110,10 +97,12 @@ function backlogs({ signal }) {
 }
 
 /** @param {import('../types.d.ts').TopicsSeen} seen */
-const explain = ({ messages: total, lost, forgotten }) => [
+const explain = ({ messages: total, lost, forgotten, retained_omitted, retained_failed }) => [
   `${count(total, 'message')} since this page was first opened. While it is open, the node subscribes to every listed topic.`,
   lost > 0 && ` ${count(lost, 'message')} arrived too fast to be counted.`,
-  forgotten > 0 && ` ${count(forgotten, 'inactive topic')} omitted because the list is limited to 10,000.`,
+  forgotten > 0 && ` ${count(forgotten, 'inactive topic')} omitted because the list is limited to 20,000.`,
+  retained_omitted > 0 && ` ${count(retained_omitted, 'retained value')} omitted: enter a narrower pattern.`,
+  retained_failed > 0 && ' Some nodes did not respond, so retained values may be missing.',
 ];
 
 /**
@@ -137,10 +126,10 @@ function patternField(pattern, { params }) {
  */
 function openTopic(root, topic, context) {
   const realm = context.params.get('realm') ?? undefined;
-  const isPattern = /[*#]/.test(topic);
-  context.heading(h('span', { class: 'mono' }, topic));
-  const publish = publishForm({ topic: isPattern ? '' : topic, realm, isFixed: !isPattern, watched: context.params.get('filter') ? '' : topic });
-  draw(root, folded(isPattern ? 'Publish a message' : 'Publish here', publish), messages(topic, context));
+  const hasTopics = isPattern(topic);
+  context.heading(h('span', { class: 'mono wrap' }, topic));
+  const publish = publishForm({ topic: hasTopics ? '' : topic, realm, isFixed: !hasTopics, watched: context.params.get('filter') ? '' : topic });
+  draw(root, folded(hasTopics ? 'Publish a message' : 'Publish here', publish), messages(topic, context));
 }
 
 /**

@@ -19,16 +19,19 @@ const PART_MAX = 500;
  * @param {number} number
  * @param {number} messages
  */
-const topic = (number, messages) => ({
-  topic: `home.room-${number % 100}.sensor-${number}`, messages, at_ms: Date.now(), publisher: id(number % MEMBERS), retained: false, bytes: 24,
-  payload: { encoding: 'json', payload: { celsius: messages + number / 10, battery: 97 } }, headers: {},
-});
+function topic(number, messages) {
+  const levels = ['home', `room-${number % 100}`, `sensor-${number}`];
+  return {
+    topic: levels.join('.'), name: levels.join('.'), levels, messages, at_ms: Date.now(), publisher: id(number % MEMBERS), bytes: 24,
+    encoding: 'json', payload: { celsius: messages + number / 10, battery: 97 },
+  };
+}
 
 /** @type {Record<string, (members: Member[]) => [string, any][]>} initial rows of each view */
 const VIEWS = {
   members: (members) => members.map((member) => [member.id, member]),
   names: (members) => members.map(({ id, name, state }) => [id, { name, state }]),
-  topics: () => [['', { messages: TOPICS, lost: 0, forgotten: 0 }], ...changed(0)],
+  topics: () => [['', { messages: TOPICS, lost: 0, forgotten: 0, retained_omitted: 0, retained_failed: 0 }], ...changed(0)],
 };
 
 /**

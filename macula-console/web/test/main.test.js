@@ -7,7 +7,7 @@ import { checkAccessibility, openBrowser, openTab, PHONE, reach, saveScreenshot 
 import { serveLarge } from './large.js';
 import { Mesh, until } from './mesh.js';
 import { fleet, homes, lan } from './networks.js';
-import { CONTROLS, fill, injectFaults, MARKUP, NODES } from './scene.js';
+import { connectClient, CONTROLS, escaped, fill, injectFaults, MARKUP, NODES } from './scene.js';
 
 /** @typedef {import('playwright-core').Page} Page */
 
@@ -15,13 +15,14 @@ import { CONTROLS, fill, injectFaults, MARKUP, NODES } from './scene.js';
 const PAGES = /** @type {Record<string, string>} */ ({
   overview: 'kitchen',
   members: 'attic',
-  topics: 'home.kitchen.temperature',
+  topics: 'temperature',
   'topics/home.kitchen.temperature': '21.5',
   procedures: 'lights.switch',
   'procedures/text.upper': 'Turns text into capitals',
   'topics?show=durable': 'no durable subscription',
   'topics?show=subscriptions': 'home.kitchen.temp',
   clients: 'thermostat',
+  users: 'No user has a password',
   coordination: 'heating.controller',
   'coordination?show=locks': 'boiler',
   'coordination?show=logs': 'home.history',
@@ -113,7 +114,7 @@ test('messages can be published and read using only the keyboard', async () => {
   const { tab, faults, close } = await openConsole();
   await reach(tab, 'Topics');
   await tab.keyboard.press('Enter');
-  await tab.locator('tbody').getByText('home.kitchen.temperature').first().waitFor();
+  await tab.locator('tbody').getByRole('link', { name: 'home.kitchen.temperature' }).waitFor();
   await reach(tab, 'home.kitchen.temperature');
   await tab.keyboard.press('Enter');
   await tab.locator('main').getByText('21.5').first().waitFor();
@@ -128,6 +129,134 @@ test('messages can be published and read using only the keyboard', async () => {
   await close();
 });
 
+/** Starts a mesh for one test. @type {(context: import('node:test').TestContext, ...names: string[]) => Promise<Mesh>} */
+async function ownMesh(context, ...names) {
+  const own = await Mesh.start(Object.fromEntries(names.map((name) => [name, []])));
+  context.after(() => own.stop());
+  return own;
+}
+
+/** @type {(node: import('./mesh.js').Node, topic: string, payload: string) => Promise<unknown>} */
+const retain = (node, topic, payload) => node.post('/v1/publish-retained', { topic, encoding: 'text', payload });
+
+test('the topic tree marks retained values with their age, and clears a subtree', async (context) => {
+  const [server] = (await ownMesh(context, 'server')).nodes;
+  const room = `home.${escaped('Küche')}`;
+  const before = Date.now();
+  for (const topic of [`${room}.light`, `${room}.fan`, 'home.hall']) await retain(server, topic, 'on');
+  const after = Date.now();
+  const { tab, faults, close } = await openConsole({}, server);
+  await show(tab, 'topics', 'Küche');
+  const row = (/** @type {string} */ name) => tab.getByRole('row').filter({ has: tab.getByRole('link', { name, exact: true }) });
+  await row('home.Küche.light').getByText('retained', { exact: true }).waitFor();
+  const published = Number(await row('home.Küche.light').locator('time').getAttribute('data-ago'));
+  assert.ok(before <= published && published <= after, `${published} is not between ${before} and ${after}`);
+  await server.post('/v1/publish', { topic: 'home.bell', encoding: 'text', payload: 'ring' });
+  await row('home.bell').getByText('ring').waitFor();
+  assert.equal(await row('home.bell').locator('.badge').count(), 0);
+
+  await tab.getByRole('button', { name: 'home.Küche subtree' }).press('ArrowLeft');
+  await row('home.Küche.light').waitFor({ state: 'detached' });
+  await tab.getByRole('button', { name: 'retained values of home.Küche' }).click();
+  await tab.getByRole('dialog').getByText('home.Küche.fan').waitFor();
+  await checkAccessibility(tab, 'clear-subtree');
+  await tab.getByRole('button', { name: 'Clear 2 values' }).click();
+  await tab.getByRole('button', { name: 'home.Küche subtree' }).waitFor({ state: 'detached' });
+  const { values } = await server.get('/v1/retained?pattern=%23');
+  assert.deepEqual(values.map((/** @type {any} */ { topic }) => topic), ['home.hall']);
+  assert.deepEqual(faults, []);
+  await close();
+});
+
+test('a topic page shows the retained value, a chart and previews', async (context) => {
+  const [server] = (await ownMesh(context, 'server')).nodes;
+  const topic = `garden.${escaped('Tür')}`;
+  await retain(server, topic, '{"battery":97,"air":{"celsius":-3.5}}');
+  const { tab, faults, close } = await openConsole({}, server);
+  await show(tab, `topics/${topic}`, 'Retained value');
+  await tab.getByRole('heading', { name: 'garden.Tür' }).waitFor();
+  await tab.locator('pre').getByText('"celsius": -3.5').waitFor();
+  await tab.getByLabel('Field').selectOption('air.celsius');
+  for (const payload of ['{"air":{"celsius":4}}', 'x'.repeat(900_000)]) await server.post('/v1/publish', { topic, encoding: 'text', payload });
+  await tab.locator('tbody').getByText('878.9 KiB').waitFor();
+  assert.deepEqual(await tab.locator('.legend li').allInnerTexts(), ['Latest 4', 'Minimum -3.5', 'Maximum 4']);
+  assert.match(await tab.locator('pre').innerText(), /-3\.5/, 'a message that is not retained leaves the value');
+  await checkAccessibility(tab, 'topic-chart');
+  await tab.locator('tbody button').first().click();
+  await tab.getByText('Only the beginning of 878.9 KiB is shown.').waitFor();
+  assert.equal((await tab.getByRole('dialog').locator('pre').innerText()).length, 16 * 1024);
+  assert.deepEqual(faults, []);
+  await close();
+});
+
+test('the topic tree renders only the visible part of 10,000 topics', async (context) => {
+  const { tab, faults } = await openMap(context, lan(2));
+  await show(tab, 'topics', '10,000 topics');
+  assert.equal(await tab.locator('tbody tr').count(), 1);
+  await tab.getByRole('button', { name: 'Expand all' }).click();
+  await tab.getByRole('link', { name: 'home.room-0.sensor-100', exact: true }).waitFor();
+  assert.ok((await tab.locator('tbody tr').count()) < 100);
+  await tab.getByLabel('Filter topics and values').fill('room-99/sensor-9999');
+  await tab.getByText('1 of 10,000 topics').waitFor();
+  await tab.getByRole('link', { name: 'home.room-99.sensor-9999' }).waitFor();
+  assert.deepEqual(faults, []);
+});
+
+test('a client of another gateway is listed and disconnected alone', async (context) => {
+  const [server, shed] = (await ownMesh(context, 'server', 'shed')).nodes;
+  const lamp = await connectClient(shed, 'lamp', 'home/Küche/+');
+  await connectClient(shed, 'pump');
+  const { tab, faults, close } = await openConsole({}, server);
+  await show(tab, 'clients', 'pump');
+  const row = tab.getByRole('row', { name: 'lamp' });
+  for (const text of ['shed', 'MQTT 3.1.1', 'home.Küche.*']) await row.getByText(text).waitFor();
+  await row.getByRole('button', { name: 'lamp' }).click();
+  await tab.getByRole('dialog').getByText('QoS 1').waitFor();
+  await checkAccessibility(tab, 'client');
+  await tab.getByRole('dialog').getByRole('button', { name: 'Disconnect' }).click();
+  await until('the connection is closed', async () => lamp.destroyed);
+  await row.waitFor({ state: 'detached' });
+  assert.deepEqual((await shed.get('/v1/clients')).map((/** @type {any} */ { client }) => client), ['pump']);
+  await shed.kill();
+  await tab.getByRole('alert').getByText('shed').waitFor();
+  assert.deepEqual(faults, []);
+  await close();
+});
+
+test('operators manage users, and viewers only list them', async (context) => {
+  const [server] = (await ownMesh(context, 'server')).nodes;
+  const { tab, faults, close } = await openConsole({}, server);
+  const dialog = tab.getByRole('dialog');
+  const save = async (/** @type {string} */ password, repeated = password) => {
+    await dialog.getByLabel('Password', { exact: true }).fill(password);
+    await dialog.getByLabel('Repeat the password').fill(repeated);
+    await dialog.getByRole('button', { name: 'Save' }).click();
+  };
+  await show(tab, 'users');
+  await tab.getByRole('button', { name: 'Add user' }).click();
+  await dialog.getByLabel('Name', { exact: true }).fill('ben');
+  await save('a long secret', 'another one');
+  await dialog.getByText('The passwords differ').waitFor();
+  await checkAccessibility(tab, 'add-user');
+  await save('a long secret');
+  await tab.getByRole('button', { name: 'Change password of ben' }).click();
+  await save('a new secret');
+  await tab.getByText('Password of ben changed').waitFor();
+  await checkAccessibility(tab, 'users');
+
+  const viewer = await openAsViewer(server);
+  await show(viewer.tab, 'users', 'ben');
+  assert.equal(await viewer.tab.getByRole('button', { name: /^(Add user|Remove|Change password)/ }).count(), 0);
+  await viewer.close();
+
+  await tab.getByRole('button', { name: 'Remove ben' }).click();
+  await dialog.getByRole('button', { name: 'Remove' }).click();
+  await tab.getByText('No user has a password').waitFor();
+  assert.deepEqual(await server.get('/v1/users'), []);
+  assert.deepEqual(faults, []);
+  await close();
+});
+
 test('calling a procedure shows its result or error message', async () => {
   const { tab, close } = await openConsole();
   await show(tab, 'procedures/lights.switch', 'Turns the lights on or off');
@@ -138,6 +267,13 @@ test('calling a procedure shows its result or error message', async () => {
   await tab.getByLabel('Arguments').fill('dim');
   await tab.getByRole('button', { name: 'Call' }).click();
   await answer.getByText('there is no state dim').waitFor();
+  await close();
+});
+
+test('internal procedures are not listed', async () => {
+  const { tab, close } = await openConsole();
+  await show(tab, 'procedures');
+  assert.doesNotMatch(await tab.locator('tbody').innerText(), /gateway/);
   await close();
 });
 

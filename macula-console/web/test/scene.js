@@ -17,23 +17,34 @@ export const CONTROLS = 'a\u0007b\u001b[31mc\u202ed';
 const json = (/** @type {unknown} */ payload) => ({ encoding: 'json', payload });
 const text = (/** @type {string} */ payload) => ({ encoding: 'text', payload });
 
+/** Returns the canonical spelling of a topic level. @param {string} level */
+export const escaped = (level) => level.replace(/[^a-z0-9]/giu, (character) => Buffer.from(character).toString('hex').replace(/../g, '-_$&'));
+
 /** Start arguments of each node. */
 export const NODES = { kitchen: [], cellar: ['--realm', 'default', '--realm', 'garden'], attic: [] };
 
 /**
- * Connects an MQTT client that stays connected until the node stops.
+ * Connects an MQTT client that stays connected until the node stops or disconnects it.
  * @param {import('./mesh.js').Node} node
  * @param {string} name
+ * @param {string} [filter] a short topic filter to subscribe to at QoS 1
  */
-async function connectClient(node, name) {
-  await node.ask('PUT', '/v1/config/gateway.mqtt', { value: '127.0.0.1:0' });
+export async function connectClient(node, name, filter) {
+  if (!(await node.get('/v1/status')).doors) await node.ask('PUT', '/v1/config/gateway.mqtt', { value: '127.0.0.1:0' });
   const [{ addr }] = (await node.get('/v1/status')).doors;
   const socket = connect(Number(addr.split(':')[1]), '127.0.0.1');
   // An MQTT 3.1.1 CONNECT with a clean session and no keep-alive. It is under 128 bytes, so the length fits
   // in one byte.
   const id = Buffer.from(name);
   socket.write(Buffer.concat([Buffer.from([0x10, 12 + id.length, 0, 4]), Buffer.from('MQTT'), Buffer.from([4, 2, 0, 0, 0, id.length]), id]));
-  await new Promise((answered, fail) => socket.once('data', answered).once('error', fail).once('close', fail));
+  const answer = () => new Promise((answered, fail) => socket.once('data', answered).once('error', fail).once('close', fail));
+  await answer();
+  if (filter) {
+    const text = Buffer.from(filter);
+    socket.write(Buffer.concat([Buffer.from([0x82, 5 + text.length, 0, 1, 0, text.length]), text, Buffer.from([1])]));
+    await answer();
+  }
+  return socket;
 }
 
 /** @param {Mesh} mesh */
@@ -51,6 +62,7 @@ export async function fill({ nodes: [kitchen, cellar, attic] }) {
     cellar.ask('PATCH', '/v1/tags', { set: { room: 'cellar', note: MARKUP } }),
     kitchen.post('/v1/publish-retained', { topic: 'home.kitchen.temperature', headers: { unit: '°C' }, ...json(21.5) }),
     kitchen.post('/v1/publish-retained', { topic: 'home.hostile', headers: { markup: MARKUP }, ...text(MARKUP + CONTROLS) }),
+    kitchen.post('/v1/publish-retained', { topic: `home.${escaped(MARKUP.slice(0, 30))}`, ...text('named') }),
     kitchen.post('/v1/state/change', { name: 'home.mode', kind: 'lww', change: 'set', ...text(MARKUP) }),
     kitchen.post('/v1/state/change', { name: 'home.visitors', kind: 'counter', change: 'incr', by: 3 }),
     kitchen.post('/v1/state/change', { name: 'home.rooms', kind: 'set', change: 'add', elements: [text('kitchen'), text(MARKUP)] }),
