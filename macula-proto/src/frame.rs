@@ -187,6 +187,8 @@ kinds! {
     RAFT_HELD = 51;
     /// A shared-state replication message.
     STATE = 52;
+    /// A request, a reply or a chunk in the transfer of a blob of shared state.
+    STATE_BLOB = 53;
     /// A digest of the certificates and signed CA statements that a node holds.
     NOTICE_DIGEST = 56;
     /// A certificate or a signed CA statement.

@@ -66,6 +66,8 @@ impl Capabilities {
     pub const NUMBERED_CALLS: Self = Self(2);
     /// The node supports topic aliases, which replace a message header with a number.
     pub const NUMBERED_TOPICS: Self = Self(4);
+    /// The node stores and reads large retained values, and shared objects with long names.
+    pub const LARGE_VALUES: Self = Self(256);
 
     /// The node gossips certificates and signed CA statements.
     pub const NOTICES: Self = Self(8);
@@ -84,6 +86,7 @@ impl Capabilities {
     pub const CURRENT: Self = Self::DIRECTORY
         .with(Self::NUMBERED_CALLS)
         .with(Self::NUMBERED_TOPICS)
+        .with(Self::LARGE_VALUES)
         .with(Self::NOTICES)
         .with(Self::PATHS)
         .with(Self::RELAY)

@@ -641,6 +641,26 @@ pub struct KeptValue {
     #[prost(message, optional, tag = "2")]
     pub record: ::core::option::Option<Signed>,
 }
+/// A retained value whose payload is stored as a blob. It is signed in the domain "macula/1 record", and takes the
+/// place of the DhtRecord in a KeptValue. Nodes that read it as a DhtRecord find that the topic has no value.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LargeRetained {
+    /// as in DhtRecord
+    #[prost(bytes = "bytes", tag = "1")]
+    pub key: ::prost::bytes::Bytes,
+    /// as DhtRecord.value: a Retained without a topic, with the same version as `value`
+    #[prost(bytes = "bytes", tag = "3")]
+    pub placeholder: ::prost::bytes::Bytes,
+    /// Retained, without its payload
+    #[prost(bytes = "bytes", tag = "32")]
+    pub value: ::prost::bytes::Bytes,
+    /// 32 bytes
+    #[prost(bytes = "bytes", tag = "33")]
+    pub payload_sha256: ::prost::bytes::Bytes,
+    /// length of the payload
+    #[prost(uint64, tag = "34")]
+    pub payload_bytes: u64,
+}
 /// Directory record value: the announcer's retained topics that start with the key's prefix. A long list is
 /// split across several records, numbered from 0.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

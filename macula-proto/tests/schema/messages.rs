@@ -42,6 +42,7 @@ macro_rules! with_all_messages {
             InterestCondition { (1, "pattern", false, "TYPE_UINT32", ""), (2, "filter", false, "TYPE_STRING", ""), (3, "group", false, "TYPE_STRING", "") }
             Retained { (1, "topic", false, "TYPE_STRING", ""), (2, "epoch", false, "TYPE_UINT64", ""), (3, "sequence", false, "TYPE_UINT64", ""), (4, "content_type", false, "TYPE_STRING", ""), (5, "headers", true, "TYPE_MESSAGE", "PublishHeader"), (6, "payload", false, "TYPE_BYTES", ""), (7, "published_unix_ms", false, "TYPE_UINT64", ""), (8, "replaces", true, "TYPE_FIXED64", ""), (9, "realm", false, "TYPE_STRING", ""), (10, "expires_unix_ms", false, "TYPE_UINT64", ""), (11, "gone_unix_ms", false, "TYPE_UINT64", "") }
             KeptValue { (1, "value", false, "TYPE_MESSAGE", "Signed"), (2, "record", false, "TYPE_MESSAGE", "Signed") }
+            LargeRetained { (1, "key", false, "TYPE_BYTES", ""), (3, "placeholder", false, "TYPE_BYTES", ""), (32, "value", false, "TYPE_BYTES", ""), (33, "payload_sha256", false, "TYPE_BYTES", ""), (34, "payload_bytes", false, "TYPE_UINT64", "") }
             RetainedIndex { (1, "shards", false, "TYPE_UINT32", ""), (2, "topics", true, "TYPE_STRING", "") }
             Calls {  }
             NumberedCall { (1, "number", false, "TYPE_FIXED64", ""), (2, "timeout_ms", false, "TYPE_UINT32", ""), (3, "call", false, "TYPE_BYTES", ""), (4, "cancelled", false, "TYPE_BOOL", "") }

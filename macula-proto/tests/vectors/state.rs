@@ -33,3 +33,10 @@ fn frames_of_shared_state() {
         ],
     );
 }
+
+#[test]
+fn frames_of_blobs() {
+    let stored =
+        frame("blob-stored", "Confirms that an offered blob is on disk.", FrameKind::STATE_BLOB, (), b"\x02");
+    check_file("blob.txt", &[stored]);
+}
