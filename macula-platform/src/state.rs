@@ -14,6 +14,11 @@ mod access;
 mod actor;
 mod anti_entropy;
 mod author;
+mod blob_index;
+mod blob_maintenance;
+mod blob_store;
+mod blob_transfer;
+mod blobs;
 mod buckets;
 mod cache;
 mod codec;
@@ -37,6 +42,7 @@ mod object;
 mod object_table;
 mod outbound;
 mod outbox;
+mod outdated;
 mod persistence;
 mod placement;
 mod pull;
@@ -53,6 +59,7 @@ mod store;
 mod wall_clock;
 mod write_acks;
 
+pub use blobs::BlobRef;
 #[allow(deprecated, reason = "the old names must keep resolving")]
 pub use deprecated::{KEEPERS, Keeper};
 pub use edit::{DEPTH_MAX, ELEMENT_BYTES_MAX, Edit, EditError, FIELD_BYTES_MAX, VALUE_BYTES_MAX, View};

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use macula_proto::{Events, Frame, Name, NodeId, Realm, UnixMillis};
-use macula_transport::{AnyTransport, PeerEvent};
+use macula_transport::{AnyRx, AnyTransport, AnyTx, PeerEvent};
 use prometheus_client::registry::Registry;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -55,12 +55,15 @@ impl SharedState {
 
     forward_async! {
         all_sealed(realm: &'a Realm, prefix: &'a str, with_over: bool) -> Result<(Vec<SealedValue>, usize), StateError>;
+        blob(realm: &'a Realm, name: &'a Name, value: Bytes) -> Option<Bytes>;
         close_store() -> ();
         hand_over(within: Duration) -> Result<(), HandoverError>;
         object_list(realm: &'a Realm, prefix: &'a str, content_max: usize) -> Result<ObjectList, StateError>;
         objects(realm: &'a Realm, prefix: &'a str, content_max: usize) -> Result<Vec<ObjectInfo>, StateError>;
+        on_stream(from: NodeId, first: Frame, tx: AnyTx, rx: AnyRx) -> ();
         run(stop: CancellationToken) -> ();
         seal(realm: &'a Realm, name: &'a Name, value: Bytes, written: Written) -> Result<usize, StateError>;
+        seal_with_blob(realm: &'a Realm, name: &'a Name, value: Bytes, written: Written, content: Bytes) -> Result<usize, StateError>;
         sealed(realm: &'a Realm, name: &'a Name) -> Result<(Option<SealedValue>, bool), StateError>;
     }
 }

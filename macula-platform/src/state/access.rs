@@ -15,6 +15,7 @@ use macula_transport::Transport;
 use super::codec::DecodeError;
 use super::message::Message;
 use super::object::{Kind, ObjectId};
+use super::outdated::without_long_names;
 use super::placement::ReplicaNode;
 use super::service::{RealmState, SharedState};
 
@@ -80,9 +81,12 @@ impl<T: Transport> SharedState<T> {
         failed.into_iter().filter(|node| self.may_keep(*node, realm).is_ok()).count()
     }
 
-    /// Removes the objects that `peer` may not see from an outgoing message. Returns `None` if nothing
-    /// remains.
+    /// Removes the objects that `peer` may not see, or cannot decode, from an outgoing message. Returns `None`
+    /// if nothing remains.
     pub(super) fn as_seen_by(&self, peer: NodeId, realm: &Realm, mut message: Message) -> Option<Message> {
+        if self.is_outdated(realm, &peer) {
+            message = without_long_names(message)?;
+        }
         if let Message::SearchPage { found, .. } = &mut message {
             found.objects.retain(|object| self.may_share(peer, realm, &object.id).is_ok());
         }

@@ -54,7 +54,7 @@ pub(crate) const TOMBSTONE_RETENTION: Duration = Duration::from_secs(30 * 86_400
 
 /// Grace period after a value expires, to allow for clock skew between nodes. The bytes of large values are
 /// then freed, except in sealed registers.
-const EXPIRY_GRACE: Duration = Duration::from_secs(300);
+pub(super) const EXPIRY_GRACE: Duration = Duration::from_secs(300);
 
 #[derive(Debug)]
 pub(crate) struct Following {
@@ -173,7 +173,7 @@ impl Replica {
 
     fn request_follow(&mut self, now: Now, id: &ObjectId, tried: usize) {
         let shard = id.shard();
-        let at = self.preferred_replica(shard, tried);
+        let at = self.replica_to_follow(id, tried);
         let others = self.placement.others(shard).len();
         let digest = self.digest_of(id);
         let following = self.following[shard.index()]
@@ -348,7 +348,7 @@ impl Replica {
 
     /// Returns whether a followed object must not be evicted.
     fn is_needed(&self, id: &ObjectId) -> bool {
-        self.is_used(id) || self.cache.holds(id) && self.digest_of(id) != 0
+        self.is_used(id) || self.blobs.is_needed(id) || self.cache.holds(id) && self.digest_of(id) != 0
     }
 
     /// Resynchronizes with a peer that had to drop updates destined for this node.

@@ -215,6 +215,11 @@ impl Handover {
 }
 
 impl Replica {
+    /// Returns the peers that are known to be departing at the same time as this node.
+    pub(super) fn leaving_peers(&self) -> BTreeSet<NodeId> {
+        self.handover.as_ref().map(|handover| handover.leaving.clone()).unwrap_or_default()
+    }
+
     /// Starts handing over the shards that this node replicates, and its own updates to other objects.
     pub(crate) fn begin_handover(&mut self, now: Now) {
         let is_stored = |shard: &Shard| self.placement.is_mine(*shard) || self.offered_shards.contains(shard);

@@ -9,6 +9,7 @@ use super::buckets::{BUCKETS, Buckets};
 use super::codec::{Decode, DecodeError, Encode, Reader};
 use super::context::CausalContext;
 use super::object::{Content, Delta, DeltaPayload, Kind, Object, ObjectId};
+use super::outdated::has_long_name;
 use super::placement::{SHARDS, Shard};
 use super::rows::Key;
 use super::search::{Search, SearchPage};
@@ -17,7 +18,8 @@ use super::stamp::Stamp;
 /// Maximum number of entries in any list of a message.
 pub(crate) const LIST_MAX: usize = 16_384;
 
-/// Maximum length of a coalesced list of object ids, whose names can take 255 bytes each.
+/// Maximum length of a coalesced list of object ids, whose names can take 255 bytes each. Only the first one
+/// may be longer.
 const COALESCED_IDS_MAX: usize = 2_048;
 
 /// Maximum size of a set or map that is sent in one message. Larger ones are pulled in chunks.
@@ -150,7 +152,13 @@ impl Message {
 
     /// Appends the object list of `other` to this message. Returns `other` if they cannot be coalesced.
     pub(crate) fn add(&mut self, other: Self) -> Option<Self> {
-        let fits = |own: usize, more: usize| own + more <= COALESCED_IDS_MAX;
+        let has_long_names = match &other {
+            Self::Follow(more) => more.iter().any(|(id, _)| has_long_name(id)),
+            Self::Unfollow(more) => more.iter().any(has_long_name),
+            Self::Followed(more) => more.iter().any(|(id, _)| has_long_name(id)),
+            _ => false,
+        };
+        let fits = |own: usize, more: usize| !has_long_names && own + more <= COALESCED_IDS_MAX;
         match (self, other) {
             (Self::Follow(own), Self::Follow(more)) if fits(own.len(), more.len()) => own.extend(more),
             (Self::Unfollow(own), Self::Unfollow(more)) if fits(own.len(), more.len()) => own.extend(more),

@@ -328,7 +328,11 @@ impl ObjectTable {
             let changed = self.unsaved.get(id).map(|unsaved| &unsaved.rows).filter(|rows| !rows.is_empty());
             match (object.content(), changed) {
                 (Content::Rows(rows), Some(changed)) => changed.iter().all(|key| rows.get(key).is_none()),
-                _ => object.expired_for(now).is_some() && *bytes <= REMOVED_BYTES_MAX,
+                // The name counts twice, and a third time in a sealed value.
+                _ => {
+                    object.expired_for(now).is_some()
+                        && *bytes <= REMOVED_BYTES_MAX + 3 * id.name.as_str().len()
+                }
             }
         };
         let ids: Vec<_> = self.queue.iter().filter(removes).take(REMOVALS_MAX).cloned().collect();

@@ -67,11 +67,11 @@ impl<T: Transport> SharedState<T> {
     /// disk and to peers.
     pub async fn run(&self, stop: CancellationToken) {
         let mut tasks = JoinSet::new();
-        let both = async { tokio::join!(self.send(&mut tasks), self.save()) };
+        let work = async { tokio::join!(self.send(&mut tasks), self.save(), self.maintain_blobs()) };
         tokio::select! {
             biased;
             () = stop.cancelled() => {}
-            _ = both => {}
+            _ = work => {}
         }
         let last = async {
             tokio::join!(self.save_all(), self.send_all(&mut tasks));
@@ -218,6 +218,9 @@ impl<T: Transport> SharedState<T> {
 
     /// Handles a connection event. Messages in flight may be lost when a connection closes.
     pub fn on_peer(&self, event: &PeerEvent) {
+        if let PeerEvent::Up(peer) = event {
+            self.note_release(peer);
+        }
         let PeerEvent::Down { id, reason } = event else { return };
         let is_all_delivered = matches!(reason, CloseReason::Idle | CloseReason::Evicted);
         if let Some(link) = self.inner.links.lock().get_mut(id)

@@ -20,6 +20,7 @@ use rand::{RngExt as _, SeedableRng as _};
 
 use super::anti_entropy::ShardSync;
 use super::author::Author;
+use super::blob_index::BlobIndex;
 use super::cache::OfflineCache;
 use super::edit::{Edit, EditError};
 use super::expiries::Expiries;
@@ -30,6 +31,7 @@ use super::metrics::MetricDeltas;
 use super::object::{Content, Delta, DeltaPayload, Kind, Object, ObjectId};
 use super::object_table::{ObjectEntry, ObjectTable, SaveNumber};
 use super::outbox::Outbox;
+use super::outdated::has_long_name;
 use super::placement::{Placement, ReplicaNode, Shard};
 use super::pull::Pull;
 use super::register::SUPERSEDES_ALL;
@@ -104,6 +106,11 @@ pub(crate) struct Replica {
     pub(super) pulls: BTreeMap<(ObjectId, NodeId), Pull>,
     pub(super) copies: WriteAcks,
     pub(super) sealed: Sealed,
+    pub(super) blobs: BlobIndex,
+    /// Peers that run a release without blobs and long names.
+    pub(super) outdated: BTreeSet<NodeId>,
+    /// Whether this node has had an object whose name is too long for those peers.
+    pub(super) has_long_names: bool,
     /// Peers' `Save` requests, each waiting for a local change to reach the disk before it is acknowledged.
     saves: Vec<(SaveNumber, NodeId, u64)>,
     saved: SaveNumber,
@@ -166,6 +173,9 @@ impl Replica {
             pulls: BTreeMap::new(),
             copies: WriteAcks::default(),
             sealed: Sealed::default(),
+            blobs: BlobIndex::default(),
+            outdated: BTreeSet::new(),
+            has_long_names: false,
             saves: Vec::new(),
             saved: 0,
             deferred: BTreeMap::new(),
@@ -188,6 +198,8 @@ impl Replica {
         self.wall_clock.note_stamp(object.stamp().unwrap_or(object.epoch()));
         self.table.restore(id.clone(), object);
         self.mark_restored(&id);
+        self.index_blob(&id);
+        self.has_long_names |= has_long_name(&id);
         if !self.placement.of(id.shard()).is_empty() {
             self.mark_unreplicated(&id);
             self.keep_track(self.now, &id);
@@ -281,6 +293,8 @@ impl Replica {
     fn note(&mut self, id: &ObjectId) {
         self.changed.insert(id.clone());
         self.note_expiry(id);
+        self.index_blob(id);
+        self.has_long_names |= has_long_name(id);
     }
 
     /// Schedules a notification for when the value of an open register expires.

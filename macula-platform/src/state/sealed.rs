@@ -16,9 +16,11 @@ use macula_transport::Transport;
 use tokio::time::timeout;
 
 use super::actor::Actor;
+use super::blobs::BlobRef;
 use super::message::Message;
 use super::object::{Content, Delta, DeltaPayload, Kind, Object, ObjectId};
 use super::register::Register;
+use super::replica::{Now, Replica};
 use super::search::SearchScope;
 use super::service::{RealmState, Result, SharedState, StateError};
 use super::stamp::Stamp;
@@ -26,7 +28,7 @@ use super::wall_clock::horizon;
 use super::write_acks::WriteId;
 
 /// How long a writer waits for all replicas to acknowledge a value.
-const SEAL_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const SEAL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The signed metadata of a sealed value. When two values conflict, the one whose metadata compares greater
 /// wins.
@@ -56,6 +58,11 @@ pub trait Proofs: Send + Sync + 'static {
     fn gone_by(&self, _value: &Bytes) -> Option<UnixMillis> {
         None
     }
+
+    /// Returns the blob to which the value refers, if any. The value may be unverified.
+    fn blob(&self, _value: &Bytes) -> Option<BlobRef> {
+        None
+    }
 }
 
 /// A replica's handle to the [`Proofs`], once they are installed.
@@ -65,6 +72,10 @@ pub(super) struct Sealed(Option<Arc<dyn Proofs>>);
 impl Sealed {
     pub(super) fn by(proofs: Arc<dyn Proofs>) -> Self {
         Self(Some(proofs))
+    }
+
+    pub(super) fn blob(&self, value: &Bytes) -> Option<BlobRef> {
+        self.0.as_ref()?.blob(value)
     }
 
     /// Returns [`Proofs::gone_by`] for the value of a sealed register.
@@ -94,10 +105,21 @@ pub struct SealedValue {
 }
 
 impl Written {
-    fn to_change(self, value: Bytes) -> Delta {
-        let stamp = Stamp::at(self.at, Actor::new(&self.by, self.number));
-        let register = Register::sealed(value, stamp, self.until);
+    fn stamp(self) -> Stamp {
+        Stamp::at(self.at, Actor::new(&self.by, self.number))
+    }
+
+    pub(super) fn to_change(self, value: Bytes) -> Delta {
+        let register = Register::sealed(value, self.stamp(), self.until);
         Delta { epoch: Stamp::default(), part: DeltaPayload::Register(register) }
+    }
+}
+
+impl Replica {
+    /// Returns whether a register has a value that wins over `written`.
+    pub(super) fn is_superseded(&self, now: Now, id: &ObjectId, written: Written) -> bool {
+        let stamp = self.get(id).and_then(|entry| entry.object.stamp());
+        stamp.is_some_and(|stamp| *stamp > written.stamp() && !stamp.is_ahead(horizon(id.kind, now.unix)))
     }
 }
 
@@ -110,7 +132,9 @@ impl<T: Transport> SharedState<T> {
     /// rejected until then.
     pub fn with_proofs(&self, proofs: Arc<dyn Proofs>) {
         for realm_state in self.inner.realms.values() {
-            realm_state.replica.lock().sealed = Sealed::by(proofs.clone());
+            let mut replica = realm_state.replica.lock();
+            replica.sealed = Sealed::by(proofs.clone());
+            replica.index_all_blobs();
         }
         // If a verifier is already installed, keep it.
         let _ = self.inner.proofs.set(proofs);

@@ -89,7 +89,11 @@ impl Replica {
         let preferred_replica = self.preferred_replica(shard, 0);
         let others =
             self.placement.others(shard).iter().copied().filter(|node| Some(*node) != preferred_replica);
-        preferred_replica.into_iter().chain(others).chain([self.me]).collect()
+        let mut targets: Vec<_> = preferred_replica.into_iter().chain(others).collect();
+        // Outdated replicas lack the objects with long names.
+        targets.sort_by_key(|node| self.outdated.contains(node));
+        targets.push(self.me);
+        targets
     }
 
     /// Searches the local objects. If this node's copy of the shard is incomplete, tombstones are returned

@@ -12,6 +12,8 @@ use prometheus_client::metrics::gauge::Gauge;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 
+use super::blob_store::BlobStore;
+use super::blob_transfer::TransferLimits;
 use super::edit::{Edit, EditError, View, contains, exists, view};
 use super::handover::{Handover, HandoverCause, HandoverError};
 use super::inbound::VerificationBatch;
@@ -77,11 +79,14 @@ pub struct StateEnvironment<T> {
 pub struct StateConfig {
     /// Maximum memory size of the objects of one realm, in bytes. Defaults to 256 MiB.
     pub memory_max: usize,
+    /// Maximum total size of the blobs of one realm, in bytes. Defaults to 1 GiB. A store without a file holds
+    /// blobs in memory, up to `memory_max` if that is less.
+    pub disk_max: usize,
 }
 
 impl Default for StateConfig {
     fn default() -> Self {
-        Self { memory_max: 256 << 20 }
+        Self { memory_max: 256 << 20, disk_max: 1 << 30 }
     }
 }
 
@@ -119,6 +124,9 @@ pub enum StateError {
         /// The timeout that applied.
         waited: Duration,
     },
+    /// A blob could not be stored, for the given reason. Nothing was changed.
+    #[error("{0}")]
+    Blob(Arc<str>),
 }
 
 fn too_few(possible: usize) -> String {
@@ -157,6 +165,9 @@ pub(super) struct Inner<T> {
     pub(super) to_send: Notify,
     /// Wakes the persistence task.
     pub(super) to_save: Notify,
+    /// Wakes the maintenance of blobs.
+    pub(super) ticked: Notify,
+    pub(super) transfers: TransferLimits,
     pub(super) links: Mutex<BTreeMap<NodeId, PeerLink>>,
     /// Locked only by the persistence task.
     pub(super) saving: tokio::sync::Mutex<Saving>,
@@ -183,6 +194,11 @@ pub(super) struct RealmState {
     pub(super) failed_replicas: AtomicUsize,
     /// Seconds for which some objects have been under-replicated.
     pub(super) under_replicated: AtomicU32,
+    pub(super) blobs: Arc<BlobStore>,
+    /// Held while blobs are collected.
+    pub(super) collecting: tokio::sync::Mutex<()>,
+    /// Number of blobs that this node has repeatedly failed to fetch, or to copy to a holder.
+    pub(super) under_replicated_blobs: AtomicUsize,
 }
 
 impl<T: Transport> SharedState<T> {
@@ -195,6 +211,8 @@ impl<T: Transport> SharedState<T> {
     ) -> Self {
         let StateEnvironment { transport, store, peers, clock, gate, seed } = environment;
         let me = transport.local().id;
+        let blob_bytes_max =
+            if store.is_durable() { config.disk_max } else { config.disk_max.min(config.memory_max) };
         let mut realm_states = BTreeMap::new();
         for (number, realm) in realms.into_iter().enumerate() {
             let replica =
@@ -209,6 +227,9 @@ impl<T: Transport> SharedState<T> {
                 unreplicated_seconds: AtomicU32::default(),
                 failed_replicas: AtomicUsize::default(),
                 under_replicated: AtomicU32::default(),
+                blobs: Arc::new(BlobStore::open(store.blob_directory(&realm), blob_bytes_max)),
+                collecting: tokio::sync::Mutex::default(),
+                under_replicated_blobs: AtomicUsize::default(),
             };
             match store.load(&realm) {
                 Ok(loaded) => realm_state.restore(loaded),
@@ -229,6 +250,8 @@ impl<T: Transport> SharedState<T> {
             events: Events::default(),
             to_send: Notify::new(),
             to_save: Notify::new(),
+            ticked: Notify::new(),
+            transfers: TransferLimits::default(),
             links: Mutex::default(),
             saving: tokio::sync::Mutex::default(),
             requests: SearchRequests::default(),
@@ -324,7 +347,8 @@ impl<T: Transport> SharedState<T> {
             // A timeout is reported through the outcome below.
             let _ = timeout_at(deadline, done).await;
             let outcome = realm_state.replica.lock().handover.as_ref().map(Handover::outcome);
-            let Some(Err(mut error)) = outcome else { continue };
+            let blobs = self.hand_over_blobs(realm, realm_state, deadline).await;
+            let Some(Err(mut error)) = outcome.map(|outcome| outcome.and(blobs)) else { continue };
             if error.cause == HandoverCause::NoSuccessor && self.failed_replicas(realm) > 0 {
                 error.cause = HandoverCause::Unreachable;
             }
@@ -374,7 +398,9 @@ impl<T: Transport> SharedState<T> {
             realm_state.notify_watchers();
             realm_state.activity.send_modify(|activity| *activity += 1);
         }
+        self.prune_outdated();
         self.note_status();
+        self.inner.ticked.notify_waiters();
         self.inner.to_send.notify_one();
         self.inner.to_save.notify_one();
     }

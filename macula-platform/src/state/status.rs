@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use macula_proto::Realm;
+use macula_proto::{NodeId, Realm};
 use macula_transport::Transport;
 use prometheus_client::registry::Registry;
 
@@ -42,6 +42,14 @@ pub struct StateStatus {
     pub replicas_wanted: usize,
     /// The error that is preventing writes to this node's disk, if any.
     pub trouble: Option<Arc<str>>,
+    /// Total size of the blobs on this node, which hold the payloads of large retained values.
+    pub blob_bytes: usize,
+    /// The limit for `blob_bytes`.
+    pub blob_bytes_max: usize,
+    /// Number of blobs that this node has repeatedly failed to fetch, or to copy to a node that should have them.
+    pub under_replicated_blobs: usize,
+    /// The peers whose release is too old for the blobs or the long names that this node has.
+    pub outdated: Vec<NodeId>,
 }
 
 impl StateStatus {
@@ -78,6 +86,10 @@ impl<T: Transport> SharedState<T> {
             shards: replica.shard_counts(),
             keepers: replica.placement.count(),
             trouble,
+            blob_bytes: realm_state.blobs.bytes(),
+            blob_bytes_max: realm_state.blobs.bytes_max(),
+            under_replicated_blobs: realm_state.under_replicated_blobs.load(Relaxed),
+            outdated: replica.peers_missing_values(),
         }
     }
 

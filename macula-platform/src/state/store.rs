@@ -163,6 +163,11 @@ impl StateStore {
         self.0.is_some()
     }
 
+    /// Returns the directory for a realm's blobs, or `None` if the store persists nothing.
+    pub(super) fn blob_directory(&self, realm: &Realm) -> Option<PathBuf> {
+        Some(self.0.as_ref()?.path.with_extension("blobs").join(realm.to_string()))
+    }
+
     /// Loads all objects of a realm, and logs those that are unreadable. A damaged file is quarantined.
     pub(crate) fn load(&self, realm: &Realm) -> Result<Loaded, StateStoreError> {
         let Some(state_file) = &self.0 else { return Ok(Loaded::default()) };

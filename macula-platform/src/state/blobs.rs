@@ -1,0 +1,195 @@
+//! Blobs: contents that are too large for a register, and are stored beside it.
+//!
+//! ```text
+//!   write   local store ──▶ each holder stores the blob, then the value ──▶ the value is sealed as usual
+//!   read    local store, or else a holder, or else the value's author
+//! ```
+//!
+//! A sealed value refers to its blob by hash and length, so the value's proof covers the blob too. The blob is
+//! written first. Otherwise a writer that fails halfway would replace a readable value with an unreadable one.
+//!
+//! `blob_index.rs` chooses the holders, `blob_transfer.rs` has the protocol, and `blob_maintenance.rs` repairs,
+//! hands over and collects blobs.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use macula_proto::{Name, Realm};
+use macula_transport::Transport;
+use sha2::{Digest as _, Sha256};
+use tokio::time::{Instant, timeout_at};
+
+use super::blob_index::BlobRecord;
+use super::blob_transfer::TransferError;
+use super::object::{Kind, ObjectId};
+use super::sealed::{SEAL_TIMEOUT, Written};
+use super::service::{RealmState, Result, SharedState, StateError};
+
+/// Maximum size of a blob, in bytes.
+pub(super) const BLOB_BYTES_MAX: usize = 16 << 20;
+
+/// The hash and length by which a sealed value refers to a blob.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct BlobRef {
+    /// The SHA-256 hash of the content.
+    pub sha256: [u8; 32],
+    /// The length of the content.
+    pub bytes: usize,
+}
+
+impl BlobRef {
+    pub(super) fn of(content: &[u8]) -> Self {
+        Self { sha256: Sha256::digest(content).into(), bytes: content.len() }
+    }
+}
+
+/// The outcome of sending a new blob to its other holders.
+#[derive(Default)]
+struct Copies {
+    stored: usize,
+    /// Whether a holder refused the blob for lack of space.
+    is_full: bool,
+}
+
+impl<T: Transport> SharedState<T> {
+    /// Like [`seal`](Self::seal), for a value that [refers](super::Proofs::blob) to a blob with this
+    /// `content`. Returns the number of nodes that have stored both.
+    ///
+    /// # Errors
+    /// As for [`seal`](Self::seal), and [`StateError::Blob`] if the blob cannot be stored.
+    pub async fn seal_with_blob(
+        &self,
+        realm: &Realm,
+        name: &Name,
+        value: Bytes,
+        written: Written,
+        content: Bytes,
+    ) -> Result<usize> {
+        let realm_state = self.realm_state(realm)?;
+        let record = self.blob_record(name, value).filter(|record| record.blob.bytes == content.len());
+        let record = record.ok_or_else(|| {
+            StateError::Blob(format!("a value must refer to a blob of at most {BLOB_BYTES_MAX} bytes").into())
+        })?;
+        self.update_placement(realm, realm_state);
+        let _pin = realm_state.blobs.pin(record.key);
+        self.store_blob(realm_state, &record, content.clone()).await?;
+        let copies = self.copy_blob(realm, realm_state, &record, &content).await;
+
+        let holders = realm_state.replica.lock().blob_holders(record.id.shard());
+        let is_holder = holders.is_empty() || holders.contains(&self.inner.transport.local().id);
+        let stored = copies.stored + usize::from(is_holder);
+        if stored == 0 && copies.is_full {
+            let message = "the replicas have no room for more large retained values; clear some, or raise \
+                           `state.disk_max` on those nodes";
+            return Err(StateError::Blob(message.into()));
+        }
+        let replicas = self.seal(realm, name, record.value.clone(), written).await?;
+        match stored {
+            0 => Err(StateError::Copies { copies: 0, wanted: holders.len(), waited: SEAL_TIMEOUT }),
+            stored => Ok(stored.min(replicas)),
+        }
+    }
+
+    /// Returns the blob to which a sealed value refers, or `None` if no reachable node has it. Blobs are deleted
+    /// as soon as their value has been replaced.
+    pub async fn blob(&self, realm: &Realm, name: &Name, value: Bytes) -> Option<Bytes> {
+        let realm_state = self.realm_state(realm).ok()?;
+        let record = self.blob_record(name, value)?;
+        if let Some(content) = realm_state.blobs.read(record.key, record.blob).await {
+            return Some(content);
+        }
+        let content = self.fetch_blob(realm, realm_state, &record).await?;
+        if self.inner.peers.is_behind_nat() && realm_state.blobs.has_cache_room(content.len()) {
+            // The read succeeds even if the offline cache cannot keep the blob.
+            let _ = self.store_blob(realm_state, &record, content.clone()).await;
+        }
+        Some(content)
+    }
+
+    /// Interprets a sealed value without verifying it. Returns `None` unless it refers to a blob.
+    pub(super) fn blob_record(&self, name: &Name, value: Bytes) -> Option<BlobRecord> {
+        let blob = self.inner.proofs.get()?.blob(&value).filter(|blob| blob.bytes <= BLOB_BYTES_MAX)?;
+        Some(BlobRecord::new(ObjectId { name: name.clone(), kind: Kind::Sealed }, value, blob))
+    }
+
+    /// Returns whether the local store has room for a blob, after collecting garbage if necessary.
+    pub(super) async fn make_room(&self, realm_state: &RealmState, record: &BlobRecord) -> bool {
+        let has_room = || {
+            let replaced = realm_state.replica.lock().blobs.key_of(&record.id);
+            realm_state.blobs.has_room(record.blob.bytes, replaced)
+        };
+        if !has_room() {
+            self.collect_blobs(realm_state).await;
+        }
+        has_room()
+    }
+
+    pub(super) async fn store_blob(
+        &self,
+        realm_state: &RealmState,
+        record: &BlobRecord,
+        content: Bytes,
+    ) -> Result<()> {
+        self.make_room(realm_state, record).await;
+        let replaced = realm_state.replica.lock().blobs.key_of(&record.id);
+        realm_state.blobs.write(record.key, content, replaced).await
+    }
+
+    /// Sends a new blob to its other holders. Once one has stored it, the others have [`SEAL_TIMEOUT`] to finish,
+    /// or else get it in the background.
+    async fn copy_blob(
+        &self,
+        realm: &Realm,
+        realm_state: &RealmState,
+        record: &BlobRecord,
+        content: &Bytes,
+    ) -> Copies {
+        let mut copies = Copies::default();
+        let mut tried = BTreeSet::from([self.inner.transport.local().id]);
+        let mut transfers = FuturesUnordered::new();
+        let mut deadline: Option<Instant> = None;
+        loop {
+            // The holders change if one of them turns out to run an older release.
+            let holders = realm_state.replica.lock().blob_holders(record.id.shard());
+            for node in holders {
+                if tried.insert(node) {
+                    transfers.push(self.put_blob(node, realm, record, Some(content.clone())));
+                }
+            }
+            let outcome = match deadline {
+                Some(deadline) => timeout_at(deadline, transfers.next()).await.ok().flatten(),
+                None => transfers.next().await,
+            };
+            match outcome {
+                None => return copies,
+                Some(Ok(())) => {
+                    copies.stored += 1;
+                    deadline.get_or_insert_with(|| Instant::now() + SEAL_TIMEOUT);
+                }
+                Some(Err(error)) => copies.is_full |= error == TransferError::Full,
+            }
+        }
+    }
+
+    /// Downloads a blob from one of its holders, or else from its author.
+    pub(super) async fn fetch_blob(
+        &self,
+        realm: &Realm,
+        realm_state: &RealmState,
+        record: &BlobRecord,
+    ) -> Option<Bytes> {
+        let written = self.inner.proofs.get()?.written(realm, &record.id.name, &record.value);
+        let author = written.map(|written| written.by);
+        let mut tried = BTreeSet::from([self.inner.transport.local().id]);
+        loop {
+            let holders = realm_state.replica.lock().blob_holders(record.id.shard());
+            let node = holders.into_iter().chain(author).find(|node| !tried.contains(node))?;
+            tried.insert(node);
+            if let Ok(content) = self.get_blob(node, realm, record).await {
+                return Some(content);
+            }
+        }
+    }
+}
