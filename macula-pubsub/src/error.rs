@@ -76,8 +76,8 @@ pub enum RetainError {
     // Caller errors.
     /// The message is too large to retain. Nothing was published.
     #[error(
-        "retained message of {0} bytes exceeds the limit of {STORED_PAYLOAD_BYTES_MAX} bytes (without shared \
-         state, {RETAINED_BYTES_MAX} bytes including the topic and headers)"
+        "retained message of {0} bytes is too large without shared state: the limit is {RETAINED_BYTES_MAX} \
+         bytes including the topic and headers, or a payload of {STORED_PAYLOAD_BYTES_MAX} bytes in a custom store"
     )]
     TooLarge(usize),
     /// Values stored in the directory do not support a lifetime. Nothing was published.

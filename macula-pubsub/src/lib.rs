@@ -159,6 +159,7 @@ pub use metrics::{
 pub use options::{DurableOptions, LagPolicy, PubSubConfig, PublishOptions, SubscribeOptions};
 pub use pubsub::{HeadersObserver, PubSub};
 pub use retain::keys::{RETAINED_BYTES_MAX, RETAINED_TOPICS_MAX, retained_at};
+pub use retain::large::{DeferredValue, PayloadDigest, RetainedLookup};
 pub use retain::store::{
     FoundValue, LastValues, STORED_PAYLOAD_BYTES_MAX, STORED_VALUE_BYTES_MAX, StoreFuture, StoredValue,
     StoredValueReader, StoredValues, ValueVersion,

@@ -383,6 +383,11 @@ schema! {
         /// that would use more.
         memory_max: usize = size(1 << 20, 1 << 40), Some("268435456"), STARTUP;
 
+        /// Maximum disk space for the retained values of one realm that exceed 64 KiB, in bytes. At the limit,
+        /// the node rejects values that would use more. A node without a data directory holds them in memory, up
+        /// to `state.memory_max` if that is less.
+        disk_max: usize = size(1 << 20, 1 << 40), Some("1073741824"), STARTUP;
+
         /// Maximum time that a stopping or leaving node spends handing its shared state and retained values
         /// over to the remaining nodes. Configure your process supervisor to wait 30 s longer than this
         /// before it kills the process.

@@ -360,9 +360,9 @@ fn retained_value_outlives_its_publisher() {
     assert_eq!(user.json(&["--node", "c", "retained", "home.#"])["values"], json!([]));
 
     let large = "x".repeat(64 * 1_024 + 1);
-    let refused = user.ctl(&["--node", "b", "publish", "home.hall", &large, "--retain"]);
-    assert_eq!(refused.code(), 2);
-    assert!(refused.stderr().contains("exceeds the limit of 65536 bytes"), "{}", refused.stderr());
+    let retained = user.ctl(&["--node", "b", "publish", "home.hall", &large, "--retain"]);
+    assert_eq!(retained.code(), 0, "{}", retained.stderr());
+    assert_eq!(user.json(&["--node", "c", "retained", "home.#"])["values"][0]["payload"], json!(large));
     let refused = user.ctl(&["--node", "b", "retained", "home.**"]);
     assert_eq!(refused.code(), 2, "{}", refused.stderr());
 }

@@ -161,6 +161,10 @@ fn shared_state_warns_about_replicas_and_memory() {
         (under_replicated(5), false, true),
         (StateFacts { bytes: 899, ..sound() }, false, false),
         (StateFacts { bytes: 900, ..sound() }, false, true),
+        (StateFacts { large_bytes: 899, large_bytes_max: 1_000, ..sound() }, false, false),
+        (StateFacts { large_bytes: 900, large_bytes_max: 1_000, ..sound() }, false, true),
+        (StateFacts { large_under_replicated: 1, ..sound() }, false, true),
+        (StateFacts { outdated: vec!["shed".into()], ..sound() }, false, true),
     ] {
         let finding = shared_state(std::slice::from_ref(&state), is_alone);
         assert_eq!(finding.is_problem(), is_problem, "{state:?}");

@@ -6,7 +6,7 @@ use macula_proto::Realm;
 
 use super::{HealthFinding, name};
 use crate::Finding;
-use crate::text::count;
+use crate::text::{count, list};
 
 /// How long under-replication is tolerated. It occurs briefly whenever a replica node joins or leaves.
 const UNDER_REPLICATION_GRACE_PERIOD: Duration = Duration::from_secs(5);
@@ -34,13 +34,22 @@ pub struct StateFacts {
     pub bytes: usize,
     /// Limit for `bytes`. Must not be zero.
     pub bytes_max: usize,
+    /// Total size of the large retained values on this node, in bytes.
+    pub large_bytes: usize,
+    /// Limit for `large_bytes`.
+    pub large_bytes_max: usize,
+    /// Number of large retained values that this node fails to fetch, or to copy to a node that should have them.
+    pub large_under_replicated: usize,
+    /// Names of the nodes whose release is too old for some of the retained values.
+    pub outdated: Vec<String>,
 }
 
 /// Reports the first problem in any realm, or else the total number of objects.
 ///
 /// `is_alone` says whether the node is the only member, in which case it is not expected to have replicas.
 pub fn shared_state(realms: &[StateFacts], is_alone: bool) -> HealthFinding {
-    realms.iter().find_map(|state| problem(state, is_alone)).unwrap_or_else(|| {
+    let find = |state: &StateFacts| problem(state, is_alone).or_else(|| large_value_problem(state));
+    realms.iter().find_map(find).unwrap_or_else(|| {
         let objects: usize = realms.iter().map(|state| state.objects).sum();
         Finding::ok(name::STATE, format!("{} on this node", count(objects, "object", "objects")))
     })
@@ -82,5 +91,36 @@ fn problem(state: &StateFacts, is_alone: bool) -> Option<HealthFinding> {
             state.bytes_max >> 20
         );
         Finding::warning(name::STATE, message, "delete some objects, or raise `state.memory_max`")
+    })
+}
+
+fn large_value_problem(state: &StateFacts) -> Option<HealthFinding> {
+    let realm = &state.realm;
+    if state.large_bytes > 0 && state.large_bytes >= state.large_bytes_max / 10 * 9 {
+        let message = format!(
+            "the large retained values of realm `{realm}` take {} of {} MiB on this node; values beyond the \
+             limit are refused",
+            state.large_bytes >> 20,
+            state.large_bytes_max >> 20
+        );
+        let advice = "clear some values, or raise `state.disk_max` (without a data directory, also \
+                      `state.memory_max`)";
+        return Some(Finding::warning(name::STATE, message, advice));
+    }
+    if state.large_under_replicated > 0 {
+        let message = format!(
+            "too few copies of {} in realm `{realm}`",
+            count(state.large_under_replicated, "large retained value", "large retained values")
+        );
+        let advice = "reconnect the unreachable nodes, and check the free disk space and `state.disk_max` of \
+                      each node; publish a value again if no node has it any more";
+        return Some(Finding::warning(name::STATE, message, advice));
+    }
+    (!state.outdated.is_empty()).then(|| {
+        let message = format!(
+            "older releases miss the retained values in realm `{realm}` that exceed 64 KiB or have long topics: {}",
+            list(&state.outdated)
+        );
+        Finding::warning(name::STATE, message, "upgrade these nodes")
     })
 }

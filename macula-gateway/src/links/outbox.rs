@@ -281,11 +281,12 @@ impl Outbox {
         }
         // Send the snapshot after the backlog, which may contain older values for the same topics.
         if self.source.position() >= self.values_position {
-            let values = self.snapshot.take_values();
+            let values = self.snapshot.take_values().await;
             if !values.is_empty() {
                 self.enqueue(values.into_iter().map(|value| Unconfirmed::new(value, false)).collect());
                 return;
             }
+            self.finish_snapshot_if_confirmed();
         }
         let fetched = match self.snapshot.lookup_at() {
             Some(at) => timeout_at(at, self.source.fetch()).await.unwrap_or_default(),

@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
-use macula::pubsub::SubscribeOptions;
-use macula::{Message, Name, Node};
+use macula::pubsub::{DeferredValue, SubscribeOptions};
+use macula::{Answer, Message, Name, Node};
 use tokio::time::Instant;
 
 use super::endpoint::LinkContext;
@@ -32,10 +32,14 @@ pub(super) struct Snapshot {
     interval: Duration,
     /// Values that have been looked up and not queued yet.
     values: BTreeMap<Name, Message>,
+    /// Large values, which are loaded one at a time after `values` have been queued.
+    deferred: BTreeMap<Name, DeferredValue>,
+    loading: Option<(Name, Answer<Option<Message>>)>,
 }
 
 struct Lookup {
     values: BTreeMap<Name, Message>,
+    deferred: BTreeMap<Name, DeferredValue>,
     is_complete: bool,
 }
 
@@ -51,6 +55,8 @@ impl Snapshot {
             not_before: Instant::now(),
             interval: INTERVAL_MIN,
             values: BTreeMap::new(),
+            deferred: BTreeMap::new(),
+            loading: None,
         }
     }
 
@@ -82,9 +88,11 @@ impl Snapshot {
     pub(super) async fn look_up(&mut self) {
         let link = self.link.clone();
         let running = self.lookup.get_or_insert_with(|| retained_values(link).boxed());
-        let Lookup { values, is_complete } = running.await;
+        let Lookup { values, deferred, is_complete } = running.await;
         self.lookup = None;
         self.values = values;
+        self.deferred = deferred;
+        self.loading = None;
         self.needs_lookup = !is_complete;
         self.interval = if is_complete { INTERVAL_MIN } else { (self.interval * 2).min(INTERVAL_MAX) };
         self.not_before = Instant::now() + self.interval;
@@ -93,15 +101,34 @@ impl Snapshot {
     /// Drops `topic` from the snapshot because an update is being sent, which the old value must not overwrite.
     pub(super) fn supersede(&mut self, topic: &Name) {
         self.values.remove(topic);
+        self.deferred.remove(topic);
     }
 
-    pub(super) fn take_values(&mut self) -> Vec<Message> {
+    /// Returns the next values to queue, or none if all have been. Cancel-safe.
+    pub(super) async fn take_values(&mut self) -> Vec<Message> {
+        while self.values.is_empty()
+            && let Some((first, value)) = self.deferred.first_key_value()
+        {
+            let node = &self.link.hub.node;
+            let (_, loading) = self.loading.get_or_insert_with(|| (first.clone(), node.load_retained(value)));
+            let loaded = loading.await;
+            let Some((topic, _)) = self.loading.take() else { break };
+            // The value may have been superseded while this call was cancelled.
+            if self.deferred.remove(&topic).is_some() {
+                if loaded.is_err() {
+                    // A new lookup sends all values again, so let this transfer finish first.
+                    self.needs_lookup = true;
+                    self.not_before = Instant::now() + INTERVAL_MAX;
+                }
+                self.values.extend(loaded.ok().flatten().map(|message| (topic, message)));
+            }
+        }
         std::mem::take(&mut self.values).into_values().collect()
     }
 
     /// Returns whether all values have been queued and the transfer is only waiting for confirmations.
     pub(super) fn is_queued(&self) -> bool {
-        self.is_owed && !self.needs_lookup && self.values.is_empty()
+        self.is_owed && !self.needs_lookup && self.values.is_empty() && self.deferred.is_empty()
     }
 
     /// Records that the peer has confirmed all values.
@@ -124,12 +151,15 @@ fn marker(node: &Node, name: &str) -> Option<PathBuf> {
 async fn retained_values(link: Arc<LinkContext>) -> Lookup {
     let node = &link.hub.node;
     let feed = node.feed(&SubscribeOptions::default());
-    let mut lookup = Lookup { values: BTreeMap::new(), is_complete: true };
+    let mut lookup = Lookup { values: BTreeMap::new(), deferred: BTreeMap::new(), is_complete: true };
     for pattern in &link.scope.sent {
-        match node.retained_for(feed.handle(), link.realm.clone(), pattern.as_str()).await {
-            Ok((values, failed)) => {
-                lookup.values.extend(values.into_iter().map(|value| (value.topic.clone(), value)));
-                lookup.is_complete &= failed == 0;
+        match node.retained_deferring(feed.handle(), link.realm.clone(), pattern.as_str()).await {
+            Ok(found) => {
+                lookup.values.extend(found.values.into_iter().map(|value| (value.topic.clone(), value)));
+                lookup
+                    .deferred
+                    .extend(found.deferred.into_iter().map(|value| (value.topic().clone(), value)));
+                lookup.is_complete &= found.failed == 0;
             }
             Err(_) => lookup.is_complete = false,
         }

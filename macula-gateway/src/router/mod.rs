@@ -306,7 +306,7 @@ impl Router {
 
     /// Looks up the retained values for an active subscription.
     pub(crate) async fn retained(&self, pattern: &Pattern) -> Result<Arc<RetainedValues>, Error> {
-        let look_up = || self.node.retained_for(&self.feed, self.node.realm(), pattern.as_str());
+        let look_up = || self.node.retained_deferring(&self.feed, self.node.realm(), pattern.as_str());
         self.look_ups.find(pattern, look_up).await
     }
 }

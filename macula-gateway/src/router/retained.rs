@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use macula::pubsub::Pattern;
+use macula::pubsub::{DeferredValue, Pattern, RetainedLookup};
 use macula::{Answer, Message};
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
@@ -20,6 +20,8 @@ pub(crate) struct RetainedValues {
     pub(crate) values: Vec<(Arc<Routed>, Quality)>,
     /// The same messages without payloads, for comparison with live messages.
     pub(crate) marks: Arc<[Message]>,
+    /// Further values, whose large payloads each session loads when its client is ready.
+    pub(crate) deferred: Vec<DeferredValue>,
 }
 
 /// Lookups in progress, by pattern.
@@ -38,19 +40,20 @@ impl LookUps {
     pub(super) async fn find(
         &self,
         pattern: &Pattern,
-        look_up: impl FnOnce() -> Answer<(Vec<Message>, usize)>,
+        look_up: impl FnOnce() -> Answer<RetainedLookup>,
     ) -> Result<Arc<RetainedValues>, macula::Error> {
         let turns = self.0.lock().entry(pattern.clone()).or_default().clone();
         let cell = turns.next.lock().clone();
         let find = || async {
             let _running = turns.running.lock().await;
             *turns.next.lock() = Arc::default();
-            let (mut messages, failed) = look_up().await?;
+            let RetainedLookup { values: mut messages, mut deferred, failed, .. } = look_up().await?;
+            deferred.retain(|value| !is_hidden(value.topic(), pattern));
             messages.retain(|message| !is_hidden(&message.topic, pattern));
             if failed > 0 {
                 tracing::warn!(%pattern, failed, "some look-ups failed, so a client may not get all retained values");
             }
-            Ok::<_, macula::Error>(Arc::new(RetainedValues::of(messages)))
+            Ok::<_, macula::Error>(Arc::new(RetainedValues::of(messages, deferred)))
         };
         let found = cell.get_or_try_init(find).await.cloned();
         drop((cell, turns));
@@ -61,13 +64,13 @@ impl LookUps {
 }
 
 impl RetainedValues {
-    fn of(mut messages: Vec<Message>) -> Self {
+    fn of(mut messages: Vec<Message>, deferred: Vec<DeferredValue>) -> Self {
         let routed = |message: &Message| {
             let (routed, quality) = Routed::of(message);
             (Arc::new(routed), quality)
         };
         let values = messages.iter().map(routed).collect();
         messages.iter_mut().for_each(|message| message.payload = Bytes::new());
-        Self { values, marks: messages.into() }
+        Self { values, marks: messages.into(), deferred }
     }
 }

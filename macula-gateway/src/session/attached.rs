@@ -213,6 +213,7 @@ impl Attached {
                 }
             }
         }
+        self.sessions.load_deferred(&self.session, &mut state);
         Some(into.len() - before)
     }
 

@@ -27,6 +27,7 @@
 //!         ├ Spill           spill.rs          the rest of a long queue, on disk
 //!         ├ Exchanges       exchanges.rs      QoS 2 messages from the client
 //!         ├ Starts          start.rs          subscriptions that wait for retained values
+//!         ├ DeferredValues  deferred.rs       large retained values that remain to be loaded
 //!         ├ Ownership       takeover.rs       changes of owner
 //!         │                 unreleased.rs     QoS 2 exchanges that another owner left unfinished
 //!         ├ Replica         replica.rs        updates from the owner
@@ -43,6 +44,7 @@
 mod attached;
 mod combine;
 mod cover;
+mod deferred;
 mod exchanges;
 mod history;
 mod inbox;

@@ -262,6 +262,13 @@ impl Queue {
         &self.first[self.first.len() - 1].1
     }
 
+    /// Returns whether all retained values have been sent, and the unacknowledged ones take less than `bytes_max`.
+    pub(crate) fn is_ready_for_retained(&self, bytes_max: usize) -> bool {
+        let retained = self.given.values().filter(|given| !given.is_counted);
+        self.first.is_empty()
+            && retained.map(|given| given.delivery.message.payload.bytes.len()).sum::<usize>() < bytes_max
+    }
+
     /// Removes the pending retained values of a subscription that is being replaced, and returns their numbers.
     pub(crate) fn drop_retained(&mut self, of: &Pattern) -> Vec<u64> {
         let dropped = self.first.iter().filter(|(pattern, _)| pattern == of);

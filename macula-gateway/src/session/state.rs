@@ -14,6 +14,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
+use super::deferred::DeferredValues;
 use super::exchanges::{Exchange, Exchanges};
 use super::protocol::{Claim, Ownership};
 use super::queue::{Admission, Pushed, Queue};
@@ -26,7 +27,7 @@ use super::{
 };
 use crate::clock::unix_millis;
 use crate::quota::Charge;
-use crate::router::{Recipient, RetainedValues};
+use crate::router::{Recipient, RetainedValues, Routed};
 use crate::session::replication::{Note, Of, Replication};
 use crate::store::{SavedDelivery, SavedSession, SavedSubscription, SavedWill, SessionWriter};
 use crate::users::{Credential, Rights};
@@ -73,6 +74,7 @@ pub(super) struct State {
     promised: BTreeMap<u64, Message>,
     pub(super) subscriptions: BTreeMap<Place, Subscribed>,
     pub(super) starts: Starts,
+    pub(super) deferred: DeferredValues,
     /// Orders the client's messages and its will.
     pub(super) sequence: Arc<Sequence>,
     /// QoS 2 messages from the client.
@@ -148,6 +150,7 @@ impl Session {
             promised: BTreeMap::new(),
             subscriptions: BTreeMap::new(),
             starts: Starts::default(),
+            deferred: DeferredValues::default(),
             sequence,
             exchanges: Exchanges::new(rand::random::<u64>().max(1)),
             to_release: Vec::new(),
@@ -267,20 +270,10 @@ impl Session {
         for number in state.queue.drop_retained(&wanted.pattern) {
             state.writer.iter().for_each(|writer| writer.taken(number));
         }
-        let identifiers: Arc<[u32]> = wanted.identifier.into_iter().collect();
         for (message, quality) in given.into_iter().map(|at| &found.values[at]) {
-            if !state.may_read(&message.topic) {
-                continue;
-            }
-            let message = message.clone();
-            let quality = wanted.quality_of(*quality);
-            let identifiers = identifiers.clone();
-            let value = Incoming { message, quality, retain: true, identifiers };
-            let delivery = state.queue.push_retained(&wanted.pattern, value).clone();
-            if let Some(writer) = state.writer.as_ref().filter(|_| delivery.number > 0) {
-                writer.queued(delivery, None, None);
-            }
+            state.queue_retained(wanted, message.clone(), *quality);
         }
+        state.deferred.replace(&wanted.pattern, &found.deferred);
         for Held { incoming, message } in held {
             state.take(incoming, &message);
         }
@@ -412,7 +405,22 @@ impl State {
         }
     }
 
+    /// Queues a retained value that was published at `quality`.
+    pub(super) fn queue_retained(&mut self, wanted: &Wanted, message: Arc<Routed>, quality: Quality) {
+        if !self.may_read(&message.topic) {
+            return;
+        }
+        let identifiers =
+            wanted.identifier.map_or_else(Arc::default, |identifier| Arc::from(vec![identifier]));
+        let value = Incoming { message, quality: wanted.quality_of(quality), retain: true, identifiers };
+        let delivery = self.queue.push_retained(&wanted.pattern, value).clone();
+        if let Some(writer) = self.writer.as_ref().filter(|_| delivery.number > 0) {
+            writer.queued(delivery, None, None);
+        }
+    }
+
     fn enqueue(&mut self, incoming: Incoming, message: &Message) {
+        self.deferred.supersede(&message.topic);
         if self.attachment.is_none() && incoming.quality == Quality::AtMostOnce {
             return;
         }

@@ -68,6 +68,8 @@ pub(crate) struct Mailbox {
     bytes_max: usize,
     lag: LagPolicy,
     filled: Notify,
+    /// Notified when the subscriber is ready for the next deferred value, or the mailbox closes.
+    drained: Notify,
     /// Whether a deferred wake-up is already scheduled.
     will_be_woken: AtomicBool,
 }
@@ -78,6 +80,8 @@ struct State {
     first: Queue,
     queue: Queue,
     is_catching_up: bool,
+    /// Whether further retained values are being loaded. `queue` is not delivered until they have been.
+    is_deferring: bool,
     parked: VecDeque<Waiting>,
     next_ticket: u64,
     closed: bool,
@@ -130,6 +134,7 @@ impl Mailbox {
             bytes_max: options.queue_bytes.get(),
             lag: options.lag,
             filled: Notify::new(),
+            drained: Notify::new(),
             will_be_woken: AtomicBool::new(false),
         }
     }
@@ -216,6 +221,36 @@ impl Mailbox {
         self.state.lock().is_catching_up = true;
     }
 
+    /// Holds live messages back until [`end_deferral`](Self::end_deferral).
+    pub(crate) fn begin_deferral(&self) {
+        let mut state = self.state.lock();
+        state.is_deferring = !state.closed;
+    }
+
+    /// Waits until the subscriber has received the queued retained values. Returns `false` if the mailbox is
+    /// closed.
+    pub(crate) async fn wait_for_retained_room(&self) -> bool {
+        loop {
+            {
+                let state = self.state.lock();
+                if state.closed || state.first.is_empty() {
+                    return !state.closed;
+                }
+            }
+            self.drained.notified().await;
+        }
+    }
+
+    pub(crate) fn end_deferral(&self) {
+        self.state.lock().is_deferring = false;
+        self.filled.notify_one();
+    }
+
+    /// Counts a retained value that could not be loaded.
+    pub(crate) fn count_lost(&self) {
+        self.state.lock().counts.lagged += 1;
+    }
+
     /// Queues retained values ahead of all other messages. Returns how many were queued and how many were
     /// dropped.
     ///
@@ -300,9 +335,11 @@ impl Mailbox {
     pub(crate) fn close(&self) {
         let mut state = self.state.lock();
         state.closed = true;
+        state.is_deferring = false;
         state.counts.lagged += state.parked.len() as u64;
         state.parked.clear();
         drop(state);
+        self.drained.notify_one();
         self.filled.notify_one();
     }
 
@@ -365,6 +402,9 @@ impl Mailbox {
     }
 
     fn take(&self, state: &mut State) -> Option<Message> {
+        if state.is_deferring && state.first.is_empty() {
+            return None;
+        }
         let message = state.first.pop_front().or_else(|| state.queue.pop_front())?;
         self.catch_up(state);
         if let Some(receipt) = &message.receipt {
@@ -378,7 +418,7 @@ impl Mailbox {
     /// Moves messages into `messages` until the queue is empty or `len_max` is reached.
     fn take_many(&self, state: &mut State, messages: &mut Vec<Message>, len_max: usize) {
         while messages.len() < len_max {
-            let taken = match state.first.is_empty() {
+            let taken = match state.first.is_empty() && !state.is_deferring {
                 true => state.queue.take_run(messages, len_max - messages.len()),
                 false => 0,
             };
@@ -397,8 +437,10 @@ impl Mailbox {
     /// Restores the normal limits once all retained values have been received and the backlog is within those
     /// limits.
     fn catch_up(&self, state: &mut State) {
-        let State { first, queue, is_catching_up, .. } = state;
-        if *is_catching_up && first.is_empty() {
+        let State { first, queue, is_catching_up, is_deferring, .. } = state;
+        if *is_deferring {
+            self.drained.notify_one();
+        } else if *is_catching_up && first.is_empty() {
             *is_catching_up = queue.len() > self.messages_max || queue.bytes() > self.bytes_max;
             // Free the buffer, which may have grown very large.
             *first = Queue::default();

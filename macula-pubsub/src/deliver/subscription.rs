@@ -34,7 +34,8 @@ pub struct Subscription {
 /// Result of looking up the retained values for a new subscription.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RetainedReport {
-    /// Number of values queued.
+    /// Number of values queued. This includes large values that are still to be loaded, which are skipped if they
+    /// do not pass the filter or are replaced in the meantime.
     pub queued: usize,
     /// Number of values that did not fit in the queue.
     pub lost: u64,
@@ -156,6 +157,13 @@ impl Subscription {
     pub(crate) fn put_retained(&mut self, values: &[Content], failed: usize) {
         let (queued, lost) = self.subscriber.put_retained(values);
         self.retained = RetainedReport { queued, lost, failed };
+    }
+
+    /// Holds live messages back until `count` further values have been passed to the returned subscriber.
+    pub(crate) fn defer_retained(&mut self, count: usize) -> Arc<Subscriber> {
+        self.retained.queued += count;
+        self.subscriber.mailbox.begin_deferral();
+        self.subscriber.clone()
     }
 
     /// Returns the number of messages dropped because this subscriber lagged.

@@ -15,6 +15,7 @@
 //! replaces them.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use macula_dht::Record;
@@ -24,10 +25,11 @@ use prost::Message as _;
 use crate::Payload;
 use crate::message::{Content, Headers, header_to_wire};
 use crate::retain::keys::RETAINED_BYTES_MAX;
+use crate::retain::large::LargeValue;
 use crate::retain::store::ValueVersion;
 
 /// Upper bound on valid timestamps (the year 3084), so that a successor can always pick a later one.
-const TIME_MAX: u64 = 1 << 45;
+pub(super) const TIME_MAX: u64 = 1 << 45;
 
 /// Maximum number of existing records that a new record can list as replaced.
 const REPLACES_MAX: usize = 16;
@@ -44,6 +46,8 @@ pub(crate) struct Claim {
     replaces: Vec<u64>,
     /// The value, or `None` for a tombstone.
     pub(crate) value: Option<Content>,
+    /// Set if `value` lacks its payload, which is stored separately.
+    pub(crate) large: Option<Arc<LargeValue>>,
     /// Expiry time of the value.
     until: Option<UnixMillis>,
     /// Time by which this claim and all its predecessors will have expired, if the publisher could determine
@@ -117,6 +121,7 @@ impl Claim {
             is_timed: (1..TIME_MAX).contains(&body.published_unix_ms),
             replaces: body.replaces,
             value: (!is_cleared).then_some(content),
+            large: None,
             until: until.or(is_cleared.then_some(UnixMillis(time))),
             gone,
             is_record: announced > 0,
@@ -131,6 +136,7 @@ impl Claim {
     pub(crate) fn at(mut self, now: UnixMillis) -> Self {
         if self.until.is_some_and(|until| until <= now) {
             self.value = None;
+            self.large = None;
         }
         self
     }

@@ -1,6 +1,7 @@
 //! Retained values: the last message of each topic, stored for later subscribers.
 
 pub(crate) mod keys;
+pub(crate) mod large;
 pub(crate) mod last_value;
 mod legacy;
 pub(crate) mod resume;

@@ -15,19 +15,20 @@ use std::thread::available_parallelism;
 use std::time::Duration;
 
 use macula_dht::{Directory, DirectoryError};
-use macula_proto::{Action, Domain, Name, Realm, Signer, UnixMillis, seal, wire};
+use macula_proto::{Action, Domain, Gate, Name, Realm, Signer, UnixMillis, seal, wire};
 use macula_transport::Transport;
 use prost::Message as _;
 
 use crate::message::Content;
 use crate::metrics::RefuseReason;
 use crate::pubsub::Inner;
+use crate::retain::large::{PayloadDigest, seal_large};
 use crate::retain::last_value::{Claim, Rank, gone_by, last_value};
 use crate::retain::store::{
     FoundValue, LastValues, STORED_PAYLOAD_BYTES_MAX, StoredValue, StoredValueReader, StoredValues,
 };
 use crate::retain::values::{RetainOutcome, Values};
-use crate::{Pattern, Payload, RetainError};
+use crate::{Pattern, Payload, PublishError, RetainError};
 
 /// Maximum number of values verified inline. Larger sets are verified on blocking threads.
 const INLINE_VERIFY_MAX: usize = 64;
@@ -65,20 +66,37 @@ impl Shared {
     }
 
     /// Signs `content` as the successor of `claims`, expiring at `until`. A nonzero `failed` means that
-    /// `claims` may be incomplete.
+    /// `claims` may be incomplete. A large payload is replaced by its `digest`.
     fn seal(
         &self,
+        gate: &dyn Gate,
         rank: &Rank,
         content: &Content,
+        digest: Option<PayloadDigest>,
         until: Option<UnixMillis>,
         (claims, failed): &(Vec<Claim>, usize),
     ) -> Option<StoredValue> {
         let gone = until.filter(|_| *failed == 0).and_then(|until| gone_by(claims, until.max(rank.time())));
         let body = rank.to_stored(content, until, gone);
+        if let Some(digest) = digest {
+            let bytes = seal_large(&*self.signer, gate, content, body, digest).encode_to_vec().into();
+            let mark = self.reader.claim(&content.realm, &content.topic, &bytes, true).ok()?.mark();
+            return Some(StoredValue { bytes, mark });
+        }
         let signed = seal(&*self.signer, Domain::RETAINED, body.encode_to_vec().into());
         let bytes = wire::KeptValue { value: Some(signed), record: None }.encode_to_vec().into();
         let mark = Claim::of(&content.realm, &content.topic, content.publisher, body, 0)?.mark();
         Some(StoredValue { bytes, mark })
+    }
+
+    /// Stores the signed `value` of `content`.
+    async fn keep(&self, content: &Content, value: StoredValue) -> Result<usize, DirectoryError> {
+        let Content { realm, topic, payload, .. } = content;
+        if payload.bytes.len() > STORED_PAYLOAD_BYTES_MAX {
+            self.values.keep_large(realm, topic, value, payload.bytes.clone()).await
+        } else {
+            self.values.keep(realm, topic, value).await
+        }
     }
 }
 
@@ -94,8 +112,15 @@ impl<T: Transport, D: Directory> Inner<T, D> {
     ) -> Result<RetainOutcome, RetainError> {
         self.may_publish(realm, topic, &payload)?;
         let bytes = payload.bytes.len();
-        if bytes > STORED_PAYLOAD_BYTES_MAX {
+        let is_large = bytes > STORED_PAYLOAD_BYTES_MAX;
+        if is_large && !shared.values.stores_large_payloads() {
             return Err(RetainError::TooLarge(bytes));
+        }
+        let mut digest = None;
+        if is_large {
+            let payload = payload.bytes.clone();
+            let hashing = tokio::task::spawn_blocking(move || PayloadDigest::of(&payload));
+            digest = Some(hashing.await.map_err(|_| PublishError::Closed)?);
         }
         // If the existing values cannot be read, the local clock determines the order.
         let before = self.current_claims(shared, realm, topic).await;
@@ -109,7 +134,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             // An expiry equal to the timestamp would mark a tombstone.
             Some(UnixMillis(until + u64::from(until == rank.time().0)))
         };
-        let attempt = self.store_after(shared, &mut content, &before, until).await;
+        let attempt = self.store_after(shared, &mut content, digest, &before, until).await;
         let (rank, stored) = attempt.ok_or(RetainError::TooLarge(bytes))?;
         if let Err(DirectoryError::Refused(cause)) = stored {
             return Err(RetainError::Refused(cause));
@@ -140,7 +165,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         }
         let mut content = self.content(realm, topic, Payload::new(""));
         // A tombstone is a value that expires at its own timestamp.
-        let attempt = self.store_after(shared, &mut content, &before, |rank| Some(rank.time())).await;
+        let attempt = self.store_after(shared, &mut content, None, &before, |rank| Some(rank.time())).await;
         if let Some((rank, stored)) = attempt {
             stored?;
             self.mirror_to_legacy(shared, &rank, &content, false, claims).await;
@@ -154,6 +179,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         &self,
         shared: &Shared,
         content: &mut Content,
+        digest: Option<PayloadDigest>,
         before: &(Vec<Claim>, usize),
         until: impl Fn(&Rank) -> Option<UnixMillis>,
     ) -> Option<(Rank, Result<usize, DirectoryError>)> {
@@ -162,8 +188,8 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         let now = self.clock.unix();
         let rank = self.rank(&before.0);
         content.sequence = self.reserve(&content.realm, &content.topic);
-        let value = shared.seal(&rank, content, until(&rank), before)?;
-        let stored = shared.values.keep(&content.realm, &content.topic, value).await;
+        let value = shared.seal(&*self.gate, &rank, content, digest, until(&rank), before)?;
+        let stored = shared.keep(content, value).await;
         if matches!(stored, Ok(2..)) || !shared.values.is_ahead(rank.time()) {
             return Some((rank, stored));
         }
@@ -176,8 +202,8 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         // No other replica accepted a timestamp after the previous value's, so that value came from a fast
         // clock. Store the new value again with the local time.
         let rank = rank.at(now);
-        let value = shared.seal(&rank, content, until(&rank), before)?;
-        let stored = shared.values.keep(&content.realm, &content.topic, value).await;
+        let value = shared.seal(&*self.gate, &rank, content, digest, until(&rank), before)?;
+        let stored = shared.keep(content, value).await;
         Some((rank, stored))
     }
 
@@ -193,7 +219,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         for value in &values {
             shared.values.mark_used(realm, &value.topic, value.bytes.len());
         }
-        let claims = self.open_values(shared, realm, values).await;
+        let mut claims = self.open_values(shared, realm, values).await;
         if uses_directory {
             let mut all = self.claims_of(realm, pattern, &mut failed).await;
             for (topic, claim) in claims {
@@ -202,9 +228,12 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             }
             return Values::of_claims(&all, failed);
         }
-        let mut contents: Vec<Content> = claims.into_iter().filter_map(|(_, claim)| claim.value).collect();
-        contents.sort_unstable_by(|one, other| one.topic.cmp(&other.topic));
-        Values { contents, failed }
+        claims.sort_unstable_by(|(one, _), (other, _)| one.cmp(other));
+        let mut found = Values { failed, ..Values::default() };
+        for (_, claim) in claims {
+            found.add(claim.value, claim.large);
+        }
+        found
     }
 
     /// Returns all claims on a topic, with the one from the store last, and the number of failed lookups.

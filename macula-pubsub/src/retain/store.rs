@@ -15,6 +15,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use macula_dht::DirectoryError;
+use macula_proto::limits::NAME_BYTES_MAX;
 use macula_proto::{
     Access, Action, Domain, Gate, Name, NodeId, PublicKey, Realm, Signature, SignedBytes, UnixMillis,
     Verifier, decode, wire,
@@ -23,14 +24,17 @@ use parking_lot::Mutex;
 
 use crate::message::HEADERS_BYTES_MAX;
 use crate::metrics::RefuseReason;
+use crate::retain::large::{PayloadDigest, digest_of, large_body, open_large};
 use crate::retain::last_value::Claim;
 use crate::retain::legacy::open_record;
 
-/// Maximum payload size of a retained message in [`LastValues`], in bytes.
+/// Maximum size of the payload in a [`StoredValue`], in bytes. Larger payloads are
+/// [stored separately](LastValues::keep_large).
 pub const STORED_PAYLOAD_BYTES_MAX: usize = 64 * 1024;
 
 /// Maximum size of a [`StoredValue`] in bytes, including topic, headers and signature.
-pub const STORED_VALUE_BYTES_MAX: usize = STORED_PAYLOAD_BYTES_MAX + HEADERS_BYTES_MAX + 2 * 1024;
+pub const STORED_VALUE_BYTES_MAX: usize =
+    STORED_PAYLOAD_BYTES_MAX + HEADERS_BYTES_MAX + NAME_BYTES_MAX + 2 * 1024;
 
 /// The future returned by the methods of [`LastValues`].
 pub type StoreFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
@@ -52,6 +56,37 @@ pub trait LastValues: Send + Sync + 'static {
         topic: &'a Name,
         value: StoredValue,
     ) -> StoreFuture<'a, Result<usize, DirectoryError>>;
+
+    /// Returns whether the store implements [`keep_large`](Self::keep_large).
+    fn stores_large_payloads(&self) -> bool {
+        false
+    }
+
+    /// Like [`keep`](Self::keep), for a value that holds only the [digest](StoredValueReader::payload_digest) of
+    /// its `payload`. The store keeps the payload for as long as the value is current.
+    ///
+    /// # Errors
+    /// As for [`keep`](Self::keep).
+    fn keep_large<'a>(
+        &'a self,
+        _realm: &'a Realm,
+        _topic: &'a Name,
+        _value: StoredValue,
+        _payload: Bytes,
+    ) -> StoreFuture<'a, Result<usize, DirectoryError>> {
+        Box::pin(async { Err(DirectoryError::Refused("the store does not support large payloads".into())) })
+    }
+
+    /// Returns the payload that matches the digest in an [encoded value](StoredValue::bytes), or `None` if it is
+    /// not available.
+    fn large_payload<'a>(
+        &'a self,
+        _realm: &'a Realm,
+        _topic: &'a Name,
+        _value: Bytes,
+    ) -> StoreFuture<'a, Option<Bytes>> {
+        Box::pin(async { None })
+    }
 
     /// Returns a topic's value, even if it has expired.
     fn last<'a>(&'a self, realm: &'a Realm, topic: &'a Name) -> StoreFuture<'a, StoredValues>;
@@ -203,6 +238,11 @@ impl StoredValueReader {
         (body.gone_unix_ms > 0).then_some(UnixMillis(body.gone_unix_ms))
     }
 
+    /// Returns the digest of a value's payload if that is stored separately. Does not verify the value.
+    pub fn payload_digest(&self, value: &Bytes) -> Option<PayloadDigest> {
+        digest_of(value)
+    }
+
     /// Verifies signatures in batches, to speed up later calls to [`mark`](Self::mark). If a batch fails,
     /// `mark` verifies its values individually.
     pub fn prove(&self, values: &[&Bytes]) {
@@ -258,7 +298,10 @@ impl StoredValueReader {
         let publisher = if is_proven { self.signer(&stored) } else { self.verified_signer(&stored, value) };
         let claim = match (publisher, &stored.value, &stored.record) {
             (Some(by), Some(signed), None) => open_value(realm, topic, by, signed),
-            (Some(by), None, Some(signed)) => open_record(realm, topic, by, signed, &*self.gate),
+            (Some(by), None, Some(signed)) => match large_body(signed) {
+                Some(body) => open_large(realm, topic, by, &body, value),
+                None => open_record(realm, topic, by, signed, &*self.gate),
+            },
             _ => None,
         };
         let claim = claim.ok_or(RefuseReason::Malformed)?;

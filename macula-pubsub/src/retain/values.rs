@@ -10,6 +10,7 @@
 //! duplicates.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use macula_dht::{Announced, Directory, DirectoryError, Found, Record};
@@ -25,7 +26,8 @@ use crate::pubsub::{Inner, PubSub};
 use crate::retain::keys::{
     RETAINED_BYTES_MAX, RetainedFull, RetainedValue, index_at, read_shard, retained_at,
 };
-use crate::retain::last_value::{Claim, Rank, TooLarge, last_value};
+use crate::retain::large::{DeferredValue, LOADED_BYTES_MAX, LargeValue, RetainedLookup};
+use crate::retain::last_value::{Claim, Rank, TooLarge, last_claim, last_value};
 use crate::sealed;
 use crate::send::dispatch::SendOptions;
 use crate::{
@@ -79,16 +81,42 @@ pub(super) struct RetainOutcome {
 }
 
 /// Internal form of [`RetainedFound`].
+#[derive(Default)]
 pub(super) struct Values {
     pub(super) contents: Vec<Content>,
+    /// The values whose payloads have not been loaded.
+    pub(super) large: Vec<Arc<LargeValue>>,
     pub(super) failed: usize,
 }
 
 impl Values {
     /// Selects the winning value of each topic.
     pub(super) fn of_claims(claims: &BTreeMap<Name, Vec<Claim>>, failed: usize) -> Self {
-        let last = |claims: &Vec<Claim>| last_value(claims.iter()).cloned();
-        Self { contents: claims.values().filter_map(last).collect(), failed }
+        let mut values = Self { failed, ..Self::default() };
+        for claim in claims.values().filter_map(|claims| last_claim(claims.iter())) {
+            values.add(claim.value.clone(), claim.large.clone());
+        }
+        values
+    }
+
+    fn into_lookup(self, feed: &FeedHandle, pattern: &Pattern) -> RetainedLookup {
+        let subscription = feed.id();
+        let message =
+            |content: &Content| Message { is_retained: true, ..content.to_message(subscription, pattern) };
+        let defer = |value| DeferredValue { value, subscription, pattern: pattern.clone() };
+        RetainedLookup {
+            values: self.contents.iter().map(message).collect(),
+            deferred: self.large.into_iter().map(defer).collect(),
+            failed: self.failed,
+        }
+    }
+
+    /// Adds the value of a claim, if it has one.
+    pub(super) fn add(&mut self, content: Option<Content>, large: Option<Arc<LargeValue>>) {
+        match large {
+            Some(large) => self.large.push(large),
+            None => self.contents.extend(content),
+        }
     }
 }
 
@@ -98,7 +126,8 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
     ///
     /// The value replaces any previous one, regardless of its publisher, and remains until it is replaced or
     /// cleared. With a [`LastValues`](Self::set_retained_store) store, it may have up to
-    /// [`STORED_PAYLOAD_BYTES_MAX`](crate::STORED_PAYLOAD_BYTES_MAX) bytes.
+    /// [`STORED_PAYLOAD_BYTES_MAX`](crate::STORED_PAYLOAD_BYTES_MAX) bytes, or as many as any message if the
+    /// store [supports that](crate::LastValues::stores_large_payloads).
     ///
     /// Without a store, the directory nodes closest to the topic's key hold the value in memory, and can read
     /// it. They keep it after this process exits and replace lost replicas, but it is lost if all of them
@@ -255,8 +284,8 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
     /// Returns [`SubscribeError::NotInRealm`] or [`SubscribeError::Forbidden`] unless this node may subscribe
     /// to `pattern`.
     pub async fn retained(&self, realm: &Realm, pattern: &Pattern) -> Result<RetainedFound, SubscribeError> {
-        let Values { contents, failed } =
-            self.inner.may_find_retained(realm, pattern, Coverage::Whole).await?;
+        let Values { contents, failed, .. } =
+            self.inner.may_find_retained(realm, pattern, Coverage::Whole, usize::MAX).await?;
         let shown = |Content { topic, payload, publisher, .. }| RetainedMessage { topic, payload, publisher };
         Ok(RetainedFound { values: contents.into_iter().map(shown).collect(), failed })
     }
@@ -275,17 +304,32 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         realm: &Realm,
         pattern: &Pattern,
     ) -> Result<(Vec<Message>, usize), SubscribeError> {
-        let Values { contents, failed } = self.inner.may_find_retained(realm, pattern, feed.coverage).await?;
-        let message =
-            |content: &Content| Message { is_retained: true, ..content.to_message(feed.id(), pattern) };
-        Ok((contents.iter().map(message).collect(), failed))
+        let values = self.inner.may_find_retained(realm, pattern, feed.coverage, usize::MAX).await?;
+        let RetainedLookup { values, failed, .. } = values.into_lookup(feed, pattern);
+        Ok((values, failed))
+    }
+
+    /// Like [`retained_for`](Self::retained_for), but loads only the first few MiB of large values. The caller
+    /// passes the others to [`load_retained`](Self::load_retained) when it has room for them.
+    ///
+    /// # Errors
+    /// See [`retained`](Self::retained).
+    pub async fn retained_deferring(
+        &self,
+        feed: &FeedHandle,
+        realm: &Realm,
+        pattern: &Pattern,
+    ) -> Result<RetainedLookup, SubscribeError> {
+        let values = self.inner.may_find_retained(realm, pattern, feed.coverage, LOADED_BYTES_MAX).await?;
+        Ok(values.into_lookup(feed, pattern))
     }
 
     /// Like [`subscribe`](Self::subscribe), but delivers the [retained](crate::Message::is_retained) values
     /// first, followed by everything published in the meantime.
     ///
     /// [`Subscription::retained`] reports the number of values and failed lookups. Values from the directory
-    /// are dropped if they do not fit in the queue, while values from a store are always delivered.
+    /// are dropped if they do not fit in the queue, while values from a store are always delivered. Beyond the
+    /// first few MiB, large values are loaded one at a time, as the subscriber receives them.
     ///
     /// # Errors
     /// Returns a [`SubscribeError`], in particular if `options` names a queue group. Failed lookups are not
@@ -302,8 +346,13 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         let is_shared = self.inner.shared.get().is_some();
         let mut subscription =
             self.subscribe_from(realm, pattern.clone(), options, None, is_shared, Coverage::Whole).await?;
-        let Values { contents, failed } = self.inner.find_retained(realm, &pattern).await;
+        let Values { contents, large, failed } =
+            self.inner.find_retained(realm, &pattern, LOADED_BYTES_MAX).await;
         subscription.put_retained(&contents, failed);
+        if !large.is_empty() {
+            let subscriber = subscription.defer_retained(large.len());
+            tokio::spawn(self.inner.clone().deliver_deferred(subscriber, large));
+        }
         self.inner.metrics.retained_delivered.inc_by(subscription.retained().queued as u64);
         Ok(subscription)
     }
@@ -389,22 +438,24 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         realm: &Realm,
         pattern: &Pattern,
         required: Coverage,
+        bytes_max: usize,
     ) -> Result<Values, SubscribeError> {
         if !self.config.realms.contains(realm) {
             return Err(SubscribeError::NotInRealm(realm.clone()));
         }
         let allowed = self.check_subscription(realm, pattern, required)?;
-        let mut values = self.find_retained(realm, pattern).await;
+        let mut values = self.find_retained(realm, pattern, bytes_max).await;
         if allowed == Coverage::Part {
             let check = self.topic_check();
             values.contents.retain(|content| check.allows(realm, pattern, Some(&content.topic)));
+            values.large.retain(|value| check.allows(realm, pattern, Some(value.topic())));
         }
         Ok(values)
     }
 
-    /// Looks up the values of all topics that match.
-    async fn find_retained(&self, realm: &Realm, pattern: &Pattern) -> Values {
-        let values = match self.shared.get() {
+    /// Looks up the values of all topics that match, and loads large payloads until they reach `bytes_max`.
+    async fn find_retained(&self, realm: &Realm, pattern: &Pattern, bytes_max: usize) -> Values {
+        let mut values = match self.shared.get() {
             Some(shared) => self.find_shared(shared, realm, pattern).await,
             None => {
                 let mut failed = 0;
@@ -413,6 +464,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             }
         };
         self.metrics.retained_failures.inc_by(values.failed as u64);
+        self.load_up_to(&mut values, bytes_max).await;
         values
     }
 

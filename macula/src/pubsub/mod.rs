@@ -20,6 +20,7 @@ pub use macula_pubsub::{
     RetainedReport, RouteInfo, Sequence, SilentNode, SubscribeError, SubscribeOptions, Subscription,
     SubscriptionInfo, TreeInfo, Trie, Turn,
 };
+pub use macula_pubsub::{DeferredValue, RetainedLookup};
 use macula_pubsub::{PubSub, SendContext, Sending};
 use macula_stream::Recorded;
 use macula_transport::AnyTransport;
@@ -388,7 +389,7 @@ impl Node {
         durable::acknowledge(async { Ok(sending.await?) }, recorded, fallback, left).await
     }
 
-    /// Publishes a message of at most 64 KiB and retains it as the topic's last value, replacing that of any
+    /// Publishes a message and retains it as the topic's last value, replacing that of any
     /// publisher. Later subscribers get it with [`subscribe_with_retained`](Self::subscribe_with_retained).
     ///
     /// Up to five nodes store the value on disk, and can read it. It stays until it is replaced, is
@@ -552,6 +553,36 @@ impl Node {
             let _ = wait_for_join(&inner).await;
             Ok(inner.core.pubsub.retained_for(&feed, &realm, &pattern).await?)
         })
+    }
+
+    /// Like [`retained_for`](Self::retained_for), but loads only the first 4 MiB of the values that exceed 64 KiB.
+    /// Pass the others to [`load_retained`](Self::load_retained) when there is room for them.
+    ///
+    /// # Errors
+    /// As for [`retained`](Self::retained).
+    pub fn retained_deferring(
+        &self,
+        feed: &FeedHandle,
+        realm: Realm,
+        pattern: &str,
+    ) -> Answer<RetainedLookup> {
+        let inner = self.inner.clone();
+        let feed = feed.clone();
+        self.on_node_with(pattern.parse::<Pattern>(), |pattern| async move {
+            let _ = wait_for_join(&inner).await;
+            Ok(inner.core.pubsub.retained_deferring(&feed, &realm, &pattern).await?)
+        })
+    }
+
+    /// Loads a value that [`retained_deferring`](Self::retained_deferring) has deferred. Returns `None` if it has
+    /// since been replaced or cleared, or has expired.
+    ///
+    /// # Errors
+    /// [`Error::Directory`] if no reachable node has the payload.
+    pub fn load_retained(&self, value: &DeferredValue) -> Answer<Option<Message>> {
+        let inner = self.inner.clone();
+        let value = value.clone();
+        self.on_node(async move { Ok(inner.core.pubsub.load_retained(&value).await?) })
     }
 }
 

@@ -25,6 +25,10 @@ impl Node {
             replicas_wanted: status.replicas_wanted,
             bytes: status.bytes,
             bytes_max: status.bytes_max,
+            large_bytes: status.blob_bytes,
+            large_bytes_max: status.blob_bytes_max,
+            large_under_replicated: status.under_replicated_blobs,
+            outdated: status.outdated.iter().map(|node| self.operator().with_names(&node.short())).collect(),
         })
     }
 }

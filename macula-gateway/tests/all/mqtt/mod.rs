@@ -5,6 +5,7 @@ mod conformance;
 mod disconnect;
 mod durable;
 mod interop;
+mod large_retained;
 mod local_first;
 mod long_queues;
 pub(crate) mod mosquitto;

@@ -88,7 +88,10 @@ impl Recorder {
             Err(error) if is_retained => return Err(RetainError::from(error).into()),
             checked => checked?,
         }
-        if is_retained && payload.bytes.len() > STORED_PAYLOAD_BYTES_MAX {
+        if is_retained
+            && payload.bytes.len() > STORED_PAYLOAD_BYTES_MAX
+            && !self.pubsub.retains_large_payloads()
+        {
             return Err(RetainError::TooLarge(payload.bytes.len()).into());
         }
         Ok(self.durable.record(Outgoing {

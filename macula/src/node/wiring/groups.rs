@@ -12,7 +12,7 @@ use macula_platform::{
     CoordinationConfig, CoordinationEnvironment, Founding, HandoverError, Peers, RedbStore, StatePeers as _,
     StoreMetrics, StoreOptions, Timing,
 };
-use macula_proto::{Clock, Liveness, NetworkInfo, NodeId, Reachability, Realm};
+use macula_proto::{Clock, FrameKind, Liveness, NetworkInfo, NodeId, Reachability, Realm};
 use macula_transport::{HangUp as _, TokioClock, Transport as _};
 use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
@@ -150,12 +150,20 @@ impl Groups {
         let _ = tokio::task::spawn_blocking(move || store.release()).await;
     }
 
-    /// Returns the handlers for inbound consensus streams and shared state frames.
+    /// Returns the handlers for the inbound streams and frames of consensus and shared state.
     pub(crate) fn platform(&self) -> Option<Platform> {
         let layer = self.layer.clone();
+        let state = self.state.clone();
         let streams: Streams = Arc::new(move |from, first, tx, rx| {
             let layer = layer.clone();
-            Box::pin(async move { layer.on_stream(from, first, tx, rx).await })
+            let state = state.clone();
+            Box::pin(async move {
+                if first.kind() == FrameKind::STATE_BLOB {
+                    state.on_stream(from, first, tx, rx).await;
+                } else {
+                    layer.on_stream(from, first, tx, rx).await;
+                }
+            })
         });
         Some(Platform { streams, state: Arc::new(self.state.clone()) })
     }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use macula_dht::DirectoryError;
 use macula_membership::{Member, Membership as _};
 use macula_platform::node::SharedState;
-use macula_platform::{Proofs, SealedValue, StateError, Written};
+use macula_platform::{BlobRef, Proofs, SealedValue, StateError, Written};
 use macula_proto::{Ed25519Verifier, Gate, Name, Realm, UnixMillis, wire};
 use macula_pubsub::{
     FoundValue, LastValues, StoreFuture, StoredValue, StoredValueReader, StoredValues, ValueVersion,
@@ -41,6 +41,10 @@ impl Proofs for Signatures {
     fn gone_by(&self, value: &Bytes) -> Option<UnixMillis> {
         self.0.gone_by(value)
     }
+
+    fn blob(&self, value: &Bytes) -> Option<BlobRef> {
+        self.0.payload_digest(value).map(|digest| BlobRef { sha256: digest.sha256, bytes: digest.bytes })
+    }
 }
 
 fn written(mark: ValueVersion) -> Written {
@@ -62,14 +66,35 @@ impl LastValues for RetainedValues {
     ) -> StoreFuture<'a, Result<usize, DirectoryError>> {
         Box::pin(async move {
             let kept = self.state.seal(realm, topic, value.bytes, written(value.mark)).await;
-            kept.map_err(|error| match error {
-                StateError::Copies { wanted: asked, waited, .. } => {
-                    DirectoryError::Unreachable { asked, waited }
-                }
-                StateError::Unsaved(cause) => DirectoryError::Unsaved(cause.to_string()),
-                error => DirectoryError::Refused(error.to_string()),
-            })
+            kept.map_err(store_error)
         })
+    }
+
+    fn stores_large_payloads(&self) -> bool {
+        true
+    }
+
+    fn keep_large<'a>(
+        &'a self,
+        realm: &'a Realm,
+        topic: &'a Name,
+        value: StoredValue,
+        payload: Bytes,
+    ) -> StoreFuture<'a, Result<usize, DirectoryError>> {
+        Box::pin(async move {
+            let kept =
+                self.state.seal_with_blob(realm, topic, value.bytes, written(value.mark), payload).await;
+            kept.map_err(store_error)
+        })
+    }
+
+    fn large_payload<'a>(
+        &'a self,
+        realm: &'a Realm,
+        topic: &'a Name,
+        value: Bytes,
+    ) -> StoreFuture<'a, Option<Bytes>> {
+        self.state.blob(realm, topic, value)
     }
 
     fn last<'a>(&'a self, realm: &'a Realm, topic: &'a Name) -> StoreFuture<'a, StoredValues> {
@@ -129,6 +154,14 @@ impl LastValues for RetainedValues {
         if let Some(kademlia) = self.directory.as_kademlia() {
             kademlia.keep_abandoned(is_so);
         }
+    }
+}
+
+fn store_error(error: StateError) -> DirectoryError {
+    match error {
+        StateError::Copies { wanted: asked, waited, .. } => DirectoryError::Unreachable { asked, waited },
+        StateError::Unsaved(cause) => DirectoryError::Unsaved(cause.to_string()),
+        error => DirectoryError::Refused(error.to_string()),
     }
 }
 

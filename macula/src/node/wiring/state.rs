@@ -50,6 +50,7 @@ pub(crate) fn layer(
     };
     let mut limits = StateConfig::default();
     limits.memory_max = config.state.memory_max;
+    limits.disk_max = config.state.disk_max;
     SharedState::new(environment, config.node.realms.clone(), &limits)
 }
 

@@ -1,0 +1,170 @@
+//! Retained values beyond 64 KiB, whose payloads are stored beside the shared state.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::time::Duration;
+
+use macula::pubsub::{Payload, RetainError, Retained, SubscribeOptions};
+use macula::{Error, Node, NodeBuilder, Publish};
+use macula_gateway::testing::TestMesh;
+use macula_testkit::wait_until_within;
+use tokio::time::sleep;
+
+use super::probe::{Connect, block, text};
+
+const PICTURE_BYTES: usize = 300_000;
+const TIMEOUT: Duration = Duration::from_secs(300);
+
+fn durable(directory: &Path, name: &str) -> NodeBuilder {
+    Node::builder().data_dir(directory.join(name))
+}
+
+async fn retain(node: &Node, topic: &str, shade: u8) -> Result<Retained, Error> {
+    let picture = Payload::new(vec![shade; PICTURE_BYTES]);
+    node.publish_retained(Publish::to(topic.parse().unwrap(), picture)).await
+}
+
+/// Returns the byte that fills a topic's picture, or `None` if the topic has no value.
+async fn shade(node: &Node, topic: &str) -> Option<u8> {
+    let value = node.retained(node.realm(), topic).await.unwrap().values.pop()?;
+    Some(shade_of(&value.payload.bytes))
+}
+
+fn shade_of(picture: &[u8]) -> u8 {
+    assert!(picture.len() == PICTURE_BYTES && picture.iter().all(|byte| *byte == picture[0]));
+    picture[0]
+}
+
+/// Returns the shades of the pictures in a node's data directory.
+fn on_disk(node: &Node) -> Vec<u8> {
+    let directory = node.operator().data_dir().unwrap().join("state.blobs/default");
+    let files = std::fs::read_dir(directory).into_iter().flatten().flatten();
+    files.filter_map(|file| std::fs::read(file.path()).ok()?.first().copied()).collect()
+}
+
+async fn wait_for_replicas(nodes: &[&Node], count: usize) {
+    let knows_all = |node: &&Node| node.state().status().unwrap().keepers == count;
+    wait_until_within(TIMEOUT, "the nodes know the replicas", || nodes.iter().all(knows_all)).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_acknowledged_value_survives_its_gateway_and_a_restart() {
+    let mesh = TestMesh::default();
+    let directory = tempfile::tempdir().unwrap();
+    let a = mesh.gateway(durable(directory.path(), "a")).await;
+    let b = mesh.gateway(durable(directory.path(), "b")).await;
+    wait_for_replicas(&[a.node(), b.node()], 2).await;
+    let mut camera = Connect::new("camera").to(&a).await;
+    camera
+        .send(0x33, &[text("door/picture"), vec![0, 7], block(5, &[]), vec![9; PICTURE_BYTES]].concat())
+        .await;
+    let answer = camera.next().await;
+    assert!(answer[0] == 0x40 && answer.get(4).is_none_or(|reason| *reason < 0x80), "{answer:?}");
+    assert_eq!(on_disk(b.node()), [9], "the replica has the value before the acknowledgement");
+
+    let mut viewer = Connect::new("viewer").to(&b).await;
+    assert_eq!(viewer.try_subscribe("door/#").await, 1);
+    let packet = viewer.next().await;
+    assert_eq!((packet[0], shade_of(&packet[packet.len() - PICTURE_BYTES..])), (0x33, 9));
+
+    mesh.crash(a).await;
+    mesh.crash(b).await;
+    let b = mesh.gateway(durable(directory.path(), "b")).await;
+    sleep(Duration::from_secs(60)).await;
+    assert_eq!(shade(b.node(), "door.picture").await, Some(9));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_without_replicas_writes_and_reads_through_the_others() {
+    let mesh = TestMesh::default();
+    let server = mesh.node(Node::builder()).await;
+    let camera = mesh.node(Node::builder().set("state.keep", "false")).await;
+    let viewer = mesh.node(Node::builder().set("state.keep", "false")).await;
+    wait_for_replicas(&[&server, &camera, &viewer], 1).await;
+    assert_eq!(retain(&camera, "door", 1).await.unwrap().holders, 1);
+    let is_freed = || camera.state().status().unwrap().blob_bytes == 0;
+    wait_until_within(2 * TIMEOUT, "the publisher drops its copy", is_freed).await;
+    assert_eq!(shade(&viewer, "door").await, Some(1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn both_sides_of_a_partition_serve_their_value_and_converge() {
+    let mesh = TestMesh::default();
+    let directory = tempfile::tempdir().unwrap();
+    let a = mesh.gateway(durable(directory.path(), "a")).await;
+    let b = mesh.gateway(durable(directory.path(), "b")).await;
+    wait_for_replicas(&[a.node(), b.node()], 2).await;
+    retain(a.node(), "door", 1).await.unwrap();
+    mesh.partition(&[&a], &[&b]);
+    wait_for_replicas(&[a.node(), b.node()], 1).await;
+    retain(a.node(), "door", 2).await.unwrap();
+    assert_eq!((shade(a.node(), "door").await, shade(b.node(), "door").await), (Some(2), Some(1)));
+
+    mesh.network().heal_all();
+    wait_until_within(TIMEOUT, "the old picture is replaced", || on_disk(b.node()) == [2]).await;
+    assert_eq!(shade(b.node(), "door").await, Some(2));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stopping_node_hands_its_values_over() {
+    let mesh = TestMesh::default();
+    let directory = tempfile::tempdir().unwrap();
+    let old = mesh.node(durable(directory.path(), "old")).await;
+    retain(&old, "door", 1).await.unwrap();
+    let new = mesh.node(durable(directory.path(), "new")).await;
+    wait_for_replicas(&[&old], 2).await;
+    old.shutdown().await;
+    assert_eq!((old.operator().handover_failure(), on_disk(&new)), (None, vec![1]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_full_node_refuses_new_topics_until_space_is_freed() {
+    let mesh = TestMesh::default();
+    let directory = tempfile::tempdir().unwrap();
+    let node = mesh.node(durable(directory.path(), "a").set("state.disk_max", "1MiB")).await;
+    for topic in ["door", "yard", "shed"] {
+        retain(&node, topic, 1).await.unwrap();
+    }
+    let refusal = retain(&node, "roof", 1).await.unwrap_err();
+    assert!(matches!(&refusal, Error::Retain(RetainError::Refused(why)) if why.contains("`state.disk_max`")));
+    assert_eq!(shade(&node, "roof").await, None);
+
+    for shade in 2..12 {
+        retain(&node, "door", shade).await.unwrap();
+        assert!(on_disk(&node).len() <= 4, "replaced pictures accumulate");
+    }
+    assert!(node.clear_retained(node.realm(), "yard").await.unwrap());
+    node.publish_retained(Publish::new("shed", "dark").unwrap()).await.unwrap();
+    wait_until_within(TIMEOUT, "only the current picture remains", || on_disk(&node) == [11]).await;
+    retain(&node, "roof", 1).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn subscribers_load_many_pictures_as_they_take_them() {
+    let mesh = TestMesh::default();
+    let [gateway] = mesh.gateways().await;
+    let node = gateway.node();
+    for number in 10..50 {
+        retain(node, &format!("camera.{number}"), number).await.unwrap();
+    }
+    let mut client = Connect::new("viewer").to(&gateway).await;
+    assert_eq!(client.try_subscribe("camera/#").await, 1);
+    let options = SubscribeOptions::default();
+    let mut subscription = node.subscribe_with_retained(node.realm(), "camera.#", options).await.unwrap();
+    // Neither subscriber has read anything, so the last picture has not been loaded yet.
+    retain(node, "camera.49", 0).await.unwrap();
+    let mut expected: BTreeMap<u8, bool> = (10..49).map(|shade| (shade, true)).collect();
+    expected.insert(0, false);
+
+    let mut received = BTreeMap::new();
+    for _ in 0..expected.len() {
+        let packet = client.next().await;
+        received.insert(shade_of(&packet[packet.len() - PICTURE_BYTES..]), packet[0] & 1 == 1);
+    }
+    assert_eq!((&received, gateway.dropped()), (&expected, 0));
+
+    for shade in (10..49).chain([0]) {
+        let message = subscription.recv().await.unwrap();
+        assert_eq!((shade_of(&message.payload), message.is_retained), (shade, expected[&shade]));
+    }
+}
