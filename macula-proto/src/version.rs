@@ -66,8 +66,6 @@ impl Capabilities {
     pub const NUMBERED_CALLS: Self = Self(2);
     /// The node supports topic aliases, which replace a message header with a number.
     pub const NUMBERED_TOPICS: Self = Self(4);
-    /// The node stores and reads large retained values, and shared objects with long names.
-    pub const LARGE_VALUES: Self = Self(256);
 
     /// The node gossips certificates and signed CA statements.
     pub const NOTICES: Self = Self(8);
@@ -80,13 +78,12 @@ impl Capabilities {
     pub const DURABLE: Self = Self(64);
     /// The node receives topics beyond [`BASE_NAME_BYTES_MAX`](crate::limits::BASE_NAME_BYTES_MAX) and
     /// [`BASE_NAME_SEGMENTS_MAX`](crate::limits::BASE_NAME_SEGMENTS_MAX), and messages beyond
-    /// [`PAYLOAD_BYTES_MAX`](crate::limits::PAYLOAD_BYTES_MAX).
+    /// [`PAYLOAD_BYTES_MAX`](crate::limits::PAYLOAD_BYTES_MAX). It also stores such retained values.
     pub const LARGE_MESSAGES: Self = Self(128);
     /// All capabilities that this version supports.
     pub const CURRENT: Self = Self::DIRECTORY
         .with(Self::NUMBERED_CALLS)
         .with(Self::NUMBERED_TOPICS)
-        .with(Self::LARGE_VALUES)
         .with(Self::NOTICES)
         .with(Self::PATHS)
         .with(Self::RELAY)

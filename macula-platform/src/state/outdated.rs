@@ -1,8 +1,9 @@
-//! Peers whose release lacks [`Capabilities::LARGE_VALUES`].
+//! Peers whose release lacks [`Capabilities::LARGE_MESSAGES`].
 //!
 //! Such a peer stores no blobs, and discards any message that contains a long name, along with the other objects
 //! in that message. Objects with long names are therefore hidden from it, as if the policy forbade them.
 
+use macula_proto::limits::is_long_name;
 use macula_proto::{Capabilities, NodeId, Realm};
 use macula_transport::{PeerInfo, Transport};
 
@@ -11,14 +12,8 @@ use super::object::ObjectId;
 use super::replica::Replica;
 use super::service::SharedState;
 
-/// Limits on the names that an outdated peer accepts.
-const OUTDATED_NAME_BYTES_MAX: usize = 255;
-const OUTDATED_NAME_SEGMENTS_MAX: usize = 16;
-
 pub(super) fn has_long_name(id: &ObjectId) -> bool {
-    let name = id.name.as_str();
-    name.len() > OUTDATED_NAME_BYTES_MAX
-        || name.bytes().filter(|byte| *byte == b'.').count() >= OUTDATED_NAME_SEGMENTS_MAX
+    is_long_name(id.name.as_str())
 }
 
 /// Removes the objects with long names from a message. Returns `None` if it concerns only such an object.
@@ -38,7 +33,7 @@ impl<T: Transport> SharedState<T> {
     pub(super) fn note_release(&self, peer: &PeerInfo) {
         for realm_state in self.inner.realms.values() {
             let outdated = &mut realm_state.replica.lock().outdated;
-            if peer.capabilities.contains(Capabilities::LARGE_VALUES) {
+            if peer.capabilities.contains(Capabilities::LARGE_MESSAGES) {
                 outdated.remove(&peer.id);
             } else {
                 outdated.insert(peer.id);
