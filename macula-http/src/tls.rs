@@ -29,11 +29,11 @@ use rustls::{
     DigitallySignedStruct, DistinguishedName, Error, RootCertStore, ServerConfig, SignatureAlgorithm,
     SignatureScheme,
 };
-use tokio::net::TcpStream;
 use tokio::sync::OnceCell;
 use tokio_rustls::StartHandshake;
 use tokio_rustls::server::TlsStream;
 
+use crate::socket::Socket;
 use client_hello::Hello;
 use self_signed::KeyType;
 
@@ -158,7 +158,7 @@ impl Tls {
     }
 
     /// Performs a handshake, with the certificate and the record size that suit the client.
-    pub(crate) async fn accept(&self, mut stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
+    pub(crate) async fn accept(&self, mut stream: Socket) -> io::Result<TlsStream<Socket>> {
         let loaded = self.loaded().map_err(io::Error::other)?;
         let hello = Hello::read(&mut stream).await?;
         let mut config = loaded.config.clone();

@@ -6,7 +6,6 @@ use std::pin::pin;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use macula::authorization::Right;
 use macula::pubsub::{MESSAGE_ID, Turn};
 use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, sleep_until, timeout};

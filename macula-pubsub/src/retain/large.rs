@@ -283,6 +283,7 @@ mod tests {
             sequence: 2,
             retained_as: 0,
             outbox_position: Bytes::new(),
+            published_at: None,
         };
         let Content { realm, topic, publisher, .. } = &content;
         let digest = PayloadDigest::of(&content.payload.bytes);

@@ -50,7 +50,7 @@ impl Transaction {
                 }
             }
             Err(error) if error.kind() == ErrorKind::NotFound => {
-                self.changes.push(Change::CreatedFile(path.clone()))
+                self.changes.push(Change::CreatedFile(path.clone()));
             }
             Err(error) => return Err(error),
         }

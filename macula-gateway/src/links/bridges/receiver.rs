@@ -67,7 +67,7 @@ impl Receiver {
         match publish.qos {
             Quality::AtMostOnce => {}
             Quality::AtLeastOnce => {
-                self.receipts.push_back(Receipt { number, packet_id, answer: Answer::Puback })
+                self.receipts.push_back(Receipt { number, packet_id, answer: Answer::Puback });
             }
             Quality::ExactlyOnce => {
                 self.unreleased.insert(packet_id, number);
