@@ -160,6 +160,8 @@ mod tests {
     use tokio::io::{AsyncWriteExt as _, duplex};
     use tokio_tungstenite::tungstenite::protocol::Role;
 
+    use bytes::Bytes;
+
     use super::*;
     use crate::links::frame::Hello;
 
