@@ -2,7 +2,8 @@
 
 use super::fields::Fields;
 use super::outgoing::{put_u16, put_u32, put_variable};
-use super::{Fault, Frame, Incoming, Outbox, Publish, Version, id, put_field, qos_of};
+use super::properties::allowed;
+use super::{Fault, Frame, Outbox, Properties, Publish, Version, id, put_field, qos_of};
 use crate::session::Quality;
 
 /// Identifiers of the properties that only servers send (section 3.2.2.3).
@@ -79,6 +80,7 @@ impl<'a> BrokerPacket<'a> {
         let code = |fields: &Fields<'_>| fields.0.first().copied().unwrap_or(0);
         Ok(match frame.first >> 4 {
             2 => Self::Connack(Connack::read(&mut fields)?),
+            3 => Self::Publish(Box::new(read_publish(frame, version)?)),
             4 => Self::Puback { packet_id: fields.packet_id()?, code: code(&fields) },
             5 => Self::Pubrec { packet_id: fields.packet_id()?, code: code(&fields) },
             6 => Self::Pubrel { packet_id: fields.packet_id()? },
@@ -92,10 +94,7 @@ impl<'a> BrokerPacket<'a> {
             }
             13 => Self::Pong,
             14 => Self::Disconnect { code: code(&fields) },
-            _ => match Incoming::read(frame, version)? {
-                Incoming::Publish(publish) => Self::Publish(publish),
-                _ => return Err(Fault::protocol("packet type is not valid from a broker")),
-            },
+            _ => return Err(Fault::protocol("packet type is not valid from a broker")),
         })
     }
 }
@@ -135,6 +134,35 @@ impl Connack {
         }
         Ok(connack)
     }
+}
+
+/// Reads a PUBLISH, and omits its properties if they are invalid. Brokers forward properties without validating
+/// them, and would send the same message again on each new connection.
+fn read_publish(frame: &Frame, version: Version) -> Result<Publish<'_>, Fault> {
+    let mut fields = Fields(&frame.body);
+    let qos = qos_of(frame.first >> 1)?;
+    let topic = fields.text()?;
+    let packet_id = if qos == Quality::AtMostOnce { 0 } else { fields.packet_id()? };
+    let mut properties = Properties::default();
+    if version == Version::V5 {
+        match Properties::read(&mut Fields(fields.0), allowed::PUBLISH) {
+            Ok(valid) => properties = valid,
+            Err(fault) => {
+                tracing::debug!(?topic, why = fault.why, "omitted the properties of a broker's message")
+            }
+        }
+        property_block(&mut fields)?;
+    }
+    Ok(Publish {
+        topic,
+        payload: frame.body.slice_ref(fields.0),
+        is_cut: frame.is_cut,
+        is_repeated: frame.first & 0b1000 != 0,
+        qos,
+        retain: frame.first & 1 != 0,
+        packet_id,
+        properties,
+    })
 }
 
 fn property_block<'a>(fields: &mut Fields<'a>) -> Result<Fields<'a>, Fault> {
@@ -278,6 +306,23 @@ mod tests {
             assert_eq!((connect.user, connect.password), (Some("ann"), Some(&b"secret"[..])));
             let will = connect.will.unwrap();
             assert_eq!((will.topic, will.retain, will.qos), ("state", true, Quality::AtLeastOnce));
+        }
+    }
+
+    #[test]
+    fn invalid_properties_do_not_reject_a_message() {
+        // mosquitto 2.0.11 forwards both a wildcard in a Response Topic and a Payload Format Indicator of 2.
+        for (bytes, response_topic) in [
+            (&b"\x32\x0d\0\x01t\0\x07\x06\x08\0\x03r/sx"[..], Some("r/s")),
+            (&b"\x32\x0d\0\x01t\0\x07\x06\x08\0\x03r/#x"[..], None),
+            (&b"\x32\x09\0\x01t\0\x07\x02\x01\x02x"[..], None),
+        ] {
+            let frame = frame(BytesMut::from(bytes));
+            let Ok(BrokerPacket::Publish(publish)) = BrokerPacket::read(&frame, Version::V5) else {
+                panic!("rejected {bytes:?}");
+            };
+            assert_eq!((publish.topic, publish.packet_id, &publish.payload[..]), ("t", 7, &b"x"[..]));
+            assert_eq!(publish.properties.response_topic, response_topic);
         }
     }
 
