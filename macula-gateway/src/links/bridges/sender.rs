@@ -21,9 +21,12 @@ pub(super) const IN_FLIGHT_MAX: u16 = 20;
 /// Write backlog at which no further message is encoded.
 const BACKLOG_BYTES: usize = 64 * 1024;
 
+/// The Reason Code for a Packet Identifier that the broker's session already holds.
+const IDENTIFIER_IN_USE: u8 = 0x91;
+
 /// Reason Codes after which a retry may succeed: the server is unavailable or busy, the Packet Identifier is in
 /// use, or a rate or quota is exceeded.
-const TEMPORARY: [u8; 5] = [0x88, 0x89, 0x91, 0x96, 0x97];
+const TEMPORARY: [u8; 5] = [0x88, 0x89, IDENTIFIER_IN_USE, 0x96, 0x97];
 
 /// A message for the broker.
 #[derive(Default)]
@@ -67,6 +70,8 @@ pub(super) struct Sender {
 
 struct InFlight {
     publication: Publication,
+    /// Whether the message was also sent on an earlier connection of the same session.
+    is_repeated: bool,
     /// Whether PUBREL has been sent.
     is_released: bool,
 }
@@ -151,7 +156,7 @@ impl Sender {
             }
             on_write(&publication);
             if is_acknowledged {
-                self.in_flight.push_back(InFlight { publication, is_released: false });
+                self.in_flight.push_back(InFlight { publication, is_repeated, is_released: false });
             } else {
                 self.outcomes.push_back(Outcome::Done(publication));
             }
@@ -162,10 +167,18 @@ impl Sender {
     pub(super) fn acknowledged(&mut self, packet_id: u16, code: u8, out: &mut Outbox) -> Result<(), String> {
         let Some(index) = self.position(packet_id) else { return Ok(()) };
         let sent = &mut self.in_flight[index];
+        let is_qos_2 = sent.publication.qos == Quality::ExactlyOnce;
+        let is_in_use = is_qos_2 && code == IDENTIFIER_IN_USE;
+        // EMQX answers this way if it has the message already, and waits for its PUBREL.
+        let code = if is_in_use && sent.is_repeated { 0 } else { code };
         if TEMPORARY.contains(&code) {
+            if is_in_use {
+                // Another message holds the identifier. Release it before the retry.
+                self.unknown.insert(packet_id);
+            }
             return Err(format!("the broker cannot accept a message now: {}", describe(code)));
         }
-        if code < 0x80 && sent.publication.qos == Quality::ExactlyOnce {
+        if code < 0x80 && is_qos_2 {
             sent.is_released = true;
             out.answer(self.version, Answer::Pubrel, packet_id, Reason::Success);
         } else if let Some(InFlight { publication, .. }) = self.in_flight.remove(index) {

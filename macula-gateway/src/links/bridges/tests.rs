@@ -134,6 +134,29 @@ fn only_a_permanent_refusal_drops_a_message() {
     );
 }
 
+#[test]
+fn identifier_in_use_confirms_only_a_repeated_message() {
+    let mut sender = Sender::new(Version::V5, true);
+    let mut out = Outbox::default();
+    sender.begin(Connack::default(), &mut out);
+    push(&mut sender, 1, Quality::ExactlyOnce);
+    written(&mut sender, &mut out);
+    assert!(sender.acknowledged(1, 0x91, &mut out).is_err());
+
+    sender.begin(resumed(), &mut out);
+    assert_eq!(written(&mut sender, &mut out), b"\x62\x02\0\x01");
+    sender.completed(1);
+    assert!(sender.next_outcome().is_none(), "the PUBCOMP belongs to another message");
+    assert_eq!(written(&mut sender, &mut out), b"\x3c\x06\0\x01t\0\x01\0");
+
+    sender.begin(resumed(), &mut out);
+    written(&mut sender, &mut out);
+    sender.acknowledged(1, 0x91, &mut out).unwrap();
+    assert_eq!(written(&mut sender, &mut out), b"\x62\x02\0\x01");
+    sender.completed(1);
+    assert!(matches!(sender.next_outcome(), Some(Outcome::Done(_))));
+}
+
 fn receive(receiver: &mut Receiver, packet: &[u8], out: &mut Outbox) -> Option<u64> {
     let frame = Framer::default().next(&mut BytesMut::from(packet), 1024).unwrap().unwrap();
     let Ok(BrokerPacket::Publish(publish)) = BrokerPacket::read(&frame, Version::V311) else {
