@@ -132,9 +132,8 @@ impl BridgeSession {
                 messages = self.end.outbox.next(), if self.sender.is_idle() => self.enqueue(messages?),
                 (number, _) = self.end.inbox.next() => self.receiver.stored(number, &mut connection.out),
                 () = link.hub.policy_changed.notified() => {}
-                _ = pings.tick() => if connection.out.is_empty() {
-                    connection.out.request_pong();
-                },
+                // Ping even while writing, since the broker does not answer messages with QoS 0.
+                _ = pings.tick() => connection.out.request_pong(),
             }
         }
     }
