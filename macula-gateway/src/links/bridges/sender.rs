@@ -63,6 +63,8 @@ pub(super) struct Sender {
     in_flight: VecDeque<InFlight>,
     outcomes: VecDeque<Outcome>,
     last_packet_id: u16,
+    /// Messages up to this number are sent one at a time.
+    isolated_through: u64,
     /// Identifiers that an earlier process may have left unreleased. The broker would discard a new QoS 2
     /// message with such an identifier as a duplicate.
     unknown: BTreeSet<u16>,
@@ -85,6 +87,7 @@ impl Sender {
             in_flight: VecDeque::new(),
             outcomes: VecDeque::new(),
             last_packet_id: 0,
+            isolated_through: 0,
             unknown: (1..=IN_FLIGHT_MAX).filter(|_| uses_qos_2).collect(),
         }
     }
@@ -111,6 +114,13 @@ impl Sender {
         }
     }
 
+    /// Sends the unacknowledged messages one at a time on the next connection. If one of them has ended this
+    /// connection, that identifies it, and keeps the others from being delivered again with each retry.
+    pub(super) fn isolate(&mut self) {
+        let newest = self.in_flight.back().map_or(0, |sent| sent.publication.number);
+        self.isolated_through = self.isolated_through.max(newest);
+    }
+
     pub(super) fn push(&mut self, publication: Publication) {
         self.waiting.push_back(publication);
     }
@@ -125,6 +135,12 @@ impl Sender {
         self.in_flight.front().map(|sent| &sent.publication)
     }
 
+    /// Returns whether the message with this number is waiting or in flight.
+    pub(super) fn holds(&self, number: u64) -> bool {
+        let in_flight = self.in_flight.iter().map(|sent| &sent.publication);
+        in_flight.chain(&self.waiting).any(|publication| publication.number == number)
+    }
+
     pub(super) fn next_outcome(&mut self) -> Option<Outcome> {
         self.outcomes.pop_front()
     }
@@ -135,6 +151,7 @@ impl Sender {
         let window = usize::from(self.broker.receive_maximum.min(IN_FLIGHT_MAX));
         while self.unknown.is_empty()
             && self.in_flight.len() < window
+            && self.oldest().is_none_or(|oldest| oldest.number > self.isolated_through)
             && out.len() < BACKLOG_BYTES
             && let Some(mut publication) = self.waiting.pop_front()
         {

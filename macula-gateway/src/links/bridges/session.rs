@@ -48,6 +48,8 @@ pub(super) struct BridgeSession {
     subscribing: BTreeMap<u16, String>,
     /// Number of the oldest unacknowledged message when the previous connection ended.
     interrupted: Option<u64>,
+    /// Number of the message that has ended two connections in a row.
+    blocker: Option<u64>,
     /// Number of messages that the broker has refused for good.
     refusals: u64,
 }
@@ -74,6 +76,7 @@ impl BridgeSession {
             is_up,
             subscribing: BTreeMap::new(),
             interrupted: None,
+            blocker: None,
             refusals: 0,
             bridge,
             link,
@@ -85,11 +88,14 @@ impl BridgeSession {
     pub(super) async fn exchange(&mut self, mut connection: Connection) -> String {
         let Err(why) = self.serve(&mut connection).await;
         self.is_up.send_replace(false);
+        self.sender.isolate();
         let oldest = self.sender.oldest();
         let previous = std::mem::replace(&mut self.interrupted, oldest.map(|oldest| oldest.number));
         // MQTT 3.1.1 refuses a message by closing the connection, which looks like an outage. Keep the message,
         // but name it.
-        match oldest.filter(|oldest| Some(oldest.number) == previous) {
+        let blocker = oldest.filter(|oldest| Some(oldest.number) == previous);
+        self.blocker = blocker.map(|blocker| blocker.number);
+        match blocker {
             None => why,
             Some(oldest) => format!(
                 "{why}; the queue is blocked by a message of {} bytes on `{}`: allow it on the broker, or drop it \
@@ -120,10 +126,12 @@ impl BridgeSession {
             {
                 self.handle(&frame, &mut connection.out)?;
             }
-            if self.subscribing.is_empty() && !*self.is_up.borrow() {
+            self.write(connection);
+            // Stay down while a blocked message is retried, so that the state does not change with each attempt.
+            let is_blocked = self.blocker.is_some_and(|number| self.sender.holds(number));
+            if self.subscribing.is_empty() && !is_blocked && !*self.is_up.borrow() {
                 self.mark_up(connection);
             }
-            self.write(connection);
             if self.sender.is_idle() && renew_at.take_if(|end| self.end.outbox.has_reached(*end)).is_some() {
                 self.subscribe(true, &mut connection.out);
             }

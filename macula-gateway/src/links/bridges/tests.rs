@@ -157,6 +157,26 @@ fn identifier_in_use_confirms_only_a_repeated_message() {
     assert!(matches!(sender.next_outcome(), Some(Outcome::Done(_))));
 }
 
+#[test]
+fn interrupted_messages_are_repeated_one_at_a_time() {
+    let mut sender = Sender::new(Version::V311, false);
+    let mut out = Outbox::default();
+    push(&mut sender, 1, Quality::AtLeastOnce);
+    push(&mut sender, 2, Quality::AtLeastOnce);
+    written(&mut sender, &mut out);
+    push(&mut sender, 3, Quality::AtLeastOnce);
+    push(&mut sender, 4, Quality::AtLeastOnce);
+    for _ in 0..2 {
+        sender.isolate();
+        sender.begin(resumed(), &mut out);
+        assert_eq!(written(&mut sender, &mut out), b"\x3a\x05\0\x01t\0\x01");
+    }
+    sender.acknowledged(1, 0, &mut out).unwrap();
+    assert_eq!(written(&mut sender, &mut out), b"\x3a\x05\0\x01t\0\x02");
+    sender.acknowledged(2, 0, &mut out).unwrap();
+    assert_eq!(written(&mut sender, &mut out), b"\x32\x05\0\x01t\0\x03\x32\x05\0\x01t\0\x04");
+}
+
 fn receive(receiver: &mut Receiver, packet: &[u8], out: &mut Outbox) -> Option<u64> {
     let frame = Framer::default().next(&mut BytesMut::from(packet), 1024).unwrap().unwrap();
     let Ok(BrokerPacket::Publish(publish)) = BrokerPacket::read(&frame, Version::V311) else {

@@ -217,6 +217,55 @@ async fn message_that_makes_a_plain_broker_disconnect_is_named_and_kept() {
     assert_eq!((house.links()[0].waiting, house.links()[0].dropped), (1, 0));
 }
 
+/// Plays an MQTT 3.1.1 broker that closes the connection on the payload `poison`. Returns the acknowledged
+/// payloads once `last` is among them.
+async fn serve_until_last(listener: &TcpListener) -> (TcpStream, Vec<String>) {
+    let mut accepted = Vec::new();
+    loop {
+        let mut stream = accept_plain_client(listener).await;
+        loop {
+            let body = read_packet(&mut stream).await;
+            let (packet_id, payload) = body[2 + usize::from(body[1])..].split_at(2);
+            if payload == b"poison" {
+                break;
+            }
+            stream.write_all(&[0x40, 2, packet_id[0], packet_id[1]]).await.unwrap();
+            accepted.push(String::from_utf8_lossy(payload).into_owned());
+            if payload == b"last" {
+                return (stream, accepted);
+            }
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn blocked_queue_is_reported_and_both_remedies_keep_the_other_messages() {
+    let both = "topics = [{ filter = 'camera/#', qos = 1 }, { filter = 'a', qos = 1 }]";
+    for remedy in
+        ["topics = [{ filter = 'a', qos = 1 }]".to_owned(), format!("{both}\npacket_bytes_max = 64")]
+    {
+        let camera = format!("camera.{}", "x".repeat(64));
+        let site = Site::new();
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let addr = listener.local_addr().unwrap();
+        site.write_links(&table(addr, "3.1.1", both));
+        let house = site.start().await;
+        wait_until("the queue to be created", || house.link_queues() == 1).await;
+        house.publish_stored(&camera, "poison").await;
+        house.publish_stored("a", "next").await;
+        house.publish_stored("a", "last").await;
+        let repair = async {
+            house.bridge_fails_with("blocked by a message of 6 bytes on `camera/x").await;
+            let troubles = house.node.operator().gateway().unwrap().troubles();
+            assert!(troubles.iter().any(|(why, _)| why.contains("the queue is blocked")), "{troubles:?}");
+            house.write_links(&table(addr, "3.1.1", &remedy)).await;
+        };
+        let ((_stream, accepted), ()) = tokio::join!(serve_until_last(&listener), repair);
+        assert_eq!(accepted, ["next", "last"], "{remedy}");
+        house.bridge_drained().await;
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn tls_bridge_verifies_the_broker() {
     let clouds = [Site::new(), Site::new()];
