@@ -50,6 +50,10 @@ pub(super) struct BridgeSession {
     interrupted: Option<u64>,
     /// Number of the message that has ended two connections in a row.
     blocker: Option<u64>,
+    /// Number of the oldest unacknowledged message when the broker last answered a ping.
+    oldest_at_pong: Option<u64>,
+    /// The warning about a subscription that the broker has refused on this connection.
+    refused_subscription: Option<String>,
     /// Number of messages that the broker has refused for good.
     refusals: u64,
 }
@@ -77,6 +81,8 @@ impl BridgeSession {
             subscribing: BTreeMap::new(),
             interrupted: None,
             blocker: None,
+            oldest_at_pong: None,
+            refused_subscription: None,
             refusals: 0,
             bridge,
             link,
@@ -151,6 +157,8 @@ impl BridgeSession {
         self.receiver.begin(connection.connack.has_session);
         self.echoes = Echoes::default();
         self.subscribing.clear();
+        self.oldest_at_pong = None;
+        self.refused_subscription = None;
         self.link.status.set_warning(None);
         if connection.is_echoed && self.bridge.tries_bridge_protocol {
             tracing::info!(
@@ -195,7 +203,7 @@ impl BridgeSession {
             BrokerPacket::Pubrel { packet_id } => self.receiver.released(packet_id, out),
             BrokerPacket::Pubcomp { packet_id } => self.sender.completed(packet_id),
             BrokerPacket::Suback { packet_id, code } => self.subscribed(packet_id, code),
-            BrokerPacket::Pong => {}
+            BrokerPacket::Pong => self.check_progress(),
             BrokerPacket::Disconnect { code } => return Err(format!("disconnected: {}", describe(code))),
             BrokerPacket::Connack(_) => return Err(violation(Fault::protocol("second CONNACK"))),
         }
@@ -208,8 +216,23 @@ impl BridgeSession {
             let warning =
                 format!("the broker refused the subscription to `{}`: {}", shown(&filter), describe(code));
             tracing::warn!(link = self.link.status.name(), "{warning}");
+            self.refused_subscription = Some(warning.clone());
             self.link.status.set_warning(Some(warning));
         }
+    }
+
+    /// Warns if the broker answers pings but ignores a message, as brokers without QoS 2 may do in MQTT 3.1.1.
+    fn check_progress(&mut self) {
+        let oldest = self.sender.oldest();
+        let previous = std::mem::replace(&mut self.oldest_at_pong, oldest.map(|oldest| oldest.number));
+        let warning = oldest.filter(|oldest| Some(oldest.number) == previous).map(|ignored| {
+            format!(
+                "the broker does not acknowledge a message with QoS {} on `{}`",
+                ignored.qos.number(),
+                shown(&ignored.topic)
+            )
+        });
+        self.link.status.set_warning(warning.or_else(|| self.refused_subscription.clone()));
     }
 
     fn receive(&mut self, publish: &Publish<'_>, out: &mut Outbox) {
