@@ -160,11 +160,15 @@ pub(crate) fn note_signers(
 /// Returns whether any certificate in `path` is on an active list.
 pub(crate) fn is_revoked(path: &VerifiedPath<'_>, lists: &[RevocationList]) -> bool {
     let end: &Cert<'_> = path.end_entity();
-    let mut certificates = std::iter::once(end).chain(path.intermediate_certificates());
-    certificates.any(|certificate| {
-        let counts = |list: &&RevocationList| list.has_signer() && list.issuer == certificate.issuer();
-        let lists: Vec<&RevocationList> = lists.iter().filter(counts).collect();
-        let newest = lists.iter().filter(|list| !lists.iter().any(|other| list.is_replaced_by(other)));
-        newest.into_iter().any(|list| list.serials.contains(certificate.serial()))
-    })
+    std::iter::once(end)
+        .chain(path.intermediate_certificates())
+        .any(|certificate| is_listed(certificate, lists))
+}
+
+/// Returns whether `certificate` is on an active list.
+pub(crate) fn is_listed(certificate: &Cert<'_>, lists: &[RevocationList]) -> bool {
+    let counts = |list: &&RevocationList| list.has_signer() && list.issuer == certificate.issuer();
+    let lists: Vec<&RevocationList> = lists.iter().filter(counts).collect();
+    let newest = lists.iter().filter(|list| !lists.iter().any(|other| list.is_replaced_by(other)));
+    newest.into_iter().any(|list| list.serials.contains(certificate.serial()))
 }

@@ -9,7 +9,7 @@ use webpki::{EndEntityCert, KeyUsage, VerifiedPath};
 use super::{TlsFileError, parse_certificates, read, trust_anchors};
 use crate::credential::{self, CredentialError};
 use crate::quic::provider;
-use crate::quic::revocation::{RevocationList, is_revoked, note_signers};
+use crate::quic::revocation::{RevocationList, is_listed, is_revoked, note_signers};
 
 /// The CAs that a server trusts to sign client certificates, and their revocation lists.
 ///
@@ -63,7 +63,8 @@ impl ClientAuthorities {
         let leaf = EndEntityCert::try_from(leaf).map_err(|cause| certificate_error(&cause))?;
         let not_revoked = |path: &VerifiedPath<'_>| {
             note_signers(path, &self.lists, self.algorithms);
-            if is_revoked(path, &self.lists) { Err(webpki::Error::CertRevoked) } else { Ok(()) }
+            let is_refused = is_revoked(path, &self.lists) || self.is_revoked_anchor(path.anchor());
+            if is_refused { Err(webpki::Error::CertRevoked) } else { Ok(()) }
         };
         let usage = KeyUsage::client_auth();
         leaf.verify_for_usage(
@@ -96,6 +97,19 @@ impl ClientAuthorities {
             }
         }
         warnings
+    }
+
+    /// Returns whether `anchor` is an intermediate CA that its issuer has revoked. A path ends at the first CA
+    /// from the file, so it does not contain that CA's certificate.
+    fn is_revoked_anchor(&self, anchor: &TrustAnchor<'_>) -> bool {
+        let is_revoked_intermediate = |der: &CertificateDer<'_>| {
+            EndEntityCert::try_from(der).is_ok_and(|certificate| {
+                certificate.issuer() != certificate.subject() && is_listed(&certificate, &self.lists)
+            })
+        };
+        // The file may also hold a reissued certificate for the same key.
+        let known = self.anchors.iter().zip(&self.certificates);
+        known.filter(|(known, _)| *known == anchor).all(|(_, der)| is_revoked_intermediate(der))
     }
 
     fn add_lists(&mut self, path: &Path, content: &[u8]) -> Result<(), TlsFileError> {
@@ -203,6 +217,21 @@ mod tests {
         assert!(authorities.warnings(NOW)[0].contains("`Authority 2` has no effect"));
         assert_eq!(verify(&authorities, &lost), Err(CertificateError::Revoked));
         assert_eq!(authorities.warnings(NOW), [""; 0]);
+    }
+
+    #[test]
+    fn revoked_intermediate_is_refused_even_if_the_ca_file_has_it() {
+        let ca = TestAuthority::new(1);
+        // A list names the serial number of an identity, so give that number to the intermediate.
+        let listed = ca.issue(Dates::Good);
+        let serial = crate::identity::certificate_params(&listed.id()).serial_number;
+        let revoked = ca.below(2, 2, |params| params.serial_number = serial);
+        let other = ca.below(3, 3, |_| ());
+        let bundle = [&ca, &revoked, &other].map(|authority| pem("CERTIFICATE", &authority.root)).concat();
+        let authorities = load(&bundle, Some(&ca.list(2026, &[&listed])[..])).unwrap();
+        assert_eq!(verify(&authorities, &revoked.issue(Dates::Good)), Err(CertificateError::Revoked));
+        assert_eq!(verify(&authorities, &other.issue(Dates::Good)), Ok(()));
+        assert_eq!(verify(&authorities, &ca.issue(Dates::Good)), Ok(()));
     }
 
     #[test]
