@@ -132,9 +132,17 @@ impl Rights {
     pub(crate) fn allows(&self, right: Right, name: &str) -> bool {
         let generation = self.shared.node.operator().policy_generation();
         let is_internal = matches!(right, Right::Call | Right::Register) && name == SESSIONS_PROCEDURE;
+        let filter = self.client.as_ref().and_then(|_| without_dollar_topics(name));
+        let name = filter.as_deref().unwrap_or(name);
         // Generation 0 means that there has never been a policy.
         !is_internal && (generation == 0 || self.shared.decide(generation, self.client.as_ref(), right, name))
     }
+}
+
+/// Rewrites an MQTT filter's leading wildcard as the policy's `+`, since neither matches a `$` topic. Returns `None` if
+/// there is no such wildcard.
+fn without_dollar_topics(pattern: &str) -> Option<String> {
+    if pattern == "#" { Some("+.#".into()) } else { pattern.strip_prefix('*').map(|rest| format!("+{rest}")) }
 }
 
 impl UserRights {
@@ -246,6 +254,20 @@ mod tests {
         assert!(!may(Right::Publish, "home.door") && may(Right::Call, "home.door"));
         let forbidden = rights.check(Right::Publish, "home.door").unwrap_err().to_string();
         assert_eq!(forbidden, "the policy does not allow the user `anna` to publish `home.door`");
+        node.shutdown().await;
+    }
+
+    #[tokio::test]
+    async fn an_mqtt_wildcard_needs_no_right_to_dollar_topics() {
+        let policy = Policy::parse("test", "[user.anna]\nsubscribe = [\"+/#\"]\n").unwrap();
+        let node = Node::builder().listen("127.0.0.1:0").policy(policy).start().await.unwrap();
+        let [mqtt, http] = ["lamp", ""].map(|id| Rights::new(&node, "anna").with_client(id));
+        for pattern in ["#", "*", "*.door"] {
+            assert!(mqtt.allows(Right::Subscribe, pattern), "{pattern}");
+            assert!(!http.allows(Right::Subscribe, pattern), "{pattern}");
+        }
+        assert!(mqtt.check_subscription("-_24other.#").is_err());
+        assert_eq!(mqtt.readable_parts("*.door"), ["*.door"]);
         node.shutdown().await;
     }
 

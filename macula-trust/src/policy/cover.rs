@@ -5,8 +5,17 @@
 //! must have wildcards in those positions, so it also matches every other name of the same *shape*. Shapes
 //! differ only in the number of segments that each `#` expands to. [`uncovered`] enumerates them segment by
 //! segment, merging shapes that the rules cannot distinguish.
+//!
+//! A pattern may start with [`PLUS`]. A leading `*` or `#` is therefore represented by a segment that starts with
+//! `$`, which the fewest rules match, and a leading `+` by itself.
 
 use macula_proto::limits::NAME_SEGMENTS_MAX;
+
+/// The wildcard for a first segment that does not start with `$` (MQTT 5, section 4.7.2).
+pub(super) const PLUS: &str = "+";
+
+/// The canonical spelling of `$`.
+const DOLLAR: &str = "-_24";
 
 /// Maximum number of prefixes that a search visits. A pattern that needs more is treated as not covered, which takes
 /// many `#` in the pattern and rules that tell their expansions apart.
@@ -31,6 +40,7 @@ type Positions = u64;
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Segment {
     Literal(Box<str>),
+    Plus,
     One,
     Many,
 }
@@ -38,6 +48,7 @@ enum Segment {
 impl Segment {
     fn of(text: &str) -> Self {
         match text {
+            PLUS => Self::Plus,
             "*" => Self::One,
             "#" => Self::Many,
             literal => Self::Literal(literal.into()),
@@ -82,9 +93,10 @@ impl Rule {
             left &= left - 1;
             next |= match self.segments.get(position) {
                 Some(Segment::Literal(literal)) if segment == Some(&**literal) => 2 << position,
+                Some(Segment::Plus) if segment.is_some_and(matches_plus) => 2 << position,
                 Some(Segment::One) => 2 << position,
                 Some(Segment::Many) => 1 << position,
-                Some(Segment::Literal(_)) | None => 0,
+                Some(Segment::Literal(_) | Segment::Plus) | None => 0,
             };
         }
         self.skip_many(next)
@@ -227,6 +239,10 @@ impl Search<'_> {
         // A name has at least one segment.
         if shape.is_empty() { "*".into() } else { shape }
     }
+}
+
+pub(super) fn matches_plus(segment: &str) -> bool {
+    !segment.starts_with(DOLLAR)
 }
 
 fn is_wildcard(segment: &str) -> bool {

@@ -19,6 +19,7 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::registry::Registry;
 
+use super::cover::PLUS;
 use super::denial_log::DenialLog;
 use super::{Decision, Policy, Principal, Request, Right};
 use crate::realm_keys::RealmSealer;
@@ -165,7 +166,8 @@ impl NodeGate {
         }
         let Some(policy) = self.policy() else { return vec![names.to_owned()] };
         let parts = policy.rule_set(principal, roles.as_slice(), realm, right).parts(names);
-        parts.into_iter().flatten().collect()
+        // Subscriptions have no `+`.
+        parts.into_iter().flatten().map(|part| part.replace(PLUS, "*")).collect()
     }
 
     /// Returns whether `principal` has `right` to all those names of a pattern to which `other` has it.

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use super::cover::{PLUS, matches_plus};
+
 /// Maximum number of steps for one intersection. Only patterns with many `#` come near it.
 const STEPS_MAX: usize = 10_000;
 
@@ -46,6 +48,9 @@ impl<'a> Search<'a> {
             (Some("*"), Some(segment)) | (Some(segment), Some("*")) => {
                 self.append(segment, &one[1..], &other[1..]);
             }
+            (Some(PLUS), Some(segment)) | (Some(segment), Some(PLUS)) if matches_plus(segment) => {
+                self.append(segment, &one[1..], &other[1..]);
+            }
             (Some(left), Some(right)) if left == right => self.append(left, &one[1..], &other[1..]),
             _ => {}
         }
@@ -73,9 +78,9 @@ mod tests {
     proptest! {
         #[test]
         fn intersection_matches_the_common_names(
-            one in "[ab*#](\\.[ab*#]){0,3}",
-            other in "[ab*#](\\.[ab*#]){0,3}",
-            names in prop::collection::vec("[abx](\\.[abx]){0,4}", 32),
+            one in "([ab*#+]|-_24a)(\\.[ab*#]){0,3}",
+            other in "([ab*#+]|-_24a)(\\.[ab*#]){0,3}",
+            names in prop::collection::vec("([abx]|-_24[ax])(\\.[abx]){0,4}", 32),
         ) {
             let parts = intersection(&one, &other).unwrap();
             for name in &names {

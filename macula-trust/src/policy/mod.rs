@@ -23,7 +23,7 @@ use std::sync::Arc;
 
 use macula_proto::{Key, Realm};
 
-use self::cover::{Name, Rule, uncovered};
+use self::cover::{Name, PLUS, Rule, uncovered};
 use self::parser::Parser;
 use self::rule_set::{Resolved, RuleSet};
 use self::template::{Effect, Template};
@@ -191,7 +191,8 @@ impl Policy {
 
     /// Returns whether `principal` has `right` to a name, or to every name that a pattern matches.
     ///
-    /// `roles` are added to the roles that the policy file assigns, and usually come from a certificate.
+    /// `roles` are added to the roles that the policy file assigns, and usually come from a certificate. As in a
+    /// rule, a leading `+` matches any segment that does not start with `$`.
     pub fn allows(
         &self,
         principal: &Principal,
@@ -200,7 +201,7 @@ impl Policy {
         right: Right,
         name: &str,
     ) -> bool {
-        if name.contains(['*', '#']) {
+        if name.contains(['*', '#']) || name.starts_with(PLUS) {
             let rules = self.rule_set(principal, roles, realm, right);
             return rules.denying(name).is_none() && rules.missing(name).is_none();
         }

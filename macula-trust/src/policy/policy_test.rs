@@ -211,6 +211,41 @@ fn deny_rules_win_in_any_section() {
 }
 
 #[test]
+fn a_leading_plus_matches_no_dollar_topic() {
+    let policy = parse(
+        "[user.mqtt]\nsubscribe = ['+/#', '$SYS/uptime']\npublish = ['+', '+.door', 'a/+']\n\
+         [user.all]\nsubscribe = ['#']\n\
+         [user.dollar]\nsubscribe = ['*.#']\ndeny_subscribe = ['+/#']\n",
+    );
+    let realm = Realm::default();
+    for (user, right, names, is_allowed) in [
+        ("mqtt", Right::Subscribe, "home", true),
+        ("mqtt", Right::Subscribe, "home.#", true),
+        ("mqtt", Right::Subscribe, "+.#", true),
+        ("mqtt", Right::Subscribe, "-_24SYS.uptime", true),
+        ("mqtt", Right::Subscribe, "-_24SYS.load", false),
+        ("mqtt", Right::Subscribe, "#", false),
+        ("mqtt", Right::Subscribe, "*.door", false),
+        ("mqtt", Right::Publish, "home", true),
+        ("mqtt", Right::Publish, "-_24x", false),
+        ("mqtt", Right::Publish, "home.door", true),
+        ("mqtt", Right::Publish, "-_24x.door", false),
+        ("mqtt", Right::Publish, "a.-_24x", true),
+        ("all", Right::Subscribe, "-_24x.door", true),
+        ("dollar", Right::Subscribe, "-_24x.#", true),
+        ("dollar", Right::Subscribe, "home", false),
+        ("dollar", Right::Subscribe, "+", false),
+    ] {
+        let principal = Principal::User(user.into());
+        assert_eq!(policy.allows(&principal, &[], &realm, right, names), is_allowed, "{user} {names}");
+    }
+    let users = ["mqtt", "all"].map(|name| Principal::User(name.into()));
+    let [mqtt, all] = users.each_ref().map(|user| policy.rule_set(user, &[], &realm, Right::Subscribe));
+    assert!(mqtt.parts("-_24x.#").unwrap().is_empty());
+    assert!(all.includes(&mqtt, "#") && !mqtt.includes(&all, "#"));
+}
+
+#[test]
 fn partly_allowed_patterns_are_compared_by_their_allowed_names() {
     let policy = parse(
         "[user.wide]\nsubscribe = [\"#\"]\ndeny_subscribe = [\"a.secret.#\"]\n\

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use macula_proto::spelling::{canonical, push_level, readable};
 
-use super::cover::Rule;
+use super::cover::{PLUS, Rule};
 use super::{PolicyLoader, Principal};
 
 const USER: &str = "{user}";
@@ -23,7 +23,8 @@ pub(super) enum Effect {
 /// A rule whose placeholders, if any, have yet to be replaced.
 #[derive(Clone, Debug)]
 pub(super) struct Template {
-    /// The pattern in canonical spelling. Its placeholders are literal segments, which match no valid name.
+    /// The pattern in canonical spelling, except for a leading `+`. Its placeholders are literal segments, which match
+    /// no valid name.
     pub(super) rule: Rule,
     /// The pattern as shown in messages.
     pub(super) text: String,
@@ -35,8 +36,12 @@ impl Template {
         let separator = if text.contains('/') { "/" } else { "." };
         let written: Vec<&str> = text.split(separator).collect();
         written.iter().try_for_each(|segment| check_placeholder(segment))?;
-        let sample: Vec<&str> =
+        let starts_with_plus = written[0] == PLUS;
+        let mut sample: Vec<&str> =
             written.iter().map(|segment| if is_placeholder(segment) { "x" } else { *segment }).collect();
+        if starts_with_plus {
+            sample[0] = "x";
+        }
         let sample = sample.join(separator);
         let sample = canonical(&sample);
         let quoted = format!("`{}`", text.escape_debug());
@@ -44,6 +49,9 @@ impl Template {
         let mut segments: Vec<&str> = sample.split('.').collect();
         if segments.len() != written.len() {
             return Err(format!("{quoted}: `+` and `#` must be whole levels of an MQTT filter"));
+        }
+        if starts_with_plus {
+            segments[0] = PLUS;
         }
         let mut has_placeholder = false;
         for (segment, written) in segments.iter_mut().zip(written) {
