@@ -117,6 +117,7 @@ user ben
 topic read #
 topic write +/door
 topic deny cmnd/#
+topic read $aws/door
 user dr. who
 topic write v1.0
 pattern readwrite cmnd/%c
@@ -133,11 +134,9 @@ pattern readwrite open/#
 pattern deny open/%u
 pattern deny tele/x%c/#
 pattern write by-%c
-user ben
-topic read $aws/door
 ";
 
-const TOPICS: [&str; 18] = [
+const TOPICS: [&str; 20] = [
     "open",
     "open/door",
     "open/anna",
@@ -156,6 +155,8 @@ const TOPICS: [&str; 18] = [
     "v1.0",
     "v1/0",
     "$aws/door",
+    "$aws/lamp",
+    "$other/door",
 ];
 
 #[test]

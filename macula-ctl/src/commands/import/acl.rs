@@ -17,11 +17,10 @@ use super::listeners::Access;
 use super::passwords::{ANONYMOUS, is_valid_name};
 use crate::error::CliError;
 
-/// Generates the policy, if there is an ACL file. `bridged` lists the local topic filters of the bridges.
+/// Generates the policy, if there is an ACL file.
 pub(super) fn convert(
     access: &Access,
     users: &[String],
-    bridged: &[String],
     conversion: &mut Conversion,
 ) -> Result<(), CliError> {
     let Some(file) = &access.acl_file else { return Ok(()) };
@@ -29,7 +28,6 @@ pub(super) fn convert(
     acl.users.extend(users.iter().cloned());
     acl.replace_partial_placeholders(conversion);
     acl.remove_ineffective_denials();
-    acl.exclude_dollar_topics(bridged, conversion);
     acl.exclude_unsafe_users(conversion);
     acl.note_overridden_rules(conversion);
     conversion.policy_file = Some(conversion.add_file("policy.toml", acl.policy(), false));
@@ -58,8 +56,6 @@ struct Rule {
 enum Origin {
     Topic,
     Pattern,
-    /// A deny rule that keeps a leading wildcard from matching `$` topics.
-    Dollar,
 }
 
 /// One level of a topic filter.
@@ -68,7 +64,9 @@ enum Level {
     Text(String),
     /// `+`
     One,
-    /// `#`
+    /// Like `+`, but also matches a first level that starts with `$`.
+    Any,
+    /// `#`, which is never the first level.
     Rest,
     /// `%u`
     User,
@@ -121,7 +119,7 @@ impl Acl {
                     &rule.directive,
                     "a placeholder must be a whole level, so any level is denied there",
                 );
-                self.rules.push(rule.with_partial_levels(|_| Level::One));
+                self.rules.push(rule.with_partial_levels(|_| Level::Any));
             } else if rule.levels.iter().any(has_client) {
                 conversion.note(&rule.directive, "`%c` must be a whole level, so this rule allows nothing");
             } else {
@@ -146,35 +144,6 @@ impl Acl {
         });
     }
 
-    /// Denies the `$` topics in use to leading wildcards, which match them in a policy but not in MQTT.
-    fn exclude_dollar_topics(&mut self, bridged: &[String], conversion: &mut Conversion) {
-        let bridged = bridged.iter().filter_map(|filter| filter.split('/').next());
-        let roots = self.rules.iter().filter_map(Rule::dollar_root).chain(bridged).chain(["$SYS"]);
-        let roots: BTreeSet<&str> = roots.filter(|root| root.starts_with('$')).collect();
-        let allowing = || self.rules.iter().filter(|rule| !rule.is_deny);
-        let mut denials = Vec::new();
-        for rule in allowing().filter(|rule| rule.has_leading_wildcard()) {
-            let consequence =
-                "its wildcard also matches `$` topics that no rule or bridge names, except `$SYS`";
-            conversion.note(&rule.directive, consequence);
-            for root in &roots {
-                let root = Level::Text((*root).to_owned());
-                let whole_tree = [root.clone(), Level::Rest];
-                let is_allowed_anyway = allowing().any(|other| {
-                    other.right == rule.right
-                        && other.levels == whole_tree
-                        && (other.user.is_none() || other.user == rule.user)
-                });
-                if !is_allowed_anyway {
-                    let rest = &rule.levels[usize::from(rule.levels[0] == Level::One)..];
-                    let levels = [&[root][..], rest].concat();
-                    denials.push(Rule { origin: Origin::Dollar, is_deny: true, levels, ..rule.clone() });
-                }
-            }
-        }
-        self.rules.extend(denials);
-    }
-
     /// Denies the `pattern` rules to users whose names mosquitto does not substitute as one level.
     fn exclude_unsafe_users(&mut self, conversion: &mut Conversion) {
         let is_shared = |rule: &&Rule| rule.origin == Origin::Pattern && !rule.is_deny;
@@ -190,22 +159,10 @@ impl Acl {
 
     /// Reports the rules that lose to a deny rule in the policy, although they win in mosquitto.
     fn note_overridden_rules(&self, conversion: &mut Conversion) {
-        for rule in self.rules.iter().filter(|rule| !rule.is_deny) {
-            for denial in self.rules.iter().filter(|denial| denial.is_deny && denial.overlaps(rule)) {
-                let line = denial.directive.line;
-                let consequence = match denial.origin {
-                    Origin::Dollar if rule.dollar_root().is_some() => {
-                        format!("does not apply to users of the wildcard in line {line}")
-                    }
-                    Origin::Pattern if rule.origin == Origin::Topic => {
-                        format!("line {line} now overrides it")
-                    }
-                    _ if rule.dollar_root().is_some() && denial.has_leading_wildcard() => {
-                        format!("line {line} now overrides it")
-                    }
-                    _ => continue,
-                };
-                conversion.note(&rule.directive, consequence);
+        let is_shared_denial = |rule: &&Rule| rule.origin == Origin::Pattern && rule.is_deny;
+        for rule in self.rules.iter().filter(|rule| rule.origin == Origin::Topic && !rule.is_deny) {
+            for denial in self.rules.iter().filter(is_shared_denial).filter(|denial| denial.overlaps(rule)) {
+                conversion.note(&rule.directive, format!("line {} now overrides it", denial.directive.line));
             }
         }
     }
@@ -264,6 +221,10 @@ impl Rule {
                 _ => Level::Text(text.into()),
             });
         }
+        // In a policy, `#` also matches `$` topics, but `+/#` does not.
+        if levels == [Level::Rest] {
+            levels.insert(0, Level::One);
+        }
         let rule = |right: &Right| Self {
             directive: directive.clone(),
             origin,
@@ -283,43 +244,36 @@ impl Rule {
         Self { levels: self.levels.iter().map(level).collect(), ..self.clone() }
     }
 
-    fn has_leading_wildcard(&self) -> bool {
-        matches!(self.levels[0], Level::One | Level::Rest)
-    }
-
-    /// Returns the first level if it starts with `$`.
-    fn dollar_root(&self) -> Option<&str> {
-        match &self.levels[0] {
-            Level::Text(text) if text.starts_with('$') => Some(text.as_str()),
-            _ => None,
-        }
-    }
-
     /// Returns whether both rules can apply to the same request.
     fn overlaps(&self, other: &Self) -> bool {
         let share_user = self.user.is_none() || other.user.is_none() || self.user == other.user;
-        share_user && self.right == other.right && share_topic(&self.levels, &other.levels)
+        let is_hidden = matches!(
+            (&self.levels[0], &other.levels[0]),
+            (Level::One, Level::Text(root)) | (Level::Text(root), Level::One) if root.starts_with('$')
+        );
+        share_user && self.right == other.right && !is_hidden && share_topic(&self.levels, &other.levels)
     }
 
     /// Formats the filter for a policy, in MQTT spelling where that is unambiguous.
     fn pattern(&self) -> String {
         let needs_escape = |c: char| c.is_control() || matches!(c, '{' | '}' | '+' | '#' | '/');
         let is_plain = |level: &Level| !matches!(level, Level::Text(text) if text.contains(needs_escape));
-        let is_mqtt = self.levels.len() > 1 && self.levels.iter().all(is_plain);
-        let segment = |level: &Level| match level {
+        let is_mqtt =
+            self.levels.len() > 1 && self.levels[0] != Level::Any && self.levels.iter().all(is_plain);
+        let segment = |(at, level): (usize, &Level)| match level {
             Level::Text(text) | Level::Partial(text) if is_mqtt => text.clone(),
             Level::Text(text) | Level::Partial(text) => {
                 let mut escaped = String::new();
                 push_level(text, &mut escaped);
                 escaped
             }
-            Level::One if is_mqtt => "+".to_owned(),
-            Level::One => "*".to_owned(),
+            Level::One if at == 0 => "+".to_owned(),
+            Level::One | Level::Any => if is_mqtt { "+" } else { "*" }.to_owned(),
             Level::Rest => "#".to_owned(),
             Level::User => "{user}".to_owned(),
             Level::Client => "{client}".to_owned(),
         };
-        self.levels.iter().map(segment).collect::<Vec<_>>().join(if is_mqtt { "/" } else { "." })
+        self.levels.iter().enumerate().map(segment).collect::<Vec<_>>().join(if is_mqtt { "/" } else { "." })
     }
 }
 

@@ -10,11 +10,10 @@ use crate::error::CliError;
 /// The `bridge_capath` that stands for the system's authorities, which are a bridge's default.
 const SYSTEM_AUTHORITIES: &str = "/etc/ssl/certs";
 
-/// Generates the links file if there are bridges, and returns their local topic filters.
-pub(super) fn convert(sections: Vec<Section>, conversion: &mut Conversion) -> Result<Vec<String>, CliError> {
+/// Generates the links file if there are bridges.
+pub(super) fn convert(sections: Vec<Section>, conversion: &mut Conversion) -> Result<(), CliError> {
     let mut names: Vec<String> = Vec::new();
     let mut tables = Vec::new();
-    let mut filters: Vec<String> = Vec::new();
     for mut section in sections {
         let Some(connection) = section.take("connection") else { continue };
         if let Some(key) = section.take_all(&["bridge_psk", "bridge_identity"]).first() {
@@ -25,7 +24,7 @@ pub(super) fn convert(sections: Vec<Section>, conversion: &mut Conversion) -> Re
         let mut bridge = Bridge { connection, section, name: &name, table: Table::default() };
         bridge.convert_address(conversion)?;
         bridge.convert_session(conversion)?;
-        filters.extend(bridge.convert_topics()?);
+        bridge.convert_topics()?;
         conversion.note_rest(&bridge.section);
         tables.push(format!("[bridge.{name}]\n{}", bridge.table));
         names.push(name);
@@ -34,7 +33,7 @@ pub(super) fn convert(sections: Vec<Section>, conversion: &mut Conversion) -> Re
         let path = conversion.add_file("links.toml", tables.join("\n"), false);
         conversion.gateway.set_path("links_file", Some(path.as_path()));
     }
-    Ok(filters)
+    Ok(())
 }
 
 /// Derives a name that is valid for a table and a file, and is not in `taken`.
@@ -147,11 +146,9 @@ impl Bridge<'_> {
         Ok(())
     }
 
-    /// Converts the lines `topic FILTER [DIRECTION [QOS [LOCAL_PREFIX [REMOTE_PREFIX]]]]`, and returns the
-    /// local filters.
-    fn convert_topics(&mut self) -> Result<Vec<String>, CliError> {
+    /// Converts the lines `topic FILTER [DIRECTION [QOS [LOCAL_PREFIX [REMOTE_PREFIX]]]]`.
+    fn convert_topics(&mut self) -> Result<(), CliError> {
         let mut mappings = Vec::new();
-        let mut filters = Vec::new();
         for topic in self.section.take_all(&["topic"]) {
             let fields = topic_fields(&topic.value);
             let field = |at: usize, default: &'static str| fields.get(at).copied().unwrap_or(default);
@@ -172,13 +169,12 @@ impl Bridge<'_> {
                 }
             }
             mappings.push(format!("{{ {mapping} }}"));
-            filters.push(format!("{}{filter}", field(3, "")));
         }
         if mappings.is_empty() {
             return Err(self.connection.invalid("needs a `topic`"));
         }
         self.table.set_list("topics", &mappings);
-        Ok(filters)
+        Ok(())
     }
 }
 

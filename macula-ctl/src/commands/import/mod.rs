@@ -107,8 +107,8 @@ fn convert(source: &Path, directory: &Path) -> Result<(Conversion, Option<Socket
     let mut conversion = Conversion { directory: directory.into(), ..Conversion::default() };
     let listeners = listeners::convert(&mut config, &mut conversion)?;
     let users = passwords::convert(&listeners.access, &mut conversion)?;
-    let bridged = bridges::convert(config.bridges, &mut conversion)?;
-    acl::convert(&listeners.access, &users, &bridged, &mut conversion)?;
+    bridges::convert(config.bridges, &mut conversion)?;
+    acl::convert(&listeners.access, &users, &mut conversion)?;
     limits::convert(&mut config.global, &mut conversion)?;
     conversion.note_rest(&config.global);
     conversion.notes.sort();

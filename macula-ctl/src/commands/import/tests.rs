@@ -195,8 +195,7 @@ publish = ["my room/+"]
 subscribe = ["open/#"]
 
 [user."ben"]
-deny_subscribe = ["$SYS/#"]
-subscribe = ["#"]
+subscribe = ["+/#"]
 "##;
     assert!(imported.file("policy.toml").ends_with(expected), "{}", imported.file("policy.toml"));
     imported.assert_note("acl:6: user", "reserved");
@@ -210,8 +209,26 @@ fn narrowed_acl_rules_are_reported() {
     );
     imported.assert_note("acl:3: pattern", "allows nothing");
     imported.assert_note("acl:6: topic", "line 2 now overrides it");
-    imported.assert_note("acl:7: topic", "wildcard in line 6");
+    assert!(!imported.notes.concat().contains("acl:7:"), "{:#?}", imported.notes);
     assert!(imported.file("policy.toml").ends_with("[user.\"ben\"]\npublish = [\"by-ben\"]\n"));
+}
+
+#[test]
+fn leading_wildcards_exclude_dollar_topics_unless_they_replace_a_denied_level() {
+    let imported =
+        import_acl("pattern read $a/#\npattern deny $%c/+\nuser anna\ntopic write +\ntopic write +/{x}/+\n");
+    let expected = r#"
+[all_users]
+deny_subscribe = ["*.*"]
+subscribe = ["$a/#"]
+
+[user."anna"]
+publish = [
+  "+",
+  "+.-_7bx-_7d.*",
+]
+"#;
+    assert!(imported.file("policy.toml").ends_with(expected), "{}", imported.file("policy.toml"));
 }
 
 #[test]
