@@ -44,4 +44,5 @@ mod users;
 
 pub use error::GatewayError;
 pub use gateway::{WithGateway, open};
+pub use links::check_links_file;
 pub use users::{UsersError, UsersFile};

@@ -76,6 +76,20 @@ fn files_are_replaced_only_with_consent_and_all_together() {
 }
 
 #[test]
+fn bridges_are_validated_before_files_are_kept() {
+    let bridge = "connection cloud\naddress 127.0.0.1:1\nremote_username house\nremote_password secret\n\
+                  bridge_protocol_version mqttv50\nkeepalive_interval 30\nbridge_max_packet_size 1000\n\
+                  cleansession true\ntry_private false\ntopic # both 1 a/ b/\ntopic \"\" in 0 here there\n";
+    let outcome = House::new(bridge, None).import(&[]);
+    assert_eq!(outcome.code(), 0, "{outcome:?}");
+
+    let house = House::new(&format!("{bridge}topic $share/g/jobs in\n"), None);
+    let outcome = house.import(&[]);
+    assert!(outcome.code() == 2 && outcome.stderr().contains("shared subscriptions"), "{outcome:?}");
+    assert!(!house.path("new").exists());
+}
+
+#[test]
 fn retained_messages_survive_the_takeover_of_the_port_needs_mosquitto() {
     // More messages than mosquitto queues for a client that acknowledges them one by one.
     let house = House::new("max_queued_messages 100\n", None);

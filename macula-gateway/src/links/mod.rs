@@ -129,6 +129,14 @@ impl Links {
     }
 }
 
+/// Checks a links file and the files that it refers to, without connecting to anything.
+///
+/// # Errors
+/// Describes the first mistake, with its line number.
+pub fn check_links_file(path: &std::path::Path) -> Result<(), String> {
+    file::read(path, &macula::Realm::default()).map(drop)
+}
+
 /// Applies changes to the links file. If the file is invalid, the current links keep running.
 ///
 /// Must be called on the gateway's runtime.

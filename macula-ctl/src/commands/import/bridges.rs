@@ -32,6 +32,7 @@ pub(super) fn convert(sections: Vec<Section>, conversion: &mut Conversion) -> Re
     if !tables.is_empty() {
         let path = conversion.add_file("links.toml", tables.join("\n"), false);
         conversion.gateway.set_path("links_file", Some(path.as_path()));
+        conversion.links_file = Some(path);
     }
     Ok(())
 }

@@ -18,6 +18,7 @@ pub(super) struct Conversion {
     /// The keys of the `[pubsub]` section.
     pub(super) pubsub: Table,
     pub(super) policy_file: Option<PathBuf>,
+    pub(super) links_file: Option<PathBuf>,
     pub(super) files: Vec<GeneratedFile>,
     pub(super) notes: Vec<Note>,
 }

@@ -18,6 +18,7 @@ mod retained;
 mod tests;
 mod transaction;
 
+use std::fmt::Display;
 use std::io::{self, IsTerminal as _};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf, absolute};
@@ -77,6 +78,10 @@ async fn mosquitto(args: &ImportMosquitto) -> Result<Report, CliError> {
     transaction.create_directory(&data_dir)?;
     for file in &conversion.files {
         transaction.write(file)?;
+    }
+    // The node would start with an invalid links file, but without any of its bridges.
+    if let Some(path) = &conversion.links_file {
+        macula_gateway::check_links_file(path).map_err(invalid_result)?;
     }
     let node = start_private_node(&config_file, &config_text(&conversion, &data_dir, None)).await?;
     // The configuration is written last, so that an interrupted import cannot start a node in an open mesh.
@@ -168,9 +173,7 @@ async fn start_private_node(config_file: &Path, text: &str) -> Result<Node, CliE
     let sources = || RawConfig::new().text(config_file, text).set("node.address", "127.0.0.1:0");
     let errors = sources().check().errors;
     if !errors.is_empty() {
-        let message =
-            format!("nothing was written, because the result is invalid:\n{}", ConfigErrors(errors));
-        return Err(CliError::usage(message, "correct the corresponding mosquitto setting and import again"));
+        return Err(invalid_result(ConfigErrors(errors)));
     }
     let config = sources().build().map_err(|errors| misconfigured(&errors))?;
     let failed = |error: StartError| {
@@ -190,6 +193,11 @@ async fn start_private_node(config_file: &Path, text: &str) -> Result<Node, CliE
         ));
     }
     Ok(node)
+}
+
+fn invalid_result(errors: impl Display) -> CliError {
+    let message = format!("nothing was written, because the result is invalid:\n{errors}");
+    CliError::usage(message, "correct the corresponding mosquitto setting and import again")
 }
 
 /// Quotes a word for a POSIX shell, if necessary.
