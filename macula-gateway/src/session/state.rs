@@ -273,7 +273,9 @@ impl Session {
         for (message, quality) in given.into_iter().map(|at| &found.values[at]) {
             state.queue_retained(wanted, message.clone(), *quality);
         }
-        state.deferred.replace(&wanted.pattern, &found.deferred);
+        let readable: Vec<_> =
+            found.deferred.iter().filter(|value| state.may_read(value.topic())).cloned().collect();
+        state.deferred.replace(&wanted.pattern, &readable);
         for Held { incoming, message } in held {
             state.take(incoming, &message);
         }
