@@ -27,6 +27,7 @@ pub(super) fn convert(
     let mut acl = Acl::read(file, access, conversion)?;
     acl.users.extend(users.iter().cloned());
     acl.replace_partial_placeholders(conversion);
+    acl.restrict_sys_writes();
     acl.remove_ineffective_denials();
     acl.exclude_unsafe_users(conversion);
     acl.note_overridden_rules(conversion);
@@ -131,6 +132,28 @@ impl Acl {
                 }
             }
         }
+    }
+
+    /// Narrows write rules for topics that start with `$SYS` to the states of bridges, as mosquitto does.
+    fn restrict_sys_writes(&mut self) {
+        let text = |level: &str| Level::Text(level.into());
+        let states = [text("$SYS"), text("broker"), text("connection"), Level::One, text("state")];
+        self.rules.retain_mut(|rule| {
+            let is_sys = matches!(&rule.levels[0], Level::Text(root) if root.starts_with("$SYS"));
+            if !is_sys || rule.is_deny || rule.right != Right::Publish {
+                return true;
+            }
+            if !share_topic(&rule.levels, &states) {
+                return false;
+            }
+            let narrower = |(at, state): (usize, &Level)| match rule.levels.get(at) {
+                None | Some(Level::One | Level::Rest) => state.clone(),
+                Some(own) => own.clone(),
+            };
+            let levels = states.iter().enumerate().map(narrower).collect();
+            rule.levels = levels;
+            true
+        });
     }
 
     /// Removes each `pattern deny` that limits no other `pattern`, so that it cannot override `topic` rules.

@@ -232,6 +232,14 @@ publish = [
 }
 
 #[test]
+fn only_bridge_states_are_writable_in_sys() {
+    let imported =
+        import_acl("user anna\ntopic $SYS/#\ntopic write $SYS/broker/uptime\ntopic write $SYSTEM/#\n");
+    let expected = "publish = [\"$SYS/broker/connection/+/state\"]\nsubscribe = [\"$SYS/#\"]\n";
+    assert!(imported.file("policy.toml").ends_with(expected), "{}", imported.file("policy.toml"));
+}
+
+#[test]
 fn bridges_keep_their_mappings_and_hide_their_passwords() {
     let conf = "connection my.cloud\naddress broker.example.org:8883 spare.example.org\n\
                 bridge_cafile ca.pem\nremote_username house\nremote_password a # secret\n\
