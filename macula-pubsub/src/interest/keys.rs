@@ -333,23 +333,34 @@ impl AtKey {
     /// membership flags, and finally replaces all ungrouped patterns by one that covers them.
     fn encode(&self) -> Option<Bytes> {
         let is_listed = |pattern: &Pattern| !self.unlisted.contains(pattern);
-        if !self.overflow.is_empty() {
+        if self.needs_pages() {
             return self.encode_with_overflow(self.plain.keys().any(is_listed));
         }
-        if self.grouped.is_empty() && !self.plain.keys().any(is_listed) {
+        if self.grouped.is_empty() && self.overflow.is_empty() && !self.plain.keys().any(is_listed) {
             return None;
         }
-        let wants =
-            || self.wants.keys().filter(|want| want.group.is_some() || is_listed(&want.pattern)).cloned();
+        let wants = || {
+            let listed = self.wants.keys().filter(|want| want.group.is_some() || is_listed(&want.pattern));
+            listed.chain(self.overflow.wants()).cloned()
+        };
         let all = || (self.wants.len() <= WANTS_TRIED_MAX).then(wants);
-        let patterns = || self.with_groups(self.plain.keys().filter(|pattern| is_listed(pattern)));
+        let patterns = || self.with_all_groups(self.plain.keys().filter(|pattern| is_listed(pattern)));
         let unfiltered = || (self.plain.len() <= INTEREST_PATTERNS_MAX).then(patterns);
         let encoded = all()
             .and_then(|wants| encode(wants, &self.trees))
             .or_else(|| encode(unfiltered()?, &self.trees))
             .or_else(|| encode(unfiltered()?, &BTreeSet::new()))
-            .or_else(|| self.encode_covering());
-        Some(encoded.expect("`add` rejects interests that do not fit with the covering pattern"))
+            .or_else(|| self.encode_all_groups());
+        Some(encoded.expect("the queue groups fit with the covering pattern unless they need pages"))
+    }
+
+    /// Returns whether the record has to refer to pages.
+    ///
+    /// A group is put on a page before the record is full, to leave room for the reference. As long as all groups
+    /// fit in the record, it lists them instead, so that publishers of older releases find them.
+    fn needs_pages(&self) -> bool {
+        !self.overflow.is_empty()
+            && (self.overflow.wants().len() > INTEREST_PATTERNS_MAX || self.encode_all_groups().is_none())
     }
 
     /// Encodes a record that refers to pages.
@@ -368,7 +379,20 @@ impl AtKey {
         encode(self.with_groups([&self.covering]), &BTreeSet::new())
     }
 
-    /// Returns an unfiltered interest for each pattern in `plain`, followed by all queue group interests.
+    /// Like [`encode_covering`](Self::encode_covering), but includes the groups on pages.
+    fn encode_all_groups(&self) -> Option<Bytes> {
+        encode(self.with_all_groups([&self.covering]), &BTreeSet::new())
+    }
+
+    /// Like [`with_groups`](Self::with_groups), but includes the groups on pages.
+    fn with_all_groups<'a>(
+        &'a self,
+        plain: impl IntoIterator<Item = &'a Pattern>,
+    ) -> impl Iterator<Item = Want> {
+        self.with_groups(plain).chain(self.overflow.wants().cloned())
+    }
+
+    /// Returns an unfiltered interest for each pattern in `plain`, followed by the queue groups that are on no page.
     fn with_groups<'a>(&'a self, plain: impl IntoIterator<Item = &'a Pattern>) -> impl Iterator<Item = Want> {
         let plain =
             plain.into_iter().map(|pattern| Want { pattern: pattern.clone(), filter: None, group: None });

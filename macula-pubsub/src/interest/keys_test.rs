@@ -228,6 +228,26 @@ fn groups_of_any_shape_are_found() {
 }
 
 #[test]
+fn groups_that_fit_in_one_record_are_all_listed_in_it() {
+    let realm = Realm::default();
+    let mut interests = Interests::default();
+    let key = announced_at(&realm, &pattern("a.b"));
+    let group = |n: usize| want_in("a.b", &format!("group-{n:03}"));
+    let fits = |count: usize| encode((0..count).map(group).chain([want("a.b")]), &BTreeSet::new()).is_some();
+    let count = (1..200).take_while(|count| fits(*count)).count();
+    for n in 0..count {
+        interests.add(&realm, &group(n)).unwrap();
+    }
+    let whole = encode((0..count).map(group), &BTreeSet::new());
+    assert_eq!(interests.value(&key), whole);
+
+    interests.add(&realm, &group(count)).unwrap();
+    assert_eq!(resolve(&interests, "a.b"), ((0..=count).map(group).collect(), 1));
+    interests.remove(&realm, &group(count));
+    assert_eq!(interests.value(&key), whole);
+}
+
+#[test]
 fn older_publisher_sees_overflowing_groups_as_an_ordinary_subscription() {
     let realm = Realm::default();
     let mut interests = Interests::default();

@@ -85,6 +85,11 @@ impl Overflow {
         self.placements.is_empty()
     }
 
+    /// Iterates over the interests on all pages.
+    pub(super) fn wants(&self) -> impl ExactSizeIterator<Item = &Want> {
+        self.placements.keys()
+    }
+
     /// Returns the key of the page that lists `want`, if any.
     pub(super) fn page_of(&self, want: &Want) -> Option<Key> {
         self.placements.get(want).map(|placement| placement.page)
