@@ -138,6 +138,14 @@ fn pubsub(facts: &HealthFacts) -> HealthFinding {
         );
         return Finding::warning(name::PUBSUB, message, "upgrade these nodes");
     }
+    if !facts.outdated_publishers.is_empty() {
+        let message = format!(
+            "this node has more queue groups than older releases can find, so the groups may miss or duplicate \
+             messages from {}",
+            list(&facts.outdated_publishers)
+        );
+        return Finding::warning(name::PUBSUB, message, "upgrade these nodes");
+    }
     Finding::ok(name::PUBSUB, "responding")
 }
 

@@ -46,6 +46,8 @@ pub struct HealthFacts {
     /// Names of the nodes that have missed messages because their release does not support long topics or large
     /// payloads, each with the number of messages.
     pub outdated_subscribers: Vec<(String, u64)>,
+    /// Names of the connected nodes whose release cannot find all of this node's queue groups.
+    pub outdated_publishers: Vec<String>,
     /// Whether the node calls more procedures than it can cache.
     pub is_procedure_cache_thrashing: bool,
     /// Result of [`descriptors::shortage`](crate::probe::descriptors::shortage).

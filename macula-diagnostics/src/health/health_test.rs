@@ -22,6 +22,7 @@ fn healthy() -> HealthFacts {
         topic_cache_size: 100,
         is_topic_cache_thrashing: false,
         outdated_subscribers: Vec::new(),
+        outdated_publishers: Vec::new(),
         is_procedure_cache_thrashing: false,
         descriptor_shortage: None,
         policy_error: None,
@@ -177,4 +178,11 @@ fn outdated_subscribers_are_named() {
     assert_eq!(severity(&facts, name::PUBSUB), Severity::Warning);
     let health = Health::from_findings(&evaluate(&facts).findings);
     assert!(matches!(&health, Health::Degraded(why) if why.contains("shed has missed 3")), "{health:?}");
+}
+
+#[test]
+fn outdated_publishers_are_named() {
+    let facts = HealthFacts { outdated_publishers: vec!["shed".into()], ..healthy() };
+    let health = Health::from_findings(&evaluate(&facts).findings);
+    assert!(matches!(&health, Health::Degraded(why) if why.contains("messages from shed")), "{health:?}");
 }

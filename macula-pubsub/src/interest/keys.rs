@@ -203,6 +203,11 @@ impl Interests {
         self.keys.get(&announced_at(realm, &want.pattern))?.overflow.page_of(want)
     }
 
+    /// Returns whether any queue group can only be found through an overflow page.
+    pub(crate) fn needs_pages(&self) -> bool {
+        !self.pages.is_empty() && self.keys.values().any(AtKey::needs_pages)
+    }
+
     /// Removes a subscription and returns the key to update, in addition to its [page](Self::page_of).
     pub(crate) fn remove(&mut self, realm: &Realm, want: &Want) -> Key {
         let key = announced_at(realm, &want.pattern);

@@ -1,7 +1,7 @@
 //! Peers without [`Capabilities::LARGE_MESSAGES`].
 //!
 //! Such a peer silently drops a message with a long topic, and closes the connection when a frame is too large.
-//! Links therefore withhold these messages from it, and record that here.
+//! Links therefore withhold these messages from it, and record that here. Nor does it read overflow pages.
 
 use std::collections::BTreeMap;
 
@@ -29,6 +29,15 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         }
         missed.retain(|peer, _| !routes.is_gone(peer));
         missed.iter().map(|(peer, messages)| (*peer, *messages)).collect()
+    }
+
+    /// Returns the connected nodes whose release cannot find all of this node's queue groups, because there are too
+    /// many for one directory record. The groups may miss these nodes' messages, or get them more than once.
+    pub fn outdated_publishers(&self) -> Vec<NodeId> {
+        let needs_pages = self.inner.announcer.with(|interests| interests.needs_pages());
+        let peers = if needs_pages { self.inner.transport.peers() } else { Vec::new() };
+        let outdated = peers.iter().filter(|peer| !peer.capabilities.contains(Capabilities::LARGE_MESSAGES));
+        outdated.map(|peer| peer.id).collect()
     }
 }
 

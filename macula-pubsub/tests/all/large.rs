@@ -5,11 +5,11 @@ use std::time::Duration;
 use macula_proto::Capabilities;
 use macula_proto::limits::{LARGE_PAYLOAD_BYTES_MAX, NAME_SEGMENTS_MAX};
 use macula_pubsub::{
-    MissReason, Missed, Payload, PayloadError, PublishError, PublishOptions, SubscribeOptions,
+    MissReason, Missed, Payload, PayloadError, PublishError, PublishOptions, SubscribeOptions, Subscription,
 };
 use macula_transport::memory::MemoryConfig;
 
-use crate::mesh::{Mesh, Node, name, next, number, publish, realm, subscribe};
+use crate::mesh::{Mesh, Node, let_pass, name, next, number, publish, realm, subscribe};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -21,6 +21,11 @@ fn long_topic(last: &str) -> String {
 fn outdated_node(mesh: &mut Mesh, n: u8) -> Node {
     let capabilities = Capabilities::CURRENT.without(Capabilities::LARGE_MESSAGES);
     mesh.node_with(n, MemoryConfig { capabilities, ..MemoryConfig::from(n) })
+}
+
+async fn join(node: &Node, pattern: &str, group: &str) -> Subscription {
+    let options = SubscribeOptions::default().group(group).unwrap();
+    node.subscribe(&realm(), pattern.parse().unwrap(), options).await.unwrap()
 }
 
 #[tokio::test(start_paused = true)]
@@ -94,4 +99,22 @@ async fn size_limit_applies_only_to_the_publishing_node() {
     assert_eq!(next(&mut current).await.payload.len(), LARGE_PAYLOAD_BYTES_MAX);
     publish(&anna, "t", 2).await;
     assert_eq!((number(&mut outdated).await, number(&mut outdated).await), (1, 2));
+}
+
+#[tokio::test(start_paused = true)]
+async fn outdated_publisher_is_reported_while_groups_overflow() {
+    let mut mesh = Mesh::new();
+    let [anna] = mesh.nodes();
+    let bert = outdated_node(&mut mesh, 2);
+    let mut members = vec![join(&anna, "t", "first").await];
+    publish(&bert, "t", 0).await;
+    assert_eq!(number(&mut members[0]).await, 0);
+    assert!(anna.outdated_publishers().is_empty());
+    for n in 0..200 {
+        members.push(join(&anna, "t", &format!("group-{n}")).await);
+    }
+    assert_eq!(anna.outdated_publishers(), [mesh.id(2)]);
+    members.clear();
+    let_pass(Duration::from_secs(1)).await;
+    assert!(anna.outdated_publishers().is_empty());
 }

@@ -38,6 +38,7 @@ impl Node {
         let settled = positions.members.iter().filter(|it| it.is_settled && positions.is_routable(it));
         let kademlia = core.directory.as_kademlia();
         let outdated = core.pubsub.outdated_subscribers().into_iter();
+        let publishers = core.pubsub.outdated_publishers().into_iter();
         HealthFacts {
             uptime: self.operator().uptime(),
             is_shutting_down: self.operator().is_shutting_down(),
@@ -68,6 +69,7 @@ impl Node {
             outdated_subscribers: outdated
                 .map(|(id, missed)| (display_name(&core.names, id), missed))
                 .collect(),
+            outdated_publishers: publishers.map(|id| display_name(&core.names, id)).collect(),
             is_procedure_cache_thrashing: core.rpc.is_cache_thrashing(),
             descriptor_shortage: descriptors::shortage(),
             policy_error: self.operator().policy().trouble,
