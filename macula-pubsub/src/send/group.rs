@@ -11,6 +11,7 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 use macula_proto::NodeId;
+use macula_proto::limits::{PAYLOAD_BYTES_MAX, is_long_name};
 
 use crate::deliver::dedup::IdKey;
 use crate::message::Content;
@@ -144,6 +145,11 @@ impl Member {
         }
     }
 
+    /// Returns whether the node is known not to support long topics and large payloads.
+    fn is_outdated(&self) -> bool {
+        matches!(self, Self::There(link) if link.is_outdated())
+    }
+
     /// Returns whether other members should be tried first.
     fn passes(&self) -> bool {
         match self {
@@ -162,7 +168,14 @@ pub(crate) struct Pick {
 
 impl Pick {
     /// Orders `members`, which must not be empty, by the message's id if it has one, and otherwise round-robin.
-    pub(crate) fn for_message(content: &Content, group: Group, members: Vec<Member>) -> Self {
+    ///
+    /// Nodes that cannot receive the message are left out. If there are no others, they stay so that the miss is
+    /// reported.
+    pub(crate) fn for_message(content: &Content, group: Group, mut members: Vec<Member>) -> Self {
+        if content.payload.bytes.len() > PAYLOAD_BYTES_MAX || is_long_name(content.topic.as_str()) {
+            let (outdated, current): (Vec<_>, Vec<_>) = members.into_iter().partition(Member::is_outdated);
+            members = if current.is_empty() { outdated } else { current };
+        }
         match content.payload.headers.id() {
             None => Self::new(group, members, &content.publisher, content.sequence),
             Some(id) => {

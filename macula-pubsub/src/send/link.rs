@@ -161,6 +161,11 @@ impl Link {
         self.peer
     }
 
+    /// Returns whether the peer is connected and lacks [`Capabilities::LARGE_MESSAGES`].
+    pub(crate) fn is_outdated(&self) -> bool {
+        self.state.lock().has_outdated_peer()
+    }
+
     /// Returns the number of bytes queued here and in the lane, or `None` if there is no lane.
     pub(crate) fn pending_bytes(&self) -> Option<usize> {
         let state = self.state.lock();
@@ -324,10 +329,7 @@ impl Link {
 
     /// Returns whether the peer on the open lane cannot receive `frame`, and records the miss if so.
     fn withholds(&self, state: &State, frame: &Frame) -> bool {
-        // A closed lane says nothing about the peer, which may have been upgraded since.
-        let is_withheld = state.is_outdated
-            && state.lane.as_ref().is_some_and(|lane| !lane.is_closed())
-            && outdated::is_large(frame);
+        let is_withheld = state.has_outdated_peer() && outdated::is_large(frame);
         if is_withheld {
             self.outdated.record(self.peer);
         }
@@ -506,6 +508,11 @@ impl Unacked {
 }
 
 impl State {
+    fn has_outdated_peer(&self) -> bool {
+        // A closed lane says nothing about the peer, which may have been upgraded since.
+        self.is_outdated && self.lane.as_ref().is_some_and(|lane| !lane.is_closed())
+    }
+
     /// Appends a frame to the send queue.
     fn wait(&mut self, frame: Frame, number: Option<AckNumber>) -> oneshot::Receiver<Sent> {
         let (notify, sent) = oneshot::channel();

@@ -118,3 +118,20 @@ async fn outdated_publisher_is_reported_while_groups_overflow() {
     let_pass(Duration::from_secs(1)).await;
     assert!(anna.outdated_publishers().is_empty());
 }
+
+#[tokio::test(start_paused = true)]
+async fn group_skips_an_outdated_member_for_a_long_topic() {
+    let mut mesh = Mesh::new();
+    let [anna, bert] = mesh.nodes();
+    let cora = outdated_node(&mut mesh, 3);
+    let mut outdated = join(&cora, "#", "workers").await;
+    publish(&anna, "short", 0).await;
+    assert_eq!(number(&mut outdated).await, 0);
+    let mut current = join(&bert, "#", "workers").await;
+    for n in 0..4 {
+        let published = publish(&anna, &long_topic("a"), n).await;
+        assert_eq!((published.groups, published.failed), (1, 0));
+        assert_eq!(number(&mut current).await, n);
+    }
+    assert!(anna.outdated_subscribers().is_empty());
+}
