@@ -135,3 +135,22 @@ async fn group_skips_an_outdated_member_for_a_long_topic() {
     }
     assert!(anna.outdated_subscribers().is_empty());
 }
+
+#[tokio::test(start_paused = true)]
+async fn many_groups_with_long_patterns_receive_their_topics() {
+    let mut mesh = Mesh::new();
+    let [anna, bert] = mesh.nodes();
+    let mut members = Vec::new();
+    // The patterns share their directory key, and an overflow page has room for only one of them.
+    let topic = |n: u32, last: &str| {
+        let segment = format!("{}.", "x".repeat(105));
+        format!("{}{n}.{}{last}", segment.repeat(10), segment.repeat(NAME_SEGMENTS_MAX - 12))
+    };
+    for n in 0..50 {
+        members.push(join(&bert, &topic(n, "*"), &format!("group-{n}")).await);
+    }
+    for (n, member) in (0..).zip(&mut members) {
+        assert_eq!(publish(&anna, &topic(n, "a"), n).await.groups, 1);
+        assert_eq!(number(member).await, n);
+    }
+}
