@@ -175,16 +175,22 @@ impl BlobStore {
 
     fn read_blocking(&self, key: BlobKey, blob: BlobRef) -> Option<Bytes> {
         let path = self.directory.as_ref()?.join(key.file_name());
-        match fs::read(&path) {
-            Ok(content) if BlobRef::of(&content) == blob => return Some(content.into()),
-            Ok(_) => tracing::warn!(path = %path.display(), "dropped a damaged large retained value"),
+        let read =
+            || fs::read(&path).map(|content| (BlobRef::of(&content) == blob).then(|| Bytes::from(content)));
+        if let Ok(Some(content)) = read() {
+            return Some(content);
+        }
+        // Read again under the lock, because the blob may have been collected and then written again.
+        let _files = self.files.lock();
+        match read() {
+            Ok(Some(content)) => return Some(content),
+            Ok(None) => tracing::warn!(path = %path.display(), "dropped a damaged large retained value"),
             Err(error) if error.kind() == ErrorKind::NotFound => {}
             Err(error) => {
                 tracing::warn!(%error, path = %path.display(), "failed to read a large retained value");
                 return None;
             }
         }
-        let _files = self.files.lock();
         self.contents.lock().remove(key);
         self.remove_file(key);
         None
