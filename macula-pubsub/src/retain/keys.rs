@@ -27,8 +27,8 @@ pub const RETAINED_BYTES_MAX: usize = 1024;
 /// Maximum number of topics for which one node can retain values in the directory.
 pub const RETAINED_TOPICS_MAX: usize = 1_000;
 
-/// Maximum number of shards in one node's index for a prefix. A shard holds at least three topics.
-pub(crate) const SHARDS_MAX: usize = RETAINED_TOPICS_MAX / 3 + 1;
+/// Maximum number of shards in one node's index for a prefix. A long topic takes a whole shard.
+pub(crate) const SHARDS_MAX: usize = RETAINED_TOPICS_MAX;
 
 /// Maximum number of topics accepted from another node's shard.
 const SHARD_TOPICS_MAX: usize = 512;

@@ -32,7 +32,7 @@ fn topic_count_is_bounded() {
     }
     assert_eq!(table.set(&realm, &name("one.more"), value(1)), Err(RetainedFull));
     let first = read_shard(&table.value(&shard_at(&realm, "", 0)).unwrap());
-    assert!((300..=SHARDS_MAX).contains(&first.shards), "{}", first.shards);
+    assert!((300..=RETAINED_TOPICS_MAX / 3 + 1).contains(&first.shards), "{}", first.shards);
     assert_eq!(table.set(&realm, &name(&format!("{long}0007")), value(2)).unwrap().len(), 1);
 }
 
@@ -106,4 +106,13 @@ proptest! {
     fn garbage_shard_is_bounded(bytes: Vec<u8>) {
         prop_assert!(read_shard(&bytes.into()).topics.len() <= SHARD_TOPICS_MAX);
     }
+}
+
+#[test]
+fn readers_accept_an_index_with_one_long_topic_per_shard() {
+    let mut index = Index::default();
+    for number in 0..RETAINED_TOPICS_MAX {
+        index.add(&name(&format!("{}.t{number}", "x".repeat(600))));
+    }
+    assert_eq!(read_shard(&index.value(0).unwrap()).shards, RETAINED_TOPICS_MAX);
 }
