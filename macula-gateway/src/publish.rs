@@ -92,6 +92,19 @@ pub(crate) enum PublishFailure {
 }
 
 impl PublishFailure {
+    /// Returns whether a retained value found no room on disk or in memory.
+    pub(crate) const fn is_storage_failure(&self) -> bool {
+        matches!(
+            self,
+            Self::Mesh(
+                Error::Retain(
+                    RetainError::Refused(_)
+                        | RetainError::Directory { error: DirectoryError::Unsaved(_), .. }
+                ) | Error::Directory(DirectoryError::Refused(_) | DirectoryError::Unsaved(_))
+            )
+        )
+    }
+
     /// Returns whether a retry may succeed, later or on another gateway.
     pub(crate) const fn is_temporary(&self) -> bool {
         matches!(

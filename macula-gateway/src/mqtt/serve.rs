@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use super::CloseReason;
 use super::calls::{Calls, DirectMessage};
-use super::codec::Reason;
+use super::codec::{Reason, Version};
 use super::in_order::InOrder;
 use super::machine::{
     Destination, Machine, Message, Publishing, Refused, Request, Subscription, Subscriptions, Unsubscription,
@@ -341,8 +341,9 @@ impl ClientConnection {
                 };
                 let hub = self.hub.clone();
                 let client = self.client.clone();
+                let version = self.machine.version;
                 self.begin(async move {
-                    let (reason, why) = publish(&hub, &client, outgoing).await;
+                    let (reason, why) = publish(&hub, &client, version, outgoing).await;
                     let turn = Some(turn).filter(|_| reason == Reason::ServerBusy);
                     if let Some(exchange) = exchange {
                         settle(&exchange, reason, &session, &attached).await;
@@ -548,7 +549,12 @@ async fn subscribe(hub: &Hub, client: &Client, attached: &Attached, wanted: Want
     })
 }
 
-async fn publish(hub: &Hub, client: &Client, outgoing: Outgoing) -> (Reason, Option<String>) {
+async fn publish(
+    hub: &Hub,
+    client: &Client,
+    version: Version,
+    outgoing: Outgoing,
+) -> (Reason, Option<String>) {
     // PUBREC only reports acceptance or rejection, never No Matching Subscribers.
     let counts_recipients = outgoing.quality != Quality::ExactlyOnce;
     match hub.publish_local_first(client, outgoing).await {
@@ -562,6 +568,8 @@ async fn publish(hub: &Hub, client: &Client, outgoing: Outgoing) -> (Reason, Opt
                 PublishFailure::Forbidden(_) => Reason::NotAuthorized,
                 PublishFailure::Mesh(error) if is_forbidden(error) => Reason::NotAuthorized,
                 _ if error.is_temporary() => Reason::ServerBusy,
+                // Only MQTT 5 can report the failure, which lets the client continue with its other messages.
+                _ if error.is_storage_failure() && version != Version::V5 => Reason::ServerBusy,
                 PublishFailure::Mesh(_)
                 | PublishFailure::Unresolved
                 | PublishFailure::NotStored

@@ -62,6 +62,11 @@ impl BlobIndex {
         self.0.get(id).map(|entry| entry.record.key)
     }
 
+    /// Returns the blobs of all registers but `id`.
+    pub(super) fn others(&self, id: &ObjectId) -> Vec<Arc<BlobRecord>> {
+        self.0.iter().filter(|(other, _)| *other != id).map(|(_, entry)| entry.record.clone()).collect()
+    }
+
     pub(super) fn is_needed(&self, id: &ObjectId) -> bool {
         self.0.get(id).is_some_and(|entry| entry.is_needed)
     }

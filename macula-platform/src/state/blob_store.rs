@@ -149,7 +149,7 @@ impl BlobStore {
         Ok(())
     }
 
-    fn full(&self, bytes: usize) -> StateError {
+    pub(super) fn full(&self, bytes: usize) -> StateError {
         let remedy = match self.directory {
             Some(_) => "raise `state.disk_max`",
             None => "give the node a data directory (`node.data_dir`)",

@@ -92,6 +92,25 @@ impl<T: Transport> SharedState<T> {
         }
     }
 
+    /// Checks that this node can have room for a blob of `bytes` in place of the register's current one. Nothing is
+    /// reserved, so [`seal_with_blob`](Self::seal_with_blob) can still fail.
+    ///
+    /// # Errors
+    /// [`StateError::NotInRealm`], or [`StateError::Blob`] if the blobs of other registers leave no room.
+    pub fn check_blob_room(&self, realm: &Realm, name: &Name, bytes: usize) -> Result<()> {
+        let realm_state = self.realm_state(realm)?;
+        let store = &realm_state.blobs;
+        if store.has_room(bytes, None) {
+            return Ok(());
+        }
+        // Garbage does not count, because a write collects it first.
+        let id = ObjectId { name: name.clone(), kind: Kind::Sealed };
+        let others = realm_state.replica.lock().blobs.others(&id);
+        let stored = others.iter().filter(|record| store.contains(record.key));
+        let used: usize = stored.map(|record| record.blob.bytes).sum();
+        if used + bytes <= store.bytes_max() { Ok(()) } else { Err(store.full(bytes)) }
+    }
+
     /// Returns the blob to which a sealed value refers, or `None` if no reachable node has it. Blobs are deleted
     /// as soon as their value has been replaced.
     pub async fn blob(&self, realm: &Realm, name: &Name, value: Bytes) -> Option<Bytes> {

@@ -1,4 +1,4 @@
-//! Retained values whose payload exceeds [`STORED_PAYLOAD_BYTES_MAX`](crate::STORED_PAYLOAD_BYTES_MAX).
+//! Retained values whose payload exceeds [`STORED_PAYLOAD_BYTES_MAX`].
 //!
 //! The signed value holds the payload's hash and length, and the store keeps the payload beside it. A lookup
 //! loads payloads up to [`LOADED_BYTES_MAX`], and defers the others until the subscriber is ready for them.
@@ -22,7 +22,7 @@ use crate::pubsub::{Inner, PubSub};
 use crate::retain::keys::retained_at;
 use crate::retain::last_value::{Claim, TIME_MAX};
 use crate::retain::values::Values;
-use crate::{Message, Pattern, SubscriptionId};
+use crate::{Message, Pattern, RetainError, STORED_PAYLOAD_BYTES_MAX, SubscriptionId};
 
 /// Total size of the large payloads after which a subscriber's lookup defers the remaining ones.
 pub(super) const LOADED_BYTES_MAX: usize = 4 << 20;
@@ -158,10 +158,17 @@ pub(super) fn open_large(
 }
 
 impl<T: Transport, D: Directory> PubSub<T, D> {
-    /// Returns whether this node can retain payloads beyond
-    /// [`STORED_PAYLOAD_BYTES_MAX`](crate::STORED_PAYLOAD_BYTES_MAX).
-    pub fn retains_large_payloads(&self) -> bool {
-        self.inner.shared.get().is_some_and(|shared| shared.values.stores_large_payloads())
+    /// Checks that a payload of `bytes` is not too large for the store, or for the space left in it.
+    ///
+    /// # Errors
+    /// [`RetainError::TooLarge`] or [`RetainError::Refused`].
+    pub fn check_retained_size(&self, realm: &Realm, topic: &Name, bytes: usize) -> Result<(), RetainError> {
+        if bytes <= STORED_PAYLOAD_BYTES_MAX {
+            return Ok(());
+        }
+        let shared = self.inner.shared.get().filter(|shared| shared.values.stores_large_payloads());
+        let shared = shared.ok_or(RetainError::TooLarge(bytes))?;
+        shared.values.check_room(realm, topic, bytes).map_err(RetainError::Refused)
     }
 
     /// Loads a deferred value. Returns `None` if it has since been replaced or cleared, or has expired. A

@@ -62,6 +62,14 @@ pub trait LastValues: Send + Sync + 'static {
         false
     }
 
+    /// Checks whether [`keep_large`](Self::keep_large) may have room for a payload of `bytes`. Must not block.
+    ///
+    /// # Errors
+    /// Returns the reason why the payload would be refused.
+    fn check_room(&self, _realm: &Realm, _topic: &Name, _bytes: usize) -> Result<(), String> {
+        Ok(())
+    }
+
     /// Like [`keep`](Self::keep), for a value that holds only the [digest](StoredValueReader::payload_digest) of
     /// its `payload`. The store keeps the payload for as long as the value is current.
     ///

@@ -43,7 +43,7 @@ pub(crate) const TOPIC_ALIAS_MAXIMUM: u16 = 10;
 /// The protocol state of one connection.
 #[derive(Debug)]
 pub(crate) struct Machine {
-    version: Version,
+    pub(crate) version: Version,
     is_bridge: bool,
     /// The client's Maximum Packet Size.
     bytes_max: usize,

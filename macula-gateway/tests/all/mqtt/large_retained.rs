@@ -168,3 +168,33 @@ async fn subscribers_load_many_pictures_as_they_take_them() {
         assert_eq!((shade_of(&message.payload), message.is_retained), (shade, expected[&shade]));
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_value_without_room_is_neither_acknowledged_nor_queued() {
+    let mesh = TestMesh::default();
+    let directory = tempfile::tempdir().unwrap();
+    let gateway = mesh.gateway(durable(directory.path(), "a").set("state.disk_max", "1MiB")).await;
+    let node = gateway.node();
+    for topic in ["door", "yard", "shed"] {
+        retain(node, topic, 1).await.unwrap();
+    }
+    let options = SubscribeOptions::default().durable("archive").unwrap();
+    let mut archive = node.subscribe_durable(node.realm(), "roof", options).await.unwrap();
+    let packet =
+        |level, shade| [text("roof"), vec![0, 7], block(level, &[]), vec![shade; PICTURE_BYTES]].concat();
+    let connect = Connect { level: 4, ..Connect::new("old") };
+
+    let mut old = connect.to(&gateway).await;
+    old.send(0x33, &packet(4, 2)).await;
+    assert_eq!(old.bytes().await, None, "the connection closes without a PUBACK");
+    let mut new = Connect::new("new").to(&gateway).await;
+    new.send(0x33, &packet(5, 3)).await;
+    let refusal = new.next().await;
+    assert_eq!((refusal[0], refusal[4]), (0x40, 0x80));
+
+    assert!(node.clear_retained(node.realm(), "yard").await.unwrap());
+    let mut old = connect.to(&gateway).await;
+    old.send(0x33, &packet(4, 4)).await;
+    assert_eq!(old.next().await, [0x40, 2, 0, 7]);
+    assert_eq!(shade_of(&archive.recv().await.unwrap().payload), 4);
+}

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use macula_config::WhenFull;
 use macula_proto::{Name, Realm};
-use macula_pubsub::{Payload, PubSub, RetainError, STORED_PAYLOAD_BYTES_MAX};
+use macula_pubsub::{Payload, PubSub, RetainError};
 use macula_stream::{Durable, DurableConfig, Exemption, GroupMessage, Limits, Outgoing, Recorded, Storage};
 use macula_transport::AnyTransport;
 use tokio_util::sync::CancellationToken;
@@ -88,11 +88,9 @@ impl Recorder {
             Err(error) if is_retained => return Err(RetainError::from(error).into()),
             checked => checked?,
         }
-        if is_retained
-            && payload.bytes.len() > STORED_PAYLOAD_BYTES_MAX
-            && !self.pubsub.retains_large_payloads()
-        {
-            return Err(RetainError::TooLarge(payload.bytes.len()).into());
+        if is_retained {
+            // A refused value is not published, so durable subscriptions must not get it either.
+            self.pubsub.check_retained_size(realm, topic, payload.bytes.len())?;
         }
         Ok(self.durable.record(Outgoing {
             realm,

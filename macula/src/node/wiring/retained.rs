@@ -74,6 +74,10 @@ impl LastValues for RetainedValues {
         true
     }
 
+    fn check_room(&self, realm: &Realm, topic: &Name, bytes: usize) -> Result<(), String> {
+        self.state.check_blob_room(realm, topic, bytes).map_err(|error| error.to_string())
+    }
+
     fn keep_large<'a>(
         &'a self,
         realm: &'a Realm,
