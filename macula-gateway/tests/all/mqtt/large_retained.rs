@@ -198,3 +198,45 @@ async fn a_value_without_room_is_neither_acknowledged_nor_queued() {
     assert_eq!(old.next().await, [0x40, 2, 0, 7]);
     assert_eq!(shade_of(&archive.recv().await.unwrap().payload), 4);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_huge_value_on_a_long_topic_reaches_all_kinds_of_subscribers() {
+    let mesh = TestMesh::default();
+    let directory = tempfile::tempdir().unwrap();
+    let builder = |name| durable(directory.path(), name).set("pubsub.payload_bytes_max", "4MiB");
+    let a = mesh.gateway(builder("a")).await;
+    let b = mesh.gateway(builder("b")).await;
+    wait_for_replicas(&[a.node(), b.node()], 2).await;
+    let are_linked = || a.other_gateways() == 1 && b.other_gateways() == 1;
+    wait_until_within(TIMEOUT, "the gateways know each other", are_linked).await;
+    let topic = vec!["λ".repeat(16); 32].join("/");
+    assert_eq!(topic.replace('/', "").len(), 1_024);
+    let picture: Vec<u8> = (0..=250_u8).cycle().take(3 << 20).collect();
+    let expect = |packet: Vec<u8>, first_byte: u8, subscriber: &str| {
+        assert_eq!(packet[0], first_byte, "{subscriber}");
+        // The Remaining Length takes four bytes.
+        assert!(packet[5..].starts_with(&text(&topic)) && packet.ends_with(&picture), "{subscriber}");
+    };
+
+    let mut live = Connect::new("live").to(&b).await;
+    assert_eq!(live.try_subscribe(&topic).await, 1);
+    let persistent = Connect::new("offline").persistent(3_600);
+    let mut offline = persistent.to(&b).await;
+    assert_eq!(offline.try_subscribe(&topic).await, 1);
+    offline.send(0xE0, &[]).await;
+    assert_eq!(offline.bytes().await, None);
+
+    let mut camera = Connect { level: 4, ..Connect::new("camera") }.to(&a).await;
+    camera.send(0x33, &[text(&topic), vec![0, 7], picture.clone()].concat()).await;
+    assert_eq!(camera.next().await, [0x40, 2, 0, 7]);
+    expect(live.next().await, 0x32, "live");
+
+    let mut later = Connect::new("later").to(&b).await;
+    assert_eq!(later.try_subscribe(&format!("{}/#", "λ".repeat(16))).await, 1);
+    expect(later.next().await, 0x33, "later");
+
+    let mut resumed = persistent.to(&b).await;
+    assert!(resumed.has_session());
+    expect(resumed.next().await, 0x32, "offline");
+    assert_eq!((a.dropped(), b.dropped()), (0, 0));
+}
