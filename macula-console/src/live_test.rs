@@ -160,3 +160,26 @@ async fn slow_view_does_not_block_others() {
     assert_eq!(tab.next("elections").await.unwrap()["event"], "failed");
     node.shutdown().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn large_values_are_shown_and_cleared_without_their_payloads() {
+    let directory = tempfile::tempdir().unwrap();
+    let node = Node::builder().listen("127.0.0.1:0").data_dir(directory.path()).start().await.unwrap();
+    let router = served(&node);
+    node.publish_retained(macula::Publish::new("door", "x".repeat(100_000)).unwrap()).await.unwrap();
+    // Any attempt to load the payload now fails.
+    std::fs::remove_dir_all(directory.path().join("state.blobs")).unwrap();
+    let mut tab = Tab::open(&router, "/v1/live?view=topics").await;
+    let shown = tab.next("topics").await.unwrap();
+    let row = &shown["changed"]["door"];
+    assert_eq!(
+        (&row["payload"], &row["bytes"], &row["truncated"]),
+        (&json!(""), &json!(100_000), &json!(true))
+    );
+
+    let clear = HttpRequest::post("/v1/retained/clear").header(CONTENT_TYPE, "application/json");
+    let clear = clear.body(Body::from(r#"{"pattern": "door"}"#)).unwrap();
+    assert_eq!(router.clone().oneshot(clear).await.unwrap().status(), StatusCode::OK);
+    assert_eq!(tab.next("topics").await.unwrap()["gone"], json!(["door"]));
+    node.shutdown().await;
+}

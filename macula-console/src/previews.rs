@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use macula::authorization::Right;
-use macula::pubsub::{SubscribeOptions, spelling};
+use macula::pubsub::{DeferredValue, SubscribeOptions, spelling};
 use macula::{Message, Realm, Subscription, WeakNode};
 use macula_http::RequiredRight;
 use schemars::JsonSchema;
@@ -12,7 +12,6 @@ use crate::answer::{LINES_MAX, LineSender, Stream, send};
 use crate::api::{Encoding, MessagePreview, Payload, PreviewEvent};
 use crate::input::Query;
 use crate::request::{Request, now_ms};
-use crate::retained;
 
 /// Maximum number of payload bytes in a streamed preview.
 const STREAMED_BYTES_MAX: usize = 16 * 1024;
@@ -39,6 +38,15 @@ pub(crate) fn preview(message: &Message, bytes_max: usize) -> MessagePreview {
         truncated: message.payload.len() > bytes_max,
         payload: prefix(&message.payload, &message.content_type, bytes_max),
         headers: message.headers.iter().map_while(header).collect(),
+    }
+}
+
+/// Builds the preview of a large retained value without loading it, so the preview has no content.
+pub(crate) fn preview_deferred(value: &DeferredValue, bytes_max: usize) -> MessagePreview {
+    MessagePreview {
+        bytes: value.payload_bytes(),
+        truncated: true,
+        ..preview(&value.without_payload(), bytes_max)
     }
 }
 
@@ -107,9 +115,12 @@ async fn forward(
         send(lines, &PreviewEvent::Message(Box::new(shown))).await?;
         let Some(topic) = may_clear else { continue };
         let node = node.upgrade()?;
-        let found = retained::find(&node, &realm, &topic).await;
+        let lookup = node.operator().list_retained(realm.clone(), &topic);
         drop(node);
-        if found.is_ok_and(|(values, failed)| values.is_empty() && failed == 0) {
+        if lookup
+            .await
+            .is_ok_and(|found| found.values.is_empty() && found.deferred.is_empty() && found.failed == 0)
+        {
             send(lines, &PreviewEvent::Cleared { topic }).await?;
         }
     }

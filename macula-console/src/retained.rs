@@ -1,11 +1,11 @@
-//! Looks up and clears the retained values that match a pattern.
+//! Clears the retained values that match a pattern.
 
 use std::sync::atomic::Ordering::Relaxed;
 
 use futures_util::StreamExt as _;
 use futures_util::stream;
-use macula::pubsub::{SubscribeOptions, spelling};
-use macula::{Error, Message, Name, Node, Realm};
+use macula::pubsub::spelling;
+use macula::{Error, Name, Node, Realm};
 
 use crate::answer::{Document, json};
 use crate::api;
@@ -19,13 +19,6 @@ const CONCURRENT_CLEARS_MAX: usize = 64;
 /// Maximum number of topics named in a response.
 const EXAMPLES_MAX: usize = 10;
 
-/// Returns the matching values with their times of publication, and the number of failed lookups.
-pub(crate) async fn find(node: &Node, realm: &Realm, pattern: &str) -> Result<(Vec<Message>, usize), Error> {
-    let feed = node.feed(&SubscribeOptions::default());
-    let lookup = node.retained_for(feed.handle(), realm.clone(), pattern);
-    lookup.await
-}
-
 pub(crate) async fn clear_matching(
     request: Request,
     Body(params): Body<api::ClearRetained>,
@@ -33,9 +26,12 @@ pub(crate) async fn clear_matching(
     let node = request.node.clone();
     let realm = request.realm(params.realm.as_deref())?;
     let pattern = spelling::canonical(&params.pattern).into_owned();
-    let found = node.retained(realm.clone(), &pattern).await?;
+    let found = node.operator().list_retained(realm.clone(), &pattern).await?;
     let failed = found.failed;
-    let topics: Vec<Name> = found.values.into_iter().map(|value| value.topic).collect();
+    let mut topics: Vec<Name> = found.values.iter().map(|value| value.topic.clone()).collect();
+    topics.extend(found.deferred.iter().map(|value| value.topic().clone()));
+    topics.sort_unstable();
+    drop(found);
     let examples = topics.iter().take(EXAMPLES_MAX).map(readable).collect();
     let mut summary = api::MatchingCleared { matched: topics.len(), cleared: 0, examples, failed };
     if params.dry_run {

@@ -373,7 +373,8 @@ pub struct TopicInUse {
     /// Whether `payload` has only the first bytes of the content.
     #[serde(skip_serializing_if = "std::ops::Not::not", default)]
     pub truncated: bool,
-    /// The last message's content, truncated to 1,024 bytes.
+    /// The last message's content, truncated to 1,024 bytes. Empty for a value of more than 64 KiB that was
+    /// retained before the view was opened.
     #[serde(flatten)]
     pub payload: Payload,
     /// The last message's headers, up to a total of 1,024 bytes.

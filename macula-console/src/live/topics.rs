@@ -20,8 +20,7 @@ use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::api::{MessagePreview, TopicInUse, TopicsSeen};
-use crate::previews::preview;
-use crate::retained;
+use crate::previews::{preview, preview_deferred};
 
 /// Maximum number of tracked topics. At the limit, the least recently active quarter is evicted.
 const TOPICS_MAX: usize = 20_000;
@@ -84,16 +83,18 @@ impl TopicsInUse {
         Ok(AbortOnDropHandle::new(tokio::spawn(watch(subscription, self.stats.clone()))))
     }
 
-    /// Updates the retained value of one topic or of all. Returns the size of the values found.
+    /// Updates the retained value of one topic or of all. Returns the size of the values loaded.
     async fn look_up(&self, node: &Node, realm: &Realm, topic: Option<&str>) -> Result<u64, Error> {
         let started_at = self.stats.lock().summary.messages;
-        let (values, failed) = retained::find(node, realm, topic.unwrap_or(&self.pattern)).await?;
-        let bytes = values.iter().map(|value| value.payload.len() as u64).sum();
-        let values = values.iter().map(|value| preview(value, PREFIX_BYTES_MAX)).collect();
+        let lookup = node.operator().list_retained(realm.clone(), topic.unwrap_or(&self.pattern));
+        let found = lookup.await?;
+        let bytes = found.values.iter().map(|value| value.payload.len() as u64).sum();
+        let mut values: Vec<_> = found.values.iter().map(|value| preview(value, PREFIX_BYTES_MAX)).collect();
+        values.extend(found.deferred.iter().map(|value| preview_deferred(value, PREFIX_BYTES_MAX)));
         let mut stats = self.stats.lock();
         let omitted = stats.set_retained(topic, values, started_at);
         if topic.is_none() {
-            stats.summary.retained_failed = failed;
+            stats.summary.retained_failed = found.failed;
             stats.summary.retained_omitted = omitted;
         }
         Ok(bytes)

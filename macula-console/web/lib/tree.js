@@ -83,7 +83,8 @@ function valueCell({ topic, children, topics, retained }) {
   const totals = children && h('small', {}, count(topics, 'topic'), retained > 0 && `, ${number(retained)} retained`);
   if (!topic) return totals;
   const mark = topic.retained_ms !== undefined && badge('retained');
-  return [mark, ' ', topic.bytes ? line(topic) : h('small', {}, 'empty'), ' ', totals];
+  const placeholder = topic.truncated ? topic.payload === '' && 'large value' : !topic.bytes && 'empty';
+  return [mark, ' ', placeholder ? h('small', {}, placeholder) : line(topic), ' ', totals];
 }
 
 /**

@@ -47,7 +47,7 @@ pub struct DeferredValue {
     pub(super) pattern: Pattern,
 }
 
-/// Result of [`PubSub::retained_deferring`].
+/// Result of [`PubSub::retained_deferring`] and [`PubSub::list_retained`].
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct RetainedLookup {
@@ -80,6 +80,16 @@ impl DeferredValue {
     /// Returns the topic on which the value was published.
     pub fn topic(&self) -> &Name {
         self.value.topic()
+    }
+
+    /// Returns the size of the payload.
+    pub fn payload_bytes(&self) -> usize {
+        self.value.bytes
+    }
+
+    /// Returns the value with its headers and other metadata, but with an empty payload.
+    pub fn without_payload(&self) -> Message {
+        Message { is_retained: true, ..self.value.content.to_message(self.subscription, &self.pattern) }
     }
 }
 

@@ -324,6 +324,20 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         Ok(values.into_lookup(feed, pattern))
     }
 
+    /// Like [`retained`](Self::retained), but defers every large value instead of loading it.
+    ///
+    /// # Errors
+    /// See [`retained`](Self::retained).
+    pub async fn list_retained(
+        &self,
+        realm: &Realm,
+        pattern: &Pattern,
+    ) -> Result<RetainedLookup, SubscribeError> {
+        let values = self.inner.may_find_retained(realm, pattern, Coverage::Whole, 0).await?;
+        let feed = self.feed(&SubscribeOptions::default());
+        Ok(values.into_lookup(feed.handle(), pattern))
+    }
+
     /// Like [`subscribe`](Self::subscribe), but delivers the [retained](crate::Message::is_retained) values
     /// first, followed by everything published in the meantime.
     ///

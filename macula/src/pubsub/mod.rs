@@ -613,6 +613,19 @@ impl Operator<'_> {
         })
     }
 
+    /// Like [`Node::retained`], but loads none of the payloads that exceed 64 KiB. [`Node::load_retained`] loads
+    /// them one by one.
+    ///
+    /// # Errors
+    /// As for [`Node::retained`].
+    pub fn list_retained(self, realm: Realm, pattern: &str) -> Answer<RetainedLookup> {
+        let inner = self.node.inner.clone();
+        self.node.on_node_with(pattern.parse::<Pattern>(), |pattern| async move {
+            let _ = wait_for_join(&inner).await;
+            Ok(inner.core.pubsub.list_retained(&realm, &pattern).await?)
+        })
+    }
+
     /// Returns this node's subscriptions.
     pub fn subscriptions(self) -> Vec<SubscriptionInfo> {
         self.node.inner.core.pubsub.subscriptions()
