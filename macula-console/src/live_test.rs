@@ -183,3 +183,36 @@ async fn large_values_are_shown_and_cleared_without_their_payloads() {
     assert_eq!(tab.next("topics").await.unwrap()["gone"], json!(["door"]));
     node.shutdown().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_list_streams_or_names_the_large_values_that_do_not_fit() {
+    let node = Node::builder().listen("127.0.0.1:0").start().await.unwrap();
+    let router = served(&node);
+    let sizes = [1 << 20, 1 << 20, 1 << 20, 1 << 20, 100_000, 1, 200_000];
+    for (number, size) in sizes.into_iter().enumerate() {
+        let message = macula::Publish::new(&format!("door.{number}"), "x".repeat(size)).unwrap();
+        node.publish_retained(message).await.unwrap();
+    }
+    let read = async |response: Response| -> Value {
+        assert_eq!(response.headers()[CONTENT_TYPE], "application/json");
+        serde_json::from_slice(&axum::body::to_bytes(response.into_body(), usize::MAX).await.unwrap())
+            .unwrap()
+    };
+    let sizes_of = |list: &Value| -> Vec<usize> {
+        list["values"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .map(|value| value["payload"].as_str().unwrap().len())
+            .collect()
+    };
+    let first = read(ask(&router, "/v1/retained?pattern=door.*&defer=true").await).await;
+    assert_eq!((sizes_of(&first).len(), &first["deferred"]), (5, &json!(["door.4", "door.6"])));
+
+    let unread = ask(&router, "/v1/retained?pattern=door.*").await;
+    node.publish_retained(macula::Publish::new("door.6", "new").unwrap()).await.unwrap();
+    let all = read(unread).await;
+    assert_eq!(sizes_of(&all), [1 << 20, 1 << 20, 1 << 20, 1 << 20, 100_000, 1, 3]);
+    assert_eq!(all["failed"], 0);
+    node.shutdown().await;
+}

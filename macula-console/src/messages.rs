@@ -78,30 +78,6 @@ fn delivery_counts(published: macula::pubsub::Published) -> api::Published {
 }
 
 #[derive(Deserialize, JsonSchema)]
-pub(crate) struct Topics {
-    /// A topic or pattern.
-    pattern: String,
-    /// Realm name. Defaults to the node's first realm.
-    realm: Option<String>,
-}
-
-pub(crate) async fn retained(
-    request: Request,
-    Query(Topics { pattern, realm }): Query<Topics>,
-) -> Document<api::RetainedFound> {
-    let found = request.node.retained(request.realm(realm.as_deref())?, &canonical(&pattern)).await?;
-    let spelling = Spelling::for_pattern(&pattern);
-    let value = |value: macula::pubsub::RetainedMessage| api::RetainedValue {
-        topic: spelling.apply(value.topic.as_str()).into_owned(),
-        publisher: value.publisher.to_string(),
-        payload: api::Payload::show(&value.payload.bytes, &value.payload.content_type),
-        headers: text_headers(&value.payload.headers),
-    };
-    let values = found.values.into_iter().map(value).collect();
-    json(api::RetainedFound { values, failed: found.failed })
-}
-
-#[derive(Deserialize, JsonSchema)]
 pub(crate) struct Topic {
     /// Topic name.
     topic: String,

@@ -1,23 +1,85 @@
-//! Clears the retained values that match a pattern.
+//! Lists and clears the retained values that match a pattern.
 
 use std::sync::atomic::Ordering::Relaxed;
 
 use futures_util::StreamExt as _;
 use futures_util::stream;
-use macula::pubsub::spelling;
+use macula::pubsub::RetainedMessage;
+use macula::pubsub::spelling::{self, Spelling};
 use macula::{Error, Name, Node, Realm};
+use macula_http::messaging::text_headers;
+use macula_http::retained::{ListFormat, RetainedList};
+use schemars::JsonSchema;
+use serde::Deserialize;
 
-use crate::answer::{Document, json};
+use crate::answer::{Document, JsonBody, json, line};
 use crate::api;
 use crate::failure::Failure;
-use crate::input::Body;
-use crate::request::Request;
+use crate::input::{Body, Query};
+use crate::request::{Request, texts};
 
 /// Maximum number of values that are cleared at the same time.
 const CONCURRENT_CLEARS_MAX: usize = 64;
 
 /// Maximum number of topics named in a response.
 const EXAMPLES_MAX: usize = 10;
+
+#[derive(Deserialize, JsonSchema)]
+pub(crate) struct Topics {
+    /// A topic or pattern.
+    pattern: String,
+    /// Realm name. Defaults to the node's first realm.
+    realm: Option<String>,
+    /// Whether to only name the topics of the values that exceed 64 KiB, beyond the first 4 MiB of them.
+    #[serde(default)]
+    defer: bool,
+}
+
+pub(crate) async fn list(
+    request: Request,
+    Query(Topics { pattern, realm, defer }): Query<Topics>,
+) -> Result<JsonBody<api::RetainedFound>, Failure> {
+    let realm = request.realm(realm.as_deref())?;
+    let found = RetainedList::find(&request.node, realm, &spelling::canonical(&pattern)).await?;
+    let format = FoundFormat(Spelling::for_pattern(&pattern));
+    if !defer && !found.deferred.is_empty() {
+        return Ok(found.stream(&request.node, format));
+    }
+    let values = found.values.iter().map(|value| format.to_api(value)).collect();
+    Ok(JsonBody::whole(api::RetainedFound { values, deferred: texts(&found.deferred), failed: found.failed }))
+}
+
+/// The format of [`api::RetainedFound`], with topics in the given spelling.
+struct FoundFormat(Spelling);
+
+impl FoundFormat {
+    fn to_api(&self, value: &RetainedMessage) -> api::RetainedValue {
+        api::RetainedValue {
+            topic: self.0.apply(value.topic.as_str()).into_owned(),
+            publisher: value.publisher.to_string(),
+            payload: api::Payload::show(&value.payload.bytes, &value.payload.content_type),
+            headers: text_headers(&value.payload.headers),
+        }
+    }
+}
+
+impl ListFormat for FoundFormat {
+    type Document = api::RetainedFound;
+
+    const START: &'static str = r#"{"values":["#;
+
+    fn value(&self, value: RetainedMessage) -> Vec<u8> {
+        line(&self.to_api(&value))
+    }
+
+    fn unavailable(&self, _: &Name) -> Option<Vec<u8>> {
+        None
+    }
+
+    fn end(&self, failed: usize) -> String {
+        format!(r#"],"failed":{failed}}}"#)
+    }
+}
 
 pub(crate) async fn clear_matching(
     request: Request,

@@ -188,7 +188,7 @@ fn messages_routes() -> Vec<Route> {
             messages::publish_retained_acknowledged,
             "Publishes and retains a message, and waits for its subscribers to acknowledge it.",
         ),
-        get("/v1/retained", VIEWER, messages::retained, "Returns the retained values that match a pattern."),
+        get("/v1/retained", VIEWER, retained::list, "Returns the retained values that match a pattern."),
         delete("/v1/retained", OPERATOR, messages::clear_retained, "Clears the retained value of a topic."),
         post(
             "/v1/retained/clear",

@@ -102,6 +102,39 @@ impl<T: JsonSchema + 'static> Answer for Lines<T> {
     }
 }
 
+/// A response with one JSON document of type `T`, which may be streamed.
+pub struct JsonBody<T> {
+    response: Response,
+    of: PhantomData<fn(T)>,
+}
+
+impl<T> JsonBody<T> {
+    /// Sends `document` at once.
+    pub fn whole(document: T) -> Self
+    where
+        T: Serialize,
+    {
+        Self { response: Json(document).into_response(), of: PhantomData }
+    }
+
+    /// Sends the document in `parts`. Whitespace may be inserted between them, so they must not split a token.
+    pub(crate) fn streamed(parts: Lines<T>) -> Self {
+        let mut response = parts.response;
+        response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+        Self { response, of: PhantomData }
+    }
+}
+
+impl<T: JsonSchema + 'static> Answer for JsonBody<T> {
+    fn respond(self) -> Response {
+        self.response
+    }
+
+    fn describe(operation: &mut Operation<'_>) {
+        operation.answers::<T>(StatusCode::OK, "application/json");
+    }
+}
+
 /// A stream of server-sent events whose data has type `T`.
 ///
 /// The sender is responsible for the framing: `data: ` before each document and an empty line after it.

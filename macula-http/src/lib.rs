@@ -8,8 +8,8 @@
 //! 4. The [`router`] passes the request to the handler of a [`Route`], which takes [`input`] types and
 //!    returns an [`answer`] type or a [`Failure`]. The [`openapi`] document is generated from these types.
 //!
-//! [`state`], [`messaging`] and [`durable`] hold the handler logic that both APIs use. This crate must not
-//! define routes or access rules, which belong to the APIs.
+//! [`state`], [`messaging`], [`retained`] and [`durable`] hold the handler logic that both APIs use. This crate
+//! must not define routes or access rules, which belong to the APIs.
 
 pub mod answer;
 mod client_user;
@@ -28,6 +28,7 @@ mod payload;
 mod port;
 mod proxy;
 mod received;
+pub mod retained;
 mod revocation;
 pub mod route;
 mod sign_in_limiter;

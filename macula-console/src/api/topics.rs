@@ -180,6 +180,9 @@ pub struct Retained {
 pub struct RetainedFound {
     /// The retained value of each topic.
     pub values: Vec<RetainedValue>,
+    /// With `defer`, the topics of the large values that were left out, in their canonical spelling.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub deferred: Vec<String>,
     /// Number of incomplete lookups. If it is not 0, more values may exist.
     pub failed: usize,
 }

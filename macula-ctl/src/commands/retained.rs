@@ -14,7 +14,7 @@ use super::names::{self, short};
 use crate::cli::{self, Format};
 use crate::client::{Client, INCOMPLETE_WARNING};
 use crate::error::CliError;
-use crate::output::{self, Cell, Row};
+use crate::output::{self, Cell, Pages, Row};
 
 pub(crate) async fn publish(client: &Client, message: &Publish) -> Result<(), CliError> {
     let sent: Sent<Retained> = client.send(Method::POST, "/v1/publish-retained", message).await?;
@@ -41,23 +41,72 @@ pub(crate) async fn retained(client: &Client, args: &cli::Retained) -> Result<()
         };
         return output::done(&answer, done);
     }
-    let path = format!("/v1/retained?pattern={}{realm}", query(&canonical(&args.pattern)));
-    let progress = super::progress("looking up retained values");
-    let mut found: RetainedFound = client.get(&path).await?;
     let spelling = Spelling::for_pattern(&args.pattern);
-    for value in &mut found.values {
-        value.topic = spelling.apply(&value.topic).into_owned();
-    }
+    let progress = super::progress("looking up retained values");
+    let found = look_up(client, &canonical(&args.pattern), &realm, spelling).await?;
     names::refresh(client).await;
     progress.finish_and_clear();
-    match output::format() {
-        Format::Json => output::one(&found, String::new)?,
-        Format::Table | Format::Ndjson => output::rows(&found.values)?,
-    }
-    if found.failed > 0 {
+    let failed = if found.deferred.is_empty() {
+        match output::format() {
+            Format::Json => output::one(&found, String::new)?,
+            Format::Table | Format::Ndjson => output::rows(&found.values)?,
+        }
+        found.failed
+    } else {
+        print_with_deferred(client, found, &realm, spelling).await?
+    };
+    if failed > 0 {
         output::say(INCOMPLETE_WARNING);
     }
     Ok(())
+}
+
+/// Returns the values that match a canonical `pattern`. `realm` is a query parameter, or empty.
+async fn look_up(
+    client: &Client,
+    pattern: &str,
+    realm: &str,
+    spelling: Spelling,
+) -> Result<RetainedFound, CliError> {
+    let path = format!("/v1/retained?pattern={}{realm}", query(pattern));
+    let mut found = match client.get::<RetainedFound>(&format!("{path}&defer=true")).await {
+        Ok(found) => found,
+        // Older nodes may reject the parameter.
+        Err(CliError::Node(error)) if error.message.contains("`defer`") => {
+            client.get::<RetainedFound>(&path).await?
+        }
+        Err(error) => return Err(error),
+    };
+    for value in &mut found.values {
+        value.topic = spelling.apply(&value.topic).into_owned();
+    }
+    Ok(found)
+}
+
+/// Prints the loaded values, then fetches and prints the others one by one. Returns the number of failed lookups.
+async fn print_with_deferred(
+    client: &Client,
+    found: RetainedFound,
+    realm: &str,
+    spelling: Spelling,
+) -> Result<usize, CliError> {
+    let RetainedFound { values, deferred, mut failed } = found;
+    let is_document = output::format() == Format::Json;
+    if is_document {
+        output::print(r#"{"values":"#)?;
+    }
+    let mut pages = Pages::default();
+    pages.add(&values)?;
+    for topic in &deferred {
+        let one = look_up(client, topic, realm, spelling).await?;
+        failed += one.failed;
+        pages.add(&one.values)?;
+    }
+    pages.end()?;
+    if is_document {
+        output::print(&format!(r#","failed":{failed}}}"#))?;
+    }
+    Ok(failed)
 }
 
 fn has_wildcards(pattern: &str) -> bool {

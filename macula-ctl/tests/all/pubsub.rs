@@ -36,6 +36,22 @@ fn a_retained_subtree_is_cleared_after_confirmation() {
 }
 
 #[test]
+fn large_retained_values_are_all_listed() {
+    let user = User::new();
+    let _node = user.start("node", &[]);
+    let large = "x".repeat(1_000_000);
+    for number in 0..7 {
+        let topic = format!("door.{number}");
+        let published = user.ctl_with(&["publish", &topic, "-", "--retain"], large.as_bytes());
+        assert_eq!(published.code(), 0, "{}", published.stderr());
+    }
+    let found = user.json(&["retained", "#"]);
+    let values = found["values"].as_array().unwrap();
+    assert_eq!((values.len(), &found["failed"]), (7, &json!(0)));
+    assert!(values.iter().all(|value| value["payload"] == large.as_str()));
+}
+
+#[test]
 fn filters_are_applied_at_the_publisher() {
     let user = User::new();
     let _nodes = mesh(&user, &["a", "b"]);

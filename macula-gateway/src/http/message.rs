@@ -23,7 +23,7 @@ fn fields(message: &Routed, spelling: Spelling) -> Cow<'_, str> {
 
 fn encode(message: &Routed, spelling: Spelling) -> String {
     let topic = spelling.apply(message.topic.as_str()).into_owned();
-    let value = TopicValue { topic, content: JsonPayload::of(&message.payload) };
+    let value = TopicValue { topic, content: JsonPayload::of(&message.payload), unavailable: false };
     let json = serde_json::to_string(&value).expect("all map keys are strings");
     json[1..json.len() - 1].to_owned()
 }

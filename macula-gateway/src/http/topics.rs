@@ -3,13 +3,15 @@
 use std::time::Duration;
 
 use axum::http::HeaderValue;
-use axum::response::{IntoResponse as _, Response};
+use axum::response::Response;
+use macula::Name;
 use macula::authorization::Right;
 use macula::pubsub::spelling::{Spelling, canonical};
-use macula::pubsub::{Payload, RetainedFound, Turn};
-use macula_http::answer::{Answer, Document, Events, Replicated, json};
+use macula::pubsub::{Payload, RetainedMessage, Turn};
+use macula_http::answer::{Answer, Document, Events, JsonBody, Replicated, json, line};
 use macula_http::input::{Path, Query};
 use macula_http::messaging::{check_lifetime, name};
+use macula_http::retained::{ListFormat, RetainedList};
 use macula_http::state::UNCONFIRMED_HINT;
 use macula_http::{Failure, Operation, whole_if_any};
 use schemars::JsonSchema;
@@ -98,12 +100,44 @@ pub(super) struct TopicValue {
     pub(super) topic: String,
     #[serde(flatten)]
     pub(super) content: JsonPayload,
+    /// Whether `payload` is empty because no reachable node has it. Only set in a list of large values.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) unavailable: bool,
+}
+
+/// The format of a list of [`TopicValue`]s, with topics in the given spelling.
+struct ValuesFormat(Spelling);
+
+impl ValuesFormat {
+    fn shown(&self, topic: &Name, payload: Payload) -> TopicValue {
+        let topic = self.0.apply(topic.as_str()).into_owned();
+        TopicValue { topic, content: JsonPayload::of(&visible(payload)), unavailable: false }
+    }
+}
+
+impl ListFormat for ValuesFormat {
+    type Document = Vec<TopicValue>;
+
+    const START: &'static str = "[";
+
+    fn value(&self, value: RetainedMessage) -> Vec<u8> {
+        line(&self.shown(&value.topic, value.payload))
+    }
+
+    /// The header that marks a list as incomplete has already been sent, so the entry has to say it.
+    fn unavailable(&self, topic: &Name) -> Option<Vec<u8>> {
+        Some(line(&TopicValue { unavailable: true, ..self.shown(topic, Payload::default()) }))
+    }
+
+    fn end(&self, _: usize) -> String {
+        "]".to_owned()
+    }
 }
 
 /// The response to a `GET` of a topic or pattern.
 pub(super) enum Read {
     One(Content),
-    All(Vec<TopicValue>),
+    All(JsonBody<Vec<TopicValue>>),
     Messages(Events<events::Event>),
 }
 
@@ -111,14 +145,14 @@ impl Answer for Read {
     fn respond(self) -> Response {
         match self {
             Self::One(content) => content.respond(),
-            Self::All(values) => axum::Json(values).into_response(),
+            Self::All(values) => values.respond(),
             Self::Messages(events) => events.respond(),
         }
     }
 
     fn describe(operation: &mut Operation<'_>) {
         Content::describe(operation);
-        axum::Json::<Vec<TopicValue>>::describe(operation);
+        JsonBody::<Vec<TopicValue>>::describe(operation);
         Events::<events::Event>::describe(operation);
     }
 }
@@ -142,17 +176,19 @@ pub(super) async fn read(
     let pattern = pattern(&topic)?;
     request.client()?.may(Right::Subscribe, pattern.as_str())?;
     let node = &request.hub.node;
-    let RetainedFound { mut values, failed } = node.retained(node.realm(), pattern.as_str()).await?;
-    let is_complete = failed == 0;
+    let mut found = RetainedList::find(node, node.realm(), pattern.as_str()).await?;
+    let is_complete = found.failed == 0;
     if !pattern.is_exact() {
-        let spelling = Spelling::for_pattern(&topic);
-        let shown = |value: macula::pubsub::RetainedMessage| TopicValue {
-            topic: spelling.apply(value.topic.as_str()).into_owned(),
-            content: JsonPayload::of(&visible(value.payload)),
+        let format = ValuesFormat(Spelling::for_pattern(&topic));
+        let list = if found.deferred.is_empty() {
+            let values = found.values.into_iter().map(|value| format.shown(&value.topic, value.payload));
+            JsonBody::whole(values.collect())
+        } else {
+            found.stream(node, format)
         };
-        return Ok(Replicated { answer: Read::All(values.into_iter().map(shown).collect()), is_complete });
+        return Ok(Replicated { answer: Read::All(list), is_complete });
     }
-    let value = values.pop().ok_or_else(|| {
+    let value = found.values.pop().ok_or_else(|| {
         let hint = (!is_complete).then_some(UNCONFIRMED_HINT);
         Failure::not_found(format!("`{topic}` has no retained value")).hint(hint)
     })?;
