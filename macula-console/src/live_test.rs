@@ -100,9 +100,15 @@ async fn topics_view_shows_publication_time_and_drops_cleared_values() {
     assert_eq!(row["at_ms"], row["retained_ms"]);
     assert_eq!((row["payload"].as_str().unwrap().len(), &row["bytes"]), (1_024, &json!(5_000)));
 
+    let mut subscription = node.subscribe("home.#").await.unwrap();
     let clear = HttpRequest::post("/v1/retained/clear").header(CONTENT_TYPE, "application/json");
     let clear = clear.body(Body::from(r#"{"pattern": "home/+"}"#)).unwrap();
-    assert_eq!(router.clone().oneshot(clear).await.unwrap().status(), StatusCode::OK);
+    let notified = async {
+        let message = in_time("the empty message", subscription.recv()).await.unwrap();
+        assert!(message.topic.as_str() == topic && macula_http::retained::is_clearing(&message));
+    };
+    let (cleared, ()) = tokio::join!(router.clone().oneshot(clear), notified);
+    assert_eq!(cleared.unwrap().status(), StatusCode::OK);
     assert_eq!(tab.next("topics").await.unwrap()["gone"], json!([topic]));
     node.shutdown().await;
 }

@@ -1,14 +1,15 @@
 //! Lists and clears the retained values that match a pattern.
 
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream;
-use macula::pubsub::RetainedMessage;
 use macula::pubsub::spelling::{self, Spelling};
-use macula::{Error, Name, Node, Realm};
+use macula::pubsub::{Payload, RetainedMessage};
+use macula::{Error, Name, Node, Publish, Realm};
 use macula_http::messaging::text_headers;
-use macula_http::retained::{ListFormat, RetainedList};
+use macula_http::retained::{CLEARED, ListFormat, QUALITY_HEADER, RetainedList};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
@@ -20,6 +21,9 @@ use crate::request::{Request, texts};
 
 /// Maximum number of values that are cleared at the same time.
 const CONCURRENT_CLEARS_MAX: usize = 64;
+
+/// How long a clear waits for the subscribers to acknowledge its message.
+const NOTIFY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Maximum number of topics named in a response.
 const EXAMPLES_MAX: usize = 10;
@@ -112,8 +116,15 @@ pub(crate) async fn clear_matching(
     Err(Failure::new(cause.code, why).hint(cause.hint.as_deref()))
 }
 
+/// Clears a value and sends its subscribers an empty message, as an MQTT client does at QoS 1.
 async fn clear(node: &Node, realm: &Realm, topic: &Name) -> Result<bool, Error> {
-    node.clear_retained(realm.clone(), topic.as_str()).await
+    let was_cleared = node.clear_retained(realm.clone(), topic.as_str()).await?;
+    if was_cleared {
+        let empty = Payload::default().header(QUALITY_HEADER, CLEARED);
+        node.publish_acknowledged(Publish::to(topic.clone(), empty).realm(realm.clone()), NOTIFY_TIMEOUT)
+            .await?;
+    }
+    Ok(was_cleared)
 }
 
 fn readable(topic: &Name) -> String {

@@ -10,12 +10,13 @@ use macula::pubsub::{
     Acknowledged, MissHandler, MissReason, Payload, PublishError, Published, RetainError, Turn,
 };
 use macula::{Error, Name, Node, Publish};
+use macula_http::retained::CLEARED;
 
 use crate::client::Client;
 use crate::clock;
 use crate::error::Forbidden;
 use crate::hub::Hub;
-use crate::router::{CLEARED, QUALITY};
+use crate::router::QUALITY;
 use crate::session::{Quality, Session};
 use crate::users::Rights;
 

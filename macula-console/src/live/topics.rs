@@ -2,7 +2,7 @@
 //!
 //! Topics exist only through their messages, so the mesh has no list of them. The view subscribes to a
 //! pattern while it is open and counts what arrives. It also looks up the retained values, so that idle
-//! topics appear. It repeats the lookup, because no message announces that a value was cleared or has expired.
+//! topics appear. It repeats the lookup, because a value can expire or be cleared without a message.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::mem;
@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use macula::pubsub::{SubscribeOptions, spelling};
 use macula::{Error, Node, Realm, Subscription};
+use macula_http::retained::is_clearing;
 use parking_lot::Mutex;
 use serde::Serialize;
 use serde_json::value::{RawValue, to_raw_value};
@@ -106,7 +107,11 @@ async fn watch(mut subscription: Subscription, stats: Arc<Mutex<TopicStats>>) {
         let last = preview(&message, PREFIX_BYTES_MAX);
         let mut stats = stats.lock();
         stats.summary.lost = subscription.lagged();
-        stats.take(last);
+        if is_clearing(&message) {
+            stats.clear(last.topic);
+        } else {
+            stats.take(last);
+        }
     }
 }
 
@@ -152,6 +157,15 @@ impl TopicStats {
         }
         let messages = before.map_or(0, |topic| topic.messages) + 1;
         self.topics.insert(last.topic.clone(), Topic { messages, last, retained, row: None });
+    }
+
+    /// Removes a topic whose value was cleared. It is looked up again, since a running lookup may restore it.
+    fn clear(&mut self, topic: String) {
+        self.summary.messages += 1;
+        self.topics.remove(&topic);
+        if self.emptied.len() <= SINGLE_LOOKUPS_MAX {
+            self.emptied.insert(topic);
+        }
     }
 
     /// Applies a lookup of `only` or of all topics, and returns the number of values that did not fit.

@@ -37,7 +37,7 @@ async function confirmClear({ pattern, name, realm, signal, done }) {
     const { matched, examples, failed } = /** @type {MatchingCleared} */ (await post(ROUTE, { pattern, realm, dry_run: true }));
     const warning = failed > 0 && h('p', { class: 'notice', 'data-tone': 'warning' }, INCOMPLETE);
     const consequences = [
-      h('p', {}, 'The values are deleted on all nodes, and cannot be restored. Current subscribers are not notified.'),
+      h('p', {}, 'The values are deleted on all nodes, and cannot be restored. Subscribers get an empty message on each topic.'),
       h('ul', { class: 'mono wrap' }, examples.map((topic) => h('li', {}, topic)),
         matched > examples.length && h('li', {}, `and ${number(matched - examples.length)} more`)),
       warning,

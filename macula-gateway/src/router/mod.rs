@@ -37,7 +37,7 @@ use tokio::time::{sleep, timeout};
 pub(crate) use audience::Recipient;
 pub(crate) use groups::{group_key, mesh_group, redeliver};
 pub(crate) use retained::RetainedValues;
-pub(crate) use routed::{CLEARED, CONNECTED_ONLY, Form, Origin, Position, QUALITY, Routed, hash, is_shown};
+pub(crate) use routed::{CONNECTED_ONLY, Form, Origin, Position, QUALITY, Routed, hash, is_shown};
 
 use self::audience::Audiences;
 use self::cursors::Cursors;

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use macula::pubsub::durable::{DurableCopy, OutboxPosition};
 use macula::pubsub::{Envelope, Group, Headers, MESSAGE_ID, Payload};
 use macula::{Message, Name, NodeId};
+use macula_http::retained::{QUALITY_HEADER, is_clearing};
 use sha2::{Digest as _, Sha256};
 
 use super::groups::Share;
@@ -15,15 +16,11 @@ use crate::quota::{Account, Charge};
 use crate::session::Quality;
 
 /// Internal header that records the publish QoS where it cannot be inferred.
-pub(crate) const QUALITY: &str = "mqtt-qos";
+pub(crate) const QUALITY: &str = QUALITY_HEADER;
 
 /// Value of [`QUALITY`] for a QoS 1 message that only a connected member of a shared subscription may take. Older
 /// releases hide the header and ignore this value.
 pub(crate) const CONNECTED_ONLY: &str = "1-connected";
-
-/// Value of an additional [`QUALITY`] header that marks an empty message as having cleared a retained value. Older
-/// releases hide the header and ignore this value.
-pub(crate) const CLEARED: &str = "cleared";
 
 /// A message for delivery to clients, with a cached encoding for each protocol.
 #[derive(Debug)]
@@ -208,9 +205,7 @@ pub(super) fn is_for_connected(message: &Message) -> bool {
 
 /// Returns whether `message` was published with the retain flag, either to set a value or to clear it.
 pub(super) fn has_retain_flag(message: &Message) -> bool {
-    let is_mark = |name: &str, value: &[u8]| name == QUALITY && value == CLEARED.as_bytes();
-    message.is_last_value()
-        || (message.payload.is_empty() && message.headers.iter().any(|(name, value)| is_mark(name, value)))
+    message.is_last_value() || is_clearing(message)
 }
 
 fn quality_header(headers: &Headers) -> Option<Quality> {
