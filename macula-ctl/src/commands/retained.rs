@@ -68,15 +68,8 @@ async fn look_up(
     realm: &str,
     spelling: Spelling,
 ) -> Result<RetainedFound, CliError> {
-    let path = format!("/v1/retained?pattern={}{realm}", query(pattern));
-    let mut found = match client.get::<RetainedFound>(&format!("{path}&defer=true")).await {
-        Ok(found) => found,
-        // Older nodes may reject the parameter.
-        Err(CliError::Node(error)) if error.message.contains("`defer`") => {
-            client.get::<RetainedFound>(&path).await?
-        }
-        Err(error) => return Err(error),
-    };
+    let path = format!("/v1/retained?pattern={}{realm}&defer=true", query(pattern));
+    let mut found: RetainedFound = client.get(&path).await?;
     for value in &mut found.values {
         value.topic = spelling.apply(&value.topic).into_owned();
     }
