@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
+use macula::pubsub::durable::Delivery;
 use macula::pubsub::{Payload, RetainError, Retained, SubscribeOptions};
 use macula::{Error, Node, NodeBuilder, Publish};
 use macula_gateway::testing::TestMesh;
@@ -196,7 +197,8 @@ async fn a_value_without_room_is_neither_acknowledged_nor_queued() {
     let mut old = connect.to(&gateway).await;
     old.send(0x33, &packet(4, 4)).await;
     assert_eq!(old.next().await, [0x40, 2, 0, 7]);
-    assert_eq!(shade_of(&archive.recv().await.unwrap().payload), 4);
+    let Delivery::Message(first) = archive.recv().await.unwrap() else { panic!("the archive has a gap") };
+    assert_eq!(shade_of(&first.payload), 4);
 }
 
 #[tokio::test(start_paused = true)]
