@@ -43,6 +43,7 @@ impl SharedState {
         has_other_sealed_replicas(realm: &Realm, name: &Name) -> bool;
         lost(node: &NodeId) -> ();
         metrics() -> &StateMetrics;
+        check_blob_room(realm: &Realm, name: &Name, bytes: usize) -> Result<(), StateError>;
         on_frame(from: NodeId, frame: &Frame) -> bool;
         on_frame_of_many(from: NodeId, frame: &Frame) -> bool;
         on_pause() -> bool;
