@@ -104,7 +104,11 @@ impl Captures {
             Ok(_) => log.open_capture(source.nonce, source.floor, Some(text)).await.map_err(Error::from),
             Err(error) => Err(error),
         };
-        if is_new && opened.as_ref().is_err_and(is_definite) {
+        // Without a group, a new capture must not start storing messages.
+        let is_abandoned = |error: &Error| {
+            is_definite(error) || matches!(error, Error::Coordination(CoordinationError::NoGroup { .. }))
+        };
+        if is_new && opened.as_ref().is_err_and(is_abandoned) {
             self.table.lock().sources.remove(target);
             let _ = self.durable.delete(&target.realm, &name).await;
         } else {
@@ -233,10 +237,7 @@ fn is_definite(error: &Error) -> bool {
     let Error::Coordination(error) = error else { return true };
     matches!(
         error,
-        CoordinationError::Refused(_)
-            | CoordinationError::Forbidden(_)
-            | CoordinationError::NoGroup { .. }
-            | CoordinationError::NotInRealm(_)
+        CoordinationError::Refused(_) | CoordinationError::Forbidden(_) | CoordinationError::NotInRealm(_)
     )
 }
 
