@@ -466,6 +466,9 @@ fn publish(error: &PublishError) -> CodeAndHint {
     match error {
         PublishError::Forbidden(_) => (ErrorCode::Forbidden, None),
         PublishError::Closed => (ErrorCode::Closed, None),
+        PublishError::Payload(macula::pubsub::PayloadError::Bytes(_)) => {
+            (ErrorCode::Invalid, Some("raise that limit, or split larger data into parts"))
+        }
         PublishError::Payload(_) | PublishError::NotInRealm(_) => (ErrorCode::Invalid, None),
         PublishError::Unresolved { .. } => {
             (ErrorCode::Timeout, Some("part of the directory is not responding; try again"))

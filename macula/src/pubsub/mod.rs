@@ -20,7 +20,7 @@ pub use macula_pubsub::{
     RetainedReport, RouteInfo, Sequence, SilentNode, SubscribeError, SubscribeOptions, Subscription,
     SubscriptionInfo, TreeInfo, Trie, Turn,
 };
-pub use macula_pubsub::{DeferredValue, RetainedLookup};
+pub use macula_pubsub::{DeferredValue, PayloadError, RetainedLookup};
 use macula_pubsub::{PubSub, SendContext, Sending};
 use macula_stream::Recorded;
 use macula_transport::AnyTransport;
