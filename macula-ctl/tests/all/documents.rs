@@ -6,7 +6,8 @@ use crate::support::User;
 use serde_json::Value;
 
 /// Commands that do not print a single document, with the reason.
-const OTHERS: [(&str, &str); 17] = [
+const OTHERS: [(&str, &str); 18] = [
+    ("import-mosquitto", "needs a broker's files, and is tested with them"),
     ("start", "one line when ready, which every test reads"),
     ("dev", "one row per node"),
     ("subscribe", "a line for each message"),

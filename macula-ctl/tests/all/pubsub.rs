@@ -87,7 +87,7 @@ fn filters_are_applied_at_the_publisher() {
 #[test]
 fn topics_are_accepted_in_every_spelling_and_shown_as_written() {
     let user = User::new();
-    let _node = user.start("a", &[]);
+    let _node = user.start("node", &[]);
     let mut readable = user.stream(&["subscribe", "/Küche/+"], "subscribed to /Küche/+");
     let mut escaped = user.stream(&["subscribe", "-_.K-_c3-_bcche.*"], "subscribed");
     assert_eq!(user.json(&["subscriptions"])[0]["pattern"], "/Küche/+");
