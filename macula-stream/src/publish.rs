@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -54,6 +54,7 @@ impl Shared {
         if message.is_acknowledged {
             self.check_group_backlogs(message.realm, message.topic)?;
         }
+        self.update_gateway_liveness();
         let mut readers = self.matcher.readers(&message, self.me, &*self.gate);
         if readers.is_empty() {
             return Ok(None);
@@ -136,6 +137,20 @@ impl Shared {
         };
         let peers = owners.len();
         Ok(Some(Recorded { shared: self.clone(), entry, is_repeated, position, peers, local, dropped }))
+    }
+
+    /// Stops storing messages for this node's gateway once it has restored its sessions. Waits for its backlog to
+    /// drain, because a live message would overtake it.
+    pub(crate) fn update_gateway_liveness(&self) {
+        if self.matcher.is_gateway_live.load(Relaxed) || !self.is_gateway_restored.load(Acquire) {
+            return;
+        }
+        let has_backlog = self.store.ledger().readers().any(|(_, reader)| {
+            reader.destination.is_local()
+                && reader.destination.definition.is_gateway
+                && reader.queued_messages() > 0
+        });
+        self.matcher.is_gateway_live.fetch_or(!has_backlog, Release);
     }
 
     /// Returns whether the gateway that owns `reader` is online, or `None` for any other subscription.

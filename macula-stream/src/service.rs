@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Release;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 use std::{fmt, io};
 
@@ -69,6 +70,8 @@ pub(crate) struct Shared {
     pub(crate) matcher: Matcher,
     /// Index of the last message that this node has queued for its own gateway. Changed while the ledger is locked.
     pub(crate) last_for_own_gateway: AtomicU64,
+    /// See [`Durable::set_gateway_restored`].
+    pub(crate) is_gateway_restored: AtomicBool,
     pub(crate) group_backlogs: GroupBacklogs,
     pub(crate) mark_timeouts: MarkTimeouts,
     /// Notified when messages are queued for a remote subscription that has no running forwarder.
@@ -113,6 +116,7 @@ impl<T: Transport> Durable<T> {
             store,
             matcher: Matcher::default(),
             last_for_own_gateway,
+            is_gateway_restored: AtomicBool::new(false),
             group_backlogs,
             mark_timeouts: MarkTimeouts::default(),
             needs_forwarder: Notify::new(),
@@ -158,9 +162,9 @@ impl<T: Transport> Durable<T> {
     /// Sets the patterns of the [gateway's subscription](GATEWAY_SUBSCRIPTION), and creates it if necessary. Its
     /// consumer stays attached.
     ///
-    /// This subscription gets only acknowledged messages, and this node's own only if another gateway gets them too.
-    /// Their live and durable copies both
-    /// carry an [`OutboxPosition`](crate::OutboxPosition).
+    /// This subscription gets only acknowledged messages, and this node's own only if another gateway gets them too
+    /// or this one is [starting](Self::set_gateway_restored). Their live and durable copies both carry an
+    /// [`OutboxPosition`](crate::OutboxPosition).
     ///
     /// # Errors
     /// As for [`subscribe`](Self::subscribe).
@@ -195,6 +199,13 @@ impl<T: Transport> Durable<T> {
             wire::DurableDefinition { groups: groups.collect(), ..self.shared.gateway_definition(realm) };
         let (reader, announcement) = self.shared.define(realm, definition, None)?;
         self.publish_definition(reader, announcement).await
+    }
+
+    /// Records that the gateway's stored sessions receive live messages. Until then, this node's own messages are stored
+    /// in the [gateway's subscription](Self::set_gateway_patterns) too.
+    pub fn set_gateway_restored(&self) {
+        self.shared.is_gateway_restored.store(true, Release);
+        self.shared.update_gateway_liveness();
     }
 
     /// Attaches a consumer to the [gateway's subscription](Self::set_gateway_patterns), if it exists.

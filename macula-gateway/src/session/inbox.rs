@@ -119,8 +119,12 @@ impl Sessions {
     pub(super) async fn run_inbox(self) {
         let closed = self.node().closed();
         let exists = Notify::new();
-        let both = async { tokio::join!(self.announce(&exists), self.consume(&exists)) };
-        closed.run_until_cancelled(both).await;
+        let consume = async {
+            self.restored().await;
+            self.node().operator().set_gateway_restored();
+            self.consume(&exists).await;
+        };
+        closed.run_until_cancelled(async { tokio::join!(self.announce(&exists), consume) }).await;
         self.inbox().announced.send_modify(|announced| announced.ended = u64::MAX);
     }
 

@@ -24,6 +24,8 @@ pub(crate) struct Matcher {
     tries: RwLock<BTreeMap<Realm, Trie<TargetKey, Target>>>,
     /// Whether any gateway has announced a queue group.
     has_groups: AtomicBool,
+    /// Whether this node's gateway gets the node's own messages live. It does not while it is starting.
+    pub(crate) is_gateway_live: AtomicBool,
     /// Changes whenever the subscriptions change. Zero if there are no subscriptions.
     generation: AtomicU64,
     rebuilds: AtomicU64,
@@ -104,11 +106,12 @@ impl Matcher {
         }
         // The caller is responsible for reporting invalid topics.
         let Ok(topic) = topic.parse::<Name>() else { return false };
+        let is_gateway_live = self.is_gateway_live.load(Acquire);
         let mut is_matched = false;
         if let Some(trie) = self.tries.read().get(realm) {
             trie.matching(&topic, |key, target| {
-                is_matched |=
-                    !target.is_gateway || (is_acknowledged && (target.owner.is_some() || key.1.is_some()));
+                let is_live_only = is_gateway_live && target.owner.is_none() && key.1.is_none();
+                is_matched |= !target.is_gateway || (is_acknowledged && !is_live_only);
             });
         }
         if !is_matched {
@@ -119,8 +122,8 @@ impl Matcher {
 
     /// Returns the readers whose subscriptions match `message` and are authorised to receive it, in sorted order.
     ///
-    /// This node's own gateway is included only together with another one. It gets the message live in any case,
-    /// but needs the outbox order to compare its sessions with their replicas.
+    /// Once this node's own gateway is live, it is included only together with another one. It then needs the outbox
+    /// order to compare its sessions with their replicas.
     pub(crate) fn readers(&self, message: &Outgoing<'_>, me: NodeId, gate: &dyn Gate) -> Vec<ReaderId> {
         let mut readers = Vec::new();
         let mut own_gateway = None;
@@ -141,7 +144,7 @@ impl Matcher {
                 }
             });
         }
-        readers.extend(own_gateway.filter(|_| has_other_gateway));
+        readers.extend(own_gateway.filter(|_| has_other_gateway || !self.is_gateway_live.load(Acquire)));
         readers.sort_unstable();
         readers.dedup();
         readers

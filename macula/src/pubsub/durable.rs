@@ -126,6 +126,12 @@ impl Operator<'_> {
         })
     }
 
+    /// Records that the gateway's stored sessions receive live messages. Until then, this node's own messages are stored
+    /// in the [gateway's subscription](Self::set_gateway_patterns) too.
+    pub fn set_gateway_restored(self) {
+        self.node.inner.core.durable.set_gateway_restored();
+    }
+
     /// Attaches to the [gateway's subscription](Self::set_gateway_patterns), if it exists.
     pub fn gateway_subscription(self) -> Option<DurableSubscription> {
         self.node.inner.core.durable.attach_gateway(&self.node.realm())

@@ -10,7 +10,8 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::outages::{
-    MINUTE, SECOND, Sites, clean, expect_nothing, expect_unordered, member, persistent, publish,
+    MINUTE, SECOND, Sites, clean, expect, expect_nothing, expect_unordered, member, persistent, publish,
+    subscriber,
 };
 use super::probe::Probe;
 
@@ -107,4 +108,29 @@ async fn a_restored_member_does_not_delay_clients_after_a_start_without_the_upli
     let home = sites.mesh.gateway(sites.builder(0)).await;
     assert!(clean("switch").to(&home).await.is_accepted());
     assert!(restarted.elapsed() < Duration::from_secs(3), "{:?}", restarted.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stored_session_gets_what_its_node_publishes_before_the_gateway_has_started() {
+    let sites = Sites::new(10_000);
+    let [home] = sites.start().await;
+    drop(subscriber(&home, persistent("display")).await);
+    sleep(SECOND).await;
+    sites.mesh.crash(home).await;
+
+    let publish = async |node: &macula::Node, numbers: Range<u32>| {
+        for number in numbers {
+            let message = Publish::new(&format!("n.{number}"), "").unwrap();
+            assert!(node.publish_acknowledged(message, MINUTE).await.unwrap().is_complete());
+        }
+    };
+    let node = sites.builder(0).in_memory(sites.mesh.network()).start().await.unwrap();
+    publish(&node, 0..5).await;
+    node.shutdown().await;
+    let home = sites.mesh.gateway(sites.builder(0)).await;
+    publish(home.node(), 5..50).await;
+
+    let mut display = persistent("display").to(&home).await;
+    expect(&mut display, 0..50).await;
+    expect_nothing(&mut display).await;
 }
