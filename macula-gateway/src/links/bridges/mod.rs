@@ -18,8 +18,6 @@ mod receiver;
 mod sender;
 mod session;
 mod state;
-#[cfg(test)]
-mod tests;
 
 use std::sync::Arc;
 
@@ -91,3 +89,6 @@ async fn maintain(bridge: Arc<Bridge>, context: Arc<LinkContext>) {
         session.end.outbox.while_down(sleep(backoff.after(began.elapsed()))).await;
     }
 }
+
+#[cfg(test)]
+mod tests;
