@@ -162,7 +162,7 @@ function messageTable(pattern, signal, tools) {
   const columns = [
     { title: 'Time', show: (row) => (row.at_ms ? time(row.at_ms) : 'unknown'), by: (row) => row.number, width: '8rem' },
     { title: 'Content', show: (row) => [row.retained && badge('retained'), ' ', headerList(row.headers), ' ', line(row)], by: searched, kind: 'mono' },
-    { title: 'Size', show: (row) => bytes(row.bytes), by: (row) => row.bytes, kind: 'number', width: '6rem', wide: true },
+    { title: 'Size', show: (row) => bytes(row.bytes), by: (row) => row.bytes, kind: 'number', width: '7rem', wide: true },
     { title: 'Publisher', show: (row) => node(row.publisher), by: (row) => nameOf(row.publisher), width: '10rem', wide: true },
   ];
   if (hasTopics) columns.splice(1, 0, { title: 'Topic', show: (row) => row.name, kind: 'mono', width: '25%' });

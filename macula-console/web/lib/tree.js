@@ -132,7 +132,7 @@ export function topicTree({ realm, tools, signal }) {
     columns: /** @type {import('./table.js').Column<Branch>[]} */ ([
       { title: 'Topic', show: nameCell, kind: 'mono', width: '30%' },
       { title: 'Last value', show: valueCell, kind: 'mono' },
-      { title: 'Size', show: ({ topic }) => topic && bytes(topic.bytes), kind: 'number', width: '6rem', wide: 'wider' },
+      { title: 'Size', show: ({ topic }) => topic && bytes(topic.bytes), kind: 'number', width: '7rem', wide: 'wider' },
       { title: 'Messages', show: ({ messages }) => number(messages), kind: 'number', width: '6.5rem', wide: true },
       { title: 'Age', show: ({ topic, at_ms }) => ((topic?.at_ms ?? at_ms) ? ago(topic?.at_ms ?? at_ms) : 'unknown'), kind: 'number', width: '7.5rem' },
       { title: 'Retained', show: clearCell, width: '6.5rem', wide: true },

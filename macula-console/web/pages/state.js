@@ -48,7 +48,7 @@ function openList(root, context) {
       { title: 'Name', show: (row) => row.name, kind: 'mono' },
       { title: 'Kind', show: (row) => row.kind, width: '6rem' },
       { title: 'Content', show: (row) => summary(row), kind: 'mono' },
-      { title: 'Size', show: (row) => bytes(row.bytes), by: (row) => row.bytes, kind: 'number', width: '6rem', wide: true },
+      { title: 'Size', show: (row) => bytes(row.bytes), by: (row) => row.bytes, kind: 'number', width: '7rem', wide: true },
     ]),
     key: (row) => `${row.kind} ${row.name}`,
     href: (row) => to('state', [row.name], { kind: row.kind, realm }),

@@ -82,7 +82,7 @@ function backlogs({ signal }) {
       { title: 'Realm', show: (row) => row.realm, kind: 'mono', width: '8rem', wide: 'widest' },
       { title: 'Pattern', show: (row) => row.patterns.join(' '), kind: 'mono', wide: 'wider' },
       { title: 'Messages', show: (row) => number(row.messages), by: (row) => row.messages, kind: 'number', width: '6.5rem', wide: true },
-      { title: 'Size', show: (row) => bytes(row.bytes), by: (row) => row.bytes, kind: 'number', width: '6rem' },
+      { title: 'Size', show: (row) => bytes(row.bytes), by: (row) => row.bytes, kind: 'number', width: '7rem' },
       { title: 'Age', show: (row) => (row.age_s ? duration(row.age_s * 1000) : ''), by: (row) => row.age_s ?? 0, kind: 'number', width: '6.5rem', wide: true },
       { title: 'Dropped', show: (row) => (row.dropped ? badge('warning', number(row.dropped)) : 0), by: (row) => row.dropped, kind: 'number', width: '6rem', wide: true },
       { title: 'State', show: (row) => badge(BACKLOG_TONES[row.state], row.state), by: (row) => row.state, width: '6rem', wide: true },
