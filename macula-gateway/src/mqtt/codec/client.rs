@@ -148,7 +148,7 @@ fn read_publish(frame: &Frame, version: Version) -> Result<Publish<'_>, Fault> {
         match Properties::read(&mut Fields(fields.0), allowed::PUBLISH) {
             Ok(valid) => properties = valid,
             Err(fault) => {
-                tracing::debug!(?topic, why = fault.why, "omitted the properties of a broker's message")
+                tracing::debug!(?topic, why = fault.why, "omitted the properties of a broker's message");
             }
         }
         property_block(&mut fields)?;
