@@ -59,13 +59,14 @@ impl Admin {
         }
     }
 
-    /// Opens a streaming response. `timeout` applies to each read.
+    /// Opens a streaming response. `timeout` applies to each read of its body.
     pub(crate) fn lines(&self, path: &str, timeout: Duration) -> Result<Lines, String> {
-        let mut reader = self.send("GET", path, "", timeout)?;
-        match head(&mut reader)? {
-            true => Ok(Lines { reader }),
-            false => Err("refused".into()),
+        let mut reader = self.send("GET", path, "", timeout.max(REQUEST_TIMEOUT))?;
+        if !head(&mut reader)? {
+            return Err("refused".into());
         }
+        reader.get_ref().set_read_timeout(Some(timeout)).map_err(|error| error.to_string())?;
+        Ok(Lines { reader })
     }
 
     fn send(
