@@ -27,7 +27,7 @@ pub(crate) use broker::{GatewayArgs, serve};
 use self::broker::{Broker, Program, raise_open_files};
 use self::flow::{Flow, WINDOW};
 use self::idle::Idle;
-use self::retained::Retained;
+use self::retained::{Replay, Retained};
 use self::table::{Figure, Row, Sample};
 
 #[derive(Args)]
@@ -44,7 +44,7 @@ pub(crate) struct Options {
     /// Number of idle clients
     #[arg(long, value_name = "N", default_value_t = 10_000)]
     idle: usize,
-    /// Cluster size; publishers use the first node and subscribers the last. mosquitto only runs with 1
+    /// Cluster size; publishers use the first node and subscribers the last. mosquitto always has one
     #[arg(long, value_name = "N", default_value_t = 1)]
     nodes: usize,
     /// Skip RabbitMQ, which takes half a minute to start
@@ -55,6 +55,7 @@ pub(crate) struct Options {
 enum Case {
     Flow(Flow),
     Retained(Retained),
+    Replay(Replay),
     Idle(Idle),
 }
 
@@ -70,6 +71,7 @@ impl Case {
         }
         all.push(Self::Flow(Flow { persistent: true, ..flow(1, 1, WINDOW) }));
         all.push(Self::Retained(Retained { topics: 500 }));
+        all.push(Self::Replay(Replay { topics: 5_000 }));
         all.push(Self::Idle(Idle { clients: options.idle }));
         all
     }
@@ -78,6 +80,7 @@ impl Case {
         match self {
             Self::Flow(flow) => flow.name(),
             Self::Retained(retained) => retained.name(),
+            Self::Replay(replay) => replay.name(),
             Self::Idle(idle) => idle.name(),
         }
     }
@@ -86,6 +89,7 @@ impl Case {
         let measured = match self {
             Self::Flow(flow) => flow.measure(broker).await,
             Self::Retained(retained) => retained.measure(broker).await,
+            Self::Replay(replay) => replay.measure(broker).await,
             Self::Idle(idle) => idle.measure(broker).await,
         };
         measured.map_err(|cause| format!("{}, {}: {cause}", broker.program.name(), self.name()))
@@ -104,7 +108,8 @@ pub(crate) async fn run(options: &Options) -> Result<(), String> {
     for case in Case::all(options).into_iter().filter(wanted) {
         eprintln!("{} …", case.name());
         let samples = match case {
-            // Use fresh brokers, so that earlier cases do not affect the memory baseline.
+            // Use fresh brokers, without the retained messages and the memory of earlier cases.
+            Case::Replay(_) => compare(&case, &start(options).await?, options.runs.max(1)).await?,
             Case::Idle(_) => compare(&case, &start(options).await?, 1).await?,
             _ => compare(&case, &brokers, options.runs.max(1)).await?,
         };
@@ -118,14 +123,11 @@ pub(crate) async fn run(options: &Options) -> Result<(), String> {
 
 async fn start(options: &Options) -> Result<Vec<Broker>, String> {
     let nodes = options.nodes.max(1);
-    let is_wanted = |program: &Program| match program {
-        Program::Macula => true,
-        Program::Mosquitto => nodes == 1,
-        Program::RabbitMq => !options.no_rabbitmq,
-    };
     let mut brokers = Vec::new();
-    for program in [Program::Macula, Program::Mosquitto, Program::RabbitMq].into_iter().filter(is_wanted) {
-        brokers.extend(Broker::start(program, nodes).await?);
+    brokers.extend(Broker::start(Program::Macula, nodes).await?);
+    brokers.extend(Broker::start(Program::Mosquitto, 1).await?);
+    if !options.no_rabbitmq {
+        brokers.extend(Broker::start(Program::RabbitMq, nodes).await?);
     }
     Ok(brokers)
 }

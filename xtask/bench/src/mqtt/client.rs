@@ -58,12 +58,17 @@ impl Client {
         Ok(client)
     }
 
+    /// Subscribes and waits for the SUBACK.
     pub(super) async fn subscribe(&mut self, filter: &str, qos: u8) -> io::Result<()> {
+        self.send_subscribe(filter, qos).await?;
+        self.expect(SUBACK, &[0, 1, qos]).await
+    }
+
+    pub(super) async fn send_subscribe(&mut self, filter: &str, qos: u8) -> io::Result<()> {
         let mut body = vec![0, 1];
         body.extend(field(filter));
         body.push(qos);
-        self.writer.write_all(&packet(SUBSCRIBE, &body)).await?;
-        self.expect(SUBACK, &[0, 1, qos]).await
+        self.writer.write_all(&packet(SUBSCRIBE, &body)).await
     }
 
     async fn expect(&mut self, kind: u8, body: &[u8]) -> io::Result<()> {
