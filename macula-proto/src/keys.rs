@@ -73,7 +73,7 @@ impl Domain {
     pub const DURABLE: Self = Self("macula/1 durable");
 
     /// Returns the input to the signature: the tag, a zero byte and `bytes`.
-    fn message(self, bytes: &[u8]) -> Vec<u8> {
+    pub fn message(self, bytes: &[u8]) -> Vec<u8> {
         let mut message = Vec::with_capacity(self.0.len() + 1 + bytes.len());
         message.extend_from_slice(self.0.as_bytes());
         message.push(0);

@@ -5,7 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use macula_proto::{NodeId, PublicKey, SecretKey, Signer as _};
+use macula_proto::{NodeId, PublicKey, SecretKey, Signer};
 use rcgen::{CertificateParams, DistinguishedName, DnType, KeyIdMethod, SanType, SerialNumber};
 use rustls::pki_types::CertificateDer;
 use webpki::EndEntityCert;
@@ -13,6 +13,7 @@ use webpki::EndEntityCert;
 use crate::Refusal;
 use crate::credential::{self, CredentialError};
 use crate::quic::certificate;
+use crate::signer::ProviderSigner;
 
 /// A private key and its certificate chain, leaf first. Cheap to clone.
 ///
@@ -202,6 +203,14 @@ impl Identity {
     /// Returns the private key.
     pub fn secret(&self) -> &SecretKey {
         &self.inner.secret
+    }
+
+    /// Returns a signer for the private key, which is faster than the [key itself](Self::secret).
+    pub fn signer(&self) -> Arc<dyn Signer> {
+        match ProviderSigner::new(self.secret()) {
+            Some(signer) => Arc::new(signer),
+            None => Arc::new(self.secret().clone()),
+        }
     }
 
     /// Returns the certificate chain, leaf first.

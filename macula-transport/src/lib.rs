@@ -87,6 +87,7 @@ mod metrics;
 mod quic;
 mod realm_key;
 mod shared_task;
+mod signer;
 mod ticket_search;
 pub mod tls_files;
 mod transport;

@@ -59,7 +59,7 @@ pub(crate) mod revocation;
 #[cfg(unix)]
 mod socket;
 mod stream;
-mod tls;
+pub(crate) mod tls;
 mod transport;
 mod trust;
 mod warning;

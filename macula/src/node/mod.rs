@@ -104,6 +104,7 @@ pub struct Operator<'a> {
 }
 
 pub(crate) struct Inner {
+    pub(crate) id: NodeId,
     pub(crate) core: Core,
     #[cfg_attr(not(feature = "coordination"), allow(dead_code, reason = "only coordination uses it"))]
     pub(crate) groups: Groups,
@@ -221,7 +222,7 @@ impl Operator<'_> {
 impl Node {
     /// Returns the node's id, which is the hash of its public key.
     pub fn node_id(&self) -> NodeId {
-        self.inner.core.transport.local().id
+        self.inner.id
     }
 
     /// Returns the node's name, as configured in `node.name`.

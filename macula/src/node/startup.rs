@@ -18,7 +18,7 @@ use macula_discovery::multicast::MulticastPeers;
 use macula_discovery::{Resolver, SavedFiles};
 use macula_membership::SwimConfig;
 use macula_proto::limits::PAYLOAD_BYTES_MAX;
-use macula_proto::{AllowAll, Capabilities, Clock, Contact, Gate, Signer, report};
+use macula_proto::{AllowAll, Capabilities, Clock, Contact, Gate, report};
 use macula_pubsub::PubSubConfig;
 use macula_rpc::RpcConfig;
 use macula_transport::{
@@ -201,7 +201,7 @@ fn open(
     let id = identity.id();
     config.check_id(id)?;
     enrolment::enter_realms(&mut config, &identity)?;
-    let signer: Arc<dyn Signer> = Arc::new(identity.secret().clone());
+    let signer = identity.signer();
     let book = Arc::new(AddressBook::new(BOOK_NODES_MAX));
     let trust_store =
         trust_store(&credentials, &identity, Arc::new(DatedClock(clock.clone())), data.as_ref())?;
@@ -261,6 +261,7 @@ fn open(
         registry(&core, &groups, &supervision, &authorization, certificates.running().ok().map(Arc::as_ref));
     let supervisor = Supervisor::new(restarts(&config), clock.clone(), seed.wrapping_add(3), supervision);
     let inner = Inner {
+        id,
         admin: AdminSocket::at(base_dirs.admin_socket(&config)?),
         gateway: OnceLock::new(),
         config_lock: Mutex::new(()),
