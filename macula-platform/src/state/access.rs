@@ -35,7 +35,7 @@ impl<T: Transport> SharedState<T> {
 
     /// Checks that this node may still modify an object that it has open.
     pub(super) fn may_change(&self, realm: &Realm, id: &ObjectId) -> Result<(), Forbidden> {
-        let peer = self.inner.transport.local().id;
+        let peer = self.inner.me;
         self.inner.gate.check_further(Access { peer, realm, action: Action::Share(&id.name) })
     }
 

@@ -180,7 +180,7 @@ impl<T: Transport> SharedState<T> {
     ) -> Result<(), HandoverError> {
         let mut records = realm_state.replica.lock().blobs.needed();
         records.retain(|record| realm_state.blobs.contains(record.key));
-        let skipped = Mutex::new(BTreeSet::from([self.inner.transport.local().id]));
+        let skipped = Mutex::new(BTreeSet::from([self.inner.me]));
         let mut error = HandoverError { objects: records.len(), cause: HandoverCause::NoSuccessor };
         for records in records.chunks(TRANSFERS_MAX) {
             let mut attempts = Vec::new();

@@ -78,7 +78,7 @@ impl<T: Transport> SharedState<T> {
         let copies = self.copy_blob(realm, realm_state, &record, &content).await;
 
         let holders = realm_state.replica.lock().blob_holders(record.id.shard());
-        let is_holder = holders.is_empty() || holders.contains(&self.inner.transport.local().id);
+        let is_holder = holders.is_empty() || holders.contains(&self.inner.me);
         let stored = copies.stored + usize::from(is_holder);
         if stored == 0 && copies.is_full {
             let message = "the replicas have no room for more large retained values; clear some, or raise \
@@ -166,7 +166,7 @@ impl<T: Transport> SharedState<T> {
         content: &Bytes,
     ) -> Copies {
         let mut copies = Copies::default();
-        let mut tried = BTreeSet::from([self.inner.transport.local().id]);
+        let mut tried = BTreeSet::from([self.inner.me]);
         let mut transfers = FuturesUnordered::new();
         let mut deadline: Option<Instant> = None;
         loop {
@@ -201,7 +201,7 @@ impl<T: Transport> SharedState<T> {
     ) -> Option<Bytes> {
         let written = self.inner.proofs.get()?.written(realm, &record.id.name, &record.value);
         let author = written.map(|written| written.by);
-        let mut tried = BTreeSet::from([self.inner.transport.local().id]);
+        let mut tried = BTreeSet::from([self.inner.me]);
         loop {
             let holders = realm_state.replica.lock().blob_holders(record.id.shard());
             let node = holders.into_iter().chain(author).find(|node| !tried.contains(node))?;

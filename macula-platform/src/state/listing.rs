@@ -199,7 +199,7 @@ impl<T: Transport> SharedState<T> {
     /// # Errors
     /// [`StateError::NotInRealm`](super::StateError::NotInRealm).
     pub async fn object_list(&self, realm: &Realm, prefix: &str, content_max: usize) -> Result<ObjectList> {
-        let found = self.list(realm, prefix, content_max, SearchScope::Open).await?;
+        let found = self.list(realm, Shard::all(), prefix, content_max, SearchScope::Open).await?;
         let is_complete = found.iter().all(|shard| shard.is_complete) && !self.is_cut_off(realm);
         let unix = self.inner.now().unix;
         let shown = |(id, MergedEntry { bytes, object, .. }): (ObjectId, MergedEntry)| {
@@ -207,7 +207,7 @@ impl<T: Transport> SharedState<T> {
             let view = object.map(|object| view(object.content(), id.kind, &[], unix));
             ObjectInfo { id, bytes, view }
         };
-        let me = self.inner.transport.local().id;
+        let me = self.inner.me;
         let seen = found.into_iter().flat_map(|shard| shard.seen);
         let mut objects: Vec<_> =
             seen.filter(|(id, _)| self.may_share(me, realm, id).is_ok()).map(shown).collect();
@@ -215,10 +215,11 @@ impl<T: Transport> SharedState<T> {
         Ok(ObjectList { objects, is_complete })
     }
 
-    /// Searches all shards of a realm.
+    /// Searches some shards of a realm.
     pub(super) async fn list(
         &self,
         realm: &Realm,
+        shards: impl Iterator<Item = Shard>,
         prefix: &str,
         content_max: usize,
         scope: SearchScope,
@@ -227,7 +228,7 @@ impl<T: Transport> SharedState<T> {
         self.update_placement(realm, realm_state);
         let permits = &Semaphore::new(SHARDS_AT_ONCE);
         let queried = &Mutex::default();
-        let shards = Shard::all().map(|shard| async move {
+        let shards = shards.map(|shard| async move {
             let _permit = permits.acquire().await;
             let search = Search { shard, prefix: prefix.into(), after: None, content_max, scope };
             self.list_shard(realm_state, search, queried).await
@@ -241,7 +242,7 @@ impl<T: Transport> SharedState<T> {
         search: Search,
         queried: &Mutex<QueriedNodes>,
     ) -> Listing {
-        let me = self.inner.transport.local().id;
+        let me = self.inner.me;
         let (search_targets, is_replica) = {
             let replica = realm_state.replica.lock();
             (replica.search_targets(search.shard), replica.placement.is_mine(search.shard))
@@ -369,7 +370,7 @@ impl<T: Transport> SharedState<T> {
     }
 
     async fn find(&self, realm_state: &RealmState, node: NodeId, search: &Search) -> Option<SearchPage> {
-        if node == self.inner.transport.local().id {
+        if node == self.inner.me {
             // Searching a large table is slow, so let other tasks run.
             tokio::task::yield_now().await;
             return Some(realm_state.replica.lock().search(search));

@@ -13,12 +13,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use macula_proto::{Name, NodeId, Realm, UnixMillis};
 use macula_transport::Transport;
+use tokio::task::yield_now;
 use tokio::time::timeout;
 
 use super::actor::Actor;
 use super::blobs::BlobRef;
 use super::message::Message;
 use super::object::{Content, Delta, DeltaPayload, Kind, Object, ObjectId};
+use super::placement::Shard;
 use super::register::Register;
 use super::replica::{Now, Replica};
 use super::search::SearchScope;
@@ -29,6 +31,9 @@ use super::write_acks::WriteId;
 
 /// How long a writer waits for all replicas to acknowledge a value.
 pub(super) const SEAL_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Number of objects in a shard above which a scan lets other tasks run.
+const SCANNED_WITHOUT_YIELDING_MAX: usize = 256;
 
 /// The signed metadata of a sealed value. When two values conflict, the one whose metadata compares greater
 /// wins.
@@ -121,6 +126,33 @@ impl Replica {
         let stamp = self.get(id).and_then(|entry| entry.object.stamp());
         stamp.is_some_and(|stamp| *stamp > written.stamp() && !stamp.is_ahead(horizon(id.kind, now.unix)))
     }
+
+    /// Appends a shard's values whose names start with `prefix`. Returns `false` and appends nothing if this
+    /// node's copy of the shard is incomplete.
+    fn read_sealed(
+        &self,
+        shard: Shard,
+        prefix: &str,
+        with_expired: bool,
+        into: &mut Vec<SealedValue>,
+    ) -> bool {
+        if !self.is_complete(shard) {
+            return false;
+        }
+        let matching = self.table.in_shard(shard).filter(|(id, entry)| {
+            id.kind == Kind::Sealed
+                && id.name.as_str().starts_with(prefix)
+                && (with_expired || entry.object.expired_for(self.now.unix).is_none())
+        });
+        into.extend(matching.filter_map(|(id, entry)| own_value(id, &entry.object)));
+        true
+    }
+}
+
+/// Returns the value of a register that this node has verified.
+fn own_value(id: &ObjectId, object: &Object) -> Option<SealedValue> {
+    let Content::Register(register) = object.content() else { return None };
+    Some(SealedValue { name: id.name.clone(), value: register.raw()?.clone(), is_proven: true })
 }
 
 fn id(name: &Name) -> ObjectId {
@@ -236,16 +268,14 @@ impl<T: Transport> SharedState<T> {
     /// [`StateError::NotInRealm`].
     pub async fn sealed(&self, realm: &Realm, name: &Name) -> Result<(Option<SealedValue>, bool)> {
         let id = id(name);
-        let object = self.open_any(realm, id.clone()).await?;
-        let replica = self.realm_state(realm)?.replica.lock();
-        let value = match replica.get(&id).map(|entry| entry.object.content()) {
-            Some(Content::Register(register)) => register.raw().cloned(),
-            _ => None,
-        };
-        let is_confirmed = replica.is_confirmed(&id);
-        drop((replica, object));
-        let found = |value| SealedValue { name: name.clone(), value, is_proven: true };
-        Ok((value.map(found), is_confirmed))
+        let realm_state = self.realm_state(realm)?;
+        self.update_placement(realm, realm_state);
+        let is_complete = realm_state.replica.lock().is_complete(id.shard());
+        let _object = if is_complete { None } else { Some(self.open_any(realm, id.clone()).await?) };
+        let mut replica = realm_state.replica.lock();
+        replica.mark_used(self.inner.now().clock, &id);
+        let value = replica.get(&id).and_then(|entry| own_value(&id, &entry.object));
+        Ok((value, replica.is_confirmed(&id)))
     }
 
     /// Returns the values of all registers whose names start with `prefix`, and the number of shards with
@@ -259,19 +289,26 @@ impl<T: Transport> SharedState<T> {
         prefix: &str,
         with_expired: bool,
     ) -> Result<(Vec<SealedValue>, usize)> {
+        let realm_state = self.realm_state(realm)?;
+        self.update_placement(realm, realm_state);
+        let mut values = Vec::new();
+        let mut incomplete = Vec::new();
+        for shard in Shard::all() {
+            if !realm_state.replica.lock().read_sealed(shard, prefix, with_expired, &mut values) {
+                incomplete.push(shard);
+            }
+            if realm_state.replica.lock().table.len_of(shard) > SCANNED_WITHOUT_YIELDING_MAX {
+                yield_now().await;
+            }
+        }
         let scope = if with_expired { SearchScope::SealedWithExpired } else { SearchScope::Sealed };
-        let found = self.list(realm, prefix, usize::MAX, scope).await?;
+        let found = self.list(realm, incomplete.into_iter(), prefix, usize::MAX, scope).await?;
         let failed = found.iter().filter(|shard| !shard.is_complete).count();
-        let values = found.into_iter().flat_map(|shard| {
-            let value = move |object: Option<Object>| match object?.content() {
-                Content::Register(register) => register.raw().cloned(),
-                Content::Counter(_) | Content::Rows(_) => None,
-            };
-            shard.seen.into_iter().filter_map(move |(id, seen)| {
-                Some(SealedValue { name: id.name, value: value(seen.object)?, is_proven: shard.is_own })
-            })
-        });
-        Ok((values.collect(), failed))
+        for shard in found {
+            let listed = shard.seen.iter().filter_map(|(id, seen)| own_value(id, seen.object.as_ref()?));
+            values.extend(listed.map(|value| SealedValue { is_proven: shard.is_own, ..value }));
+        }
+        Ok((values, failed))
     }
 }
 

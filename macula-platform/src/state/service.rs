@@ -151,6 +151,7 @@ impl<T: Transport> Clone for SharedState<T> {
 }
 
 pub(super) struct Inner<T> {
+    pub(super) me: NodeId,
     pub(super) transport: T,
     pub(super) store: Arc<StateStore>,
     pub(super) peers: Arc<dyn StatePeers>,
@@ -238,6 +239,7 @@ impl<T: Transport> SharedState<T> {
             realm_states.insert(realm, realm_state);
         }
         let inner = Inner {
+            me,
             transport,
             store: Arc::new(store),
             peers,
@@ -288,7 +290,7 @@ impl<T: Transport> SharedState<T> {
         if id.kind == Kind::Sealed {
             return Err(EditError::Kind(id.kind).into());
         }
-        let me = self.inner.transport.local().id;
+        let me = self.inner.me;
         self.inner.gate.check(Access { peer: me, realm, action: Action::Share(&id.name) })?;
         self.open_any(realm, id).await
     }

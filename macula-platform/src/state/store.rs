@@ -23,7 +23,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use bytes::Bytes;
 use macula_proto::Realm;
 use parking_lot::Mutex;
-use redb::{Database, Error, ReadableDatabase as _, TableDefinition};
+use redb::{Database, Error, ReadableDatabase as _, ReadableTableMetadata as _, TableDefinition};
 
 use super::codec::{Decode, DecodeError, Encode, Reader};
 use super::context::CausalContext;
@@ -450,7 +450,7 @@ fn write(database: &Database, changes: &[(Realm, Vec<Saved>)]) -> Result<(), Err
             for Saved { id, is_new, head, rows: changed, .. } in saved {
                 let mut key = realm.clone();
                 id.encode(&mut key);
-                if *is_new {
+                if *is_new && !rows.is_empty()? {
                     let (from, until) = prefix_range(&key);
                     let range = (from.as_ref().map(Vec::as_slice), until.as_ref().map(Vec::as_slice));
                     rows.retain_in::<&[u8], _>(range, |_, _| false)?;
