@@ -113,7 +113,7 @@ pub fn readable(name: &str) -> Cow<'_, str> {
 
 /// Converts a canonical topic or pattern to an MQTT topic name or filter.
 pub fn to_mqtt(name: &str) -> String {
-    let mut topic = String::with_capacity(name.len());
+    let mut topic = String::with_capacity(name.len() + 1);
     for segment in name.split('.') {
         match segment {
             "*" => topic.push('+'),

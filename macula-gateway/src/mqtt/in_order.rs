@@ -48,6 +48,9 @@ impl<T> InOrder<T> {
     }
 
     fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<T> {
+        if let Some(Work::Done(done)) = self.0.pop_front_if(|work| matches!(work, Work::Done(_))) {
+            return Poll::Ready(done);
+        }
         for work in &mut self.0 {
             if let Work::Running(running) = work
                 && let Poll::Ready(done) = running.as_mut().poll(context)

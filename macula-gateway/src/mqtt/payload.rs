@@ -70,8 +70,9 @@ pub(crate) fn head(message: &Routed, version: Version) -> (&[u8], &[u8]) {
 }
 
 fn topic(message: &Routed) -> Vec<u8> {
-    let mut field = Vec::new();
-    put_field(&mut field, topics::topic(message.topic.as_str()).as_bytes());
+    let topic = topics::topic(message.topic.as_str());
+    let mut field = Vec::with_capacity(2 + topic.len());
+    put_field(&mut field, topic.as_bytes());
     field
 }
 

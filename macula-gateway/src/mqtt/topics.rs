@@ -43,7 +43,7 @@ pub(crate) fn name(topic: &str) -> Result<Name, TopicError> {
             why: "topic name contains a wildcard",
         }));
     }
-    let mut name = String::with_capacity(topic.len());
+    let mut name = String::with_capacity(topic.len() + 1);
     for level in topic.split('/') {
         push_level(level, &mut name);
         name.push('.');

@@ -31,6 +31,7 @@ use macula::pubsub::{Feed, FeedHandle, FeedInterest, Pattern, SubscribeError, Su
 use macula::{Error, Message, Name, Node};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OnceCell};
+use tokio::task::coop::consume_budget;
 use tokio::task::yield_now;
 use tokio::time::{sleep, timeout};
 
@@ -127,9 +128,11 @@ impl Router {
                 reported = lost;
                 self.overflowed.notify_one();
             }
+            let is_batch = messages.len() > 1;
             messages.drain(..).for_each(|message| self.route(&message));
-            // Let the connections write this batch before routing more.
-            yield_now().await;
+            // Let the connections write a batch before routing more. Yielding costs a system call, which would add
+            // to the latency of a single message.
+            if is_batch { yield_now().await } else { consume_budget().await }
         }
     }
 

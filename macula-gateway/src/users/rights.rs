@@ -132,10 +132,12 @@ impl Rights {
     pub(crate) fn allows(&self, right: Right, name: &str) -> bool {
         let generation = self.shared.node.operator().policy_generation();
         let is_internal = matches!(right, Right::Call | Right::Register) && name == SESSIONS_PROCEDURE;
-        let filter = self.client.as_ref().and_then(|_| without_dollar_topics(name));
-        let name = filter.as_deref().unwrap_or(name);
         // Generation 0 means that there has never been a policy.
-        !is_internal && (generation == 0 || self.shared.decide(generation, self.client.as_ref(), right, name))
+        if is_internal || generation == 0 {
+            return !is_internal;
+        }
+        let filter = self.client.as_ref().and_then(|_| without_dollar_topics(name));
+        self.shared.decide(generation, self.client.as_ref(), right, filter.as_deref().unwrap_or(name))
     }
 }
 

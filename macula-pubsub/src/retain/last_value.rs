@@ -95,7 +95,12 @@ impl Claim {
         let headers = body.headers.into_iter().map(|entry| (entry.name.into(), entry.value)).collect();
         let payload = Payload {
             bytes: body.payload,
-            content_type: body.content_type.into(),
+            // The default does not allocate.
+            content_type: if body.content_type.is_empty() {
+                Arc::default()
+            } else {
+                body.content_type.into()
+            },
             headers: Headers::new(headers),
         };
         if !is_unnamed && (body.topic != topic.as_str() || payload.check().is_err()) {

@@ -33,6 +33,9 @@ use crate::{Pattern, Payload, PublishError, RetainError};
 /// Maximum number of values verified inline. Larger sets are verified on blocking threads.
 const INLINE_VERIFY_MAX: usize = 64;
 
+/// The same limit for values that only need decoding.
+const INLINE_DECODE_MAX: usize = 8_192;
+
 /// The store for retained values, with the means to sign and verify them.
 pub(crate) struct Shared {
     pub(crate) values: Arc<dyn LastValues>,
@@ -219,7 +222,9 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         for value in &values {
             shared.values.mark_used(realm, &value.topic, value.bytes.len());
         }
-        let mut claims = self.open_values(shared, realm, values).await;
+        // Sorting these is cheaper than sorting the claims, which are much larger.
+        values.sort_unstable_by(|one, other| one.topic.cmp(&other.topic));
+        let claims = self.open_values(shared, realm, values).await;
         if uses_directory {
             let mut all = self.claims_of(realm, pattern, &mut failed).await;
             for (topic, claim) in claims {
@@ -228,8 +233,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             }
             return Values::of_claims(&all, failed);
         }
-        claims.sort_unstable_by(|(one, _), (other, _)| one.cmp(other));
-        let mut found = Values { failed, ..Values::default() };
+        let mut found = Values { contents: Vec::with_capacity(claims.len()), large: Vec::new(), failed };
         for (_, claim) in claims {
             found.add(claim.value, claim.large);
         }
@@ -253,8 +257,8 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         (claims, failed + found.failed.max(usize::from(shared.values.is_cut_off(realm))))
     }
 
-    /// Verifies and decodes values, treating expired ones as cleared. Invalid and unauthorized values are
-    /// counted and skipped.
+    /// Verifies and decodes values in order, treating expired ones as cleared. Invalid and unauthorized values
+    /// are counted and skipped.
     pub(super) async fn open_values(
         &self,
         shared: &Shared,
@@ -273,7 +277,9 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             };
             values.into_iter().map(read).collect()
         };
-        let opened = if values.len() <= INLINE_VERIFY_MAX {
+        let is_cheap = values.len() <= INLINE_DECODE_MAX
+            && values.iter().filter(|value| !value.is_proven).count() <= INLINE_VERIFY_MAX;
+        let opened = if is_cheap {
             open(values)
         } else {
             let share = values.len().div_ceil(available_parallelism().map_or(1, NonZeroUsize::get));

@@ -326,14 +326,15 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             misses.inspect(|misses| misses.report(peer, Err(MissReason::Full)));
             self.note(&mut acknowledged, peer, Err(MissReason::Full));
         }
-        let mut groups = JoinSet::new();
+        // Allocated on first use, since most messages have no queue groups.
+        let mut groups = None;
         for (pick, content) in unserved.into_iter().zip(content.iter().cycle()) {
             let inner = self.clone();
             let content = content.clone();
             let group = pick.group.clone();
             let misses = misses.cloned();
             let is_stored = stored_groups.contains(&group);
-            groups.spawn(async move {
+            groups.get_or_insert_with(JoinSet::new).spawn(async move {
                 let node = match misses {
                     None => inner.serve_group(&content, pick, terms, deadline).await,
                     Some(_) if is_stored => inner.serve_stored_group(&content, pick, terms, deadline).await,
@@ -371,7 +372,9 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             let outcome = tokio::time::timeout_at(deadline, outcome).await;
             self.note(&mut acknowledged, self.me, read_outcome(outcome.ok().and_then(Result::ok)));
         }
-        while let Some(served) = groups.join_next().await {
+        while let Some(groups) = &mut groups
+            && let Some(served) = groups.join_next().await
+        {
             match served {
                 Ok((group, Some(node))) => acknowledged.groups.push((group, node)),
                 Ok((group, None)) => acknowledged.unserved.push(group),

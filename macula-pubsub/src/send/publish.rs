@@ -280,7 +280,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
     /// failed lookups.
     pub(crate) async fn look_up(
         self: &Arc<Self>,
-        mut route: Arc<Route>,
+        route: Arc<Route>,
         payload: Payload,
         terms: SendOptions,
         context: &SendContext,
@@ -288,6 +288,26 @@ impl<T: Transport, D: Directory> Inner<T, D> {
     ) -> Result<(Progress, usize), PayloadError> {
         // The lookups began when the route was created, and continue meanwhile.
         context.turn.wait().await;
+        if route.is_complete()
+            && let Some(mut order) = route.order()
+        {
+            let position = context.outbox_position.clone();
+            let progress = self.dispatch(&route, &mut order, payload, terms, position)?;
+            context.turn.end();
+            return Ok((progress, 0));
+        }
+        // Boxed to keep the future small for all but a topic's first message.
+        Box::pin(self.dispatch_when_ready(route, payload, terms, context, deadline)).await
+    }
+
+    async fn dispatch_when_ready(
+        self: &Arc<Self>,
+        mut route: Arc<Route>,
+        payload: Payload,
+        terms: SendOptions,
+        context: &SendContext,
+        deadline: Instant,
+    ) -> Result<(Progress, usize), PayloadError> {
         loop {
             {
                 // Prevents a later message from overtaking this one when the lookups finish.

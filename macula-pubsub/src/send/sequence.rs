@@ -9,13 +9,12 @@ use std::sync::Arc;
 
 use macula_proto::Name;
 use parking_lot::Mutex;
-use tokio::sync::Notify;
+use tokio::sync::oneshot;
 
 /// Hands out the [`Turn`]s of messages that must be sent in order, whatever their topics.
 #[derive(Debug, Default)]
 pub struct Sequence {
     unsent: Mutex<Unsent>,
-    turn_ended: Notify,
 }
 
 #[derive(Debug, Default)]
@@ -23,6 +22,16 @@ struct Unsent {
     /// Number and topic of each turn that has not ended, oldest first.
     turns: VecDeque<(u64, Name)>,
     last_number: u64,
+    waiters: Vec<Waiter>,
+}
+
+/// A message that waits for earlier ones. It is only woken when it may continue.
+#[derive(Debug)]
+struct Waiter {
+    number: u64,
+    /// The only topic to wait for, if any.
+    topic: Option<Name>,
+    release: oneshot::Sender<()>,
 }
 
 /// A message's position in a [`Sequence`]. The default belongs to no sequence and never waits.
@@ -57,16 +66,19 @@ impl Turn {
     /// Waits until the earlier messages on `topic` have been sent. Publishing a retained message does this
     /// before it stores the value. Call it before clearing one.
     pub async fn wait_for_topic(&self, topic: &Name) {
-        self.wait_for(|earlier| earlier == topic).await;
+        self.wait_for(Some(topic)).await;
     }
 
     /// Waits until all earlier messages have been sent.
     pub(crate) async fn wait(&self) {
-        self.wait_for(|_| true).await;
+        self.wait_for(None).await;
     }
 
     pub(crate) fn is_due(&self) -> bool {
-        self.0.as_ref().is_none_or(|position| !position.follows(|_| true))
+        let is_due = |position: &Arc<Position>| {
+            !follows(&position.sequence.unsent.lock().turns, position.number, None)
+        };
+        self.0.as_ref().is_none_or(is_due)
     }
 
     pub(crate) fn end(&self) {
@@ -79,38 +91,45 @@ impl Turn {
         self.0.is_some()
     }
 
-    async fn wait_for(&self, is_awaited: impl Fn(&Name) -> bool) {
-        let Some(position) = &self.0 else { return };
-        loop {
-            let turn_ended = position.sequence.turn_ended.notified();
-            if !position.follows(&is_awaited) {
-                return;
-            }
-            turn_ended.await;
+    async fn wait_for(&self, topic: Option<&Name>) {
+        if let Some(released) = self.0.as_ref().and_then(|position| position.register(topic)) {
+            let _ = released.await;
         }
     }
 }
 
 impl Position {
-    /// Returns whether an earlier message on one of the selected topics has not been sent.
-    fn follows(&self, is_selected: impl Fn(&Name) -> bool) -> bool {
-        let unsent = self.sequence.unsent.lock();
-        let mut earlier = unsent.turns.iter().take_while(|(number, _)| *number < self.number);
-        earlier.any(|(_, topic)| is_selected(topic))
+    /// Registers a waiter, unless there is nothing to wait for.
+    fn register(&self, topic: Option<&Name>) -> Option<oneshot::Receiver<()>> {
+        let mut unsent = self.sequence.unsent.lock();
+        if !follows(&unsent.turns, self.number, topic) {
+            return None;
+        }
+        let (release, released) = oneshot::channel();
+        unsent.waiters.retain(|waiter| !waiter.release.is_closed());
+        unsent.waiters.push(Waiter { number: self.number, topic: topic.cloned(), release });
+        Some(released)
     }
 
     fn end(&self) {
         let mut unsent = self.sequence.unsent.lock();
-        let Ok(index) = unsent.turns.binary_search_by_key(&self.number, |(number, _)| *number) else {
-            return;
-        };
-        unsent.turns.remove(index);
-        let has_later = index < unsent.turns.len();
+        let Unsent { turns, waiters, .. } = &mut *unsent;
+        let Ok(index) = turns.binary_search_by_key(&self.number, |(number, _)| *number) else { return };
+        turns.remove(index);
+        let is_due = |waiter: &mut Waiter| !follows(turns, waiter.number, waiter.topic.as_ref());
+        let due: Vec<Waiter> = waiters.extract_if(.., is_due).collect();
         drop(unsent);
-        if has_later {
-            self.sequence.turn_ended.notify_waiters();
+        for waiter in due {
+            // The waiter may have been cancelled.
+            let _ = waiter.release.send(());
         }
     }
+}
+
+/// Returns whether one of `turns` precedes turn `number`. If `topic` is set, only turns on that topic count.
+fn follows(turns: &VecDeque<(u64, Name)>, number: u64, topic: Option<&Name>) -> bool {
+    let mut earlier = turns.iter().take_while(|(earlier, _)| *earlier < number);
+    earlier.any(|(_, earlier)| topic.is_none_or(|topic| earlier == topic))
 }
 
 impl Drop for Position {
@@ -142,6 +161,17 @@ mod tests {
         assert!(first.is_due() && !third.is_due());
         first.end();
         assert!(third.is_due());
+    }
+
+    #[test]
+    fn waiting_messages_continue_one_by_one() {
+        let [first, second, third] = turns(["a", "b", "c"]);
+        let mut waiting = [Box::pin(second.wait()), Box::pin(third.wait())];
+        assert_eq!(waiting.each_mut().map(is_ready), [false, false]);
+        first.end();
+        assert_eq!(waiting.each_mut().map(is_ready), [true, false]);
+        second.end();
+        assert!(is_ready(&mut waiting[1]));
     }
 
     #[test]

@@ -82,6 +82,23 @@ impl Pattern {
 
     /// Returns whether the pattern matches `topic`.
     pub fn matches(&self, topic: &Name) -> bool {
+        let mut levels = topic.segments();
+        let mut segments = self.segments();
+        while let Some(segment) = segments.next() {
+            let is_match = match segment {
+                Segment::Literal(literal) => levels.next() == Some(literal),
+                Segment::One => levels.next().is_some(),
+                Segment::Many => return segments.next().is_none() || self.matches_with_inner_wildcard(topic),
+            };
+            if !is_match {
+                return false;
+            }
+        }
+        levels.next().is_none()
+    }
+
+    /// Handles the patterns in which `#` is not the last segment.
+    fn matches_with_inner_wildcard(&self, topic: &Name) -> bool {
         let pattern: Vec<Segment<'_>> = self.segments().collect();
         // Simulate an NFA whose states are the bits of `states`: bit i is set if the first i pattern segments
         // have matched. The limit on segments keeps them within 64 bits.

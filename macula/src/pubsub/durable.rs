@@ -4,6 +4,7 @@
 //! the durable subscriptions that it knows, and forwards them when it can.
 
 use std::collections::BTreeMap;
+use std::pin::Pin;
 use std::time::Duration;
 
 use macula_proto::{Name, NodeId, Realm};
@@ -285,7 +286,8 @@ impl<'a> GroupFallback<'a> {
 /// Waits until the message has reached, or is stored for, the live subscribers, the durable subscriptions and the
 /// persistent groups.
 pub(super) async fn acknowledge(
-    live: impl Future<Output = Result<Acknowledged, Error>>,
+    // A reference, because each nested `async fn` would otherwise hold its own copy of this large future.
+    live: Pin<&mut impl Future<Output = Result<Acknowledged, Error>>>,
     recorded: Option<Recorded>,
     fallback: Option<GroupFallback<'_>>,
     within: Duration,

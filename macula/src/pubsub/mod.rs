@@ -5,6 +5,7 @@
 pub mod durable;
 pub(crate) mod message;
 
+use std::pin::pin;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
@@ -380,13 +381,13 @@ impl Node {
             &inner.core.pubsub.with_context(with_storage(context, recorded.as_ref(), fallback.as_ref()));
         let realm = &realm;
         let topic = &topic;
-        let sending = spans::publish(topic.as_str(), payload, |payload| async move {
-            match all_or_none && !is_recorded {
-                true => pubsub.publish_to_all(realm, topic, payload, options, left).await,
-                false => pubsub.publish_acknowledged(realm, topic, payload, options, left).await,
-            }
-        });
-        durable::acknowledge(async { Ok(sending.await?) }, recorded, fallback, left).await
+        let sending = pin!(spans::publish(topic.as_str(), payload, |payload| async move {
+            Ok(match all_or_none && !is_recorded {
+                true => pubsub.publish_to_all(realm, topic, payload, options, left).await?,
+                false => pubsub.publish_acknowledged(realm, topic, payload, options, left).await?,
+            })
+        }));
+        durable::acknowledge(sending, recorded, fallback, left).await
     }
 
     /// Publishes a message and retains it as the topic's last value, replacing that of any
@@ -472,7 +473,7 @@ impl Node {
             let pubsub =
                 inner.core.pubsub.with_context(with_storage(context, recorded.as_ref(), fallback.as_ref()));
             let all_or_none = all_or_none && recorded.is_none() && fallback.is_none();
-            let live = async {
+            let live = pin!(async {
                 Ok(if all_or_none {
                     pubsub.publish_retained_to_all(realm, topic, payload, options, lifetime, within).await?
                 } else {
@@ -480,7 +481,7 @@ impl Node {
                         .publish_retained_acknowledged(realm, topic, payload, options, lifetime, within)
                         .await?
                 })
-            };
+            });
             durable::acknowledge(live, recorded, fallback, within).await
         })
     }
