@@ -1,11 +1,17 @@
-//! Summarizes the patterns of many sessions in a list that is short enough to send to every node.
+//! Fits the patterns and queue groups of many sessions into a list that is short enough to send to every node.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use macula::pubsub::Pattern;
+use macula::pubsub::{Group, Pattern};
 
 /// Number of patterns above which similar ones are merged.
 const PATTERNS_MAX: usize = 128;
+
+/// Space for queue groups in the node's list of durable subscriptions, which must also hold the patterns.
+const GROUPS_BYTES_MAX: usize = 900 * 1024;
+
+/// Upper bound on the encoded size of a queue group, without its name and pattern.
+const GROUP_OVERHEAD_BYTES: usize = 8;
 
 /// Returns a set of patterns that covers `patterns` while matching as few extra topics as practical. A wider
 /// pattern is only used if `is_allowed` accepts it, so the result may still be large.
@@ -37,6 +43,28 @@ pub(super) fn cover(
         }
     }
     patterns
+}
+
+/// Removes the groups that do not fit into the list, and returns whether all of them fit. A new group never displaces
+/// an `announced` one, for which publishers may have stored messages.
+///
+/// Groups cannot be merged like patterns, because a publisher decides for each group whether a message needs storing.
+pub(super) fn fit_groups(
+    groups: &mut BTreeSet<(Group, Pattern)>,
+    announced: &BTreeSet<(Group, Pattern)>,
+) -> bool {
+    let size = |(group, pattern): &(Group, Pattern)| {
+        group.as_str().len() + pattern.as_str().len() + GROUP_OVERHEAD_BYTES
+    };
+    let mut bytes: usize = groups.intersection(announced).map(size).sum();
+    groups.retain(|group| {
+        if announced.contains(group) {
+            return true;
+        }
+        bytes += size(group);
+        bytes <= GROUPS_BYTES_MAX
+    });
+    bytes <= GROUPS_BYTES_MAX
 }
 
 /// Returns whether `wider` matches every topic that `pattern` does. It may miss cases in which `wider` has a `#`
@@ -94,6 +122,24 @@ mod tests {
         let covering = cover(all.clone(), |_| true);
         assert!(covering.len() <= PATTERNS_MAX);
         assert!(all.iter().all(|pattern| covering.iter().any(|wider| includes(wider, pattern))));
+    }
+
+    #[test]
+    fn new_groups_do_not_displace_announced_ones() {
+        let groups = |prefix: &str| -> BTreeSet<(Group, Pattern)> {
+            let group = |n: u32| {
+                (format!("{prefix}{n:038}").parse().unwrap(), format!("site.{n:038}.#").parse().unwrap())
+            };
+            (0..10_000).map(group).collect()
+        };
+        let mut announced = groups("b");
+        assert!(fit_groups(&mut announced, &BTreeSet::new()));
+        assert_eq!(announced.len(), 10_000);
+
+        let mut all = &groups("a") | &announced;
+        assert!(!fit_groups(&mut all, &announced));
+        assert!(all.is_superset(&announced));
+        assert_eq!(all.len(), GROUPS_BYTES_MAX / (39 + 45 + GROUP_OVERHEAD_BYTES));
     }
 
     #[test]

@@ -18,8 +18,9 @@ use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::{Instant, sleep};
 use tokio_util::task::TaskTracker;
 
-use super::cover::{cover, includes};
+use super::cover::{cover, fit_groups, includes};
 use super::sessions::Sessions;
+use super::state::State;
 
 /// Interval at which unused patterns are removed and the sessions' progress is written to disk.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(5);
@@ -35,12 +36,6 @@ const BATCH_MAX: usize = 256;
 
 /// Maximum number of batches waiting to be written to disk.
 const UNWRITTEN_BATCHES_MAX: usize = 16;
-
-/// Space for queue groups in the node's list of durable subscriptions, which must also hold the patterns.
-const GROUPS_BYTES_MAX: usize = 900 * 1024;
-
-/// Upper bound on the encoded size of a queue group, without its name and pattern.
-const GROUP_OVERHEAD_BYTES: usize = 8;
 
 /// The patterns of the durable subscription.
 #[derive(Default)]
@@ -58,6 +53,17 @@ struct Announced {
     /// Number of updates started and finished, respectively.
     begun: u64,
     ended: u64,
+}
+
+/// The part of a pattern for which the policy lets publishers store messages for this node.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum StoredTopics {
+    All,
+    /// Every topic to which this node may subscribe.
+    Readable,
+    /// Not every topic to which this node may subscribe.
+    Partial,
+    Nothing,
 }
 
 /// Routed messages that may not be on disk yet. If dropped, they are redelivered.
@@ -141,6 +147,10 @@ impl Sessions {
             let (mut patterns, mut problem) =
                 if is_disabled { Default::default() } else { self.durable_patterns() };
             let (mut groups, mut group_problem) = self.durable_groups();
+            if !fit_groups(&mut groups, &inbox.announced.borrow().groups) {
+                group_problem =
+                    Some("too many persistent shared subscriptions; spread them over more gateways".into());
+            }
             let has_groups = !groups.is_empty();
             if was_created || !patterns.is_empty() || has_groups {
                 match operator.set_gateway_patterns(patterns.iter().cloned().collect()).await {
@@ -183,7 +193,7 @@ impl Sessions {
         }
     }
 
-    /// Returns the queue groups of the persistent sessions, and the reason if some had to be left out. Replicas count
+    /// Returns the queue groups of the persistent sessions, and the reason if the policy excludes some. Replicas count
     /// too, so that a group stays announced while its session moves.
     fn durable_groups(&self) -> (BTreeSet<(Group, Pattern)>, Option<String>) {
         let mut groups = BTreeSet::new();
@@ -192,68 +202,16 @@ impl Sessions {
         }
         let mut problem = None;
         for session in self.all() {
-            let state = session.state.lock();
-            let shared =
-                state.subscriptions.values().filter_map(|subscribed| subscribed.wanted.durable_group());
-            for (group, pattern) in shared.filter(|_| state.is_persistent()) {
-                if state.rights.allows(Right::Subscribe, pattern.as_str()) {
-                    groups.insert((group, pattern));
-                    continue;
-                }
-                // Announce only what the member may read, since a message that nobody takes blocks the backlog.
-                for part in state.rights.readable_parts(pattern.as_str()) {
-                    if state.rights.allows(Right::Subscribe, &part) {
-                        groups.extend(part.parse::<Pattern>().ok().map(|part| (group.clone(), part)));
-                    } else {
-                        problem =
-                            Some(format!("a deny rule overlaps the shared subscription to `{pattern}`"));
-                    }
-                }
-            }
+            problem = session.state.lock().add_durable_groups(&mut groups).or(problem);
         }
-        let forbidden: Vec<(Group, Pattern)> =
-            groups.extract_if(.., |(_, pattern)| !self.may_announce(pattern)).collect();
-        let mut problem = forbidden.first().map(|(_, pattern)| describe_forbidden(pattern)).or(problem);
-        let announced = self.inbox().announced.borrow().groups.clone();
-        let (known, new): (Vec<_>, Vec<_>) = groups.into_iter().partition(|group| announced.contains(group));
-        // A new group must not displace one that publishers already store messages for.
-        let mut fitting = BTreeSet::new();
-        let mut bytes = 0;
-        for (group, pattern) in known.into_iter().chain(new) {
-            bytes += group.as_str().len() + pattern.as_str().len() + GROUP_OVERHEAD_BYTES;
-            if bytes > GROUPS_BYTES_MAX {
-                problem =
-                    Some("too many persistent shared subscriptions; spread them over more gateways".into());
-                break;
+        groups.retain(|(_, pattern)| {
+            let is_forbidden = self.stored_topics(pattern) == StoredTopics::Nothing;
+            if is_forbidden {
+                problem = Some(describe_forbidden(pattern));
             }
-            fitting.insert((group, pattern));
-        }
-        (fitting, problem)
-    }
-
-    /// Returns whether this node may subscribe durably to some of `pattern`. Publishers store only the allowed topics.
-    fn may_announce(&self, pattern: &Pattern) -> bool {
-        let me = Principal::Node(self.node().node_id());
-        let realm = self.node().realm();
-        let allows =
-            |right| !self.node().operator().allowed_parts(&me, &realm, right, pattern.as_str()).is_empty();
-        allows(Right::Subscribe) && allows(Right::Durable)
-    }
-
-    fn may_announce_whole(&self, pattern: &Pattern) -> bool {
-        let me = Principal::Node(self.node().node_id());
-        let realm = self.node().realm();
-        let allows = |right| self.node().operator().allows(&me, &realm, right, pattern.as_str());
-        allows(Right::Subscribe) && allows(Right::Durable)
-    }
-
-    /// Returns whether this node has the right `durable` wherever it may subscribe within `pattern`.
-    fn stores_all_readable(&self, pattern: &Pattern) -> bool {
-        let me = Principal::Node(self.node().node_id());
-        let realm = self.node().realm();
-        let operator = self.node().operator();
-        let parts = operator.allowed_parts(&me, &realm, Right::Subscribe, pattern.as_str());
-        !parts.is_empty() && parts.iter().all(|part| operator.allows(&me, &realm, Right::Durable, part))
+            !is_forbidden
+        });
+        (groups, problem)
     }
 
     /// Returns the patterns that the sessions need, and the reason if some had to be left out.
@@ -265,17 +223,15 @@ impl Sessions {
             let durable = wanted.filter(|wanted| wanted.is_durable());
             patterns.extend(durable.filter(|_| state.is_persistent()).map(|wanted| wanted.pattern.clone()));
         }
-        let is_allowed = |pattern: &Pattern| self.may_announce_whole(pattern);
-        let partial: Vec<Pattern> = patterns.iter().filter(|pattern| !is_allowed(pattern)).cloned().collect();
         let mut problem = None;
-        for pattern in &partial {
-            if !self.may_announce(pattern) {
-                patterns.remove(pattern);
-            }
-            if !self.stores_all_readable(pattern) {
+        patterns.retain(|pattern| {
+            let stored = self.stored_topics(pattern);
+            if matches!(stored, StoredTopics::Partial | StoredTopics::Nothing) {
                 problem = Some(describe_forbidden(pattern));
             }
-        }
+            stored != StoredTopics::Nothing
+        });
+        let is_allowed = |pattern: &Pattern| self.stored_topics(pattern) == StoredTopics::All;
         // Keep wider patterns while they are used, so that the list changes rarely.
         let announced = self.inbox().announced.borrow().patterns.clone();
         for wider in announced.into_iter().filter(|pattern| !pattern.is_exact() && is_allowed(pattern)) {
@@ -284,6 +240,25 @@ impl Sessions {
             }
         }
         (cover(patterns, is_allowed), problem)
+    }
+
+    fn stored_topics(&self, pattern: &Pattern) -> StoredTopics {
+        let pattern = pattern.as_str();
+        let me = Principal::Node(self.node().node_id());
+        let realm = self.node().realm();
+        let allows = |right: Right, names: &str| self.node().operator().allows(&me, &realm, right, names);
+        let allowed_parts = |right: Right| self.node().operator().allowed_parts(&me, &realm, right, pattern);
+        if allows(Right::Subscribe, pattern) && allows(Right::Durable, pattern) {
+            return StoredTopics::All;
+        }
+        let readable = allowed_parts(Right::Subscribe);
+        if readable.is_empty() || allowed_parts(Right::Durable).is_empty() {
+            StoredTopics::Nothing
+        } else if readable.iter().all(|part| allows(Right::Durable, part.as_str())) {
+            StoredTopics::Readable
+        } else {
+            StoredTopics::Partial
+        }
     }
 
     async fn consume(&self, exists: &Notify) {
@@ -349,6 +324,32 @@ impl Sessions {
             }
             batch.messages.clear();
         }
+    }
+}
+
+impl State {
+    /// Adds a persistent session's queue groups to `groups`. Returns the reason if a part had to be left out.
+    fn add_durable_groups(&self, groups: &mut BTreeSet<(Group, Pattern)>) -> Option<String> {
+        if !self.is_persistent() {
+            return None;
+        }
+        let mut problem = None;
+        let shared = self.subscriptions.values().filter_map(|subscribed| subscribed.wanted.durable_group());
+        for (group, pattern) in shared {
+            if self.rights.allows(Right::Subscribe, pattern.as_str()) {
+                groups.insert((group, pattern));
+                continue;
+            }
+            // Announce only what the member may read, since a message that nobody takes blocks the backlog.
+            for part in self.rights.readable_parts(pattern.as_str()) {
+                if self.rights.allows(Right::Subscribe, &part) {
+                    groups.extend(part.parse::<Pattern>().ok().map(|part| (group.clone(), part)));
+                } else {
+                    problem = Some(format!("a deny rule overlaps the shared subscription to `{pattern}`"));
+                }
+            }
+        }
+        problem
     }
 }
 
