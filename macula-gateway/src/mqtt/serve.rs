@@ -458,7 +458,7 @@ impl ClientConnection {
     /// Returns whether a subscription that is about to be made begins with retained values.
     fn wants_retained(&self, wanted: &Wanted) -> bool {
         match wanted.retained {
-            RetainedWanted::No => false,
+            RetainedWanted::No | RetainedWanted::Unfinished => false,
             RetainedWanted::Always => true,
             RetainedWanted::IfNew => {
                 self.attached.subscriptions(|known| known.place() == wanted.place()).is_empty()

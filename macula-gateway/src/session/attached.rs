@@ -100,6 +100,10 @@ impl Attached {
             if let Some(start) = start {
                 // On timeout, the lookup continues in the background.
                 let _ = tokio::time::timeout(RETAINED_TIMEOUT, start).await;
+                let is_unfinished = self.session.state.lock().is_unfinished(&wanted.place());
+                if is_unfinished {
+                    self.persisted().await;
+                }
             }
         };
         let durable = async {
@@ -148,11 +152,16 @@ impl Attached {
                 return Err(error);
             }
         };
-        let subscribed = Subscribed { wanted: wanted.clone(), interest: Some(interest) };
+        // The values that remain from a replaced subscription are still delivered.
+        let recorded = match state.is_unfinished(&wanted.place()) {
+            true => Arc::new(Wanted { retained: RetainedWanted::Unfinished, ..Wanted::clone(&wanted) }),
+            false => wanted.clone(),
+        };
+        let subscribed = Subscribed { wanted: recorded.clone(), interest: Some(interest) };
         let is_new = state.subscribe(subscribed).is_none();
-        state.notify_subscription(&wanted, false);
+        state.notify_subscription(&recorded, false);
         let wants_retained = match wanted.retained {
-            RetainedWanted::No => false,
+            RetainedWanted::No | RetainedWanted::Unfinished => false,
             RetainedWanted::IfNew => is_new,
             RetainedWanted::Always => true,
         };

@@ -198,6 +198,9 @@ pub(crate) enum RetainedWanted {
     /// Only if the session does not have this subscription yet.
     IfNew,
     Always,
+    /// The subscription has begun with large values, and the client has not acknowledged them all. Only the session
+    /// sets this.
+    Unfinished,
 }
 
 /// A subscription of a session.

@@ -6,6 +6,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use macula::Node;
+use macula::pubsub::Pattern;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
@@ -376,6 +377,7 @@ impl Sessions {
         let received = state.queue.attach(limits);
         state.refill_from_spill();
         self.update_persistence(&session, &mut state);
+        self.resume_deferred(&session, &mut state);
         drop(state);
         let attached = Attached { sessions: self.clone(), session, attachment };
         (attached, Resumed { was_there, received })
@@ -527,11 +529,16 @@ impl Sessions {
 
     /// Looks up the retained values for an established subscription, and queues them.
     pub(super) async fn start(self, session: Arc<Session>, start: StartId, wanted: Arc<Wanted>) {
-        let found = self.router().retained(&wanted.pattern).await.unwrap_or_else(|error| {
-            tracing::warn!(pattern = %wanted.pattern, %error, "could not look up retained values for a client");
-            Arc::<RetainedValues>::default()
-        });
+        let found = self.look_up_retained(&wanted.pattern).await;
         session.start(start, &wanted, &found);
+    }
+
+    /// Returns the retained values that match `pattern`. Logs a failure, and then returns none.
+    pub(super) async fn look_up_retained(&self, pattern: &Pattern) -> Arc<RetainedValues> {
+        self.router().retained(pattern).await.unwrap_or_else(|error| {
+            tracing::warn!(%pattern, %error, "could not look up retained values for a client");
+            Arc::default()
+        })
     }
 
     /// Counts dropped messages that belong to no live session.

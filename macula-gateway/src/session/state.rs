@@ -273,9 +273,7 @@ impl Session {
         for (message, quality) in given.into_iter().map(|at| &found.values[at]) {
             state.queue_retained(wanted, message.clone(), *quality);
         }
-        let readable: Vec<_> =
-            found.deferred.iter().filter(|value| state.may_read(value.topic())).cloned().collect();
-        state.deferred.replace(&wanted.pattern, &readable);
+        state.defer(&wanted.pattern, &found.deferred);
         for Held { incoming, message } in held {
             state.take(incoming, &message);
         }
@@ -390,7 +388,7 @@ impl State {
         if self.attachment.is_some() { Admission::Connected } else { Admission::Offline }
     }
 
-    fn take(&mut self, incoming: Incoming, message: &Message) {
+    pub(super) fn take(&mut self, incoming: Incoming, message: &Message) {
         let incoming = self.adapted(incoming);
         // During a lookup, hold every message with an outbox position. Completing one also completes all
         // earlier messages from its source, so it must not overtake them.

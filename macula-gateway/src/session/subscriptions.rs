@@ -128,6 +128,9 @@ impl State {
         let is_plain = wanted.group.is_none();
         if let Some(known) = self.subscriptions.get(&place).filter(|known| known.wanted.is_like(&wanted)) {
             changes.are_new |= is_plain && known.interest.is_none();
+            if is_plain {
+                self.set_unfinished(&wanted.pattern, wanted.is_unfinished());
+            }
             return;
         }
         let interest = match self.subscriptions.remove(&place) {

@@ -268,6 +268,7 @@ impl State {
         self.set_original(false);
         self.will = None;
         self.timer = None;
+        self.deferred.clear();
         self.replica.get_or_insert_default();
         match leftover {
             Leftover::Keep => {}

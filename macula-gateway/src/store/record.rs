@@ -82,6 +82,9 @@ pub(crate) struct SavedSubscription {
     keeps_retain_flag: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     identifier: Option<u32>,
+    /// See [`RetainedWanted::Unfinished`].
+    #[serde(default, skip_serializing_if = "is_false")]
+    is_unfinished: bool,
 }
 
 /// Stored form of a client's will.
@@ -137,6 +140,7 @@ impl From<&Wanted> for SavedSubscription {
             no_local: wanted.no_local,
             keeps_retain_flag: wanted.keeps_retain_flag,
             identifier: wanted.identifier,
+            is_unfinished: wanted.is_unfinished(),
         }
     }
 }
@@ -155,7 +159,7 @@ impl SavedSubscription {
             quality: Quality::of_number(self.quality)?,
             raises_quality: self.raises_quality,
             no_local: self.no_local,
-            retained: RetainedWanted::No,
+            retained: if self.is_unfinished { RetainedWanted::Unfinished } else { RetainedWanted::No },
             keeps_retain_flag: self.keeps_retain_flag,
             identifier: self.identifier,
         })

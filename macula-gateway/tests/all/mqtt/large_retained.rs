@@ -1,17 +1,17 @@
 //! Retained values beyond 64 KiB, whose payloads are stored beside the shared state.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;
 
 use macula::pubsub::durable::Delivery;
 use macula::pubsub::{Payload, RetainError, Retained, SubscribeOptions};
 use macula::{Error, Node, NodeBuilder, Publish};
-use macula_gateway::testing::TestMesh;
+use macula_gateway::testing::{TestGateway, TestMesh};
 use macula_testkit::wait_until_within;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
-use super::probe::{Connect, block, text};
+use super::probe::{Connect, Probe, block, text};
 
 const PICTURE_BYTES: usize = 300_000;
 const TIMEOUT: Duration = Duration::from_secs(300);
@@ -167,6 +167,83 @@ async fn subscribers_load_many_pictures_as_they_take_them() {
     for shade in (10..49).chain([0]) {
         let message = subscription.recv().await.unwrap();
         assert_eq!((shade_of(&message.payload), message.is_retained), (shade, expected[&shade]));
+    }
+}
+
+fn viewer() -> Connect<'static> {
+    Connect { keep_alive_secs: 0, ..Connect::new("viewer").persistent(3_600) }
+}
+
+/// Retains more pictures than a subscription loads at once, and subscribes a viewer that reads none of them.
+async fn subscribe_to_pictures(gateway: &TestGateway) -> Probe {
+    let mut camera = Connect { level: 4, ..Connect::new("camera") }.to(gateway).await;
+    for number in 10..50_u8 {
+        let topic = text(&format!("camera/{number}"));
+        camera.send(0x33, &[topic, vec![0, 7], vec![number; PICTURE_BYTES]].concat()).await;
+        assert_eq!(camera.next().await, [0x40, 2, 0, 7]);
+    }
+    drop(camera);
+    sleep(Duration::from_secs(60)).await;
+    let mut client = viewer().to(gateway).await;
+    assert_eq!(client.try_subscribe("camera/#").await, 1);
+    client
+}
+
+/// Resumes the viewer's session, and acknowledges pictures until it has them all.
+async fn take_pictures(gateway: &TestGateway) {
+    let mut client = viewer().to(gateway).await;
+    assert!(client.has_session());
+    let mut missing: BTreeSet<u8> = (10..50).collect();
+    while !missing.is_empty() {
+        let packet = client.next().await;
+        let (head, picture) = packet.split_at(packet.len() - PICTURE_BYTES);
+        assert_eq!(head[0] & 0xF7, 0x33, "expected a retained message at QoS 1");
+        assert!(missing.remove(&shade_of(picture)), "a picture arrived twice");
+        // The Packet Identifier follows a fixed header of four bytes and the topic.
+        let packet_id = &head[4 + text("camera/10").len()..][..2];
+        client.send(0x40, packet_id).await;
+    }
+    sleep(Duration::from_secs(1)).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn deferred_pictures_survive_a_restart() {
+    let mesh = TestMesh::default();
+    let directory = tempfile::tempdir().unwrap();
+    let restart = async |gateway: TestGateway| {
+        mesh.crash(gateway).await;
+        sleep(Duration::from_secs(1)).await;
+        let gateway = mesh.gateway(durable(directory.path(), "a")).await;
+        sleep(Duration::from_secs(60)).await;
+        gateway
+    };
+    let gateway = mesh.gateway(durable(directory.path(), "a")).await;
+    drop(subscribe_to_pictures(&gateway).await);
+    let gateway = restart(gateway).await;
+    take_pictures(&gateway).await;
+
+    let gateway = restart(gateway).await;
+    let mut client = viewer().to(&gateway).await;
+    assert!(client.has_session());
+    assert!(timeout(TIMEOUT, client.readable()).await.is_err(), "acknowledged pictures are not sent again");
+}
+
+#[tokio::test(start_paused = true)]
+async fn deferred_pictures_follow_a_session_to_another_gateway() {
+    for crashes in [false, true] {
+        let mesh = TestMesh::default();
+        let directory = tempfile::tempdir().unwrap();
+        let a = mesh.gateway(durable(directory.path(), "a")).await;
+        let b = mesh.gateway(durable(directory.path(), "b")).await;
+        wait_for_replicas(&[a.node(), b.node()], 2).await;
+        let are_linked = || a.other_gateways() == 1 && b.other_gateways() == 1;
+        wait_until_within(TIMEOUT, "the gateways know each other", are_linked).await;
+        let _abandoned = subscribe_to_pictures(&a).await;
+        if crashes {
+            mesh.crash(a).await;
+            wait_for_replicas(&[b.node()], 1).await;
+        }
+        take_pictures(&b).await;
     }
 }
 
