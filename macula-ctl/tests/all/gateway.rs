@@ -21,9 +21,13 @@ const WRONG: [u8; 2] = [4, 5];
 /// A minimal MQTT 3.1.1 client.
 pub(crate) struct Device(TcpStream);
 
+/// Encodes a length-prefixed string (§1.5.3).
+fn text(text: &str) -> Vec<u8> {
+    [&(text.len() as u16).to_be_bytes()[..], text.as_bytes()].concat()
+}
+
 /// Builds a CONNECT packet (§3.1).
 pub(crate) fn hello(id: &str, login: Option<(&str, &str)>) -> Vec<u8> {
-    let text = |text: &str| [&(text.len() as u16).to_be_bytes()[..], text.as_bytes()].concat();
     let flags = if login.is_some() { 0b1100_0010 } else { 0b0000_0010 };
     let mut body = [text("MQTT"), vec![4, flags, 0, 60], text(id)].concat();
     for part in login.iter().flat_map(|(name, password)| [name, password]) {
@@ -63,11 +67,22 @@ impl Device {
         (Self(stream), answer[2] == 1)
     }
 
-    /// Subscribes at QoS 1 to a filter of less than 100 bytes (§3.8).
-    fn subscribe(&mut self, filter: &str) {
-        let length = filter.len() as u8;
-        let packet = [&[0x82, length + 5, 0, 1, 0, length][..], filter.as_bytes(), &[1]].concat();
+    /// Sends a packet with the given first byte (§2.2).
+    fn send(&mut self, first: u8, body: &[u8]) {
+        let mut packet = vec![first];
+        let mut length = body.len();
+        while length >= 0x80 {
+            packet.push(length as u8 | 0x80);
+            length >>= 7;
+        }
+        packet.push(length as u8);
+        packet.extend_from_slice(body);
         self.0.write_all(&packet).unwrap();
+    }
+
+    /// Subscribes at QoS 1 (§3.8).
+    fn subscribe(&mut self, filter: &str) {
+        self.send(0x82, &[vec![0, 1], text(filter), vec![1]].concat());
         assert_eq!(self.packet(), [0x90, 0, 1, 1]);
     }
 
@@ -81,14 +96,26 @@ impl Device {
         (String::from_utf8_lossy(topic).into(), String::from_utf8_lossy(payload).into())
     }
 
-    /// Reads a packet of less than 128 bytes, omitting its length field.
+    /// Reads a packet, omitting its length field.
     fn packet(&mut self) -> Vec<u8> {
-        let mut head = [0; 2];
-        self.0.read_exact(&mut head).unwrap();
-        let mut packet = vec![0; usize::from(head[1])];
-        self.0.read_exact(&mut packet).unwrap();
-        packet.insert(0, head[0]);
+        let mut packet = vec![self.byte()];
+        let mut length = 0_usize;
+        for shift in [0, 7, 14, 21] {
+            let byte = self.byte();
+            length |= usize::from(byte & 0x7f) << shift;
+            if byte < 0x80 {
+                break;
+            }
+        }
+        packet.resize(1 + length, 0);
+        self.0.read_exact(&mut packet[1..]).unwrap();
         packet
+    }
+
+    fn byte(&mut self) -> u8 {
+        let mut byte = [0];
+        self.0.read_exact(&mut byte).unwrap();
+        byte[0]
     }
 
     /// Waits until the gateway closes the connection.
@@ -450,6 +477,37 @@ fn fast_client_is_throttled_without_loss() {
     // On a busy machine, part of that time passes before the messages arrive.
     assert!(paused("greedy") > 0 && paused("modest") == 0, "{clients}");
     assert!(user.metric("node", "macula_gateway_paused_seconds_total", "mqtt") > 0.0);
+}
+
+#[test]
+fn large_retained_value_on_a_long_topic_survives_its_gateway() {
+    let user = User::new();
+    let launch = |name: &str, join: &[&str]| {
+        let args = [&["start", "--name", name, "--listen", "127.0.0.1:0", "-o", "ndjson"], join].concat();
+        let env = [("MACULA_GATEWAY_MQTT", "127.0.0.1:0"), ("MACULA_PUBSUB_PAYLOAD_BYTES_MAX", "4MiB")];
+        user.launch(name, &args, &env)
+    };
+    let a = launch("a", &[]);
+    let seed = a.addr();
+    let _others = ["b", "c"].map(|name| launch(name, &["--join", seed.as_str()]));
+    wait_until("the other nodes are replicas", || {
+        user.ctl(&["--node", "a", "state", "set", "ready", "yes", "--keepers", "2"]).code() == 0
+    });
+    let topic = ["θερμοκρασίαδώματος"; 32].join("/");
+    let picture: Vec<u8> = (0..=250_u8).cycle().take(2 << 20).collect();
+    let (mut camera, _) = Device::connect(&mqtt(&user, "a"), "camera", None);
+    camera.send(0x33, &[text(&topic), vec![0, 7], picture.clone()].concat());
+    assert_eq!(camera.packet(), [0x40, 0, 7]);
+    a.kill();
+
+    for node in ["b", "c"] {
+        let (mut viewer, _) = Device::connect(&mqtt(&user, node), node, None);
+        viewer.subscribe(&topic);
+        let packet = viewer.packet();
+        let (head, payload) = packet.split_at(1 + text(&topic).len() + 2);
+        assert_eq!(head[0], 0x33, "expected a retained message at QoS 1 on {node}");
+        assert!(head[1..].starts_with(&text(&topic)) && payload == picture.as_slice(), "{node}");
+    }
 }
 
 #[test]
