@@ -54,7 +54,7 @@ pub enum DurableError {
     OutboxFull,
     /// This node has too many durable subscriptions, or their patterns and filters are too long in total.
     #[error(
-        "this node cannot have more durable subscriptions (at most {SUBSCRIPTIONS_MAX}, or 256 KiB in total)"
+        "this node cannot have more durable subscriptions (at most {SUBSCRIPTIONS_MAX}, or 1,000 KiB in total)"
     )]
     TooManySubscriptions,
 }
