@@ -10,7 +10,7 @@ use macula::pubsub::spelling::{Spelling, canonical};
 use macula::pubsub::{MissReason, Missed, SubscribeOptions};
 use macula::{Error, Message, Publish, Subscription};
 use macula_http::RequiredRight;
-use macula_http::messaging::{check_lifetime, text_headers};
+use macula_http::messaging::{check_lifetime, name, text_headers};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use tokio::sync::mpsc::WeakSender;
@@ -89,7 +89,9 @@ pub(crate) async fn clear_retained(
     request: Request,
     Query(Topic { topic, realm }): Query<Topic>,
 ) -> Document<api::RetainedCleared> {
-    let cleared = request.node.clear_retained(request.realm(realm.as_deref())?, &canonical(&topic)).await?;
+    let realm = request.realm(realm.as_deref())?;
+    let topic = name(&canonical(&topic))?;
+    let cleared = crate::retained::clear(&request.node, &realm, &topic).await?;
     request.shared.sources.retained_clears.fetch_add(1, Relaxed);
     json(api::RetainedCleared { cleared })
 }

@@ -117,13 +117,12 @@ pub(crate) async fn clear_matching(
 }
 
 /// Clears a value and sends its subscribers an empty message, as an MQTT client does at QoS 1.
-async fn clear(node: &Node, realm: &Realm, topic: &Name) -> Result<bool, Error> {
+///
+/// Sends the message even if no value was found, so that repeating a request whose message failed completes it.
+pub(crate) async fn clear(node: &Node, realm: &Realm, topic: &Name) -> Result<bool, Error> {
     let was_cleared = node.clear_retained(realm.clone(), topic.as_str()).await?;
-    if was_cleared {
-        let empty = Payload::default().header(QUALITY_HEADER, CLEARED);
-        node.publish_acknowledged(Publish::to(topic.clone(), empty).realm(realm.clone()), NOTIFY_TIMEOUT)
-            .await?;
-    }
+    let empty = Payload::default().header(QUALITY_HEADER, CLEARED);
+    node.publish_acknowledged(Publish::to(topic.clone(), empty).realm(realm.clone()), NOTIFY_TIMEOUT).await?;
     Ok(was_cleared)
 }
 

@@ -36,6 +36,20 @@ fn a_retained_subtree_is_cleared_after_confirmation() {
 }
 
 #[test]
+fn clearing_one_topic_notifies_its_subscribers() {
+    let user = User::new();
+    let _node = user.start("node", &[]);
+    assert_eq!(user.ctl(&["publish", "home/Tür", "on", "--retain"]).code(), 0);
+    let mut subscriber = user.stream(&["subscribe", "home/#", "-o", "ndjson"], "subscribed");
+    for had_value in [true, false] {
+        assert_eq!(user.json(&["retained", "home/Tür", "--clear"])["cleared"], had_value);
+        let message = subscriber.json();
+        assert_eq!((&message["topic"], &message["payload"]), (&json!("home.Tür"), &json!("")));
+        assert_eq!(message["headers"]["mqtt-qos"], "cleared");
+    }
+}
+
+#[test]
 fn large_retained_values_are_all_listed() {
     let user = User::new();
     let _node = user.start("node", &[]);

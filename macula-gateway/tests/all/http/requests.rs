@@ -53,7 +53,9 @@ async fn retained_value_is_returned_unchanged() {
     });
     assert_eq!(all, json!([light, photo]));
 
+    let mut subscription = b.node.subscribe("home.light").await.unwrap();
     assert_eq!(b.ask("DELETE /v1/topics/home.light", &[], b"").await.status, 200);
+    assert!(in_time("the empty message", subscription.recv()).await.unwrap().payload.is_empty());
     assert_eq!(b.ask("GET /v1/topics/home.light", &[], b"").await.status, 404);
 }
 
