@@ -6,20 +6,21 @@ use axum::http::HeaderValue;
 use axum::response::Response;
 use macula::Name;
 use macula::authorization::Right;
-use macula::pubsub::spelling::{Spelling, canonical};
+use macula::pubsub::spelling::{Spelling, canonical, readable};
 use macula::pubsub::{Payload, RetainedMessage, Turn};
 use macula_http::answer::{Answer, Document, Events, JsonBody, Replicated, json, line};
 use macula_http::input::{Path, Query};
 use macula_http::messaging::{check_lifetime, name};
 use macula_http::retained::{ListFormat, RetainedList};
 use macula_http::state::UNCONFIRMED_HINT;
-use macula_http::{Failure, Operation, whole_if_any};
+use macula_http::{ErrorCode, Failure, Operation, whole_if_any};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::content::{Content, JsonPayload};
 use super::events::{self, Subscribe};
 use super::request::{Request, pattern};
+use crate::mqtt::is_reserved;
 use crate::publish::{Outgoing, Reached};
 use crate::router::is_shown;
 use crate::session::Quality;
@@ -63,6 +64,11 @@ impl PublishOptions {
         check_lifetime(self.for_ms, self.retain)
             .map_err(|failure| failure.hint(Some("add `retain`, or leave it out")))?;
         let topic = name(&canonical(topic))?;
+        if is_reserved(&topic) {
+            let why = format!("`{}` is reserved for the gateway", readable(topic.as_str()));
+            let hint = "choose a topic outside `$SYS/`, `$share/`, `$call/`, `$serve/` and `$answer/`";
+            return Err(Failure::new(ErrorCode::Forbidden, why).hint(Some(hint)));
+        }
         let lifetime = self.for_ms.map(Duration::from_millis);
         let quality = if self.acknowledged { Quality::AtLeastOnce } else { Quality::AtMostOnce };
         Ok(Outgoing {

@@ -23,6 +23,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use codec::{Fault, Reason};
+pub(crate) use machine::is_reserved;
 pub(crate) use statistics::Statistics;
 use tokio::time::timeout;
 use transport::Transport;

@@ -21,7 +21,7 @@ use tokio::time::Instant;
 
 use aliases::Aliases;
 pub(crate) use open::ConnectOptions;
-pub(crate) use publish::{Destination, Message, Publishing, Refused};
+pub(crate) use publish::{Destination, Message, Publishing, Refused, is_reserved};
 pub(crate) use subscribe::{Subscription, Subscriptions, Unsubscription};
 
 use super::codec::{

@@ -85,6 +85,12 @@ const SHOWN_MAX: usize = 80;
 /// Prefix of the topics on which bridges publish their connection state.
 const BRIDGE_STATE: &str = "$SYS/broker/connection/";
 
+/// Returns whether MQTT clients cannot publish a message to `topic`, because the gateway gives it another meaning.
+pub(crate) fn is_reserved(topic: &Name) -> bool {
+    let starts_with_dollar = topic.as_str().starts_with("-_24");
+    starts_with_dollar && !matches!(destination(&topics::topic(topic.as_str())), Ok(Destination::Topic(_)))
+}
+
 pub(super) fn destination(topic: &str) -> Result<Destination, TopicError> {
     let Some(special) = topic.strip_prefix('$') else { return topics::name(topic).map(Destination::Topic) };
     match special.split_once('/') {

@@ -82,6 +82,21 @@ async fn topics_are_accepted_in_every_spelling() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn reserved_topics_are_refused_without_a_policy() {
+    let gateway = Gateway::http(&[]).await;
+    for topic in ["$SYS/broker/uptime", "-_24SYS.x?retain=true", "$share/a/b", "$call.a", "$answer/1"] {
+        let refused = gateway.ask(&format!("POST /v1/topics/{topic}"), &[], b"1").await;
+        assert_eq!(refused.status, 403, "{topic}");
+    }
+    let refused = gateway.ask("DELETE /v1/topics/$SYS/x", &[], b"").await.json();
+    assert_eq!(refused["error"]["message"], "`$SYS.x` is reserved for the gateway");
+    for topic in ["$other/a", "a/$SYS/b", "$SYS/broker/connection/shed/state"] {
+        let sent = gateway.ask(&format!("POST /v1/topics/{topic}"), &[], b"1").await;
+        assert_eq!(sent.status, 200, "{topic}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn remote_call_succeeds_and_is_cancelled_on_disconnect() {
     let [a, b] = Gateway::http_pair().await;
     let handler = |call: Call| async move {

@@ -77,6 +77,14 @@ async fn resumed_session_keeps_the_spelling_of_its_patterns() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn publishing_to_a_reserved_topic_is_refused() {
+    let gateway = Gateway::http(&[]).await;
+    let (mut client, _) = Client::connect(gateway.addr, json!({})).await;
+    let publish = json!({ "id": 2, "do": "publish", "topic": "$SYS/broker/uptime", "payload": 1 });
+    assert_eq!(client.ask(publish).await.unwrap_err()["code"], "forbidden");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn every_command_refuses_unknown_repeated_and_inapplicable_keys() {
     let gateway = Gateway::http(&[]).await;
     let (mut client, _) = Client::connect(gateway.addr, json!({})).await;
