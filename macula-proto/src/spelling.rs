@@ -75,7 +75,10 @@ pub fn canonical(text: &str) -> Cow<'_, str> {
         for level in text.split('/') {
             match level {
                 "+" => name.push('*'),
-                _ if level.contains(|c: char| c.is_control() || c == '+' || c == '#') => name.push_str(level),
+                _ if level.contains(|c: char| c.is_control() || c == '+' || c == '#') => {
+                    // Stay one segment, or the invalid level `b.#` would become a valid pattern.
+                    name.push_str(&level.replace('.', "-_2e"));
+                }
                 _ => push_level(level, &mut name),
             }
             name.push('.');
@@ -211,6 +214,12 @@ mod tests {
         for pattern in ["#", "home.Küche", "home/+", "a-_b/#"] {
             assert_eq!(Spelling::for_pattern(pattern).apply(topic), "home.Küche", "{pattern}");
         }
+    }
+
+    #[test]
+    fn a_misplaced_wildcard_does_not_become_a_segment() {
+        assert_eq!(canonical("a/b.#"), "a.b-_2e#");
+        assert_eq!(canonical("#.a/#"), "#-_2ea.#");
     }
 
     #[test]

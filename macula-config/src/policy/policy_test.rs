@@ -22,7 +22,7 @@ fn errors_give_line_and_fix() {
         ("[role.a]\nfly = [\"a\"]\n", 2, "valid keys are publish, subscribe, call"),
         ("[role.a]\npublish = [\"a\",\n\"a.b*\"]\n", 3, "`*` and `#` must be whole segments"),
         ("[role.a]\npublish = [\"Küche/b+\"]\n", 2, "`Küche/b+` contains '+'"),
-        ("[role.a]\npublish = [\"a.#/b\"]\n", 2, "`+` and `#` must be whole levels"),
+        ("[role.a]\npublish = [\"a.#/b\"]\n", 2, "`a.#/b`: `*` and `#` must be whole segments"),
         ("[role.a]\npublish = [\"a.x-{user}\"]\n", 2, "must be whole segments, unlike `x-{user}`"),
         ("[role.a]\ndeny_publish = [\"a/{username}\"]\n", 2, "unknown placeholder `{username}`"),
         ("[role.a]\ndeny_publsh = [\"a\"]\n", 2, "did you mean `deny_publish`?"),

@@ -47,9 +47,6 @@ impl Template {
         let quoted = format!("`{}`", text.escape_debug());
         (loader.check_pattern)(&sample).map_err(|error| error.replace(&format!("`{sample}`"), &quoted))?;
         let mut segments: Vec<&str> = sample.split('.').collect();
-        if segments.len() != written.len() {
-            return Err(format!("{quoted}: `+` and `#` must be whole levels of an MQTT filter"));
-        }
         if starts_with_plus {
             segments[0] = PLUS;
         }
