@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use macula::pubsub::spelling::readable;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -55,7 +56,10 @@ pub struct NodeEvent {
 
 impl From<&macula::diagnostics::NodeEvent> for NodeEvent {
     fn from(event: &macula::diagnostics::NodeEvent) -> Self {
-        let fields = event.fields.iter().map(|(name, value)| ((*name).to_owned(), value.clone()));
+        let fields = event.fields.iter().map(|(name, value)| {
+            let is_topic = matches!(*name, "topic" | "pattern");
+            ((*name).to_owned(), if is_topic { readable(value).into_owned() } else { value.clone() })
+        });
         Self {
             number: event.number,
             at_ms: event.at.0,

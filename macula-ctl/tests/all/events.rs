@@ -34,10 +34,10 @@ fn events_of_all_layers_are_listed_and_followed() {
         }
     };
     assert_eq!(next("member_joined", "member"), second.id());
-    let subscriber = user.stream(&["--node", "first", "subscribe", "home.*"], "subscribed");
-    assert_eq!(next("subscription_added", "pattern"), "home.*");
+    let subscriber = user.stream(&["--node", "first", "subscribe", "Küche/+"], "subscribed");
+    assert_eq!(next("subscription_added", "pattern"), "Küche.*");
     drop(subscriber);
-    assert_eq!(next("subscription_removed", "pattern"), "home.*");
+    assert_eq!(next("subscription_removed", "pattern"), "Küche.*");
     second.kill();
     next("member_dead", "address");
 
