@@ -10,10 +10,10 @@ use macula::bootstrap::{REJOIN_ADVICE, Seed, SeedError};
 use macula::config::{ConfigError, Origin};
 use macula::coordination::{CoordinationError, FOUNDING_ADVICE, Refusal};
 use macula::directory::DirectoryError;
-use macula::error::{JoinError, TransportError};
+use macula::error::{JoinError, NameError, TransportError};
 use macula::mesh::{MeshError, Refused, Ticket};
 use macula::pubsub::durable::DurableError;
-use macula::pubsub::{PublishError, RetainError, SubscribeError};
+use macula::pubsub::{PatternError, PublishError, RetainError, SubscribeError};
 use macula::rpc::{CallError, RegisterError};
 use macula::state::{EditError, StateError};
 use macula::{Error, Node};
@@ -194,6 +194,12 @@ impl From<Error> for ErrorInfo {
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
         let (code, hint) = match &error {
+            Error::Name(NameError::Length(1..)) | Error::Pattern(PatternError::Length(1..)) => (
+                ErrorCode::Invalid,
+                Some(
+                    "shorten it; each byte other than an ASCII letter, a digit, `_` or `-` counts four times",
+                ),
+            ),
             Error::Name(_) | Error::Pattern(_) => {
                 (ErrorCode::Invalid, Some("names look like home.kitchen; `*` and `#` are for patterns"))
             }

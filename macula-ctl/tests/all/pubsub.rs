@@ -116,6 +116,8 @@ fn topics_are_accepted_in_every_spelling_and_shown_as_written() {
     let wrong = user.ctl(&["publish", "Küche..Licht", "on"]);
     assert_eq!(wrong.code(), 2);
     assert!(wrong.stderr().contains("`Küche..Licht` has an empty segment"), "{}", wrong.stderr());
+    let long = user.ctl(&["publish", &"ü".repeat(700), "on"]);
+    assert!(long.stderr().contains("counts four times"), "{}", long.stderr());
 }
 
 #[test]
