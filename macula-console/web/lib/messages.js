@@ -87,7 +87,10 @@ export function messages(pattern, context) {
     const latest = message.live ? undefined : received.findLast((entry) => entry.topic === message.topic && entry.retained);
     if (latest && latest.bytes === message.bytes && line(latest) === line(message)) return;
     total += 1;
-    received.push({ ...message, number: number++ });
+    // The retained value can be older than the samples, or than the messages of an earlier stream.
+    const newer = isTopic && !message.live ? received.findIndex(({ at_ms }) => (at_ms ?? 0) > (message.at_ms ?? 0)) : -1;
+    const moved = newer < 0 ? [] : received.splice(newer);
+    for (const entry of [message, ...moved]) received.push({ ...entry, number: number++ });
   };
   draw(note, 'Subscribing…');
   follow('/v1/previews', { pattern, realm, filter }, {

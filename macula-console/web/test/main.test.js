@@ -189,6 +189,20 @@ test('a topic page shows the retained value, a chart and previews', async (conte
   await close();
 });
 
+test('a retained value that is older than the samples is not the latest one', async (context) => {
+  const [server] = (await ownMesh(context, 'server')).nodes;
+  await retain(server, 'roof.watts', '100');
+  const { tab, faults, close } = await openConsole({}, server);
+  await show(tab, 'topics', 'watts');
+  await server.post('/v1/publish', { topic: 'roof.watts', encoding: 'text', payload: '250.5' });
+  await tab.locator('tbody').getByText('250.5').waitFor();
+  await show(tab, 'topics/roof.watts', 'Retained value');
+  assert.deepEqual(await tab.locator('.legend li').allInnerTexts(), ['Latest 250.5', 'Minimum 100', 'Maximum 250.5']);
+  assert.match(await tab.locator('tbody tr').first().innerText(), /250\.5/);
+  assert.deepEqual(faults, []);
+  await close();
+});
+
 test('the topic tree renders only the visible part of 10,000 topics', async (context) => {
   const { tab, faults } = await openMap(context, lan(2));
   await show(tab, 'topics', '10,000 topics');
