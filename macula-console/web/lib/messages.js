@@ -6,6 +6,7 @@ import { draw, h } from './dom.js';
 import { ago, bytes, count, time } from './format.js';
 import { input } from './form.js';
 import { nameOf, node } from './names.js';
+import { isPattern } from './patterns.js';
 import { numberChart } from './plot.js';
 import { realmChoice } from './realms.js';
 import { clearButton } from './retained.js';
@@ -21,9 +22,6 @@ import { badge, button, empty, facts, failure } from './ui.js';
 
 /** Maximum number of buffered messages. The oldest are discarded first. */
 const BUFFERED_MAX = 500;
-
-/** Returns whether a name has wildcards, in any spelling. @param {string} name */
-export const isPattern = (name) => /[*#+]/.test(name);
 
 /**
  * @param {string} pattern

@@ -5,8 +5,9 @@ import { draw, h } from '../lib/dom.js';
 import { form, checkbox, input } from '../lib/form.js';
 import { bytes, count, duration, number } from '../lib/format.js';
 import { rows } from '../lib/live.js';
-import { isPattern, messages } from '../lib/messages.js';
+import { messages } from '../lib/messages.js';
 import { nameOf, node } from '../lib/names.js';
+import { isPattern, matches } from '../lib/patterns.js';
 import { realmChoice } from '../lib/realms.js';
 import { to } from '../lib/route.js';
 import { recordSamples } from '../lib/samples.js';
@@ -137,14 +138,13 @@ function openTopic(root, topic, context) {
  */
 function publishForm({ topic, realm, isFixed = false, watched }) {
   const fields = [
-    isFixed ? h('input', { type: 'hidden', name: 'topic', value: topic })
-      : field('Topic', input('topic', topic, { required: true, placeholder: 'home.kitchen.temperature' })),
+    !isFixed && field('Topic', input('topic', topic, { required: true, placeholder: 'home.kitchen.temperature' })),
     contentField(), headersField(), checkbox('retain', 'Retain for future subscribers'),
   ];
   return form('Publish', fields, async (values) => {
-    const body = { topic: values.topic.trim(), realm, headers: typedHeaders(values.headers), ...typed(values.payload) };
+    const body = { topic: isFixed ? topic : values.topic.trim(), realm, headers: typedHeaders(values.headers), ...typed(values.payload) };
     const sent = await post(values.retain ? '/v1/publish-retained' : '/v1/publish', body);
-    if (matches(watched, body.topic)) sent.local = Math.max(0, sent.local - 1);
+    if (watched && matches(watched, body.topic)) sent.local = Math.max(0, sent.local - 1);
     return outcome(sent, to('trace', ['publish'], { name: body.topic, realm, payload: values.payload, headers: values.headers }));
   }, { label: 'Publish a message' });
 }
@@ -172,19 +172,4 @@ function outcome(sent, why) {
       sent.holders !== undefined && ` Retained on ${count(sent.holders, 'node')}.`),
     missed.map(([amount, one, what]) => h('p', {}, `${count(amount, one, one === 'copy' ? 'copies' : `${one}s`)} ${what}.`)),
     h('p', {}, isWhole && 'Did a subscriber miss it? ', h('a', { href: why }, 'Trace this message')));
-}
-
-/**
- * Returns whether `pattern` matches `topic`.
- * @param {string} pattern
- * @param {string} topic
- */
-function matches(pattern, topic) {
-  /** @type {(pattern: string[], topic: string[]) => boolean} */
-  const match = ([first, ...others], [segment, ...rest]) => {
-    if (first === undefined) return segment === undefined;
-    if (first === '#') return match(others, segment === undefined ? [] : [segment, ...rest]) || (segment !== undefined && match([first, ...others], rest));
-    return segment !== undefined && (first === '*' || first === segment) && match(others, rest);
-  };
-  return match(pattern.split('.'), topic.split('.'));
 }

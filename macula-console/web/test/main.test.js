@@ -203,6 +203,27 @@ test('a retained value that is older than the samples is not the latest one', as
   await close();
 });
 
+test('topic pages accept the MQTT spelling', async (context) => {
+  const [server] = (await ownMesh(context, 'server')).nodes;
+  const topic = 'Küche/2*3 ';
+  await retain(server, topic, 'on');
+  const { tab, faults, close } = await openConsole({}, server);
+  await show(tab, `topics/${encodeURIComponent(topic)}`, 'Listening');
+  await tab.getByRole('heading', { name: 'Retained value' }).waitFor();
+  await tab.getByText('Publish here').click();
+  await tab.getByLabel('Content').fill('off');
+  await tab.getByRole('button', { name: 'Publish', exact: true }).click();
+  await tab.locator('tbody').getByText('off').waitFor();
+
+  await show(tab, `topics?${new URLSearchParams({ pattern: 'Tür/+' })}`, 'Nothing has been published');
+  await tab.getByText('Publish a message').click();
+  await tab.getByLabel('Topic', { exact: true }).fill(`${escaped('Tür')}.bell`);
+  await tab.getByRole('button', { name: 'Publish', exact: true }).click();
+  await tab.getByText('No subscribers other than this page.').waitFor();
+  assert.deepEqual(faults, []);
+  await close();
+});
+
 test('the topic tree renders only the visible part of 10,000 topics', async (context) => {
   const { tab, faults } = await openMap(context, lan(2));
   await show(tab, 'topics', '10,000 topics');
