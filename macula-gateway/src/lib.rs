@@ -44,5 +44,5 @@ mod users;
 
 pub use error::GatewayError;
 pub use gateway::{WithGateway, open};
-pub use links::check_links_file;
+pub use links::{RetainedMessage, RetainedMessages, check_links_file, download_retained};
 pub use users::{UsersError, UsersFile};

@@ -45,6 +45,7 @@ use prometheus_client::registry::Registry;
 use tokio::task::JoinSet;
 
 pub(crate) use accept::accept;
+pub use bridges::download::{RetainedMessage, RetainedMessages, download_retained};
 pub(crate) use path::HEADER;
 
 use self::accept::Accepted;

@@ -6,7 +6,6 @@
 mod acl;
 mod authorities;
 mod bridges;
-mod broker;
 mod conf;
 mod conversion;
 mod directives;

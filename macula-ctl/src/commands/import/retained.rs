@@ -1,16 +1,13 @@
 //! Copies retained messages from the running broker to the new node's data directory.
 
-use std::collections::BTreeMap;
 use std::io::{self, IsTerminal as _};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
-use std::time::{SystemTime, UNIX_EPOCH};
 
-use macula::pubsub::spelling::push_level;
-use macula::{Name, Node, Publish};
+use macula::{Node, Publish};
+use macula_gateway::{RetainedMessage, RetainedMessages, download_retained};
 use tokio::task::JoinSet;
 
-use super::broker::{self, Login, RetainedMessage};
 use crate::cli::ImportMosquitto;
 use crate::error::{CliError, Kind};
 use crate::output::count;
@@ -24,7 +21,7 @@ const CONCURRENCY: usize = 64;
 
 /// The retained messages of a broker.
 pub(super) struct Snapshot {
-    messages: BTreeMap<String, RetainedMessage>,
+    messages: RetainedMessages,
     /// A warning if the broker may have further messages.
     doubt: Option<String>,
 }
@@ -37,9 +34,9 @@ impl Snapshot {
                 "`--retained` needs a listener for MQTT without TLS, and the configuration has none";
             CliError::usage(message, "add one to the running broker, and pass `--broker HOST:PORT`")
         })?;
-        let login = args.user.as_deref().map(login).transpose()?;
+        let password = args.user.as_deref().map(ask_password).transpose()?;
         let progress = crate::commands::progress("downloading retained messages");
-        let downloaded = broker::download(&address, login.as_ref()).await;
+        let downloaded = download_retained(&address, args.user.as_deref().zip(password.as_deref())).await;
         progress.finish_and_clear();
         let mut messages = downloaded.map_err(|cause| CliError::Local {
             kind: Kind::Unreachable,
@@ -63,7 +60,7 @@ impl Snapshot {
             for (topic, message) in waiting.by_ref().take(CONCURRENCY - running.len()) {
                 let node = node.clone();
                 running.spawn(async move {
-                    let outcome = retain(&node, &topic, message).await;
+                    let outcome = retain(&node, message).await;
                     outcome.map_err(|cause| format!("the retained message `{topic}` was not copied: {cause}"))
                 });
             }
@@ -84,17 +81,16 @@ fn local_address(mut listener: SocketAddr) -> String {
     listener.to_string()
 }
 
-fn login(user: &str) -> Result<Login, CliError> {
+fn ask_password(user: &str) -> Result<String, CliError> {
     let file = (!io::stdin().is_terminal()).then_some(Path::new("-"));
-    let password = passphrase::ask(file, &format!("Password of {user} at the broker"), false)?;
-    Ok(Login { user: user.into(), password })
+    passphrase::ask(file, &format!("Password of {user} at the broker"), false)
 }
 
 /// Compares the download with the broker's own count, because mosquitto omits messages silently.
-fn doubt(messages: &BTreeMap<String, RetainedMessage>) -> Option<String> {
+fn doubt(messages: &RetainedMessages) -> Option<String> {
     let causes = "mosquitto omits topics that the user may not read or that start with `$`, and may drop \
                   messages beyond `max_queued_messages`";
-    let reported = messages.get(COUNT_TOPIC);
+    let reported = messages.get(COUNT_TOPIC).and_then(|count| count.as_ref().ok());
     let reported =
         reported.and_then(|count| str::from_utf8(&count.payload.bytes).ok()?.parse::<usize>().ok());
     match reported.map(|reported| reported.saturating_sub(messages.len())) {
@@ -106,18 +102,11 @@ fn doubt(messages: &BTreeMap<String, RetainedMessage>) -> Option<String> {
     }
 }
 
-async fn retain(node: &Node, topic: &str, message: RetainedMessage) -> Result<(), String> {
-    let mut name = String::new();
-    for level in topic.split('/') {
-        push_level(level, &mut name);
-        name.push('.');
-    }
-    name.pop();
-    let name = name.parse::<Name>().map_err(|error| error.to_string())?;
-    let mut publish = Publish::to(name, message.payload);
+async fn retain(node: &Node, message: Result<RetainedMessage, &'static str>) -> Result<(), String> {
+    let message = message?;
+    let mut publish = Publish::to(message.name, message.payload);
     if let Some(lifetime) = message.lifetime {
-        let expires = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default() + lifetime;
-        publish = publish.header("mqtt-expires", expires.as_secs().to_string()).retain_for(lifetime);
+        publish = publish.retain_for(lifetime);
     }
     node.publish_retained(publish).await.map(drop).map_err(|error| error.to_string())
 }

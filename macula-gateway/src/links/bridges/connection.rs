@@ -51,8 +51,8 @@ pub(super) struct Connection {
 }
 
 /// The reason a handshake failed.
-struct Refusal {
-    why: String,
+pub(super) struct Refusal {
+    pub(super) why: String,
     /// Whether the bridge protocol may be the cause.
     may_be_level: bool,
 }
@@ -110,7 +110,7 @@ impl Connection {
         dialled.map_err(|_| Refusal::from(format!("no answer within {DIAL_TIMEOUT:?}")))?
     }
 
-    async fn shake_hands(bridge: &Bridge, request: &ConnectRequest<'_>) -> Result<Self, Refusal> {
+    pub(super) async fn shake_hands(bridge: &Bridge, request: &ConnectRequest<'_>) -> Result<Self, Refusal> {
         let stream = connect_stream(&bridge.host, bridge.port, bridge.tls.as_ref()).await?;
         let mut connection = Self {
             stream,

@@ -12,6 +12,7 @@
 mod config;
 mod connection;
 mod convert;
+pub(super) mod download;
 mod echoes;
 mod mapping;
 mod receiver;

@@ -3,6 +3,7 @@
 mod access;
 mod conformance;
 mod disconnect;
+mod download;
 mod durable;
 mod interop;
 mod large_retained;
