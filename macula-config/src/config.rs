@@ -286,8 +286,7 @@ fn sections(settings: &[Setting]) -> Sections {
 fn unused_settings(all: &Sections, settings: &[Setting]) -> Vec<String> {
     const NO_LISTENER: &str = "no listener uses it yet, such as `gateway.mqtt_tls` or `gateway.http_tls`";
     let gateway = &all.gateway;
-    let listeners = [gateway.http, gateway.http_tls, gateway.mqtt, gateway.mqtt_tls, gateway.mqtt_ws];
-    let has_gateway = listeners.iter().any(Option::is_some);
+    let has_gateway = !gateway.all_listeners().is_empty();
     let has_https = all.admin.http.is_some() || has_gateway && gateway.cert_file.is_none();
     let rules = [
         ("gateway.cert_file", has_gateway, NO_LISTENER),

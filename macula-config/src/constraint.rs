@@ -63,6 +63,15 @@ pub(crate) const CONSTRAINTS: &[Constraint] = &[
         rule: "a revocation list needs its CA: set `gateway.client_ca_file` too",
     },
     Constraint {
+        keys: &["gateway.listeners", "gateway.client_ca_file"],
+        holds: |all| {
+            let mut methods = all.gateway.listeners.iter().filter_map(|listener| listener.methods);
+            all.gateway.client_ca_file.is_some()
+                || !methods.any(|methods| methods.certificate || methods.require_certificate)
+        },
+        rule: "client certificates need their CA: set `gateway.client_ca_file` too",
+    },
+    Constraint {
         keys: &["security.passphrase_file", "quic.cert_file"],
         holds: |all| all.security.passphrase_file.is_none() || all.quic.cert_file.is_none(),
         rule: "it has no effect with `quic.cert_file`: it protects the key of a mesh's own authority, and does not decrypt `quic.key_file`",

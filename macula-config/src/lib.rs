@@ -51,7 +51,8 @@ mod value;
 pub use config::{Config, Entry};
 pub use error::{ConfigError, ConfigErrors, Origin};
 pub use schema::field::{
-    Anonymous, ForwardedHeader, GroupTiming, LogFormat, NodeIdSetting, RoutingStrategy, WhenFull,
+    Anonymous, ForwardedHeader, GroupTiming, ListenerKind, LogFormat, NodeIdSetting, RoutingStrategy,
+    WhenFull,
 };
 pub use schema::key::{Change, Key};
 pub use schema::reference::reference_page;
@@ -64,6 +65,7 @@ pub use source::RawConfig;
 pub use source::encoding::{TextError, decoded, first_line};
 pub use source::path::expanded;
 pub use value::ip_range::{IpRange, IpRangeError};
+pub use value::listener::{AuthMethods, ListenerSetting};
 pub use value::tag::{Tag, TagError};
 pub use value::{Kind, Raw, Rule, Value};
 

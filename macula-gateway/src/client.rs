@@ -27,6 +27,8 @@ pub(crate) const ANONYMOUS: &str = "anonymous";
 pub(crate) enum Authentication {
     /// No credentials were presented.
     Anonymous { is_local: bool },
+    /// No credentials were presented, on a listener whose own methods include `anonymous`.
+    OpenListener,
     /// A password that matched this hash.
     Password(Arc<PasswordHash>),
     /// A verified client certificate.
@@ -38,6 +40,8 @@ impl Authentication {
     pub(crate) fn credential(&self) -> Credential {
         match self {
             Self::Anonymous { is_local } => Credential::Anonymous { is_local: *is_local },
+            // `Access` admits local clients while there is such a listener.
+            Self::OpenListener => Credential::Anonymous { is_local: true },
             Self::Password(hashed) => Credential::Password { digest: hashed.digest() },
             Self::Certificate(..) => Credential::Certificate,
         }
@@ -56,6 +60,8 @@ pub(crate) struct Client {
     /// The session id of an HTTP or WebSocket client, set once it has a session.
     pub(crate) session_id: OnceLock<Box<str>>,
     pub(crate) proof: Authentication,
+    /// The certificate that the listener requires in addition to `proof`.
+    pub(crate) required_chain: Option<Box<ClientChain>>,
     /// Origin of the client's web page, if its access depends on `gateway.origins`.
     pub(crate) origin: Option<Arc<str>>,
     rights: Arc<Rights>,
@@ -204,6 +210,7 @@ pub(crate) struct NewClient {
     pub(crate) from: IpAddr,
     pub(crate) protocol: Protocol,
     pub(crate) proof: Authentication,
+    pub(crate) required_chain: Option<Box<ClientChain>>,
     pub(crate) origin: Option<Arc<str>>,
     pub(crate) rights: Arc<Rights>,
     pub(crate) traffic: Traffic,
@@ -231,7 +238,7 @@ impl Clients {
     pub(crate) fn add(self: &Arc<Self>, new: NewClient, connection: Charge) -> Arc<Client> {
         let mut connected = self.connected.lock();
         let number = self.count.fetch_add(1, Relaxed);
-        let NewClient { id, from, protocol, proof, origin, rights, traffic, ended } = new;
+        let NewClient { id, from, protocol, proof, required_chain, origin, rights, traffic, ended } = new;
         let since = UnixMillis(clock::unix_millis());
         let all = self.clone();
         let client = Arc::new(Client {
@@ -242,6 +249,7 @@ impl Clients {
             version: OnceLock::new(),
             session_id: OnceLock::new(),
             proof,
+            required_chain,
             origin,
             rights,
             since,

@@ -105,6 +105,8 @@ pub(crate) enum CertificateRejection {
     Purpose,
     NoCommonName,
     Unreadable,
+    /// The listener requires a certificate, and the client presented none.
+    Missing,
 }
 
 impl CertificateRejection {
@@ -127,6 +129,7 @@ impl CertificateRejection {
             Self::NoCommonName => {
                 "its subject has no common name, which is needed as the user name: reissue it with `-subj /CN=NAME`"
             }
+            Self::Missing => "none was presented, and this listener requires a client certificate",
             Self::Unreadable => "it is malformed or uses an unsupported signature algorithm",
         }
     }
@@ -149,7 +152,7 @@ pub(crate) enum SignInError {
         "this node is not known by the host name in the request: add the name to `admin.http_names`, or sign in as a user"
     )]
     UnknownHost,
-    /// The client's certificate is revoked, or it was rejected and the client sent no user name.
+    /// The client's certificate is revoked, or the client needs a valid one and has none.
     #[error("the client certificate was rejected: {0}")]
     Certificate(CertificateRejection),
     /// The user is unknown or the password is wrong. The two cases are deliberately indistinguishable.

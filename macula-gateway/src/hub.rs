@@ -24,7 +24,7 @@ use crate::offers::Offers;
 use crate::quota::Quotas;
 use crate::session::Sessions;
 use crate::throttle::Rate;
-use crate::users::{Access, Users};
+use crate::users::{Access, ClientChain, Users};
 
 /// How long a sign-in waits for stored sessions to be restored. Many clients time out after 15 s.
 const RESTORE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -73,6 +73,13 @@ pub(crate) struct Login<'a> {
     pub(crate) protocol: Protocol,
     /// MQTT client identifier, or empty. It is not authenticated.
     pub(crate) client_id: &'a str,
+}
+
+/// The user that a client has proved to be.
+struct Identity {
+    user: String,
+    proof: Authentication,
+    required_chain: Option<Box<ClientChain>>,
 }
 
 impl Hub {
@@ -145,9 +152,11 @@ impl Hub {
         if login.name.is_some() {
             self.users.reload();
         }
-        let (user, proof) = self.identify(login).await?;
+        let Identity { user, proof, required_chain } = self.identify(login).await?;
         // Guard against DNS rebinding: any web page can point its host name at this machine and send any user name.
-        if login.peer.has_unknown_host && matches!(proof, Authentication::Anonymous { .. }) {
+        if login.peer.has_unknown_host
+            && matches!(proof, Authentication::Anonymous { .. } | Authentication::OpenListener)
+        {
             return Err(SignInError::UnknownHost);
         }
         let rights = self.users.rights(&user, login.client_id);
@@ -158,6 +167,7 @@ impl Hub {
             from: login.peer.from,
             protocol: login.protocol,
             proof,
+            required_chain,
             origin: login.peer.cross_origin.clone(),
             rights,
             traffic: self.metrics.traffic(login.protocol),
@@ -171,13 +181,23 @@ impl Hub {
         Ok(client)
     }
 
-    /// Determines the client's user. A valid certificate takes precedence over a user name.
-    async fn identify(&self, login: &Login<'_>) -> Result<(String, Authentication), SignInError> {
+    /// Determines the client's user by the methods of its listener. A valid certificate takes precedence over a
+    /// user name.
+    async fn identify(&self, login: &Login<'_>) -> Result<Identity, SignInError> {
         let peer = login.peer;
-        let rejection = match self.users.authorities.sign_in(&peer.chain) {
-            Ok(Some((user, chain))) => return Ok((user, Authentication::Certificate(chain))),
-            Ok(None) => None,
-            Err(rejection) => Some(rejection),
+        // The common name `anonymous` would get the rights that are meant for the clients of another listener.
+        let may_sign_in =
+            |user: &str| peer.methods.is_none_or(|methods| methods.certificate && user != ANONYMOUS);
+        let (chain, rejection) = match self.users.authorities.sign_in(&peer.chain) {
+            Ok(Some((user, chain))) if may_sign_in(&user) => {
+                return Ok(Identity {
+                    user,
+                    proof: Authentication::Certificate(chain),
+                    required_chain: None,
+                });
+            }
+            Ok(valid) => (valid.map(|(_, chain)| chain), None),
+            Err(rejection) => (None, Some(rejection)),
         };
         if let Some(why) = rejection {
             self.users.authorities.log_rejection(peer.from, why);
@@ -186,20 +206,36 @@ impl Hub {
                 return Err(SignInError::Certificate(why));
             }
         }
-        let anonymous = Authentication::Anonymous { is_local: peer.is_local };
-        match login.name.filter(|name| !name.is_empty()) {
-            None if self.is_still_valid(ANONYMOUS, &anonymous) => Ok((ANONYMOUS.into(), anonymous)),
-            None => Err(rejection.map_or(SignInError::PasswordNeeded, SignInError::Certificate)),
-            // Like mosquitto, ignore the credentials of a device if no users are configured.
-            Some(_) if !self.users.has_file() && self.is_still_valid(ANONYMOUS, &anonymous) => {
-                Ok((ANONYMOUS.into(), anonymous))
+        let missing = || SignInError::Certificate(rejection.unwrap_or(CertificateRejection::Missing));
+        let required_chain = match peer.methods {
+            Some(methods) if !methods.anonymous && !methods.password => {
+                let unnamed = SignInError::Certificate(CertificateRejection::NoCommonName);
+                return Err(if chain.is_some() { unnamed } else { missing() });
             }
-            Some(name) => {
-                let password = login.password.unwrap_or_default();
-                let hashed = self.users.check(name, password, peer.from).await?;
-                Ok((name.into(), Authentication::Password(hashed)))
-            }
+            Some(methods) if methods.require_certificate => Some(Box::new(chain.ok_or_else(missing)?)),
+            _ => None,
+        };
+        let has_passwords = self.users.has_file() && peer.methods.is_none_or(|methods| methods.password);
+        let name = login.name.filter(|name| !name.is_empty());
+        // Like mosquitto, ignore the credentials of a device if there are no passwords to check them against.
+        if (name.is_none() || !has_passwords)
+            && let Some(proof) = self.anonymous_proof(peer)
+        {
+            return Ok(Identity { user: ANONYMOUS.into(), proof, required_chain });
         }
+        let name =
+            name.ok_or_else(|| rejection.map_or(SignInError::PasswordNeeded, SignInError::Certificate))?;
+        let hashed = self.users.check(name, login.password.unwrap_or_default(), peer.from).await?;
+        Ok(Identity { user: name.into(), proof: Authentication::Password(hashed), required_chain })
+    }
+
+    /// Returns the proof of a client without credentials, if its listener admits it.
+    fn anonymous_proof(&self, peer: &Peer) -> Option<Authentication> {
+        if let Some(methods) = peer.methods {
+            return methods.anonymous.then_some(Authentication::OpenListener);
+        }
+        let proof = Authentication::Anonymous { is_local: peer.is_local };
+        self.is_still_valid(ANONYMOUS, &proof).then_some(proof)
     }
 
     /// Returns whether an earlier authentication is still valid.
@@ -210,6 +246,8 @@ impl Hub {
                 Anonymous::Local => *is_local,
                 _ => false,
             },
+            // Changing the listener closes its connections.
+            Authentication::OpenListener => true,
             Authentication::Password(hashed) => self.users.get(user).is_some_and(|now| now == *hashed),
             Authentication::Certificate(chain) => self.users.authorities.still_trusts(chain),
         }
@@ -265,6 +303,12 @@ impl Hub {
             }
             if !self.is_still_valid(client.user(), proof) {
                 self.revoke(&client, self.why_rejected(&client));
+            } else if client
+                .required_chain
+                .as_deref()
+                .is_some_and(|chain| !self.users.authorities.still_trusts(chain))
+            {
+                self.revoke(&client, Revocation::AuthoritiesChanged);
             } else if client.origin.as_ref().is_some_and(|origin| !config.gateway.allows_origin(origin)) {
                 self.revoke(&client, Revocation::OriginRemoved);
             }
@@ -290,7 +334,7 @@ impl Hub {
     /// Returns why a client's authentication is no longer valid.
     fn why_rejected(&self, client: &Client) -> Revocation {
         match &client.proof {
-            Authentication::Anonymous { .. } => Revocation::AnonymousDisabled,
+            Authentication::Anonymous { .. } | Authentication::OpenListener => Revocation::AnonymousDisabled,
             Authentication::Password(_) if self.users.get(client.user()).is_some() => {
                 Revocation::PasswordChanged
             }

@@ -163,6 +163,7 @@ impl TestGateway {
             from: Ipv4Addr::LOCALHOST.into(),
             is_local: true,
             chain: Arc::default(),
+            methods: None,
             has_unknown_host: false,
             cross_origin: None,
             dead_peer_timeout: macula_http::DeadPeerTimeout::default(),

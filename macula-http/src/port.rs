@@ -9,6 +9,7 @@ use axum::http::{HeaderMap, Request, StatusCode};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper_util::rt::TokioTimer;
+use macula::config::AuthMethods;
 use parking_lot::Mutex;
 use rustls::pki_types::CertificateDer;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
@@ -61,6 +62,8 @@ pub struct ConnectionInfo {
     /// The client's certificate chain. The handshake proved possession of the key, but the chain is not
     /// validated.
     pub chain: Arc<[CertificateDer<'static>]>,
+    /// The authentication methods of the listener, if it has its own. The owner of the [`Port`] sets them.
+    pub methods: Option<AuthMethods>,
     /// The client's and the server's socket address, if the client is on this machine.
     ends: Option<(SocketAddr, SocketAddr)>,
     /// Cached result of [`Self::user`].
@@ -84,6 +87,7 @@ impl ConnectionInfo {
             is_local: is_on_this_machine && !is_proxy,
             is_encrypted: false,
             chain: Arc::default(),
+            methods: None,
             ends: local.filter(|_| is_on_this_machine).map(|local| (peer, local)),
             user: Arc::default(),
             permit: Arc::new(permit),

@@ -5,12 +5,13 @@
 
 pub use macula_config::check::Findings;
 pub use macula_config::{
-    AdminSection, Anonymous, BootstrapSection, Change, Config, ConfigError, ConfigErrors, DurableSection,
-    Entry, ForwardedHeader, GatewaySection, GroupTiming, IpRange, IpRangeError, KEYS, Key, Kind, LogFormat,
-    LogSection, MembershipSection, NodeIdSetting, NodeSection, Origin, PlatformSection, PubsubSection,
-    QuicSection, Raw, RawConfig, RelaySection, RoutingSection, RoutingStrategy, RpcSection, Rule, Sections,
-    SecuritySection, StateSection, SupervisionSection, Tag, TagError, TextError, TunnelSection, Value,
-    WhenFull, decoded, expanded, first_line, reference_page,
+    AdminSection, Anonymous, AuthMethods, BootstrapSection, Change, Config, ConfigError, ConfigErrors,
+    DurableSection, Entry, ForwardedHeader, GatewaySection, GroupTiming, IpRange, IpRangeError, KEYS, Key,
+    Kind, ListenerKind, ListenerSetting, LogFormat, LogSection, MembershipSection, NodeIdSetting,
+    NodeSection, Origin, PlatformSection, PubsubSection, QuicSection, Raw, RawConfig, RelaySection,
+    RoutingSection, RoutingStrategy, RpcSection, Rule, Sections, SecuritySection, StateSection,
+    SupervisionSection, Tag, TagError, TextError, TunnelSection, Value, WhenFull, decoded, expanded,
+    first_line, reference_page,
 };
 pub use macula_discovery::AdvertisedAddr;
 pub use macula_transport::tls_files;

@@ -12,6 +12,7 @@ use macula_trust::Ticket;
 use crate::schema::rule::{http_addr, listen_addr};
 use crate::value::Value;
 use crate::value::ip_range::IpRange;
+use crate::value::listener::ListenerSetting;
 use crate::value::tag::Tag;
 
 /// The type of a field in a configuration section.
@@ -124,6 +125,25 @@ keyword_enum! {
         Local = "local",
         /// No client needs a password.
         Always = "always",
+    }
+}
+
+keyword_enum! {
+    /// The protocol of a gateway listener, as written in `gateway.listeners`.
+    #[non_exhaustive]
+    ListenerKind {
+        /// HTTP and WebSocket.
+        Http = "http",
+        /// HTTP and WebSocket over TLS.
+        HttpTls = "http_tls",
+        /// MQTT.
+        Mqtt = "mqtt",
+        /// MQTT over TLS.
+        MqttTls = "mqtt_tls",
+        /// MQTT over WebSocket, at any path.
+        MqttWebSocket = "mqtt_ws",
+        /// MQTT over WebSocket and TLS, at any path.
+        MqttWebSocketTls = "mqtt_ws_tls",
     }
 }
 
@@ -287,7 +307,7 @@ macro_rules! lists {
     )+};
 }
 
-lists!(String Realm Seed Tag NodeId IpRange);
+lists!(String Realm Seed Tag NodeId IpRange ListenerSetting);
 
 fn text(value: &Value) -> Option<&str> {
     match value {

@@ -22,6 +22,7 @@ use self::field::{
 };
 use self::key::{Change, Key};
 use crate::value::ip_range::IpRange;
+use crate::value::listener::ListenerSetting;
 use crate::value::tag::Tag;
 use crate::value::{Kind, Rule, Value};
 
@@ -541,6 +542,13 @@ schema! {
         /// Dedicated listen address for MQTT over WebSocket. The HTTP listeners also serve it at the path
         /// `/mqtt`.
         mqtt_ws: Option<SocketAddr> = Kind::Text(rule::HTTP), None, Change::Live;
+
+        /// Additional listeners, such as `mqtt 127.0.0.1:1884 anonymous`. Each has a protocol (`http`,
+        /// `http_tls`, `mqtt`, `mqtt_tls`, `mqtt_ws` or `mqtt_ws_tls`), an address, and optionally the only
+        /// authentication methods that it accepts: `anonymous`, `password` and `certificate`. With
+        /// `require_certificate`, clients also need a valid certificate. Changing an entry closes its
+        /// connections.
+        listeners: Vec<ListenerSetting> = list(rule::LISTENER, 0, 64), Some(""), Change::Live;
 
         /// Clients that may connect without a password: those on this machine (`local`), all (`always`) or
         /// none (`never`). A policy refers to them as `user:anonymous`.

@@ -8,6 +8,7 @@ use macula_trust::Ticket;
 
 use crate::value::Rule;
 use crate::value::ip_range::IpRange;
+use crate::value::listener::ListenerSetting;
 use crate::value::tag::Tag;
 use crate::value::web_origin;
 
@@ -58,6 +59,11 @@ pub(crate) fn http_addr(text: &str) -> Option<SocketAddr> {
         Err(_) => text.parse().ok(),
     }
 }
+
+pub(crate) const LISTENER: Rule = Rule {
+    expects: "a protocol, an address and optional authentication methods, as in `mqtt 127.0.0.1:1884 anonymous`",
+    check: |text| text.parse::<ListenerSetting>().map(drop),
+};
 
 pub(crate) const TCP_LISTEN: Rule = Rule {
     expects: "an IP address and a port, as in `192.0.2.1:443`, or `:443` for all addresses",

@@ -1,6 +1,7 @@
 //! Raw and validated values, and the kinds that convert one into the other.
 
 pub(crate) mod ip_range;
+pub(crate) mod listener;
 pub(crate) mod quantity;
 pub(crate) mod tag;
 pub(crate) mod web_origin;

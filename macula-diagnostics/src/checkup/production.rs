@@ -110,8 +110,6 @@ pub enum StorageKind {
 pub struct GatewayFacts {
     /// The open listeners.
     pub listeners: Vec<GatewayListener>,
-    /// Value of `gateway.anonymous`.
-    pub anonymous: AnonymousAccess,
     /// Whether `gateway.cert_file` is set.
     pub has_certificate: bool,
     /// Whether `security.trusted_proxies` includes a loopback address.
@@ -123,10 +121,14 @@ pub struct GatewayFacts {
 /// An open listener of the gateway.
 #[derive(Clone, Debug)]
 pub struct GatewayListener {
-    /// Configuration key of the listener. The keys of encrypted listeners end in `_tls`.
+    /// Configuration key of the listener.
     pub key: &'static str,
-    /// Address that the listener is bound to.
+    /// Address of the listener.
     pub addr: SocketAddr,
+    /// Whether clients must use TLS.
+    pub is_encrypted: bool,
+    /// The clients that the listener admits without credentials.
+    pub anonymous: AnonymousAccess,
 }
 
 /// The gateway clients that may connect without a password.
@@ -337,14 +339,25 @@ fn gateway(deployment: &Deployment) -> Vec<CheckupFinding> {
         return vec![Finding::ok(Subject::Gateway, "no port for clients is open")];
     }
     let exposed = gateway.listeners.iter().filter(|listener| is_exposed(listener.addr));
-    let (encrypted, plain): (Vec<_>, Vec<_>) =
-        exposed.map(|listener| listener.key).partition(|key| key.ends_with("_tls"));
+    let exposed_keys = |is_encrypted: bool| {
+        let listeners = exposed.clone().filter(|listener| listener.is_encrypted == is_encrypted);
+        let mut keys: Vec<&str> = listeners.map(|listener| listener.key).collect();
+        keys.dedup();
+        keys
+    };
+    let encrypted = exposed_keys(true);
+    let plain = exposed_keys(false);
     let is_any_exposed = !encrypted.is_empty() || !plain.is_empty();
     let mut findings = Vec::new();
-    if gateway.anonymous == AnonymousAccess::Always && (is_any_exposed || gateway.has_local_proxy) {
+    let is_open = |listener: &GatewayListener| {
+        listener.anonymous == AnonymousAccess::Always
+            && (is_exposed(listener.addr) || gateway.has_local_proxy)
+    };
+    let is_any_open = gateway.listeners.iter().any(is_open);
+    if is_any_open {
         let message = "clients on other machines need no password";
-        let advice =
-            "set `gateway.anonymous` to `never`; `macula_ctl user add NAME` gives a client a password";
+        let advice = "set `gateway.anonymous` to `never`, and remove `anonymous` from any `gateway.listeners`; \
+                      `macula_ctl user add NAME` gives a client a password";
         // A restrictive policy limits the damage that anonymous clients can do.
         let is_unrestricted = deployment.policy_rules.is_none() || deployment.anonymous_may_publish;
         findings.push(if is_unrestricted {
@@ -365,15 +378,12 @@ fn gateway(deployment: &Deployment) -> Vec<CheckupFinding> {
         findings.push(Finding::warning(Subject::Gateway, message, advice));
     }
     // Connections through a local proxy that adds no headers, or forwards plain TCP, look like local clients.
-    let proxy_hides_clients = match gateway.anonymous {
-        AnonymousAccess::Local => !gateway.has_local_proxy,
-        AnonymousAccess::Always => !gateway.has_local_proxy && !is_any_exposed,
-        AnonymousAccess::Never => false,
-    };
-    if proxy_hides_clients {
+    let admits_local = gateway.listeners.iter().any(|listener| listener.anonymous != AnonymousAccess::Never);
+    if admits_local && !is_any_open && !gateway.has_local_proxy {
         let message =
             "local clients need no password, and a proxy on this machine can make others look local";
-        let advice = "set `gateway.anonymous` to `never`, or list the proxy in `security.trusted_proxies`";
+        let advice = "set `gateway.anonymous` to `never` and remove `anonymous` from any `gateway.listeners`, or \
+                      list the proxy in `security.trusted_proxies`";
         findings.push(Finding::warning(Subject::Gateway, message, advice));
     }
     if findings.is_empty() {

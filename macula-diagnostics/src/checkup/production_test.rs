@@ -19,7 +19,6 @@ fn sound() -> Deployment {
         has_multicast: false,
         gateway: GatewayFacts {
             listeners: Vec::new(),
-            anonymous: Local,
             has_certificate: false,
             has_local_proxy: false,
             clients_max: 10_000,
@@ -42,8 +41,9 @@ fn disk(storage: StorageKind, free_mib: u64) -> Option<DataDisk> {
 
 fn with_listener(key: &'static str, addr: &str, anonymous: AnonymousAccess) -> Deployment {
     let mut deployment = sound();
-    deployment.gateway.listeners.push(GatewayListener { key, addr: addr.parse().unwrap() });
-    deployment.gateway.anonymous = anonymous;
+    let listener =
+        GatewayListener { key, addr: addr.parse().unwrap(), is_encrypted: key.ends_with("_tls"), anonymous };
+    deployment.gateway.listeners.push(listener);
     deployment
 }
 
@@ -148,10 +148,21 @@ fn exposed_gateway_needs_passwords_and_tls() {
     assert_problem(&encrypted, Subject::Gateway, Warning, "gateway.cert_file");
     encrypted.gateway.has_certificate = true;
     assert_eq!(problems(&encrypted), []);
-    encrypted.gateway.anonymous = Always;
+    encrypted.gateway.listeners[0].anonymous = Always;
     assert_problem(&encrypted, Subject::Gateway, Warning, "gateway.anonymous");
     let unrestricted = problems(&Deployment { policy_rules: None, ..encrypted });
     assert_eq!((unrestricted[1].subject, unrestricted[1].severity), (Subject::Gateway, Failure));
+}
+
+#[test]
+fn anonymous_loopback_listener_does_not_expose_the_others() {
+    let mut deployment = with_listener("gateway.listeners", "127.0.0.1:1883", Always);
+    deployment
+        .gateway
+        .listeners
+        .extend(with_listener("gateway.mqtt_tls", "[::]:8883", Never).gateway.listeners);
+    deployment.gateway.has_certificate = true;
+    assert_problem(&deployment, Subject::Gateway, Warning, "security.trusted_proxies");
 }
 
 #[test]
@@ -171,7 +182,7 @@ fn loopback_listener_warns_if_proxy_could_admit_anonymous_clients() {
     let mut proxied = loopback(Local);
     proxied.gateway.has_local_proxy = true;
     assert_eq!(problems(&proxied), []);
-    proxied.gateway.anonymous = Always;
+    proxied.gateway.listeners[0].anonymous = Always;
     let unrestricted = problems(&Deployment { policy_rules: None, ..proxied });
     assert_eq!((unrestricted[1].subject, unrestricted[1].severity), (Subject::Gateway, Failure));
 }

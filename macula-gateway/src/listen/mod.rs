@@ -17,6 +17,7 @@ mod ports;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use macula::config::AuthMethods;
 use macula_http::DeadPeerTimeout;
 pub(crate) use macula_http::{ConnectionInfo, Stream};
 use rustls::pki_types::CertificateDer;
@@ -34,6 +35,7 @@ pub(crate) struct Peer {
     pub(crate) from: IpAddr,
     pub(crate) is_local: bool,
     pub(crate) chain: Arc<[CertificateDer<'static>]>,
+    pub(crate) methods: Option<AuthMethods>,
     pub(crate) has_unknown_host: bool,
     pub(crate) cross_origin: Option<Arc<str>>,
     pub(crate) dead_peer_timeout: DeadPeerTimeout,
@@ -45,6 +47,7 @@ impl From<&ConnectionInfo> for Peer {
             from: info.from,
             is_local: info.is_local,
             chain: info.chain.clone(),
+            methods: info.methods,
             has_unknown_host: info.has_unknown_host(),
             cross_origin: info.cross_origin(),
             dead_peer_timeout: info.dead_peer_timeout().clone(),

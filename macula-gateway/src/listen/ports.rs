@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use macula::Node;
-use macula::config::GatewaySection;
 use macula::config::tls_files::{self, ClientAuthorities, TlsFileError};
+use macula::config::{GatewaySection, ListenerSetting};
 use macula::data_dir::file::is_pipe;
 use macula::gateway::GatewayListener;
 use macula_http::{Certificates, ConnectionLimits, DeviceSettings, PlaintextPolicy, Port, Tls};
@@ -17,8 +17,7 @@ use tokio::net::{TcpListener, TcpSocket};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-use super::Connection;
-use super::kind::ListenerKind;
+use super::{Connection, kind};
 use crate::GatewayError;
 use crate::hub::Hub;
 use crate::links;
@@ -34,9 +33,7 @@ const EXTRA_CONNECTIONS_MAX: usize = 1_000;
 
 /// A bound listener and its accept task.
 struct Listener {
-    kind: ListenerKind,
-    /// The configured address, whose port may be 0.
-    wanted: SocketAddr,
+    wanted: ListenerSetting,
     at: SocketAddr,
     /// Stops the accept task.
     stop: CancellationToken,
@@ -50,9 +47,8 @@ pub(crate) struct Ports {
     http_tls: Arc<Tls>,
     mqtt_tls: Arc<Tls>,
     open: Mutex<Vec<Listener>>,
-    /// One token per [`ListenerKind`] that closes its connections, including those accepted at an earlier
-    /// address.
-    ends: Mutex<[CancellationToken; ListenerKind::ALL.len()]>,
+    /// One token per listener that closes its connections, including those accepted at an earlier address.
+    ends: Mutex<Vec<(ListenerSetting, CancellationToken)>>,
     /// Current problems, each as a message and a fix.
     troubles: Mutex<Vec<(String, String)>>,
     /// Held while listeners are opened and closed.
@@ -96,7 +92,7 @@ impl Ports {
     pub(crate) fn open(&self) -> Vec<GatewayListener> {
         let open = self.open.lock();
         let mut doors: Vec<GatewayListener> =
-            open.iter().map(|open| GatewayListener::new(open.kind.key(), open.at)).collect();
+            open.iter().map(|open| GatewayListener::new(open.wanted.key, open.at)).collect();
         doors.sort_by_key(|kind| kind.key);
         doors
     }
@@ -110,8 +106,8 @@ impl Ports {
     pub(crate) async fn start(&self) -> Result<(), GatewayError> {
         let config = self.hub.node.operator().config();
         check_files(&config.gateway)?;
-        for kind in ListenerKind::ALL {
-            self.adjust(kind, kind.wanted(&config.gateway)).await?;
+        for wanted in config.gateway.all_listeners() {
+            self.adjust(wanted).await?;
         }
         // Errors in the links file are logged and reported by the health check.
         let _ = links::refresh(&self.hub);
@@ -144,12 +140,12 @@ impl Ports {
         let (max, of_one) = connection_limits(&self.hub.node);
         self.connection_limits.resize(max, of_one);
         let mut troubles = Vec::new();
-        for kind in ListenerKind::ALL {
-            troubles.extend(self.adjust(kind, kind.wanted(&config.gateway)).await.err());
+        let listeners = config.gateway.all_listeners();
+        self.remove_others(&listeners).await;
+        for wanted in listeners {
+            troubles.extend(self.adjust(wanted).await.err());
         }
-        for (tls, key) in
-            [(&self.http_tls, ListenerKind::HttpTls.key()), (&self.mqtt_tls, ListenerKind::MqttTls.key())]
-        {
+        for (tls, key) in [(&self.http_tls, "gateway.http_tls"), (&self.mqtt_tls, "gateway.mqtt_tls")] {
             if !self.open.lock().is_empty() {
                 // The key may be configured right after its certificate. The health check reports the error
                 // until then.
@@ -175,35 +171,43 @@ impl Ports {
         );
     }
 
-    /// Opens, moves or closes one listener. If a new port cannot be bound, the old one stays open.
-    async fn adjust(&self, kind: ListenerKind, wanted: Option<SocketAddr>) -> Result<(), GatewayError> {
-        if wanted.is_none() {
-            std::mem::take(&mut self.ends.lock()[kind as usize]).cancel();
+    /// Closes the listeners that are not `wanted`, and their connections.
+    async fn remove_others(&self, wanted: &[ListenerSetting]) {
+        let is_wanted = |known: &ListenerSetting| wanted.iter().any(|wanted| is_same(wanted, known));
+        let removed: Vec<_> = self.ends.lock().extract_if(.., |(known, _)| !is_wanted(known)).collect();
+        for (listener, ended) in removed {
+            ended.cancel();
+            self.close(&listener).await;
         }
-        let before =
-            self.open.lock().iter().find(|open| open.kind == kind).map(|open| (open.wanted, open.at));
-        if before.map(|(wanted, _)| wanted) == wanted {
+    }
+
+    /// Opens or moves one listener. If a new port cannot be bound, the old one stays open.
+    async fn adjust(&self, wanted: ListenerSetting) -> Result<(), GatewayError> {
+        let before = self
+            .open
+            .lock()
+            .iter()
+            .find(|open| is_same(&open.wanted, &wanted))
+            .map(|open| (open.wanted, open.at));
+        if before.is_some_and(|(before, _)| before == wanted) {
             return Ok(());
         }
         // A port cannot be bound to the wildcard address and a specific address at once.
-        let is_same_port = before.zip(wanted).is_some_and(|((_, at), wanted)| at.port() == wanted.port());
-        if is_same_port {
-            self.close(kind).await;
+        if before.is_some_and(|(_, at)| at.port() == wanted.addr.port()) {
+            self.close(&wanted).await;
         }
-        let opened = wanted.map(|addr| self.listen(kind, addr)).transpose()?;
-        self.close(kind).await;
-        if opened.is_some() {
-            self.hub.sessions.expect_clients();
-        }
-        self.open.lock().extend(opened);
+        let opened = self.listen(wanted)?;
+        self.close(&wanted).await;
+        self.hub.sessions.expect_clients();
+        self.open.lock().push(opened);
         Ok(())
     }
 
     /// Stops accepting connections on a listener.
-    async fn close(&self, kind: ListenerKind) {
+    async fn close(&self, listener: &ListenerSetting) {
         let found = {
             let mut open = self.open.lock();
-            let at = open.iter().position(|open| open.kind == kind);
+            let at = open.iter().position(|open| is_same(&open.wanted, listener));
             at.map(|at| open.swap_remove(at))
         };
         if let Some(open) = found {
@@ -213,11 +217,22 @@ impl Ports {
         }
     }
 
-    fn listen(&self, kind: ListenerKind, addr: SocketAddr) -> Result<Listener, GatewayError> {
-        let key = kind.key();
+    /// Returns the token that closes a listener's connections.
+    fn end_token(&self, listener: ListenerSetting) -> CancellationToken {
+        let mut ends = self.ends.lock();
+        if let Some((_, token)) = ends.iter().find(|(known, _)| is_same(known, &listener)) {
+            return token.clone();
+        }
+        let token = CancellationToken::new();
+        ends.push((listener, token.clone()));
+        token
+    }
+
+    fn listen(&self, wanted: ListenerSetting) -> Result<Listener, GatewayError> {
+        let ListenerSetting { key, kind, addr, methods, .. } = wanted;
         let hub = self.hub.clone();
-        let tls = if kind.speaks_http() { &self.http_tls } else { &self.mqtt_tls };
-        if kind.plain() == PlaintextPolicy::Nobody {
+        let tls = if kind::speaks_http(kind) { &self.http_tls } else { &self.mqtt_tls };
+        if kind.requires_tls() {
             // Report certificate errors now rather than on the first connection.
             tls.config().map_err(|cause| GatewayError::Certificate { key, cause })?;
         } else {
@@ -227,23 +242,30 @@ impl Ports {
         let listener = bind(addr).map_err(|cause| GatewayError::Listen { key, addr, cause })?;
         let at = listener.local_addr().map_err(|cause| GatewayError::Listen { key, addr, cause })?;
         let stop = hub.stop.child_token();
-        let ended = self.ends.lock()[kind as usize].clone();
+        let ended = self.end_token(wanted);
         let port = Port {
             name: "the gateway",
-            plain: kind.plain(),
+            plain: if kind.requires_tls() { PlaintextPolicy::Nobody } else { PlaintextPolicy::Everybody },
             tls: tls.clone(),
             places: self.connection_limits.clone(),
             stop: stop.clone(),
         };
         report!(hub.events, Info, "door_opened", "listening for clients", at = at, key = key);
-        let accepting = tokio::spawn(port.run(listener, move |stream, line| {
+        let accepting = tokio::spawn(port.run(listener, move |stream, mut line| {
+            line.methods = methods;
             let hub = hub.clone();
             let ended = ended.clone();
             let connection = Connection { stream, line };
-            async move { _ = ended.run_until_cancelled(kind.serve(hub, connection)).await }
+            async move { _ = ended.run_until_cancelled(kind::serve(kind, hub, connection)).await }
         }));
-        Ok(Listener { kind, wanted: addr, at, stop, accepting })
+        Ok(Listener { wanted, at, stop, accepting })
     }
+}
+
+/// Returns whether both settings describe one listener. A listener with its own key can move, but any change
+/// replaces an entry of the list. A connection therefore never outlives the methods that admitted it.
+fn is_same(one: &ListenerSetting, other: &ListenerSetting) -> bool {
+    if one.key == ListenerSetting::LIST_KEY { one == other } else { one.key == other.key }
 }
 
 /// Checks the TLS files, whether or not a listener uses them yet.

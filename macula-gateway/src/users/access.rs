@@ -32,6 +32,7 @@ pub(crate) enum Credential {
 pub(crate) struct Access {
     /// `None` if no users file has been read, in which case no user counts as removed.
     pub(super) table: Option<Arc<Table>>,
+    /// At least `Local` if a listener admits anonymous clients by its own methods.
     pub(super) anonymous: Anonymous,
 }
 

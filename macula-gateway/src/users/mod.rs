@@ -19,6 +19,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 
 use macula::Node;
+use macula::config::Anonymous;
 use macula_proto::Events;
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -154,10 +155,14 @@ impl Users {
 
     /// Returns the credentials that are currently accepted.
     pub(crate) fn access(&self) -> Access {
-        Access {
-            table: self.read.lock().table.clone(),
-            anonymous: self.node.operator().config().gateway.anonymous,
-        }
+        let config = self.node.operator().config();
+        let mut methods = config.gateway.listeners.iter().filter_map(|listener| listener.methods);
+        let has_open_listener = methods.any(|methods| methods.anonymous);
+        let anonymous = match config.gateway.anonymous {
+            Anonymous::Never if has_open_listener => Anonymous::Local,
+            anonymous => anonymous,
+        };
+        Access { table: self.read.lock().table.clone(), anonymous }
     }
 
     /// Fails if `gateway.users_file` names a path that holds no users file.

@@ -122,6 +122,32 @@ async fn an_edit_of_the_users_file_applies_to_the_next_sign_in() {
 }
 
 #[tokio::test]
+async fn listener_methods_replace_those_of_the_gateway() {
+    let directory = tempfile::tempdir().unwrap();
+    write_users(directory.path(), &["anna"]);
+    // `gateway.addr` belongs to the entry of the list.
+    let gateway = Gateway::start(builder(directory.path()).set("gateway.listeners", "mqtt 0 password")).await;
+    let open = || gateway.node.operator().gateway().unwrap().open();
+    assert_eq!(Connect::new("a").to(&gateway).await.code(), NOT_AUTHORIZED, "local clients too");
+    let mut anna = login("anna").to(&gateway).await;
+    assert_eq!(anna.code(), ACCEPTED);
+
+    gateway.set("gateway.listeners", "mqtt 0 anonymous").await;
+    assert_eq!(anna.packet().await, None);
+    let mut device = persistent("stranger").to(open()[0].addr.port()).await;
+    assert_eq!(device.code(), ACCEPTED, "its credentials are ignored");
+    gateway.set("gateway.anonymous", "never").await;
+    assert_eq!(Connect::new("a").to(open()[1].addr.port()).await.code(), NOT_AUTHORIZED);
+    assert_eq!(device.try_subscribe("a").await, 1);
+    assert!(persistent("stranger").to(open()[0].addr.port()).await.has_session());
+
+    gateway.set("gateway.listeners", "").await;
+    assert_eq!(open().len(), 1);
+    gateway.set("gateway.anonymous", "local").await;
+    assert!(!Connect::new("device").persistent(60).to(open()[0].addr.port()).await.has_session());
+}
+
+#[tokio::test]
 async fn revoked_client_gets_disconnect_and_will_is_dropped() {
     let directory = tempfile::tempdir().unwrap();
     write_users(directory.path(), &["removed", "changed", "stays"]);

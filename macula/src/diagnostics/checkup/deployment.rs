@@ -11,7 +11,7 @@ use macula_diagnostics::probe::{descriptors, host};
 use super::resolve::resolve_all;
 use crate::authorization::{Principal, Right};
 use crate::bootstrap::SeedOrigin;
-use crate::config::{Anonymous, Config, Origin};
+use crate::config::{Anonymous, Config, ListenerSetting, Origin};
 use crate::{Member, Node};
 
 impl Node {
@@ -60,17 +60,25 @@ impl Node {
 
     fn gateway_facts(&self, config: &Config) -> GatewayFacts {
         let open = self.operator().gateway().map(|gateway| gateway.open()).unwrap_or_default();
-        GatewayFacts {
-            listeners: open
-                .iter()
-                .map(|listener| GatewayListener { key: listener.key, addr: listener.addr })
-                .collect(),
-            anonymous: match config.gateway.anonymous {
-                Anonymous::Never => AnonymousAccess::Never,
-                Anonymous::Local => AnonymousAccess::Local,
-                // Assume the worst for any mode that the checklist does not know.
-                _ => AnonymousAccess::Always,
+        let anonymous = match config.gateway.anonymous {
+            Anonymous::Never => AnonymousAccess::Never,
+            Anonymous::Local => AnonymousAccess::Local,
+            // Assume the worst for any mode that the checklist does not know.
+            _ => AnonymousAccess::Always,
+        };
+        let is_open = |listener: &ListenerSetting| open.iter().any(|open| open.key == listener.key);
+        let describe = |listener: ListenerSetting| GatewayListener {
+            key: listener.key,
+            addr: listener.addr,
+            is_encrypted: listener.kind.requires_tls(),
+            anonymous: match listener.methods {
+                None => anonymous,
+                Some(methods) if methods.anonymous && !methods.require_certificate => AnonymousAccess::Always,
+                Some(_) => AnonymousAccess::Never,
             },
+        };
+        GatewayFacts {
+            listeners: config.gateway.all_listeners().into_iter().filter(is_open).map(describe).collect(),
             has_certificate: config.gateway.cert_file.is_some(),
             has_local_proxy: has_local_proxy(config),
             clients_max: config.gateway.clients_max as u64,

@@ -61,12 +61,11 @@ fn listen_addrs(config: &Config, default: Option<SocketAddr>) -> Vec<SocketAddr>
     if !config.tunnel.enabled {
         return Vec::new();
     }
-    let gateway = &config.gateway;
-    let others =
-        [config.admin.http, gateway.http, gateway.http_tls, gateway.mqtt, gateway.mqtt_tls, gateway.mqtt_ws];
+    let gateway = config.gateway.all_listeners();
+    let others: Vec<SocketAddr> =
+        gateway.iter().map(|listener| listener.addr).chain(config.admin.http).collect();
     let mut addrs = config.tunnel.listen.clone();
-    let is_free =
-        |addr: &SocketAddr| others.iter().flatten().chain(&addrs).all(|other| other.port() != addr.port());
+    let is_free = |addr: &SocketAddr| others.iter().chain(&addrs).all(|other| other.port() != addr.port());
     let default = default.filter(is_free);
     addrs.extend(default);
     addrs
