@@ -117,6 +117,108 @@ fn retained_messages_survive_the_takeover_of_the_port_needs_mosquitto() {
     }
 }
 
+#[test]
+fn listeners_admit_the_same_clients_as_mosquitto_needs_mosquitto_needs_openssl() {
+    let house = House::new("", Some("user anna\ntopic home/#\nuser phone\ntopic phone/#\n"));
+    let request = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes";
+    let signed = "-CA ca.pem -CAkey ca.key -addext basicConstraints=critical,CA:FALSE";
+    let script = format!(
+        "{request} -keyout ca.key -out ca.pem -subj /CN=House && \
+         {request} {signed} -keyout server.key -out server.pem -subj /CN=127.0.0.1 \
+         -addext subjectAltName=IP:127.0.0.1 && \
+         {request} {signed} -keyout phone.key -out phone.pem -subj /CN=phone"
+    );
+    let issued = house.user.shell(&script).output().unwrap();
+    assert!(issued.status.success(), "{issued:?}");
+    let ports =
+        [("local", reserve_port()), ("lan", house.port), ("named", reserve_port()), ("both", reserve_port())];
+    let [local, lan, named, both] = ports.map(|(_, port)| format!("listener {port} 127.0.0.1\n"));
+    let home = house.user.home().display();
+    let users = format!("password_file {home}/passwd\nacl_file {home}/acl\n");
+    let tls = format!(
+        "cafile {home}/ca.pem\ncertfile {home}/server.pem\nkeyfile {home}/server.key\nrequire_certificate true\n"
+    );
+    let conf = format!(
+        "per_listener_settings true\nuser root\n{local}allow_anonymous true\n{lan}{users}\
+         {named}{users}{tls}use_identity_as_username true\n{both}{users}{tls}"
+    );
+    fs::write(house.path("mosquitto.conf"), conf).unwrap();
+
+    let certificate = "--cafile ca.pem --cert phone.pem --key phone.key";
+    let password = format!("-u anna -P {PASSWORD}");
+    let logins = [
+        ("nothing", String::new()),
+        ("password", password.clone()),
+        ("password over TLS", format!("--cafile ca.pem {password}")),
+        ("certificate", certificate.to_owned()),
+        ("certificate and password", format!("{certificate} {password}")),
+    ];
+    let probe = || {
+        let mut allowed = Vec::new();
+        for ((listener, port), (login, options)) in
+            ports.iter().flat_map(|port| logins.iter().map(move |login| (port, login)))
+        {
+            // Unlike mosquitto, the gateway also accepts TLS on a plain listener.
+            if options.contains("--cafile") != matches!(*listener, "named" | "both") {
+                continue;
+            }
+            for topic in ["home/door", "phone/place"] {
+                let line =
+                    format!("mosquitto_pub -h 127.0.0.1 -p {port} -V 5 -q 1 -t {topic} -m x {options}");
+                let output = house.user.shell(&line).output().unwrap();
+                // A denied publish only causes a warning.
+                if output.status.success() && output.stderr.is_empty() {
+                    allowed.push(format!("{listener}: {login} writes {topic}"));
+                }
+            }
+        }
+        allowed
+    };
+    let expected = [
+        "local: nothing writes home/door",
+        "local: nothing writes phone/place",
+        "local: password writes home/door",
+        "local: password writes phone/place",
+        "lan: password writes home/door",
+        "named: certificate writes phone/place",
+        "named: certificate and password writes phone/place",
+        "both: certificate and password writes home/door",
+    ];
+    let mosquitto = house.start_mosquitto();
+    assert_eq!(probe(), expected);
+    drop(mosquitto);
+    let outcome = house.import(&[]);
+    assert_eq!(outcome.code(), 0, "{outcome:?}");
+    let _node = house.start_node();
+    assert_eq!(probe(), expected);
+    let line = format!("mosquitto_pub -h 127.0.0.1 -p {} -t phone/place -m x {certificate}", house.port);
+    assert!(!house.user.shell(&line).output().unwrap().status.success(), "`lan` accepts only passwords");
+}
+
+#[test]
+fn logins_of_the_home_assistant_add_on_keep_their_passwords() {
+    let house = House::new("", None);
+    fs::write(house.path("pw"), format!("addons:{}\n", HASH.replace("$7$", "PBKDF2$sha512$"))).unwrap();
+    let conf = format!(
+        "auth_plugin /usr/share/mosquitto/go-auth.so\nauth_opt_backends files,http\n\
+         auth_opt_files_password_path /etc/mosquitto/pw\nauth_opt_http_host 127.0.0.1\n\
+         auth_opt_http_superuser_uri /superuser\nlistener {} 127.0.0.1\n",
+        house.port
+    );
+    fs::write(house.path("mosquitto.conf"), conf).unwrap();
+    let printed = house.import(&[]).stdout();
+    let command = printed.split('`').find(|part| part.starts_with("macula_ctl user add")).expect(&printed);
+    let line = format!("echo {PASSWORD} | {}", command.replacen("NAME", "anna", 1));
+    assert!(house.user.shell(&line).output().unwrap().status.success());
+
+    let _node = house.start_node();
+    for (user, is_admitted) in
+        [(Some("addons"), true), (Some("anna"), true), (Some("ben"), false), (None, false)]
+    {
+        assert_eq!(Client::connect(house.port, user, "a").is_some(), is_admitted, "{user:?}");
+    }
+}
+
 /// Rules that convert exactly. `admin` publishes the messages that the other users try to read.
 const EXACT_ACL: &str = "\
 topic read open/#

@@ -6,32 +6,32 @@
 //! the result can be narrower than the original.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
 
 use macula::authorization::Right;
 use macula::pubsub::spelling::push_level;
 
+use super::access::{Rules, SharedAccess};
 use super::conf::{Directive, read_directives};
 use super::conversion::{Conversion, Table, quoted};
-use super::listeners::Access;
 use super::passwords::{ANONYMOUS, is_valid_name};
 use crate::error::CliError;
 
 /// Generates the policy, if there is an ACL file.
 pub(super) fn convert(
-    access: &Access,
+    access: &SharedAccess,
     users: &[String],
     conversion: &mut Conversion,
 ) -> Result<(), CliError> {
-    let Some(file) = &access.acl_file else { return Ok(()) };
-    let mut acl = Acl::read(file, access, conversion)?;
-    acl.users.extend(users.iter().cloned());
-    acl.replace_partial_placeholders(conversion);
-    acl.restrict_sys_writes();
-    acl.remove_ineffective_denials();
-    acl.exclude_unsafe_users(conversion);
-    acl.note_overridden_rules(conversion);
-    conversion.policy_file = Some(conversion.add_file("policy.toml", acl.policy(), false));
+    let acl = Acl::load(&access.user_rules, access, users, conversion)?;
+    let policy = if access.user_rules.acl_file != access.anonymous_rules.acl_file {
+        let anonymous = Acl::load(&access.anonymous_rules, access, &[], conversion)?;
+        acl.policy_with_anonymous(&anonymous, conversion)
+    } else if acl.is_unrestricted {
+        return Ok(());
+    } else {
+        acl.policy()
+    };
+    conversion.policy_file = Some(conversion.add_file("policy.toml", policy.text(), false));
     Ok(())
 }
 
@@ -39,7 +39,15 @@ struct Acl {
     rules: Vec<Rule>,
     /// The names in the ACL file and the password file.
     users: BTreeSet<String>,
+    /// Whether there is no ACL file.
+    is_unrestricted: bool,
 }
+
+/// The patterns of a policy by user and key. `None` stands for all users.
+#[derive(Default)]
+struct Policy(BTreeMap<Option<String>, Patterns>);
+
+type Patterns = BTreeMap<String, BTreeSet<String>>;
 
 /// Allows or denies one right.
 #[derive(Clone)]
@@ -78,8 +86,27 @@ enum Level {
 }
 
 impl Acl {
-    fn read(file: &Path, access: &Access, conversion: &mut Conversion) -> Result<Self, CliError> {
-        let mut acl = Self { rules: Vec::new(), users: BTreeSet::new() };
+    /// Reads the ACL file of `rules`, and rewrites the rules that a policy would interpret differently.
+    fn load(
+        rules: &Rules,
+        access: &SharedAccess,
+        users: &[String],
+        conversion: &mut Conversion,
+    ) -> Result<Self, CliError> {
+        let mut acl = Self::read(rules, access.has_users(), conversion)?;
+        acl.users.extend(users.iter().cloned());
+        acl.replace_partial_placeholders(conversion);
+        acl.restrict_sys_writes();
+        acl.remove_ineffective_denials();
+        acl.exclude_unsafe_users(conversion);
+        acl.note_overridden_rules(conversion);
+        Ok(acl)
+    }
+
+    fn read(rules: &Rules, has_users: bool, conversion: &mut Conversion) -> Result<Self, CliError> {
+        let mut acl =
+            Self { rules: Vec::new(), users: BTreeSet::new(), is_unrestricted: rules.acl_file.is_none() };
+        let Some(file) = &rules.acl_file else { return Ok(acl) };
         // `None` while the rules of an invalid user are skipped.
         let mut user = Some(ANONYMOUS.to_owned());
         for directive in read_directives(file, file)? {
@@ -93,7 +120,7 @@ impl Acl {
                     if user.is_none() {
                         conversion
                             .note(&directive, "the name is reserved or invalid, so its rules are skipped");
-                    } else if access.allows_anonymous && access.password_file.is_none() {
+                    } else if !has_users {
                         let consequence = "this user has no password, and counts as anonymous until you add \
                                            it with `macula_ctl user add`";
                         conversion.note(&directive, consequence);
@@ -101,7 +128,7 @@ impl Acl {
                 }
                 "topic" if user.is_none() => {}
                 "topic" => acl.rules.extend(Rule::parse(&directive, user.as_deref(), false)?),
-                "pattern" => acl.rules.extend(Rule::parse(&directive, None, access.is_client_user)?),
+                "pattern" => acl.rules.extend(Rule::parse(&directive, None, rules.is_client_user)?),
                 _ => return Err(directive.invalid("is not `user`, `topic` or `pattern`")),
             }
         }
@@ -190,27 +217,70 @@ impl Acl {
         }
     }
 
-    fn policy(&self) -> String {
+    fn policy(&self) -> Policy {
+        let mut policy = Policy::default();
+        let mut add = |user: Option<String>, key: String, pattern: &str| {
+            policy.0.entry(user).or_default().entry(key).or_default().insert(quoted(pattern));
+        };
+        if self.is_unrestricted {
+            add(None, Right::Publish.key().into(), "#");
+            add(None, Right::Subscribe.key().into(), "#");
+        }
+        for rule in &self.rules {
+            let key = format!("{}{}", if rule.is_deny { "deny_" } else { "" }, rule.right.key());
+            add(rule.user.clone(), key, &rule.pattern());
+        }
+        policy
+    }
+
+    /// Returns a policy with these rules for users, and the rules of another listener for anonymous clients.
+    fn policy_with_anonymous(&self, anonymous: &Self, conversion: &mut Conversion) -> Policy {
+        let mut policy = self.policy();
+        policy.0.remove(&Some(ANONYMOUS.to_owned()));
+        // The rules for all users reach anonymous clients too.
+        if anonymous.is_unrestricted {
+            for rule in self.rules.iter().filter(|rule| rule.user.is_none() && rule.is_deny) {
+                conversion
+                    .note(&rule.directive, "it also applies to the anonymous clients of other listeners");
+            }
+        } else if let Some(shared) = policy.0.remove(&None) {
+            for user in &self.users {
+                policy.extend(user, &shared);
+            }
+        }
+        for (user, patterns) in anonymous.policy().0 {
+            if user.is_none_or(|user| user == ANONYMOUS) {
+                policy.extend(ANONYMOUS, &patterns);
+            }
+        }
+        policy
+    }
+}
+
+impl Policy {
+    fn extend(&mut self, user: &str, added: &Patterns) {
+        let own = self.0.entry(Some(user.to_owned())).or_default();
+        for (key, patterns) in added {
+            own.entry(key.clone()).or_default().extend(patterns.iter().cloned());
+        }
+    }
+
+    fn text(self) -> String {
         let mut nodes = Table::default();
         for right in Right::ALL {
             nodes.set_list(right.key(), &[quoted("#")]);
         }
-        let mut policy = format!("# Only invited nodes can join the mesh.\n[all_nodes]\n{nodes}");
-        let mut sections: BTreeMap<Option<&str>, BTreeMap<String, BTreeSet<String>>> = BTreeMap::new();
-        for rule in &self.rules {
-            let key = format!("{}{}", if rule.is_deny { "deny_" } else { "" }, rule.right.key());
-            let patterns = sections.entry(rule.user.as_deref()).or_default().entry(key).or_default();
-            patterns.insert(quoted(&rule.pattern()));
-        }
-        for (user, keys) in sections {
-            let header = user.map_or_else(|| "all_users".to_owned(), |user| format!("user.{}", quoted(user)));
+        let mut text = format!("# Only invited nodes can join the mesh.\n[all_nodes]\n{nodes}");
+        for (user, keys) in self.0 {
+            let header =
+                user.map_or_else(|| "all_users".to_owned(), |user| format!("user.{}", quoted(&user)));
             let mut table = Table::default();
             for (key, patterns) in keys {
                 table.set_list(&key, &patterns.into_iter().collect::<Vec<_>>());
             }
-            policy += &format!("\n[{header}]\n{table}");
+            text += &format!("\n[{header}]\n{table}");
         }
-        policy
+        text
     }
 }
 

@@ -6,7 +6,10 @@ use std::path::{Path, PathBuf};
 use serde::Serialize;
 
 use super::conf::{Directive, Section};
-use super::directives;
+use super::{directives, shell_word};
+
+/// Name of the generated users file.
+pub(super) const USERS_FILE: &str = "users";
 
 /// The files and settings of the new node. Nothing is on disk yet.
 #[derive(Debug, Default)]
@@ -44,8 +47,18 @@ impl Conversion {
     /// Records a note for each directive that remains in a section.
     pub(super) fn note_rest(&mut self, section: &Section) {
         for directive in &section.0 {
-            self.note(directive, directives::consequence(&directive.name));
+            let mut consequence = directives::consequence(&directive.name).to_owned();
+            if directives::is_plugin(&directive.name) {
+                consequence += &format!(", and add each user with `{}`", self.add_user_command());
+            }
+            self.note(directive, consequence);
         }
+    }
+
+    /// Returns the shell command that adds a user to the generated users file.
+    pub(super) fn add_user_command(&self) -> String {
+        let file = self.directory.join(USERS_FILE);
+        format!("macula_ctl user add NAME --file {}", shell_word(&file.to_string_lossy()))
     }
 }
 

@@ -59,7 +59,7 @@ pub(super) fn is_opaque_restriction(name: &str) -> bool {
     is_plugin(name) || name == "clientid_prefixes" || scope(name).is_none()
 }
 
-fn is_plugin(name: &str) -> bool {
+pub(super) fn is_plugin(name: &str) -> bool {
     matches!(name, "auth_plugin" | "plugin" | "global_plugin" | "plugin_use")
 }
 
@@ -71,8 +71,8 @@ fn is_plugin_option(name: &str) -> bool {
 pub(super) fn consequence(name: &str) -> &'static str {
     match name {
         _ if is_plugin(name) => {
-            "the plugin's users and rules are unknown, so its listeners admit no client. Add each user with \
-             `macula_ctl user add NAME`, and write a policy if the plugin limited their topics"
+            "the plugin's users and rules are unknown, so its listeners admit no client. Write a \
+             policy if the plugin limited their topics"
         }
         _ if is_plugin_option(name) => "plugins are not loaded",
         "plugin_load" | "auth_plugin_deny_special_chars" | "enable_control_api" => "plugins are not loaded",

@@ -1,12 +1,12 @@
-//! Converts listeners and their security settings.
-//!
-//! In mosquitto, each listener can have its own users and rules. The gateway has one set for all listeners,
-//! so a listener is converted only if that set grants no more than its own did.
+//! Converts listeners and their TLS settings.
 
-use std::cmp::Reverse;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _, UdpSocket};
 use std::path::PathBuf;
 
+use macula::config::ListenerKind;
+
+use super::access::{Access, Issuers, Passwords, SharedAccess};
+use super::add_on;
 use super::authorities::Authorities;
 use super::conf::{Directive, MosquittoConfig, Section};
 use super::conversion::{Conversion, quoted};
@@ -17,62 +17,22 @@ const DEFAULT_PORT: u16 = 1883;
 
 /// Directives that prevent the conversion of their listener, each with the reason.
 const UNSUPPORTED: [(&str, &str); 5] = [
-    ("bind_interface", "it cannot be bound to an interface. Give it that interface's address instead"),
+    (
+        "bind_interface",
+        "it cannot be bound to an interface. Remove this line, add the address from \
+         `ip -brief address` to the `listener` line, and import again",
+    ),
     ("mount_point", "its clients cannot be confined to a mount point"),
     ("psk_hint", "pre-shared keys are not supported"),
     ("enable_proxy_protocol", "the PROXY protocol is not supported"),
     ("tls_engine", "OpenSSL engines are not supported"),
 ];
 
-/// The clients that a listener admits, and their rights.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Access {
-    pub(super) allows_anonymous: bool,
-    pub(super) password_file: Option<PathBuf>,
-    pub(super) acl_file: Option<PathBuf>,
-    /// The value of `use_username_as_clientid`.
-    pub(super) is_client_user: bool,
-    /// The issuers of client certificates. If set, the listener admits no other clients.
-    client_authorities: Option<Authorities>,
-    crl_file: Option<PathBuf>,
-}
-
-impl Access {
-    fn take(section: &mut Section, is_anonymous_default: bool) -> Result<Self, CliError> {
-        Ok(Self {
-            allows_anonymous: section.take_flag("allow_anonymous")?.unwrap_or(is_anonymous_default),
-            password_file: section.take_path("password_file")?,
-            acl_file: section.take_path("acl_file")?,
-            ..Self::default()
-        })
-    }
-
-    fn admits_any_client(&self) -> bool {
-        self.allows_anonymous || self.password_file.is_some() || self.client_authorities.is_some()
-    }
-
-    /// Returns whether a client can get the rights of any user without proving a name.
-    fn is_open(&self) -> bool {
-        self.allows_anonymous && (self.password_file.is_none() || self.acl_file.is_none())
-    }
-
-    /// Returns whether `other` can replace these settings without granting more to any named user.
-    fn covers(&self, other: &Self) -> bool {
-        let has_same_users = self.password_file == other.password_file
-            && self.client_authorities == other.client_authorities
-            && self.crl_file == other.crl_file
-            && self.admits_any_client() == other.admits_any_client();
-        let has_same_rules =
-            self.acl_file == other.acl_file && (other.is_client_user || !self.is_client_user);
-        (has_same_users || self.is_open()) && (has_same_rules || self.acl_file.is_none())
-    }
-}
-
 /// The parts of the listeners that other conversions need.
 #[derive(Debug)]
 pub(super) struct Listeners {
     /// The settings that the gateway applies to all listeners.
-    pub(super) access: Access,
+    pub(super) access: SharedAccess,
     /// The address of mosquitto's first listener for MQTT without TLS.
     pub(super) plain_address: Option<SocketAddr>,
 }
@@ -81,8 +41,7 @@ pub(super) struct Listeners {
 struct Listener {
     /// The directive that opens it, unless it is the loopback listener of a configuration without any.
     directive: Option<Directive>,
-    /// The key in `[gateway]`.
-    key: &'static str,
+    kind: ListenerKind,
     address: SocketAddr,
     certificate: Option<Certificate>,
     access: Access,
@@ -100,30 +59,18 @@ pub(super) fn convert(
     conversion: &mut Conversion,
 ) -> Result<Listeners, CliError> {
     let mut listeners = read_all(config, conversion)?;
-    let plain = listeners.iter().find(|listener| listener.key == "mqtt");
+    let plain = listeners.iter().find(|listener| listener.kind == ListenerKind::Mqtt);
     let plain_address = plain.map(|listener| listener.address);
     // Where listeners conflict, those for other machines win.
     listeners.sort_by_key(|listener| listener.address.ip().is_loopback());
-    let rank = |access: &Access| {
-        let covering = listeners.iter().filter(|listener| listener.access.covers(access));
-        Reverse((access.admits_any_client(), covering.count()))
-    };
-    let best = listeners.iter().map(|listener| &listener.access).min_by_key(|access| rank(access));
-    let mut access = best.cloned().unwrap_or_default();
-    let mut opened = select(listeners, &access, conversion);
-    access.allows_anonymous =
-        !opened.is_empty() && opened.iter().all(|listener| listener.access.allows_anonymous);
-
-    for listener in &opened {
-        conversion.gateway.set_text(listener.key, &listener.address.to_string());
-        listener.note_differences(&access, conversion);
+    let mut accesses: Vec<&mut Access> = listeners.iter_mut().map(|listener| &mut listener.access).collect();
+    let access = SharedAccess::select(&mut accesses);
+    for listener in &listeners {
+        listener.note_differences(conversion);
     }
-    let anonymous = match access.allows_anonymous {
-        false => "never",
-        true if opened.iter().all(|listener| listener.address.ip().is_loopback()) => "local",
-        true => "always",
-    };
-    conversion.gateway.set_text("anonymous", anonymous);
+    let mut opened = listeners;
+    opened.retain(|listener| !listener.access.methods().is_empty());
+    set_addresses(&opened, &access, conversion);
     set_certificates(&opened, &access, conversion)?;
     set_origins(&mut opened, conversion);
     set_clients_max(&mut opened, &mut config.global, conversion)?;
@@ -145,7 +92,12 @@ fn read_all(config: &mut MosquittoConfig, conversion: &mut Conversion) -> Result
             conversion.note(directive, "it follows no `listener` line in its file, so it applies to none");
         }
     }
-    let shared = Access::take(&mut config.global, is_local_only)?;
+    let add_on_file = add_on::take_password_file(&mut config.global, conversion);
+    let mut shared = Access::take(&mut config.global, is_local_only)?;
+    if let Some(file) = add_on_file {
+        shared.allows_anonymous = false;
+        shared.passwords = Some(Passwords::AddOn(file));
+    }
     let is_broker_restricted = config.global.has(is_opaque_restriction);
     let mut listeners: Vec<Listener> = Vec::new();
     for mut section in sections {
@@ -157,24 +109,30 @@ fn read_all(config: &mut MosquittoConfig, conversion: &mut Conversion) -> Result
     Ok(listeners)
 }
 
-/// Returns the listeners that can be open together under `access`, and reports the others.
-fn select(listeners: Vec<Listener>, access: &Access, conversion: &mut Conversion) -> Vec<Listener> {
-    let mut opened: Vec<Listener> = Vec::new();
-    for listener in listeners {
-        let key = listener.key;
-        if !listener.access.covers(access) {
-            let consequence = "not opened, because the other listeners' users and rules would apply to it. \
-                               To accept that, give all listeners the same settings and import again";
-            listener.note(consequence, conversion);
-        } else if let Some(other) = opened.iter().find(|other| other.key == key) {
-            let consequence =
-                format!("not opened, because `gateway.{key}` takes one address: {}", other.address);
-            listener.note(consequence, conversion);
+/// Sets the addresses and the authentication methods. Listeners get methods of their own only if the gateway's
+/// settings cannot describe them all.
+fn set_addresses(opened: &[Listener], access: &SharedAccess, conversion: &mut Conversion) {
+    let are_alike = access.issuers.is_none()
+        && opened.iter().all(|listener| listener.access.methods() == opened[0].access.methods());
+    let mut keys: Vec<ListenerKind> = Vec::new();
+    let mut entries: Vec<String> = Vec::new();
+    for Listener { kind, address, access, .. } in opened {
+        if !are_alike {
+            entries.push(quoted(&format!("{kind} {address} {}", access.methods().join(" "))));
+        } else if *kind == ListenerKind::MqttWebSocketTls || keys.contains(kind) {
+            entries.push(quoted(&format!("{kind} {address}")));
         } else {
-            opened.push(listener);
+            conversion.gateway.set_text(kind.as_str(), &address.to_string());
+            keys.push(*kind);
         }
     }
-    opened
+    conversion.gateway.set_list("listeners", &entries);
+    let anonymous = match are_alike && opened.iter().any(|listener| listener.access.allows_anonymous) {
+        false => "never",
+        true if opened.iter().all(|listener| listener.address.ip().is_loopback()) => "local",
+        true => "always",
+    };
+    conversion.gateway.set_text("anonymous", anonymous);
 }
 
 impl Listener {
@@ -220,14 +178,9 @@ impl Listener {
         if let Some(allows_anonymous) = section.take_flag("listener_allow_anonymous")? {
             access.allows_anonymous = allows_anonymous;
         }
-        access.is_client_user = section.take_flag("use_username_as_clientid")? == Some(true);
-        if is_restricted {
-            access = Access {
-                acl_file: access.acl_file,
-                is_client_user: access.is_client_user,
-                ..Access::default()
-            };
-        }
+        access.rules.is_client_user = section.take_flag("use_username_as_clientid")? == Some(true);
+        // A client needs a user name to get an id.
+        access.allows_anonymous &= !access.rules.is_client_user;
         let authorities = Authorities::take(&mut section, "")?;
         let crl_file = section.take_path("crlfile")?;
         let is_named_by_identity = section.take_flag("use_identity_as_username")? == Some(true);
@@ -235,62 +188,50 @@ impl Listener {
         if let Some(required) = section.take("require_certificate")
             && required.flag()?
         {
-            if is_restricted || certificate.is_none() || authorities.is_none() {
-                return refuse(&required, "its checks of client certificates cannot be converted");
-            }
-            let is_sufficient = is_named_by_identity
-                || if is_named_by_subject { access.acl_file.is_none() } else { access.is_open() };
-            if !is_sufficient {
-                let reason = "a certificate would sign in its common name, without a password. To accept \
-                              that, add `use_identity_as_username true` and import again";
+            let Some(authorities) = authorities.filter(|_| certificate.is_some()) else {
+                return refuse(&required, "client certificates need `certfile`, `keyfile` and `cafile`");
+            };
+            if is_named_by_subject && !is_named_by_identity && access.rules.acl_file.is_some() {
+                let reason = "users are named after a certificate's common name, not its subject. Use \
+                              `use_identity_as_username true`, rename the users in the ACL file, and import again";
                 return refuse(&required, reason);
             }
-            access = Access {
-                allows_anonymous: false,
-                password_file: None,
-                client_authorities: authorities,
-                crl_file,
-                ..access
-            };
+            access.issuers = Some(Issuers { authorities, crl_file });
+            access.is_named_by_certificate = is_named_by_identity || is_named_by_subject;
         }
-        // A client needs a user name to get an id.
-        access.allows_anonymous &= !access.is_client_user;
+        if is_restricted || access.is_named_by_certificate {
+            access.allows_anonymous = false;
+            access.passwords = None;
+            access.is_named_by_certificate &= !is_restricted;
+        }
+        if access.methods().is_empty() {
+            access.passwords = Some(Passwords::Empty);
+        }
 
-        let key = match (is_websocket, certificate.is_some()) {
-            (false, false) => "mqtt",
-            (false, true) => "mqtt_tls",
-            (true, false) => "mqtt_ws",
-            (true, true) => "http_tls",
+        let kind = match (is_websocket, certificate.is_some()) {
+            (false, false) => ListenerKind::Mqtt,
+            (false, true) => ListenerKind::MqttTls,
+            (true, false) => ListenerKind::MqttWebSocket,
+            (true, true) => ListenerKind::MqttWebSocketTls,
         };
-        Ok(Some(Self { directive: binding.directive, key, address, certificate, access, rest: section }))
+        Ok(Some(Self { directive: binding.directive, kind, address, certificate, access, rest: section }))
     }
 
     fn is_websocket(&self) -> bool {
-        matches!(self.key, "mqtt_ws" | "http_tls")
+        matches!(self.kind, ListenerKind::MqttWebSocket | ListenerKind::MqttWebSocketTls)
     }
 
-    /// Reports how clients will find this listener changed under `access`.
-    fn note_differences(&self, access: &Access, conversion: &mut Conversion) {
-        if self.access.allows_anonymous && !access.allows_anonymous {
-            let consequence = "anonymous clients are refused, because another listener refuses them. Add \
-                               users for them, or set `gateway.anonymous` for all listeners";
-            self.note(consequence, conversion);
+    /// Reports how clients will find this listener changed.
+    fn note_differences(&self, conversion: &mut Conversion) {
+        for change in &self.access.changes {
+            self.note(change, conversion);
         }
-        if self.access.acl_file != access.acl_file {
-            self.note("another listener's `acl_file` applies to this one too", conversion);
-        }
-        if self.access.password_file != access.password_file {
-            self.note("this listener accepts the same users as the others", conversion);
-        }
-        if self.access.is_client_user {
+        if self.access.methods().is_empty() {
+            self.note("not opened, because it would admit no client", conversion);
+        } else if self.access.rules.is_client_user {
             self.note("clients keep their own ids, so one user can connect several times", conversion);
         }
-        if self.key == "http_tls" {
-            let consequence =
-                "clients must use the path `/mqtt`. Other paths serve the HTTP API to the same users";
-            self.note(consequence, conversion);
-        }
-        if self.is_websocket() && access.allows_anonymous {
+        if self.is_websocket() && self.access.allows_anonymous {
             let consequence = "anonymous clients must use an IP address or a host name in `admin.http_names`";
             self.note(consequence, conversion);
         }
@@ -362,7 +303,7 @@ fn has_ipv6() -> bool {
 /// Refers to the original TLS files, so that their renewal keeps working.
 fn set_certificates(
     opened: &[Listener],
-    access: &Access,
+    access: &SharedAccess,
     conversion: &mut Conversion,
 ) -> Result<(), CliError> {
     if let Some(first) = opened.iter().find_map(|listener| listener.certificate.as_ref()) {
@@ -375,10 +316,10 @@ fn set_certificates(
             }
         }
     }
-    if let Some(authorities) = &access.client_authorities {
+    if let Some(Issuers { authorities, crl_file }) = &access.issuers {
         let bundle = authorities.bundle("client-ca.pem", conversion)?;
         conversion.gateway.set_path("client_ca_file", bundle.as_deref());
-        conversion.gateway.set_path("client_crl_file", access.crl_file.as_deref());
+        conversion.gateway.set_path("client_crl_file", crl_file.as_deref());
     }
     Ok(())
 }

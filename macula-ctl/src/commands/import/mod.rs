@@ -3,7 +3,9 @@
 //! The node never grants more than the broker did. A restriction without an equivalent closes the listener,
 //! user or rule that it belongs to, and is reported.
 
+mod access;
 mod acl;
+mod add_on;
 mod authorities;
 mod bridges;
 mod conf;
@@ -110,7 +112,7 @@ fn convert(source: &Path, directory: &Path) -> Result<(Conversion, Option<Socket
     let mut config = MosquittoConfig::read(source)?;
     let mut conversion = Conversion { directory: directory.into(), ..Conversion::default() };
     let listeners = listeners::convert(&mut config, &mut conversion)?;
-    let users = passwords::convert(&listeners.access, &mut conversion)?;
+    let users = passwords::convert(listeners.access.passwords.as_ref(), &mut conversion)?;
     bridges::convert(config.bridges, &mut conversion)?;
     acl::convert(&listeners.access, &users, &mut conversion)?;
     limits::convert(&mut config.global, &mut conversion)?;

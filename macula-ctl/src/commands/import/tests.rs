@@ -25,6 +25,12 @@ impl Imported {
         value.map(|value| value.trim_matches('"'))
     }
 
+    /// Returns the entries of `gateway.listeners`.
+    fn listeners(&self) -> Vec<&str> {
+        let strings = self.file("macula.toml").split('"');
+        strings.filter(|text| text.starts_with("mqtt") && text.contains(' ')).collect()
+    }
+
     #[track_caller]
     fn assert_note(&self, place: &str, words: &str) {
         let is_noted = self.notes.iter().any(|note| note.contains(place) && note.contains(words));
@@ -101,7 +107,7 @@ fn docker_paths_are_found_beside_the_configuration() {
 }
 
 #[test]
-fn home_assistant_add_on_keeps_its_listeners_but_admits_no_client() {
+fn unknown_plugin_keeps_its_listeners_but_admits_no_client() {
     let tls = "cafile chain.pem\ncertfile chain.pem\nkeyfile key.pem\nrequire_certificate false\n";
     let conf = format!(
         "protocol mqtt\nuser root\nauth_plugin /usr/share/mosquitto/go-auth.so\nauth_opt_jwt_secret hunter2\n\
@@ -109,16 +115,37 @@ fn home_assistant_add_on_keeps_its_listeners_but_admits_no_client() {
          listener 8883\nprotocol mqtt\n{tls}listener 8884\nprotocol websockets\n{tls}"
     );
     let imported = import(&conf, &[("chain.pem", ""), ("key.pem", "")]);
-    for (key, port) in [("mqtt", ":1883"), ("mqtt_ws", ":1884"), ("mqtt_tls", ":8883"), ("http_tls", ":8884")]
-    {
+    for (key, port) in [("mqtt", ":1883"), ("mqtt_ws", ":1884"), ("mqtt_tls", ":8883")] {
         assert!(imported.value(key).unwrap().ends_with(port), "{key}");
     }
+    assert!(
+        matches!(imported.listeners()[..], [entry] if entry.starts_with("mqtt_ws_tls ") && entry.ends_with(":8884"))
+    );
     assert_eq!(imported.value("key_file"), Some("DIR/key.pem"));
     assert_eq!(imported.value("client_ca_file"), None, "`cafile` alone admits no certificates");
     assert_eq!(imported.value("anonymous"), Some("never"));
     assert_eq!((imported.value("users_file"), imported.file("users")), (Some("DIR/users"), ""));
     imported.assert_note(":3: auth_plugin", "admit no client");
+    imported.assert_note(":3: auth_plugin", "`macula_ctl user add NAME --file DIR/users`");
     assert!(!imported.notes.concat().contains("hunter2"));
+}
+
+#[test]
+fn home_assistant_add_on_keeps_its_logins() {
+    let conf = "auth_plugin /usr/share/mosquitto/go-auth.so\nauth_opt_backends files,http\n\
+                auth_opt_files_password_path /missing/pw\nauth_opt_http_host 127.0.0.1\n\
+                auth_opt_http_superuser_uri /superuser\nlistener 1883 0.0.0.0\n";
+    let files = [("pw", "addons:PBKDF2$sha512$100000$c2FsdA==$aGFzaA==\n")];
+    let imported = import(conf, &files);
+    assert_eq!(imported.file("users"), "addons:$7$100000$c2FsdA==$aGFzaA==\n");
+    assert_eq!(imported.value("anonymous"), Some("never"));
+    imported.assert_note(":1: auth_plugin", "`macula_ctl user add NAME --file DIR/users`");
+    assert_eq!(imported.notes.len(), 1, "{:#?}", imported.notes);
+
+    import(conf, &[]).assert_note(":3: auth_opt_files_password_path", "Copy it");
+    for line in ["auth_opt_disable_superuser true", "auth_opt_http_register user", "plugin other.so"] {
+        assert_eq!(import(&format!("{conf}{line}\n"), &files).file("users"), "", "{line}");
+    }
 }
 
 #[test]
@@ -138,19 +165,66 @@ fn restrictions_without_an_equivalent_fail_closed() {
 }
 
 #[test]
-fn listeners_share_the_stricter_settings_or_stay_closed() {
-    let files = [("acl", "topic read #\n"), ("other", "")];
+fn listeners_keep_their_own_methods_and_anonymous_rules() {
+    let files = [
+        ("acl", "topic secret\npattern read own/%u\n"),
+        ("guests", "topic read open\npattern write tele/%c\n"),
+    ];
     let local = "per_listener_settings true\nlistener 1883 127.0.0.1\nallow_anonymous true\n";
-    let remote = "listener 9001 0.0.0.0\nprotocol websockets\npassword_file passwd\nacl_file acl\n";
+    let remote = "listener 1883 192.0.2.1\npassword_file passwd\nacl_file acl\n";
     let imported = import(&format!("{local}{remote}"), &files);
-    assert_eq!(imported.value("mqtt"), Some("127.0.0.1:1883"));
-    assert_eq!(imported.value("anonymous"), Some("never"));
-    assert_eq!(imported.value("policy_file"), Some("DIR/policy.toml"));
-    imported.assert_note(":2: listener", "anonymous clients are refused");
+    assert_eq!(imported.listeners(), ["mqtt 192.0.2.1:1883 password", "mqtt 127.0.0.1:1883 anonymous"]);
+    assert_eq!((imported.value("mqtt"), imported.value("anonymous")), (None, Some("never")));
+    let expected = r##"
+[all_users]
+subscribe = ["own/{user}"]
 
-    let imported = import(&format!("{local}acl_file other\n{remote}"), &files);
-    assert_eq!((imported.value("mqtt"), imported.value("mqtt_ws")), (None, Some("0.0.0.0:9001")));
-    imported.assert_note(":2: listener", "not opened");
+[user."anonymous"]
+publish = ["#"]
+subscribe = ["#"]
+"##;
+    assert!(imported.file("policy.toml").ends_with(expected), "{}", imported.file("policy.toml"));
+    assert!(imported.notes.is_empty(), "{:#?}", imported.notes);
+
+    let imported = import(&format!("{local}acl_file guests\n{remote}"), &files);
+    let expected = r#"
+[user."anna"]
+subscribe = ["own/{user}"]
+
+[user."anonymous"]
+publish = ["tele/{client}"]
+subscribe = ["open"]
+
+[user."ben"]
+subscribe = ["own/{user}"]
+"#;
+    let policy = imported.file("policy.toml");
+    assert!(policy.ends_with(expected) && !policy.contains("all_users"), "{policy}");
+    imported.assert_note(":5: listener", "only users in its password file");
+}
+
+#[test]
+fn listeners_lose_the_methods_that_would_grant_more() {
+    let other = format!("dora:{HASH}\n");
+    let files = [("acl", ""), ("other", other.as_str()), ("wide", "pattern #\n")];
+    let first = "per_listener_settings true\nlistener 1883 0.0.0.0\npassword_file passwd\nacl_file wide\n\
+                 listener 1884 0.0.0.0\n";
+    for (second, note) in [
+        ("password_file other\n", "`sort -u -t: -k1,1 DIR/passwd DIR/other >passwords`"),
+        ("password_file passwd\nacl_file acl\n", "Name the same `acl_file`"),
+        ("password_file passwd\nplugin other.so\n", "not opened"),
+        ("", "not opened"),
+    ] {
+        let imported = import(&format!("{first}{second}"), &files);
+        assert_eq!(imported.value("mqtt"), Some("0.0.0.0:1883"), "{second}");
+        assert!(imported.listeners().is_empty() && !imported.file("users").contains("dora"), "{second}");
+        imported.assert_note(":5: listener", note);
+    }
+    let imported = import(&format!("{first}password_file other\nallow_anonymous true\n"), &files);
+    assert_eq!(imported.listeners(), ["mqtt 0.0.0.0:1883 password", "mqtt 0.0.0.0:1884 anonymous"]);
+    let imported = import(&format!("{first}password_file passwd\n"), &files);
+    assert_eq!(imported.listeners(), ["mqtt 0.0.0.0:1884"]);
+    imported.assert_note(":5: listener", "applies to its users too");
 }
 
 #[test]
@@ -158,8 +232,9 @@ fn client_certificates_neither_replace_nor_admit_passwords() {
     let files = [("ca.pem", ""), ("crl.pem", ""), ("chain.pem", ""), ("key.pem", "")];
     let conf = "password_file passwd\nlistener 8883 0.0.0.0\ncertfile chain.pem\nkeyfile key.pem\n\
                 cafile ca.pem\ncrlfile crl.pem\nrequire_certificate true\n";
-    assert_eq!(import(conf, &files).value("mqtt_tls"), None, "mosquitto demands both");
+    assert_eq!(import(conf, &files).listeners(), ["mqtt_tls 0.0.0.0:8883 password require_certificate"]);
     let imported = import(&format!("{conf}use_identity_as_username true\n"), &files);
+    assert_eq!(imported.listeners(), ["mqtt_tls 0.0.0.0:8883 certificate"]);
     assert_eq!(imported.value("client_ca_file"), Some("DIR/ca.pem"));
     assert_eq!(imported.value("client_crl_file"), Some("DIR/crl.pem"));
     assert_eq!(imported.file("users"), "");
