@@ -106,7 +106,7 @@ impl RevocationList {
     pub(crate) fn try_signer(&self, issuer: Issuer<'_>, algorithms: Algorithms) -> bool {
         !self.has_signer()
             && self.issuer == issuer.name
-            && self.verify(issuer.key, algorithms).is_some()
+            && verify_signature(&self.der, issuer.key, algorithms).is_some()
             && self.signer.set(issuer.key.to_vec()).is_ok()
     }
 
@@ -115,27 +115,27 @@ impl RevocationList {
         let same = self.signer.get() == newer.signer.get() && self.issuer == newer.issuer;
         same && newer.issued > self.issued && self.scope == newer.scope
     }
+}
 
-    /// Verifies the list's signature (RFC 5280 §5.1.1) with `key`.
-    fn verify(&self, key: &[u8], algorithms: Algorithms) -> Option<()> {
-        let (outer, _) = asn1::split(&self.der)?;
-        let mut parts = asn1::elements(outer.content);
-        let signed = parts.next()?;
-        let algorithm = parts.next()?;
-        let signature = parts.next()?;
-        let mut key = asn1::elements(key);
-        let key_algorithm = key.next()?;
-        let key = key.next()?;
-        // Both bit strings begin with the number of unused bits.
-        let signature = signature.content.strip_prefix(&[0])?;
-        let key = key.content.strip_prefix(&[0])?;
-        let fits = |known: &&&dyn SignatureVerificationAlgorithm| {
-            known.signature_alg_id().as_ref() == algorithm.content
-                && known.public_key_alg_id().as_ref() == key_algorithm.content
-        };
-        let mut fitting = algorithms.iter().filter(fits);
-        fitting.find_map(|known| known.verify_signature(key, signed.whole, signature).ok())
-    }
+/// Verifies the signature of a certificate or a list (RFC 5280 §4.1.1 and §5.1.1) with `key`.
+pub(crate) fn verify_signature(der: &[u8], key: &[u8], algorithms: Algorithms) -> Option<()> {
+    let (outer, _) = asn1::split(der)?;
+    let mut parts = asn1::elements(outer.content);
+    let signed = parts.next()?;
+    let algorithm = parts.next()?;
+    let signature = parts.next()?;
+    let mut key = asn1::elements(key);
+    let key_algorithm = key.next()?;
+    let key = key.next()?;
+    // Both bit strings begin with the number of unused bits.
+    let signature = signature.content.strip_prefix(&[0])?;
+    let key = key.content.strip_prefix(&[0])?;
+    let fits = |known: &&&dyn SignatureVerificationAlgorithm| {
+        known.signature_alg_id().as_ref() == algorithm.content
+            && known.public_key_alg_id().as_ref() == key_algorithm.content
+    };
+    let mut fitting = algorithms.iter().filter(fits);
+    fitting.find_map(|known| known.verify_signature(key, signed.whole, signature).ok())
 }
 
 /// Activates the `lists` that were signed by an intermediate in the verified `path`, and returns whether any

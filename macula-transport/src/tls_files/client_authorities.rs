@@ -9,7 +9,12 @@ use webpki::{EndEntityCert, KeyUsage, VerifiedPath};
 use super::{TlsFileError, parse_certificates, read, trust_anchors};
 use crate::credential::{self, CredentialError};
 use crate::quic::provider;
-use crate::quic::revocation::{RevocationList, is_listed, is_revoked, note_signers};
+use crate::quic::revocation::{
+    Issuer, RevocationList, is_listed, is_revoked, note_signers, verify_signature,
+};
+
+/// Maximum number of issuers above a CA that are checked for revocation. CAs that sign each other form a cycle.
+const ISSUERS_MAX: usize = 6;
 
 /// The CAs that a server trusts to sign client certificates, and their revocation lists.
 ///
@@ -63,7 +68,8 @@ impl ClientAuthorities {
         let leaf = EndEntityCert::try_from(leaf).map_err(|cause| certificate_error(&cause))?;
         let not_revoked = |path: &VerifiedPath<'_>| {
             note_signers(path, &self.lists, self.algorithms);
-            let is_refused = is_revoked(path, &self.lists) || self.is_revoked_anchor(path.anchor());
+            let is_refused =
+                is_revoked(path, &self.lists) || self.is_revoked_anchor(path.anchor(), ISSUERS_MAX);
             if is_refused { Err(webpki::Error::CertRevoked) } else { Ok(()) }
         };
         let usage = KeyUsage::client_auth();
@@ -99,12 +105,22 @@ impl ClientAuthorities {
         warnings
     }
 
-    /// Returns whether `anchor` is an intermediate CA that its issuer has revoked. A path ends at the first CA
-    /// from the file, so it does not contain that CA's certificate.
-    fn is_revoked_anchor(&self, anchor: &TrustAnchor<'_>) -> bool {
+    /// Returns whether `anchor`, or one of up to `issuers_max` CAs above it, is a revoked intermediate. A path
+    /// ends at the first CA from the file, so it contains none of their certificates.
+    fn is_revoked_anchor(&self, anchor: &TrustAnchor<'_>, issuers_max: usize) -> bool {
+        let has_revoked_issuer = |der: &CertificateDer<'_>, issuer_name: &[u8]| {
+            self.anchors.iter().any(|candidate| {
+                let issuer = Issuer::from(candidate);
+                issuer.name == issuer_name
+                    && issuers_max > 0
+                    && self.is_revoked_anchor(candidate, issuers_max - 1)
+                    && verify_signature(der, issuer.key, self.algorithms).is_some()
+            })
+        };
         let is_revoked_intermediate = |der: &CertificateDer<'_>| {
             EndEntityCert::try_from(der).is_ok_and(|certificate| {
-                certificate.issuer() != certificate.subject() && is_listed(&certificate, &self.lists)
+                certificate.issuer() != certificate.subject()
+                    && (is_listed(&certificate, &self.lists) || has_revoked_issuer(der, certificate.issuer()))
             })
         };
         // The file may also hold a reissued certificate for the same key.
@@ -232,6 +248,27 @@ mod tests {
         assert_eq!(verify(&authorities, &revoked.issue(Dates::Good)), Err(CertificateError::Revoked));
         assert_eq!(verify(&authorities, &other.issue(Dates::Good)), Ok(()));
         assert_eq!(verify(&authorities, &ca.issue(Dates::Good)), Ok(()));
+    }
+
+    #[test]
+    fn revocation_of_an_intermediate_covers_the_cas_below_it() {
+        let ca = TestAuthority::new(1);
+        let listed = ca.issue(Dates::Good);
+        let serial = crate::identity::certificate_params(&listed.id()).serial_number;
+        let revoked = ca.below(2, 2, |params| params.serial_number = serial);
+        let child = revoked.below(3, 3, |_| ());
+        let grandchild = child.below(4, 4, |_| ());
+        // The replacement has the name of the revoked CA, and a new key.
+        let replacement = ca.below(2, 5, |_| ());
+        let unaffected = replacement.below(6, 6, |_| ());
+        let bundle = [&ca, &revoked, &child, &grandchild, &replacement, &unaffected]
+            .map(|authority| pem("CERTIFICATE", &authority.root))
+            .concat();
+        let authorities = load(&bundle, Some(&ca.list(2026, &[&listed])[..])).unwrap();
+        for issuer in [&child, &grandchild] {
+            assert_eq!(verify(&authorities, &issuer.issue(Dates::Good)), Err(CertificateError::Revoked));
+        }
+        assert_eq!(verify(&authorities, &unaffected.issue(Dates::Good)), Ok(()));
     }
 
     #[test]
