@@ -16,6 +16,10 @@ use crate::Stream;
 /// Maximum size of a ClientHello, including the headers of its records.
 const HELLO_BYTES_MAX: usize = 64 * 1024;
 
+/// Maximum number of bytes per read. Until rustls has processed the first record, it buffers only this much more
+/// than a full one.
+const READ_BYTES: usize = 2_048;
+
 /// Extension types from RFC 6066 §4 and RFC 8449 §4.
 const MAX_FRAGMENT_LENGTH: u16 = 1;
 const RECORD_SIZE_LIMIT: u16 = 28;
@@ -40,10 +44,10 @@ impl Hello {
     /// Reads a ClientHello. If it is invalid, the client is sent an alert.
     pub(super) async fn read(stream: &mut impl Stream) -> io::Result<Self> {
         let mut acceptor = Acceptor::default();
-        let mut received = Vec::with_capacity(2_048);
+        let mut received = Vec::with_capacity(READ_BYTES);
         while received.len() < HELLO_BYTES_MAX {
             let start = received.len();
-            if stream.read_buf(&mut received).await? == 0 {
+            if (&mut *stream).take(READ_BYTES as u64).read_buf(&mut received).await? == 0 {
                 return Err(ErrorKind::UnexpectedEof.into());
             }
             let mut unread = &received[start..];
@@ -178,6 +182,16 @@ mod tests {
                 assert_eq!(hello.record_bytes_max, expected, "{extensions:?} in {fragment_bytes}");
             }
         }
+    }
+
+    #[tokio::test]
+    async fn hello_of_several_full_records_is_accepted() {
+        // A padding extension, as large as the `certificate_authorities` of a client with many CAs.
+        let extensions = [vec![0, 21], vector(&[0; 40_000]), vec![0, 1, 0, 1, 1]].concat();
+        let bytes = records(&extensions, 16_384);
+        let (mut client, mut server) = tokio::io::duplex(bytes.len());
+        client.write_all(&bytes).await.unwrap();
+        assert_eq!(Hello::read(&mut server).await.unwrap().record_bytes_max, Some(512));
     }
 
     #[tokio::test]
