@@ -79,9 +79,13 @@ fn files_are_replaced_only_with_consent_and_all_together() {
 fn bridges_are_validated_before_files_are_kept() {
     let bridge = "connection cloud\naddress 127.0.0.1:1\nremote_username house\nremote_password secret\n\
                   bridge_protocol_version mqttv50\nkeepalive_interval 30\nbridge_max_packet_size 1000\n\
-                  cleansession true\ntry_private false\ntopic # both 1 a/ b/\ntopic \"\" in 0 here there\n";
-    let outcome = House::new(bridge, None).import(&[]);
+                  cleansession true\ntry_private false\nbridge_outgoing_retain false\n\
+                  topic # both 1 a/ b/\ntopic \"\" in 0 here there\n";
+    let house = House::new(bridge, None);
+    let outcome = house.import(&[]);
     assert_eq!(outcome.code(), 0, "{outcome:?}");
+    let links = fs::read_to_string(house.path("new/links.toml")).unwrap();
+    assert!(links.contains("outgoing_retain = false"), "{links}");
 
     let house = House::new(&format!("{bridge}topic $share/g/jobs in\n"), None);
     let outcome = house.import(&[]);

@@ -124,7 +124,11 @@ impl Bridge<'_> {
         {
             self.table.set("packet_bytes_max", bytes.clamp(64, 256 << 20));
         }
-        for (name, key) in [("cleansession", "clean_session"), ("try_private", "bridge_protocol")] {
+        for (name, key) in [
+            ("cleansession", "clean_session"),
+            ("try_private", "bridge_protocol"),
+            ("bridge_outgoing_retain", "outgoing_retain"),
+        ] {
             if let Some(is_on) = self.section.take_flag(name)? {
                 self.table.set(key, is_on);
             }

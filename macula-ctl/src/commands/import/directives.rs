@@ -112,7 +112,6 @@ pub(super) fn consequence(name: &str) -> &'static str {
         "psk_file" => "clients cannot use pre-shared keys",
         "http_dir" => "the listener serves no files",
         "bridge_insecure" => "the bridge always verifies the broker's certificate",
-        "bridge_outgoing_retain" => "the bridge forwards the retain flag",
         "bridge_bind_address" => "the operating system chooses the bridge's source address",
         "start_type" | "idle_timeout" | "threshold" => "the bridge is always connected",
         "restart_timeout" | "round_robin" => "the bridge reconnects to one address, at its own intervals",

@@ -23,7 +23,7 @@ const KEEP_ALIVE: Duration = Duration::from_secs(60);
 const TLS_KEYS: [&str; 4] = ["certificate_file", "client_certificate_file", "client_key_file", "alpn"];
 
 /// The valid keys of a bridge's table, in the order the manual lists them.
-const KEYS: [(&str, Kind); 17] = [
+const KEYS: [(&str, Kind); 18] = [
     ("url", Kind::Text(URL)),
     // Listed for error messages only. `Mapping::read` parses it.
     ("topics", Kind::Flag),
@@ -34,6 +34,7 @@ const KEYS: [(&str, Kind); 17] = [
     ("keep_alive", Kind::Duration { min: Duration::from_secs(1), max: Duration::from_secs(65_535) }),
     ("clean_session", Kind::Flag),
     ("bridge_protocol", Kind::Flag),
+    ("outgoing_retain", Kind::Flag),
     ("packet_bytes_max", Kind::Size { min: 64, max: 256 * 1024 * 1024 }),
     ("certificate_file", Kind::Path),
     ("client_certificate_file", Kind::Path),
@@ -83,6 +84,7 @@ pub(in crate::links) struct Bridge {
     pub(super) keep_alive: Duration,
     pub(super) is_clean: bool,
     pub(super) tries_bridge_protocol: bool,
+    pub(super) sends_retain_flag: bool,
     pub(super) packet_bytes_max: usize,
     pub(super) state_topic: Option<String>,
     pub(super) state_topic_there: Option<String>,
@@ -171,6 +173,7 @@ impl Bridge {
             },
             is_clean: values.0.get("clean_session") == Some(&Value::Flag(true)),
             tries_bridge_protocol: values.0.get("bridge_protocol") != Some(&Value::Flag(false)),
+            sends_retain_flag: values.0.get("outgoing_retain") != Some(&Value::Flag(false)),
             packet_bytes_max: match values.0.get("packet_bytes_max") {
                 Some(Value::Count(bytes)) => *bytes as usize,
                 _ => usize::MAX,

@@ -103,6 +103,7 @@ impl Connection {
             receive_maximum: RECEIVE_MAXIMUM,
             client_id,
             will: bridge.state_topic_there.as_deref().map(|topic| (topic, DOWN)),
+            is_will_retained: bridge.sends_retain_flag,
             user: bridge.user.as_deref(),
             password: bridge.password.as_deref(),
         };
@@ -145,7 +146,8 @@ impl Connection {
             connection.keep_alive = Duration::from_secs(secs.into());
         }
         let packet_bytes_max = connack.packet_bytes_max.min(bridge.packet_bytes_max);
-        connection.connack = Connack { packet_bytes_max, ..connack };
+        let can_retain = connack.can_retain && bridge.sends_retain_flag;
+        connection.connack = Connack { packet_bytes_max, can_retain, ..connack };
         Ok(connection)
     }
 

@@ -26,8 +26,9 @@ pub(crate) struct ConnectRequest<'a> {
     pub(crate) keep_alive_secs: u16,
     pub(crate) receive_maximum: u16,
     pub(crate) client_id: &'a str,
-    /// Topic and payload of a will, which is retained and has QoS 1.
+    /// Topic and payload of a will, which has QoS 1.
     pub(crate) will: Option<(&'a str, &'a str)>,
+    pub(crate) is_will_retained: bool,
     pub(crate) user: Option<&'a str>,
     pub(crate) password: Option<&'a str>,
 }
@@ -220,7 +221,8 @@ impl Outbox {
         let flag = |is_set: bool, bits: u8| if is_set { bits } else { 0 };
         let level = if is_v5 { 5 } else { 4 | flag(request.is_bridge, 0x80) };
         let flags = flag(request.is_clean, 0b0000_0010)
-            | flag(request.will.is_some(), 0b0010_1100)
+            | flag(request.will.is_some(), 0b0000_1100)
+            | flag(request.will.is_some() && request.is_will_retained, 0b0010_0000)
             | flag(request.password.is_some(), 0b0100_0000)
             | flag(request.user.is_some(), 0b1000_0000);
         let mut body = Vec::new();
@@ -296,6 +298,7 @@ mod tests {
                 receive_maximum: 9,
                 client_id: "house",
                 will: Some(("state", "0")),
+                is_will_retained: true,
                 user: Some("ann"),
                 password: Some("secret"),
             });

@@ -133,6 +133,24 @@ async fn retained_values_and_the_state_reach_the_broker() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn retain_flag_can_be_omitted_from_values_the_state_and_the_will() {
+    let site = Site::new();
+    let broker = Gateway::mqtt().await;
+    let mut there = broker.node.subscribe("house.#").await.unwrap();
+    let what = "outgoing_retain = false\nstate_topic_there = 'house/state'\n\
+                topics = [{ filter = 'home/#', qos = 1, prefix_there = 'house/' }]";
+    let house = site.start_bridged(&table(broker.addr, "3.1.1", what)).await;
+    assert_eq!(next(&mut there).await, "house.state 1");
+    house.change_value("home.mode", Some("day")).await;
+    assert_eq!(next(&mut there).await, "house.home.mode day");
+    house.bridge_drained().await;
+    house.write_links("").await;
+    // The snapshot of retained values may repeat the change.
+    while next(&mut there).await != "house.state 0" {}
+    assert_eq!(broker.values().await, [""; 0]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn two_meshes_share_retained_values_needs_mosquitto() {
     for protocol in PROTOCOLS {
         let mosquitto = Mosquitto::start();
