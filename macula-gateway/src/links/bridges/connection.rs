@@ -1,7 +1,7 @@
 //! One connection to a broker: its handshake, buffers and liveness.
 
 use std::future::poll_fn;
-use std::io;
+use std::io::{self, ErrorKind};
 use std::mem::MaybeUninit;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -44,6 +44,8 @@ pub(super) struct Connection {
     /// Whether the broker sends the bridge's own messages back to it.
     pub(super) is_echoed: bool,
     pub(super) keep_alive: Duration,
+    /// Whether the broker has ended the connection, without giving a temporary reason.
+    pub(super) is_closed: bool,
     /// Whether output remains to be written or flushed.
     is_writing: bool,
     /// When a byte last arrived, or a blocked write last advanced.
@@ -85,7 +87,17 @@ impl Connection {
             let turning = poll_fn(|context| self.poll_turn(context, may_read));
             let turned = timeout_at(last_progress + idle_timeout, turning).await;
             match turned {
-                Ok(turned) => return turned.map_err(|error| format!("the connection was lost: {error}")),
+                Ok(Ok(())) => return Ok(()),
+                Ok(Err(error)) => {
+                    self.is_closed = matches!(
+                        error.kind(),
+                        ErrorKind::UnexpectedEof
+                            | ErrorKind::ConnectionReset
+                            | ErrorKind::ConnectionAborted
+                            | ErrorKind::BrokenPipe
+                    );
+                    return Err(format!("the connection was lost: {error}"));
+                }
                 // Silence means nothing while reading is paused.
                 Err(_) if !may_read => self.last_progress = Instant::now(),
                 Err(_) if self.last_progress != last_progress => {}
@@ -121,6 +133,7 @@ impl Connection {
             connack: Connack::default(),
             is_echoed: request.version == Version::V311 && !request.is_bridge,
             keep_alive: bridge.keep_alive,
+            is_closed: false,
             is_writing: false,
             last_progress: Instant::now(),
         };
@@ -167,7 +180,7 @@ impl Connection {
         let mut read = ReadBuf::uninit(&mut room);
         ready!(Pin::new(&mut *self.stream).poll_read(context, &mut read))?;
         if read.filled().is_empty() {
-            return Poll::Ready(Err(io::Error::other("the broker closed it")));
+            return Poll::Ready(Err(io::Error::new(ErrorKind::UnexpectedEof, "the broker closed it")));
         }
         self.input.extend_from_slice(read.filled());
         self.last_progress = Instant::now();

@@ -7,7 +7,8 @@
 //! ```
 //!
 //! A bridge has the queues, permissions and status of a dialled link. `session` drives the parts above, and
-//! `mapping` selects and renames topics.
+//! `mapping` selects and renames topics. `suspect` finds out whether the broker closes the connection because
+//! of a message.
 
 mod config;
 mod connection;
@@ -19,6 +20,7 @@ mod receiver;
 mod sender;
 mod session;
 mod state;
+mod suspect;
 
 use std::sync::Arc;
 
@@ -87,6 +89,9 @@ async fn maintain(bridge: Arc<Bridge>, context: Arc<LinkContext>) {
             Err(why) => why,
         };
         dial::note(&context, &why);
+        if std::mem::take(&mut session.is_broker_healthy) {
+            backoff = Backoff::default();
+        }
         session.end.outbox.while_down(sleep(backoff.after(began.elapsed()))).await;
     }
 }

@@ -18,6 +18,9 @@ use crate::session::Quality;
 /// this limit, so it is the default of mosquitto.
 pub(super) const IN_FLIGHT_MAX: u16 = 20;
 
+/// The Packet Identifier of a message that overtakes others, which may hold all the usual ones.
+const OVERTAKING_ID: u16 = u16::MAX;
+
 /// Write backlog at which no further message is encoded.
 const BACKLOG_BYTES: usize = 64 * 1024;
 
@@ -26,7 +29,7 @@ const IDENTIFIER_IN_USE: u8 = 0x91;
 
 /// Reason Codes after which a retry may succeed: the server is unavailable or busy, the Packet Identifier is in
 /// use, or a rate or quota is exceeded.
-const TEMPORARY: [u8; 5] = [0x88, 0x89, IDENTIFIER_IN_USE, 0x96, 0x97];
+pub(super) const TEMPORARY: [u8; 5] = [0x88, 0x89, IDENTIFIER_IN_USE, 0x96, 0x97];
 
 /// A message for the broker.
 #[derive(Default)]
@@ -68,6 +71,9 @@ pub(super) struct Sender {
     /// Identifiers that an earlier process may have left unreleased. The broker would discard a new QoS 2
     /// message with such an identifier as a duplicate.
     unknown: BTreeSet<u16>,
+    /// The original QoS of the message that has [`OVERTAKING_ID`].
+    overtaking_qos: Quality,
+    last_accepted: u64,
 }
 
 struct InFlight {
@@ -89,6 +95,8 @@ impl Sender {
             last_packet_id: 0,
             isolated_through: 0,
             unknown: (1..=IN_FLIGHT_MAX).filter(|_| uses_qos_2).collect(),
+            overtaking_qos: Quality::AtLeastOnce,
+            last_accepted: 0,
         }
     }
 
@@ -102,6 +110,12 @@ impl Sender {
                 self.waiting.push_front(sent.publication);
             }
         }
+        // Undo `send_first`.
+        if let Some(first) = self.waiting.iter_mut().find(|first| first.packet_id == OVERTAKING_ID) {
+            first.packet_id = 0;
+            first.qos = self.overtaking_qos;
+        }
+        self.waiting.make_contiguous().sort_by_key(|publication| publication.number);
         if !broker.has_session {
             self.waiting.iter_mut().for_each(|publication| publication.packet_id = 0);
         }
@@ -123,6 +137,44 @@ impl Sender {
 
     pub(super) fn push(&mut self, publication: Publication) {
         self.waiting.push_back(publication);
+    }
+
+    /// Sends a waiting message ahead of the others, and by itself. Unless it is repeated, it gets QoS 1.
+    pub(super) fn send_first(&mut self, number: u64) {
+        let index = self.waiting.iter().position(|publication| publication.number == number);
+        let Some(mut publication) = index.and_then(|index| self.waiting.remove(index)) else { return };
+        if publication.packet_id == 0 {
+            publication.packet_id = OVERTAKING_ID;
+            self.overtaking_qos = std::mem::replace(&mut publication.qos, Quality::AtLeastOnce);
+        }
+        self.isolated_through = self.isolated_through.max(number);
+        self.waiting.push_front(publication);
+    }
+
+    /// Gives up on a message in flight, and returns it. Call this between connections.
+    pub(super) fn abandon(&mut self, number: u64) -> Option<Publication> {
+        let index = self.in_flight.iter().position(|sent| sent.publication.number == number)?;
+        let publication = self.in_flight.remove(index)?.publication;
+        if publication.qos == Quality::ExactlyOnce {
+            self.unknown.insert(publication.packet_id);
+        }
+        Some(publication)
+    }
+
+    /// Returns the messages that have not been written on this connection.
+    pub(super) fn waiting(&self) -> impl Iterator<Item = &Publication> {
+        self.waiting.iter()
+    }
+
+    /// Returns the message with this number, unless the broker has accepted it or it has an outcome.
+    pub(super) fn unaccepted(&self, number: u64) -> Option<&Publication> {
+        let in_flight = self.in_flight.iter().filter(|sent| !sent.is_released).map(|sent| &sent.publication);
+        in_flight.chain(&self.waiting).find(|publication| publication.number == number)
+    }
+
+    /// Returns the number of the message that the broker accepted last, or 0.
+    pub(super) const fn last_accepted(&self) -> u64 {
+        self.last_accepted
     }
 
     /// Returns whether all messages have been written.
@@ -155,14 +207,14 @@ impl Sender {
             && out.len() < BACKLOG_BYTES
             && let Some(mut publication) = self.waiting.pop_front()
         {
-            let is_repeated = publication.packet_id != 0;
+            let is_repeated = !matches!(publication.packet_id, 0 | OVERTAKING_ID);
             if !is_repeated && publication.expires.is_some_and(|expires| expires <= now) {
                 self.outcomes.push_back(Outcome::Done(Publication { shared_change: None, ..publication }));
                 continue;
             }
             publication.qos = publication.qos.min(self.broker.qos_max);
             let is_acknowledged = publication.qos != Quality::AtMostOnce;
-            if is_acknowledged && !is_repeated {
+            if is_acknowledged && publication.packet_id == 0 {
                 publication.packet_id = self.free_packet_id();
             }
             if !publication.write(self.version, &self.broker, is_repeated && is_acknowledged, now, out) {
@@ -194,6 +246,17 @@ impl Sender {
                 self.unknown.insert(packet_id);
             }
             return Err(format!("the broker cannot accept a message now: {}", describe(code)));
+        }
+        if code < 0x80 {
+            self.last_accepted = sent.publication.number;
+            // A message that was overtaken must not replace the newer retained value.
+            let newer = &sent.publication;
+            for older in self.waiting.iter_mut().take_while(|older| older.number < newer.number) {
+                if newer.retain && older.topic == newer.topic {
+                    older.retain = false;
+                    older.shared_change = None;
+                }
+            }
         }
         if code < 0x80 && is_qos_2 {
             sent.is_released = true;

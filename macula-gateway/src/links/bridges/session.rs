@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use macula_proto::report;
 use tokio::sync::watch;
-use tokio::time::{Instant, MissedTickBehavior, interval_at};
+use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep_until};
 
 use super::config::Bridge;
 use super::connection::{Connection, violation};
@@ -15,8 +15,9 @@ use super::convert;
 use super::echoes::Echoes;
 use super::mapping::{is_portable, mesh_name};
 use super::receiver::Receiver;
-use super::sender::{IN_FLIGHT_MAX, Outcome, Publication, Sender};
+use super::sender::{IN_FLIGHT_MAX, Outcome, Publication, Sender, TEMPORARY};
 use super::state::{self, UP};
+use super::suspect::{Suspect, Verdict};
 use crate::clock;
 use crate::links::checkpoint::{Checkpoint, CheckpointFile};
 use crate::links::endpoint::{LinkContext, LinkEndpoint};
@@ -46,10 +47,9 @@ pub(super) struct BridgeSession {
     is_up: watch::Sender<bool>,
     /// Filters whose SUBACK is outstanding, by Packet Identifier.
     subscribing: BTreeMap<u16, String>,
-    /// Number of the oldest unacknowledged message when the previous connection ended.
-    interrupted: Option<u64>,
-    /// Number of the message that has ended two connections in a row.
-    blocker: Option<u64>,
+    suspect: Option<Suspect>,
+    /// Whether the last connection showed that only one message is at fault, so that no backoff is needed.
+    pub(super) is_broker_healthy: bool,
     /// Number of the oldest unacknowledged message when the broker last answered a ping.
     oldest_at_pong: Option<u64>,
     /// The warning about a subscription that the broker has refused on this connection.
@@ -79,8 +79,8 @@ impl BridgeSession {
             checkpoint,
             is_up,
             subscribing: BTreeMap::new(),
-            interrupted: None,
-            blocker: None,
+            suspect: None,
+            is_broker_healthy: false,
             oldest_at_pong: None,
             refused_subscription: None,
             refusals: 0,
@@ -95,19 +95,29 @@ impl BridgeSession {
         let Err(why) = self.serve(&mut connection).await;
         self.is_up.send_replace(false);
         self.sender.isolate();
-        let oldest = self.sender.oldest();
-        let previous = std::mem::replace(&mut self.interrupted, oldest.map(|oldest| oldest.number));
-        // MQTT 3.1.1 refuses a message by closing the connection, which looks like an outage. Keep the message,
-        // but name it.
-        let blocker = oldest.filter(|oldest| Some(oldest.number) == previous);
-        self.blocker = blocker.map(|blocker| blocker.number);
-        match blocker {
+        let now = Instant::now();
+        let Some(mut suspect) = self.suspect.take().filter(|it| self.sender.unaccepted(it.number).is_some())
+        else {
+            self.suspect = self.sender.oldest().map(|oldest| Suspect::new(oldest.number, now));
+            return why;
+        };
+        let number = suspect.number;
+        let verdict = suspect.failed(connection.is_closed, now);
+        self.is_broker_healthy = verdict != Verdict::Unknown;
+        if verdict == Verdict::Refused
+            && let Some(refused) = self.sender.abandon(number)
+        {
+            self.discard(&refused, "the broker closes the connection on it, but accepts other messages");
+            return why;
+        }
+        self.suspect = Some(suspect);
+        match self.sender.unaccepted(number) {
             None => why,
-            Some(oldest) => format!(
-                "{why}; the queue is blocked by a message of {} bytes on `{}`: allow it on the broker, or drop it \
-                 by changing `topics` or `packet_bytes_max`",
-                oldest.payload.len(),
-                shown(&oldest.topic)
+            Some(blocker) => format!(
+                "{why}; the queue is blocked by a message of {} bytes on `{}`: allow it on the broker, or change \
+                 `topics`, `packet_bytes_max` or `outgoing_retain`",
+                blocker.payload.len(),
+                shown(&blocker.topic)
             ),
         }
     }
@@ -130,20 +140,33 @@ impl BridgeSession {
             while self.receiver.has_room()
                 && let Some(frame) = connection.frame()?
             {
-                self.handle(&frame, &mut connection.out)?;
+                self.handle(&frame, connection)?;
             }
-            self.write(connection);
+            self.suspect.take_if(|suspect| !self.sender.holds(suspect.number));
+            let paused_until =
+                self.suspect.as_mut().and_then(|suspect| suspect.advance(&mut self.sender, Instant::now()));
+            if paused_until.is_none() {
+                self.write(connection);
+            }
             // Stay down while a blocked message is retried, so that the state does not change with each attempt.
-            let is_blocked = self.blocker.is_some_and(|number| self.sender.holds(number));
+            let is_blocked =
+                self.suspect.as_ref().is_some_and(|it| it.is_blocking() && self.sender.holds(it.number));
             if self.subscribing.is_empty() && !is_blocked && !*self.is_up.borrow() {
                 self.mark_up(connection);
             }
-            if self.sender.is_idle() && renew_at.take_if(|end| self.end.outbox.has_reached(*end)).is_some() {
+            // A refused SUBSCRIBE may close the connection too, so do not send one along with a blocked message.
+            if self.sender.is_idle()
+                && !is_blocked
+                && renew_at.take_if(|end| self.end.outbox.has_reached(*end)).is_some()
+            {
                 self.subscribe(true, &mut connection.out);
             }
+            // A trial chooses its probe among the later messages. The outbox limits how many it hands out.
+            let wants_messages = self.sender.is_idle() || paused_until.is_some();
             tokio::select! {
                 turned = link.permit.guard(connection.turn(self.receiver.has_room())) => turned?,
-                messages = self.end.outbox.next(), if self.sender.is_idle() => self.enqueue(messages?),
+                messages = self.end.outbox.next(), if wants_messages => self.enqueue(messages?),
+                () = sleep_until(paused_until.unwrap_or_else(Instant::now)), if paused_until.is_some() => {}
                 (number, _) = self.end.inbox.next() => self.receiver.stored(number, &mut connection.out),
                 () = link.hub.policy_changed.notified() => {}
                 // Ping even while writing, since the broker does not answer messages with QoS 0.
@@ -155,6 +178,9 @@ impl BridgeSession {
     fn begin(&mut self, connection: &mut Connection) {
         self.sender.begin(connection.connack, &mut connection.out);
         self.receiver.begin(connection.connack.has_session);
+        if let Some(suspect) = &mut self.suspect {
+            suspect.begin(Instant::now());
+        }
         self.echoes = Echoes::default();
         self.subscribing.clear();
         self.oldest_at_pong = None;
@@ -194,7 +220,8 @@ impl BridgeSession {
         report!(self.link.hub.events, Info, "link_up", "a bridge is up", link = self.link.status.name());
     }
 
-    fn handle(&mut self, frame: &Frame, out: &mut Outbox) -> Result<(), String> {
+    fn handle(&mut self, frame: &Frame, connection: &mut Connection) -> Result<(), String> {
+        let out = &mut connection.out;
         match BrokerPacket::read(frame, self.bridge.version).map_err(violation)? {
             BrokerPacket::Publish(publish) => self.receive(&publish, out),
             BrokerPacket::Puback { packet_id, code } | BrokerPacket::Pubrec { packet_id, code } => {
@@ -204,7 +231,10 @@ impl BridgeSession {
             BrokerPacket::Pubcomp { packet_id } => self.sender.completed(packet_id),
             BrokerPacket::Suback { packet_id, code } => self.subscribed(packet_id, code),
             BrokerPacket::Pong => self.check_progress(),
-            BrokerPacket::Disconnect { code } => return Err(format!("disconnected: {}", describe(code))),
+            BrokerPacket::Disconnect { code } => {
+                connection.is_closed = !TEMPORARY.contains(&code);
+                return Err(format!("disconnected: {}", describe(code)));
+            }
             BrokerPacket::Connack(_) => return Err(violation(Fault::protocol("second CONNACK"))),
         }
         self.settle(out);

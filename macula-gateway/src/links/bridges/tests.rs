@@ -9,6 +9,7 @@ use tokio::time::Instant;
 use super::echoes::Echoes;
 use super::receiver::Receiver;
 use super::sender::{IN_FLIGHT_MAX, Outcome, Publication, Sender};
+use super::suspect::{Suspect, Verdict};
 use crate::links::file::{self, LinksFile};
 use crate::mqtt::codec::client::{BrokerPacket, Connack};
 use crate::mqtt::codec::{Framer, Outbox, Version};
@@ -175,6 +176,113 @@ fn interrupted_messages_are_repeated_one_at_a_time() {
     assert_eq!(written(&mut sender, &mut out), b"\x3a\x05\0\x01t\0\x02");
     sender.acknowledged(2, 0, &mut out).unwrap();
     assert_eq!(written(&mut sender, &mut out), b"\x32\x05\0\x01t\0\x03\x32\x05\0\x01t\0\x04");
+}
+
+#[test]
+fn overtaking_message_returns_to_its_place_and_qos() {
+    let mut sender = Sender::new(Version::V311, false);
+    let mut out = Outbox::default();
+    push(&mut sender, 1, Quality::AtLeastOnce);
+    push(&mut sender, 2, Quality::ExactlyOnce);
+    sender.send_first(2);
+    assert_eq!(written(&mut sender, &mut out), b"\x32\x05\0\x01t\xff\xff");
+    sender.begin(resumed(), &mut out);
+    assert_eq!(written(&mut sender, &mut out), b"\x32\x05\0\x01t\0\x01");
+    sender.acknowledged(1, 0, &mut out).unwrap();
+    assert_eq!(written(&mut sender, &mut out), b"\x34\x05\0\x01t\0\x02");
+}
+
+#[test]
+fn overtaken_value_is_not_retained() {
+    let mut sender = Sender::new(Version::V311, false);
+    let mut out = Outbox::default();
+    for number in [1, 2] {
+        sender.push(Publication { number, topic: "t".into(), retain: true, ..Publication::default() });
+    }
+    sender.send_first(2);
+    assert_eq!(written(&mut sender, &mut out), b"\x33\x05\0\x01t\xff\xff");
+    sender.acknowledged(u16::MAX, 0, &mut out).unwrap();
+    assert_eq!(written(&mut sender, &mut out), b"\x30\x03\0\x01t");
+}
+
+/// A broker that never acknowledges the topic `bad`, and the network that leads to it.
+#[derive(Clone, Copy)]
+struct Peer {
+    /// Time from an unacknowledged message to the end of the connection.
+    delay: Duration,
+    /// Time after which every connection ends.
+    lifetime: Duration,
+    is_closed: bool,
+    accepts: fn(&str) -> bool,
+}
+
+const REFUSING: Peer = Peer {
+    delay: Duration::from_millis(50),
+    lifetime: Duration::from_secs(3_600),
+    is_closed: true,
+    accepts: |topic| topic == "good",
+};
+
+impl Peer {
+    /// Returns whether a message on `bad` that precedes `later` counts as refused within 50 connections.
+    fn refuses(self, later: &[&str]) -> bool {
+        let mut sender = Sender::new(Version::V311, false);
+        for (topic, number) in ["bad"].iter().chain(later).zip(1..) {
+            let topic = (*topic).to_owned();
+            sender.push(Publication { number, topic, qos: Quality::AtLeastOnce, ..Publication::default() });
+        }
+        sender.write(0, &mut Outbox::default(), |_| {});
+        let mut now = Instant::now();
+        let mut suspect = Suspect::new(1, now);
+        (0..50).any(|_| {
+            now = self.connect(&mut sender, &mut suspect, now);
+            suspect.failed(self.is_closed, now) == Verdict::Refused
+        })
+    }
+
+    /// Plays one connection, and returns the time at which it ends.
+    fn connect(self, sender: &mut Sender, suspect: &mut Suspect, mut now: Instant) -> Instant {
+        let mut out = Outbox::default();
+        let end = now + self.lifetime;
+        sender.isolate();
+        sender.begin(resumed(), &mut out);
+        suspect.begin(now);
+        while now < end {
+            if let Some(paused_until) = suspect.advance(sender, now) {
+                now = paused_until;
+                continue;
+            }
+            sender.write(0, &mut out, |_| {});
+            let sent = sender.oldest().unwrap();
+            if !(self.accepts)(&sent.topic) {
+                return end.min(now + self.delay);
+            }
+            let packet_id = sent.packet_id;
+            sender.acknowledged(packet_id, 0, &mut out).unwrap();
+        }
+        end
+    }
+}
+
+#[test]
+fn message_is_refused_if_only_it_closes_connections() {
+    assert!(REFUSING.refuses(&["good"; 3]));
+    assert!(Peer { delay: Duration::from_secs(20), ..REFUSING }.refuses(&["good"; 3]), "a slow upload");
+    // The refused messages hold all Packet Identifiers.
+    assert!(REFUSING.refuses(&[&["bad"; 10][..], &["worse"; 30], &["good"; 3]].concat()));
+}
+
+#[test]
+fn outages_and_overload_are_not_refusals() {
+    let later = ["good"; 100];
+    assert!(!REFUSING.refuses(&[]), "nothing is held back");
+    assert!(!Peer { accepts: |_| false, ..REFUSING }.refuses(&later), "an overloaded broker");
+    assert!(!Peer { is_closed: false, ..REFUSING }.refuses(&later), "timeouts");
+    for millis in [100, 1_100, 10_000, 310_000] {
+        let lifetime = Duration::from_millis(millis);
+        let peer = Peer { lifetime, delay: Duration::from_secs(600), ..REFUSING };
+        assert!(!peer.refuses(&later), "connections that last {lifetime:?}");
+    }
 }
 
 fn receive(receiver: &mut Receiver, packet: &[u8], out: &mut Outbox) -> Option<u64> {
