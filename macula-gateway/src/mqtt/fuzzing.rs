@@ -8,7 +8,8 @@ use macula::NodeId;
 use macula::pubsub::Pattern;
 use tokio::time::Instant;
 
-use super::codec::{Connect, Fault, Frame, Framer, Incoming, Outbox, Version};
+use super::codec::client::BrokerPacket;
+use super::codec::{self, Connect, Fault, Frame, Framer, Incoming, Outbox, Publish, Version, put_field};
 use super::machine::{ConnectOptions, Destination, Machine, Message, Request};
 use super::topics;
 use crate::fuzzing::Decoders;
@@ -39,6 +40,23 @@ impl Decoders {
             _ => Ok(()),
         };
         ConnectOptions::of(&connect).is_ok() && frames[1..].iter().all(|frame| read(frame).is_ok())
+    }
+
+    /// Decodes the packets that a bridge receives in each protocol version, and checks that messages survive a
+    /// round trip.
+    pub fn mqtt_broker(input: &[u8]) -> bool {
+        let (frames, _) = packets(input, input.len().max(1), PACKET_BYTES_MAX);
+        let mut is_accepted = false;
+        for frame in &frames {
+            for version in [Version::V311, Version::V5] {
+                let Ok(packet) = BrokerPacket::read(frame, version) else { continue };
+                is_accepted = true;
+                if let BrokerPacket::Publish(publish) = packet {
+                    forward(&publish, version);
+                }
+            }
+        }
+        is_accepted
     }
 
     /// Checks that a topic survives the mapping to a mesh name, and matches only itself when used as a
@@ -86,11 +104,41 @@ fn echo(machine: &mut Machine, version: Version, Message { to, payload, retain, 
     let delivery = Delivery { number: 1, message, quality, retain, repeated: false, identifiers };
     let mut out = Outbox::default();
     if machine.deliver(&delivery, NOW, &mut out) {
-        let mut written = Vec::new();
-        assert!(out.poll_write(&mut Context::from_waker(Waker::noop()), &mut written).is_ready());
-        let (sent, _) = packets(&written, usize::MAX, usize::MAX);
+        let sent = written(&mut out);
         let read: Vec<_> = sent.iter().map(|frame| Incoming::read(frame, version)).collect();
         let [Ok(Incoming::Publish(publish))] = &read[..] else { panic!("{read:?} of {sent:?}") };
         assert_eq!(publish.payload, delivery.message.payload.bytes);
     }
+}
+
+/// Encodes a broker's message without its properties, and checks the result.
+fn forward(publish: &Publish<'_>, version: Version) {
+    let mut topic = Vec::new();
+    put_field(&mut topic, publish.topic.as_bytes());
+    let message = codec::Message {
+        topic: &topic,
+        properties: &[],
+        payload: &publish.payload,
+        qos: publish.qos,
+        retain: publish.retain,
+        is_repeated: publish.is_repeated,
+        packet_id: publish.packet_id,
+        topic_alias: None,
+        expiry: None,
+        subscription_ids: &[],
+    };
+    let mut out = Outbox::default();
+    assert!(out.publish(version, &message, usize::MAX));
+    let sent = written(&mut out);
+    let Ok(BrokerPacket::Publish(again)) = BrokerPacket::read(&sent[0], version) else { panic!("{sent:?}") };
+    assert_eq!((again.topic, &again.payload), (publish.topic, &publish.payload));
+    assert_eq!((again.qos, again.packet_id), (publish.qos, publish.packet_id));
+    assert_eq!((again.retain, again.is_repeated), (publish.retain, publish.is_repeated));
+}
+
+/// Removes and returns the packets in `out`.
+fn written(out: &mut Outbox) -> Vec<Frame> {
+    let mut bytes = Vec::new();
+    assert!(out.poll_write(&mut Context::from_waker(Waker::noop()), &mut bytes).is_ready());
+    packets(&bytes, usize::MAX, usize::MAX).0
 }

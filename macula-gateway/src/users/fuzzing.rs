@@ -1,6 +1,7 @@
-//! Fuzz target for the users file.
+//! Fuzz targets for the users file and its password hashes.
 
 use super::file::Table;
+use super::password::PasswordHash;
 use crate::fuzzing::Decoders;
 
 impl Decoders {
@@ -10,5 +11,12 @@ impl Decoders {
         let written: Vec<_> = users.iter().map(|(name, password)| format!("{name}:{password}")).collect();
         assert_eq!(Table::read(&written.join("\n")).users, users);
         !users.is_empty()
+    }
+
+    /// Parses a password hash, and checks that it survives a round trip.
+    pub fn password_hash(text: &str) -> bool {
+        let Ok(hash) = PasswordHash::read(text) else { return false };
+        assert_eq!(PasswordHash::read(&hash.to_string()), Ok(hash));
+        true
     }
 }

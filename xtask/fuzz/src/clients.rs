@@ -11,6 +11,7 @@ use crate::inputs::{Inputs, as_text, texts};
 
 pub(crate) const TARGETS: &[Target] = &[
     Target::new("mqtt", Decoders::mqtt, connections),
+    Target::new("mqtt-broker", Decoders::mqtt_broker, broker_packets),
     Target::new(
         "mqtt-topics",
         |input| as_text(input, Decoders::mqtt_topic),
@@ -89,6 +90,19 @@ fn connections() -> Inputs {
         inputs.extend(packets.iter().map(|next| [&packet(0x10, connect)[..], next].concat()));
     }
     inputs
+}
+
+/// Returns each kind of packet that a broker sends to a bridge.
+fn broker_packets() -> Inputs {
+    let packets: [&[u8]; 6] = [
+        b"\x20\x02\x01\0",
+        b"\x20\x15\x01\0\x12\x22\0\x0a\x21\0\x05\x24\x01\x25\0\x27\0\0\x01\0\x13\0\x1e",
+        b"\x31\x04\0\x01tx",
+        b"\x3c\x0d\0\x01t\0\x07\x06\x08\0\x03r/sx",
+        b"\x40\x03\0\x01\x87\x50\x02\0\x01\x62\x02\0\x01\x70\x02\0\x01",
+        b"\x90\x04\0\x01\0\x01\xd0\0\xe0\x01\x95",
+    ];
+    packets.map(<[u8]>::to_vec).into()
 }
 
 fn snapshots() -> Inputs {

@@ -8,7 +8,7 @@ use macula::pubsub::{Filter, Group, Pattern, Payload, Trie};
 use macula_proto::limits::{DECODED_BYTES_FREE, DECODED_BYTES_PER_BYTE, NAME_BYTES_MAX, NAME_SEGMENTS_MAX};
 use macula_proto::{
     Contact, Domain, Ed25519Verifier, Frame, FrameDecoder, Key, Name, NodeId, PublicKey, Realm, SecretKey,
-    decode, open, wire,
+    decode, open, spelling, wire,
 };
 use macula_pubsub::FILTER_BYTES_MAX;
 
@@ -24,6 +24,11 @@ pub(crate) const TARGETS: &[Target] = &[
         "names",
         |input| as_text(input, names),
         || texts(&["home.hall", "acme", "home.*.#.b home.a.b", "#.a.# b.a", &KEY.node_id().to_string()]),
+    ),
+    Target::new(
+        "spellings",
+        |input| as_text(input, spellings),
+        || texts(&["home.Küche.*", "spBv1.0/+//été/#", "a.-_2e.-_.-_0a.-_ff", "a-_b c"]),
     ),
     Target::new(
         "filters",
@@ -128,6 +133,25 @@ fn names(text: &str) -> bool {
     [parses::<Name>, parses::<Realm>, parses::<NodeId>, parses::<Pattern>, parses::<Group>]
         .map(|parses| parses(text))
         .contains(&true)
+}
+
+/// Checks that any text round-trips as one MQTT level, and that a pattern round-trips through its readable
+/// spelling.
+fn spellings(text: &str) -> bool {
+    let mut segment = String::new();
+    spelling::push_level(text, &mut segment);
+    assert!(!segment.contains(['.', '*', '#']), "{segment}");
+    if !text.contains(['/', '\0', '+', '#']) {
+        assert_eq!(spelling::level(&segment), text);
+    }
+    let canonical = spelling::canonical(text);
+    if canonical.parse::<Pattern>().is_err() {
+        return false;
+    }
+    let readable = spelling::readable(&canonical);
+    assert!(!readable.contains(char::is_control), "{readable:?}");
+    assert_eq!(spelling::canonical(&readable), canonical);
+    true
 }
 
 /// Parses a filter from the first line, and checks that it and its negation disagree on a message built from

@@ -1,11 +1,12 @@
 //! Fuzz targets for operator input: configuration, policies, seeds, users and links.
 
-use macula::Realm;
 use macula::authorization::{Permission, Policy, Principal, Right};
 use macula::bootstrap::Seed;
 use macula::config::{Config, KEYS, RawConfig, Tag, Value, decoded};
 use macula::pubsub::Pattern;
+use macula::{Name, Realm};
 use macula_gateway::fuzzing::Decoders;
+use macula_proto::spelling::push_level;
 
 use crate::Target;
 use crate::inputs::{Inputs, as_text, examples, texts};
@@ -15,6 +16,11 @@ pub(crate) const TARGETS: &[Target] = &[
     Target::new("config-file", config_file, config_files),
     Target::new("config-variable", |input| as_text(input, variable), variables),
     Target::new("policy", |input| as_text(input, policy), || examples("POLICY.md")),
+    Target::new(
+        "policy-templates",
+        |input| as_text(input, template),
+        || texts(&["a/{user}/#\nanna\nphone", "+.{client}\n*\nb.#", "a.{user}.{client}\nanonymous\n/"]),
+    ),
     Target::new(
         "words",
         |input| as_text(input, word),
@@ -35,12 +41,30 @@ pub(crate) const TARGETS: &[Target] = &[
         || texts(&[&format!("# users\nanna:$7$101$c2FsdA==${0}==\nbo:$6$c2FsdA==${0}==", "A".repeat(86))]),
     ),
     Target::new(
+        "password-hashes",
+        |input| as_text(input, Decoders::password_hash),
+        || {
+            let hash = "A".repeat(86);
+            texts(&[
+                &format!("$6$c2FsdA==${hash}=="),
+                &format!("$7$101$c2FsdA==${hash}=="),
+                &format!("$argon2id$v=19$m=47104,t=1,p=1${hash}${hash}"),
+            ])
+        },
+    ),
+    Target::new(
+        "bridge-mappings",
+        |input| as_text(input, Decoders::bridge_mapping),
+        || texts(&["+/state/#\nhome/\nhouse 1/\nhome/Küche/state", "\nalarm\nsiren\nalarm", "#\n\n$a/\nb"]),
+    ),
+    Target::new(
         "links-file",
         |input| as_text(input, Decoders::links_file),
         || {
             texts(&[
                 "[a]\nurl = 'http://[::1]:80/'\nsend = ['a.#']\nreceive = 'b.*'\nprefix = 'c'\nprefix_there = 'd'",
                 "[a]\nurl = 'wss://b'\nuser = 'c'\nrealm = 'd'\nrealm_there = 'e'\noffer = ['f']\ncall = ['g']",
+                "[bridge.a]\nurl = 'mqtt://b:1'\nprotocol = '5'\nstate_topic = 'c/d'\ntopics = [{ filter = '#', qos = 1 }]",
             ])
         },
     ),
@@ -100,6 +124,31 @@ fn policy(text: &str) -> bool {
         }
     }
     true
+}
+
+/// Parses a pattern, a user and a client id, given on separate lines. Checks that neither name widens a rule, and
+/// that the pattern denies whatever it allows.
+fn template(text: &str) -> bool {
+    let [pattern, user, id] = text.split('\n').collect::<Vec<_>>()[..] else { return false };
+    let client = Principal::Client { user: user.into(), id: id.into() };
+    let parse = |rules: &str| Policy::parse("policy.toml", &format!("[all_users]\n{rules}"));
+    let allows =
+        |policy: &Policy, name: &str| policy.allows(&client, &[], &Realm::default(), Right::Publish, name);
+    let mut own = String::from("a.");
+    push_level(user, &mut own);
+    own.push('.');
+    push_level(id, &mut own);
+
+    let fixed = parse("publish = ['a/{user}/{client}']").expect("valid policy");
+    if own.parse::<Name>().is_ok() {
+        assert_eq!(allows(&fixed, &own), !user.is_empty() && user != "anonymous" && !id.is_empty());
+    }
+    for other in ["a.b.c", "a.b.c.d", "a.b.*", "a.*.c"] {
+        assert!(other == own || !allows(&fixed, other), "{other}");
+    }
+
+    let denying = parse(&format!("publish = ['{pattern}']\ndeny_publish = ['{pattern}']"));
+    denying.inspect(|denying| assert!(!allows(denying, &own))).is_ok()
 }
 
 /// Parses a seed, a tag or a principal.

@@ -15,6 +15,8 @@ mod connection;
 mod convert;
 pub(super) mod download;
 mod echoes;
+#[cfg(feature = "testing")]
+mod fuzzing;
 mod mapping;
 mod receiver;
 mod sender;
