@@ -1,7 +1,9 @@
-//! Setting up links between closed meshes.
+//! Links between closed meshes, and bridges to an MQTT listener.
 
+use std::collections::BTreeSet;
 use std::fs;
 
+use macula_testkit::reserve_addr;
 use serde_json::Value;
 
 use crate::support::{NodeProcess, User};
@@ -73,4 +75,54 @@ fn linked_meshes_share_allowed_topics_and_survive_a_crash() {
     assert_eq!(heard.line(), "garden.pump  off");
     assert_eq!(house.json(&["members"]).as_array().unwrap().len(), 1, "membership is not shared");
     drop(there);
+}
+
+#[test]
+fn bridge_loses_no_acknowledged_message_when_both_sides_crash() {
+    let house = User::new();
+    let cloud = User::new();
+    let broker = reserve_addr().to_string();
+    let file = house.home().join("links.toml");
+    let topics = "{ filter = 'up', qos = 1 }, { filter = 'down', direction = 'in', qos = 1 }";
+    fs::write(&file, format!("[bridge.cloud]\nurl = 'mqtt://{broker}'\ntopics = [{topics}]\n")).unwrap();
+    let args = ["start", "--name", "node", "--listen", "127.0.0.1:0", "-o", "ndjson"];
+    let start_cloud = || cloud.launch("node", &args, &[("MACULA_GATEWAY_MQTT", broker.as_str())]);
+    let start_house =
+        || house.launch("node", &args, &[("MACULA_GATEWAY_LINKS_FILE", file.to_str().unwrap())]);
+    let publish = |user: &User, topic: &str, number: u64| {
+        user.json(&["publish", topic, &number.to_string(), "--ack"]);
+    };
+    let archives = [(&cloud, "up"), (&house, "down")];
+
+    let there = start_cloud();
+    let here = start_house();
+    for (user, topic) in archives {
+        assert_eq!(user.ctl(&["subscribe", "--durable", "archive", topic, "--count", "0"]).code(), 0);
+    }
+    link(&house, "up", is_up);
+
+    // Each side dies right after it has acknowledged a message, and misses one while it is down.
+    publish(&house, "up", 1);
+    publish(&cloud, "down", 1);
+    there.kill();
+    publish(&house, "up", 2);
+    here.kill();
+    let there = start_cloud();
+    publish(&cloud, "down", 2);
+    there.kill();
+    let _there = start_cloud();
+    let _here = start_house();
+    publish(&house, "up", 3);
+    publish(&cloud, "down", 3);
+
+    for (user, topic) in archives {
+        let mut archive =
+            user.stream(&["subscribe", "--durable", "archive", topic, "-o", "ndjson"], "subscribed");
+        // QoS 1 may repeat a message.
+        let mut numbers = BTreeSet::new();
+        while !numbers.contains(&3) {
+            numbers.insert(archive.json()["payload"].as_u64().unwrap());
+        }
+        assert_eq!(numbers, BTreeSet::from([1, 2, 3]), "{topic}");
+    }
 }
