@@ -31,6 +31,7 @@ pub(super) fn outgoing(mappings: &Mappings, message: LinkMessage) -> Option<Publ
         payload: message.payload.clone(),
         qos: published_qos(&message).min(qos_max).max(qos_min),
         retain,
+        is_value: message.is_value,
         expires: expires(&metadata),
         shared_change: is_shared_change.then_some(message),
         packet_id: 0,

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use crate::links::frame::LinkMessage;
 use crate::mqtt::codec::client::{Connack, describe};
 use crate::mqtt::codec::{Answer, Message, Outbox, Reason, Version, put_field};
+use crate::router::hash;
 use crate::session::Quality;
 
 /// Maximum number of unacknowledged messages, and their highest Packet Identifier. MQTT 3.1.1 cannot negotiate
@@ -20,6 +21,9 @@ pub(super) const IN_FLIGHT_MAX: u16 = 20;
 
 /// The Packet Identifier of a message that overtakes others, which may hold all the usual ones.
 const OVERTAKING_ID: u16 = u16::MAX;
+
+/// Maximum number of refused retained values to remember.
+const REFUSED_VALUES_MAX: usize = 4_096;
 
 /// Write backlog at which no further message is encoded.
 const BACKLOG_BYTES: usize = 64 * 1024;
@@ -42,6 +46,8 @@ pub(super) struct Publication {
     pub(super) payload: Bytes,
     pub(super) qos: Quality,
     pub(super) retain: bool,
+    /// Whether this is a copy of a current retained value, rather than a new message.
+    pub(super) is_value: bool,
     /// Expiry as Unix time in seconds.
     pub(super) expires: Option<u64>,
     /// The original, if it changes a retained value that the broker can change too.
@@ -74,6 +80,9 @@ pub(super) struct Sender {
     /// The original QoS of the message that has [`OVERTAKING_ID`].
     overtaking_qos: Quality,
     last_accepted: u64,
+    /// Hashes of the retained messages that were abandoned. A broker without a session gets the current values
+    /// on each connection, and would close each one.
+    refused_values: BTreeSet<u64>,
 }
 
 struct InFlight {
@@ -97,6 +106,7 @@ impl Sender {
             unknown: (1..=IN_FLIGHT_MAX).filter(|_| uses_qos_2).collect(),
             overtaking_qos: Quality::AtLeastOnce,
             last_accepted: 0,
+            refused_values: BTreeSet::new(),
         }
     }
 
@@ -158,6 +168,9 @@ impl Sender {
         if publication.qos == Quality::ExactlyOnce {
             self.unknown.insert(publication.packet_id);
         }
+        if publication.retain && self.refused_values.len() < REFUSED_VALUES_MAX {
+            self.refused_values.insert(publication.digest());
+        }
         Some(publication)
     }
 
@@ -210,6 +223,11 @@ impl Sender {
             let is_repeated = !matches!(publication.packet_id, 0 | OVERTAKING_ID);
             if !is_repeated && publication.expires.is_some_and(|expires| expires <= now) {
                 self.outcomes.push_back(Outcome::Done(Publication { shared_change: None, ..publication }));
+                continue;
+            }
+            if !is_repeated && publication.is_value && self.refused_values.contains(&publication.digest()) {
+                let why = "the broker has refused this retained value before".to_owned();
+                self.outcomes.push_back(Outcome::Refused { publication, why });
                 continue;
             }
             publication.qos = publication.qos.min(self.broker.qos_max);
@@ -321,5 +339,9 @@ impl Publication {
             subscription_ids: &[],
         };
         out.publish(version, &message, broker.packet_bytes_max)
+    }
+
+    fn digest(&self) -> u64 {
+        hash(&[self.topic.as_bytes(), &[0], &self.payload])
     }
 }

@@ -205,6 +205,30 @@ fn overtaken_value_is_not_retained() {
     assert_eq!(written(&mut sender, &mut out), b"\x30\x03\0\x01t");
 }
 
+#[test]
+fn refused_value_is_sent_again_only_if_it_is_published_again() {
+    let value = |number, is_value| Publication {
+        number,
+        topic: "t".into(),
+        qos: Quality::AtLeastOnce,
+        retain: true,
+        is_value,
+        ..Publication::default()
+    };
+    let mut sender = Sender::new(Version::V311, false);
+    let mut out = Outbox::default();
+    sender.push(value(1, true));
+    written(&mut sender, &mut out);
+    sender.abandon(1).unwrap();
+    sender.begin(Connack::default(), &mut out);
+    sender.push(value(2, true));
+    sender.push(value(3, false));
+    assert_eq!(written(&mut sender, &mut out), b"\x33\x05\0\x01t\0\x02");
+    assert!(
+        matches!(sender.next_outcome(), Some(Outcome::Refused { publication, .. }) if publication.number == 2)
+    );
+}
+
 /// A broker that never acknowledges the topic `bad`, and the network that leads to it.
 #[derive(Clone, Copy)]
 struct Peer {
