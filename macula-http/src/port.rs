@@ -234,13 +234,14 @@ impl Port {
             };
             let port = self.clone();
             let serve = serve.clone();
+            // Boxed so that the handshake state does not stay in the task's memory for the life of the
+            // connection.
+            let opening = Box::pin(async move {
+                let opened = port.stop.run_until_cancelled(port.open(stream, from, permit)).await;
+                opened.flatten().map(|(stream, info)| serve(stream, info))
+            });
             tokio::spawn(async move {
-                // Boxed so that the handshake state does not stay in the task's memory for the life of the
-                // connection.
-                let opening = Box::pin(port.open(stream, from, permit));
-                let opened = port.stop.run_until_cancelled(opening).await;
-                let Some((stream, info)) = opened.flatten() else { return };
-                let served = serve(stream, info);
+                let Some(served) = opening.await else { return };
                 served.await;
             });
         }

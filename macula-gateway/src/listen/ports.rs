@@ -2,9 +2,11 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::select;
 use macula::Node;
 use macula::config::tls_files::{self, ClientAuthorities, TlsFileError};
 use macula::config::{GatewaySection, ListenerSetting};
@@ -253,10 +255,13 @@ impl Ports {
         report!(hub.events, Info, "door_opened", "listening for clients", at = at, key = key);
         let accepting = tokio::spawn(port.run(listener, move |stream, mut line| {
             line.methods = methods;
-            let hub = hub.clone();
             let ended = ended.clone();
-            let connection = Connection { stream, line };
-            async move { _ = ended.run_until_cancelled(kind::serve(kind, hub, connection)).await }
+            // Created outside the future, which would otherwise keep room for the arguments.
+            let serving = kind::serve(kind, hub.clone(), Connection { stream, line });
+            async move {
+                let cancelled = pin!(ended.cancelled());
+                select(cancelled, serving).await;
+            }
         }));
         Ok(Listener { wanted, at, stop, accepting })
     }
