@@ -168,9 +168,7 @@ impl TestGateway {
             cross_origin: None,
             dead_peer_timeout: macula_http::DeadPeerTimeout::default(),
         };
-        tokio::spawn(
-            async move { mqtt::serve_peer(hub, Box::new(server), &peer, Progress::default()).await },
-        );
+        tokio::spawn(mqtt::serve_peer(hub, Box::new(server), peer, Progress::default(), ()));
         client
     }
 

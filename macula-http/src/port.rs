@@ -154,6 +154,13 @@ impl ConnectionInfo {
         &self.dead_peer_timeout
     }
 
+    /// Discards the information, and returns a guard that counts the connection against the limits until it
+    /// is dropped.
+    #[must_use]
+    pub fn into_permit(self) -> impl Send + 'static {
+        (self.permit, self.forwarded_permit)
+    }
+
     /// Returns the Unix user that owns the client's process.
     pub fn user(&self) -> ClientUser {
         *self.user.get_or_init(|| match self.ends {

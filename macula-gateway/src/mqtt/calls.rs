@@ -2,6 +2,7 @@
 //! to serve one.
 
 use std::collections::BTreeMap;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -126,23 +127,20 @@ impl Calls {
         Reason::Success
     }
 
-    /// Returns the next reply or incoming call to deliver. Cancel-safe.
-    pub(super) async fn next(&mut self) -> DirectMessage {
-        loop {
-            tokio::select! {
-                Some(answered) = self.outgoing.join_next() => {
-                    // A join error means that the task panicked or the runtime is shutting down.
-                    if let Ok(Some(answer)) = answered {
-                        return answer;
-                    }
-                }
-                Some(incoming) = self.incoming.recv() => {
-                    if let Some(message) = self.deliver_call(incoming) {
-                        return message;
-                    }
-                }
+    /// Polls for the next reply or incoming call to deliver.
+    pub(super) fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<DirectMessage> {
+        while let Poll::Ready(Some(answered)) = self.outgoing.poll_join_next(context) {
+            // A join error means that the task panicked or the runtime is shutting down.
+            if let Ok(Some(answer)) = answered {
+                return Poll::Ready(answer);
             }
         }
+        while let Poll::Ready(Some(incoming)) = self.incoming.poll_recv(context) {
+            if let Some(message) = self.deliver_call(incoming) {
+                return Poll::Ready(message);
+            }
+        }
+        Poll::Pending
     }
 
     /// Builds the message that delivers a call. Returns `None` if too many are pending, and the caller then

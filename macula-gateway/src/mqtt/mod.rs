@@ -19,11 +19,13 @@ pub(crate) mod topics;
 mod transport;
 
 use std::io;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use codec::{Fault, Reason};
 pub(crate) use machine::is_reserved;
+use serve::ClientConnection;
 pub(crate) use statistics::Statistics;
 use tokio::time::timeout;
 use transport::Transport;
@@ -79,35 +81,64 @@ pub(crate) fn serve(hub: Arc<Hub>, connection: Connection) -> impl Future<Output
 
 /// Serves a connection whose stream buffers partial messages, as a WebSocket does, and records their arrival
 /// in `progress`.
-pub(crate) async fn serve_with(hub: Arc<Hub>, connection: Connection, progress: Progress) {
-    serve_peer(hub, connection.stream, &Peer::from(&connection.line), progress).await;
+pub(crate) fn serve_with(
+    hub: Arc<Hub>,
+    connection: Connection,
+    progress: Progress,
+) -> impl Future<Output = ()> {
+    let Connection { stream, line } = connection;
+    let peer = Peer::from(&line);
+    serve_peer(hub, stream, peer, progress, line.into_permit())
 }
 
-/// Serves MQTT on any byte stream.
-pub(crate) async fn serve_peer(hub: Arc<Hub>, stream: Box<dyn Stream>, peer: &Peer, progress: Progress) {
+/// Serves MQTT on any byte stream, and holds `permit` until the connection has closed.
+///
+/// This is not an `async fn`, whose future would keep room for the arguments for the life of the connection.
+pub(crate) fn serve_peer(
+    hub: Arc<Hub>,
+    stream: Box<dyn Stream>,
+    peer: Peer,
+    progress: Progress,
+    permit: impl Send,
+) -> impl Future<Output = ()> {
+    let from = peer.from;
     // Boxed so that the handshake's state is freed once the connection is established.
-    let opening =
-        Box::pin(timeout(CONNECT_TIMEOUT, open::open(&hub, Transport::new(stream, progress), peer)));
-    let ended = match opening.await {
-        Ok(Ok(served)) => {
-            let _connected = hub.statistics.connect();
-            served.run().await
-        }
-        Ok(Err(ended)) => ended,
-        Err(_) => {
-            hub.client_log.refused(Claimed::unknown(peer.from), "the MQTT handshake timed out");
-            CloseReason::Server(Reason::KeepAliveTimeout)
-        }
-    };
+    let opening = Box::pin(open_with_timeout(hub.clone(), Transport::new(stream, progress), peer));
+    async move {
+        let ended = match opening.await {
+            Ok(served) => {
+                let _connected = hub.statistics.connect();
+                served.run().await
+            }
+            Err(ended) => ended,
+        };
+        log_end(from, ended);
+        drop(permit);
+    }
+}
+
+async fn open_with_timeout(
+    hub: Arc<Hub>,
+    transport: Transport,
+    peer: Peer,
+) -> Result<Box<ClientConnection>, CloseReason> {
+    let opened = timeout(CONNECT_TIMEOUT, open::open(&hub, transport, &peer)).await;
+    opened.unwrap_or_else(|_| {
+        hub.client_log.refused(Claimed::unknown(peer.from), "the MQTT handshake timed out");
+        Err(CloseReason::Server(Reason::KeepAliveTimeout))
+    })
+}
+
+fn log_end(from: IpAddr, ended: CloseReason) {
     match ended {
         CloseReason::Fault(Fault { reason, why }) => {
-            tracing::debug!(from = %peer.from, ?reason, why, "closed an MQTT connection");
+            tracing::debug!(%from, ?reason, why, "closed an MQTT connection");
         }
         CloseReason::Io(error) => {
-            tracing::debug!(from = %peer.from, %error, "lost the connection to an MQTT client");
+            tracing::debug!(%from, %error, "lost the connection to an MQTT client");
         }
         CloseReason::Server(reason) => {
-            tracing::debug!(from = %peer.from, ?reason, "closed an MQTT connection");
+            tracing::debug!(%from, ?reason, "closed an MQTT connection");
         }
         CloseReason::Left => {}
     }

@@ -1,9 +1,13 @@
 //! The event loop of an established MQTT connection.
+//!
+//! Every idle client holds this loop's future, which is as large as its largest state. Large or rare futures
+//! are therefore boxed, and packets are decoded and published in synchronous functions.
 
 use std::convert::Infallible;
-use std::future::{pending, ready};
+use std::future::{poll_fn, ready};
 use std::pin::pin;
 use std::sync::{Arc, Weak};
+use std::task::Poll;
 use std::time::Duration;
 
 use macula::pubsub::{MESSAGE_ID, Turn};
@@ -12,7 +16,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use super::CloseReason;
 use super::calls::{Calls, DirectMessage};
-use super::codec::{Reason, Version};
+use super::codec::{Fault, Frame, Reason, Version};
 use super::in_order::InOrder;
 use super::machine::{
     Destination, Machine, Message, Publishing, Refused, Request, Subscription, Subscriptions, Unsubscription,
@@ -121,7 +125,11 @@ impl ClientConnection {
 
     /// Serves the client until the connection closes, then finishes publishing its in-flight messages.
     pub(super) async fn run(mut self: Box<Self>) -> CloseReason {
-        let Err(mut ended) = self.serve().await;
+        let Err(ended) = self.serve().await;
+        Box::pin(self.close(ended)).await
+    }
+
+    async fn close(mut self: Box<Self>, mut ended: CloseReason) -> CloseReason {
         if self.client.revocation().is_some() {
             self.attached.drop_will();
             ended = CloseReason::Server(Reason::NotAuthorized);
@@ -198,8 +206,8 @@ impl ClientConnection {
                     self.deliver(&deliveries);
                 }
                 () = self.throttle.over() => {}
-                message = next_call(&mut self.calls), if has_room => self.deliver_once(message),
-                () = statistics_due(&mut self.statistics), if has_room => self.update_statistics(),
+                message = next_call(self.calls.as_deref_mut()), if has_room => self.deliver_once(message),
+                () = statistics_due(self.statistics.as_deref_mut()), if has_room => self.update_statistics(),
                 turned = self.transport.turn(may_read) => turned?,
                 () = &mut silence, if self.machine.deadline().is_some() => {
                     let now = Instant::now();
@@ -232,14 +240,8 @@ impl ClientConnection {
         let bytes_max = self.machine.payload_bytes_max + PACKET_OVERHEAD_BYTES;
         while self.can_accept_packets() && self.transport.has_room() {
             let Some(frame) = self.transport.frame(bytes_max)? else { return Ok(()) };
-            let now = Instant::now();
-            if let Some(request) =
-                self.machine.read(&frame, now, clock::unix().as_secs(), &mut self.transport.out)?
-            {
-                // Acknowledgements do not count towards the rate limit.
-                if let Request::Publish(_) | Request::Subscribe(_) | Request::Unsubscribe { .. } = &request {
-                    self.throttle.count(&self.client, frame.bytes(), now);
-                }
+            let request = self.read(frame)?;
+            if let Some(request) = request {
                 self.handle(request).await?;
             }
             // Yield periodically so that a client that sends continuously cannot starve the others.
@@ -248,9 +250,27 @@ impl ClientConnection {
         Ok(())
     }
 
+    /// Decodes a packet, and counts it towards the rate limit unless it is an acknowledgement.
+    fn read(&mut self, frame: Frame) -> Result<Option<Request>, Fault> {
+        let now = Instant::now();
+        let request = self.machine.read(&frame, now, clock::unix().as_secs(), &mut self.transport.out)?;
+        if let Some(Request::Publish(_) | Request::Subscribe(_) | Request::Unsubscribe { .. }) = &request {
+            self.throttle.count(&self.client, frame.bytes(), now);
+        }
+        Ok(request)
+    }
+
     async fn handle(&mut self, request: Request) -> Result<(), CloseReason> {
         match request {
-            Request::Publish(publishing) => self.publish(*publishing).await,
+            Request::Publish(publishing) => {
+                let is_clearing = publishing.is_clearing();
+                self.publish(*publishing);
+                if is_clearing {
+                    // Wait for this message, so that later ones cannot overtake it. It only enters the outbox
+                    // once the value is cleared.
+                    Box::pin(self.settle()).await;
+                }
+            }
             Request::Release(packet_id) => {
                 let attached = self.attached.clone();
                 let noting = async move { attached.released(packet_id).await.then_some(packet_id) };
@@ -271,12 +291,11 @@ impl ClientConnection {
             Request::Taken(number) => {
                 self.attached.taken(number);
             }
-            // Boxed because the future is large and rarely needed.
             Request::Subscribe(subscriptions) => Box::pin(self.subscribe(subscriptions)).await,
             Request::Unsubscribe { packet_id, filters } => {
                 let results: Vec<Reason> =
                     filters.into_iter().map(|filter| self.unsubscribe(filter)).collect();
-                self.attached.persisted().await;
+                Box::pin(self.attached.persisted()).await;
                 self.machine.unsubscribed(packet_id, &results, &mut self.transport.out);
             }
             Request::Leave { with_will, session_expiry } => {
@@ -299,7 +318,7 @@ impl ClientConnection {
         }
     }
 
-    async fn publish(&mut self, publishing: Publishing) {
+    fn publish(&mut self, publishing: Publishing) {
         let Publishing { message, qos, packet_id, is_repeated } = publishing;
 
         let mut exchange = None;
@@ -326,7 +345,6 @@ impl ClientConnection {
                     let content = hash(&[topic.as_str().as_bytes(), &[0], &payload.bytes]);
                     payload = payload.id(&exchange.id(content));
                 }
-                let is_clearing = retain && payload.bytes.is_empty() && qos != Quality::AtMostOnce;
                 let turn = self.attached.turn(&topic);
                 let session = self.attached.session();
                 let attached = Arc::downgrade(&self.attached);
@@ -350,11 +368,6 @@ impl ClientConnection {
                     }
                     Published { turn, qos, packet_id, reason, why }
                 });
-                if is_clearing {
-                    // Wait for this message, so that later ones cannot overtake it. It only enters the outbox
-                    // once the value is cleared.
-                    Box::pin(self.settle()).await;
-                }
                 return;
             }
             Ok(Message { to: Destination::Procedure(procedure), payload, lifetime, .. }) => {
@@ -522,18 +535,12 @@ impl ClientConnection {
     }
 }
 
-async fn next_call(calls: &mut Option<Box<Calls>>) -> DirectMessage {
-    match calls {
-        Some(calls) => calls.next().await,
-        None => pending().await,
-    }
+fn next_call(mut calls: Option<&mut Calls>) -> impl Future<Output = DirectMessage> {
+    poll_fn(move |context| calls.as_mut().map_or(Poll::Pending, |calls| calls.poll_next(context)))
 }
 
-async fn statistics_due(updates: &mut Option<Box<Updates>>) {
-    match updates {
-        Some(updates) => updates.due().await,
-        None => pending().await,
-    }
+fn statistics_due(mut updates: Option<&mut Updates>) -> impl Future<Output = ()> {
+    poll_fn(move |context| updates.as_mut().map_or(Poll::Pending, |updates| updates.poll_due(context)))
 }
 
 async fn subscribe(hub: &Hub, client: &Client, attached: &Attached, wanted: Wanted) -> Result<(), Reason> {

@@ -83,8 +83,8 @@ impl Transport {
     ///
     /// Returns once bytes were read, all output was written, or there is room to handle packets that were
     /// read ahead.
-    pub(super) async fn turn(&mut self, may_read: bool) -> io::Result<()> {
-        poll_fn(|context| {
+    pub(super) fn turn(&mut self, may_read: bool) -> impl Future<Output = io::Result<()>> {
+        poll_fn(move |context| {
             self.is_writing |= !self.out.is_empty();
             let has_written = self.is_writing && self.out.poll_write(context, &mut *self.stream)?.is_ready();
             self.is_writing &= !has_written;
@@ -92,7 +92,6 @@ impl Transport {
             let has_packets = may_read && self.has_room() && !self.is_drained;
             if has_read || has_written || has_packets { Poll::Ready(Ok(())) } else { Poll::Pending }
         })
-        .await
     }
 
     /// Returns `false` if the next packet is known to start with a byte other than `first`.

@@ -24,6 +24,16 @@ pub(crate) struct Publishing {
     pub(crate) is_repeated: bool,
 }
 
+impl Publishing {
+    /// Returns whether the message clears a retained value at QoS 1 or 2.
+    pub(crate) fn is_clearing(&self) -> bool {
+        let clears = |message: &Message| {
+            matches!(message.to, Destination::Topic(_)) && message.retain && message.payload.bytes.is_empty()
+        };
+        self.qos != Quality::AtMostOnce && self.message.as_ref().is_ok_and(clears)
+    }
+}
+
 /// A rejected message's Reason Code and a description for the log.
 #[derive(Debug)]
 pub(crate) struct Refused {

@@ -8,6 +8,7 @@ mod sample;
 use std::collections::HashMap;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use macula::Name;
@@ -44,10 +45,11 @@ impl Default for Updates {
 }
 
 impl Updates {
-    /// Waits until the next update is due. Cancel-safe.
-    pub(super) async fn due(&mut self) {
-        self.timer.as_mut().await;
+    /// Returns `Ready` once for each update that is due.
+    pub(super) fn poll_due(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        ready!(self.timer.as_mut().poll(context));
         self.timer.as_mut().reset(Instant::now() + INTERVAL);
+        Poll::Ready(())
     }
 
     /// Returns the current values for a new subscription, as retained messages.
