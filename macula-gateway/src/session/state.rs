@@ -8,6 +8,7 @@ use bytes::Bytes;
 use macula::pubsub::Sequence;
 use macula::pubsub::spelling::Spelling;
 use macula::{Message, Name};
+use macula_proto::SmallMap;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -72,7 +73,7 @@ pub(super) struct State {
     pub(super) will_writer: Option<SessionWriter>,
     /// Messages whose publishers wait for the client's acknowledgement, by delivery number.
     promised: BTreeMap<u64, Message>,
-    pub(super) subscriptions: BTreeMap<Place, Subscribed>,
+    pub(super) subscriptions: SmallMap<Place, Subscribed>,
     pub(super) starts: Starts,
     pub(super) deferred: DeferredValues,
     /// Orders the client's messages and its will.
@@ -148,7 +149,7 @@ impl Session {
             writer: None,
             will_writer: None,
             promised: BTreeMap::new(),
-            subscriptions: BTreeMap::new(),
+            subscriptions: SmallMap::new(),
             starts: Starts::default(),
             deferred: DeferredValues::default(),
             sequence,

@@ -14,10 +14,9 @@
 //! the number of distinct matching nodes, not on the number of subscriptions. Runs of wildcards (`#.#`,
 //! `#.*`, `*.#.#`) are normalized so that a `#` is never followed by another wildcard.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use macula_proto::Name;
+use macula_proto::{Name, SmallMap};
 
 use crate::Pattern;
 use crate::topic::pattern::Segment;
@@ -45,12 +44,12 @@ pub struct Trie<K, V> {
 
 #[derive(Clone, Debug)]
 struct Node<K, V> {
-    literals: BTreeMap<Arc<str>, usize>,
+    literals: SmallMap<Arc<str>, usize>,
     one: Option<usize>,
     many: Option<usize>,
     /// Whether this is a `#` node, which stays active on any segment.
     takes_any: bool,
-    values: BTreeMap<K, V>,
+    values: SmallMap<K, V>,
 }
 
 const ROOT: usize = 0;
@@ -173,7 +172,7 @@ impl<K: Ord, V> Default for Trie<K, V> {
 
 impl<K: Ord, V> Node<K, V> {
     fn new(takes_any: bool) -> Self {
-        Self { literals: BTreeMap::new(), one: None, many: None, takes_any, values: BTreeMap::new() }
+        Self { literals: SmallMap::new(), one: None, many: None, takes_any, values: SmallMap::new() }
     }
 
     fn child(&self, segment: Segment<'_>) -> Option<usize> {
