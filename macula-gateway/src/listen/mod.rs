@@ -7,7 +7,6 @@
 //!     ├ Client::ended       an operator disconnects the client, or its access is revoked
 //!     └ Listener::stop      the listener closes; established connections stay open
 //!   Ports::ends             the listener is removed from the configuration; its connections close
-//!   Attachment::displaced   another connection takes over the session
 //!   Upgrades::end           the HTTP connection under a WebSocket is no longer served
 //! ```
 

@@ -9,8 +9,6 @@ use macula::pubsub::spelling::Spelling;
 use macula::pubsub::{Pattern, Turn};
 use parking_lot::MutexGuard;
 use tokio::task::JoinHandle;
-#[cfg(test)]
-use tokio_util::sync::CancellationToken;
 
 use super::sessions::Sessions;
 use super::state::{Attachment, Session, State};
@@ -84,7 +82,7 @@ impl Attached {
 
     /// Reserves the next slot in the client's publish order.
     pub(crate) fn turn(&self, topic: &Name) -> Turn {
-        self.session.state.lock().sequence.turn(topic)
+        self.sessions.turn(&mut self.session.state.lock(), topic)
     }
 
     /// Subscribes, replacing any subscription with the same pattern and group.
@@ -330,12 +328,6 @@ impl Attached {
     /// Returns the highest delivery number that is considered acknowledged and so cannot be resent.
     pub(crate) fn last_taken(&self) -> u64 {
         self.session.state.lock().last_taken
-    }
-
-    /// Returns a token that is cancelled when the session ends or is taken over.
-    #[cfg(test)]
-    pub(crate) fn displaced(&self) -> &CancellationToken {
-        &self.attachment.displaced
     }
 
     /// Changes the session expiry interval.

@@ -137,7 +137,7 @@ async fn a_clean_start_ends_the_connection_of_its_name_at_any_gateway() {
         let (earlier, _) = gateways[0].attach(&id, clean()).await;
         until_replicated(&gateways, &id, 0).await;
         let _later = next.attach(&id, clean()).await;
-        wait_until("the earlier connection to end", || earlier.displaced().is_cancelled()).await;
+        wait_until("the earlier connection to end", || !earlier.is_current()).await;
     }
 }
 
@@ -232,7 +232,7 @@ async fn a_client_resumes_at_another_gateway() {
     assert_eq!(resumed, Resumed { was_there: true, received: vec![deliveries[1].number] });
     let rest = next(&again, 2).await;
     assert_eq!((texts(&rest), rest[0].packet()), (vec!["2", "3"], deliveries[2].packet()));
-    assert!(anna.displaced().is_cancelled(), "it has one connection in the whole mesh");
+    assert!(!anna.is_current(), "it has one connection in the whole mesh");
     rest.iter().for_each(|delivery| assert!(again.taken(delivery.number)));
     here.publish("home.door", "4", Quality::AtLeastOnce).await;
     assert_eq!(texts(&next(&again, 1).await), ["4"]);

@@ -115,7 +115,7 @@ impl Sessions {
         self.replication().report_unreleased(from, &session.name, unreleased);
         state.become_replica(leftover);
         state.expires_after = Duration::from_secs(record.expires_after_secs);
-        state.will = record.will.as_ref().and_then(SavedWill::read);
+        state.will = record.will.as_ref().and_then(SavedWill::read).map(Box::new);
         state.promise = Promise::Written;
         state.queue.remember();
         state.exchanges.merge_ends(&record.exchanges);

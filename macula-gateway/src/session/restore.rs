@@ -95,7 +95,7 @@ impl Sessions {
         state.restored = Some(state.queue.to_confirm().map(|(delivery, _)| delivery.message.key()).collect());
         state.expires_after = expires_after;
         state.since = Instant::now().checked_sub(away).unwrap_or_else(Instant::now);
-        state.will = record.will.as_ref().and_then(SavedWill::read);
+        state.will = record.will.as_ref().and_then(SavedWill::read).map(Box::new);
         for wanted in record.subscriptions() {
             state.subscribe(Subscribed { wanted: Arc::new(wanted), interest: None });
         }
@@ -129,7 +129,7 @@ impl Sessions {
         let mut state = session.state.lock();
         state.credential = record.credential;
         state.ownership = Ownership::unconfirmed(claim, record.is_copy, true);
-        state.will = record.will.as_ref().and_then(SavedWill::read);
+        state.will = record.will.as_ref().and_then(SavedWill::read).map(Box::new);
         state.will_writer = self.writer(id);
         let waiting = self.clone().publish_restored_will(session.clone());
         state.timer = Some(AbortOnDropHandle::new(tokio::spawn(waiting)));

@@ -7,7 +7,7 @@ use macula::pubsub::Sequence;
 
 use super::SessionName;
 
-/// The sequence of each client that has a session or unsent messages.
+/// The sequence of each client that has published in its current session, or has unsent messages.
 ///
 /// A clean session may end before its last messages and its will are sent. The client's next session then
 /// continues the same sequence.

@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use macula::Node;
-use macula::pubsub::Pattern;
+use macula::pubsub::{Pattern, Turn};
+use macula::{Name, Node};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
@@ -279,9 +279,14 @@ impl Sessions {
         limits: Limits,
     ) -> Arc<Session> {
         let queue = Queue::new(limits, Occupancy::new(&self.quotas().queue_bytes, &name.user));
-        let sequence = self.0.sequences.lock().of(name);
         let spill = Spill::new(self.quotas().queue_disk_bytes.user(&name.user).charge(0));
-        Session::new(id, name.clone(), rights, queue, spill, self.replication().clone(), sequence)
+        Session::new(id, name.clone(), rights, queue, spill, self.replication().clone())
+    }
+
+    /// Reserves the next slot in the publish order of a session's client.
+    pub(super) fn turn(&self, state: &mut State, topic: &Name) -> Turn {
+        let name = &state.name;
+        state.sequence.get_or_insert_with(|| self.0.sequences.lock().of(name)).turn(topic)
     }
 
     pub(super) fn writer(&self, session: SessionId) -> Option<SessionWriter> {
@@ -363,7 +368,7 @@ impl Sessions {
         state.subscription_charge = Some(subscriptions.charge(state.subscriptions.len() as u64));
         state.expires_after = self.allowed_expiry(options.expires_after);
         state.promise = options.promise;
-        state.will = options.will.map(Will::named);
+        state.will = options.will.map(|will| Box::new(will.named()));
         state.timer = None;
         state.since = Instant::now();
         state.reconnects_on_loss = false;
@@ -470,10 +475,10 @@ impl Sessions {
     /// Publishes the will of an ended connection, unless it is delayed. `is_followed` means that a new connection
     /// replaces it, which cancels a delayed will.
     pub(super) fn connection_ended(&self, state: &mut State, is_followed: bool) {
-        let is_due = |will: &mut Will| will.delay.is_zero() || state.expires_after.is_zero();
+        let is_due = |will: &mut Box<Will>| will.delay.is_zero() || state.expires_after.is_zero();
         let due = state.will.take_if(is_due);
         if let Some(will) = due {
-            self.publish_will(will, state);
+            self.publish_will(*will, state);
         } else if is_followed {
             state.will = None;
         }
@@ -486,7 +491,7 @@ impl Sessions {
         {
             let mut state = session.state.lock();
             if let Some(will) = state.will.take() {
-                self.publish_will(will, &state);
+                self.publish_will(*will, &mut state);
                 // Record that the will was published, so that it is not published again after a restart or takeover.
                 state.changed();
             }
@@ -512,7 +517,7 @@ impl Sessions {
     fn forget(&self, session: &Arc<Session>) {
         let mut state = session.state.lock();
         if let Some(will) = state.will.take() {
-            self.publish_will(will, &state);
+            self.publish_will(*will, &mut state);
         }
         let unconfirmed = state.unconfirmed_shared();
         state.give_up();

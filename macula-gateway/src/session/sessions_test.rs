@@ -4,7 +4,7 @@ use std::path::Path;
 
 use macula::Publish;
 use macula::authorization::Policy;
-use macula::pubsub::Payload;
+use macula::pubsub::{Payload, Turn};
 
 use super::*;
 use crate::publish::{Outgoing, PublishFailure, Reached, publish};
@@ -56,15 +56,7 @@ impl Gateway {
 fn outgoing(topic: &str, payload: &str, quality: Quality) -> Outgoing {
     let topic = topic.parse().unwrap();
     let payload = Payload::new(payload.to_owned());
-    Outgoing {
-        topic,
-        payload,
-        retain: false,
-        lifetime: None,
-        quality,
-        session: None,
-        turn: macula::pubsub::Turn::default(),
-    }
+    Outgoing { topic, payload, retain: false, lifetime: None, quality, session: None, turn: Turn::default() }
 }
 
 fn brief() -> SessionOptions {
@@ -183,7 +175,7 @@ async fn a_new_connection_resumes_the_session_and_displaces_the_old_one() {
     assert!(first.received(deliveries[0].number).await);
     let (second, resumed) = gateway.attach("a", persistent()).await;
     assert_eq!(resumed, Resumed { was_there: true, received: vec![deliveries[0].number] });
-    assert!(first.displaced().is_cancelled());
+    assert!(!first.is_current());
     assert_eq!(first.next(&mut Vec::new(), 1).await, 0);
     let again = next(&second, 2).await;
     assert!(again.iter().all(|delivery| delivery.repeated));

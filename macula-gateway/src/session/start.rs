@@ -97,6 +97,9 @@ impl Starts {
     pub(super) fn end(&mut self, id: StartId, values: &Arc<[Message]>) -> (Vec<usize>, Vec<Held>) {
         let Some(at) = self.begun.iter().position(|start| start.id == id) else { return Default::default() };
         let held = self.begun.remove(at).held;
+        if self.begun.is_empty() {
+            self.begun.shrink_to_fit();
+        }
         let is_brought = |value: &Message| held.iter().any(|held| brings(&held.message, value));
         let (left_out, given): (Vec<usize>, Vec<usize>) =
             (0..values.len()).partition(|at| !held.is_empty() && is_brought(&values[*at]));

@@ -12,7 +12,6 @@ use macula_proto::SmallMap;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::deferred::DeferredValues;
@@ -76,8 +75,8 @@ pub(super) struct State {
     pub(super) subscriptions: SmallMap<Place, Subscribed>,
     pub(super) starts: Starts,
     pub(super) deferred: DeferredValues,
-    /// Orders the client's messages and its will.
-    pub(super) sequence: Arc<Sequence>,
+    /// Orders the client's messages and its will. Set with the first of them.
+    pub(super) sequence: Option<Arc<Sequence>>,
     /// QoS 2 messages from the client.
     pub(super) exchanges: Exchanges,
     /// Packet identifiers of QoS 2 exchanges that another gateway left unfinished.
@@ -91,7 +90,7 @@ pub(super) struct State {
     /// The session's own messages that `no_local` has to filter out.
     own: VecDeque<(Name, Bytes)>,
     pub(super) expires_after: Duration,
-    pub(super) will: Option<Will>,
+    pub(super) will: Option<Box<Will>>,
     /// The task that publishes the will and expires the session.
     pub(super) timer: Option<AbortOnDropHandle<()>>,
     pub(super) attachment: Option<Arc<Attachment>>,
@@ -115,7 +114,6 @@ pub(super) struct Attachment {
     pub(super) filled: Notify,
     /// Signals a withdrawn subscription, or a packet identifier to release.
     pub(super) has_notice: Notify,
-    pub(super) displaced: CancellationToken,
 }
 
 impl Session {
@@ -126,7 +124,6 @@ impl Session {
         queue: Queue,
         spill: Spill,
         replication: Replication,
-        sequence: Arc<Sequence>,
     ) -> Arc<Self> {
         let of = name.clone();
         let state = |me: &Weak<Self>| State {
@@ -152,7 +149,7 @@ impl Session {
             subscriptions: SmallMap::new(),
             starts: Starts::default(),
             deferred: DeferredValues::default(),
-            sequence,
+            sequence: None,
             exchanges: Exchanges::new(rand::random::<u64>().max(1)),
             to_release: Vec::new(),
             has_no_local: false,
@@ -371,7 +368,7 @@ impl State {
             sent_up_to: (self.attachment.is_none() && !self.ownership.is_copy())
                 .then(|| self.queue.sent_up_to()),
             subscriptions: Vec::new(),
-            will: self.will.as_ref().map(SavedWill::of),
+            will: self.will.as_deref().map(SavedWill::of),
             exchanges: self.exchanges.ends().clone(),
             credential: None,
         }
@@ -730,7 +727,6 @@ impl State {
 impl Attachment {
     /// Signals that the session has ended or was taken over.
     pub(super) fn displace(&self) {
-        self.displaced.cancel();
         self.filled.notify_one();
     }
 }

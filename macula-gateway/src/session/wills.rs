@@ -26,9 +26,9 @@ pub(super) struct Wills {
 
 impl Sessions {
     /// Publishes a will after the client's earlier messages, and before those of its next connection.
-    pub(super) fn publish_will(&self, will: Will, state: &State) {
+    pub(super) fn publish_will(&self, will: Will, state: &mut State) {
         let mut message = will.message.starting_now();
-        message.turn = state.sequence.turn(&message.topic);
+        message.turn = self.turn(state, &message.topic);
         if message.quality == Quality::AtMostOnce && !self.replication().has_older() {
             // Publish with acknowledgement, so that the will queues behind the client's earlier messages in
             // the outbox. The header preserves QoS 0 for subscribers.
