@@ -52,7 +52,7 @@ impl Authentication {
 pub(crate) struct Client {
     number: u64,
     /// MQTT client identifier; empty for other protocols.
-    pub(crate) id: Box<str>,
+    pub(crate) id: Arc<str>,
     pub(crate) from: IpAddr,
     pub(crate) protocol: Protocol,
     /// The MQTT version, set during the handshake.
@@ -70,7 +70,7 @@ pub(crate) struct Client {
     sent: AtomicU64,
     refused: AtomicU64,
     paused_ms: AtomicU64,
-    traffic: Traffic,
+    traffic: Arc<Traffic>,
     ended: CancellationToken,
     revocation: OnceLock<Revocation>,
     _connection: Charge,
@@ -206,14 +206,14 @@ pub(crate) struct Clients {
 
 /// Parameters for registering a client with [`Clients::add`].
 pub(crate) struct NewClient {
-    pub(crate) id: Box<str>,
+    pub(crate) id: Arc<str>,
     pub(crate) from: IpAddr,
     pub(crate) protocol: Protocol,
     pub(crate) proof: Authentication,
     pub(crate) required_chain: Option<Box<ClientChain>>,
     pub(crate) origin: Option<Arc<str>>,
     pub(crate) rights: Arc<Rights>,
-    pub(crate) traffic: Traffic,
+    pub(crate) traffic: Arc<Traffic>,
     pub(crate) ended: CancellationToken,
 }
 

@@ -163,7 +163,7 @@ impl Hub {
         let connection =
             self.quotas.connections.user(rights.user()).try_charge(1).map_err(SignInError::Full)?;
         let new = NewClient {
-            id: login.client_id.into(),
+            id: rights.client_id(),
             from: login.peer.from,
             protocol: login.protocol,
             proof,

@@ -1,6 +1,7 @@
 //! Prometheus metrics for clients.
 
 use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, OnceLock};
 
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
@@ -53,6 +54,8 @@ pub(crate) struct Metrics {
     paused_seconds: Family<Labels, Seconds>,
     refused: Family<Refused, Counter>,
     pub(crate) password_hashes: Counter,
+    /// Handles to the counters above, by [`Protocol`].
+    traffic: [OnceLock<Arc<Traffic>>; Protocol::ALL.len()],
 }
 
 /// The counters of one protocol.
@@ -67,7 +70,12 @@ pub(crate) struct Traffic {
 }
 
 impl Metrics {
-    pub(crate) fn traffic(&self, protocol: Protocol) -> Traffic {
+    /// Returns the counters that all clients of `protocol` share.
+    pub(crate) fn traffic(&self, protocol: Protocol) -> Arc<Traffic> {
+        self.traffic[protocol as usize].get_or_init(|| Arc::new(self.new_traffic(protocol))).clone()
+    }
+
+    fn new_traffic(&self, protocol: Protocol) -> Traffic {
         let of = |family: &Family<Labels, Counter>| {
             family.get_or_create(&Labels { protocol: protocol.label() }).clone()
         };

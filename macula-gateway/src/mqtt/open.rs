@@ -73,7 +73,7 @@ pub(super) async fn open(
         in_flight_max: opening.in_flight_max,
         will: opening.will,
     };
-    let name = SessionName { user: client.user().clone(), id: id.into() };
+    let name = SessionName { user: client.user().clone(), id: client.id.clone() };
     let (attached, resumed) = match hub.sessions.attach(&client, name, options).await {
         Ok(attached) => attached,
         Err(AttachError::Full(exceeded)) => {

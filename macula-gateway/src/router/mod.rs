@@ -253,7 +253,7 @@ impl Router {
 
     /// Subscribes the feed to `pattern` unless it is already subscribed.
     async fn subscribe_feed(&self, pattern: &Pattern) -> Result<Interest, Error> {
-        let cell = self.interest(pattern);
+        let (shared, cell) = self.interest(pattern);
         if !cell.initialized() {
             let announcing = announce(self.node.clone(), self.feed.clone(), pattern.clone(), cell.clone());
             if let Ok(Ok(Err(error))) = timeout(ANNOUNCE_TIMEOUT, tokio::spawn(announcing)).await {
@@ -262,7 +262,7 @@ impl Router {
                 return Err(error);
             }
         }
-        Ok(Interest::Plain { pattern: pattern.clone(), cell })
+        Ok(Interest::Plain { pattern: shared, cell })
     }
 
     /// Routes the feed's matching messages to a session, without subscribing in the mesh.
@@ -272,17 +272,19 @@ impl Router {
         }
     }
 
-    /// Returns the shared cell that holds the feed's subscription to `pattern`.
-    fn interest(&self, pattern: &Pattern) -> Arc<OnceCell<FeedInterest>> {
+    /// Returns the copy of `pattern` that its sessions share, and the cell that holds the feed's subscription to it.
+    fn interest(&self, pattern: &Pattern) -> (Pattern, Arc<OnceCell<FeedInterest>>) {
         let mut interests = self.interests.lock();
-        if let Some(known) = interests.get(pattern).and_then(Weak::upgrade) {
-            return known;
+        if let Some((shared, cell)) = interests.get_key_value(pattern)
+            && let Some(cell) = cell.upgrade()
+        {
+            return (shared.clone(), cell);
         }
         let new = Arc::default();
         if interests.insert(pattern.clone(), Arc::downgrade(&new)).is_none() {
             self.similar.lock().add(pattern);
         }
-        new
+        (pattern.clone(), new)
     }
 
     /// Removes a session's subscription.

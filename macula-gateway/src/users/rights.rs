@@ -32,7 +32,7 @@ pub(crate) struct Rights {
 
 /// An MQTT client identifier.
 struct ClientId {
-    id: Box<str>,
+    id: Arc<str>,
     /// A unique number that stands for `id` in the cache, since an identifier can have 64 KiB.
     number: u64,
 }
@@ -96,6 +96,11 @@ impl Rights {
     /// Returns the user name without the policy's `user:` prefix.
     pub(crate) fn user(&self) -> &Arc<str> {
         &self.shared.user
+    }
+
+    /// Returns the MQTT client identifier, which is empty for other protocols.
+    pub(crate) fn client_id(&self) -> Arc<str> {
+        self.client.as_ref().map_or_else(Arc::default, |client| client.id.clone())
     }
 
     /// Checks that the user holds `right` for a name, or for every name that a pattern matches.
