@@ -71,6 +71,7 @@ pub async fn download_retained(
         receive_maximum: u16::MAX,
         client_id: "macula-import",
         will: None,
+        is_will_retained: false,
         user: login.map(|(user, _)| user),
         password: login.map(|(_, password)| password),
     };
