@@ -121,6 +121,17 @@ impl Access {
         {
             changes.push("it has no passwords, so its clients count as anonymous whatever their user name");
         }
+        let gets_user_rules = self.admits_users() || (self.allows_anonymous && anonymous_acl == users_acl);
+        if gets_user_rules
+            && users_acl.is_some()
+            && shared.user_rules.is_client_user
+            && !self.rules.is_client_user
+        {
+            changes.push(
+                "any `%c` in the ACL file stands for the user name, because another listener has \
+                 `use_username_as_clientid`. To allow more, add rules with `{client}` to policy.toml",
+            );
+        }
         self.changes.extend(changes.into_iter().map(String::from));
     }
 }

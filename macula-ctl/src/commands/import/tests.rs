@@ -228,6 +228,15 @@ fn listeners_lose_the_methods_that_would_grant_more() {
 }
 
 #[test]
+fn listener_that_loses_its_client_id_rules_is_reported() {
+    let conf = "password_file passwd\nacl_file acl\nallow_anonymous true\nlistener 1883 0.0.0.0\n\
+                listener 1884 0.0.0.0\nuse_username_as_clientid true\n";
+    let imported = import(conf, &[("acl", "pattern write tele/%c\n")]);
+    assert!(imported.file("policy.toml").contains("tele/{user}"));
+    imported.assert_note(":4: listener", "`%c` in the ACL file stands for the user name");
+}
+
+#[test]
 fn client_certificates_neither_replace_nor_admit_passwords() {
     let files = [("ca.pem", ""), ("crl.pem", ""), ("chain.pem", ""), ("key.pem", "")];
     let conf = "password_file passwd\nlistener 8883 0.0.0.0\ncertfile chain.pem\nkeyfile key.pem\n\
