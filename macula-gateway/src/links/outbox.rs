@@ -19,6 +19,7 @@ use futures_util::future::BoxFuture;
 use macula::pubsub::MESSAGE_ID;
 use macula::pubsub::durable::OutboxPosition;
 use macula::{Error, Message, Name, Realm};
+use macula_http::retained::is_clearing;
 use macula_proto::report;
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -27,6 +28,7 @@ use super::frame::{Header, Hello, LinkMessage};
 use super::path::{self, Mark, Path, Stamp};
 use super::snapshot::Snapshot;
 use super::source::{BATCH, Source, Unconfirmed};
+use super::subscriptions;
 
 /// Maximum number of unconfirmed messages in flight. The last batch may exceed it.
 pub(super) const SENT_MAX: usize = 4_096;
@@ -261,7 +263,7 @@ impl Outbox {
             && self.sent_bytes < SENT_BYTES_MAX
             && batch.len() < BATCH
         {
-            let may_clear = next.message.payload.is_empty() && !next.message.is_last_value();
+            let may_clear = self.may_clear(&next.message);
             if may_clear && !batch.is_empty() {
                 break;
             }
@@ -309,6 +311,20 @@ impl Outbox {
                 self.link.status.refused();
                 held.finish(false);
             }
+        }
+    }
+
+    /// Returns whether `message` may have cleared its topic's retained value.
+    ///
+    /// Older releases do not mark such a message, so a link considers every empty one. A bridge requires the
+    /// mark, because MQTT clients use empty messages as commands, and the broker may have a value of its own.
+    fn may_clear(&self, message: &Message) -> bool {
+        if message.is_last_value() {
+            false
+        } else if subscriptions::is_bridge(&self.link.name) {
+            is_clearing(message)
+        } else {
+            message.payload.is_empty()
         }
     }
 

@@ -12,6 +12,7 @@ use macula::pubsub::SubscribeOptions;
 use macula::pubsub::durable::{Delivery, DurableSubscription};
 use macula::{Call, Decode as _, HandlerError, Node, Publish, Reply, Subscription, reply};
 use macula_gateway::WithGateway as _;
+use macula_http::retained::{CLEARED, QUALITY_HEADER};
 use macula_testkit::{TIMEOUT, in_time, reserve_addr, wait_until};
 use tempfile::TempDir;
 use tokio::time::timeout;
@@ -135,7 +136,8 @@ impl Gateway {
             self.node.publish_retained_acknowledged(message, TIMEOUT).await.unwrap();
         } else {
             self.node.clear_retained(self.node.realm(), topic).await.unwrap();
-            self.publish_stored(topic, "").await;
+            let message = Publish::new(topic, String::new()).unwrap().header(QUALITY_HEADER, CLEARED);
+            assert!(self.node.publish_acknowledged(message, TIMEOUT).await.unwrap().is_complete());
         }
     }
 

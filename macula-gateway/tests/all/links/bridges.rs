@@ -151,6 +151,19 @@ async fn retain_flag_can_be_omitted_from_values_the_state_and_the_will() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn empty_message_without_the_retain_flag_clears_nothing() {
+    let site = Site::new();
+    let broker = Gateway::mqtt().await;
+    let mut there = broker.node.subscribe("lamp").await.unwrap();
+    let ((), value) = tokio::join!(broker.change_value("lamp", Some("on")), next(&mut there));
+    assert_eq!(value, "lamp on");
+    let house = site.start_bridged(&table(broker.addr, "5", "topics = [{ filter = 'lamp', qos = 1 }]")).await;
+    house.publish_stored("lamp", "").await;
+    assert_eq!(next(&mut there).await, "lamp ");
+    assert_eq!(broker.values().await, ["lamp on"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn two_meshes_share_retained_values_needs_mosquitto() {
     for protocol in PROTOCOLS {
         let mosquitto = Mosquitto::start();
