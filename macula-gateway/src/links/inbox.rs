@@ -16,6 +16,7 @@ use bytes::Bytes;
 use futures_util::FutureExt as _;
 use macula::pubsub::{Payload, Sequence, Turn};
 use macula::{Error, Name, Publish};
+use macula_http::retained::{CLEARED, QUALITY_HEADER};
 use tokio::sync::{Mutex, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::task::coop::unconstrained;
@@ -435,6 +436,10 @@ impl Importer {
             let is_path = header.name == path::HEADER;
             let value = if is_path { self.stamp.append_to(&header.value) } else { header.value.clone() };
             payload = payload.header(&header.name, value);
+        }
+        // Another mesh forwards this mark among the headers, but a broker only sets the retain flag.
+        if message.is_cleared && subscriptions::is_bridge(&self.link.name) {
+            payload = payload.header(QUALITY_HEADER, CLEARED);
         }
         payload
     }

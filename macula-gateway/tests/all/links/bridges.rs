@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 
 use macula::Publish;
 use macula::authorization::Policy;
+use macula_http::retained::is_clearing;
 use macula_testkit::{TIMEOUT, in_time, wait_for, wait_until};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
@@ -161,6 +162,25 @@ async fn empty_message_without_the_retain_flag_clears_nothing() {
     house.publish_stored("lamp", "").await;
     assert_eq!(next(&mut there).await, "lamp ");
     assert_eq!(broker.values().await, ["lamp on"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn clearing_message_from_the_broker_keeps_its_retain_flag() {
+    let site = Site::new();
+    let broker = Gateway::mqtt().await;
+    let house = site.start_bridged(&table(broker.addr, "5", BOTH)).await;
+    let mut here = house.node.subscribe("home.#").await.unwrap();
+    let publish = async {
+        broker.change_value("house.home.lamp", None).await;
+        broker.publish_stored("house.home.lamp", "").await;
+    };
+    let receive = async {
+        for has_flag in [true, false] {
+            let message = in_time("an empty message", here.recv()).await.unwrap();
+            assert_eq!(is_clearing(&message), has_flag);
+        }
+    };
+    tokio::join!(publish, receive);
 }
 
 #[tokio::test(flavor = "multi_thread")]
