@@ -52,6 +52,13 @@ pub(crate) fn name(topic: &str) -> Result<Name, TopicError> {
     name.parse().map_err(|_| TopicError::TooLong)
 }
 
+/// Returns whether `text` lacks control characters and noncharacters, on which its receiver may close the
+/// connection (section 1.5.4 of MQTT 5).
+pub(crate) fn is_portable(text: &str) -> bool {
+    let is_noncharacter = |c: char| matches!(c, '\u{FDD0}'..='\u{FDEF}') || u32::from(c) & 0xFFFE == 0xFFFE;
+    !text.chars().any(|c| c.is_control() || is_noncharacter(c))
+}
+
 /// Converts a Topic Filter to a mesh pattern.
 pub(crate) fn filter(filter: &str) -> Result<Filter<'_>, TopicError> {
     let (group, filter) = match filter.strip_prefix("$share/") {

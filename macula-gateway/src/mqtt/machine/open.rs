@@ -8,7 +8,7 @@ use macula::pubsub::Turn;
 use super::publish::{Destination, destination};
 use crate::mqtt::codec::{Connect, Fault, Reason, Version, Will};
 use crate::mqtt::payload::without_expiry;
-use crate::mqtt::topics::TopicError;
+use crate::mqtt::topics::{TopicError, is_portable};
 use crate::publish::Outgoing;
 use crate::session;
 
@@ -58,18 +58,18 @@ impl ConnectOptions {
 
 /// Converts a Will Message, dropping it if its topic is reserved.
 ///
-/// An overlong topic is an error only in MQTT 5. Earlier clients cannot be told the reason and would
-/// reconnect forever, so their will is dropped instead.
+/// A topic that is too long or has control characters is an error only in MQTT 5. Earlier clients cannot be
+/// told the reason and would reconnect forever, so their will is dropped instead.
 fn last_will(will: &Will<'_>, version: Version) -> Result<Option<session::Will>, Fault> {
     let topic = match destination(will.topic) {
-        Ok(Destination::Topic(topic)) => topic,
+        Ok(Destination::Topic(topic)) if is_portable(will.topic) => topic,
         Err(TopicError::Malformed(fault)) => return Err(fault),
-        Err(TopicError::TooLong) if version == Version::V5 => {
-            return Err(Fault { reason: Reason::TopicInvalid, why: "will topic is too long" });
+        Ok(Destination::Topic(_)) | Err(TopicError::TooLong) if version == Version::V5 => {
+            let why = "will topic is too long or has control characters";
+            return Err(Fault { reason: Reason::TopicInvalid, why });
         }
-        Ok(Destination::Procedure(_) | Destination::Caller(_))
-        | Err(TopicError::TooLong | TopicError::Reserved) => {
-            tracing::warn!(topic = will.topic, "ignoring a will message whose topic is too long or reserved");
+        Ok(_) | Err(TopicError::TooLong | TopicError::Reserved) => {
+            tracing::warn!(topic = will.topic, "ignoring a will message whose topic is invalid or reserved");
             return Ok(None);
         }
     };

@@ -68,6 +68,8 @@ impl Machine {
         let topic = self.aliases.resolve(topic, properties.topic_alias)?;
         let to = match destination(topic) {
             Ok(_) if is_cut || bytes.len() > self.payload_bytes_max => Err(Reason::QuotaExceeded),
+            // Subscribers would close their connections, again and again if the message is retained.
+            Ok(_) if !topics::is_portable(topic) => Err(Reason::TopicInvalid),
             Ok(to) => Ok(to),
             Err(TopicError::Malformed(fault)) => return Err(fault),
             Err(TopicError::TooLong) => Err(Reason::TopicInvalid),

@@ -108,6 +108,20 @@ fn rejected_topics_do_not_close_the_connection() {
 }
 
 #[test]
+fn topics_with_control_characters_are_rejected() {
+    let mut client = Client::new(CONNECT_5, &[]);
+    for body in [&b"\0\x02a\n\0"[..], b"\0\x02\xC2\x9F\0", b"\0\x03\xEF\xBF\xBF\0"] {
+        assert_eq!(client.publishes(0x30, body).message.unwrap_err().reason, Reason::TopicInvalid);
+    }
+    assert!(client.publishes(0x30, b"\0\x02\xC2\xA0\0").message.is_ok(), "a no-break space is allowed");
+
+    let options = |body: &[u8]| ConnectOptions::of(&Connect::read(&frame(0x10, body)).unwrap());
+    assert!(options(b"\0\x04MQTT\x04\x06\0\x0A\0\x01c\0\x02a\n\0\0").unwrap().will.is_none());
+    let fault = options(b"\0\x04MQTT\x05\x06\0\x0A\0\0\x01c\0\0\x02a\n\0\0").unwrap_err();
+    assert_eq!(fault.reason, Reason::TopicInvalid);
+}
+
+#[test]
 fn topic_aliases_work_in_both_directions() {
     let mut client = Client::new(b"\0\x04MQTT\x05\x02\0\x0A\x03\x22\0\x01\0\x01c", &[]);
     client.publishes(0x30, b"\0\x01a\x03\x23\0\x0A");
