@@ -141,6 +141,8 @@ pub(crate) struct Will {
     pub(crate) message: Outgoing,
     /// Delay after the connection ends, capped by the session's expiry. Reconnecting in time cancels the will.
     pub(crate) delay: Duration,
+    /// Whether the will was read from disk or from another gateway, and so is only due after a gateway has failed.
+    pub(crate) is_inherited: bool,
 }
 
 impl Will {

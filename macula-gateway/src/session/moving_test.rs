@@ -245,7 +245,11 @@ async fn nothing_is_lost_when_the_gateway_of_a_client_is_gone() {
     let there = Gateway::beside(&mesh, &here).await;
     let (watcher, _) = there.attach("w", brief()).await;
     watcher.subscribe(wanted("status.*", Quality::AtMostOnce)).await.unwrap();
-    let will = Will { message: outgoing("status.a", "gone", Quality::AtMostOnce), delay: Duration::ZERO };
+    let will = Will {
+        message: outgoing("status.a", "gone", Quality::AtMostOnce),
+        delay: Duration::ZERO,
+        is_inherited: false,
+    };
     let (anna, _) = here.attach("a", SessionOptions { will: Some(will), ..persistent() }).await;
     anna.subscribe(wanted("home.#", Quality::ExactlyOnce)).await.unwrap();
     wait_until("the replica", || there.has_replica("a")).await;

@@ -116,6 +116,9 @@ impl Sessions {
         state.become_replica(leftover);
         state.expires_after = Duration::from_secs(record.expires_after_secs);
         state.will = record.will.as_ref().and_then(SavedWill::read).map(Box::new);
+        if record.inherited_from.is_none() {
+            self.wills().register(&state);
+        }
         state.promise = Promise::Written;
         state.queue.remember();
         state.exchanges.merge_ends(&record.exchanges);

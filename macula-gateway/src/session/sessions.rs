@@ -369,6 +369,7 @@ impl Sessions {
         state.expires_after = self.allowed_expiry(options.expires_after);
         state.promise = options.promise;
         state.will = options.will.map(|will| Box::new(will.named()));
+        self.wills().register(&state);
         state.timer = None;
         state.since = Instant::now();
         state.reconnects_on_loss = false;

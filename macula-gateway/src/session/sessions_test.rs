@@ -288,7 +288,9 @@ async fn a_will_is_published_only_after_an_unexpected_disconnect() {
     let gateway = Gateway::new().await;
     let (watcher, _) = gateway.attach("w", brief()).await;
     watcher.subscribe(wanted("status.*", Quality::AtMostOnce)).await.unwrap();
-    let will = |text, delay| Some(Will { message: outgoing("status.a", text, Quality::AtMostOnce), delay });
+    let will = |text, delay| {
+        Some(Will { message: outgoing("status.a", text, Quality::AtMostOnce), delay, is_inherited: false })
+    };
     let (lost, _) =
         gateway.attach("a", SessionOptions { will: will("lost", Duration::ZERO), ..brief() }).await;
     drop(lost);

@@ -198,6 +198,6 @@ impl SavedWill {
             session: None,
             turn: Turn::default(),
         };
-        Some(Will { message, delay: Duration::from_secs(self.delay_secs) })
+        Some(Will { message, delay: Duration::from_secs(self.delay_secs), is_inherited: true })
     }
 }

@@ -82,7 +82,8 @@ fn last_will(will: &Will<'_>, version: Version) -> Result<Option<session::Will>,
         session: None,
         turn: Turn::default(),
     };
-    Ok(Some(session::Will { message, delay: Duration::from_secs(will.properties.will_delay.into()) }))
+    let delay = Duration::from_secs(will.properties.will_delay.into());
+    Ok(Some(session::Will { message, delay, is_inherited: false }))
 }
 
 /// Returns how long the session outlives its connection.

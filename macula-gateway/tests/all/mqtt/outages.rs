@@ -340,6 +340,48 @@ async fn a_restored_will_precedes_the_messages_of_a_device_that_returns() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_restored_will_is_discarded_if_the_device_returns_with_another_id() {
+    let sites = Sites::new(10_000);
+    let [gateway] = sites.start().await;
+    let device = with_status().to(&gateway).await;
+    sites.cut_power(gateway, device).await;
+
+    let gateway = sites.mesh.gateway(sites.builder(0)).await;
+    let mut watcher = subscriber(&gateway, clean("watcher")).await;
+    let device = Connect { id: "restarted", ..with_status() }.to(&gateway).await;
+    expect_nothing(&mut watcher).await;
+    drop(device);
+    expect(&mut watcher, 0..1).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replicated_will_is_discarded_if_the_device_returns_with_another_id() {
+    let sites = Sites::new(10_000);
+    let [a, b, c] = sites.start().await;
+    let mut watcher = subscriber(&b, clean("watcher")).await;
+    let device = with_status().to(&a).await;
+    sleep(SECOND).await;
+    let mut restarted = Connect { id: "restarted", ..with_status() }.to(&c).await;
+    sites.cut_power(a, device).await;
+    expect_nothing(&mut watcher).await;
+
+    let _a = sites.mesh.gateway(sites.builder(0)).await;
+    expect_nothing(&mut watcher).await;
+    expect_nothing(&mut restarted).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn connected_clients_with_the_same_will_do_not_affect_each_other() {
+    let sites = Sites::new(10_000);
+    let [gateway] = sites.start().await;
+    let mut watcher = subscriber(&gateway, clean("watcher")).await;
+    let first = with_status().to(&gateway).await;
+    let _second = Connect { id: "second", ..with_status() }.to(&gateway).await;
+    drop(first);
+    expect(&mut watcher, 0..1).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_restored_will_is_discarded_if_the_device_has_moved() {
     let sites = Sites::new(10_000);
     let [a, b] = sites.start().await;
