@@ -125,9 +125,15 @@ impl Side {
 
     /// Returns the name of `topic` on the `other` side, if the filters of both sides match.
     fn rename(&self, topic: &str, other: &Self) -> Option<String> {
-        let rest = topic.strip_prefix(self.prefix.as_str()).filter(|_| self.matches(topic))?;
-        Some(format!("{}{rest}", other.prefix))
-            .filter(|renamed| !renamed.is_empty() && other.matches(renamed))
+        if !self.matches(topic) {
+            return None;
+        }
+        let renamed = match topic.strip_prefix(self.prefix.as_str()) {
+            Some(rest) => format!("{}{rest}", other.prefix),
+            // `a/#` also matches its parent `a`, which is shorter than the prefix `a/`.
+            None => other.prefix.strip_suffix('/')?.to_owned(),
+        };
+        (!renamed.is_empty() && other.matches(&renamed)).then_some(renamed)
     }
 
     /// Returns whether the filter matches `topic` (section 4.7 of MQTT 5).

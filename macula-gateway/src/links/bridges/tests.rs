@@ -79,6 +79,21 @@ fn mappings_replace_prefixes_and_respect_directions() {
     }
 }
 
+#[test]
+fn the_parent_of_a_prefix_maps_to_the_parent_of_the_other() {
+    let topics = "{ filter = '#', direction = 'both', prefix = 'phones/jane/', prefix_there = 'owntracks/jane/5s/' }, \
+                  { filter = '+', direction = 'both', prefix = 'a/', prefix_there = 'b/' }, \
+                  { filter = '#', prefix = 'c/', prefix_there = '/' }";
+    let file = parse(&with_topics(topics)).unwrap();
+    let mappings = &file.bridges[0].mappings;
+    assert_eq!(mappings.incoming("owntracks/jane/5s").as_deref(), Some("phones/jane"));
+    assert_eq!(mappings.incoming("owntracks/jane/5s/").as_deref(), Some("phones/jane/"));
+    assert_eq!(mappings.outgoing("phones/jane"), Some(("owntracks/jane/5s".into(), Quality::AtMostOnce)));
+    for local in ["phones", "phones/janet", "a", "c"] {
+        assert_eq!(mappings.outgoing(local), None, "{local}");
+    }
+}
+
 fn push(sender: &mut Sender, number: u64, qos: Quality) {
     sender.push(Publication { number, topic: "t".into(), qos, ..Publication::default() });
 }
