@@ -112,17 +112,33 @@ fn unreadable(path: &Path) -> impl FnOnce(std::io::Error) -> CliError {
 pub(super) fn read_directives(file: &Path, base: &Path) -> Result<Vec<Directive>, CliError> {
     let source = Rc::new(Source { file: file.into(), base: base.into() });
     let text = read_text(file)?;
-    let directives = content_lines(&text).map(|(line, text)| {
+    let directives = content_lines(file, &text)?.into_iter().map(|(line, text)| {
         let (name, value) = text.split_once([' ', '\t']).unwrap_or((text, ""));
         Directive { source: source.clone(), line, name: name.into(), value: value.trim_ascii().into() }
     });
     Ok(directives.collect())
 }
 
-/// Returns the trimmed lines that are neither empty nor comments, with their numbers.
-pub(super) fn content_lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
-    let lines = text.lines().map(|line| line.trim_start_matches('\u{feff}').trim_ascii());
-    (1..).zip(lines).filter(|(_, line)| !line.is_empty() && !line.starts_with('#'))
+/// Returns the trimmed lines of `file` that are neither empty nor comments, with their numbers.
+///
+/// Fails on a CR within a line. Mosquitto does not end a line there, so reading the text after it as another line
+/// could grant more than the broker did.
+pub(super) fn content_lines<'a>(file: &Path, text: &'a str) -> Result<Vec<(usize, &'a str)>, CliError> {
+    let mut lines = Vec::new();
+    for (number, line) in (1..).zip(text.lines()) {
+        let line = line.trim_start_matches('\u{feff}').trim_ascii();
+        if line.contains('\r') {
+            let message = format!(
+                "{}:{number}: a carriage return (CR) without a line feed does not end a line in mosquitto",
+                file.display()
+            );
+            return Err(CliError::usage(message, "save the file with LF or CRLF line ends and import again"));
+        }
+        if !line.is_empty() && !line.starts_with('#') {
+            lines.push((number, line));
+        }
+    }
+    Ok(lines)
 }
 
 /// The directives of one scope. Conversion removes them, so that the remaining ones can be reported.

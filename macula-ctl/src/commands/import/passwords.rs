@@ -50,7 +50,7 @@ fn read(passwords: &Passwords, conversion: &mut Conversion) -> Result<BTreeMap<S
         conversion.notes.push(Note { file, line, directive: "user".into(), consequence });
     };
     let mut entries: BTreeMap<&str, Vec<(usize, &str)>> = BTreeMap::new();
-    for (line, entry) in content_lines(&text) {
+    for (line, entry) in content_lines(file, &text)? {
         let mut fields = entry.split(':').map(str::trim_ascii);
         match (fields.next(), fields.next()) {
             (Some(name), Some(hash)) => entries.entry(name).or_default().push((line, hash)),

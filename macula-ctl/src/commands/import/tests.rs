@@ -375,6 +375,20 @@ fn mistakes_are_reported_with_their_line() {
 }
 
 #[test]
+fn carriage_returns_as_line_ends_are_named_as_the_cause() {
+    let passwords = format!("anna:{HASH}\rben:{HASH}\r");
+    for (conf, content, place) in [
+        ("# house\rlistener 1883\r", "", "mosquitto.conf:1:"),
+        ("acl_file other\n", "topic a\r\nuser anna\rtopic b\r", "other:2:"),
+        ("password_file other\n", passwords.as_str(), "other:1:"),
+    ] {
+        let error = try_import(conf, &[("other", content)]).err().expect(conf).to_string();
+        assert!(error.contains(place) && error.contains("carriage return"), "{error}");
+    }
+    assert_eq!(import("listener 1884 0.0.0.0\r\r\n", &[]).value("mqtt"), Some("0.0.0.0:1884"));
+}
+
+#[test]
 fn start_command_is_quoted() {
     assert_eq!(shell_word("/etc/macula/macula.toml"), "/etc/macula/macula.toml");
     assert_eq!(shell_word("/srv/anna's $x"), r"'/srv/anna'\''s $x'");
