@@ -131,6 +131,27 @@ pub fn certified_key(chain_path: &Path, key_path: &Path) -> Result<CertifiedKey,
     Ok(CertifiedKey::new(chain, key))
 }
 
+/// Returns the intermediate CAs of `leaf` that are among `candidates`, nearest first and without any root.
+///
+/// Only names are compared, so the result is a chain to present, not a verified one.
+pub fn intermediates<'a>(
+    leaf: &CertificateDer<'_>,
+    candidates: &[CertificateDer<'a>],
+) -> Vec<CertificateDer<'a>> {
+    let mut found: Vec<CertificateDer<'a>> = Vec::new();
+    let mut pending: Vec<&[u8]> = vec![leaf.as_ref()];
+    while let Some(certificate) = pending.pop() {
+        for candidate in candidates {
+            let is_root = is_issuer(candidate, candidate);
+            if !is_root && is_issuer(candidate, certificate) && !found.contains(candidate) {
+                found.push(candidate.clone());
+                pending.push(candidate.as_ref());
+            }
+        }
+    }
+    found
+}
+
 fn read(path: &Path) -> Result<Vec<u8>, TlsFileError> {
     credential::read(path).map_err(|error| TlsFileError::new(path, error))
 }
@@ -259,6 +280,16 @@ mod tests {
         }
         let both = joined(directory.path(), &["server.key", leaf]);
         assert_eq!(certified_key(&both, &both).unwrap().cert, expected[..1]);
+    }
+
+    #[test]
+    fn intermediates_exclude_roots_duplicates_and_other_authorities() {
+        let [leaf, middle, root, other] =
+            ["server.pem", "server-intermediate.pem", "server-root.pem", "authority.pem"]
+                .map(|name| certificates(&sample(name)).unwrap().remove(0));
+        let candidates = [root, other, middle.clone(), leaf.clone(), middle.clone()];
+        assert!(intermediates(&middle, &candidates).is_empty());
+        assert_eq!(intermediates(&leaf, &candidates), [middle]);
     }
 
     #[test]

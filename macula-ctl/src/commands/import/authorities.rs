@@ -21,13 +21,9 @@ impl Authorities {
         Ok((file.is_some() || directory.is_some()).then_some(Self { file, directory }))
     }
 
-    /// Returns a file that contains all certificates. It is generated as `name` if there is a directory.
-    pub(super) fn bundle(
-        &self,
-        name: &str,
-        conversion: &mut Conversion,
-    ) -> Result<Option<PathBuf>, CliError> {
-        let Some(directory) = &self.directory else { return Ok(self.file.clone()) };
+    /// Lists the files that contain the certificates.
+    pub(super) fn files(&self) -> Result<Vec<PathBuf>, CliError> {
+        let Some(directory) = &self.directory else { return Ok(self.file.iter().cloned().collect()) };
         // OpenSSL trusts only the files that `openssl rehash` names, such as `5ad8a5d6.0`.
         let is_hashed = |name: &str| {
             name.split_once('.').is_some_and(|(hash, number)| {
@@ -37,9 +33,19 @@ impl Authorities {
         let mut files = conf::list(directory)?;
         files.retain(|file| file.file_name().is_some_and(|name| is_hashed(&name.to_string_lossy())));
         files.sort();
+        Ok(self.file.iter().cloned().chain(files).collect())
+    }
+
+    /// Returns a file that contains all certificates. It is generated as `name` if there is a directory.
+    pub(super) fn bundle(
+        &self,
+        name: &str,
+        conversion: &mut Conversion,
+    ) -> Result<Option<PathBuf>, CliError> {
+        let Some(directory) = &self.directory else { return Ok(self.file.clone()) };
         let mut bundle = String::new();
-        for file in self.file.iter().chain(&files) {
-            bundle += &conf::read_text(file)?;
+        for file in self.files()? {
+            bundle += &conf::read_text(&file)?;
             bundle.push('\n');
         }
         if bundle.is_empty() {

@@ -1,13 +1,13 @@
 //! Converts listeners and their TLS settings.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _, UdpSocket};
-use std::path::PathBuf;
 
 use macula::config::ListenerKind;
 
 use super::access::{Access, Issuers, Passwords, SharedAccess};
 use super::add_on;
 use super::authorities::Authorities;
+use super::certificate::Certificate;
 use super::conf::{Directive, MosquittoConfig, Section};
 use super::conversion::{Conversion, quoted};
 use super::directives::is_opaque_restriction;
@@ -44,14 +44,9 @@ struct Listener {
     kind: ListenerKind,
     address: SocketAddr,
     certificate: Option<Certificate>,
+    authorities: Option<Authorities>,
     access: Access,
     rest: Section,
-}
-
-#[derive(PartialEq, Eq)]
-struct Certificate {
-    chain_file: PathBuf,
-    key_file: PathBuf,
 }
 
 pub(super) fn convert(
@@ -166,9 +161,7 @@ impl Listener {
             (Err(_), None) => return Ok(None),
         };
         let certificate = match (section.take("certfile"), section.take("keyfile")) {
-            (Some(chain), Some(key)) => {
-                Some(Certificate { chain_file: chain.path()?, key_file: key.path()? })
-            }
+            (Some(chain), Some(key)) => Some(Certificate::new(chain, &key)?),
             (Some(half), None) | (None, Some(half)) => {
                 return refuse(&half, "TLS needs `certfile` and `keyfile`");
             }
@@ -188,7 +181,7 @@ impl Listener {
         if let Some(required) = section.take("require_certificate")
             && required.flag()?
         {
-            let Some(authorities) = authorities.filter(|_| certificate.is_some()) else {
+            let Some(authorities) = authorities.clone().filter(|_| certificate.is_some()) else {
                 return refuse(&required, "client certificates need `certfile`, `keyfile` and `cafile`");
             };
             if is_named_by_subject && !is_named_by_identity && access.rules.acl_file.is_some() {
@@ -214,7 +207,15 @@ impl Listener {
             (true, false) => ListenerKind::MqttWebSocket,
             (true, true) => ListenerKind::MqttWebSocketTls,
         };
-        Ok(Some(Self { directive: binding.directive, kind, address, certificate, access, rest: section }))
+        Ok(Some(Self {
+            directive: binding.directive,
+            kind,
+            address,
+            certificate,
+            authorities,
+            access,
+            rest: section,
+        }))
     }
 
     fn is_websocket(&self) -> bool {
@@ -300,20 +301,24 @@ fn has_ipv6() -> bool {
     UdpSocket::bind((Ipv6Addr::LOCALHOST, 0)).is_ok()
 }
 
-/// Refers to the original TLS files, so that their renewal keeps working.
+/// Refers to the original TLS files where possible, so that their renewal keeps working.
 fn set_certificates(
     opened: &[Listener],
     access: &SharedAccess,
     conversion: &mut Conversion,
 ) -> Result<(), CliError> {
     if let Some(first) = opened.iter().find_map(|listener| listener.certificate.as_ref()) {
-        conversion.gateway.set_path("cert_file", Some(first.chain_file.as_path()));
+        let (same, others): (Vec<&Listener>, Vec<&Listener>) = opened
+            .iter()
+            .filter(|listener| listener.certificate.is_some())
+            .partition(|listener| listener.certificate.as_ref().is_some_and(|own| own.has_same_files(first)));
+        let authorities: Vec<&Authorities> =
+            same.iter().filter_map(|listener| listener.authorities.as_ref()).collect();
+        let chain_file = first.chain_file(&authorities, conversion)?;
+        conversion.gateway.set_path("cert_file", Some(chain_file.as_path()));
         conversion.gateway.set_path("key_file", Some(first.key_file.as_path()));
-        for listener in opened {
-            if listener.certificate.as_ref().is_some_and(|own| own != first) {
-                listener
-                    .note(format!("all TLS listeners present {}", first.chain_file.display()), conversion);
-            }
+        for listener in others {
+            listener.note(format!("all TLS listeners present {}", chain_file.display()), conversion);
         }
     }
     if let Some(Issuers { authorities, crl_file }) = &access.issuers {

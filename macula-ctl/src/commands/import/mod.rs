@@ -8,6 +8,7 @@ mod acl;
 mod add_on;
 mod authorities;
 mod bridges;
+mod certificate;
 mod conf;
 mod conversion;
 mod directives;

@@ -1,6 +1,7 @@
 //! Conversions of configurations that need no running node.
 
 use std::fs;
+use std::path::Path;
 
 use super::{config_text, convert, shell_word};
 use crate::error::CliError;
@@ -247,6 +248,46 @@ fn client_certificates_neither_replace_nor_admit_passwords() {
     assert_eq!(imported.value("client_ca_file"), Some("DIR/ca.pem"));
     assert_eq!(imported.value("client_crl_file"), Some("DIR/crl.pem"));
     assert_eq!(imported.file("users"), "");
+}
+
+#[test]
+fn certificate_chain_is_completed_from_the_authorities() {
+    let samples = Path::new(env!("CARGO_MANIFEST_DIR")).join("../macula-transport/src/credential/samples");
+    let [leaf, middle, root] = ["server.pem", "server-intermediate.pem", "server-root.pem"]
+        .map(|name| fs::read_to_string(samples.join(name)).unwrap());
+    let full = format!("{leaf}{middle}");
+    let bundle = format!("{root}{middle}");
+    let import_tls = |lines: &str, sibling: &str| {
+        let files = [
+            ("cert.pem", leaf.as_str()),
+            ("key.pem", ""),
+            ("chain.pem", bundle.as_str()),
+            ("root.pem", root.as_str()),
+            ("hashed/0123abcd.0", middle.as_str()),
+            ("fullchain.pem", sibling),
+        ];
+        import(&format!("listener 8883 0.0.0.0\ncertfile cert.pem\nkeyfile key.pem\n{lines}"), &files)
+    };
+
+    let imported = import_tls("cafile chain.pem\n", &full);
+    assert_eq!(imported.value("cert_file"), Some("DIR/fullchain.pem"));
+    imported.assert_note(":2: certfile", "Renewals must update");
+    for lines in ["cafile chain.pem\n", "capath hashed\n"] {
+        // This `fullchain.pem` begins with another certificate.
+        let imported = import_tls(lines, &bundle);
+        assert_eq!(imported.value("cert_file"), Some("DIR/server-chain.pem"), "{lines}");
+        assert_eq!(imported.file("server-chain.pem"), full, "{lines}");
+        imported.assert_note(":2: certfile", "At each renewal");
+    }
+    for (lines, expected) in [
+        ("cafile root.pem\n", "DIR/cert.pem"),
+        ("cafile chain.pem\ncertfile fullchain.pem\n", "DIR/fullchain.pem"),
+    ] {
+        let imported = import_tls(lines, &full);
+        assert_eq!(imported.value("cert_file"), Some(expected));
+        assert!(imported.notes.is_empty(), "{:#?}", imported.notes);
+    }
+    import_tls("cafile key.pem\n", "").assert_note(":2: certfile", "may be incomplete");
 }
 
 #[test]
