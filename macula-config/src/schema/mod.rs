@@ -642,6 +642,11 @@ schema! {
         /// receives only those. Otherwise the subscription is refused. See docs/POLICY.md.
         filter_subscriptions: bool = Kind::Flag, Some("true"), Change::Live;
 
+        /// Whether an MQTT subscription is acknowledged as granted although the policy allows its user none of its
+        /// topics, as in mosquitto. The gateway logs the denial and discards the subscription. It has no effect if
+        /// `filter_subscriptions` is false.
+        acknowledge_forbidden_subscriptions: bool = Kind::Flag, Some("false"), Change::Live;
+
         /// Maximum time for which the subscriptions and queued messages of a disconnected client are
         /// retained.
         session_expiry_max: Duration = duration(secs(1), secs(3_650 * 86_400)), Some("3650d"), Change::Live;

@@ -419,10 +419,10 @@ impl Client {
         self.next(0x40).get(2).is_none_or(|reason| *reason < 0x80)
     }
 
-    /// Subscribes at QoS 0. A refusal shows in that no message arrives.
+    /// Subscribes at QoS 0, which mosquitto grants whatever its ACL file says.
     fn subscribe(&mut self, filter: &str) {
         self.send(0x82, &[vec![0, 1, 0], field(filter), vec![0]].concat());
-        self.next(0x90);
+        assert_eq!(self.next(0x90).last(), Some(&0), "{filter}");
     }
 
     /// Returns the topic and payload of the next message.

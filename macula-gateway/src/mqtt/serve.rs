@@ -545,15 +545,21 @@ fn statistics_due(mut updates: Option<&mut Updates>) -> impl Future<Output = ()>
 
 async fn subscribe(hub: &Hub, client: &Client, attached: &Attached, wanted: Wanted) -> Result<(), Reason> {
     let pattern = wanted.pattern.clone();
-    attached.subscribe(wanted).await.map_err(|error| {
-        hub.client_log.refused_subscription(client, pattern.as_str(), &error);
-        match error {
-            SubscribeError::Forbidden(_) => Reason::NotAuthorized,
-            SubscribeError::Mesh(error) if is_forbidden(&error) => Reason::NotAuthorized,
-            SubscribeError::Full(_) | SubscribeError::Quota(_) => Reason::QuotaExceeded,
-            SubscribeError::Mesh(_) | SubscribeError::Displaced => Reason::Unspecified,
-        }
-    })
+    let Err(error) = attached.subscribe(wanted).await else { return Ok(()) };
+    hub.client_log.refused_subscription(client, pattern.as_str(), &error);
+    match error {
+        SubscribeError::Forbidden(_) if acknowledges_forbidden_subscriptions(hub) => Ok(()),
+        SubscribeError::Forbidden(_) => Err(Reason::NotAuthorized),
+        SubscribeError::Mesh(error) if is_forbidden(&error) => Err(Reason::NotAuthorized),
+        SubscribeError::Full(_) | SubscribeError::Quota(_) => Err(Reason::QuotaExceeded),
+        SubscribeError::Mesh(_) | SubscribeError::Displaced => Err(Reason::Unspecified),
+    }
+}
+
+fn acknowledges_forbidden_subscriptions(hub: &Hub) -> bool {
+    let config = hub.node.operator().config();
+    // Without filtering, a partly allowed subscription is forbidden too, and its client would miss allowed messages.
+    config.gateway.acknowledge_forbidden_subscriptions && config.gateway.filter_subscriptions
 }
 
 async fn publish(

@@ -32,6 +32,8 @@ pub(super) fn convert(
         acl.policy()
     };
     conversion.policy_file = Some(conversion.add_file("policy.toml", policy.text(), false));
+    // Mosquitto applies an ACL file to messages only, and some clients treat a refused subscription as an error.
+    conversion.gateway.set("acknowledge_forbidden_subscriptions", true);
     Ok(())
 }
 

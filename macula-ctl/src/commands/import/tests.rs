@@ -327,6 +327,13 @@ subscribe = ["+/#"]
 }
 
 #[test]
+fn forbidden_subscriptions_are_acknowledged_if_there_is_an_acl_file() {
+    let key = "acknowledge_forbidden_subscriptions";
+    assert_eq!(import_acl("topic write tele/#\n").value(key), Some("true"));
+    assert_eq!(import("password_file passwd\n", &[]).value(key), None);
+}
+
+#[test]
 fn narrowed_acl_rules_are_reported() {
     let imported = import_acl(
         "pattern read a/#\npattern deny a/b\npattern write dev-%c\npattern write by-%u\n\

@@ -43,6 +43,24 @@ async fn a_broad_subscription_gets_only_the_allowed_live_and_retained_messages()
 }
 
 #[tokio::test]
+async fn a_forbidden_subscription_can_be_acknowledged_without_taking_effect() {
+    let gateway =
+        Gateway::start(builder(DEVICES).set("gateway.acknowledge_forbidden_subscriptions", "true")).await;
+    gateway.node.publish_retained(Publish::new("jobs.a.old", "x").unwrap()).await.unwrap();
+    let mut b = Connect::new("b").to(&gateway).await;
+    for filter in ["jobs/a/#", "$share/workers/jobs/a/#", "$SYS/#", "jobs/b/#"] {
+        assert_eq!(b.try_subscribe(filter).await, GRANTED, "{filter}");
+    }
+    let published = gateway.node.publish("jobs.a.new", "x").await.unwrap();
+    assert_eq!(published.local, 0, "the gateway has not subscribed");
+    publish(&gateway, "jobs.b.new").await;
+    assert_eq!(b.topic().await, "jobs/b/new");
+
+    gateway.set("gateway.filter_subscriptions", "false").await;
+    assert_eq!(b.try_subscribe("jobs/#").await, NOT_AUTHORIZED);
+}
+
+#[tokio::test]
 async fn a_stored_session_keeps_its_client_id_and_queues_only_allowed_messages() {
     let directory = tempfile::tempdir().unwrap();
     let start = || Gateway::start(builder(DEVICES).data_dir(directory.path()));
