@@ -223,7 +223,8 @@ impl<T: Transport> SharedState<T> {
     /// Writes a sealed value, unless the register has a later one.
     ///
     /// Returns the number of replicas that have stored it: all live ones, or fewer if some did not
-    /// acknowledge in time.
+    /// acknowledge in time. Replicas that are [silent](Transport::silent_for) count as failed, so that a site
+    /// without an uplink does not wait for them. If all are, this node's disk counts as the only replica.
     ///
     /// # Errors
     /// - [`StateError::NotInRealm`] if this node is not in the realm.
@@ -249,7 +250,7 @@ impl<T: Transport> SharedState<T> {
         };
         let copied = async {
             match write.copies {
-                Some(copies) => realm_state.until_copied(copies).await,
+                Some(copies) => self.until_copied(realm_state, copies).await,
                 None => (0, 0),
             }
         };
@@ -310,19 +311,16 @@ impl<T: Transport> SharedState<T> {
         }
         Ok((values, failed))
     }
-}
 
-impl RealmState {
-    /// Waits for all other replicas to acknowledge an update. Returns how many did, and how many were
-    /// expected to.
-    async fn until_copied(&self, id: WriteId) -> (usize, usize) {
-        let mut activity = self.activity.subscribe();
-        let copies = || self.replica.lock().copies(id);
-        let is_open = |(copies, possible)| copies < possible;
-        let over = async { while is_open(copies()) && activity.changed().await.is_ok() {} };
-        let _ = timeout(SEAL_TIMEOUT, over).await;
-        let copies = copies();
-        self.replica.lock().forget_copies(id);
-        copies
+    /// Waits for all other replicas to acknowledge an update, except for silent ones. Returns how many did, and
+    /// how many were expected to.
+    async fn until_copied(&self, realm_state: &RealmState, id: WriteId) -> (usize, usize) {
+        let awaited = || realm_state.replica.lock().awaited_replicas(id);
+        let is_over = realm_state.wait_until(SEAL_TIMEOUT, || self.are_silent(&awaited())).await;
+        let mut replica = realm_state.replica.lock();
+        let (copies, possible) = replica.copies(id);
+        replica.forget_copies(id);
+        // Only a node with a disk can stand in for silent replicas.
+        (copies, if is_over && self.inner.store.is_durable() { copies } else { possible })
     }
 }

@@ -282,7 +282,7 @@ impl<T: Transport> SharedState<T> {
     /// exist yet is empty.
     ///
     /// Waits until this node has caught up with the object's replicas. If they are unreachable, it returns
-    /// after two seconds with the local state.
+    /// the local state within two seconds.
     ///
     /// # Errors
     /// [`StateError::NotInRealm`], [`StateError::Forbidden`], or [`StateError::Edit`] for [`Kind::Sealed`].
@@ -297,17 +297,28 @@ impl<T: Transport> SharedState<T> {
 
     pub(super) async fn open_any(&self, realm: &Realm, id: ObjectId) -> Result<SharedObject<T>> {
         let realm_state = self.realm_state(realm)?;
-        let mut activity = realm_state.activity.subscribe();
         self.update_placement(realm, realm_state);
         realm_state.replica.lock().open(self.inner.now(), &id);
         let object =
             SharedObject { state: self.clone(), realm: realm.clone(), id, permit: Permit::default() };
         self.inner.to_send.notify_one();
-        let known = async {
-            while !realm_state.replica.lock().is_caught_up(&object.id) && activity.changed().await.is_ok() {}
+        let is_over = || {
+            let replica = realm_state.replica.lock();
+            if replica.is_caught_up(&object.id) {
+                return true;
+            }
+            let others = replica.placement.others(object.id.shard()).to_vec();
+            drop(replica);
+            self.are_silent(&others)
         };
-        let _ = timeout(OPEN_TIMEOUT, known).await;
+        realm_state.wait_until(OPEN_TIMEOUT, is_over).await;
         Ok(object)
+    }
+
+    /// Returns whether none of `nodes` acknowledges packets. The transport notices that long before the failure
+    /// detector does.
+    pub(super) fn are_silent(&self, nodes: &[NodeId]) -> bool {
+        nodes.iter().all(|node| self.inner.transport.silent_for(node).is_some())
     }
 
     /// Returns whether a realm's regular replicas are out of reach, so that any read may be incomplete.
@@ -426,6 +437,13 @@ impl RealmState {
             }
         }
         members.into_iter().map(|(replica_node, _)| replica_node).collect()
+    }
+
+    /// Waits up to `within` for a condition, which is checked after each incoming message and each tick. Returns
+    /// whether it was met.
+    pub(super) async fn wait_until(&self, within: Duration, condition: impl Fn() -> bool) -> bool {
+        let mut activity = self.activity.subscribe();
+        timeout(within, async { while !condition() && activity.changed().await.is_ok() {} }).await.is_ok()
     }
 
     pub(super) fn notify_watchers(&self) {
@@ -579,13 +597,12 @@ impl<T: Transport> SharedObject<T> {
             && self.realm_state().replica.lock().is_confirmed(&self.id)
     }
 
-    /// Returns whether the nodes that would send this object's updates have stopped acknowledging. The
-    /// transport notices that long before the failure detector does.
+    /// Returns whether the nodes that would send this object's updates have stopped acknowledging.
     fn are_sources_silent(&self) -> bool {
         let transport = &self.state.inner.transport;
         let mut sources = self.realm_state().replica.lock().sources_of(&self.id);
         sources.retain(|node| transport.is_connected(node));
-        !sources.is_empty() && sources.iter().all(|node| transport.silent_for(node).is_some())
+        !sources.is_empty() && self.state.are_silent(&sources)
     }
 
     /// Returns a receiver that is notified of each local or remote change.
@@ -604,11 +621,9 @@ impl AckGuard<'_> {
     /// Waits until `wanted` other replicas have acknowledged the update, or until no more acknowledgements
     /// can arrive.
     async fn until(&self, wanted: usize) -> Result<()> {
-        let mut activity = self.realm_state.activity.subscribe();
         let copies = || self.realm_state.replica.lock().copies(self.id);
-        let is_open = |(copies, possible): (usize, usize)| copies < wanted.min(possible);
-        let over = async { while is_open(copies()) && activity.changed().await.is_ok() {} };
-        let _ = timeout(ACK_TIMEOUT, over).await;
+        let is_over = |(copies, possible): (usize, usize)| copies >= wanted.min(possible);
+        self.realm_state.wait_until(ACK_TIMEOUT, || is_over(copies())).await;
         let (copies, _) = copies();
         let refusal = StateError::Copies { copies, wanted, waited: ACK_TIMEOUT };
         if copies >= wanted { Ok(()) } else { Err(refusal) }

@@ -219,6 +219,25 @@ async fn read_is_incomplete_while_the_replicas_are_silent() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn sealed_values_do_not_wait_for_silent_replicas() {
+    let realm = Realm::default();
+    let name = "door".parse().unwrap();
+    // Two of the nodes are not replicas of the value.
+    for at in 0..7 {
+        let mesh = Mesh::new(7).await;
+        let others: Vec<_> = (0..7).filter(|other| *other != at).map(|other| mesh.id(other)).collect();
+        mesh.network.partition_sides(&[mesh.id(at)], &others);
+        sleep(Duration::from_secs(2)).await;
+        let node = mesh.node(at);
+        let written = Written { at: node.inner.now().unix, by: mesh.id(at), number: 1, until: None };
+        let begun = Instant::now();
+        assert_eq!(node.sealed(&realm, &name).await.unwrap().0, None);
+        assert_eq!(node.seal(&realm, &name, "open".into(), written).await.unwrap(), 1, "node {at}");
+        assert!(begun.elapsed() < Duration::from_millis(100), "node {at}: {:?}", begun.elapsed());
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn acknowledged_update_survives_power_loss() {
     let mut mesh = Mesh::new(1).await;
     for count in 1..=10 {

@@ -84,6 +84,13 @@ impl Replica {
         (copied.at.len(), copied.requested.keys().filter(may_come).count())
     }
 
+    /// Returns the live replicas that have not acknowledged an update yet.
+    pub(super) fn awaited_replicas(&self, id: WriteId) -> Vec<NodeId> {
+        let Some(copied) = self.copies.waited.get(&id) else { return Vec::new() };
+        let is_awaited = |node: &&NodeId| !copied.at.contains(*node) && self.placement.is_live(node);
+        copied.requested.keys().filter(is_awaited).copied().collect()
+    }
+
     /// Returns the number of other durable replicas of an object.
     pub(crate) fn copies_max(&self, id: &ObjectId) -> usize {
         self.placement.others(id.shard()).iter().filter(|node| self.placement.is_durable(node)).count()
