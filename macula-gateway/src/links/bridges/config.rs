@@ -11,11 +11,12 @@ use rustls::pki_types::CertificateDer;
 use rustls::sign::SingleCertAndKey;
 use rustls::{ClientConfig, RootCertStore};
 
-use super::mapping::{Mapping, Mappings, is_portable, mesh_name};
+use super::mapping::{Mapping, Mappings, mesh_name};
 use crate::links::accept::NAMES_MAX;
 use crate::links::file::{Entry, ParseError, REALM, Values, parse_authority, read_password};
 use crate::links::tls;
 use crate::mqtt::codec::Version;
+use crate::mqtt::topics::is_portable;
 
 const KEEP_ALIVE: Duration = Duration::from_secs(60);
 

@@ -3,13 +3,13 @@
 use bytes::Bytes;
 use macula::pubsub::{MESSAGE_ID, Payload};
 
-use super::mapping::{Mappings, is_portable, mesh_name};
+use super::mapping::{Mappings, mesh_name};
 use super::sender::Publication;
 use crate::links::frame::{Header, LinkMessage};
 use crate::links::path;
 use crate::mqtt::codec::Publish;
 use crate::mqtt::payload::{CORRELATION_DATA, expires, payload, put_properties};
-use crate::mqtt::topics;
+use crate::mqtt::topics::{self, is_portable};
 use crate::router::{QUALITY, is_shown};
 use crate::session::Quality;
 

@@ -6,7 +6,7 @@ use toml::Spanned;
 use toml::de::DeValue;
 
 use crate::links::file::{ParseError, unknown_key};
-use crate::mqtt::topics::{self, TopicError};
+use crate::mqtt::topics::{self, TopicError, is_portable};
 use crate::session::Quality;
 
 const KEYS: [&str; 5] = ["filter", "direction", "qos", "prefix", "prefix_there"];
@@ -157,13 +157,6 @@ impl Side {
 /// Converts an MQTT topic to a mesh name.
 pub(super) fn mesh_name(topic: &str) -> Result<Name, &'static str> {
     topics::name(topic).map_err(explain)
-}
-
-/// Returns whether `text` lacks control characters and noncharacters, on which a broker may close the
-/// connection (section 1.5.4 of MQTT 5).
-pub(super) fn is_portable(text: &str) -> bool {
-    let is_noncharacter = |c: char| matches!(c, '\u{FDD0}'..='\u{FDEF}') || u32::from(c) & 0xFFFE == 0xFFFE;
-    !text.chars().any(|c| c.is_control() || is_noncharacter(c))
 }
 
 fn explain(error: TopicError) -> &'static str {

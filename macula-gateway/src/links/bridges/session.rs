@@ -13,7 +13,7 @@ use super::config::Bridge;
 use super::connection::{Connection, violation};
 use super::convert;
 use super::echoes::Echoes;
-use super::mapping::{is_portable, mesh_name};
+use super::mapping::mesh_name;
 use super::receiver::Receiver;
 use super::sender::{IN_FLIGHT_MAX, Outcome, Publication, Sender, TEMPORARY};
 use super::state::{self, UP};
@@ -24,6 +24,7 @@ use crate::links::endpoint::{LinkContext, LinkEndpoint};
 use crate::links::frame::{Hello, LinkMessage};
 use crate::mqtt::codec::client::{BridgedFilter, BrokerPacket, describe};
 use crate::mqtt::codec::{Fault, Frame, Outbox, Publish};
+use crate::mqtt::topics::is_portable;
 use crate::session::Quality;
 
 /// Maximum number of characters of a topic to log.
