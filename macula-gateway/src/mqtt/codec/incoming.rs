@@ -133,10 +133,10 @@ impl<'a> Incoming<'a> {
         let packet = match kind {
             1 => Self::Connect(Box::new(Connect::read(frame)?)),
             3 => return Ok(Self::Publish(Box::new(Publish::read(frame, version)?))),
-            4 => Self::Puback(Acknowledgement::read(&mut fields, version)?),
-            5 => Self::Pubrec(Acknowledgement::read(&mut fields, version)?),
-            6 => Self::Pubrel(Acknowledgement::read(&mut fields, version)?),
-            7 => Self::Pubcomp(Acknowledgement::read(&mut fields, version)?),
+            4 => Self::Puback(Acknowledgement::read(&mut fields, version, RECEIPT_CODES)?),
+            5 => Self::Pubrec(Acknowledgement::read(&mut fields, version, RECEIPT_CODES)?),
+            6 => Self::Pubrel(Acknowledgement::read(&mut fields, version, RELEASE_CODES)?),
+            7 => Self::Pubcomp(Acknowledgement::read(&mut fields, version, RELEASE_CODES)?),
             8 => Self::Subscribe(Subscribe::read(&mut fields, version)?),
             10 => Self::Unsubscribe(Unsubscribe::read(&mut fields, version)?),
             12 => Self::Ping,
@@ -247,14 +247,23 @@ impl<'a> Publish<'a> {
     }
 }
 
+/// The Reason Codes of PUBACK and PUBREC (sections 3.4.2.1 and 3.5.2.1).
+const RECEIPT_CODES: &[u8] = &[0x00, 0x10, 0x80, 0x83, 0x87, 0x90, 0x91, 0x97, 0x99];
+
+/// The Reason Codes of PUBREL and PUBCOMP (sections 3.6.2.1 and 3.7.2.1).
+const RELEASE_CODES: &[u8] = &[0x00, 0x92];
+
 impl Acknowledgement {
-    fn read(fields: &mut Fields<'_>, version: Version) -> Result<Self, Fault> {
+    fn read(fields: &mut Fields<'_>, version: Version, valid_codes: &[u8]) -> Result<Self, Fault> {
         let packet_id = fields.packet_id()?;
-        let is_refusal = version == Version::V5 && !fields.is_empty() && fields.u8()? >= 0x80;
+        let code = if version == Version::V5 && !fields.is_empty() { fields.u8()? } else { 0 };
         if version == Version::V5 && !fields.is_empty() {
             Properties::read(fields, allowed::ACKNOWLEDGEMENT)?;
         }
-        Ok(Self { packet_id, is_refusal })
+        if !valid_codes.contains(&code) {
+            return Err(Fault::protocol("reason code is not allowed in this packet type"));
+        }
+        Ok(Self { packet_id, is_refusal: code >= 0x80 })
     }
 }
 

@@ -22,7 +22,6 @@ pub(crate) enum Reason {
     SessionTakenOver = 0x8E,
     FilterInvalid = 0x8F,
     TopicInvalid = 0x90,
-    PacketIdNotFound = 0x92,
     TopicAliasInvalid = 0x94,
     PacketTooLarge = 0x95,
     QuotaExceeded = 0x97,

@@ -111,6 +111,23 @@ fn specification_violations_are_rejected() {
 }
 
 #[test]
+fn acknowledgements_accept_only_their_own_reason_codes() {
+    for (first, valid, invalid) in [
+        (0x40, [0x10, 0x99], [0x01, 0x92]),
+        (0x50, [0x00, 0x80], [0x81, 0xFF]),
+        (0x62, [0x00, 0x92], [0x10, 0x80]),
+        (0x70, [0x00, 0x92], [0x20, 0x80]),
+    ] {
+        let read = |code: u8| {
+            let frame = frame(&[first, 3, 0, 1, code]).unwrap();
+            Incoming::read(&frame, Version::V5).map(drop).map_err(|fault| fault.reason)
+        };
+        assert_eq!(valid.map(read), [Ok(()); 2], "{first:#x}");
+        assert_eq!(invalid.map(read), [Err(Reason::Protocol); 2], "{first:#x}");
+    }
+}
+
+#[test]
 fn oversized_publish_is_truncated_and_next_packet_is_decoded() {
     let long = written(&PublishPacket::new_v311("a", vec![7; 5_000], QoS::AtLeastOnce).with_packet_id(9));
     let mut framer = Framer::default();

@@ -263,10 +263,13 @@ impl Machine {
         }
     }
 
-    /// Handles PUBREC.
+    /// Handles PUBREC. An unknown identifier is released because it may stem from an earlier connection, but a
+    /// refusal ends the exchange without PUBREL (section 4.3.3).
     fn handle_pubrec(&mut self, of: Acknowledgement, out: &mut Outbox) -> Result<Option<Request>, Fault> {
         let Some(sent) = self.sent.get_mut(&of.packet_id) else {
-            out.answer(self.version, Answer::Pubrel, of.packet_id, Reason::PacketIdNotFound);
+            if !of.is_refusal {
+                self.received(of.packet_id, out);
+            }
             return Ok(None);
         };
         let number = sent.number;

@@ -162,6 +162,17 @@ fn delivery_acknowledgements_must_follow_the_qos_flow() {
 }
 
 #[test]
+fn unknown_pubrec_is_released_unless_it_is_a_refusal() {
+    let mut client = Client::new(CONNECT_5, &[]);
+    for (body, expected) in
+        [(&b"\0\x07"[..], &b"\x62\x02\0\x07"[..]), (b"\0\x07\x10", b"\x62\x02\0\x07"), (b"\0\x07\x80", b"")]
+    {
+        assert!(matches!(client.sends(0x50, body), Ok(None)), "{body:x?}");
+        assert_eq!(&client.reads()[..], expected, "{body:x?}");
+    }
+}
+
+#[test]
 fn pubrel_is_resent_after_reconnect() {
     let mut client = Client::new(CONNECT_311, &[3, 65_540]);
     client.machine.resume(&mut client.out);
