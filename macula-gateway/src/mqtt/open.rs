@@ -17,8 +17,8 @@ use crate::listen::Peer;
 use crate::metrics::Protocol;
 use crate::session::{AttachError, Promise, SessionName, SessionOptions};
 
-/// The first byte of a CONNECT.
-const CONNECT: u8 = 0x10;
+/// The packet type of CONNECT.
+const CONNECT: u8 = 1;
 
 /// Maximum size of a CONNECT, which is read before authentication.
 const CONNECT_BYTES_MAX: usize = 256 * 1024;

@@ -94,9 +94,9 @@ impl Transport {
         })
     }
 
-    /// Returns `false` if the next packet is known to start with a byte other than `first`.
-    pub(super) fn may_begin_with(&self, first: u8) -> bool {
-        self.pending.first().is_none_or(|found| *found == first)
+    /// Returns `false` if the next packet is known to have a type other than `kind`.
+    pub(super) fn may_begin_with(&self, kind: u8) -> bool {
+        self.pending.first().is_none_or(|first| *first >> 4 == kind)
     }
 
     /// Writes and flushes all pending output.

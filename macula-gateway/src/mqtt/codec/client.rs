@@ -9,7 +9,6 @@ use crate::session::Quality;
 /// Identifiers of the properties that only servers send (section 3.2.2.3).
 const SERVER_KEEP_ALIVE: u8 = 0x13;
 const RESPONSE_INFORMATION: u8 = 0x1A;
-const SERVER_REFERENCE: u8 = 0x1C;
 const MAXIMUM_QOS: u8 = 0x24;
 const RETAIN_AVAILABLE: u8 = 0x25;
 const WILDCARDS_AVAILABLE: u8 = 0x28;
@@ -182,7 +181,7 @@ fn skip_property(property: u8, block: &mut Fields<'_>) -> Result<(), Fault> {
         | id::AUTHENTICATION_METHOD
         | id::AUTHENTICATION_DATA
         | RESPONSE_INFORMATION
-        | SERVER_REFERENCE => block.binary(),
+        | id::SERVER_REFERENCE => block.binary(),
         id::USER => block.binary().and_then(|_| block.binary()),
         _ => Err(Fault::malformed("unknown property")),
     };

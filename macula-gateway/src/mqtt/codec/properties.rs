@@ -41,6 +41,7 @@ pub(crate) mod id {
     pub(crate) const REQUEST_PROBLEM_INFORMATION: u8 = 0x17;
     pub(crate) const WILL_DELAY: u8 = 0x18;
     pub(crate) const REQUEST_RESPONSE_INFORMATION: u8 = 0x19;
+    pub(crate) const SERVER_REFERENCE: u8 = 0x1C;
     pub(crate) const REASON_STRING: u8 = 0x1F;
     pub(crate) const RECEIVE_MAXIMUM: u8 = 0x21;
     pub(crate) const TOPIC_ALIAS_MAXIMUM: u8 = 0x22;
@@ -70,7 +71,7 @@ pub(super) mod allowed {
     pub(crate) const ACKNOWLEDGEMENT: &[u8] = &[REASON_STRING];
     pub(crate) const SUBSCRIBE: &[u8] = &[SUBSCRIPTION_ID];
     pub(crate) const UNSUBSCRIBE: &[u8] = &[];
-    pub(crate) const DISCONNECT: &[u8] = &[SESSION_EXPIRY, REASON_STRING];
+    pub(crate) const DISCONNECT: &[u8] = &[SESSION_EXPIRY, SERVER_REFERENCE, REASON_STRING];
 }
 
 impl<'a> Properties<'a> {
@@ -120,7 +121,7 @@ impl<'a> Properties<'a> {
                 flag(block)?;
             }
             id::WILL_DELAY => self.will_delay = block.u32()?,
-            id::REASON_STRING => {
+            id::SERVER_REFERENCE | id::REASON_STRING => {
                 block.text()?;
             }
             id::RECEIVE_MAXIMUM => self.receive_maximum = Some(positive(block.u16()?)?),

@@ -64,6 +64,19 @@ fn each_version_is_recognised() {
 }
 
 #[test]
+fn only_mqtt_31_ignores_the_fixed_header_flags_of_connect() {
+    for (bytes, is_valid) in [
+        (&b"\x14\x0F\0\x06MQIsdp\x03\x02\0\x3C\0\x01c"[..], true),
+        (b"\x24\x0F\0\x06MQIsdp\x03\x02\0\x3C\0\x01c", false),
+        (b"\x14\x0D\0\x04MQTT\x04\x02\0\x3C\0\x01c", false),
+        // The start of a TLS handshake.
+        (b"\x16\x03\x01\x02\0", false),
+    ] {
+        assert_eq!(Connect::read(&frame(bytes).unwrap()).is_ok(), is_valid, "{bytes:x?}");
+    }
+}
+
+#[test]
 fn connect_with_all_fields_is_decoded() {
     let mut will = WillMessage::new("gone", b"bye".to_vec()).with_qos(QoS::AtLeastOnce).with_retain(true);
     will.properties.will_delay_interval = Some(7);

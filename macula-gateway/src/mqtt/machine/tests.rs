@@ -223,6 +223,7 @@ fn disconnect_reason_decides_whether_will_is_published() {
     let leaves =
         |request| matches!(request, Ok(Some(Request::Leave { with_will: false, session_expiry: None })));
     assert!(leaves(client.sends(0xE0, &[])));
+    assert!(leaves(client.sends(0xE0, b"\0\x04\x1C\0\x01s")), "with a server reference");
     assert!(matches!(client.sends(0xE0, &[4]), Ok(Some(Request::Leave { with_will: true, .. }))));
     assert_eq!(client.breaks(0xE0, &[0, 5, 0x11, 0, 0, 0, 9]), Reason::Protocol);
 }
