@@ -5,7 +5,7 @@ use macula::pubsub::Pattern;
 use macula_proto::spelling::push_level;
 pub(crate) use macula_proto::spelling::to_mqtt as topic;
 
-use super::codec::{Fault, Reason};
+use super::codec::Fault;
 
 /// A parsed Topic Filter.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,10 +38,7 @@ pub(crate) fn name(topic: &str) -> Result<Name, TopicError> {
         return Err(TopicError::Malformed(Fault::protocol("topic name is empty")));
     }
     if topic.contains(['+', '#']) {
-        return Err(TopicError::Malformed(Fault {
-            reason: Reason::TopicInvalid,
-            why: "topic name contains a wildcard",
-        }));
+        return Err(TopicError::malformed("topic name contains a wildcard"));
     }
     let mut name = String::with_capacity(topic.len() + 1);
     for level in topic.split('/') {
@@ -63,13 +60,13 @@ pub(crate) fn is_portable(text: &str) -> bool {
 pub(crate) fn filter(filter: &str) -> Result<Filter<'_>, TopicError> {
     let (group, filter) = match filter.strip_prefix("$share/") {
         Some(shared) => match shared.split_once('/') {
-            Some((group, filter)) if !group.is_empty() && !group.contains(['+', '#']) => {
-                (Some(group), filter)
+            Some((group, _)) if group.contains(['+', '#']) => {
+                return Err(TopicError::malformed("share name contains a wildcard"));
             }
+            Some((group, filter)) if !group.is_empty() && !filter.is_empty() => (Some(group), filter),
             _ => {
-                return Err(TopicError::malformed(
-                    "a shared subscription must have the form `$share/GROUP/FILTER`",
-                ));
+                let why = "a shared subscription must have the form `$share/GROUP/FILTER`";
+                return Err(TopicError::Malformed(Fault::protocol(why)));
             }
         },
         None => (None, filter),

@@ -32,11 +32,14 @@ impl<'a> Fields<'a> {
         Ok(u32::from_be_bytes([bytes[0], bytes[1], bytes[2], bytes[3]]))
     }
 
-    /// Reads a Variable Byte Integer.
+    /// Reads a Variable Byte Integer, which must have its shortest encoding (section 1.5.5).
     pub(super) fn variable(&mut self) -> Result<u32, Fault> {
         let mut number = 0;
         for at in 0..4 {
             let byte = self.u8()?;
+            if at > 0 && byte == 0 {
+                return Err(Fault::malformed("variable byte integer has a redundant byte"));
+            }
             number |= u32::from(byte & 0x7F) << (7 * at);
             if byte & 0x80 == 0 {
                 return Ok(number);

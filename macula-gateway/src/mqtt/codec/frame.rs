@@ -30,15 +30,20 @@ pub(crate) struct Framer {
     skipped: usize,
 }
 
+const RESERVED: u8 = 0;
 const PUBLISH: u8 = 3;
 
 impl Framer {
     /// Removes the next complete packet from `pending`. Never allocates based on the declared length.
     ///
     /// # Errors
-    /// Fails if the Remaining Length is malformed, or exceeds `bytes_max` in a packet other than PUBLISH.
+    /// Fails if the packet type is reserved, or if the Remaining Length is malformed or exceeds `bytes_max` in a
+    /// packet other than PUBLISH.
     pub(crate) fn next(&mut self, pending: &mut BytesMut, bytes_max: usize) -> Result<Option<Frame>, Fault> {
         self.skip(pending);
+        if pending.first().is_some_and(|first| *first >> 4 == RESERVED) {
+            return Err(Fault::protocol("packet type 0 is reserved"));
+        }
         let Some((header, length)) = header(pending)? else { return Ok(None) };
         let first = pending[0];
         let is_cut = length > bytes_max;

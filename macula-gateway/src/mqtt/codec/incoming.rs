@@ -126,7 +126,8 @@ impl<'a> Incoming<'a> {
         let flags = frame.first & 0x0F;
         // MQTT 3.1 allows the DUP flag on any packet.
         let expected = if matches!(kind, 6 | 8 | 10) { 0b0010 } else { 0 };
-        if kind != 3 && flags != expected && version != Version::V31 {
+        // Like mosquitto, report CONNACK, PINGRESP and AUTH as unexpected whatever their flags.
+        if !matches!(kind, 2 | 3 | 13 | 15) && flags != expected && version != Version::V31 {
             return Err(Fault::malformed("reserved flags are set"));
         }
         let mut fields = Fields(&frame.body);
@@ -243,6 +244,9 @@ impl<'a> Publish<'a> {
         let topic = fields.text()?;
         let packet_id = if qos == Quality::AtMostOnce { 0 } else { fields.packet_id()? };
         let properties = version.properties(&mut fields, allowed::PUBLISH)?;
+        if properties.subscription_id.is_some() {
+            return Err(Fault::protocol("PUBLISH from a client has a subscription identifier"));
+        }
         let payload = frame.body.slice_ref(fields.0);
         let retain = frame.first & 1 != 0;
         Ok(Self { topic, payload, is_cut: frame.is_cut, is_repeated, qos, retain, packet_id, properties })
@@ -271,7 +275,7 @@ impl Acknowledgement {
 
 impl<'a> Subscribe<'a> {
     fn read(fields: &mut Fields<'a>, version: Version) -> Result<Self, Fault> {
-        let packet_id = fields.packet_id()?;
+        let packet_id = fields.packet_id().map_err(Fault::into_malformed)?;
         let identifier = version.properties(fields, allowed::SUBSCRIBE)?.subscription_id;
         let mut filters = Vec::new();
         while !fields.is_empty() {
@@ -295,17 +299,18 @@ impl<'a> SubscriptionRequest<'a> {
             0 => RetainHandling::Always,
             1 => RetainHandling::IfNew,
             2 => RetainHandling::Never,
-            _ => return Err(Fault::malformed("unknown retain handling")),
+            _ => return Err(Fault::protocol("unknown retain handling")),
         };
         let no_local = options & 0b100 != 0;
         let retain_as_published = options & 0b1000 != 0;
-        Ok(Self { filter, qos: qos_of(options)?, no_local, retain_as_published, retained })
+        let qos = qos_of(options).map_err(|fault| Fault::protocol(fault.why))?;
+        Ok(Self { filter, qos, no_local, retain_as_published, retained })
     }
 }
 
 impl<'a> Unsubscribe<'a> {
     fn read(fields: &mut Fields<'a>, version: Version) -> Result<Self, Fault> {
-        let packet_id = fields.packet_id()?;
+        let packet_id = fields.packet_id().map_err(Fault::into_malformed)?;
         version.properties(fields, allowed::UNSUBSCRIBE)?;
         let mut filters = Vec::new();
         while !fields.is_empty() {

@@ -66,8 +66,15 @@ pub(super) mod allowed {
     ];
     pub(crate) const WILL: &[u8] =
         &[PAYLOAD_FORMAT, MESSAGE_EXPIRY, CONTENT_TYPE, RESPONSE_TOPIC, CORRELATION_DATA, WILL_DELAY];
-    pub(crate) const PUBLISH: &[u8] =
-        &[PAYLOAD_FORMAT, MESSAGE_EXPIRY, CONTENT_TYPE, RESPONSE_TOPIC, CORRELATION_DATA, TOPIC_ALIAS];
+    pub(crate) const PUBLISH: &[u8] = &[
+        PAYLOAD_FORMAT,
+        MESSAGE_EXPIRY,
+        CONTENT_TYPE,
+        RESPONSE_TOPIC,
+        CORRELATION_DATA,
+        SUBSCRIPTION_ID,
+        TOPIC_ALIAS,
+    ];
     pub(crate) const ACKNOWLEDGEMENT: &[u8] = &[REASON_STRING];
     pub(crate) const SUBSCRIBE: &[u8] = &[SUBSCRIPTION_ID];
     pub(crate) const UNSUBSCRIBE: &[u8] = &[];

@@ -66,4 +66,9 @@ impl Fault {
     pub(crate) const fn protocol(why: &'static str) -> Self {
         Self { reason: Reason::Protocol, why }
     }
+
+    /// Reports the error as a Malformed Packet, for the cases in which mosquitto does so.
+    pub(super) const fn into_malformed(self) -> Self {
+        Self::malformed(self.why)
+    }
 }

@@ -112,14 +112,32 @@ fn specification_violations_are_rejected() {
         (&[0x30, 8, 0, 1, b'a', 4, 0x01, 0, 0x01, 0], Reason::Protocol),
         (&[0x82, 9, 0, 1, 2, 0x0B, 0, 0, 1, b'a', 0], Reason::Protocol),
         // Invalid subscription options, invalid flags, no filter, and a server-only packet.
-        (&[0x82, 7, 0, 1, 0, 0, 1, b'a', 0x30], Reason::Malformed),
+        (&[0x82, 7, 0, 1, 0, 0, 1, b'a', 0x30], Reason::Protocol),
+        (&[0x82, 7, 0, 1, 0, 0, 1, b'a', 0x03], Reason::Protocol),
         (&[0x82, 7, 0, 1, 0, 0, 1, b'a', 0xC0], Reason::Malformed),
         (&[0x80, 7, 0, 1, 0, 0, 1, b'a', 0], Reason::Malformed),
         (&[0x82, 3, 0, 1, 0], Reason::Protocol),
         (&[0xD0, 0], Reason::Protocol),
         (&[0xC0, 1, 0], Reason::Malformed),
+        // CONNACK, PINGRESP and SUBACK with invalid flags.
+        (&[0x21, 3, 0, 0, 0], Reason::Protocol),
+        (&[0xD8, 0], Reason::Protocol),
+        (&[0x91, 3, 0, 1, 0], Reason::Malformed),
+        // A Property Length of 0 in two bytes.
+        (&[0x30, 5, 0, 1, b'a', 0x80, 0], Reason::Malformed),
+        // Packet Identifier 0 in SUBSCRIBE and UNSUBSCRIBE, and a Subscription Identifier in PUBLISH.
+        (&[0x82, 7, 0, 0, 0, 0, 1, b'a', 0], Reason::Malformed),
+        (&[0xA2, 6, 0, 0, 0, 0, 1, b'a'], Reason::Malformed),
+        (&[0x30, 6, 0, 1, b'a', 2, 0x0B, 1], Reason::Protocol),
     ] {
         assert_eq!(reason(bytes), expected, "{bytes:x?}");
+    }
+}
+
+#[test]
+fn reserved_packet_type_is_rejected_before_its_length_is_complete() {
+    for bytes in [&[0x00][..], &[0x0A, 0xC0], &[0x01, 0]] {
+        assert_eq!(frame(bytes).unwrap_err().reason, Reason::Protocol, "{bytes:x?}");
     }
 }
 

@@ -103,7 +103,7 @@ fn rejected_topics_do_not_close_the_connection() {
         &Destination::Procedure("a.b".parse().unwrap())
     );
     assert_eq!(destination(&client.publishes(0x30, b"\0\x09$answer/7\0")), &Destination::Caller(7));
-    assert_eq!(client.breaks(0x30, b"\0\x03a/#\0"), Reason::TopicInvalid);
+    assert_eq!(client.breaks(0x30, b"\0\x03a/#\0"), Reason::Malformed);
     assert_eq!(client.breaks(0x30, b"\0\0\0"), Reason::Protocol);
 }
 
@@ -252,6 +252,22 @@ fn filters_are_validated_individually() {
 }
 
 #[test]
+fn invalid_shared_subscriptions_close_the_connection() {
+    let mut client = Client::new(CONNECT_5, &[]);
+    for (filter, reason) in [
+        ("$share/g", Reason::Protocol),
+        ("$share/g/", Reason::Protocol),
+        ("$share//a", Reason::Protocol),
+        ("$share/+/a", Reason::Malformed),
+        ("$share/g/a#", Reason::Malformed),
+    ] {
+        let length = u8::try_from(filter.len()).unwrap();
+        let body = [&[0, 1, 0, 0, length][..], filter.as_bytes(), &[0]].concat();
+        assert_eq!(client.breaks(0x82, &body), reason, "{filter}");
+    }
+}
+
+#[test]
 fn connect_is_validated_before_authentication() {
     let reason = |body: &[u8]| {
         let frame = frame(0x10, body);
@@ -265,7 +281,7 @@ fn connect_is_validated_before_authentication() {
     assert_eq!(reason(b"\0\x04MQTT\x04\0\0\x0A\0\x01c"), Ok(Duration::MAX));
     assert_eq!(reason(b"\0\x04MQTT\x05\0\0\x0A\0\0\0"), Ok(Duration::ZERO));
     assert_eq!(reason(b"\0\x04MQTT\x05\0\0\x0A\x04\x15\0\x01x\0\0"), Err(Reason::BadAuthenticationMethod));
-    assert_eq!(reason(b"\0\x04MQTT\x04\x06\0\x0A\0\x01c\0\x01#\0\0"), Err(Reason::TopicInvalid));
+    assert_eq!(reason(b"\0\x04MQTT\x04\x06\0\x0A\0\x01c\0\x01#\0\0"), Err(Reason::Malformed));
     let will = |body: &[u8]| ConnectOptions::of(&Connect::read(&frame(0x10, body)).unwrap()).unwrap().will;
     assert!(will(b"\0\x04MQTT\x04\x06\0\x0A\0\x01c\0\x02$a\0\0").is_some());
     assert!(
