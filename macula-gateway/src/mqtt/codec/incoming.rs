@@ -164,7 +164,7 @@ impl<'a> Connect<'a> {
     /// Fails if it is not a valid CONNECT of a supported protocol version.
     pub(crate) fn read(frame: &'a Frame) -> Result<Self, Fault> {
         // MQTT 3.1 ignores the flags.
-        let ignored = if Connect::version(frame) == Version::V31 { 0x0F } else { 0 };
+        let ignored = if Self::version(frame) == Version::V31 { 0x0F } else { 0 };
         if frame.first & !ignored != 0x10 {
             return Err(Fault::protocol("the first packet must be CONNECT"));
         }
