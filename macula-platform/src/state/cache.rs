@@ -94,9 +94,14 @@ impl OfflineCache {
 impl Replica {
     /// Records that a local program uses an object.
     pub(super) fn mark_used(&mut self, now: Timestamp, id: &ObjectId) {
-        match self.cache.used.get_mut(id) {
-            Some(used) => *used = Some(now),
-            None => self.add_to_cache(id, Some(now)),
+        if let Some(used) = self.cache.used.get_mut(id) {
+            *used = Some(now);
+            return;
+        }
+        // A replica waits for no content, and lookups of missing objects are frequent: one for each subscription.
+        let is_missing = self.placement.is_mine(id.shard()) && self.digest_of(id) == 0;
+        if self.cache.is_enabled || !is_missing {
+            self.add_to_cache(id, Some(now));
         }
     }
 

@@ -47,6 +47,21 @@ fn used_object_stays_current_and_survives_a_restart_without_uplink() {
 }
 
 #[test]
+fn replica_without_a_cache_records_only_the_use_of_existing_objects() {
+    let mode = id(Kind::Lww, "mode");
+    let (mut net, _) = mesh_with_home(&mode);
+    let server = net.replicas(&mode).0[0];
+    read(&mut net, server, &mode);
+    net.replica(server).cache.is_enabled = true;
+    assert!(!net.replica(server).cache.holds(&mode));
+
+    net.replica(server).cache.is_enabled = false;
+    net.edit(server, &mode, Edit::Write(text("eco")));
+    net.replica(server).cache.is_enabled = true;
+    assert!(net.replica(server).cache.holds(&mode));
+}
+
+#[test]
 fn object_that_exceeds_the_budget_is_evicted() {
     let picture = id(Kind::Lww, "picture");
     let (mut net, home) = mesh_with_home(&picture);

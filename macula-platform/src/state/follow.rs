@@ -203,7 +203,7 @@ impl Replica {
         self.peer(at).followed.insert(id.clone());
     }
 
-    fn digest_of(&self, id: &ObjectId) -> u64 {
+    pub(super) fn digest_of(&self, id: &ObjectId) -> u64 {
         self.table.get(id).map_or(0, ObjectEntry::digest)
     }
 
