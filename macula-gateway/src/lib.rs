@@ -26,6 +26,7 @@ pub mod fuzzing;
 mod gateway;
 mod http;
 mod hub;
+mod lazy_box;
 mod links;
 mod listen;
 mod metrics;

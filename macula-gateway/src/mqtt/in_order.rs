@@ -5,10 +5,12 @@ use std::future::poll_fn;
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 
+use crate::lazy_box::LazyBox;
+
 type Running<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
 /// A queue of concurrently running futures.
-pub(super) struct InOrder<T>(VecDeque<Work<T>>);
+pub(super) struct InOrder<T>(LazyBox<VecDeque<Work<T>>>);
 
 enum Work<T> {
     Running(Running<T>),
@@ -17,11 +19,11 @@ enum Work<T> {
 
 impl<T> Default for InOrder<T> {
     fn default() -> Self {
-        Self(VecDeque::new())
+        Self(LazyBox::new())
     }
 }
 
-impl<T> InOrder<T> {
+impl<T: 'static> InOrder<T> {
     pub(super) fn len(&self) -> usize {
         self.0.len()
     }
@@ -48,20 +50,21 @@ impl<T> InOrder<T> {
     }
 
     fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<T> {
-        if let Some(Work::Done(done)) = self.0.pop_front_if(|work| matches!(work, Work::Done(_))) {
+        let Some(queue) = self.0.allocated() else { return Poll::Pending };
+        if let Some(Work::Done(done)) = queue.pop_front_if(|work| matches!(work, Work::Done(_))) {
             return Poll::Ready(done);
         }
-        for work in &mut self.0 {
+        for work in &mut *queue {
             if let Work::Running(running) = work
                 && let Poll::Ready(done) = running.as_mut().poll(context)
             {
                 *work = Work::Done(done);
             }
         }
-        match self.0.pop_front() {
+        match queue.pop_front() {
             Some(Work::Done(done)) => Poll::Ready(done),
             Some(running @ Work::Running(_)) => {
-                self.0.push_front(running);
+                queue.push_front(running);
                 Poll::Pending
             }
             None => Poll::Pending,

@@ -227,7 +227,8 @@ impl Attached {
     /// Waits until the policy ends one of the session's subscriptions. Cancel-safe.
     pub(crate) async fn withdrawn(&self) -> Withdrawn {
         loop {
-            let withdrawn = self.state().and_then(|mut state| state.withdrawn.pop_first());
+            let withdrawn =
+                self.state().and_then(|mut state| state.pending.allocated()?.withdrawn.pop_first());
             match withdrawn {
                 Some((_, withdrawn)) => return withdrawn,
                 None => self.attachment.has_notice.notified().await,

@@ -19,6 +19,7 @@ use super::start::{Held, StartId};
 use super::state::{Session, State};
 use super::subscriptions::Place;
 use super::{RetainedWanted, Wanted};
+use crate::lazy_box::Empty;
 use crate::router::{RetainedValues, Routed};
 
 /// Size of the unacknowledged retained values at which no further one is loaded.
@@ -30,6 +31,10 @@ pub(super) struct DeferredValues {
     /// An empty entry stays until the client has acknowledged the values that were loaded.
     by_pattern: BTreeMap<Pattern, BTreeMap<Name, DeferredValue>>,
     is_loading: bool,
+}
+
+impl Empty for DeferredValues {
+    const EMPTY: &'static Self = &Self { by_pattern: BTreeMap::new(), is_loading: false };
 }
 
 impl DeferredValues {
@@ -64,7 +69,9 @@ impl State {
         let readable = values.iter().filter(|value| self.may_read(value.topic()));
         let values: BTreeMap<_, _> = readable.map(|value| (value.topic().clone(), value.clone())).collect();
         if values.is_empty() && !wanted.is_unfinished() {
-            self.deferred.by_pattern.remove(pattern);
+            if let Some(deferred) = self.deferred.allocated() {
+                deferred.by_pattern.remove(pattern);
+            }
             return;
         }
         self.deferred.by_pattern.insert(pattern.clone(), values);
@@ -163,7 +170,7 @@ impl Sessions {
         let found = self.look_up_retained(&pattern).await;
         let mut state = session.state.lock();
         // The values must not suppress earlier messages, which publishers may still be forwarding to this session.
-        let (_, held) = state.starts.end(start, &Arc::default());
+        let (_, held) = state.end_lookup(start, &Arc::default());
         if let Some(wanted) = state.wanted(&pattern)
             && state.needs_lookup(&wanted)
             && state.ownership.follows().is_none()

@@ -82,7 +82,7 @@ impl State {
         self.adopt_numbers(&owner);
         self.exchanges.restore(owner.seen.iter().copied(), &owner.record.exchanges);
         let mut own = self.snapshot();
-        let restored = self.restored.take();
+        let restored = self.pending.restored.take();
         let has_forgotten = owner.done.len() as u64 >= DONE_MAX && !self.ownership.is_predecessor();
         if let Some(restored) = restored.filter(|_| has_forgotten) {
             // Drop restored QoS 2 messages without a position, since the client may have completed them.
@@ -121,7 +121,7 @@ impl State {
 
     /// Drops the messages that were restored from disk and have no position to show whether they are completed.
     pub(super) fn discard_restored(&mut self) {
-        let restored = self.restored.replace(BTreeSet::new()).unwrap_or_default();
+        let restored = self.pending.restored.replace(BTreeSet::new()).unwrap_or_default();
         let mut own = self.snapshot();
         own.queue.retain(|SavedDelivery { delivery, .. }| {
             delivery.message.position.is_some() || !restored.contains(&delivery.message.key())
@@ -144,7 +144,7 @@ impl State {
             // The previous owner may still be running.
             self.avoid_numbers_after(replica.map_or(0, |replica| replica.last_number));
         }
-        self.restored = None;
+        self.pending.restored = None;
         self.refill(snapshots);
     }
 

@@ -15,6 +15,7 @@ use macula::pubsub::Pattern;
 use super::history::History;
 use super::occupancy::Occupancy;
 use super::{Delivery, Incoming, PACKETS, Quality};
+use crate::lazy_box::{Empty, LazyBox};
 use crate::router::{Position, Routed};
 use crate::store::{Done, SavedDelivery};
 
@@ -25,19 +26,12 @@ const NUMBER_MAX: u64 = u64::MAX / 2;
 #[derive(Debug)]
 pub(crate) struct Queue {
     pub(crate) limits: Limits,
-    /// Retained values with their subscription's pattern. They are exempt from the limits and precede newer messages.
-    first: VecDeque<(Pattern, Delivery)>,
     /// Pending QoS 0 deliveries, with their arrival order.
     plain: VecDeque<(u64, Delivery)>,
     /// Pending QoS 1 and 2 deliveries, with their arrival order.
     reliable: VecDeque<(u64, Delivery)>,
-    /// Numbers of the deliveries that are held until they are on disk.
-    unwritten: BTreeSet<u64>,
-    /// Deliveries held back until a replica has acknowledged their delivery number.
-    unreplicated: BTreeSet<u64>,
     given: BTreeMap<u64, Given>,
-    /// Numbers of the deliveries that an earlier connection sent and this one has to resend.
-    again: VecDeque<u64>,
+    out_of_turn: LazyBox<OutOfTurn>,
     /// Number of unacknowledged deliveries on this connection.
     in_flight: usize,
     last_number: u64,
@@ -48,6 +42,28 @@ pub(crate) struct Queue {
     pub(super) history: Option<Box<History>>,
     /// The last delivery to send on this connection. Set when the message after it was lost.
     last_before_gap: Option<u64>,
+}
+
+/// The deliveries that are sent ahead of the others, or held back.
+#[derive(Debug, Default)]
+struct OutOfTurn {
+    /// Retained values with their subscription's pattern. They are exempt from the limits and precede newer messages.
+    first: VecDeque<(Pattern, Delivery)>,
+    /// Numbers of the deliveries that an earlier connection sent and this one has to resend.
+    again: VecDeque<u64>,
+    /// Numbers of the deliveries that are held until they are on disk.
+    unwritten: BTreeSet<u64>,
+    /// Deliveries held back until a replica has acknowledged their delivery number.
+    unreplicated: BTreeSet<u64>,
+}
+
+impl Empty for OutOfTurn {
+    const EMPTY: &'static Self = &Self {
+        first: VecDeque::new(),
+        again: VecDeque::new(),
+        unwritten: BTreeSet::new(),
+        unreplicated: BTreeSet::new(),
+    };
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -99,13 +115,10 @@ impl Queue {
     pub(crate) const fn new(limits: Limits, occupancy: Occupancy) -> Self {
         Self {
             limits,
-            first: VecDeque::new(),
             plain: VecDeque::new(),
             reliable: VecDeque::new(),
-            unwritten: BTreeSet::new(),
-            unreplicated: BTreeSet::new(),
             given: BTreeMap::new(),
-            again: VecDeque::new(),
+            out_of_turn: LazyBox::new(),
             in_flight: 0,
             last_number: 0,
             last_place: 0,
@@ -258,22 +271,24 @@ impl Queue {
     /// Adds a retained value.
     pub(crate) fn push_retained(&mut self, of: &Pattern, incoming: Incoming) -> &Delivery {
         let delivery = self.number(incoming);
-        self.first.push_back((of.clone(), delivery));
-        &self.first[self.first.len() - 1].1
+        let first = &mut self.out_of_turn.first;
+        first.push_back((of.clone(), delivery));
+        &first[first.len() - 1].1
     }
 
     /// Returns whether all retained values have been sent, and the unacknowledged ones take less than `bytes_max`.
     pub(crate) fn is_ready_for_retained(&self, bytes_max: usize) -> bool {
         let retained = self.given.values().filter(|given| !given.is_counted);
-        self.first.is_empty()
+        self.out_of_turn.first.is_empty()
             && retained.map(|given| given.delivery.message.payload.bytes.len()).sum::<usize>() < bytes_max
     }
 
     /// Removes the pending retained values of a subscription that is being replaced, and returns their numbers.
     pub(crate) fn drop_retained(&mut self, of: &Pattern) -> Vec<u64> {
-        let dropped = self.first.iter().filter(|(pattern, _)| pattern == of);
+        let Some(OutOfTurn { first, .. }) = self.out_of_turn.allocated() else { return Vec::new() };
+        let dropped = first.iter().filter(|(pattern, _)| pattern == of);
         let numbers = dropped.map(|(_, delivery)| delivery.number).filter(|number| *number > 0).collect();
-        self.first.retain(|(pattern, _)| pattern != of);
+        first.retain(|(pattern, _)| pattern != of);
         numbers
     }
 
@@ -297,21 +312,21 @@ impl Queue {
     }
 
     fn next_one(&mut self) -> Option<Delivery> {
-        if let Some(&number) = self.again.front() {
+        if let Some(&number) = self.out_of_turn.again.front() {
             return match self.in_flight < usize::from(self.limits.in_flight) {
                 true => self.give_again(number),
                 // QoS 0 is not subject to the in-flight window.
                 false => self.next_plain(),
             };
         }
-        if let Some((_, delivery)) = self.first.front()
+        if let Some((_, delivery)) = self.out_of_turn.first.front()
             // Send in delivery number order, so that a client can acknowledge cumulatively.
             && self.reliable.front().is_none_or(|(_, reliable)| delivery.number < reliable.number)
         {
             if !self.may_give(delivery.number) {
                 return None;
             }
-            let (_, delivery) = self.first.pop_front()?;
+            let (_, delivery) = self.out_of_turn.first.pop_front()?;
             return Some(self.give(delivery, false));
         }
         let reliable = self.reliable.front().filter(|(_, delivery)| self.may_give(delivery.number));
@@ -343,8 +358,8 @@ impl Queue {
         number == 0
             || (has_room
                 && has_packet
-                && !self.unwritten.contains(&number)
-                && !self.unreplicated.contains(&number))
+                && !self.out_of_turn.unwritten.contains(&number)
+                && !self.out_of_turn.unreplicated.contains(&number))
     }
 
     fn give(&mut self, delivery: Delivery, is_counted: bool) -> Delivery {
@@ -359,7 +374,7 @@ impl Queue {
     }
 
     fn give_again(&mut self, number: u64) -> Option<Delivery> {
-        self.again.pop_front();
+        self.out_of_turn.again.pop_front();
         let given = self.given.get_mut(&number)?;
         given.is_current = true;
         self.in_flight += 1;
@@ -388,27 +403,29 @@ impl Queue {
 
     /// Holds a delivery back until it is on disk.
     pub(crate) fn hold(&mut self, number: u64) {
-        self.unwritten.insert(number);
+        self.out_of_turn.unwritten.insert(number);
     }
 
     /// Releases a delivery that is now on disk.
     pub(crate) fn written(&mut self, number: u64) {
-        self.unwritten.remove(&number);
+        self.out_of_turn.unwritten.remove(&number);
     }
 
     /// Holds a delivery back until a replica knows its number.
     pub(crate) fn hold_unreplicated(&mut self, number: u64) {
-        self.unreplicated.insert(number);
+        self.out_of_turn.unreplicated.insert(number);
     }
 
     /// Releases a delivery whose number a replica now knows.
     pub(crate) fn replicated(&mut self, number: u64) {
-        self.unreplicated.remove(&number);
+        self.out_of_turn.unreplicated.remove(&number);
     }
 
     /// Releases all deliveries that are waiting for a replica.
     pub(crate) fn release_unreplicated(&mut self) {
-        self.unreplicated.clear();
+        if let Some(out_of_turn) = self.out_of_turn.allocated() {
+            out_of_turn.unreplicated.clear();
+        }
     }
 
     /// Restores deliveries that may have been sent before a restart, in delivery number order.
@@ -435,15 +452,13 @@ impl Queue {
         }
         let given = std::mem::take(&mut self.given).into_values();
         let given = given.map(|Given { delivery, is_received, .. }| SavedDelivery { delivery, is_received });
-        let first = std::mem::take(&mut self.first).into_iter().map(|(_, delivery)| delivery);
+        let first = std::mem::take(&mut self.out_of_turn.first).into_iter().map(|(_, delivery)| delivery);
         let reliable = std::mem::take(&mut self.reliable).into_iter().map(|(_, delivery)| delivery);
         let waiting = first.chain(reliable).filter(|delivery| delivery.number > 0);
         let waiting = waiting.map(|delivery| SavedDelivery { delivery, is_received: false });
         let mut all: Vec<SavedDelivery> = given.chain(waiting).collect();
         all.sort_by_key(|saved| saved.delivery.number);
-        self.again.clear();
-        self.unwritten.clear();
-        self.unreplicated.clear();
+        self.out_of_turn = LazyBox::new();
         if let Some(history) = &mut self.history {
             history.forget_present();
         }
@@ -461,7 +476,9 @@ impl Queue {
             }
             !is_unwanted
         };
-        self.first.retain(|(_, delivery)| keep(delivery));
+        if let Some(out_of_turn) = self.out_of_turn.allocated() {
+            out_of_turn.first.retain(|(_, delivery)| keep(delivery));
+        }
         for waiting in [&mut self.plain, &mut self.reliable] {
             waiting.retain(|(_, delivery)| {
                 let stays = keep(delivery);
@@ -478,10 +495,12 @@ impl Queue {
             }
             stays
         });
-        self.again.retain(|number| self.given.contains_key(number));
+        if let Some(out_of_turn) = self.out_of_turn.allocated() {
+            out_of_turn.again.retain(|number| self.given.contains_key(number));
+        }
         for delivery in discarded.iter().filter(|delivery| delivery.number > 0) {
-            self.unwritten.remove(&delivery.number);
-            self.unreplicated.remove(&delivery.number);
+            self.out_of_turn.unwritten.remove(&delivery.number);
+            self.out_of_turn.unreplicated.remove(&delivery.number);
             self.forget(delivery);
         }
         discarded
@@ -503,7 +522,7 @@ impl Queue {
     /// Returns all QoS 1 and 2 deliveries, each paired with a flag that is set if the client has received it.
     pub(crate) fn to_confirm(&self) -> impl Iterator<Item = (&Delivery, bool)> {
         let given = self.given.values().map(|given| (&given.delivery, given.is_received));
-        let first = self.first.iter().map(|(_, delivery)| delivery);
+        let first = self.out_of_turn.first.iter().map(|(_, delivery)| delivery);
         let waiting = first.chain(self.reliable.iter().map(|(_, delivery)| delivery));
         given.chain(waiting.filter(|delivery| delivery.number > 0).map(|delivery| (delivery, false)))
     }
@@ -513,7 +532,7 @@ impl Queue {
         let Some(given) = self.given.get_mut(&number) else { return false };
         given.is_received = true;
         if !given.is_current {
-            self.again.retain(|again| *again != number);
+            self.out_of_turn.again.retain(|again| *again != number);
         }
         true
     }
@@ -526,7 +545,7 @@ impl Queue {
         }
         self.in_flight -= usize::from(given.is_current);
         if !given.is_current {
-            self.again.retain(|again| *again != number);
+            self.out_of_turn.again.retain(|again| *again != number);
         }
         self.forget(&given.delivery);
         Some(given.delivery)
@@ -554,7 +573,9 @@ impl Queue {
         for (_, delivery) in std::mem::take(&mut self.plain) {
             self.occupancy.remove(&delivery);
         }
-        self.first.retain(|(_, delivery)| delivery.number > 0);
+        if let Some(out_of_turn) = self.out_of_turn.allocated() {
+            out_of_turn.first.retain(|(_, delivery)| delivery.number > 0);
+        }
     }
 
     /// Prepares for a new connection. Returns the numbers of the deliveries that are received but not completed.
@@ -563,12 +584,14 @@ impl Queue {
         self.limits = limits;
         self.in_flight = 0;
         self.last_before_gap = None;
-        self.again.clear();
+        if let Some(out_of_turn) = self.out_of_turn.allocated() {
+            out_of_turn.again.clear();
+        }
         let mut received = Vec::new();
         for (number, given) in &mut self.given {
             given.is_current = false;
             match given.is_received {
-                false => self.again.push_back(*number),
+                false => self.out_of_turn.again.push_back(*number),
                 true => received.push(*number),
             }
         }

@@ -92,7 +92,8 @@ impl Sessions {
         state.promise = Promise::Written;
         self.replication().observe_epoch(record.epoch());
         state.ownership = Ownership::unconfirmed(record.claim(), record.is_copy, is_recent);
-        state.restored = Some(state.queue.to_confirm().map(|(delivery, _)| delivery.message.key()).collect());
+        state.pending.restored =
+            Some(state.queue.to_confirm().map(|(delivery, _)| delivery.message.key()).collect());
         state.expires_after = expires_after;
         state.since = Instant::now().checked_sub(away).unwrap_or_else(Instant::now);
         state.will = record.will.as_ref().and_then(SavedWill::read).map(Box::new);

@@ -119,7 +119,7 @@ impl State {
             if self.promise != Promise::Written {
                 let identifier = subscribed.wanted.identifier;
                 let withdrawn = Withdrawn { pattern: place.0.clone(), identifier, error };
-                self.withdrawn.insert(place, withdrawn);
+                self.pending.withdrawn.insert(place, withdrawn);
             }
             ended.push(subscribed);
         }

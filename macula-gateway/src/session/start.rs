@@ -15,6 +15,7 @@ use macula::{Message, Name};
 use tokio::time::Instant;
 
 use super::Incoming;
+use crate::lazy_box::Empty;
 
 /// How long a live message can lag behind its retained value. Publishers store the value before sending the message.
 const DEDUPLICATION_WINDOW: Duration = Duration::from_secs(60);
@@ -55,6 +56,10 @@ struct DeliveredValues {
     left_out: Vec<usize>,
 }
 
+impl Empty for Starts {
+    const EMPTY: &'static Self = &Self { begun: Vec::new(), last: 0, delivered: Vec::new() };
+}
+
 impl Starts {
     /// Starts holding the messages that match `pattern`.
     pub(super) fn begin(&mut self, pattern: Pattern) -> StartId {
@@ -67,6 +72,11 @@ impl Starts {
     /// Returns whether any lookup is in progress.
     pub(super) const fn is_waiting(&self) -> bool {
         !self.begun.is_empty()
+    }
+
+    /// Returns whether no lookup is in progress and no delivered value is recorded.
+    pub(super) const fn is_empty(&self) -> bool {
+        self.begun.is_empty() && self.delivered.is_empty()
     }
 
     /// Returns whether messages on `topic` have to be held.

@@ -26,6 +26,7 @@ use super::{
     Delivery, Incoming, Promise, Quality, SessionId, SessionInfo, SessionName, Span, Wanted, Will, Withdrawn,
 };
 use crate::clock::unix_millis;
+use crate::lazy_box::{Empty, LazyBox};
 use crate::quota::Charge;
 use crate::router::{Recipient, RetainedValues, Routed};
 use crate::session::replication::{Note, Of, Replication};
@@ -47,9 +48,6 @@ pub(super) struct State {
     pub(super) replication: Replication,
     pub(super) ownership: Ownership,
     pub(super) replica: Option<Box<Replica>>,
-    /// Keys of the messages that were restored from disk, until they are compared with the owner's. The client may
-    /// have completed them.
-    pub(super) restored: Option<BTreeSet<u64>>,
     pub(super) rights: Arc<Rights>,
     /// How its client last authenticated; `None` if this gateway does not know its user.
     pub(super) credential: Option<Credential>,
@@ -57,8 +55,6 @@ pub(super) struct State {
     pub(super) policy_generation: u64,
     /// Whether any subscription has been allowed only in part, so that messages are checked before they are queued.
     pub(super) is_filtered: bool,
-    /// Subscriptions that the policy ended, until the client is notified.
-    pub(super) withdrawn: BTreeMap<Place, Withdrawn>,
     /// The charge against the session quota. Only the owner is charged, not the replicas.
     pub(super) session_charge: Option<Charge>,
     /// The charge against the subscription quota. Only the owner is charged.
@@ -70,25 +66,20 @@ pub(super) struct State {
     pub(super) writer: Option<SessionWriter>,
     /// The handle to the store, if only the will is persisted. Never set together with `writer`.
     pub(super) will_writer: Option<SessionWriter>,
-    /// Messages whose publishers wait for the client's acknowledgement, by delivery number.
-    promised: BTreeMap<u64, Message>,
     pub(super) subscriptions: SmallMap<Place, Subscribed>,
-    pub(super) starts: Starts,
-    pub(super) deferred: DeferredValues,
+    pub(super) starts: LazyBox<Starts>,
+    pub(super) deferred: LazyBox<DeferredValues>,
+    pub(super) pending: LazyBox<Pending>,
     /// Orders the client's messages and its will. Set with the first of them.
     pub(super) sequence: Option<Arc<Sequence>>,
     /// QoS 2 messages from the client.
     pub(super) exchanges: Exchanges,
-    /// Packet identifiers of QoS 2 exchanges that another gateway left unfinished.
-    pub(super) to_release: Vec<u16>,
     /// Whether any subscription has set `no_local`.
     pub(super) has_no_local: bool,
     /// The spelling of topics for an HTTP or WebSocket client.
     pub(super) spelling: Spelling,
     /// Whether any subscription has had QoS 2.
     pub(super) has_exactly_once: bool,
-    /// The session's own messages that `no_local` has to filter out.
-    own: VecDeque<(Name, Bytes)>,
     pub(super) expires_after: Duration,
     pub(super) will: Option<Box<Will>>,
     /// The task that publishes the will and expires the session.
@@ -106,6 +97,32 @@ pub(super) struct State {
     pub(super) reconnects_on_loss: bool,
     /// Whether the client has been too slow to [make room](Session::make_room), and has not emptied its queue since.
     pub(super) is_slow: bool,
+}
+
+/// Items that wait for the client or another gateway. Most sessions never have any.
+#[derive(Default)]
+pub(super) struct Pending {
+    /// Keys of the messages that were restored from disk, until they are compared with the owner's. The client may
+    /// have completed them.
+    pub(super) restored: Option<BTreeSet<u64>>,
+    /// Subscriptions that the policy ended, until the client is notified.
+    pub(super) withdrawn: BTreeMap<Place, Withdrawn>,
+    /// Messages whose publishers wait for the client's acknowledgement, by delivery number.
+    promised: BTreeMap<u64, Message>,
+    /// Packet identifiers of QoS 2 exchanges that another gateway left unfinished.
+    pub(super) to_release: Vec<u16>,
+    /// The session's own messages that `no_local` has to filter out.
+    own: VecDeque<(Name, Bytes)>,
+}
+
+impl Empty for Pending {
+    const EMPTY: &'static Self = &Self {
+        restored: None,
+        withdrawn: BTreeMap::new(),
+        promised: BTreeMap::new(),
+        to_release: Vec::new(),
+        own: VecDeque::new(),
+    };
 }
 
 /// Signals from a session to its connection.
@@ -132,12 +149,10 @@ impl Session {
             replication,
             ownership: Ownership::default(),
             replica: None,
-            restored: None,
             rights,
             credential: None,
             policy_generation: 0,
             is_filtered: false,
-            withdrawn: BTreeMap::new(),
             session_charge: None,
             subscription_charge: None,
             queue,
@@ -145,17 +160,15 @@ impl Session {
             promise: Promise::Queued,
             writer: None,
             will_writer: None,
-            promised: BTreeMap::new(),
             subscriptions: SmallMap::new(),
-            starts: Starts::default(),
-            deferred: DeferredValues::default(),
+            starts: LazyBox::new(),
+            deferred: LazyBox::new(),
+            pending: LazyBox::new(),
             sequence: None,
             exchanges: Exchanges::new(rand::random::<u64>().max(1)),
-            to_release: Vec::new(),
             has_no_local: false,
             spelling: Spelling::Readable,
             has_exactly_once: false,
-            own: VecDeque::new(),
             expires_after: Duration::ZERO,
             will: None,
             timer: None,
@@ -173,7 +186,7 @@ impl Session {
     /// Queues a message that matches one of the session's subscriptions.
     pub(crate) fn push(&self, recipient: &Recipient, incoming: Incoming, message: &Message) {
         let mut state = self.state.lock();
-        if !state.own.is_empty() && state.is_own(message, &incoming) && recipient.no_local {
+        if !state.pending.own.is_empty() && state.is_own(message, &incoming) && recipient.no_local {
             return;
         }
         if state.may_read(&message.topic) {
@@ -262,7 +275,7 @@ impl Session {
     /// Queues a subscription's retained values, followed by the messages that were held during the lookup.
     pub(super) fn start(&self, start: StartId, wanted: &Wanted, found: &RetainedValues) {
         let mut state = self.state.lock();
-        let (given, held) = state.starts.end(start, &found.marks);
+        let (given, held) = state.end_lookup(start, &found.marks);
         // Drop the previous subscription's pending values, or a client could grow the queue by resubscribing
         // without acknowledging.
         for number in state.queue.drop_retained(&wanted.pattern) {
@@ -284,10 +297,10 @@ impl Session {
         let is_unwanted =
             |subscribed: &Subscribed| subscribed.wanted.no_local && subscribed.wanted.pattern.matches(topic);
         if state.has_no_local && state.subscriptions.values().any(is_unwanted) {
-            if state.own.len() >= OWN_MAX {
-                state.own.pop_front();
+            if state.pending.own.len() >= OWN_MAX {
+                state.pending.own.pop_front();
             }
-            state.own.push_back((topic.clone(), payload.clone()));
+            state.pending.own.push_back((topic.clone(), payload.clone()));
         }
     }
 }
@@ -398,9 +411,18 @@ impl State {
             if !self.starts.hold(held, self.queue.limits.messages) {
                 self.refuse(quality, message);
             }
-        } else if !self.starts.was_delivered(message) {
+        } else if !self.starts.allocated().is_some_and(|starts| starts.was_delivered(message)) {
             self.enqueue(incoming, message);
         }
+    }
+
+    /// [Ends](Starts::end) a lookup of retained values, and frees the record of lookups if nothing remains in it.
+    pub(super) fn end_lookup(&mut self, start: StartId, values: &Arc<[Message]>) -> (Vec<usize>, Vec<Held>) {
+        let ended = self.starts.end(start, values);
+        if self.starts.is_empty() {
+            self.starts = LazyBox::new();
+        }
+        ended
     }
 
     /// Queues a retained value that was published at `quality`.
@@ -418,7 +440,9 @@ impl State {
     }
 
     fn enqueue(&mut self, incoming: Incoming, message: &Message) {
-        self.deferred.supersede(&message.topic);
+        if let Some(deferred) = self.deferred.allocated() {
+            deferred.supersede(&message.topic);
+        }
         if self.attachment.is_none() && incoming.quality == Quality::AtMostOnce {
             return;
         }
@@ -463,7 +487,7 @@ impl State {
             Promise::Confirmed if self.attachment.is_none() => {
                 promised.into_iter().for_each(|mut message| message.decline());
             }
-            Promise::Confirmed => self.promised.extend(promised.map(|message| (number, message))),
+            Promise::Confirmed => self.pending.promised.extend(promised.map(|message| (number, message))),
             Promise::Written => self.store_newest(promised),
         }
     }
@@ -642,13 +666,13 @@ impl State {
                 && *topic == message.topic
                 && *payload == message.payload
         };
-        let at = self.own.iter().position(is_it);
-        at.is_some_and(|at| self.own.remove(at).is_some())
+        let at = self.pending.own.iter().position(is_it);
+        at.is_some_and(|at| self.pending.own.remove(at).is_some())
     }
 
     /// Completes a delivery. Returns whether it was in flight.
     pub(super) fn confirm(&mut self, number: u64) -> bool {
-        self.promised.remove(&number);
+        self.take_promised(number);
         let Some(taken) = self.queue.taken(number) else { return false };
         self.last_taken = self.last_taken.max(number);
         self.is_slow &= self.queue.len() > 0;
@@ -658,10 +682,14 @@ impl State {
 
     /// Records that a delivery left the queue without reaching the client.
     pub(super) fn abandon(&mut self, delivery: &Delivery) {
-        if let Some(mut message) = self.promised.remove(&delivery.number) {
+        if let Some(mut message) = self.take_promised(delivery.number) {
             message.decline();
         }
         self.finish(delivery);
+    }
+
+    fn take_promised(&mut self, number: u64) -> Option<Message> {
+        self.pending.allocated()?.promised.remove(&number)
     }
 
     /// Removes a delivery that has left the queue from the disk and the replicas.
@@ -707,7 +735,9 @@ impl State {
         if self.ownership.has_replicas() {
             self.replication.notify(|| Note::ended(&self.name, self.ownership.claim().epoch));
         }
-        std::mem::take(&mut self.promised).into_values().for_each(|mut message| message.decline());
+        if let Some(pending) = self.pending.allocated() {
+            std::mem::take(&mut pending.promised).into_values().for_each(|mut message| message.decline());
+        }
         if let Some(attachment) = self.attachment.take() {
             attachment.displace();
         }

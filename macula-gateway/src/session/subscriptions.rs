@@ -75,7 +75,9 @@ impl State {
             writer.subscribed(&subscribed.wanted);
         }
         let place = subscribed.wanted.place();
-        self.withdrawn.remove(&place);
+        if let Some(pending) = self.pending.allocated() {
+            pending.withdrawn.remove(&place);
+        }
         let replaced = self.subscriptions.insert(place, subscribed);
         self.count_subscriptions();
         replaced

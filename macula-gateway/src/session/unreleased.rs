@@ -41,14 +41,15 @@ impl State {
 
     /// Schedules a PUBREL for each identifier.
     pub(super) fn release_later(&mut self, packets: Vec<u16>) {
-        let room = UNRELEASED_MAX.saturating_sub(self.to_release.len());
-        self.to_release.extend(packets.into_iter().filter(|packet| *packet != 0).take(room));
+        let room = UNRELEASED_MAX.saturating_sub(self.pending.to_release.len());
+        self.pending.to_release.extend(packets.into_iter().filter(|packet| *packet != 0).take(room));
         self.attachment.iter().for_each(|attachment| attachment.has_notice.notify_one());
     }
 
     /// Returns the identifiers to release now, except those that belong to this gateway's own exchanges.
     pub(super) fn take_to_release(&mut self) -> Vec<u16> {
-        let mut packets = std::mem::take(&mut self.to_release);
+        let Some(pending) = self.pending.allocated() else { return Vec::new() };
+        let mut packets = std::mem::take(&mut pending.to_release);
         if !packets.is_empty() {
             let in_use = self.queue.packets_in_use();
             packets.retain(|packet| !in_use.contains(packet));

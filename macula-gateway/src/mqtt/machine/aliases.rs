@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use macula::Name;
 
 use super::TOPIC_ALIAS_MAXIMUM;
+use crate::lazy_box::LazyBox;
 use crate::mqtt::codec::{Fault, Reason};
 
 /// Maximum number of aliases that the gateway assigns, regardless of the client's Topic Alias Maximum.
@@ -14,9 +15,9 @@ const OUTBOUND_MAX: u16 = 64;
 #[derive(Debug, Default)]
 pub(super) struct Aliases {
     /// Aliases set by the client.
-    inbound: BTreeMap<u16, Box<str>>,
+    inbound: LazyBox<BTreeMap<u16, Box<str>>>,
     /// Aliases that were sent to the client.
-    outbound: BTreeMap<Name, u16>,
+    outbound: LazyBox<BTreeMap<Name, u16>>,
     outbound_max: u16,
 }
 

@@ -42,8 +42,14 @@ pub struct Ownership {
     uncertain_since: Option<Duration>,
     /// Whether the previous query found another owner.
     has_rival: bool,
-    /// When and at which epoch this gateway gave up a session that it had replicated.
-    resigned: Option<(Duration, Epoch)>,
+    resigned: Option<Box<Resignation>>,
+}
+
+/// When and at which epoch this gateway gave up a session that it had replicated.
+#[derive(Debug, Clone)]
+struct Resignation {
+    at: Duration,
+    epoch: Epoch,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -327,8 +333,8 @@ impl Ownership {
     /// Returns the epoch at which this gateway must now [release](Self::on_released) its former replicas, if any.
     pub fn poll_former_replicas(&mut self, now: Duration) -> Option<Epoch> {
         self.resigned
-            .take_if(|(since, _)| now.saturating_sub(*since) > HANDOVER_GRACE)
-            .map(|(_, epoch)| epoch)
+            .take_if(|resigned| now.saturating_sub(resigned.at) > HANDOVER_GRACE)
+            .map(|resigned| resigned.epoch)
     }
 
     /// Returns a minimum stamp if all gateways should be asked for another owner, because there may be one that does
@@ -373,7 +379,7 @@ impl Ownership {
 
     fn follow(&mut self, owner: NodeId, leftover: Leftover, now: Duration) -> Decision {
         if std::mem::take(&mut self.is_replicated) {
-            self.resigned = Some((now, self.claim.epoch));
+            self.resigned = Some(Box::new(Resignation { at: now, epoch: self.claim.epoch }));
         }
         if self.follows() != Some(owner) {
             self.role = Role::Replica { owner, unwanted_since: None };
