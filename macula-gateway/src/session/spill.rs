@@ -18,6 +18,7 @@ use tokio::time::{Instant, sleep};
 use super::Incoming;
 use super::queue::{Admission, Pushed};
 use super::state::{Session, State};
+use crate::lazy_box::{Empty, LazyBox};
 use crate::quota::Charge;
 use crate::store::{SessionWriter, SpillEntry, SpillOffset, SpillPage};
 
@@ -34,8 +35,14 @@ const ENTRY_MARGIN_BYTES: usize = 32 * 1024;
 /// The part of a session's queue that is only on disk.
 #[derive(Debug)]
 pub(super) struct Spill {
-    entries: Range<SpillOffset>,
+    cursor: LazyBox<Cursor>,
     charge: Charge,
+}
+
+/// The position of a spill's reader and writer.
+#[derive(Debug, Clone)]
+struct Cursor {
+    entries: Range<SpillOffset>,
     /// Queue length at which the next page is read, or `None` while a read is in progress.
     refill_at: Option<usize>,
     /// The end of `entries` when the latest read was requested.
@@ -44,58 +51,67 @@ pub(super) struct Spill {
     is_unshared: bool,
 }
 
+impl Empty for Cursor {
+    const EMPTY: &'static Self = &Self {
+        entries: SpillOffset::ZERO..SpillOffset::ZERO,
+        refill_at: Some(usize::MAX),
+        requested_end: SpillOffset::ZERO,
+        is_unshared: false,
+    };
+}
+
+impl Default for Cursor {
+    fn default() -> Self {
+        Self::EMPTY.clone()
+    }
+}
+
 impl Spill {
-    pub(super) fn new(charge: Charge) -> Self {
-        Self {
-            entries: Range::default(),
-            charge,
-            refill_at: Some(usize::MAX),
-            requested_end: SpillOffset::default(),
-            is_unshared: false,
-        }
+    pub(super) const fn new(charge: Charge) -> Self {
+        Self { cursor: LazyBox::new(), charge }
     }
 
     /// Adopts the entries of an earlier run.
     pub(super) fn restore(&mut self, entries: Range<SpillOffset>) {
-        self.is_unshared = !entries.is_empty();
-        self.entries = entries;
+        self.cursor.is_unshared = !entries.is_empty();
+        self.cursor.entries = entries;
         self.charge.set(self.bytes());
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.entries.is_empty()
+        self.cursor.entries.is_empty()
     }
 
-    pub(super) const fn messages(&self) -> u64 {
-        self.entries.end.messages - self.entries.start.messages
+    pub(super) fn messages(&self) -> u64 {
+        self.cursor.entries.end.messages - self.cursor.entries.start.messages
     }
 
-    pub(super) const fn bytes(&self) -> u64 {
-        self.entries.end.bytes - self.entries.start.bytes
+    pub(super) fn bytes(&self) -> u64 {
+        self.cursor.entries.end.bytes - self.cursor.entries.start.bytes
     }
 
     /// Returns whether a replica must keep the session, because the owner may need its messages.
-    pub(super) const fn is_unshared(&self) -> bool {
-        self.is_unshared
+    pub(super) fn is_unshared(&self) -> bool {
+        self.cursor.is_unshared
     }
 
     /// Records whether the owner lacks any message in the replica's queue.
     pub(super) fn compared_with_owner(&mut self, has_more: bool) {
-        self.is_unshared &= has_more || !self.is_empty();
+        self.cursor.is_unshared &= has_more || !self.is_empty();
     }
 
     /// Records that the owner no longer has the session.
-    pub(super) const fn session_ended(&mut self) {
-        self.is_unshared = false;
+    pub(super) fn session_ended(&mut self) {
+        self.cursor.is_unshared = false;
     }
 
     /// Returns the free quota that an entry of `bytes` requires. A session may only use half of what the others leave.
-    const fn quota_for(&self, bytes: usize) -> u64 {
+    fn quota_for(&self, bytes: usize) -> u64 {
         self.bytes() + 2 * bytes as u64
     }
 
     fn consume(&mut self, up_to: SpillOffset, writer: &SessionWriter) {
-        self.entries.start = up_to;
+        self.cursor.entries.start = up_to;
         self.charge.set(self.bytes());
         writer.consume_spill(up_to);
     }
@@ -110,13 +126,13 @@ impl State {
         if spill.charge.account().check(spill.quota_for(entry.size()), 100).is_err() {
             return false;
         }
-        if spill.is_empty() && spill.refill_at.is_some() {
-            spill.refill_at = Some(self.queue.len() / 2);
+        if spill.is_empty() && spill.cursor.refill_at.is_some() {
+            spill.cursor.refill_at = Some(self.queue.len() / 2);
         }
-        let offset = spill.entries.end;
-        spill.entries.end = offset.after(entry.size());
+        let offset = spill.cursor.entries.end;
+        spill.cursor.entries.end = offset.after(entry.size());
         spill.charge.set(spill.bytes());
-        spill.is_unshared = true;
+        spill.cursor.is_unshared = true;
         writer.spill(offset, entry, message.is_awaited().then(|| message.clone()));
         self.refill_from_spill();
         true
@@ -126,9 +142,9 @@ impl State {
     pub(super) fn refill_from_spill(&mut self) {
         if !self.spill.is_empty()
             && let Some(writer) = &self.writer
-            && self.spill.refill_at.take_if(|len| self.queue.len() <= *len).is_some()
+            && self.spill.cursor.refill_at.take_if(|len| self.queue.len() <= *len).is_some()
         {
-            self.spill.requested_end = self.spill.entries.end;
+            self.spill.cursor.requested_end = self.spill.cursor.entries.end;
             writer.read_spill(self.me.clone());
         }
     }
@@ -137,7 +153,7 @@ impl State {
     pub(super) fn clear_spill(&mut self) {
         self.spill.session_ended();
         if let Some(writer) = self.writer.as_ref().filter(|_| !self.spill.is_empty()) {
-            self.spill.consume(self.spill.entries.end, writer);
+            self.spill.consume(self.spill.cursor.entries.end, writer);
         }
     }
 
@@ -172,9 +188,9 @@ impl Session {
     pub(crate) fn unspill(&self, page: SpillPage) {
         let mut state = self.state.lock();
         let Some(writer) = state.writer.clone() else { return };
-        let first = state.spill.entries.start;
+        let first = state.spill.cursor.entries.start;
         // The entries are missing if the file was damaged and replaced.
-        let mut consumed = if page.is_empty() { state.spill.requested_end.max(first) } else { first };
+        let mut consumed = if page.is_empty() { state.spill.cursor.requested_end.max(first) } else { first };
         let mut read = 0;
         let mut is_full = false;
         for (span, incoming) in page.into_iter().filter(|(span, _)| span.start >= first) {
@@ -194,7 +210,7 @@ impl Session {
             state.missed_message();
         }
         state.spill.consume(consumed, &writer);
-        state.spill.refill_at = Some(if is_full { state.queue.len() / 2 } else { usize::MAX });
+        state.spill.cursor.refill_at = Some(if is_full { state.queue.len() / 2 } else { usize::MAX });
         state.refill_from_spill();
         state.wake();
     }

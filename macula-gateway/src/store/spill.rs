@@ -42,6 +42,7 @@ pub(super) struct SpillChanges {
 }
 
 impl SpillOffset {
+    pub(crate) const ZERO: Self = Self { messages: 0, bytes: 0 };
     pub(super) const MAX: Self = Self { messages: u64::MAX, bytes: u64::MAX };
 
     /// Returns the offset after an entry of `bytes`.
