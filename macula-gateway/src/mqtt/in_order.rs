@@ -45,8 +45,8 @@ impl<T: 'static> InOrder<T> {
     }
 
     /// Returns the result of the oldest future. Never completes if the queue is empty. Cancel-safe.
-    pub(super) async fn next(&mut self) -> T {
-        poll_fn(|context| self.poll_next(context)).await
+    pub(super) fn next(&mut self) -> impl Future<Output = T> {
+        poll_fn(move |context| self.poll_next(context))
     }
 
     fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<T> {

@@ -30,7 +30,7 @@ use crate::hub::Hub;
 use crate::publish::{Outgoing, PublishFailure};
 use crate::router::{Origin, Routed, hash};
 use crate::session::{
-    Attached, Begun, Delivery, Exchange, Quality, RetainedWanted, Session, SubscribeError, Wanted,
+    Attached, Begun, Delivery, Exchange, Next, Quality, RetainedWanted, Session, SubscribeError, Wanted,
 };
 use crate::throttle::Throttle;
 
@@ -176,8 +176,6 @@ impl ClientConnection {
         let mut cancelled = pin!(client.ended().cancelled());
         let first = self.machine.deadline().unwrap_or_else(Instant::now);
         let mut silence = pin!(sleep_until(first));
-        let attached = self.attached.clone();
-        let mut unreleased = pin!(attached.unreleased());
         loop {
             self.take_packets().await?;
             if self.is_stalled {
@@ -193,17 +191,8 @@ impl ClientConnection {
                 published = self.work.next() => self.answer(published),
                 packet_id = self.received.next() => self.machine.received(packet_id, &mut self.transport.out),
                 packet_id = self.released.next() => self.release(packet_id),
-                packet_ids = &mut unreleased => {
-                    packet_ids.into_iter().for_each(|id| self.machine.received(id, &mut self.transport.out));
-                    unreleased.set(attached.unreleased());
-                }
-                count = self.attached.next(&mut deliveries, DELIVERIES_MAX), if has_room => {
-                    if count == 0 && self.attached.is_current() {
-                        return Err(CloseReason::Server(Reason::ImplementationSpecific));
-                    } else if count == 0 {
-                        return Err(CloseReason::Server(Reason::SessionTakenOver));
-                    }
-                    self.deliver(&deliveries);
+                next = self.attached.next_or_unreleased(&mut deliveries, DELIVERIES_MAX), if has_room => {
+                    self.send(next, &deliveries)?;
                 }
                 () = self.throttle.over() => {}
                 message = next_call(self.calls.as_deref_mut()), if has_room => self.deliver_once(message),
@@ -508,6 +497,21 @@ impl ClientConnection {
             Err(reason) => return reason,
         };
         if was_there { Reason::Success } else { Reason::NoSubscriptionExisted }
+    }
+
+    /// Sends what the session has for the client. Fails if the connection has to close.
+    fn send(&mut self, next: Next, deliveries: &[Delivery]) -> Result<(), CloseReason> {
+        match next {
+            Next::Deliveries => self.deliver(deliveries),
+            Next::Unreleased(packet_ids) => {
+                packet_ids.into_iter().for_each(|id| self.machine.received(id, &mut self.transport.out));
+            }
+            Next::End if self.attached.is_current() => {
+                return Err(CloseReason::Server(Reason::ImplementationSpecific));
+            }
+            Next::End => return Err(CloseReason::Server(Reason::SessionTakenOver)),
+        }
+        Ok(())
     }
 
     fn deliver(&mut self, deliveries: &[Delivery]) {

@@ -29,6 +29,16 @@ pub(crate) struct Attached {
     pub(super) attachment: Arc<Attachment>,
 }
 
+/// The result of [`Attached::next_or_unreleased`].
+pub(crate) enum Next {
+    /// Deliveries were appended.
+    Deliveries,
+    /// Packet identifiers for which the client needs a PUBREL.
+    Unreleased(Vec<u16>),
+    /// The session has ended or was taken over, or the client has to reconnect.
+    End,
+}
+
 impl Attached {
     /// Returns the session, to identify the origin of [published messages](crate::publish::Outgoing::session).
     pub(crate) fn session(&self) -> Weak<Session> {
@@ -205,6 +215,21 @@ impl Attached {
         }
     }
 
+    /// Like [`next`](Self::next), but first returns any packet identifiers that another gateway left unreleased.
+    pub(crate) async fn next_or_unreleased(&self, into: &mut Vec<Delivery>, max: usize) -> Next {
+        loop {
+            match self.state().map(|mut state| state.take_to_release()) {
+                Some(packets) if !packets.is_empty() => return Next::Unreleased(packets),
+                _ => {}
+            }
+            match self.next_allowed(into, max) {
+                None => return Next::End,
+                Some(0) => self.attachment.filled.notified().await,
+                Some(_) => return Next::Deliveries,
+            }
+        }
+    }
+
     /// Dequeues the deliveries that the policy allows. Every message goes through this check, however it was queued.
     fn next_allowed(&self, into: &mut Vec<Delivery>, max: usize) -> Option<usize> {
         let mut state = self.checked_state().filter(|state| !state.queue.is_at_gap())?;
@@ -231,19 +256,8 @@ impl Attached {
                 self.state().and_then(|mut state| state.pending.allocated()?.withdrawn.pop_first());
             match withdrawn {
                 Some((_, withdrawn)) => return withdrawn,
-                None => self.attachment.has_notice.notified().await,
+                None => self.attachment.has_withdrawn.notified().await,
             }
-        }
-    }
-
-    /// Waits for packet identifiers that another gateway left unreleased. Cancel-safe.
-    pub(crate) async fn unreleased(&self) -> Vec<u16> {
-        loop {
-            match self.state().map(|mut state| state.take_to_release()) {
-                Some(packets) if !packets.is_empty() => return packets,
-                _ => {}
-            }
-            self.attachment.has_notice.notified().await;
         }
     }
 

@@ -76,7 +76,7 @@ use std::time::Duration;
 
 use macula::pubsub::Pattern;
 
-pub(crate) use attached::Attached;
+pub(crate) use attached::{Attached, Next};
 pub(crate) use exchanges::{Begun, Ends, Exchange};
 pub(crate) use protocol::Epoch;
 pub(crate) use revocation::Withdrawn;

@@ -124,7 +124,7 @@ impl State {
             ended.push(subscribed);
         }
         if let Some(attachment) = self.attachment.as_ref().filter(|_| !ended.is_empty()) {
-            attachment.has_notice.notify_one();
+            attachment.has_withdrawn.notify_one();
         }
         ended
     }

@@ -128,9 +128,10 @@ impl Empty for Pending {
 /// Signals from a session to its connection.
 #[derive(Debug, Default)]
 pub(super) struct Attachment {
+    /// Signals a delivery, or a packet identifier to release.
     pub(super) filled: Notify,
-    /// Signals a withdrawn subscription, or a packet identifier to release.
-    pub(super) has_notice: Notify,
+    /// Signals a withdrawn subscription.
+    pub(super) has_withdrawn: Notify,
 }
 
 impl Session {

@@ -43,7 +43,7 @@ impl State {
     pub(super) fn release_later(&mut self, packets: Vec<u16>) {
         let room = UNRELEASED_MAX.saturating_sub(self.pending.to_release.len());
         self.pending.to_release.extend(packets.into_iter().filter(|packet| *packet != 0).take(room));
-        self.attachment.iter().for_each(|attachment| attachment.has_notice.notify_one());
+        self.wake();
     }
 
     /// Returns the identifiers to release now, except those that belong to this gateway's own exchanges.
