@@ -14,6 +14,7 @@
 //! the number of distinct matching nodes, not on the number of subscriptions. Runs of wildcards (`#.#`,
 //! `#.*`, `*.#.#`) are normalized so that a `#` is never followed by another wildcard.
 
+use std::num::NonZeroUsize;
 use std::sync::Arc;
 
 use macula_proto::{Name, SmallMap};
@@ -45,8 +46,9 @@ pub struct Trie<K, V> {
 #[derive(Clone, Debug)]
 struct Node<K, V> {
     literals: SmallMap<Arc<str>, usize>,
-    one: Option<usize>,
-    many: Option<usize>,
+    /// The `*` child. Its index is not zero, because the root has no parent.
+    one: Option<NonZeroUsize>,
+    many: Option<NonZeroUsize>,
     /// Whether this is a `#` node, which stays active on any segment.
     takes_any: bool,
     values: SmallMap<K, V>,
@@ -137,14 +139,14 @@ impl<K: Ord, V> Trie<K, V> {
             self.enter(child, next);
         }
         if let Some(child) = node.one {
-            self.enter(child, next);
+            self.enter(child.get(), next);
         }
     }
 
     /// Activates a node along with its `#` child, which may match zero segments.
     fn enter(&self, at: usize, active: &mut Vec<usize>) {
         active.push(at);
-        active.extend(self.nodes[at].many);
+        active.extend(self.nodes[at].many.map(NonZeroUsize::get));
     }
 
     fn grow(&mut self, parent: usize, segment: Segment<'_>) -> usize {
@@ -178,8 +180,8 @@ impl<K: Ord, V> Node<K, V> {
     fn child(&self, segment: Segment<'_>) -> Option<usize> {
         match segment {
             Segment::Literal(literal) => self.literals.get(literal).copied(),
-            Segment::One => self.one,
-            Segment::Many => self.many,
+            Segment::One => self.one.map(NonZeroUsize::get),
+            Segment::Many => self.many.map(NonZeroUsize::get),
         }
     }
 
@@ -188,8 +190,8 @@ impl<K: Ord, V> Node<K, V> {
             Segment::Literal(literal) => {
                 self.literals.insert(literal.into(), child);
             }
-            Segment::One => self.one = Some(child),
-            Segment::Many => self.many = Some(child),
+            Segment::One => self.one = NonZeroUsize::new(child),
+            Segment::Many => self.many = NonZeroUsize::new(child),
         }
     }
 
