@@ -24,6 +24,18 @@ fn content(delivery: &Delivery) -> usize {
     std::str::from_utf8(&delivery.message.payload.bytes).unwrap().parse().unwrap()
 }
 
+#[test]
+fn ordinary_deliveries_allocate_nothing_out_of_turn() {
+    let mut queue = Queue::new(LIMITS, Occupancy::default());
+    queue.attach(LIMITS);
+    queue.drop_retained(&"a".parse().unwrap());
+    queue.push(incoming(1, Quality::AtLeastOnce));
+    queue.discard(|_| false);
+    assert_eq!(queue.next(&mut Vec::new(), 2), 1);
+    assert!(queue.taken(1).is_some());
+    assert!(queue.out_of_turn.allocated().is_none());
+}
+
 /// One step of a generated scenario.
 #[derive(Debug, Clone, Copy)]
 enum Step {

@@ -8,7 +8,7 @@ use macula::pubsub::{Payload, Turn};
 
 use super::*;
 use crate::publish::{Outgoing, PublishFailure, Reached, publish};
-use crate::session::{Begun, Delivery, Exchange, Quality, RetainedWanted, SubscribeError};
+use crate::session::{Begun, Delivery, Exchange, Next, Quality, RetainedWanted, SubscribeError};
 
 #[path = "moving_test.rs"]
 mod moving;
@@ -105,6 +105,32 @@ async fn next(attached: &Attached, count: usize) -> Vec<Delivery> {
 
 fn texts(deliveries: &[Delivery]) -> Vec<&str> {
     deliveries.iter().map(|delivery| std::str::from_utf8(&delivery.message.payload.bytes).unwrap()).collect()
+}
+
+#[tokio::test]
+async fn an_ordinary_session_allocates_no_optional_state() {
+    let gateway = Gateway::new().await;
+    let (anna, _) = gateway.attach("a", brief()).await;
+    anna.subscribe(wanted("lamp", Quality::AtLeastOnce)).await.unwrap();
+    gateway.publish("lamp", "on", Quality::AtLeastOnce).await;
+    assert!(anna.taken(next(&anna, 1).await[0].number));
+
+    let mut state = anna.session.state.lock();
+    assert!(state.starts.allocated().is_none());
+    assert!(state.deferred.allocated().is_none());
+    assert!(state.pending.allocated().is_none());
+}
+
+#[tokio::test]
+async fn unreleased_packets_wake_a_connection_that_waits_for_deliveries() {
+    let gateway = Gateway::new().await;
+    let (anna, _) = gateway.attach("a", brief()).await;
+    let mut deliveries = Vec::new();
+    let mut waiting = std::pin::pin!(anna.next_or_unreleased(&mut deliveries, 1));
+    assert!(futures_util::FutureExt::now_or_never(waiting.as_mut()).is_none());
+    gateway.sessions.on_unreleased(&anna.session.name, vec![7]);
+    let found = macula_testkit::in_time("the packet identifier", waiting).await;
+    assert!(matches!(found, Next::Unreleased(packets) if packets == [7]));
 }
 
 #[tokio::test]
