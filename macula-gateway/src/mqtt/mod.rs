@@ -156,6 +156,6 @@ mod tests {
     #[test]
     fn connection_future_is_small() {
         let bytes = size_of_result(serve);
-        assert!(bytes <= 2 * 1024, "{bytes} bytes for each connection");
+        assert!(bytes <= 1024, "{bytes} bytes for each connection");
     }
 }
