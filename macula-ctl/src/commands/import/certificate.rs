@@ -48,7 +48,7 @@ impl Certificate {
                 match tls_files::certificates(&file) {
                     Ok(certificates) => candidates.extend(certificates),
                     Err(error) => {
-                        conversion.note(&self.directive, format!("its chain may be incomplete: {error}"))
+                        conversion.note(&self.directive, format!("its chain may be incomplete: {error}"));
                     }
                 }
             }

@@ -208,7 +208,7 @@ impl Ownership {
     }
 
     /// Makes this gateway the owner. `latest` is the highest epoch that any gateway has reported.
-    pub const fn acquire(&mut self, latest: Epoch) {
+    pub fn acquire(&mut self, latest: Epoch) {
         self.role = Role::Owner;
         self.claim.epoch = Epoch { stamp: latest.stamp.saturating_add(1), ..latest };
         self.is_partial = false;
