@@ -118,6 +118,16 @@ impl Recipient {
         self.identifiers.clone()
     }
 
+    /// Prepares an empty message that stands in for a missed clearing message.
+    pub(super) fn clearing(&self, message: &Arc<Routed>) -> Incoming {
+        Incoming {
+            message: message.clone(),
+            quality: Quality::AtMostOnce,
+            retain: self.keeps_retain_flag,
+            identifiers: self.identifiers.clone(),
+        }
+    }
+
     /// Prepares a message for this session's queue.
     pub(super) fn incoming(&self, message: &Arc<Routed>, published: Quality, of: &Message) -> Incoming {
         Incoming {

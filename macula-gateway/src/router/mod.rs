@@ -6,6 +6,7 @@
 //!   groups.rs: one mesh subscription per shared subscription ──► one member
 //!   unreadable.rs: messages that no member here may read ──► the members on other nodes
 //!   retained.rs: retained values for new subscriptions
+//!   refresh.rs: retained values that subscribers lack after an outage, according to known_values.rs
 //! ```
 //!
 //! A session receives a message once, even if several of its patterns match.
@@ -13,6 +14,8 @@
 mod audience;
 mod cursors;
 mod groups;
+mod known_values;
+mod refresh;
 mod retained;
 mod routed;
 mod similar;
@@ -37,13 +40,16 @@ use tokio::time::{sleep, timeout};
 
 pub(crate) use audience::Recipient;
 pub(crate) use groups::{group_key, mesh_group, redeliver};
+pub(crate) use refresh::Outage;
 pub(crate) use retained::RetainedValues;
 pub(crate) use routed::{CONNECTED_ONLY, Form, Origin, Position, QUALITY, Routed, hash, is_shown};
 
 use self::audience::Audiences;
 use self::cursors::Cursors;
 use self::groups::{Groups, Membership};
+use self::known_values::KnownValues;
 use self::retained::LookUps;
+use self::routed::has_retain_flag;
 use self::similar::SimilarPatterns;
 use crate::session::{Session, Wanted};
 
@@ -80,6 +86,7 @@ pub(crate) struct Router {
     /// Notified when a session ends a shared subscription.
     pub(crate) group_left: Notify,
     look_ups: LookUps,
+    known_values: Mutex<KnownValues>,
     /// Locked while a message with a position is queued, so that its two copies cannot interleave.
     cursors: Mutex<Cursors>,
     /// Whether a gateway of an older release is in the mesh.
@@ -111,6 +118,7 @@ impl Router {
             groups: Arc::new(Groups::new(node.clone())),
             group_left: Notify::new(),
             look_ups: LookUps::default(),
+            known_values: Mutex::default(),
             cursors: Mutex::default(),
             has_older: Arc::default(),
             node,
@@ -148,6 +156,9 @@ impl Router {
 
     /// Routes a live message.
     fn route(&self, message: &Message) {
+        if has_retain_flag(message) {
+            self.known_values.lock().routed(message);
+        }
         let audience = self.audience(&message.topic);
         let me = self.node.node_id();
         let position = OutboxPosition::of(message, &me);
@@ -183,6 +194,9 @@ impl Router {
             let mut cursors = self.cursors.lock();
             if !cursors.has_passed(&message.publisher, position) {
                 cursors.advance(message.publisher, position);
+                if has_retain_flag(message) {
+                    self.known_values.lock().routed_durably(message);
+                }
                 self.queue(
                     message,
                     Some(position),
@@ -312,7 +326,7 @@ impl Router {
     /// Looks up the retained values for an active subscription.
     pub(crate) async fn retained(&self, pattern: &Pattern) -> Result<Arc<RetainedValues>, Error> {
         let look_up = || self.node.retained_deferring(&self.feed, self.node.realm(), pattern.as_str());
-        self.look_ups.find(pattern, look_up).await
+        self.look_ups.find(pattern, &self.known_values, look_up).await
     }
 }
 

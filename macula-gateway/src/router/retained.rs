@@ -11,6 +11,7 @@ use tokio::sync::OnceCell;
 
 use super::Routed;
 use super::audience::is_hidden;
+use super::known_values::KnownValues;
 use crate::session::Quality;
 
 /// Retained values, sorted by topic.
@@ -36,10 +37,11 @@ struct LookupQueue {
 }
 
 impl LookUps {
-    /// Returns the retained values from a lookup that starts after this call.
+    /// Returns the retained values from a lookup that starts after this call, and records them in `known_values`.
     pub(super) async fn find(
         &self,
         pattern: &Pattern,
+        known_values: &Mutex<KnownValues>,
         look_up: impl FnOnce() -> Answer<RetainedLookup>,
     ) -> Result<Arc<RetainedValues>, macula::Error> {
         let turns = self.0.lock().entry(pattern.clone()).or_default().clone();
@@ -47,7 +49,9 @@ impl LookUps {
         let find = || async {
             let _running = turns.running.lock().await;
             *turns.next.lock() = Arc::default();
-            let RetainedLookup { values: mut messages, mut deferred, failed, .. } = look_up().await?;
+            let found = look_up().await?;
+            known_values.lock().looked_up(&found);
+            let RetainedLookup { values: mut messages, mut deferred, failed, .. } = found;
             deferred.retain(|value| !is_hidden(value.topic(), pattern));
             messages.retain(|message| !is_hidden(&message.topic, pattern));
             if failed > 0 {

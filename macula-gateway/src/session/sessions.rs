@@ -150,6 +150,7 @@ impl Sessions {
         rights: &Rights,
         message: Outgoing,
     ) -> Result<Reached, PublishFailure> {
+        self.record_clearing(&message);
         if message.quality == Quality::AtMostOnce {
             return publish::publish(self.node(), rights, message, None).await;
         }

@@ -200,7 +200,7 @@ impl Session {
         self.state.lock().is_persistent()
     }
 
-    /// Queues a message that another member of a shared subscription left unacknowledged.
+    /// Queues a message that no publisher waits for, such as one that another member of a shared subscription has left.
     pub(crate) fn inherit(&self, incoming: Incoming) {
         let mut state = self.state.lock();
         match state.queue.push(incoming) {

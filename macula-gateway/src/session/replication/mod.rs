@@ -17,6 +17,7 @@ mod note;
 mod peer;
 mod ranking;
 mod reconcile;
+mod refresh;
 mod snapshot;
 mod stored_lapses;
 mod trust;
@@ -49,6 +50,7 @@ pub(crate) use snapshot::Snapshot;
 use self::note::Request;
 use self::peer::{EncodedNote, Peer};
 use self::ranking::Ranking;
+use self::refresh::Refresher;
 use self::stored_lapses::StoredLapses;
 use self::trust::Gateway;
 use super::protocol::{Duty, Epoch, EpochClock};
@@ -117,6 +119,7 @@ struct Inner {
     lapses: Arc<StoredLapses>,
     /// Records missed messages in `lapses`.
     on_miss: MissHandler,
+    refresher: Refresher,
 }
 
 impl Sessions {
@@ -149,6 +152,7 @@ impl Replication {
             on_miss: MissHandler::new(move |topic, node| {
                 recorder.with(|lapses| lapses.missed(topic, node, started.elapsed()));
             }),
+            refresher: Refresher::default(),
             node,
             gateways: watch::Sender::default(),
             seen: Mutex::default(),
@@ -215,6 +219,7 @@ impl Replication {
             () = node.closed().cancelled_owned() => return,
             () = self.0.is_wanted.notified() => {}
         }
+        tokio::spawn(self.clone().run_refreshes(sessions.clone()));
         let options =
             RegisterOptions { description: "gateways: sessions of clients".into(), ..Default::default() };
         let asked = (node.clone(), sessions.clone());

@@ -17,4 +17,5 @@ mod policy;
 mod probe;
 mod restarts;
 mod simulated;
+mod stale_values;
 mod websocket;
