@@ -121,7 +121,8 @@ fn bridge_loses_no_acknowledged_message_when_both_sides_crash() {
         // QoS 1 may repeat a message.
         let mut numbers = BTreeSet::new();
         while !numbers.contains(&3) {
-            numbers.insert(archive.json()["payload"].as_u64().unwrap());
+            let message = archive.json();
+            numbers.insert(message["payload"].as_str().unwrap().parse::<u64>().unwrap());
         }
         assert_eq!(numbers, BTreeSet::from([1, 2, 3]), "{topic}");
     }
