@@ -44,6 +44,8 @@ struct Version {
     publisher: u64,
     epoch: u64,
     sequence: u64,
+    /// Hash of the message's id. Several gateways may publish a will or a QoS 2 message, and each stores its copy.
+    id: Option<u64>,
 }
 
 /// The subscribers that lack a value.
@@ -107,7 +109,9 @@ impl KnownValues {
         let is_queued = quality > Quality::AtMostOnce;
         let durable = match self.durable.get(&key).filter(|(_, at)| outage.had_ended(*at)) {
             None => live && !is_queued,
-            Some((last, _)) if is_queued => is_during && last.publisher != version.publisher,
+            Some((last, _)) if is_queued => {
+                is_during && last.publisher != version.publisher && !last.covers(version)
+            }
             Some((last, _)) => is_during && !last.covers(version),
         };
         Lacking { live, durable }
@@ -137,14 +141,16 @@ impl KnownValues {
 
     fn version(&self, message: &Message) -> Version {
         let publisher = self.hasher.hash_one(message.publisher);
-        Version { publisher, epoch: message.epoch, sequence: message.sequence }
+        let id = message.id().map(|id| self.hasher.hash_one(id));
+        Version { publisher, epoch: message.epoch, sequence: message.sequence, id }
     }
 }
 
 impl Version {
-    /// Returns whether this is the message of `value`, or a later one from the same publisher.
-    const fn covers(self, value: Self) -> bool {
-        self.publisher == value.publisher && self.epoch == value.epoch && self.sequence >= value.sequence
+    /// Returns whether this is the message of `value`, a copy of it, or a later one from the same publisher.
+    fn covers(self, value: Self) -> bool {
+        let is_same_run = self.publisher == value.publisher && self.epoch == value.epoch;
+        (is_same_run && self.sequence >= value.sequence) || (self.id.is_some() && self.id == value.id)
     }
 }
 
