@@ -96,10 +96,11 @@ impl KnownValues {
         let version = self.version(value);
         let is_during = outage.includes(value);
         let live = match self.live.get(&key) {
-            None => is_during,
+            None => is_during && !outage.is_at_startup,
             // A lookup after the outage may have found a value that the earlier subscribers have missed.
             Some((KnownValue::LookedUp(published_at), at)) => {
-                *published_at < value.published_at || is_during && outage.had_ended(*at)
+                *published_at < value.published_at
+                    || is_during && !outage.is_at_startup && outage.had_ended(*at)
             }
             Some((_, at)) if at.elapsed() < SETTLE_TIME => return Lacking::default(),
             Some((KnownValue::Routed(routed), _)) => is_during && !routed.covers(version),

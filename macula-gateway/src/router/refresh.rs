@@ -29,19 +29,22 @@ pub(crate) struct Outage {
     start: Duration,
     end: Duration,
     reported_at: Instant,
+    /// Whether the gateway has just started, so that its subscribers' lookups are recent.
+    pub(super) is_at_startup: bool,
     /// The topics that other gateways have cleared. A lookup cannot tell these from expired values.
     cleared: BTreeSet<Name>,
 }
 
 impl Outage {
     /// Creates an outage that has just ended after `period`.
-    pub(crate) fn ended(period: Duration, cleared: impl Iterator<Item = Name>) -> Self {
+    pub(crate) fn ended(period: Duration, is_at_startup: bool, cleared: impl Iterator<Item = Name>) -> Self {
         // Nodes date values by the system's clock, even where the gateway's is simulated.
         let now = Duration::from_millis(SystemClock::default().unix().0);
         Self {
             start: now.saturating_sub(period),
             end: now + MARGIN,
             reported_at: Instant::now(),
+            is_at_startup,
             cleared: cleared.take(CLEARED_MAX).collect(),
         }
     }
@@ -50,6 +53,7 @@ impl Outage {
     pub(crate) fn merge(&mut self, mut later: Self) {
         self.start = self.start.min(later.start);
         self.end = self.end.max(later.end);
+        self.is_at_startup &= later.is_at_startup;
         if self.cleared.len() + later.cleared.len() > CLEARED_MAX {
             self.cleared.clear();
         }

@@ -18,7 +18,7 @@ use crate::session::{Session, Sessions};
 /// Delay before each refresh, in seconds.
 const DELAYS_SECS: [u64; 12] = [1, 2, 4, 4, 4, 8, 8, 15, 30, 60, 120, 300];
 
-/// Uptime below which a gateway's subscribers have only the values that they looked up.
+/// Uptime below which an outage is usually the gateway's own restart.
 const STARTUP_TIME: Duration = Duration::from_secs(15);
 
 #[derive(Default)]
@@ -64,8 +64,7 @@ impl Replication {
     /// Starts refreshing the values that have changed in the last `period`, and the `cleared` topics.
     pub(super) fn request_refresh(&self, period: Duration, cleared: impl Iterator<Item = Name>) {
         let uptime = self.uptime();
-        let period = if uptime < STARTUP_TIME { Duration::ZERO } else { period.min(uptime) };
-        let outage = Outage::ended(period, cleared);
+        let outage = Outage::ended(period.min(uptime), uptime < STARTUP_TIME, cleared);
         let mut pending = self.0.refresher.pending.lock();
         match &mut *pending {
             Some(pending) => pending.merge(outage),
