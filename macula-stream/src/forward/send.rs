@@ -18,9 +18,11 @@ use crate::store::{Destination, Entry, Offset, Position, RUNS_MAX, ReaderId};
 
 /// Maximum number of unacknowledged bytes per subscription.
 const WINDOW_BYTES: usize = 4 * 1024 * 1024;
-/// The window of a new stream, which grows with every acknowledged byte. The first connection after an outage is often
+/// The window of a new stream, which grows as batches are acknowledged. The first connection after an outage is often
 /// a slow tunnel or relay, and data that was sent on it cannot move to the direct path that follows.
 const INITIAL_WINDOW_BYTES: usize = 2 * BATCH_BYTES;
+/// Number of acknowledged bytes that widen the window by one. Data in flight during that move is sent twice.
+const WINDOW_GROWTH_DIVISOR: usize = 8;
 /// Maximum number of unacknowledged batches per subscription. At this limit, new entries are coalesced into
 /// larger batches.
 const WINDOW_BATCHES: usize = 64;
@@ -245,7 +247,8 @@ impl<T> Drop for Forwarder<T> {
 
 impl Window {
     fn has_room(&self) -> bool {
-        let bytes_max = self.acknowledged_bytes.saturating_add(INITIAL_WINDOW_BYTES).min(WINDOW_BYTES);
+        let bytes_max =
+            (INITIAL_WINDOW_BYTES + self.acknowledged_bytes / WINDOW_GROWTH_DIVISOR).min(WINDOW_BYTES);
         self.bytes < bytes_max && self.batches.len() < WINDOW_BATCHES
     }
 
