@@ -16,6 +16,9 @@ use crate::session::Quality;
 /// Maximum number of topics. Beyond it, all are forgotten.
 const TOPICS_MAX: usize = 200_000;
 
+/// Maximum size of a payload that is compared by its hash.
+const HASHED_BYTES_MAX: usize = 64 * 1024;
+
 /// Time for which a live message is trusted over the store, whose local replica may still lack it.
 const SETTLE_TIME: Duration = Duration::from_secs(10);
 
@@ -44,8 +47,9 @@ struct Version {
     publisher: u64,
     epoch: u64,
     sequence: u64,
-    /// Hash of the message's id. Several gateways may publish a will or a QoS 2 message, and each stores its copy.
-    id: Option<u64>,
+    /// Hash of the payload, unless it is large. Several gateways may publish a will or a QoS 2 message, and each stores
+    /// its own copy.
+    payload: Option<u64>,
 }
 
 /// The subscribers that lack a value.
@@ -142,16 +146,18 @@ impl KnownValues {
 
     fn version(&self, message: &Message) -> Version {
         let publisher = self.hasher.hash_one(message.publisher);
-        let id = message.id().map(|id| self.hasher.hash_one(id));
-        Version { publisher, epoch: message.epoch, sequence: message.sequence, id }
+        let payload =
+            (message.payload.len() <= HASHED_BYTES_MAX).then(|| self.hasher.hash_one(&message.payload));
+        Version { publisher, epoch: message.epoch, sequence: message.sequence, payload }
     }
 }
 
 impl Version {
-    /// Returns whether this is the message of `value`, a copy of it, or a later one from the same publisher.
+    /// Returns whether this is the message of `value`, one with the same payload, or a later one from its publisher.
     fn covers(self, value: Self) -> bool {
         let is_same_run = self.publisher == value.publisher && self.epoch == value.epoch;
-        (is_same_run && self.sequence >= value.sequence) || (self.id.is_some() && self.id == value.id)
+        (is_same_run && self.sequence >= value.sequence)
+            || (self.payload.is_some() && self.payload == value.payload)
     }
 }
 
