@@ -26,6 +26,7 @@ const READING_BYTES: usize = 256;
 const READING_INTERVAL: Duration = Duration::from_millis(100);
 /// Number of faults that interrupt the drain.
 const DRAIN_FAULTS: usize = 6;
+const POWER_CUT_ATTEMPTS: usize = 5;
 /// Time without a delivery after which all backlogs count as drained.
 const QUIET: Duration = Duration::from_secs(300);
 /// Paused time advances only after pending disk operations, so any sleep lets them finish.
@@ -234,12 +235,18 @@ impl Scenario {
     }
 
     /// Restarts the subscriber between writing its consumer's acknowledgement and syncing it.
+    /// Tries again if the disk lost nothing, because the traffic of many publishers causes frequent syncs.
     async fn cut_subscriber_power(&mut self) {
-        sleep(DISK_DELAY).await;
-        self.consume(0).await;
-        let has_lost_writes = self.power_cycle(SUBSCRIBER).await;
-        self.count("power cuts of the subscriber that lost writes", has_lost_writes);
-        self.archive = subscribe(self.mesh.node(SUBSCRIBER), "archive", "#").await;
+        for _ in 0..POWER_CUT_ATTEMPTS {
+            sleep(DISK_DELAY).await;
+            self.consume(0).await;
+            let has_lost_writes = self.power_cycle(SUBSCRIBER).await;
+            self.count("power cuts of the subscriber that lost writes", has_lost_writes);
+            self.archive = subscribe(self.mesh.node(SUBSCRIBER), "archive", "#").await;
+            if has_lost_writes {
+                return;
+            }
+        }
     }
 
     /// Cuts a node's power and starts it again. Returns whether its disk lost data.
