@@ -12,11 +12,12 @@ use std::sync::Arc;
 
 use der::asn1::ObjectIdentifier;
 use rustls::SignatureAlgorithm;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, TrustAnchor};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, TrustAnchor};
 use rustls::sign::{CertifiedKey, SigningKey};
 use webpki::{EndEntityCert, anchor_from_trusted_cert};
 
 use crate::credential::{self, asn1};
+pub use crate::identity::certificates_pem;
 use crate::quic::certificate::{display_name, flaw};
 use crate::quic::provider;
 pub use client_authorities::ClientAuthorities;
@@ -150,6 +151,11 @@ pub fn intermediates<'a>(
         }
     }
     found
+}
+
+/// Encodes a private key as a PEM section.
+pub fn private_key_pem(key: &PrivatePkcs8KeyDer<'_>) -> String {
+    credential::pem("PRIVATE KEY", key.secret_pkcs8_der())
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, TlsFileError> {

@@ -12,7 +12,7 @@ use aws_lc_rs::signature::{
     ECDSA_P256_SHA256_ASN1_SIGNING, EcdsaKeyPair, KeyPair as _, RSA_PKCS1_SHA256, RsaKeyPair,
 };
 use macula::Node;
-use macula::config::tls_files::certified_key;
+use macula::config::tls_files::{certificates_pem, certified_key, private_key_pem};
 use macula::data_dir::file::replace_own;
 use parking_lot::Mutex;
 use rcgen::{
@@ -22,7 +22,7 @@ use rcgen::{
 use rustls::client::verify_server_name;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, ServerName};
 use rustls::server::ParsedCertificate;
 use rustls::sign::CertifiedKey;
 
@@ -69,15 +69,15 @@ pub(super) fn certificate(
     // Reuse the previous key, because devices and gateways in other meshes may have pinned it.
     let key = stored_path.as_deref().and_then(|path| Key::stored(path, key_type));
     let key = key.map_or_else(|| Key::generate(key_type), Ok).map_err(|_| "a TLS key cannot be generated")?;
-    let certificate = generate_certificate(node, names, &key).map_err(|error| error.to_string())?;
+    let chain = vec![generate_certificate(node, names, &key).map_err(|error| error.to_string())?];
     let key = key.to_der().map_err(|_| "the TLS key cannot be encoded")?;
     if let Some(path) = &stored_path {
-        let text = format!("{}{}", pem("CERTIFICATE", &certificate), pem("PRIVATE KEY", key.secret_der()));
+        let text = format!("{}{}", certificates_pem(&chain), private_key_pem(&key));
         if let Err(error) = replace_own(path, text.as_bytes()) {
             tracing::warn!(%error, path = %path.display(), "could not save the self-signed HTTPS certificate; it will change at the next start");
         }
     }
-    CertifiedKey::from_der(vec![certificate], key, provider).map_err(|error| error.to_string())
+    CertifiedKey::from_der(chain, key.into(), provider).map_err(|error| error.to_string())
 }
 
 /// Returns the host names and addresses that the generated certificate must cover.
@@ -146,7 +146,7 @@ impl Key {
         }
     }
 
-    fn to_der(&self) -> Result<PrivateKeyDer<'static>, Unspecified> {
+    fn to_der(&self) -> Result<PrivatePkcs8KeyDer<'static>, Unspecified> {
         let secret: Vec<u8> = match self {
             Self::Ecdsa(key) => key.to_pkcs8v1()?.as_ref().to_vec(),
             Self::Rsa(key) => {
@@ -154,7 +154,7 @@ impl Key {
                 der.as_ref().to_vec()
             }
         };
-        Ok(PrivateKeyDer::Pkcs8(secret.into()))
+        Ok(secret.into())
     }
 }
 
@@ -186,11 +186,4 @@ impl SigningKey for Key {
         };
         signature.map_err(|_| rcgen::Error::RemoteKeyError)
     }
-}
-
-/// Encodes `der` as PEM with 64-character lines (RFC 7468).
-fn pem(label: &str, der: &[u8]) -> String {
-    let text = data_encoding::BASE64.encode(der);
-    let lines = text.as_bytes().chunks(64).map(|line| String::from_utf8_lossy(line).into_owned() + "\n");
-    format!("-----BEGIN {label}-----\n{}-----END {label}-----\n", lines.collect::<String>())
 }

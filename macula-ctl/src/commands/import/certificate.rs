@@ -5,7 +5,6 @@
 
 use std::path::PathBuf;
 
-use data_encoding::BASE64;
 use macula::config::tls_files;
 
 use super::authorities::Authorities;
@@ -69,8 +68,8 @@ impl Certificate {
                 return Ok(sibling);
             }
         }
-        let blocks: Vec<String> = own.iter().chain(&intermediates).map(|der| pem(der.as_ref())).collect();
-        let copy = conversion.add_file("server-chain.pem", blocks.concat(), false);
+        let chain = tls_files::certificates_pem(&[own, intermediates].concat());
+        let copy = conversion.add_file("server-chain.pem", chain, false);
         let consequence = format!(
             "it lacks the intermediate CAs, so the node presents a copy that has them. At each renewal, write \
              the new certificate and its intermediate CAs to {}",
@@ -79,10 +78,4 @@ impl Certificate {
         conversion.note(&self.directive, consequence);
         Ok(copy)
     }
-}
-
-/// Encodes a certificate as PEM, in lines of 64 characters (RFC 7468).
-fn pem(der: &[u8]) -> String {
-    let lines: Vec<String> = der.chunks(48).map(|chunk| BASE64.encode(chunk)).collect();
-    format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", lines.join("\n"))
 }
