@@ -95,6 +95,31 @@ pub(in crate::links) struct Bridge {
 }
 
 impl Bridge {
+    /// Creates a bridge with the default settings.
+    pub(super) fn new(name: &str, host: String, port: u16, mappings: Mappings) -> Self {
+        Self {
+            name: name.into(),
+            realm: Realm::default(),
+            files: Vec::new(),
+            host,
+            port,
+            tls: None,
+            version: Version::V311,
+            user: None,
+            password: None,
+            client_id: None,
+            keep_alive: KEEP_ALIVE,
+            is_clean: false,
+            tries_bridge_protocol: true,
+            sends_retain_flag: true,
+            packet_bytes_max: usize::MAX,
+            state_topic: None,
+            state_topic_there: None,
+            mappings,
+            fingerprint: Vec::new(),
+        }
+    }
+
     /// Parses a bridge's table in the links file at `file`, and reads the files that it refers to.
     pub(in crate::links) fn read(
         entry: Entry<'_, '_>,
@@ -116,7 +141,7 @@ impl Bridge {
             mappings = Mappings(items.iter().map(Mapping::read).collect::<Result<_, _>>()?);
         }
         let values = Values::read("a bridge", &KEYS, others)?;
-        let bridge = Self::new(name.get_ref(), &values, mappings, file, here);
+        let bridge = Self::from_values(name.get_ref(), &values, mappings, file, here);
         bridge.map_err(|why| ParseError::at(name, format!("[bridge.{}]: {why}", name.get_ref())))
     }
 
@@ -132,7 +157,7 @@ impl Bridge {
         format!("{scheme}://{host}:{}", self.port)
     }
 
-    fn new(
+    fn from_values(
         name: &str,
         values: &Values,
         mappings: Mappings,
@@ -157,13 +182,9 @@ impl Bridge {
         let password = password.map_err(|error| format!("`password_file`: {error}"))?;
         let text = |key: &str| values.text(key).map(String::from);
         let mut bridge = Self {
-            name: name.into(),
             realm: values.text("realm").and_then(|realm| realm.parse().ok()).unwrap_or_else(|| here.clone()),
             files: password_file.into_iter().collect(),
             fingerprint: vec![format!("{:?}", values.0), format!("{mappings:?}"), format!("{password:?}")],
-            host,
-            port,
-            tls: None,
             version: if values.text("protocol") == Some("5") { Version::V5 } else { Version::V311 },
             user: text("user"),
             password,
@@ -181,7 +202,7 @@ impl Bridge {
             },
             state_topic: text("state_topic"),
             state_topic_there: text("state_topic_there"),
-            mappings,
+            ..Self::new(name, host, port, mappings)
         };
         if is_encrypted {
             bridge.load_tls(values, file)?;

@@ -1,36 +1,27 @@
 //! Downloads a broker's retained messages over the connection of a temporary bridge.
 
 use std::collections::BTreeMap;
-use std::path::Path;
 use std::time::Duration;
 
+use macula::Name;
 use macula::pubsub::Payload;
-use macula::{Name, Realm};
 use tokio::time::{interval, timeout};
-use toml::de::DeTable;
 
 use super::config::Bridge;
 use super::connection::{Connection, violation};
 use super::convert;
-use super::mapping::Mappings;
+use super::mapping::{Mapping, Mappings};
 use crate::clock;
 use crate::links::file::parse_authority;
 use crate::mqtt::codec::client::{BridgedFilter, BrokerPacket, ConnectRequest, describe};
 use crate::mqtt::codec::{Publish, Reason, Version};
+use crate::session::Quality;
 
 /// Time allowed for the whole download.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Interval between pings. Mosquitto drops the response while its queue for the client is full.
 const PING_INTERVAL: Duration = Duration::from_secs(1);
-
-/// The settings of the bridge, apart from the broker's address.
-const BRIDGE: &str = r##"
-[download]
-url = "mqtt://localhost"
-protocol = "5"
-topics = [{ filter = "#", direction = "in", qos = 2 }, { filter = "$SYS/#", direction = "in", qos = 2 }]
-"##;
 
 /// The packet identifier of the subscription to `#`. Unlike the other one, it must be granted.
 const FIRST_SUBSCRIPTION: u16 = 1;
@@ -84,11 +75,10 @@ pub async fn download_retained(
 
 fn bridge_to(address: &str) -> Result<Bridge, String> {
     let (host, port) = parse_authority(address, 1883).ok_or("the address must have the form HOST:PORT")?;
-    let settings = DeTable::parse(BRIDGE).expect("the constant is valid TOML");
-    let read = |entry| Bridge::read(entry, Path::new(""), &Realm::default()).ok();
-    let mut bridge = settings.get_ref().iter().find_map(read).expect("the constant defines a valid bridge");
-    bridge.host = host;
-    bridge.port = port;
+    let mapping = |filter| Mapping::incoming(filter, Quality::ExactlyOnce);
+    let mappings = Mappings(vec![mapping("#")?, mapping("$SYS/#")?]);
+    let mut bridge = Bridge::new("download", host, port, mappings);
+    bridge.version = Version::V5;
     Ok(bridge)
 }
 

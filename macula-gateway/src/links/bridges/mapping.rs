@@ -65,6 +65,19 @@ impl Mappings {
 }
 
 impl Mapping {
+    /// Creates a mapping that receives `filter` without renaming its topics.
+    pub(super) fn incoming(filter: &str, qos: Quality) -> Result<Self, &'static str> {
+        let side = Side::new("", filter);
+        Ok(Self {
+            is_out: false,
+            is_in: true,
+            qos,
+            pattern: side.pattern()?,
+            here: side.clone(),
+            there: side,
+        })
+    }
+
     /// Parses a table of `topics`.
     pub(super) fn read(item: &Spanned<DeValue<'_>>) -> Result<Self, ParseError> {
         let failed = |why: &str| ParseError::at(item, format!("`topics`: {why}"));
