@@ -30,6 +30,10 @@ use crate::session::Quality;
 /// Maximum number of characters of a topic to log.
 const SHOWN_MAX: usize = 80;
 
+/// Reason Codes of a DISCONNECT that do not blame a message: the server is shutting down, the keep-alive has
+/// expired, the session was taken over, or the connection has reached its time limit.
+const UNRELATED_TO_MESSAGES: [u8; 4] = [0x8B, 0x8D, 0x8E, 0xA0];
+
 /// The state of a bridge that outlives its connections.
 pub(super) struct BridgeSession {
     bridge: Arc<Bridge>,
@@ -233,7 +237,7 @@ impl BridgeSession {
             BrokerPacket::Suback { packet_id, code } => self.subscribed(packet_id, code),
             BrokerPacket::Pong => self.check_progress(),
             BrokerPacket::Disconnect { code } => {
-                connection.is_closed = !TEMPORARY.contains(&code);
+                connection.is_closed = !TEMPORARY.contains(&code) && !UNRELATED_TO_MESSAGES.contains(&code);
                 return Err(format!("disconnected: {}", describe(code)));
             }
             BrokerPacket::Connack(_) => return Err(violation(Fault::protocol("second CONNACK"))),

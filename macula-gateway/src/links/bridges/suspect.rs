@@ -10,7 +10,7 @@
 //!
 //! The other connections begin with the suspect, which rules out a limit on messages per connection.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -142,9 +142,15 @@ impl Suspect {
     }
 
     /// Returns the number and topic of the later message that the broker is most likely to accept.
+    ///
+    /// Prefers the oldest message of a topic, so that a short `ON` does not overtake the `OFF` before it. Once a
+    /// topic has failed, its smallest message is the better guess.
     fn choose_probe(&self, sender: &Sender) -> Option<(u64, String)> {
         let suspect = sender.unaccepted(self.number)?;
         let later = sender.waiting().filter(|other| other.number > self.number);
+        let mut topics = BTreeSet::new();
+        let later = later
+            .filter(|&other| topics.insert(&other.topic) || self.failed_probes.contains_key(&other.topic));
         let probe = later.min_by_key(|other| {
             let failures = self.failed_probes.get(&other.topic).copied().unwrap_or(0);
             (failures, other.topic == suspect.topic, other.retain, other.payload.len())

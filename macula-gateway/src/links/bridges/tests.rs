@@ -312,6 +312,29 @@ fn message_is_refused_if_only_it_closes_connections() {
 }
 
 #[test]
+fn probes_keep_the_order_within_a_topic() {
+    let mut sender = Sender::new(Version::V311, false);
+    for (number, topic, payload) in [(1, "bad", ""), (2, "good", "OFF"), (3, "good", "ON")] {
+        let qos = Quality::AtLeastOnce;
+        sender.push(Publication {
+            number,
+            topic: topic.into(),
+            payload: payload.into(),
+            qos,
+            ..Publication::default()
+        });
+    }
+    sender.write(0, &mut Outbox::default(), |_| {});
+    let mut now = Instant::now();
+    let mut suspect = Suspect::new(1, now);
+    for _ in 0..3 {
+        now = REFUSING.connect(&mut sender, &mut suspect, now);
+        suspect.failed(true, now);
+    }
+    assert_eq!(sender.last_accepted(), 2);
+}
+
+#[test]
 fn outages_and_overload_are_not_refusals() {
     let later = ["good"; 100];
     assert!(!REFUSING.refuses(&[]), "nothing is held back");
