@@ -5,8 +5,8 @@
 use bytes::Bytes;
 use macula::pubsub::Payload;
 
-use super::codec::{Properties, Version, id, put_field, put_text};
-use super::topics;
+use super::codec::{Properties, Version, id, put_field, put_string, put_text};
+use super::topics::{self, is_portable};
 use crate::publish::EXPIRES;
 use crate::router::{Form, Routed};
 
@@ -70,13 +70,21 @@ pub(crate) fn head(message: &Routed, version: Version) -> (&[u8], &[u8]) {
 }
 
 fn topic(message: &Routed) -> Vec<u8> {
-    let topic = topics::topic(message.topic.as_str());
+    let name = message.topic.as_str();
+    let mut topic = topics::topic(name);
+    if !is_portable(&topic) {
+        // Only other protocols can publish on such a topic. Leave the offending levels escaped.
+        let levels = topic.split('/').zip(name.split('.'));
+        let levels: Vec<&str> =
+            levels.map(|(level, escaped)| if is_portable(level) { level } else { escaped }).collect();
+        topic = levels.join("/");
+    }
     let mut field = Vec::with_capacity(2 + topic.len());
     put_field(&mut field, topic.as_bytes());
     field
 }
 
-/// Encodes headers as properties, skipping any that are not valid MQTT strings.
+/// Encodes headers as properties, skipping binary ones and [replacing](put_string) control characters in the others.
 ///
 /// Publishers can set arbitrary headers, but a subscriber must disconnect on a duplicate Response Topic or
 /// Correlation Data, or an invalid Response Topic (section 3.3.2.3). Only the first header of each name is
@@ -88,7 +96,8 @@ pub(crate) fn put_properties(into: &mut Vec<u8>, payload: &Payload) {
     if !payload.content_type.is_empty() && !payload.content_type.contains('\0') {
         put_text(into, id::CONTENT_TYPE, &payload.content_type);
     }
-    let answer_to = payload.headers.get(RESPONSE_TOPIC).and_then(|topic| text(topic));
+    let answer_to =
+        payload.headers.get(RESPONSE_TOPIC).and_then(|topic| text(topic)).filter(|topic| is_portable(topic));
     if let Some(topic) = answer_to.filter(|topic| !topic.is_empty() && !topic.contains(['+', '#'])) {
         put_text(into, id::RESPONSE_TOPIC, topic);
     }
@@ -100,7 +109,7 @@ pub(crate) fn put_properties(into: &mut Vec<u8>, payload: &Payload) {
     {
         if let Some(value) = text(value) {
             put_text(into, id::USER, name);
-            put_field(into, value.as_bytes());
+            put_string(into, value);
         }
     }
 }
@@ -122,10 +131,17 @@ mod tests {
     }
 
     #[test]
+    fn long_text_is_cut_between_characters() {
+        let mut written = Vec::new();
+        put_string(&mut written, &"é".repeat(40_000));
+        assert_eq!(written, [&[0xFF, 0xFE], "é".repeat(32_767).as_bytes()].concat());
+    }
+
+    #[test]
     fn headers_never_produce_invalid_properties() {
         assert_eq!(properties(&[(RESPONSE_TOPIC, "a"), (RESPONSE_TOPIC, "b")]), b"\x08\0\x01a");
         assert_eq!(properties(&[(CORRELATION_DATA, "a"), (CORRELATION_DATA, "b")]), b"\x09\0\x01a");
-        for no_topic in ["", "a/+", "#"] {
+        for no_topic in ["", "a/+", "#", "a\tb"] {
             assert_eq!(properties(&[(RESPONSE_TOPIC, no_topic)]), b"", "{no_topic}");
         }
     }

@@ -8,8 +8,8 @@ use super::sender::Publication;
 use crate::links::frame::{Header, LinkMessage};
 use crate::links::path;
 use crate::mqtt::codec::Publish;
-use crate::mqtt::payload::{CORRELATION_DATA, expires, payload, put_properties};
-use crate::mqtt::topics::{self, is_portable};
+use crate::mqtt::payload::{expires, payload, put_properties};
+use crate::mqtt::topics;
 use crate::router::{QUALITY, is_shown};
 use crate::session::Quality;
 
@@ -93,17 +93,9 @@ fn published_qos(message: &LinkMessage) -> Quality {
     }
 }
 
-/// Returns the content type and the headers that every broker accepts as properties.
+/// Returns the content type and the headers that are not internal.
 fn metadata(message: &LinkMessage) -> Payload {
-    let mut metadata = Payload::default();
-    if is_portable(&message.content_type) {
-        metadata = metadata.content_type(&message.content_type);
-    }
-    for Header { name, value } in &message.headers {
-        let is_valid = name == CORRELATION_DATA || str::from_utf8(value).is_ok_and(is_portable);
-        if is_shown(name) && is_portable(name) && is_valid {
-            metadata = metadata.header(name, value.clone());
-        }
-    }
-    metadata
+    let shown = message.headers.iter().filter(|header| is_shown(&header.name));
+    let metadata = Payload::default().content_type(&message.content_type);
+    shown.fold(metadata, |metadata, header| metadata.header(&header.name, header.value.clone()))
 }

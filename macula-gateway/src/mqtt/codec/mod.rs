@@ -21,7 +21,7 @@ pub(crate) use incoming::{
     Will,
 };
 pub(crate) use outbox::Outbox;
-pub(crate) use outgoing::{Accepted, Answer, Message, put_field, put_text};
+pub(crate) use outgoing::{Accepted, Answer, Message, put_field, put_string, put_text};
 pub(crate) use properties::{Properties, id};
 pub(crate) use reason::{Fault, Reason};
 

@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use super::properties::id;
 use super::{Outbox, Reason, Version};
+use crate::mqtt::topics::is_portable;
 use crate::session::Quality;
 
 /// An acknowledgement type whose packet has only a Packet Identifier and a Reason Code.
@@ -196,9 +197,32 @@ pub(crate) fn put_field(into: &mut Vec<u8>, field: &[u8]) {
     into.extend(&field[..length.into()]);
 }
 
+/// Appends a string property. See [`put_string`].
 pub(crate) fn put_text(into: &mut Vec<u8>, id: u8, text: &str) {
     into.push(id);
-    put_field(into, text.as_bytes());
+    put_string(into, text);
+}
+
+/// Appends a string that every receiver accepts (section 1.5.4). Tabs and line breaks become spaces, and other
+/// control characters and noncharacters become U+FFFD. Text beyond 65,535 bytes is cut off.
+pub(crate) fn put_string(into: &mut Vec<u8>, text: &str) {
+    let bytes_max = usize::from(u16::MAX);
+    if text.len() <= bytes_max && is_portable(text) {
+        return put_field(into, text.as_bytes());
+    }
+    let mut portable = String::new();
+    for character in text.chars() {
+        let character = match character {
+            '\t' | '\n' | '\r' => ' ',
+            _ if is_portable(character.encode_utf8(&mut [0; 4])) => character,
+            _ => char::REPLACEMENT_CHARACTER,
+        };
+        if portable.len() + character.len_utf8() > bytes_max {
+            break;
+        }
+        portable.push(character);
+    }
+    put_field(into, portable.as_bytes());
 }
 
 pub(super) fn put_u16(into: &mut Vec<u8>, id: u8, number: Option<u16>) {

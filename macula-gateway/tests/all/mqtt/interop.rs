@@ -2,6 +2,7 @@
 
 use std::process::Stdio;
 
+use macula::pubsub::Payload;
 use macula::{Call, Decode, Json, Publish};
 use macula_testkit::in_time;
 use tokio::process::Command;
@@ -66,6 +67,17 @@ async fn cli_subscriber_receives_retained_value_needs_mosquitto() {
     let arguments = ["-C", "1", "-t", "home/#", "-F", "%t %p %r"];
     let printed = run("mosquitto_sub", &gateway, &arguments).await;
     assert_eq!(printed, "home/light on 1\n");
+}
+
+#[tokio::test]
+async fn control_characters_do_not_disconnect_a_subscriber_needs_mosquitto() {
+    let gateway = Gateway::mqtt().await;
+    let payload = Payload::new("on").content_type("text/plain;\tq=1").header("mqtt-response-topic", "a\nb");
+    let payload = payload.header("a\tb", "c\n\u{1b}\u{7f}\u{9f}\u{fdd0}\u{ffff}é");
+    gateway.node.publish_retained(Publish::to("-_c3-_a9.a-_09b".parse().unwrap(), payload)).await.unwrap();
+    let printed =
+        run("mosquitto_sub", &gateway, &["-V", "5", "-C", "1", "-t", "#", "-F", "%t|%C|%R|%P|%p"]).await;
+    assert_eq!(printed, format!("é/a-_09b|text/plain; q=1||a b:c {}é|on\n", "\u{fffd}".repeat(5)));
 }
 
 #[tokio::test]
