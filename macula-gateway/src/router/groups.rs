@@ -5,9 +5,11 @@
 //! acknowledges; see `session/inbox.rs`. `session/shared.rs` passes on the messages of offline and ended members.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
 
 use data_encoding::BASE32_NOPAD;
+use macula::pubsub::durable::DurableError;
 use macula::pubsub::{self, Pattern, SubscribeOptions};
 use macula::{Message, Name, Node, Subscription};
 use parking_lot::Mutex;
@@ -19,7 +21,7 @@ use super::audience::is_hidden;
 use super::routed::{hash, is_for_connected};
 use super::unreadable::Offers;
 use super::{Recipient, Routed};
-use crate::session::{Delivery, Incoming, Session, SessionId, Wanted};
+use crate::session::{Delivery, GROUPS_BYTES_MAX, Incoming, Session, SessionId, Wanted};
 
 /// Number of hash bytes in the name of a queue group.
 const HASH_BYTES: usize = 20;
@@ -31,6 +33,8 @@ type Key = (Arc<str>, Pattern);
 pub(super) struct Groups {
     node: Node,
     groups: Mutex<Registry>,
+    /// Total size of all [reservations](Reservation).
+    reserved_bytes: Arc<AtomicUsize>,
 }
 
 #[derive(Default)]
@@ -45,6 +49,7 @@ pub(super) struct Group {
     /// Hash of the group's name and pattern.
     key: u64,
     members: Mutex<Members>,
+    reservation: Mutex<Weak<Reservation>>,
     /// The task that distributes the mesh subscription's messages.
     task: OnceCell<AbortOnDropHandle<()>>,
 }
@@ -70,11 +75,19 @@ pub(crate) struct Membership {
     group: Arc<Group>,
     session: SessionId,
     number: u64,
+    _reservation: Option<Arc<Reservation>>,
+}
+
+/// A group's space in the announcement from which publishers learn to store its messages. Its persistent members
+/// share it.
+struct Reservation {
+    bytes: usize,
+    total: Arc<AtomicUsize>,
 }
 
 impl Groups {
     pub(super) fn new(node: Node) -> Self {
-        Self { node, groups: Mutex::default() }
+        Self { node, groups: Mutex::default(), reserved_bytes: Arc::default() }
     }
 
     pub(super) async fn join(
@@ -84,8 +97,10 @@ impl Groups {
         wanted: &Wanted,
     ) -> Result<Membership, macula::Error> {
         let group = self.group((name.clone(), wanted.pattern.clone()));
+        let reservation = self.reserve(&group, session, wanted)?;
         let number = group.members.lock().add(Recipient::new(session.clone(), wanted));
-        let membership = Membership { group: group.clone(), session: session.id, number };
+        let membership =
+            Membership { group: group.clone(), session: session.id, number, _reservation: reservation };
         let begin = || async {
             let mesh_group: pubsub::Group = mesh_group(name, &wanted.pattern).parse()?;
             let options = SubscribeOptions { group: Some(mesh_group.clone()), ..SubscribeOptions::default() };
@@ -98,6 +113,30 @@ impl Groups {
         };
         group.task.get_or_try_init(begin).await?;
         Ok(membership)
+    }
+
+    /// Reserves space for a persistent member. Fails if there is none, unless the subscription was granted before a
+    /// restart or on another gateway.
+    fn reserve(
+        &self,
+        group: &Group,
+        session: &Session,
+        wanted: &Wanted,
+    ) -> Result<Option<Arc<Reservation>>, DurableError> {
+        let is_stored = self.node.operator().is_outbox_persistent();
+        let Some(bytes) = session.announced_bytes(wanted).filter(|_| is_stored) else { return Ok(None) };
+        let was_granted = session.has_durable_group(wanted);
+        let mut shared = group.reservation.lock();
+        if let Some(reservation) = shared.upgrade() {
+            return Ok(Some(reservation));
+        }
+        let total = self.reserved_bytes.fetch_add(bytes, Relaxed) + bytes;
+        let reservation = Arc::new(Reservation { bytes, total: self.reserved_bytes.clone() });
+        if total > GROUPS_BYTES_MAX && !was_granted {
+            return Err(DurableError::TooManySubscriptions);
+        }
+        *shared = Arc::downgrade(&reservation);
+        Ok(Some(reservation))
     }
 
     fn group(&self, key: Key) -> Arc<Group> {
@@ -199,6 +238,12 @@ impl Members {
         let mut routed = routed.shared(key);
         routed.share = Some(share.clone());
         recipient.session.push(recipient, recipient.incoming(&Arc::new(routed), quality, message), message);
+    }
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        self.total.fetch_sub(self.bytes, Relaxed);
     }
 }
 

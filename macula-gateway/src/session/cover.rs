@@ -8,7 +8,7 @@ use macula::pubsub::{Group, Pattern};
 const PATTERNS_MAX: usize = 128;
 
 /// Space for queue groups in the node's list of durable subscriptions, which must also hold the patterns.
-const GROUPS_BYTES_MAX: usize = 900 * 1024;
+pub(crate) const GROUPS_BYTES_MAX: usize = 900 * 1024;
 
 /// Upper bound on the encoded size of a queue group, without its name and pattern.
 const GROUP_OVERHEAD_BYTES: usize = 8;
@@ -45,26 +45,32 @@ pub(super) fn cover(
     patterns
 }
 
-/// Removes the groups that do not fit into the list, and returns whether all of them fit. A new group never displaces
-/// an `announced` one, for which publishers may have stored messages.
+/// Returns the space that a group takes in the list.
+pub(super) fn group_bytes((group, pattern): &(Group, Pattern)) -> usize {
+    group.as_str().len() + pattern.as_str().len() + GROUP_OVERHEAD_BYTES
+}
+
+/// Removes the groups that do not fit into the list, and returns whether all `owned` ones fit. The others belong
+/// to replicas and come last, since their owners announce them too. Within each kind, a new group never displaces an
+/// `announced` one, for which publishers may have stored messages.
 ///
 /// Groups cannot be merged like patterns, because a publisher decides for each group whether a message needs storing.
 pub(super) fn fit_groups(
     groups: &mut BTreeSet<(Group, Pattern)>,
+    owned: &BTreeSet<(Group, Pattern)>,
     announced: &BTreeSet<(Group, Pattern)>,
 ) -> bool {
-    let size = |(group, pattern): &(Group, Pattern)| {
-        group.as_str().len() + pattern.as_str().len() + GROUP_OVERHEAD_BYTES
-    };
-    let mut bytes: usize = groups.intersection(announced).map(size).sum();
-    groups.retain(|group| {
-        if announced.contains(group) {
-            return true;
-        }
-        bytes += size(group);
+    if groups.iter().map(group_bytes).sum::<usize>() <= GROUPS_BYTES_MAX {
+        return true;
+    }
+    let mut ranked = Vec::from_iter(std::mem::take(groups));
+    ranked.sort_by_cached_key(|group| (!owned.contains(group), !announced.contains(group)));
+    let mut bytes = 0;
+    groups.extend(ranked.into_iter().take_while(|group| {
+        bytes += group_bytes(group);
         bytes <= GROUPS_BYTES_MAX
-    });
-    bytes <= GROUPS_BYTES_MAX
+    }));
+    owned.is_subset(groups)
 }
 
 /// Returns whether `wider` matches every topic that `pattern` does. It may miss cases in which `wider` has a `#`
@@ -125,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn new_groups_do_not_displace_announced_ones() {
+    fn new_groups_displace_only_those_of_replicas() {
         let groups = |prefix: &str| -> BTreeSet<(Group, Pattern)> {
             let group = |n: u32| {
                 (format!("{prefix}{n:038}").parse().unwrap(), format!("site.{n:038}.#").parse().unwrap())
@@ -133,13 +139,18 @@ mod tests {
             (0..10_000).map(group).collect()
         };
         let mut announced = groups("b");
-        assert!(fit_groups(&mut announced, &BTreeSet::new()));
+        assert!(fit_groups(&mut announced, &groups("b"), &BTreeSet::new()));
         assert_eq!(announced.len(), 10_000);
 
         let mut all = &groups("a") | &announced;
-        assert!(!fit_groups(&mut all, &announced));
+        let owned = all.clone();
+        assert!(!fit_groups(&mut all, &owned, &announced));
         assert!(all.is_superset(&announced));
         assert_eq!(all.len(), GROUPS_BYTES_MAX / (39 + 45 + GROUP_OVERHEAD_BYTES));
+
+        let mut all = owned;
+        assert!(fit_groups(&mut all, &groups("a"), &announced));
+        assert!(all.is_superset(&groups("a")));
     }
 
     #[test]

@@ -18,9 +18,10 @@ use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::{Instant, sleep};
 use tokio_util::task::TaskTracker;
 
-use super::cover::{cover, fit_groups, includes};
+use super::Wanted;
+use super::cover::{cover, fit_groups, group_bytes, includes};
 use super::sessions::Sessions;
-use super::state::State;
+use super::state::{Session, State};
 
 /// Interval at which unused patterns are removed and the sessions' progress is written to disk.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(5);
@@ -48,11 +49,23 @@ pub(super) struct Inbox {
 struct Announced {
     patterns: BTreeSet<Pattern>,
     groups: BTreeSet<(Group, Pattern)>,
+    /// Whether `groups` lacks some that the policy allows, of sessions that this gateway owns.
+    lacks_groups: bool,
     /// Whether the gateway cannot use a durable subscription.
     is_disabled: bool,
     /// Number of updates started and finished, respectively.
     begun: u64,
     ended: u64,
+}
+
+/// The queue groups of the persistent sessions.
+#[derive(Default)]
+struct DurableGroups {
+    /// Includes the groups of replicas, so that a group stays announced while its session moves.
+    all: BTreeSet<(Group, Pattern)>,
+    owned: BTreeSet<(Group, Pattern)>,
+    /// The reason why the policy excludes some groups.
+    problem: Option<String>,
 }
 
 /// The part of a pattern for which the policy lets publishers store messages for this node.
@@ -146,8 +159,9 @@ impl Sessions {
             let is_disabled = !operator.is_outbox_persistent() || self.replication().has_older();
             let (mut patterns, mut problem) =
                 if is_disabled { Default::default() } else { self.durable_patterns() };
-            let (mut groups, mut group_problem) = self.durable_groups();
-            if !fit_groups(&mut groups, &inbox.announced.borrow().groups) {
+            let DurableGroups { all: mut groups, owned, problem: mut group_problem } = self.durable_groups();
+            let mut lacks_groups = !fit_groups(&mut groups, &owned, &inbox.announced.borrow().groups);
+            if lacks_groups {
                 group_problem =
                     Some("too many persistent shared subscriptions; spread them over more gateways".into());
             }
@@ -162,6 +176,7 @@ impl Sessions {
                 }
                 if let Err(error) = operator.set_gateway_groups(groups.iter().cloned().collect()).await {
                     groups.clear();
+                    lacks_groups = !owned.is_empty();
                     group_problem = Some(error.to_string());
                 }
                 was_created = true;
@@ -179,6 +194,7 @@ impl Sessions {
             inbox.announced.send_modify(|announced| {
                 announced.patterns = patterns;
                 announced.groups = groups;
+                announced.lacks_groups = lacks_groups;
                 announced.is_disabled = is_disabled;
                 announced.ended = announced.begun;
             });
@@ -193,25 +209,32 @@ impl Sessions {
         }
     }
 
-    /// Returns the queue groups of the persistent sessions, and the reason if the policy excludes some. Replicas count
-    /// too, so that a group stays announced while its session moves.
-    fn durable_groups(&self) -> (BTreeSet<(Group, Pattern)>, Option<String>) {
-        let mut groups = BTreeSet::new();
+    /// Returns a message and a fix if publishers do not know all shared subscriptions of this gateway's sessions.
+    pub(crate) fn group_warning(&self) -> Option<(String, String)> {
+        let message =
+            "publishers do not store messages for all persistent shared subscriptions of this gateway";
+        let fix = "see the log for the cause; if there are too many, move clients to another gateway";
+        self.inbox().announced.borrow().lacks_groups.then(|| (message.into(), fix.into()))
+    }
+
+    fn durable_groups(&self) -> DurableGroups {
         if !self.node().operator().is_outbox_persistent() {
-            return (groups, None);
+            return DurableGroups::default();
         }
+        let mut all = BTreeSet::new();
+        let mut owned = BTreeSet::new();
         let mut problem = None;
         for session in self.all() {
-            problem = session.state.lock().add_durable_groups(&mut groups).or(problem);
+            let state = session.state.lock();
+            let groups = if state.ownership.is_owner() { &mut owned } else { &mut all };
+            problem = state.add_durable_groups(groups).or(problem);
         }
-        groups.retain(|(_, pattern)| {
-            let is_forbidden = self.stored_topics(pattern) == StoredTopics::Nothing;
-            if is_forbidden {
-                problem = Some(describe_forbidden(pattern));
-            }
-            !is_forbidden
-        });
-        (groups, problem)
+        all.extend(owned.iter().cloned());
+        for group in all.extract_if(.., |(_, pattern)| self.stored_topics(pattern) == StoredTopics::Nothing) {
+            problem = Some(describe_forbidden(&group.1));
+            owned.remove(&group);
+        }
+        DurableGroups { all, owned, problem }
     }
 
     /// Returns the patterns that the sessions need, and the reason if some had to be left out.
@@ -324,6 +347,19 @@ impl Sessions {
             }
             batch.messages.clear();
         }
+    }
+}
+
+impl Session {
+    /// Returns the space that a shared subscription needs in the announcement, if it has to be announced.
+    pub(crate) fn announced_bytes(&self, wanted: &Wanted) -> Option<usize> {
+        wanted.durable_group().filter(|_| self.is_persistent()).map(|group| group_bytes(&group))
+    }
+
+    /// Returns whether the session already has this shared subscription at QoS 1 or 2.
+    pub(crate) fn has_durable_group(&self, wanted: &Wanted) -> bool {
+        let state = self.state.lock();
+        state.subscriptions.get(&wanted.place()).is_some_and(|known| known.wanted.durable_group().is_some())
     }
 }
 

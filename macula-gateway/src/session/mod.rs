@@ -77,6 +77,7 @@ use std::time::Duration;
 use macula::pubsub::Pattern;
 
 pub(crate) use attached::{Attached, Next};
+pub(crate) use cover::GROUPS_BYTES_MAX;
 pub(crate) use exchanges::{Begun, Ends, Exchange};
 pub(crate) use protocol::Epoch;
 pub(crate) use revocation::Withdrawn;

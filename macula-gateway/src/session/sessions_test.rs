@@ -108,6 +108,34 @@ fn texts(deliveries: &[Delivery]) -> Vec<&str> {
 }
 
 #[tokio::test]
+async fn a_persistent_group_that_cannot_be_announced_is_refused() {
+    let directory = tempfile::tempdir().unwrap();
+    let gateway = Gateway::at(directory.path()).await;
+    let shared = |number: usize| Wanted {
+        group: Some("workers".into()),
+        ..wanted(&vec![format!("{number:0124}"); 40].join("."), Quality::AtLeastOnce)
+    };
+    let (first, _) = gateway.attach("first", persistent()).await;
+    let fitting = crate::session::GROUPS_BYTES_MAX / first.session.announced_bytes(&shared(0)).unwrap();
+    futures_util::future::try_join_all((0..fitting).map(|number| first.subscribe(shared(number))))
+        .await
+        .unwrap();
+    assert!(first.subscribe(shared(fitting)).await.is_err());
+    assert_eq!(first.subscriptions(|_| true).len(), fitting);
+
+    // Further members and groups without a persistent member need no space.
+    let (second, _) = gateway.attach("second", persistent()).await;
+    second.subscribe(shared(0)).await.unwrap();
+    let (third, _) = gateway.attach("third", brief()).await;
+    third.subscribe(shared(fitting)).await.unwrap();
+
+    assert!(first.unsubscribe(&shared(1).pattern, shared(1).group.as_ref()));
+    first.subscribe(shared(fitting)).await.unwrap();
+    assert_eq!(gateway.sessions.group_warning(), None);
+    gateway.stop().await;
+}
+
+#[tokio::test]
 async fn an_ordinary_session_allocates_no_optional_state() {
     let gateway = Gateway::new().await;
     let (anna, _) = gateway.attach("a", brief()).await;
