@@ -214,7 +214,8 @@ pub(crate) async fn registrations(request: Request) -> Document<Vec<api::Registr
 /// Returns the node's procedures, except the one that gateways use among themselves.
 pub(crate) fn visible_registrations(node: &Node) -> Vec<macula::rpc::RegistrationInfo> {
     let mut registrations = node.operator().registrations();
-    registrations.retain(|info| info.procedure.as_str() != macula::gateway::SESSIONS_PROCEDURE);
+    registrations
+        .retain(|info| !info.procedure.as_str().starts_with(macula::gateway::INTERNAL_PROCEDURE_PREFIX));
     registrations
 }
 

@@ -1,6 +1,6 @@
 //! Handler that queries the nodes of a realm for their subscriptions and procedures.
 
-use macula::gateway::SESSIONS_PROCEDURE;
+use macula::gateway::INTERNAL_PROCEDURE_PREFIX;
 use macula::pubsub::spelling::readable;
 use macula::trace::{TracedAnswer, TracedEntry, TracedNode};
 use macula::{Error, Node, Realm};
@@ -30,7 +30,8 @@ impl From<&TracedNode> for SurveyedNode {
             TracedAnswer::Busy => Some("the node is busy with other queries".to_owned()),
             _ => Some("the node's release is too old to support this query".to_owned()),
         };
-        let is_visible = |entry: &&TracedEntry| !entry.is_procedure || entry.name != SESSIONS_PROCEDURE;
+        let is_visible =
+            |entry: &&TracedEntry| !entry.is_procedure || !entry.name.starts_with(INTERNAL_PROCEDURE_PREFIX);
         Self {
             node: node.id.to_string(),
             silent,

@@ -22,6 +22,9 @@ use crate::BoxFuture;
 /// request itself. Clients may not.
 pub const SESSIONS_PROCEDURE: &str = "-_24gateway.sessions";
 
+/// The prefix of all procedures that gateways use among themselves. Clients and links cannot call or serve them.
+pub const INTERNAL_PROCEDURE_PREFIX: &str = "-_24gateway.";
+
 /// The interface of a gateway that serves external clients next to a [`Node`](crate::Node).
 pub trait GatewayHooks: Send + Sync + 'static {
     /// Returns the open listeners.

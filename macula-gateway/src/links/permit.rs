@@ -5,6 +5,7 @@ use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use macula::authorization::{Principal, Right};
+use macula::gateway::INTERNAL_PROCEDURE_PREFIX;
 use macula::{Name, Node, Realm};
 
 use super::calls::Procedures;
@@ -19,21 +20,28 @@ pub(super) struct Permit {
     user: Option<String>,
     /// The latest policy generation known to grant all required rights. Generation 0 means that there is no policy.
     granted: AtomicU64,
+    /// A procedure in the scope that no policy can open to a link.
+    internal: Option<Name>,
 }
 
 impl Permit {
     pub(super) fn new(node: &Node, realm: &Realm, scope: &LinkScope, user: Option<&str>) -> Self {
+        let mut procedures = scope.procedures.used.keys().chain(scope.procedures.open.values());
         Self {
             node: node.clone(),
             realm: realm.clone(),
             scope: scope.clone(),
             user: user.map(String::from),
             granted: AtomicU64::new(0),
+            internal: procedures.find(|name| name.as_str().starts_with(INTERNAL_PROCEDURE_PREFIX)).cloned(),
         }
     }
 
     /// Fails with a description of the first missing right. A success is cached until the policy changes.
     pub(super) fn check(&self) -> Result<(), String> {
+        if let Some(procedure) = &self.internal {
+            return Err(format!("`{procedure}` is internal to a mesh and cannot cross a link"));
+        }
         let generation = self.node.operator().policy_generation();
         if self.granted.load(Relaxed) != generation {
             self.check_user()?;

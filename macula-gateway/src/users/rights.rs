@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use macula::authorization::{Principal, Right};
-use macula::gateway::SESSIONS_PROCEDURE;
+use macula::gateway::INTERNAL_PROCEDURE_PREFIX;
 use macula::{Node, Realm};
 use macula_proto::spelling::readable;
 use macula_proto::{Events, report};
@@ -136,7 +136,8 @@ impl Rights {
     /// Like [`check`](Self::check), but does not count or log a denial.
     pub(crate) fn allows(&self, right: Right, name: &str) -> bool {
         let generation = self.shared.node.operator().policy_generation();
-        let is_internal = matches!(right, Right::Call | Right::Register) && name == SESSIONS_PROCEDURE;
+        let is_internal =
+            matches!(right, Right::Call | Right::Register) && name.starts_with(INTERNAL_PROCEDURE_PREFIX);
         // Generation 0 means that there has never been a policy.
         if is_internal || generation == 0 {
             return !is_internal;
@@ -250,7 +251,10 @@ mod tests {
         let rights = Rights::new(&node, "anna");
         let may = |right, name| rights.check(right, name).is_ok();
         assert!(may(Right::Publish, "home.door"), "there is no policy");
-        assert!(!may(Right::Call, SESSIONS_PROCEDURE), "clients must not reach other clients' sessions");
+        assert!(
+            !may(Right::Call, macula::gateway::SESSIONS_PROCEDURE),
+            "clients must not reach other clients' sessions"
+        );
         let policy = |text| Some(Policy::parse("test", text).unwrap());
         node.operator().set_policy(policy("[user.anna]\npublish = [\"home.#\"]\nsubscribe = [\"home.*\"]\n"));
         for _ in 0..2 {

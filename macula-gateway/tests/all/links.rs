@@ -805,3 +805,12 @@ async fn a_backlog_keeps_its_order_across_topics_without_waiting_for_acknowledge
         assert_eq!(next_stored(&mut archive).await, text);
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn internal_procedures_do_not_cross_a_link() {
+    let a = Gateway::linkable().await;
+    let b = Gateway::linkable().await;
+    a.dial(&b, &format!("call = ['{}']", macula::gateway::SESSIONS_PROCEDURE)).await;
+    let is_refused = || a.links()[0].trouble.as_ref().is_some_and(|why| why.contains("is internal"));
+    wait_until("the link to be refused", is_refused).await;
+}
