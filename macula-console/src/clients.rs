@@ -39,6 +39,12 @@ impl From<ClientInfo> for api::GatewayClient {
     }
 }
 
+impl From<MeshLink> for api::LinkWithRole {
+    fn from(link: MeshLink) -> Self {
+        Self { standby: link.is_standby, link: link.into() }
+    }
+}
+
 impl From<MeshLink> for api::MeshLink {
     fn from(link: MeshLink) -> Self {
         Self {
@@ -83,13 +89,13 @@ pub(crate) async fn clients(request: Request) -> Document<Vec<api::GatewayClient
     json(of(&request.node))
 }
 
-pub(crate) async fn links(request: Request) -> Document<Vec<api::MeshLink>> {
+pub(crate) async fn links(request: Request) -> Document<Vec<api::LinkWithRole>> {
     gateway(&request.node)?;
     json(links_of(&request.node))
 }
 
 /// Returns the node's links to other meshes.
-pub(crate) fn links_of(node: &Node) -> Vec<api::MeshLink> {
+pub(crate) fn links_of(node: &Node) -> Vec<api::LinkWithRole> {
     let links = node.operator().gateway().map(|gateway| gateway.links()).unwrap_or_default();
     links.into_iter().map(Into::into).collect()
 }

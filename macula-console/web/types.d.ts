@@ -169,6 +169,7 @@ export interface MeshLink {
   name: string;
   with: string;
   trouble?: string;
+  standby: boolean;
   sent: number;
   received: number;
   calls: number;

@@ -165,6 +165,8 @@ pub struct MeshLink {
     pub with: String,
     /// The reason why the link is down, or `None` if it is up.
     pub trouble: Option<String>,
+    /// Whether this is a bridge that is down only because another node runs it. `trouble` names that node.
+    pub is_standby: bool,
     /// Time since the link last went up or down.
     pub since: Duration,
     /// Number of messages sent to the other mesh.

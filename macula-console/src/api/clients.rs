@@ -121,7 +121,19 @@ pub struct DisconnectInMesh {
     pub forget: bool,
 }
 
-/// One element of `GET /v1/links`: a link to another mesh.
+/// One element of `GET /v1/links`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct LinkWithRole {
+    /// The link's state and counters.
+    #[serde(flatten)]
+    pub link: MeshLink,
+    /// Whether this is a bridge that is down only because another node runs it. `trouble` names that node.
+    #[serde(default)]
+    pub standby: bool,
+}
+
+/// A link to another mesh, or a bridge to an MQTT broker.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct MeshLink {
     /// The configured name of an outgoing link, or the user name of an incoming one.

@@ -101,7 +101,7 @@ pub(super) fn named(spec: &str, sources: &Sources) -> Result<View, Failure> {
         }),
         "gateways" => view(gateways).every(GATEWAYS_PERIOD),
         "links" => view(|node| async move {
-            let key = |link: &api::MeshLink| format!("{} {}", link.name, link.with);
+            let key = |row: &api::LinkWithRole| format!("{} {}", row.link.name, row.link.with);
             rows(clients::links_of(&node).into_iter().map(|link| (key(&link), without("since_s", link))))
         }),
         "peers" => view(|node| async move {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use hyper::Method;
 use macula_console::api::{
-    ConfigEntry, Disconnect, Disconnected, GatewayClient, MeshLink, SetUser, User, UserChanged,
+    ConfigEntry, Disconnect, Disconnected, GatewayClient, LinkWithRole, SetUser, User, UserChanged,
 };
 use macula_gateway::{UsersError, UsersFile};
 use tokio::time::timeout;
@@ -43,7 +43,7 @@ pub(crate) async fn clients(client: &Client, args: Clients) -> Result<(), CliErr
 }
 
 pub(crate) async fn links(client: &Client) -> Result<(), CliError> {
-    let links: Vec<MeshLink> = client.get("/v1/links").await?;
+    let links: Vec<LinkWithRole> = client.get("/v1/links").await?;
     output::rows(&links)
 }
 
@@ -140,21 +140,23 @@ impl Row for User {
     }
 }
 
-impl Row for MeshLink {
+impl Row for LinkWithRole {
     fn cells(&self) -> Vec<Cell> {
-        let state = match &self.trouble {
-            None => format!("up {}", span(self.since_s)),
-            Some(trouble) => format!("down {}: {trouble}", span(self.since_s)),
+        let link = &self.link;
+        let state = match &link.trouble {
+            None => format!("up {}", span(link.since_s)),
+            Some(reason) if self.standby => format!("standby {}: {reason}", span(link.since_s)),
+            Some(trouble) => format!("down {}: {trouble}", span(link.since_s)),
         };
         vec![
-            ("link", self.name.clone()),
-            ("with", self.with.clone()),
-            ("sent", self.sent.to_string()),
-            ("received", self.received.to_string()),
-            ("calls", self.calls.to_string()),
-            ("waiting", self.waiting.to_string()),
-            ("dropped", self.dropped.to_string()),
-            ("refused", self.refused.to_string()),
+            ("link", link.name.clone()),
+            ("with", link.with.clone()),
+            ("sent", link.sent.to_string()),
+            ("received", link.received.to_string()),
+            ("calls", link.calls.to_string()),
+            ("waiting", link.waiting.to_string()),
+            ("dropped", link.dropped.to_string()),
+            ("refused", link.refused.to_string()),
             ("state", state),
         ]
     }

@@ -5,7 +5,7 @@ use std::fs;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpStream;
 use std::os::unix::fs::PermissionsExt as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use macula_testkit::process::Process;
@@ -381,17 +381,21 @@ impl House {
     }
 
     fn start_mosquitto(&self) -> Process {
-        let conf = self.path("mosquitto.conf");
-        let start =
-            |program: &str| Process::spawn(Command::new(program).arg("-c").arg(&conf).stderr(Stdio::piped()));
-        // Debian installs it in /usr/sbin, which is only on root's PATH.
-        let mut process = start("mosquitto").or_else(|_| start("/usr/sbin/mosquitto")).unwrap();
-        let mut log = BufReader::new(process.take_stderr().unwrap()).lines();
-        assert!(log.any(|line| line.unwrap().ends_with("running")), "mosquitto failed to start");
-        // Drain the log so that mosquitto never blocks on a full pipe.
-        std::thread::spawn(move || log.map_while(Result::ok).for_each(drop));
-        process
+        start_mosquitto(&self.path("mosquitto.conf"))
     }
+}
+
+/// Starts mosquitto and waits until it is running.
+pub(crate) fn start_mosquitto(conf: &Path) -> Process {
+    let start =
+        |program: &str| Process::spawn(Command::new(program).arg("-c").arg(conf).stderr(Stdio::piped()));
+    // Debian installs it in /usr/sbin, which is only on root's PATH.
+    let mut process = start("mosquitto").or_else(|_| start("/usr/sbin/mosquitto")).unwrap();
+    let mut log = BufReader::new(process.take_stderr().unwrap()).lines();
+    assert!(log.any(|line| line.unwrap().ends_with("running")), "mosquitto failed to start");
+    // Drain the log so that mosquitto never blocks on a full pipe.
+    std::thread::spawn(move || log.map_while(Result::ok).for_each(drop));
+    process
 }
 
 /// A minimal MQTT 5 client, which unlike earlier versions learns whether a publish was allowed.

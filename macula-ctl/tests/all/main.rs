@@ -11,6 +11,7 @@ mod application;
 mod attack;
 mod authority;
 mod bench;
+mod bridge_failover;
 mod calls;
 mod causes;
 mod certificates;

@@ -168,8 +168,16 @@ impl Accepted {
         let (arrivals, arriving) = mpsc::channel(1);
         let link = AcceptedLink { user, realm: realm.clone(), settings, arrivals, status: status.clone() };
         self.links.lock().insert(name.clone(), link);
-        let context =
-            Arc::new(LinkContext { hub: hub.clone(), realm, name, is_transient, scope, permit, status });
+        let context = Arc::new(LinkContext {
+            hub: hub.clone(),
+            realm,
+            name,
+            is_transient,
+            scope,
+            permit,
+            status,
+            progress: None,
+        });
         match LinkEndpoint::open(&context).await {
             Ok(end) => {
                 tokio::spawn(serve(end, arrival, arriving));

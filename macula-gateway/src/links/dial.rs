@@ -54,6 +54,7 @@ pub(super) async fn maintain(hub: Arc<Hub>, link: Link, status: Arc<Status>) {
         scope: link.scope.clone(),
         permit: Permit::new(&hub.node, &link.realm, &link.scope, None),
         status,
+        progress: None,
     });
     let mut end = open(&context).await;
     let mut backoff = Backoff::default();

@@ -13,6 +13,7 @@ use super::frame::{Frame, Hello};
 use super::inbox::Inbox;
 use super::outbox::{Outbox, SENT_MAX};
 use super::permit::Permit;
+use super::progress::SharedProgress;
 use super::source::BATCH;
 use super::status::Status;
 use super::wire::{HEARTBEAT, Wire};
@@ -64,6 +65,8 @@ pub(super) struct LinkContext {
     pub(super) scope: LinkScope,
     pub(super) permit: Permit,
     pub(super) status: Arc<Status>,
+    /// Set for a bridge with failover.
+    pub(super) progress: Option<Arc<SharedProgress>>,
 }
 
 /// One end of a link, with its queues.

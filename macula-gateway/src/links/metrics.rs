@@ -32,6 +32,11 @@ pub(super) fn register(links: &[MeshLink], registry: &mut Registry) {
         "Links to other meshes that are up",
         gauge(|link| u64::from(link.trouble.is_none())),
     );
+    registry.register(
+        "gateway_link_standby",
+        "Bridges that another node runs",
+        gauge(|link| u64::from(link.is_standby)),
+    );
     registry.register("gateway_link_waiting", "Messages queued for a link", gauge(|link| link.waiting));
     let counters: [(&str, &str, Read); 5] = [
         ("gateway_link_sent", "Messages sent to another mesh", |link| link.sent),

@@ -28,6 +28,7 @@ mod older;
 mod outbox;
 mod path;
 mod permit;
+mod progress;
 mod snapshot;
 mod source;
 mod status;
@@ -107,7 +108,7 @@ impl Links {
     }
 
     /// Returns a message and a fix for an invalid links file, for each dialled link or bridge that is down,
-    /// and for subscriptions that a broker has refused.
+    /// for subscriptions that a broker has refused, and for a policy that prevents failover.
     pub(crate) fn troubles(&self) -> Vec<(String, String)> {
         let dialled = self.dialled.lock();
         let file = dialled
@@ -115,8 +116,8 @@ impl Links {
             .clone()
             .map(|trouble| (trouble, "correct the file; it is reloaded automatically".into()));
         let down = dialled.statuses().filter_map(|status| {
-            let MeshLink { name, with, trouble, .. } = status.info();
-            let trouble = trouble?;
+            let MeshLink { name, with, trouble, is_standby, .. } = status.info();
+            let trouble = trouble.filter(|_| !is_standby)?;
             Some((
                 format!("the link `{name}` to {with} is down: {trouble}"),
                 "run `macula_ctl links` for details".into(),
@@ -126,7 +127,11 @@ impl Links {
             let message = format!("`{}`: {}", status.name(), status.warning()?);
             Some((message, "check the bridge's `topics`, and its user's permissions on the broker".into()))
         });
-        file.into_iter().chain(down).chain(warnings).collect()
+        let forbidden = dialled.statuses().filter(|status| status.is_failover_forbidden()).map(|status| {
+            let message = format!("`{}` runs without failover, because the policy forbids it", status.name());
+            (message, "grant its nodes `register` and `call` for `$gateway/bridge/+`".into())
+        });
+        file.into_iter().chain(down).chain(warnings).chain(forbidden).collect()
     }
 }
 

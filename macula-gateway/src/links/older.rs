@@ -50,7 +50,7 @@ async fn collect(link: Arc<LinkContext>, queue: mpsc::Sender<Unconfirmed>) {
         }
         for message in messages.drain(..).filter(|message| !current.contains(&message.publisher)) {
             let mut message = Unconfirmed::new(message, false);
-            if !link.status.is_up() {
+            if !link.status.is_up() && !link.status.is_standby() {
                 // Decline right away, so that the publisher does not wait for a link that may be down for hours.
                 message.message.decline();
             }

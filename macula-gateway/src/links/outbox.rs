@@ -26,6 +26,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::endpoint::LinkContext;
 use super::frame::{Header, Hello, LinkMessage};
 use super::path::{self, Mark, Path, Stamp};
+use super::progress::SharedProgress;
 use super::snapshot::Snapshot;
 use super::source::{BATCH, Source, Unconfirmed};
 use super::subscriptions;
@@ -70,6 +71,10 @@ pub(super) struct Outbox {
     has_overflowed: bool,
     /// Whether a missed delivery in the remote mesh has already been logged for this connection.
     has_reported_miss: bool,
+    /// Position at which the backlog ended when this node took over a bridge.
+    takeover_position: u64,
+    /// Topics whose retained value was changed from that backlog.
+    replayed_topics: HashSet<Name>,
 }
 
 struct Sent {
@@ -98,6 +103,8 @@ impl Outbox {
             sends_echoes: false,
             has_overflowed: false,
             has_reported_miss: false,
+            takeover_position: 0,
+            replayed_topics: HashSet::new(),
         };
         outbox.request_values_after_gap();
         Ok(outbox)
@@ -167,6 +174,57 @@ impl Outbox {
                 never = self.collect_in_memory() => match never {},
             }
         }
+    }
+
+    /// Deletes messages from the front of the queue as another node forwards them. Cancel-safe.
+    pub(super) async fn stand_by(&mut self, progress: &SharedProgress) -> Infallible {
+        loop {
+            self.reopen_if_needed().await;
+            let is_done = |held: &Unconfirmed| match held.span {
+                Some(span) => progress.is_forwarded(span),
+                // The message came from the broker, or is a live one that the active node gets too.
+                None => held.is_stored || self.link.status.is_standby(),
+            };
+            let done = self.waiting.iter().take_while(|held| is_done(held)).count();
+            for held in self.waiting.drain(..done) {
+                self.waiting_bytes -= held.message.payload.len();
+                held.finish(true);
+            }
+            *progress.oldest.lock() = self.waiting.front().and_then(|held| held.span);
+            let may_fetch = self.waiting.is_empty() && self.source.check().is_ok();
+            tokio::select! {
+                fetched = self.source.fetch(), if may_fetch => self.enqueue(fetched),
+                () = progress.exchanged.notified() => {}
+            }
+            // A long backlog must not delay the election.
+            tokio::task::yield_now().await;
+        }
+    }
+
+    /// Prepares to send the messages that remain after [standing by](Self::stand_by).
+    pub(super) fn take_over(&mut self) {
+        self.takeover_position = self.source.backlog_end();
+    }
+
+    /// Returns whether to skip a message because another node has forwarded it. A change of a retained value is
+    /// repeated if this node has just sent an older one, which the other node did not have.
+    fn is_redundant(&mut self, held: &Unconfirmed, is_change: bool) -> bool {
+        let Some((progress, span)) = self.link.progress.as_ref().zip(held.span) else { return false };
+        let is_forwarded = progress.is_forwarded(span);
+        if held.message.sequence > self.takeover_position {
+            self.replayed_topics = HashSet::new();
+        } else if is_change && !is_forwarded {
+            self.replayed_topics.insert(held.message.topic.clone());
+        }
+        is_forwarded && !(is_change && self.replayed_topics.contains(&held.message.topic))
+    }
+
+    /// Removes a message from the queue, and lets the standbys do the same.
+    fn complete(&self, held: Unconfirmed, is_taken: bool) {
+        if let Some((progress, span)) = self.link.progress.as_ref().zip(held.span) {
+            progress.forwarded.lock().insert(span);
+        }
+        held.finish(is_taken);
     }
 
     async fn reopen_if_needed(&mut self) {
@@ -337,8 +395,8 @@ impl Outbox {
         has_none
     }
 
-    /// Dequeues the next message and assigns it a sequence number. Skips it if it came from the remote mesh
-    /// or has crossed too many links.
+    /// Dequeues the next message and assigns it a sequence number. Skips it if it came from the remote mesh,
+    /// has crossed too many links or was forwarded by another node.
     fn send_next(&mut self, is_cleared: bool) -> Option<LinkMessage> {
         let original = self.waiting.pop_front()?;
         let message = &original.message;
@@ -349,14 +407,14 @@ impl Outbox {
         }
         let Some(path) = path_of(message, &self.link.realm) else {
             self.link.status.dropped(1);
-            original.finish(true);
+            self.complete(original, true);
             return None;
         };
         let is_imported = self.stamp.is_on(&message.headers);
         let is_echo = self.sends_echoes && is_imported && is_change;
         let is_returning = is_imported || path.marks().iter().any(|mark| self.remote_marks.contains(mark));
-        if is_returning && !is_echo {
-            original.finish(true);
+        if (is_returning && !is_echo) || self.is_redundant(&original, is_change) {
+            self.complete(original, true);
             return None;
         }
         self.last_number += 1;
@@ -384,7 +442,7 @@ impl Outbox {
         if !is_taken && original.is_stored && !encoded.is_echo {
             self.note_missed(&original.message.topic);
         }
-        original.finish(is_taken);
+        self.complete(original, is_taken);
         self.finish_snapshot_if_confirmed();
     }
 
@@ -393,7 +451,7 @@ impl Outbox {
         let Some(Sent { original, encoded }) = self.sent.remove(&number) else { return };
         self.sent_bytes -= encoded.payload.len();
         self.link.status.dropped(1);
-        original.finish(false);
+        self.complete(original, false);
         self.finish_snapshot_if_confirmed();
     }
 

@@ -13,8 +13,11 @@ use macula::{Error, Message};
 use macula_proto::report;
 
 use super::endpoint::LinkContext;
+use super::path::Stamp;
+use super::progress::SpanTracker;
 use super::status::SubscriptionRef;
 use super::{older, subscriptions};
+use crate::session::Span;
 
 /// Maximum number of messages fetched at a time.
 pub(super) const BATCH: usize = 256;
@@ -31,6 +34,8 @@ pub(super) struct Unconfirmed {
     pub(super) is_awaited: bool,
     /// Whether the message is in the backlog of the durable subscription.
     pub(super) is_stored: bool,
+    /// The positions that the message completes, if it is stored and a bridge with failover has to forward it.
+    pub(super) span: Option<Span>,
 }
 
 /// A link's subscription, which is reopened as needed when the policy changes.
@@ -51,6 +56,7 @@ pub(super) struct Source {
     lagged: u64,
     /// Whether retained-value updates may have been missed, because the subscription is new or had a gap.
     has_gap: bool,
+    spans: SpanTracker,
 }
 
 enum Subscription {
@@ -67,7 +73,7 @@ enum Item {
 impl Source {
     /// Subscribes to the topics that the link sends, or resumes its durable subscription.
     pub(super) async fn open(link: &Arc<LinkContext>) -> Result<Self, Error> {
-        let LinkContext { hub, realm, name, is_transient, scope, permit, status } = &**link;
+        let LinkContext { hub, realm, name, is_transient, scope, permit, status, .. } = &**link;
         let policy_generation = hub.node.operator().policy_generation();
         let may_store = may_store(link);
         let existed = subscriptions::find(&hub.node, realm, name).is_some();
@@ -130,6 +136,7 @@ impl Source {
             position: 0,
             lagged: 0,
             has_gap: !(is_durable && existed),
+            spans: SpanTracker::default(),
         })
     }
 
@@ -192,13 +199,18 @@ impl Source {
         let mut fetched = Vec::new();
         let mut next = subscription.next().await;
         let mut bytes = 0;
+        let stamp = self.link.progress.is_some().then(|| Stamp::of(&self.link.name));
         while let Some(delivery) = next.take() {
             match delivery {
                 Item::Live(message) => fetched.push(message),
                 Item::Stored(Ok(Delivery::Message(message))) => {
                     self.position = self.position.max(message.sequence);
                     bytes += message.payload.len();
-                    fetched.push(Unconfirmed::new(message, true));
+                    let mut held = Unconfirmed::new(message, true);
+                    if stamp.as_ref().is_some_and(|stamp| !stamp.is_on(&held.message.headers)) {
+                        held.span = self.spans.advance(&held.message);
+                    }
+                    fetched.push(held);
                     if fetched.len() < BATCH && bytes < BATCH_BYTES {
                         next = subscription.next().now_or_never().flatten();
                     }
@@ -206,6 +218,7 @@ impl Source {
                 Item::Stored(Ok(Delivery::Gap(gap))) => {
                     self.position += gap.messages;
                     self.has_gap = true;
+                    self.spans = SpanTracker::default();
                     self.link.status.missed(gap.messages);
                     report!(
                         self.link.hub.events,
@@ -234,7 +247,7 @@ impl Source {
 
 impl Unconfirmed {
     pub(super) fn new(message: Message, is_stored: bool) -> Self {
-        Self { is_awaited: message.is_awaited(), message, is_stored }
+        Self { is_awaited: message.is_awaited(), message, is_stored, span: None }
     }
 
     /// Removes the message from the queue. `is_taken` is reported to a publisher that is still waiting.

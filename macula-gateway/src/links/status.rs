@@ -25,6 +25,7 @@ pub(super) struct Status {
     waiting: AtomicU64,
     subscription: Mutex<Option<SubscriptionRef>>,
     has_warned: AtomicBool,
+    is_failover_forbidden: AtomicBool,
     /// A problem that persists while the link is up.
     warning: Mutex<Option<String>>,
 }
@@ -40,12 +41,14 @@ struct State {
     since: Instant,
     /// The reason the link is down, or `None` while it is connected.
     trouble: Option<String>,
+    is_standby: bool,
 }
 
 impl Status {
     /// Creates the status of a link that has not connected yet.
     pub(super) fn new(name: &str, with: String) -> Self {
-        let state = State { since: Instant::now(), trouble: Some("not connected yet".into()) };
+        let state =
+            State { since: Instant::now(), trouble: Some("not connected yet".into()), is_standby: false };
         let [sent, received, dropped, missed, refused, calls, waiting] = Default::default();
         let state = Mutex::new(state);
         Self {
@@ -61,6 +64,7 @@ impl Status {
             waiting,
             subscription: Mutex::default(),
             has_warned: AtomicBool::new(false),
+            is_failover_forbidden: AtomicBool::new(false),
             warning: Mutex::default(),
         }
     }
@@ -75,7 +79,7 @@ impl Status {
 
     /// Marks the link as connected.
     pub(super) fn up(&self) {
-        *self.state.lock() = State { since: Instant::now(), trouble: None };
+        *self.state.lock() = State { since: Instant::now(), trouble: None, is_standby: false };
     }
 
     /// Marks the link as down. Returns whether the reason has changed.
@@ -84,9 +88,28 @@ impl Status {
         if state.trouble.as_deref() == Some(trouble) {
             return false;
         }
-        let since = if state.trouble.is_some() { state.since } else { Instant::now() };
-        *state = State { since, trouble: Some(trouble.into()) };
+        let since = if state.trouble.is_some() && !state.is_standby { state.since } else { Instant::now() };
+        *state = State { since, trouble: Some(trouble.into()), is_standby: false };
         true
+    }
+
+    /// Marks a bridge as disconnected because the node `active` runs it.
+    pub(super) fn stand_by(&self, active: &str) {
+        let trouble = Some(format!("{active} runs the bridge"));
+        *self.state.lock() = State { since: Instant::now(), trouble, is_standby: true };
+        self.set_warning(None);
+    }
+
+    pub(super) fn is_standby(&self) -> bool {
+        self.state.lock().is_standby
+    }
+
+    pub(super) fn set_failover_forbidden(&self, is_forbidden: bool) {
+        self.is_failover_forbidden.store(is_forbidden, Relaxed);
+    }
+
+    pub(super) fn is_failover_forbidden(&self) -> bool {
+        self.is_failover_forbidden.load(Relaxed)
     }
 
     pub(super) fn sent(&self, count: u64) {
@@ -157,6 +180,7 @@ impl Status {
         let state = self.state.lock();
         let mut info = MeshLink::new(&self.name, &self.with);
         info.trouble = state.trouble.clone();
+        info.is_standby = state.is_standby;
         info.since = state.since.elapsed();
         info.sent = self.sent.load(Relaxed);
         info.received = self.received.load(Relaxed);

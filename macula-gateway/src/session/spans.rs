@@ -74,6 +74,31 @@ impl Spans {
         self.find(position).is_some()
     }
 
+    /// Returns whether the set has every position of `span`.
+    pub(crate) fn covers(&self, span: Span) -> bool {
+        self.of(span.source).iter().any(|other| other.first <= span.first && span.last <= other.last)
+    }
+
+    /// Adds another node's spans. Known ones do not count as changes, so that they are not reported back forever.
+    pub(crate) fn merge(&mut self, spans: Vec<Span>) {
+        for span in spans {
+            if span.first <= span.last && !self.covers(span) {
+                self.insert(span);
+            }
+        }
+    }
+
+    /// Returns the number of insertions so far.
+    pub(crate) const fn changes(&self) -> u64 {
+        self.changes
+    }
+
+    /// Returns the spans of the sources that have changed since [`changes`](Self::changes) returned this value.
+    pub(crate) fn changed_since(&self, changes: u64) -> impl Iterator<Item = Span> {
+        let changed = self.sources.values().filter(move |source| source.changed > changes);
+        changed.flat_map(|source| &source.spans).copied()
+    }
+
     pub(crate) fn of(&self, source: u64) -> &[Span] {
         self.sources.get(&source).map_or(&[], |source| &source.spans)
     }

@@ -108,6 +108,7 @@ impl Bridge<'_> {
             None => format!("{}.{}", host_name(), self.connection.word()),
         };
         self.table.set_text("client_id", &client_id);
+        self.table.set("failover", true);
         if let Some(version) = self.section.take("bridge_protocol_version") {
             match version.word() {
                 "mqttv50" => self.table.set_text("protocol", "5"),

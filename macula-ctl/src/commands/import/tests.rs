@@ -384,6 +384,7 @@ certificate_file = "DIR/ca.pem"
 user = "house"
 password_file = "DIR/bridge-my-cloud.password"
 client_id = "h1"
+failover = true
 topics = [
   { filter = "#", direction = "both", qos = 1, prefix_there = "house/" },
   { filter = "a b", direction = "out", qos = 0 },

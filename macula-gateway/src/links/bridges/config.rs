@@ -24,7 +24,7 @@ const KEEP_ALIVE: Duration = Duration::from_secs(60);
 const TLS_KEYS: [&str; 4] = ["certificate_file", "client_certificate_file", "client_key_file", "alpn"];
 
 /// The valid keys of a bridge's table, in the order the manual lists them.
-const KEYS: [(&str, Kind); 18] = [
+const KEYS: [(&str, Kind); 19] = [
     ("url", Kind::Text(URL)),
     // Listed for error messages only. `Mapping::read` parses it.
     ("topics", Kind::Flag),
@@ -32,6 +32,7 @@ const KEYS: [(&str, Kind); 18] = [
     ("user", Kind::Text(TEXT)),
     ("password_file", Kind::Path),
     ("client_id", Kind::Text(TEXT)),
+    ("failover", Kind::Flag),
     ("keep_alive", Kind::Duration { min: Duration::from_secs(1), max: Duration::from_secs(65_535) }),
     ("clean_session", Kind::Flag),
     ("bridge_protocol", Kind::Flag),
@@ -82,6 +83,7 @@ pub(in crate::links) struct Bridge {
     pub(super) user: Option<String>,
     pub(super) password: Option<String>,
     pub(super) client_id: Option<String>,
+    pub(super) has_failover: bool,
     pub(super) keep_alive: Duration,
     pub(super) is_clean: bool,
     pub(super) tries_bridge_protocol: bool,
@@ -108,6 +110,7 @@ impl Bridge {
             user: None,
             password: None,
             client_id: None,
+            has_failover: false,
             keep_alive: KEEP_ALIVE,
             is_clean: false,
             tries_bridge_protocol: true,
@@ -174,6 +177,12 @@ impl Bridge {
                 "`{key}` has no effect without TLS: begin `url` with mqtts://, or remove the key"
             ));
         }
+        let has_failover = values.0.get("failover") == Some(&Value::Flag(true));
+        if has_failover && values.text("client_id").is_none() {
+            return Err(
+                "`failover` needs a `client_id`, under which the nodes share the broker's session".into()
+            );
+        }
         let password_file = values.path("password_file", file)?;
         if password_file.is_some() && values.text("user").is_none() {
             return Err("`password_file` needs a `user`".into());
@@ -189,6 +198,7 @@ impl Bridge {
             user: text("user"),
             password,
             client_id: text("client_id"),
+            has_failover,
             keep_alive: match values.0.get("keep_alive") {
                 Some(Value::Duration(interval)) => Duration::from_secs(interval.as_secs()),
                 _ => KEEP_ALIVE,

@@ -19,7 +19,8 @@ pub(super) const DOWN: &str = "0";
 /// Delay before a failed publish is repeated.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 
-/// Retains each value of `is_up` on `topic`, and [`DOWN`] once its sender is dropped.
+/// Retains each value of `is_up` on `topic`, and [`DOWN`] once its sender is dropped, unless another node
+/// has taken over.
 pub(super) async fn publish_changes(link: Arc<LinkContext>, topic: Name, mut is_up: watch::Receiver<bool>) {
     loop {
         let state = if *is_up.borrow_and_update() { UP } else { DOWN };
@@ -30,7 +31,7 @@ pub(super) async fn publish_changes(link: Arc<LinkContext>, topic: Name, mut is_
             matches!(timeout(RETRY_DELAY, is_up.changed()).await, Ok(Err(_)))
         };
         if has_ended {
-            if state == UP || !is_settled {
+            if (state == UP || !is_settled) && !link.status.is_standby() {
                 retain(&link, &topic, DOWN).await;
             }
             return;

@@ -51,6 +51,7 @@ fn errors_name_the_line_and_never_a_password() {
             format!("{valid}password = 'meadow4711'"),
             "links.toml:4: unknown key `password`: a bridge may have",
         ),
+        (format!("{valid}failover = true"), "links.toml:1: [bridge.a]: `failover` needs a `client_id`"),
         (format!("{valid}alpn = 'mqtt'"), "links.toml:1: [bridge.a]: `alpn` has no effect without TLS"),
         ("[bridge.a]\nurl = 'mqtt://ann:meadow4711@broker'".into(), "links.toml:2: `url`: expected"),
     ] {

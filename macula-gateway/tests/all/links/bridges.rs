@@ -234,6 +234,76 @@ async fn policy_stops_a_bridge() {
     assert_eq!(house.links()[0].received, 0);
 }
 
+/// Returns the table of a bridge with failover.
+fn failover_table(broker: SocketAddr, client_id: &str) -> String {
+    let topics = format!("topics = [{{ filter = 'home/#', qos = 1, prefix_there = '{client_id}/' }}]");
+    table(broker, "5", &format!("failover = true\nclient_id = '{client_id}'\n{topics}"))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn bridges_with_the_same_name_and_different_sessions_both_run() {
+    let broker = Gateway::mqtt().await;
+    let mut there = broker.node.subscribe("*.home.#").await.unwrap();
+    let sites = [Site::new(), Site::new()];
+    let a = sites[0].start_bridged(&failover_table(broker.addr, "a")).await;
+    let b = sites[1].start().await;
+    b.join(&a).await;
+    b.write_links(&failover_table(broker.addr, "b")).await;
+    b.bridge_drained().await;
+    a.publish_stored("home.hall", "1").await;
+    let mut received = [next(&mut there).await, next(&mut there).await];
+    received.sort();
+    assert_eq!(received, ["a.home.hall 1", "b.home.hall 1"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn standby_takes_over_to_send_messages_that_only_it_has() {
+    let cloud = Site::new();
+    let sites = [Site::new(), Site::new()];
+    let table = failover_table(cloud.addr, "house");
+    sites[0].write_links(&table);
+    let a = sites[0].start().await;
+    wait_until("the queue to be created", || a.link_queues() == 1).await;
+    a.publish_stored("home.hall", "stranded").await;
+    a.change_value("home.mode", Some("day")).await;
+    a.node.shutdown().await;
+
+    let broker = cloud.start_broker().await;
+    let mut hall = broker.archive("house.home.hall").await;
+    let b = sites[1].start_bridged(&table).await;
+    let builder = local_node().set("gateway.http", "0").data_dir(sites[0].directory.path());
+    let a = Gateway::start(builder.seed(&b.node.listen_addrs()[0].to_string())).await;
+    wait_until("the standby", || a.links().first().is_some_and(|link| link.is_standby)).await;
+    a.publish_stored("home.hall", "shared").await;
+    a.change_value("home.mode", Some("night")).await;
+    assert_eq!(next_stored(&mut hall).await, "shared");
+    assert_eq!(next_stored(&mut hall).await, "stranded");
+    a.publish_stored("home.hall", "last").await;
+    assert_eq!(next_stored(&mut hall).await, "last");
+    a.bridge_drained().await;
+    assert_eq!(broker.values().await, ["house.home.mode night"]);
+    assert!(b.links()[0].is_standby);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn policy_that_prevents_failover_is_reported() {
+    let site = Site::new();
+    let broker = Gateway::mqtt().await;
+    let house = site.start_bridged(&failover_table(broker.addr, "house")).await;
+    let is_reported = || {
+        let troubles = house.node.operator().gateway().unwrap().troubles();
+        troubles.iter().any(|(why, _)| why.contains("runs without failover"))
+    };
+    for (procedures, is_forbidden) in
+        [("other", true), ("$gateway/bridge/+", false), ("other", true), ("#", false)]
+    {
+        let rights = format!("register = ['{procedures}']\ncall = ['{procedures}']");
+        let policy = format!("[all_nodes]\nsubscribe = ['#']\ndurable = ['#']\n{rights}");
+        house.node.operator().set_policy(Some(Policy::parse("policy.toml", &policy).unwrap()));
+        wait_until("the warning to follow the policy", || is_reported() == is_forbidden).await;
+    }
+}
+
 /// Reads a packet of less than 128 bytes, and returns its body.
 async fn read_packet(stream: &mut TcpStream) -> Vec<u8> {
     let [_, length] = in_time("a packet", stream.read_u16()).await.unwrap().to_be_bytes();

@@ -121,12 +121,16 @@ impl Node {
             true => Finding::failure(GATEWAY, trouble.0, trouble.1),
             false => Finding::warning(GATEWAY, trouble.0, trouble.1),
         };
-        let troubles: Vec<HealthFinding> = gateway.troubles().into_iter().map(trouble).collect();
+        let mut findings: Vec<HealthFinding> = gateway.troubles().into_iter().map(trouble).collect();
         let open = gateway.open().len();
-        if !troubles.is_empty() || open == 0 {
-            return troubles;
+        if findings.is_empty() && open > 0 {
+            findings.push(Finding::ok(GATEWAY, format!("{} open", count(open, "port is", "ports are"))));
         }
-        vec![Finding::ok(GATEWAY, format!("{} open", count(open, "port is", "ports are")))]
+        for link in gateway.links().into_iter().filter(|link| link.is_standby) {
+            let reason = link.trouble.unwrap_or_default();
+            findings.push(Finding::ok(GATEWAY, format!("`{}` is on standby: {reason}", link.name)));
+        }
+        findings
     }
 
     fn duplicate_identity(&self) -> Option<DuplicateIdentity> {
