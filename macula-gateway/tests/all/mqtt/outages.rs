@@ -64,6 +64,19 @@ impl Sites {
         std::fs::write(&file, stored).unwrap();
     }
 
+    /// Returns a lone gateway that has just restarted after losing power while a device [`with_status`] was connected.
+    async fn gateway_with_restored_will(&self) -> TestGateway {
+        let [gateway] = self.start().await;
+        let device = with_status().to(&gateway).await;
+        self.cut_power(gateway, device).await;
+        self.restart_first().await
+    }
+
+    /// Starts the first gateway again from its data directory.
+    pub(super) async fn restart_first(&self) -> TestGateway {
+        self.mesh.gateway(self.builder(0)).await
+    }
+
     /// Partitions the mesh for long enough that each side declares the other dead.
     pub(super) async fn split(&self, one: &[&TestGateway], other: &[&TestGateway]) {
         self.mesh.partition(one, other);
@@ -88,6 +101,13 @@ pub(super) fn with_status() -> Connect<'static> {
 pub(super) async fn subscriber(gateway: &TestGateway, connect: Connect<'_>) -> Probe {
     let mut client = connect.to(gateway).await;
     assert_eq!(client.try_subscribe("n/#").await, 1);
+    client
+}
+
+/// Like [`subscriber`], with Retain Handling 2.
+pub(super) async fn subscriber_without_retained(gateway: &TestGateway, connect: Connect<'_>) -> Probe {
+    let mut client = connect.to(gateway).await;
+    client.subscribe("n/#", 0x21, 1, &mut Vec::new()).await;
     client
 }
 
@@ -220,7 +240,7 @@ async fn a_gateway_that_starts_without_its_uplink_serves_its_clients_at_once() {
     sleep(SECOND).await;
     sites.mesh.partition(&[&home], &[&server]);
     sites.mesh.crash(home).await;
-    let home = sites.mesh.gateway(sites.builder(0)).await;
+    let home = sites.restart_first().await;
     sleep(2 * SECOND).await;
 
     let mut lamp = promptly("resuming a session", persistent("lamp").to(&home)).await;
@@ -287,11 +307,7 @@ async fn a_client_whose_will_was_published_by_mistake_is_disconnected() {
 #[tokio::test(start_paused = true)]
 async fn the_retained_will_of_a_clean_session_is_published_once_after_a_power_cut() {
     let sites = Sites::new(10_000);
-    let [gateway] = sites.start().await;
-    let device = with_status().to(&gateway).await;
-    sites.cut_power(gateway, device).await;
-
-    let gateway = sites.mesh.gateway(sites.builder(0)).await;
+    let gateway = sites.gateway_with_restored_will().await;
     let restarted = Instant::now();
     let mut watcher = subscriber(&gateway, clean("watcher")).await;
     expect(&mut watcher, 0..1).await;
@@ -301,10 +317,8 @@ async fn the_retained_will_of_a_clean_session_is_published_once_after_a_power_cu
     expect(&mut subscriber(&gateway, clean("latecomer")).await, 0..1).await;
 
     sites.mesh.crash(gateway).await;
-    let gateway = sites.mesh.gateway(sites.builder(0)).await;
-    let mut watcher = clean("watcher").to(&gateway).await;
-    // Retain Handling 2 omits the retained value.
-    watcher.subscribe("n/#", 0x21, 1, &mut Vec::new()).await;
+    let gateway = sites.restart_first().await;
+    let mut watcher = subscriber_without_retained(&gateway, clean("watcher")).await;
     expect_nothing(&mut watcher).await;
 }
 
@@ -318,18 +332,14 @@ async fn a_will_that_was_discarded_is_not_restored() {
     let bystander = clean("bystander").to(&gateway).await;
     sites.cut_power(gateway, bystander).await;
 
-    let gateway = sites.mesh.gateway(sites.builder(0)).await;
+    let gateway = sites.restart_first().await;
     expect_nothing(&mut subscriber(&gateway, clean("watcher")).await).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_restored_will_precedes_the_messages_of_a_device_that_returns() {
     let sites = Sites::new(10_000);
-    let [gateway] = sites.start().await;
-    let device = with_status().to(&gateway).await;
-    sites.cut_power(gateway, device).await;
-
-    let gateway = sites.mesh.gateway(sites.builder(0)).await;
+    let gateway = sites.gateway_with_restored_will().await;
     let mut watcher = subscriber(&gateway, clean("watcher")).await;
     let mut device = Connect { clean_start: false, ..with_status() }.to(&gateway).await;
     assert!(!device.has_session());
@@ -342,11 +352,7 @@ async fn a_restored_will_precedes_the_messages_of_a_device_that_returns() {
 #[tokio::test(start_paused = true)]
 async fn a_restored_will_is_discarded_if_the_device_returns_with_another_id() {
     let sites = Sites::new(10_000);
-    let [gateway] = sites.start().await;
-    let device = with_status().to(&gateway).await;
-    sites.cut_power(gateway, device).await;
-
-    let gateway = sites.mesh.gateway(sites.builder(0)).await;
+    let gateway = sites.gateway_with_restored_will().await;
     let mut watcher = subscriber(&gateway, clean("watcher")).await;
     let device = Connect { id: "restarted", ..with_status() }.to(&gateway).await;
     expect_nothing(&mut watcher).await;
@@ -365,7 +371,7 @@ async fn a_replicated_will_is_discarded_if_the_device_returns_with_another_id() 
     sites.cut_power(a, device).await;
     expect_nothing(&mut watcher).await;
 
-    let _a = sites.mesh.gateway(sites.builder(0)).await;
+    let _a = sites.restart_first().await;
     expect_nothing(&mut watcher).await;
     expect_nothing(&mut restarted).await;
 }
@@ -393,7 +399,7 @@ async fn a_restored_will_is_discarded_if_the_device_has_moved() {
     let mut device = with_status().to(&b).await;
     let mut watcher = subscriber(&b, clean("watcher")).await;
 
-    let _a = sites.mesh.gateway(sites.builder(0)).await;
+    let _a = sites.restart_first().await;
     expect_nothing(&mut watcher).await;
     expect_nothing(&mut device).await;
 }
@@ -408,9 +414,8 @@ async fn a_restored_will_is_discarded_if_another_gateway_has_published_it() {
     expect(&mut watcher, 0..1).await;
     sleep(MINUTE).await;
 
-    let a = sites.mesh.gateway(sites.builder(0)).await;
-    let mut watcher = clean("newcomer").to(&a).await;
-    watcher.subscribe("n/#", 0x21, 1, &mut Vec::new()).await;
+    let a = sites.restart_first().await;
+    let mut watcher = subscriber_without_retained(&a, clean("newcomer")).await;
     expect_nothing(&mut watcher).await;
 }
 
@@ -425,7 +430,7 @@ async fn a_device_that_has_moved_is_disconnected_if_its_restored_will_was_publis
     sleep(MINUTE).await;
     let mut device = with_status().to(&b).await;
 
-    let _a = sites.mesh.gateway(sites.builder(0)).await;
+    let _a = sites.restart_first().await;
     sleep(MINUTE).await;
     sites.mesh.network().heal_all();
     expect_disconnect(&mut device, 0x83).await;
@@ -564,7 +569,7 @@ async fn the_messages_of_an_offline_member_are_passed_on_after_a_restart() {
     let [gateway] = sites.start().await;
     publish_to_offline_members((&gateway, persistent("x")), (&gateway, persistent("y"))).await;
     sites.mesh.crash(gateway).await;
-    let gateway = sites.mesh.gateway(sites.builder(0)).await;
+    let gateway = sites.restart_first().await;
     expect_unordered(&mut persistent("y").to(&gateway).await, 0..40).await;
 }
 
