@@ -158,6 +158,7 @@ pub use metrics::{
 };
 pub use options::{DurableOptions, LagPolicy, PubSubConfig, PublishOptions, SubscribeOptions};
 pub use pubsub::{HeadersObserver, PubSub};
+pub use retain::entries::{RetainedEntries, RetainedEntry};
 pub use retain::keys::{RETAINED_BYTES_MAX, RETAINED_TOPICS_MAX, retained_at};
 pub use retain::large::{DeferredValue, PayloadDigest, RetainedLookup};
 pub use retain::store::{

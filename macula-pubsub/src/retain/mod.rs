@@ -1,5 +1,6 @@
 //! Retained values: the last message of each topic, stored for later subscribers.
 
+pub(crate) mod entries;
 pub(crate) mod keys;
 pub(crate) mod large;
 pub(crate) mod last_value;

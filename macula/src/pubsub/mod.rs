@@ -21,7 +21,7 @@ pub use macula_pubsub::{
     RetainedReport, RouteInfo, Sequence, SilentNode, SubscribeError, SubscribeOptions, Subscription,
     SubscriptionInfo, TreeInfo, Trie, Turn,
 };
-pub use macula_pubsub::{DeferredValue, PayloadError, RetainedLookup};
+pub use macula_pubsub::{DeferredValue, PayloadError, RetainedEntries, RetainedEntry, RetainedLookup};
 use macula_pubsub::{PubSub, SendContext, Sending};
 use macula_stream::Recorded;
 use macula_transport::AnyTransport;
@@ -624,6 +624,19 @@ impl Operator<'_> {
         self.node.on_node_with(pattern.parse::<Pattern>(), |pattern| async move {
             let _ = wait_for_join(&inner).await;
             Ok(inner.core.pubsub.list_retained(&realm, &pattern).await?)
+        })
+    }
+
+    /// Like [`list_retained`](Self::list_retained), but also lists the topics that were cleared, as long as their
+    /// tombstones are stored. Omits the topics that the policy does not let this node read.
+    ///
+    /// # Errors
+    /// As for [`Node::retained`].
+    pub fn retained_entries(self, realm: Realm, pattern: &str) -> Answer<RetainedEntries> {
+        let inner = self.node.inner.clone();
+        self.node.on_node_with(pattern.parse::<Pattern>(), |pattern| async move {
+            let _ = wait_for_join(&inner).await;
+            Ok(inner.core.pubsub.retained_entries(&realm, &pattern).await?)
         })
     }
 
