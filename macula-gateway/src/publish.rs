@@ -142,7 +142,6 @@ impl Hub {
         message: Outgoing,
     ) -> Result<Reached, PublishFailure> {
         admit(client, &message)?;
-        self.sessions.record_clearing(&message);
         publish(&self.node, client.rights(), message, None).await.inspect_err(|_| client.count_refusal())
     }
 
