@@ -1,6 +1,6 @@
 //! Matches topics to the sessions that subscribe to them.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use macula::pubsub::{Pattern, Trie};
@@ -25,6 +25,7 @@ pub(super) struct Audiences {
 }
 
 /// A session that receives a topic, with the merged options of its matching subscriptions.
+#[derive(Clone)]
 pub(crate) struct Recipient {
     pub(crate) session: Arc<Session>,
     /// Whether the session's own messages are skipped.
@@ -44,6 +45,14 @@ impl Audiences {
     pub(super) fn remove(&mut self, session: SessionId, pattern: &Pattern) {
         self.trie.remove(pattern, &session);
         self.known.clear();
+    }
+
+    /// Returns the subscribed patterns that match `topic`.
+    pub(super) fn patterns(&self, topic: &Name) -> BTreeSet<Pattern> {
+        let mut patterns = BTreeSet::new();
+        self.trie.matching(topic, |_, (_, wanted)| _ = patterns.insert(wanted.pattern.clone()));
+        patterns.retain(|pattern| !is_hidden(topic, pattern));
+        patterns
     }
 
     /// Returns the recipients of `topic`, with each session listed once.

@@ -1,169 +1,254 @@
-//! Tracks which retained value of each topic this gateway's subscribers have received.
+//! Decides which subscribers lack a topic's stored value.
+//!
+//! A subscriber has the result of its own lookup, or the last retained message that was routed after it. Only this
+//! gateway's monotonic clock orders these events.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher as _, RandomState};
 use std::time::Duration;
 
-use macula::pubsub::RetainedLookup;
+use macula::pubsub::{RetainedEntry, RetainedLookup};
 use macula::{Message, Name};
 use macula_http::retained::is_clearing;
 use macula_proto::UnixMillis;
 use tokio::time::Instant;
 
-use super::refresh::Outage;
+use super::routed::quality_header;
 use crate::session::Quality;
 
-/// Maximum number of topics. Beyond it, all are forgotten.
+/// Maximum number of topics. Further ones are not tracked until the next [reset](KnownValues::reset_if_full).
 const TOPICS_MAX: usize = 200_000;
+
+/// Minimum interval between resets, each of which costs a lookup for every pattern.
+const RESET_INTERVAL: Duration = Duration::from_secs(3_600);
 
 /// Maximum size of a payload that is compared by its hash.
 const HASHED_BYTES_MAX: usize = 64 * 1024;
 
-/// Time for which a live message is trusted over the store, whose local replica may still lack it.
+/// Time for which a routed message is trusted over the store, since a replica may still lack it.
 const SETTLE_TIME: Duration = Duration::from_secs(10);
 
-/// The subscribers' retained values, by hashed topic.
-#[derive(Default)]
-pub(super) struct KnownValues {
+/// The retained messages that this gateway has routed, and the versions that it has read from the store.
+pub(crate) struct KnownValues {
+    /// Whether the node has met another one. Until then, payloads are not hashed.
+    pub(crate) has_peers: bool,
     hasher: RandomState,
-    live: HashMap<u64, (KnownValue, Instant)>,
-    /// The latest retained message from the durable subscription, unless a live one has followed it.
-    durable: HashMap<u64, (Version, Instant)>,
+    /// Keyed by the hash of the topic.
+    topics: HashMap<u64, TopicState>,
+    last_event: Instant,
+    last_reset: Instant,
+    backlog_settles_at: Instant,
+}
+
+#[derive(Default)]
+struct TopicState {
+    stored: Option<StoredVersion>,
+    /// The last message for the subscribers that rely on live messages.
+    live: Option<Delivered>,
+    /// The last message for the subscribers that the durable subscription serves.
+    durable: Option<Delivered>,
+}
+
+/// The newest version that any lookup has returned.
+#[derive(Clone, Copy)]
+struct StoredVersion {
+    timestamp: Option<UnixMillis>,
+    is_cleared: bool,
+    /// Subscribers whose lookups ended before this time did not get the version from them.
+    seen_at: Instant,
 }
 
 #[derive(Clone, Copy)]
-enum KnownValue {
-    /// A new subscription has looked up the value that was published at this time.
-    LookedUp(Option<UnixMillis>),
-    /// All subscribers were sent this message.
-    Routed(Version),
-    Cleared,
+struct Delivered {
+    /// `None` for a clearing message.
+    value: Option<Fingerprint>,
+    /// A message from a backlog is numbered differently from its stored value.
+    is_from_backlog: bool,
+    at: Instant,
 }
 
-/// A message's position among its publisher's messages on one topic.
 #[derive(Clone, Copy)]
-struct Version {
+struct Fingerprint {
     /// Hash of the publisher's id.
     publisher: u64,
     epoch: u64,
     sequence: u64,
-    /// Hash of the payload, unless it is large. Several gateways may publish a will or a QoS 2 message, and each stores
-    /// its own copy.
+    /// Hash of the payload. Several gateways may publish a will or a QoS 2 message, and each stores its own copy.
     payload: Option<u64>,
 }
 
-/// The subscribers that lack a value.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct Lacking {
-    /// Those that rely on live messages.
-    pub(super) live: bool,
-    /// Those that are served by the durable subscription.
-    pub(super) durable: bool,
+/// The subscribers to which a message is routed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Subscribers {
+    All,
+    Live,
+    Durable,
 }
 
 impl KnownValues {
-    /// Records a live message with the retain flag.
-    pub(super) fn routed(&mut self, message: &Message) {
-        let known = if is_clearing(message) {
-            KnownValue::Cleared
-        } else {
-            KnownValue::Routed(self.version(message))
-        };
-        self.set(&message.topic, known);
+    pub(super) fn new() -> Self {
+        let now = Instant::now();
+        Self {
+            has_peers: false,
+            hasher: RandomState::new(),
+            topics: HashMap::new(),
+            last_event: now,
+            last_reset: now,
+            backlog_settles_at: now,
+        }
     }
 
-    /// Records that all subscribers were sent a clearing message.
-    pub(super) fn cleared(&mut self, topic: &Name) {
-        self.set(topic, KnownValue::Cleared);
+    /// Returns a time that is later than all recorded events, even if the clock has not advanced.
+    pub(crate) fn now(&mut self) -> Instant {
+        self.last_event = Instant::now().max(self.last_event + Duration::from_nanos(1));
+        self.last_event
     }
 
-    /// Records a message with the retain flag from the durable subscription.
-    pub(super) fn routed_durably(&mut self, message: &Message) {
-        let key = self.hasher.hash_one(&message.topic);
-        let version = self.version(message);
-        insert(&mut self.durable, key, version);
+    /// Forgets all topics if there is no room for more. Returns the time before which lookups are no longer recorded.
+    pub(crate) fn reset_if_full(&mut self) -> Instant {
+        if self.topics.len() >= TOPICS_MAX && self.last_reset.elapsed() >= RESET_INTERVAL {
+            tracing::warn!(max = TOPICS_MAX, "too many retained topics to refresh them all after an outage");
+            self.topics.clear();
+            self.last_reset = self.now();
+        }
+        self.last_reset
     }
 
-    /// Records the values that a new subscription receives. Earlier subscribers may still have older ones.
-    pub(super) fn looked_up(&mut self, found: &RetainedLookup) {
+    /// Records that a message has arrived from another node's backlog, so that more may follow.
+    pub(super) fn backlog_arrived(&mut self) {
+        self.backlog_settles_at = Instant::now() + SETTLE_TIME;
+    }
+
+    pub(super) fn is_receiving_backlog(&self) -> bool {
+        Instant::now() < self.backlog_settles_at
+    }
+
+    /// Records that `subscribers` were sent a retained message, or a clearing message if it is `None`.
+    pub(super) fn delivered(&mut self, topic: &Name, message: Option<&Message>, subscribers: Subscribers) {
+        let value = message.filter(|message| !is_clearing(message)).map(|message| Fingerprint {
+            publisher: self.hasher.hash_one(message.publisher),
+            epoch: message.epoch,
+            sequence: message.sequence,
+            payload: self.payload_hash(message),
+        });
+        let is_from_backlog =
+            subscribers == Subscribers::Durable && message.is_some_and(|it| !it.is_retained);
+        let delivered = Some(Delivered { value, is_from_backlog, at: self.now() });
+        let Some(state) = self.track(topic) else { return };
+        if subscribers != Subscribers::Durable {
+            state.live = delivered;
+        }
+        if subscribers != Subscribers::Live {
+            state.durable = delivered;
+        }
+    }
+
+    /// Records the values that a new subscription receives, and returns the time of its lookup.
+    pub(super) fn looked_up(&mut self, found: &RetainedLookup) -> Instant {
+        let now = self.now();
         for value in &found.values {
-            self.add_looked_up(value);
+            self.observe_value(value, now);
         }
         for value in &found.deferred {
-            self.add_looked_up(&value.without_payload());
+            self.observe_value(&value.without_payload(), now);
         }
+        now
     }
 
-    /// Returns the subscribers that lack the stored `value` after `outage`. It was published at `quality`.
-    pub(super) fn lacking(&self, value: &Message, quality: Quality, outage: &Outage) -> Lacking {
-        let key = self.hasher.hash_one(&value.topic);
-        let version = self.version(value);
-        let is_during = outage.includes(value);
-        let live = match self.live.get(&key) {
-            None => is_during && !outage.is_at_startup,
-            // A lookup after the outage may have found a value that the earlier subscribers have missed.
-            Some((KnownValue::LookedUp(published_at), at)) => {
-                *published_at < value.published_at
-                    || is_during && !outage.is_at_startup && outage.had_ended(*at)
+    /// Records a stored entry, and returns whether it is the newest known version. Ignores the tombstone of a value
+    /// that no subscriber has had.
+    pub(super) fn observe(&mut self, topic: &Name, entry: &RetainedEntry) -> bool {
+        let seen_at = self.now();
+        match entry {
+            RetainedEntry::Value(value) => self.observe_value(value, seen_at),
+            RetainedEntry::Deferred(value) => self.observe_value(&value.without_payload(), seen_at),
+            RetainedEntry::Cleared(timestamp) => {
+                let version = StoredVersion { timestamp: Some(*timestamp), is_cleared: true, seen_at };
+                self.topics.get_mut(&self.hasher.hash_one(topic)).is_some_and(|state| state.observe(version))
             }
-            Some((_, at)) if at.elapsed() < SETTLE_TIME => return Lacking::default(),
-            Some((KnownValue::Routed(routed), _)) => is_during && !routed.covers(version),
-            Some((KnownValue::Cleared, _)) => is_during,
-        };
-        // A QoS 1 or 2 value arrives with its publisher's backlog, but an older message from a backlog may follow it.
-        let is_queued = quality > Quality::AtMostOnce;
-        let durable = match self.durable.get(&key).filter(|(_, at)| outage.had_ended(*at)) {
-            None => live && !is_queued,
-            Some((last, _)) if is_queued => {
-                is_during && last.publisher != version.publisher && !last.covers(version)
-            }
-            Some((last, _)) => is_during && !last.covers(version),
-        };
-        Lacking { live, durable }
-    }
-
-    /// Returns whether subscribers have a value of `topic` that the store should also have by now.
-    pub(super) fn has_value(&self, topic: &Name) -> bool {
-        match self.live.get(&self.hasher.hash_one(topic)) {
-            Some((KnownValue::LookedUp(_), _)) => true,
-            Some((KnownValue::Routed(_), at)) => at.elapsed() >= SETTLE_TIME,
-            Some((KnownValue::Cleared, _)) | None => false,
         }
     }
 
-    fn add_looked_up(&mut self, value: &Message) {
-        let key = self.hasher.hash_one(&value.topic);
-        if matches!(self.live.get(&key), None | Some((KnownValue::Cleared, _))) {
-            insert(&mut self.live, key, KnownValue::LookedUp(value.published_at));
-        }
+    /// Returns whether the newest version of `topic` was first seen after `time`.
+    pub(super) fn has_changed_since(&self, topic: &Name, time: Instant) -> bool {
+        let stored = self.topics.get(&self.hasher.hash_one(topic)).and_then(|state| state.stored);
+        stored.is_some_and(|stored| stored.seen_at > time)
     }
 
-    fn set(&mut self, topic: &Name, known: KnownValue) {
+    /// Returns whether a subscriber lacks the newest observed version, which is `value` or else a tombstone.
+    pub(super) fn is_lacking(
+        &self,
+        topic: &Name,
+        value: Option<&Message>,
+        is_durable: bool,
+        looked_up_at: Instant,
+    ) -> bool {
+        let Some(state) = self.topics.get(&self.hasher.hash_one(topic)) else { return false };
+        let last = if is_durable { state.durable } else { state.live };
+        if last.is_some_and(|last| last.at.elapsed() < SETTLE_TIME)
+            || is_durable && self.is_receiving_backlog()
+        {
+            return false;
+        }
+        let since_lookup = last.filter(|last| last.at > looked_up_at);
+        let is_lookup_stale = self.has_changed_since(topic, looked_up_at);
+        let Some(value) = value else {
+            return since_lookup.map_or(is_lookup_stale, |last| last.value.is_some());
+        };
+
+        let publisher = self.hasher.hash_one(value.publisher);
+        let last_value = last.and_then(|last| last.value);
+        let from_publisher = last_value.filter(|last| last.publisher == publisher);
+        let is_from_backlog = last.is_some_and(|last| last.is_from_backlog);
+        let covers_value = |last: Fingerprint| last.epoch == value.epoch && last.sequence >= value.sequence;
+        if !is_from_backlog && from_publisher.is_some_and(covers_value) {
+            return false;
+        }
+        // A QoS 1 or 2 value arrives with its publisher's backlog, but another publisher's backlog may overwrite it.
+        let is_overwritten = is_from_backlog && from_publisher.is_none();
+        if is_durable && quality_header(&value.headers) > Some(Quality::AtMostOnce) && !is_overwritten {
+            return false;
+        }
+        if since_lookup.is_none() {
+            return is_lookup_stale;
+        }
+        last_value.and_then(|last| last.payload).is_none_or(|hash| Some(hash) != self.payload_hash(value))
+    }
+
+    fn observe_value(&mut self, value: &Message, seen_at: Instant) -> bool {
+        let version = StoredVersion { timestamp: value.published_at, is_cleared: false, seen_at };
+        self.track(&value.topic).is_some_and(|state| state.observe(version))
+    }
+
+    fn payload_hash(&self, message: &Message) -> Option<u64> {
+        let is_hashed = self.has_peers && (1..=HASHED_BYTES_MAX).contains(&message.payload.len());
+        is_hashed.then(|| self.hasher.hash_one(&message.payload))
+    }
+
+    fn track(&mut self, topic: &Name) -> Option<&mut TopicState> {
         let key = self.hasher.hash_one(topic);
-        self.durable.remove(&key);
-        insert(&mut self.live, key, known);
-    }
-
-    fn version(&self, message: &Message) -> Version {
-        let publisher = self.hasher.hash_one(message.publisher);
-        let payload =
-            (message.payload.len() <= HASHED_BYTES_MAX).then(|| self.hasher.hash_one(&message.payload));
-        Version { publisher, epoch: message.epoch, sequence: message.sequence, payload }
+        if self.topics.len() < TOPICS_MAX {
+            Some(self.topics.entry(key).or_default())
+        } else {
+            self.topics.get_mut(&key)
+        }
     }
 }
 
-impl Version {
-    /// Returns whether this is the message of `value`, one with the same payload, or a later one from its publisher.
-    fn covers(self, value: Self) -> bool {
-        let is_same_run = self.publisher == value.publisher && self.epoch == value.epoch;
-        (is_same_run && self.sequence >= value.sequence)
-            || (self.payload.is_some() && self.payload == value.payload)
+impl TopicState {
+    fn observe(&mut self, mut version: StoredVersion) -> bool {
+        if let Some(known) = self.stored.filter(|known| known.timestamp >= version.timestamp) {
+            return known.timestamp == version.timestamp;
+        }
+        if version.is_cleared {
+            // Subscribers' lookups omit tombstones, so use the time since which the topic is known to be empty.
+            let routed = self.live.map(|last| (last.at, last.value.is_none()));
+            let stored = self.stored.map(|known| (known.seen_at, known.is_cleared));
+            if let Some((empty_since, true)) = routed.max(stored) {
+                version.seen_at = empty_since;
+            }
+        }
+        self.stored = Some(version);
+        true
     }
-}
-
-fn insert<V>(map: &mut HashMap<u64, (V, Instant)>, key: u64, value: V) {
-    if map.len() >= TOPICS_MAX && !map.contains_key(&key) {
-        map.clear();
-    }
-    map.insert(key, (value, Instant::now()));
 }

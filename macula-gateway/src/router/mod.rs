@@ -40,14 +40,13 @@ use tokio::time::{sleep, timeout};
 
 pub(crate) use audience::Recipient;
 pub(crate) use groups::{group_key, mesh_group, redeliver};
-pub(crate) use refresh::Outage;
 pub(crate) use retained::RetainedValues;
 pub(crate) use routed::{CONNECTED_ONLY, Form, Origin, Position, QUALITY, Routed, hash, is_shown};
 
 use self::audience::Audiences;
 use self::cursors::Cursors;
 use self::groups::{Groups, Membership};
-use self::known_values::KnownValues;
+use self::known_values::{KnownValues, Subscribers};
 use self::retained::LookUps;
 use self::routed::has_retain_flag;
 use self::similar::SimilarPatterns;
@@ -86,7 +85,9 @@ pub(crate) struct Router {
     /// Notified when a session ends a shared subscription.
     pub(crate) group_left: Notify,
     look_ups: LookUps,
-    known_values: Mutex<KnownValues>,
+    pub(crate) known_values: Mutex<KnownValues>,
+    /// Set when another gateway reports messages that this one has missed.
+    pub(crate) has_missed: AtomicBool,
     /// Locked while a message with a position is queued, so that its two copies cannot interleave.
     cursors: Mutex<Cursors>,
     /// Whether a gateway of an older release is in the mesh.
@@ -118,7 +119,8 @@ impl Router {
             groups: Arc::new(Groups::new(node.clone())),
             group_left: Notify::new(),
             look_ups: LookUps::default(),
-            known_values: Mutex::default(),
+            known_values: Mutex::new(KnownValues::new()),
+            has_missed: AtomicBool::new(false),
             cursors: Mutex::default(),
             has_older: Arc::default(),
             node,
@@ -156,14 +158,12 @@ impl Router {
 
     /// Routes a live message.
     fn route(&self, message: &Message) {
-        if has_retain_flag(message) {
-            self.known_values.lock().routed(message);
-        }
         let audience = self.audience(&message.topic);
         let me = self.node.node_id();
         let position = OutboxPosition::of(message, &me);
         let Some(position) = position.filter(|position| position.copy != DurableCopy::None) else {
             let position = position.filter(|_| !self.has_older.load(Relaxed));
+            self.record(message, Subscribers::All);
             return self.queue(message, position, audience.iter());
         };
         let mut cursors = self.cursors.lock();
@@ -175,6 +175,7 @@ impl Router {
                 if message.publisher == me { DurableCopy::Queued(position.sequence) } else { position.copy };
             cursors.advance(message.publisher, OutboxPosition { copy, ..position });
         }
+        self.record(message, if is_next { Subscribers::All } else { Subscribers::Live });
         self.queue(
             message,
             Some(position),
@@ -194,9 +195,10 @@ impl Router {
             let mut cursors = self.cursors.lock();
             if !cursors.has_passed(&message.publisher, position) {
                 cursors.advance(message.publisher, position);
-                if has_retain_flag(message) {
-                    self.known_values.lock().routed_durably(message);
+                if message.publisher != self.node.node_id() {
+                    self.known_values.lock().backlog_arrived();
                 }
+                self.record(message, Subscribers::Durable);
                 self.queue(
                     message,
                     Some(position),
@@ -209,6 +211,13 @@ impl Router {
     /// Resets the publisher cursors, since positions restart when the durable subscription is recreated.
     pub(crate) fn reset_cursors(&self) {
         *self.cursors.lock() = Cursors::default();
+    }
+
+    /// Records a message that is about to be queued, if it sets or clears a retained value.
+    fn record(&self, message: &Message, subscribers: Subscribers) {
+        if has_retain_flag(message) {
+            self.known_values.lock().delivered(&message.topic, Some(message), subscribers);
+        }
     }
 
     fn queue<'a>(

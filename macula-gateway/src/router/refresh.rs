@@ -7,141 +7,110 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use macula::pubsub::{Pattern, Payload, RetainedLookup};
+use futures_util::{StreamExt as _, stream};
+use macula::pubsub::{Pattern, Payload, RetainedEntries, RetainedEntry};
 use macula::{Message, Name};
-use macula_proto::{Clock as _, SystemClock};
 use tokio::task::coop::consume_budget;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
-use super::known_values::Lacking;
-use super::{Origin, Routed, Router};
+use super::known_values::{KnownValues, Subscribers};
+use super::{Origin, Recipient, Routed, Router};
 
-/// Upper bound on the time between the end of an outage and its report, in either order.
-const MARGIN: Duration = Duration::from_secs(15);
+/// Time allowed for the live message of a stored value to arrive. Its publisher first waits up to 2 s for the replicas.
+const LIVE_MESSAGE_DELAY: Duration = Duration::from_secs(3);
 
-/// Maximum number of cleared topics in an [`Outage`].
-const CLEARED_MAX: usize = 16_384;
-
-/// A period in which this gateway may have missed retained messages.
-#[derive(Debug)]
-pub(crate) struct Outage {
-    /// Start and end as Unix times.
-    start: Duration,
-    end: Duration,
-    reported_at: Instant,
-    /// Whether the gateway has just started, so that its subscribers' lookups are recent.
-    pub(super) is_at_startup: bool,
-    /// The topics that other gateways have cleared. A lookup cannot tell these from expired values.
-    cleared: BTreeSet<Name>,
-}
-
-impl Outage {
-    /// Creates an outage that has just ended after `period`.
-    pub(crate) fn ended(period: Duration, is_at_startup: bool, cleared: impl Iterator<Item = Name>) -> Self {
-        // Nodes date values by the system's clock, even where the gateway's is simulated.
-        let now = Duration::from_millis(SystemClock::default().unix().0);
-        Self {
-            start: now.saturating_sub(period),
-            end: now + MARGIN,
-            reported_at: Instant::now(),
-            is_at_startup,
-            cleared: cleared.take(CLEARED_MAX).collect(),
-        }
-    }
-
-    /// Extends this outage to include a `later` one.
-    pub(crate) fn merge(&mut self, mut later: Self) {
-        self.start = self.start.min(later.start);
-        self.end = self.end.max(later.end);
-        self.is_at_startup &= later.is_at_startup;
-        if self.cleared.len() + later.cleared.len() > CLEARED_MAX {
-            self.cleared.clear();
-        }
-        self.cleared.append(&mut later.cleared);
-    }
-
-    /// Returns whether `value` was published during the outage.
-    pub(super) fn includes(&self, value: &Message) -> bool {
-        value.published_at.is_some_and(|at| (self.start..=self.end).contains(&Duration::from_millis(at.0)))
-    }
-
-    /// Returns whether the outage may have been over `at` this time.
-    pub(super) fn had_ended(&self, at: Instant) -> bool {
-        at + MARGIN >= self.reported_at
-    }
-}
+/// Maximum number of topics that are read concurrently.
+const READS_MAX: usize = 8;
 
 impl Router {
-    /// Compares the store with the subscribers' values, and sends the differences. Repeating this sends nothing twice.
-    pub(crate) async fn refresh(&self, outage: &Outage) {
+    /// Compares the store with the subscribers' values, and sends the differences. Returns `false` if a failed lookup
+    /// or a backlog may have hidden some.
+    pub(crate) async fn refresh(&self) -> bool {
         let patterns: Vec<Pattern> = self.interests.lock().keys().cloned().collect();
+        let mut is_complete = !self.known_values.lock().is_receiving_backlog();
+        let mut stale = BTreeSet::new();
         for pattern in patterns {
-            let Some(found) = self.stored(pattern.as_str()).await else { continue };
-            for value in &found.values {
-                self.refresh_value(value, outage);
+            let entries = self.read_entries(pattern.as_str()).await;
+            is_complete &= entries.is_complete;
+            for (topic, entry) in entries.by_topic {
+                let value = match entry {
+                    RetainedEntry::Value(value) => Some(value),
+                    RetainedEntry::Deferred(value) => Some(value.without_payload()),
+                    RetainedEntry::Cleared(_) => None,
+                };
+                if !self.lacking(&self.known_values.lock(), &topic, value.as_ref()).is_empty() {
+                    stale.insert(topic);
+                }
                 consume_budget().await;
             }
-            for value in &found.deferred {
-                if self.is_lacking(&value.without_payload(), outage)
-                    && let Ok(Some(value)) = self.node.load_retained(value).await
-                {
-                    self.refresh_value(&value, outage);
-                }
-            }
         }
-        for topic in &outage.cleared {
-            if self.has_value(topic) && self.is_unset(topic).await && self.has_value(topic) {
-                self.send_clearing(topic);
+        let compared_at = self.known_values.lock().now();
+        sleep(LIVE_MESSAGE_DELAY).await;
+        stream::iter(stale)
+            .for_each_concurrent(READS_MAX, |topic| self.refresh_topic(topic, compared_at))
+            .await;
+        is_complete
+    }
+
+    /// Reads and records the stored versions. Omits those that are older than the result of an earlier lookup.
+    pub(crate) async fn read_entries(&self, pattern: &str) -> RetainedEntries {
+        let mut entries = self.stored(pattern).await;
+        let mut known_values = self.known_values.lock();
+        entries.by_topic.retain(|topic, entry| known_values.observe(topic, entry));
+        entries
+    }
+
+    async fn stored(&self, pattern: &str) -> RetainedEntries {
+        self.node.operator().retained_entries(self.node.realm(), pattern).await.unwrap_or_default()
+    }
+
+    /// Reads a topic again, and sends it unless it has changed since `compared_at`. Unlike a wildcard lookup, this read
+    /// includes the writes that this node has yet to pass on to the replicas.
+    async fn refresh_topic(&self, topic: Name, compared_at: Instant) {
+        let entries = self.stored(topic.as_str()).await;
+        let Some(entry) = entries.by_topic.get(&topic).filter(|_| entries.is_complete) else { return };
+        let value = match entry {
+            RetainedEntry::Value(value) => Some(value.clone()),
+            RetainedEntry::Deferred(value) => {
+                let Ok(Some(value)) = self.node.load_retained(value).await else { return };
+                Some(value)
             }
-        }
-    }
-
-    async fn stored(&self, pattern: &str) -> Option<RetainedLookup> {
-        self.node.retained_deferring(&self.feed, self.node.realm(), pattern).await.ok()
-    }
-
-    /// Returns whether the store confirms that `topic` has no value.
-    async fn is_unset(&self, topic: &Name) -> bool {
-        let found = self.stored(topic.as_str()).await;
-        found.is_some_and(|found| found.failed == 0 && found.values.is_empty() && found.deferred.is_empty())
-    }
-
-    fn has_value(&self, topic: &Name) -> bool {
-        self.known_values.lock().has_value(topic)
-    }
-
-    fn is_lacking(&self, value: &Message, outage: &Outage) -> bool {
-        self.known_values.lock().lacking(value, Routed::of(value).1, outage) != Lacking::default()
-    }
-
-    fn refresh_value(&self, value: &Message, outage: &Outage) {
-        let (routed, quality) = Routed::of(value);
+            RetainedEntry::Cleared(_) => None,
+        };
         // Held while queueing, so that a newer live message cannot be queued first.
         let mut known_values = self.known_values.lock();
-        let lacking = known_values.lacking(value, quality, outage);
-        if lacking == Lacking::default() {
+        if !known_values.observe(&topic, entry) || known_values.has_changed_since(&topic, compared_at) {
             return;
         }
-        known_values.routed(value);
-        let routed = Arc::new(routed);
-        let may_be_own = value.publisher == self.node.node_id();
-        for recipient in self.audience(&value.topic).iter() {
-            let lacks_value = if recipient.is_durable() { lacking.durable } else { lacking.live };
-            if lacks_value && recipient.session.has_mqtt_client() && !(recipient.no_local && may_be_own) {
-                recipient.session.push(recipient, recipient.incoming(&routed, quality, value), value);
-            }
+        let recipients = self.lacking(&known_values, &topic, value.as_ref());
+        for recipient in &recipients {
+            let subscribers = if recipient.is_durable() { Subscribers::Durable } else { Subscribers::Live };
+            known_values.delivered(&topic, value.as_ref(), subscribers);
+        }
+        match value {
+            Some(value) => self.queue(&value, None, recipients.iter()),
+            None => self.queue_clearing(topic, &recipients),
         }
     }
 
-    fn send_clearing(&self, topic: &Name) {
-        let mut known_values = self.known_values.lock();
-        known_values.cleared(topic);
+    /// Returns the MQTT clients that lack `value`, or a clearing message if it is `None`.
+    fn lacking(&self, known_values: &KnownValues, topic: &Name, value: Option<&Message>) -> Vec<Recipient> {
+        let patterns = self.audiences.lock().patterns(topic);
+        let may_be_own = value.is_some_and(|value| value.publisher == self.node.node_id());
+        let is_lacking = |recipient: &&Recipient| {
+            let Some(looked_up_at) = recipient.session.last_lookup(&patterns) else { return false };
+            !(recipient.no_local && may_be_own)
+                && known_values.is_lacking(topic, value, recipient.is_durable(), looked_up_at)
+                && recipient.session.may_read(topic)
+        };
+        self.audience(topic).iter().filter(is_lacking).cloned().collect()
+    }
+
+    fn queue_clearing(&self, topic: Name, recipients: &[Recipient]) {
         let origin = Origin { publisher: self.node.node_id(), epoch: 0, sequence: 0 };
-        let empty = Arc::new(Routed::new(topic.clone(), Payload::default(), origin));
-        for recipient in self.audience(topic).iter() {
-            if recipient.session.has_mqtt_client() && recipient.session.may_read(topic) {
-                recipient.session.inherit(recipient.clearing(&empty));
-            }
+        let empty = Arc::new(Routed::new(topic, Payload::default(), origin));
+        for recipient in recipients {
+            recipient.session.inherit(recipient.clearing(&empty));
         }
     }
 }

@@ -8,6 +8,7 @@ use macula::pubsub::{DeferredValue, Pattern, RetainedLookup};
 use macula::{Answer, Message};
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
+use tokio::time::Instant;
 
 use super::Routed;
 use super::audience::is_hidden;
@@ -23,6 +24,8 @@ pub(crate) struct RetainedValues {
     pub(crate) marks: Arc<[Message]>,
     /// Further values, whose large payloads each session loads when its client is ready.
     pub(crate) deferred: Vec<DeferredValue>,
+    /// End of the lookup, or `None` if it failed.
+    pub(crate) looked_up_at: Option<Instant>,
 }
 
 /// Lookups in progress, by pattern.
@@ -50,14 +53,14 @@ impl LookUps {
             let _running = turns.running.lock().await;
             *turns.next.lock() = Arc::default();
             let found = look_up().await?;
-            known_values.lock().looked_up(&found);
+            let looked_up_at = known_values.lock().looked_up(&found);
             let RetainedLookup { values: mut messages, mut deferred, failed, .. } = found;
             deferred.retain(|value| !is_hidden(value.topic(), pattern));
             messages.retain(|message| !is_hidden(&message.topic, pattern));
             if failed > 0 {
                 tracing::warn!(%pattern, failed, "some look-ups failed, so a client may not get all retained values");
             }
-            Ok::<_, macula::Error>(Arc::new(RetainedValues::of(messages, deferred)))
+            Ok::<_, macula::Error>(Arc::new(RetainedValues::of(messages, deferred, looked_up_at)))
         };
         let found = cell.get_or_try_init(find).await.cloned();
         drop((cell, turns));
@@ -68,13 +71,13 @@ impl LookUps {
 }
 
 impl RetainedValues {
-    fn of(mut messages: Vec<Message>, deferred: Vec<DeferredValue>) -> Self {
+    fn of(mut messages: Vec<Message>, deferred: Vec<DeferredValue>, looked_up_at: Instant) -> Self {
         let routed = |message: &Message| {
             let (routed, quality) = Routed::of(message);
             (Arc::new(routed), quality)
         };
         let values = messages.iter().map(routed).collect();
         messages.iter_mut().for_each(|message| message.payload = Bytes::new());
-        Self { values, marks: messages.into(), deferred }
+        Self { values, marks: messages.into(), deferred, looked_up_at: Some(looked_up_at) }
     }
 }

@@ -208,7 +208,7 @@ pub(super) fn has_retain_flag(message: &Message) -> bool {
     message.is_last_value() || is_clearing(message)
 }
 
-fn quality_header(headers: &Headers) -> Option<Quality> {
+pub(super) fn quality_header(headers: &Headers) -> Option<Quality> {
     match headers.get(QUALITY)?.as_ref() {
         b"0" => Some(Quality::AtMostOnce),
         b"1" => Some(Quality::AtLeastOnce),

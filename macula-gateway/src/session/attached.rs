@@ -165,7 +165,7 @@ impl Attached {
             true => Arc::new(Wanted { retained: RetainedWanted::Unfinished, ..Wanted::clone(&wanted) }),
             false => wanted.clone(),
         };
-        let subscribed = Subscribed { wanted: recorded.clone(), interest: Some(interest) };
+        let subscribed = Subscribed::new(recorded.clone(), Some(interest));
         let is_new = state.subscribe(subscribed).is_none();
         state.notify_subscription(&recorded, false);
         let wants_retained = match wanted.retained {
@@ -194,7 +194,7 @@ impl Attached {
     pub(crate) fn unsubscribe(&self, pattern: &Pattern, group: Option<&Arc<str>>) -> bool {
         let place = (pattern.clone(), group.cloned());
         let Some(mut state) = self.state() else { return false };
-        let Some(Subscribed { wanted, interest }) = state.unsubscribe(&place) else { return false };
+        let Some(Subscribed { wanted, interest, .. }) = state.unsubscribe(&place) else { return false };
         state.notify_subscription(&wanted, true);
         drop(state);
         self.sessions.router().unsubscribe(&self.session, &wanted, interest);

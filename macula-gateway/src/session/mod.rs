@@ -55,6 +55,7 @@ mod overflow;
 #[cfg_attr(not(feature = "testing"), expect(unreachable_pub, reason = "exported for the simulator"))]
 pub mod protocol;
 mod queue;
+mod refresh;
 mod replica;
 mod replication;
 mod restore;

@@ -294,7 +294,7 @@ impl Sessions {
     /// Updates the router after a session has [adopted](State::subscribe_as) another gateway's subscriptions.
     pub(super) fn subscriptions_changed(&self, session: &Arc<Session>, changes: Changes) {
         changes.other.iter().for_each(|wanted| self.router().put(session, wanted));
-        for Subscribed { wanted, interest } in changes.gone {
+        for Subscribed { wanted, interest, .. } in changes.gone {
             self.router().unsubscribe(session, &wanted, interest);
         }
     }

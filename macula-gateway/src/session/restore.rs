@@ -98,7 +98,7 @@ impl Sessions {
         state.since = Instant::now().checked_sub(away).unwrap_or_else(Instant::now);
         state.will = record.will.as_ref().and_then(SavedWill::read).map(Box::new);
         for wanted in record.subscriptions() {
-            state.subscribe(Subscribed { wanted: Arc::new(wanted), interest: None });
+            state.subscribe(Subscribed::new(Arc::new(wanted), None));
         }
         state.writer = self.writer(id);
         if let Some(will) = &mut state.will {

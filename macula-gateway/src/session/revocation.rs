@@ -73,7 +73,7 @@ impl Sessions {
         let discarded = state.discard_forbidden_messages(&ended);
         drop(state);
         let user = session.name.user.escape_debug();
-        for Subscribed { wanted, interest } in ended {
+        for Subscribed { wanted, interest, .. } in ended {
             tracing::warn!(%user, pattern = %wanted.pattern, "ended a client's subscription that the policy forbids");
             self.router().unsubscribe(session, &wanted, interest);
         }

@@ -123,6 +123,7 @@ impl Sessions {
         tokio::spawn(sessions.replication().clone().run(sessions.clone(), reclaiming));
         tokio::spawn(sessions.clone().run_inbox());
         tokio::spawn(sessions.clone().report_overflows());
+        tokio::spawn(sessions.node().closed().run_until_cancelled_owned(sessions.clone().refresh_retained()));
         tokio::spawn(sessions.clone().relieve_offline_members());
         sessions
     }
@@ -150,7 +151,6 @@ impl Sessions {
         rights: &Rights,
         message: Outgoing,
     ) -> Result<Reached, PublishFailure> {
-        self.record_clearing(&message);
         if message.quality == Quality::AtMostOnce {
             return publish::publish(self.node(), rights, message, None).await;
         }
@@ -527,7 +527,7 @@ impl Sessions {
         let subscriptions = std::mem::take(&mut state.subscriptions);
         let timer = state.timer.take();
         drop(state);
-        for Subscribed { wanted, interest } in subscriptions.into_values() {
+        for Subscribed { wanted, interest, .. } in subscriptions.into_values() {
             self.router().unsubscribe(session, &wanted, interest);
         }
         self.pass_on(unconfirmed);

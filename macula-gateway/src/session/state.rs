@@ -277,6 +277,7 @@ impl Session {
     pub(super) fn start(&self, start: StartId, wanted: &Wanted, found: &RetainedValues) {
         let mut state = self.state.lock();
         let (given, held) = state.end_lookup(start, &found.marks);
+        state.set_looked_up(&wanted.pattern, found.looked_up_at);
         // Drop the previous subscription's pending values, or a client could grow the queue by resubscribing
         // without acknowledging.
         for number in state.queue.drop_retained(&wanted.pattern) {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use macula::gateway::ClientSubscription;
 use macula::pubsub::{Group, Pattern};
+use tokio::time::Instant;
 
 use super::replication::{Note, Of};
 use super::state::State;
@@ -19,6 +20,14 @@ pub(super) struct Subscribed {
     pub(super) wanted: Arc<Wanted>,
     /// The registration with the mesh, or `None` until it is established.
     pub(super) interest: Option<Interest>,
+    /// When this gateway read the subscription's retained values. A refresh only sends later changes.
+    pub(super) looked_up_at: Option<Instant>,
+}
+
+impl Subscribed {
+    pub(super) const fn new(wanted: Arc<Wanted>, interest: Option<Interest>) -> Self {
+        Self { wanted, interest, looked_up_at: None }
+    }
 }
 
 /// Changes that another gateway has made to a session's subscriptions.
@@ -146,7 +155,7 @@ impl State {
                 None
             }
         };
-        self.subscribe(Subscribed { wanted, interest });
+        self.subscribe(Subscribed::new(wanted, interest));
     }
 
     /// Returns whether the session has shared subscriptions.

@@ -28,8 +28,6 @@ pub struct Lapses {
     published: Journal<Name>,
     /// Topics of the QoS 1 and 2 messages whose subscribers could not be resolved.
     unresolved: Journal<Name>,
-    /// Topics whose retained values were cleared, at any QoS.
-    cleared: Journal<Name>,
     /// Hashed names of the sessions whose wills were published.
     wills: Journal<u64>,
     /// The events that have to survive a restart, unlike the journals.
@@ -53,8 +51,6 @@ struct Lapse {
     connections: Option<Duration>,
     wills: Option<Duration>,
     messages: Option<Duration>,
-    /// Start of the period in which either gateway may have missed retained messages.
-    retained: Option<Duration>,
     /// Start of the period that the other gateway must report back on.
     request: Option<Duration>,
 }
@@ -85,9 +81,6 @@ pub struct Due {
     pub request: Option<Duration>,
     pub wills: Excerpt<u64>,
     pub topics: Excerpt<String>,
-    /// Length of the period in which either gateway may have missed retained messages.
-    pub retained: Option<Duration>,
-    pub cleared: Excerpt<String>,
     lapse: Lapse,
     at: Duration,
 }
@@ -117,10 +110,6 @@ impl Lapses {
         }
     }
 
-    pub fn cleared(&mut self, topic: &Name, now: Duration) {
-        self.cleared.record(topic, now);
-    }
-
     pub fn will_published(&mut self, session: u64, now: Duration) {
         self.wills.record(&session, now);
         self.ledger.add_will(session, false);
@@ -141,7 +130,7 @@ impl Lapses {
             return self.unresolved.record(topic, now);
         };
         let messages = Some(now.saturating_sub(DETECTION_DELAY));
-        self.extend(&node, Lapse { messages, retained: messages, ..Lapse::default() });
+        self.extend(&node, Lapse { messages, ..Lapse::default() });
         self.begin_lapse(&node, now);
     }
 
@@ -196,14 +185,8 @@ impl Lapses {
         for (id, instance) in live {
             // A new gateway may have been running for a while on the other side of a partition.
             let since = self.requests.get(id).copied();
-            let retained = self.ledger.is_restored(id).then_some(Duration::ZERO);
-            let lapse = Lapse {
-                request: Some(Duration::ZERO),
-                connections: since,
-                wills: since,
-                messages: None,
-                retained,
-            };
+            let lapse =
+                Lapse { request: Some(Duration::ZERO), connections: since, wills: since, messages: None };
             let gateway = self.gateways.entry(*id).or_insert_with(|| Gateway {
                 instance: *instance,
                 lapse,
@@ -211,14 +194,13 @@ impl Lapses {
             });
             // A restarted gateway must not repeat the wills that were published in its absence.
             let wills = restarted.get(id).map(|since| since.saturating_sub(DETECTION_DELAY));
-            gateway.lapse.extend(Lapse { wills, retained: wills, ..Lapse::default() });
+            gateway.lapse.extend(Lapse { wills, ..Lapse::default() });
             if let Some(absent_since) = gateway.absent_since.take() {
                 let since = Some(absent_since.saturating_sub(DETECTION_DELAY));
                 gateway.lapse.extend(Lapse {
                     connections: since,
                     wills: since,
                     messages: since,
-                    retained: since,
                     request: since,
                 });
             }
@@ -254,8 +236,6 @@ impl Lapses {
             topics.merge(self.published.since(lapse.messages, now, Name::to_string));
             let wills_since = lapse.wills.map(|since| since.max(gateway.wills_reported));
             wills.merge(self.wills.since(wills_since, now, |session| *session));
-            // A request only extends the period for wills.
-            let cleared_since = lapse.retained.into_iter().chain(lapse.wills).min();
             gateway.is_reporting = true;
             due.push(Due {
                 gateway: *id,
@@ -263,8 +243,6 @@ impl Lapses {
                 request: lapse.request.map(|since| now.saturating_sub(since)),
                 wills,
                 topics,
-                retained: lapse.retained.map(|since| now.saturating_sub(since)),
-                cleared: self.cleared.since(cleared_since, now, Name::to_string),
                 lapse,
                 at: now,
             });
@@ -301,7 +279,6 @@ impl Lapse {
         self.connections = earliest(self.connections, other.connections);
         self.wills = earliest(self.wills, other.wills);
         self.messages = earliest(self.messages, other.messages);
-        self.retained = earliest(self.retained, other.retained);
         self.request = earliest(self.request, other.request);
     }
 }
@@ -421,20 +398,6 @@ mod tests {
         // Its own request crosses the report, and must not disconnect the client a second time.
         lapses.requested(&other(), at(60), at(124));
         assert!(lapses.due(at(124))[0].wills.is_empty());
-    }
-
-    #[test]
-    fn cleared_topics_are_reported_only_after_an_absence() {
-        let mut lapses = met();
-        lapses.cleared(&topic("before"), at(50));
-        assert!(lapses.due(at(51)).is_empty());
-
-        lapses.update(&BTreeMap::new(), at(100));
-        lapses.cleared(&topic("during"), at(110));
-        lapses.update(&[(other(), 1)].into(), at(120));
-        let report = lapses.due(at(120)).remove(0);
-        assert_eq!(report.retained, Some(at(20) + DETECTION_DELAY));
-        assert_eq!(report.cleared.keys, [("during".to_owned(), 10_000)]);
     }
 
     #[test]

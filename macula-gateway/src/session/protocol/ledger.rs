@@ -64,11 +64,6 @@ impl Ledger {
         self.version
     }
 
-    /// Returns whether the previous run knew `gateway`, and no report has reached it since.
-    pub(super) fn is_restored(&self, gateway: &NodeId) -> bool {
-        self.restored.contains_key(gateway)
-    }
-
     /// Adds the gateways that are new.
     pub(super) fn include<'a>(&mut self, gateways: impl Iterator<Item = &'a NodeId>) {
         let before = self.unreported.len();

@@ -17,7 +17,6 @@ mod note;
 mod peer;
 mod ranking;
 mod reconcile;
-mod refresh;
 mod snapshot;
 mod stored_lapses;
 mod trust;
@@ -50,7 +49,6 @@ pub(crate) use snapshot::Snapshot;
 use self::note::Request;
 use self::peer::{EncodedNote, Peer};
 use self::ranking::Ranking;
-use self::refresh::Refresher;
 use self::stored_lapses::StoredLapses;
 use self::trust::Gateway;
 use super::protocol::{Duty, Epoch, EpochClock};
@@ -119,7 +117,6 @@ struct Inner {
     lapses: Arc<StoredLapses>,
     /// Records missed messages in `lapses`.
     on_miss: MissHandler,
-    refresher: Refresher,
 }
 
 impl Sessions {
@@ -152,7 +149,6 @@ impl Replication {
             on_miss: MissHandler::new(move |topic, node| {
                 recorder.with(|lapses| lapses.missed(topic, node, started.elapsed()));
             }),
-            refresher: Refresher::default(),
             node,
             gateways: watch::Sender::default(),
             seen: Mutex::default(),
@@ -219,7 +215,6 @@ impl Replication {
             () = node.closed().cancelled_owned() => return,
             () = self.0.is_wanted.notified() => {}
         }
-        tokio::spawn(self.clone().run_refreshes(sessions.clone()));
         let options =
             RegisterOptions { description: "gateways: sessions of clients".into(), ..Default::default() };
         let asked = (node.clone(), sessions.clone());

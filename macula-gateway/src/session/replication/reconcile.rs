@@ -4,10 +4,10 @@
 //! |---|---|
 //! | connections | Gives up the sessions for which it has a lower epoch |
 //! | wills | Disconnects those clients, so that they announce themselves again, and discards their restored wills |
-//! | topics | Disconnects the clients that relied on live delivery of these messages |
-//! | retained, cleared | Sends its clients the retained values and clearing messages that they lack |
+//! | topics | Disconnects the clients that relied on live delivery of these messages, and refreshes retained values |
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use macula::authorization::Right;
@@ -29,9 +29,6 @@ const CLAIMS_MAX: usize = 256;
 /// Maximum number of topics that are listed individually.
 const TOPICS_MAX: usize = 256;
 
-/// Maximum number of cleared topics per request.
-const CLEARED_MAX: usize = 128;
-
 /// Timeout for one request.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -46,10 +43,6 @@ pub(super) struct Report {
     topics: Excerpt<String>,
     /// Requests a report covering this many milliseconds.
     request_ms: Option<u64>,
-    /// Length of the period in which the receiver may have missed retained messages.
-    retained_ms: Option<u64>,
-    /// Topics whose retained values the sender has cleared.
-    cleared: Vec<String>,
 }
 
 /// A connection that the sender has accepted.
@@ -70,16 +63,13 @@ impl Replication {
             tokio::spawn(async move {
                 let processed = send_report(&replication.0.node, &sessions, &due).await;
                 replication.0.lapses.with(|lapses| lapses.reported(&due, processed));
-                if let Some(period) = due.retained.filter(|_| processed != Processed::Nothing) {
-                    replication.request_refresh(period, std::iter::empty());
-                }
             });
         }
     }
 
     /// Applies another gateway's report. Returns `false` if its wills have to be reported again later.
     pub(super) fn on_report(&self, sessions: &Sessions, sender: &Gateway, report: Report) -> bool {
-        let Report { claims, wills, topics, request_ms, retained_ms, cleared } = report;
+        let Report { claims, wills, topics, request_ms } = report;
         if let Some(period) = request_ms {
             let period = Duration::from_millis(period);
             self.0.lapses.with(|lapses| lapses.requested(&sender.id, period, self.uptime()));
@@ -91,12 +81,8 @@ impl Replication {
                 sessions.on_claim(sender.id, &of.name(), claim);
             }
         }
-        if retained_ms.is_some() || !cleared.is_empty() {
-            let cleared = cleared.iter().filter(|topic| sender.is_trusted_with(Right::Publish, topic));
-            let period = Duration::from_millis(retained_ms.unwrap_or(0));
-            self.request_refresh(period, cleared.filter_map(|topic| topic.parse::<Name>().ok()));
-        }
         if !topics.is_empty() {
+            sessions.router().has_missed.store(true, Relaxed);
             disconnect_subscribers(sessions, sender, &topics);
         }
         if wills.is_empty() {
@@ -119,20 +105,6 @@ async fn send_report(node: &Node, sessions: &Sessions, due: &Due) -> Processed {
             return Processed::Nothing;
         }
     }
-    let mut cleared: Vec<String> = due.cleared.keys.iter().map(|(topic, _)| topic.clone()).collect();
-    cleared.retain(|topic| gateway.is_trusted_with(Right::Subscribe, topic));
-    for cleared in cleared.chunks(CLEARED_MAX) {
-        if call(node, due.gateway, Report { cleared: cleared.to_vec(), ..Report::default() }).await.is_none()
-        {
-            return Processed::Nothing;
-        }
-    }
-    if due.cleared.any.is_some() {
-        tracing::warn!(
-            gateway = %due.gateway.short(),
-            "too many retained values were cleared during an outage, so clients of that gateway may keep some"
-        );
-    }
     let mut topics = due.topics.clone();
     topics.keys.retain(|(topic, _)| gateway.is_trusted_with(Right::Subscribe, topic));
     topics.shorten(TOPICS_MAX);
@@ -144,9 +116,7 @@ async fn send_report(node: &Node, sessions: &Sessions, due: &Due) -> Processed {
     let request_ms = due.request.filter(|_| !sessions.is_empty()).map(|period| period.as_millis() as u64);
     let mut took_wills = true;
     if !topics.is_empty() || !wills.is_empty() || request_ms.is_some() {
-        let retained_ms = due.retained.map(|period| period.as_millis() as u64);
-        let report = Report { wills, topics, request_ms, retained_ms, ..Report::default() };
-        match call(node, due.gateway, report).await {
+        match call(node, due.gateway, Report { claims: Vec::new(), wills, topics, request_ms }).await {
             Some(answer) => took_wills = answer,
             None => return Processed::Nothing,
         }

@@ -1,0 +1,98 @@
+//! Schedules the [refreshes](crate::router::Router::refresh) of retained values.
+//!
+//! Any node that joins, returns or refutes a suspicion may have been on the other side of an outage. Shared state is
+//! repaired some time later, so the refresh is repeated at growing intervals.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use macula::pubsub::Pattern;
+use tokio::time::{Instant, sleep};
+
+use super::state::State;
+use super::{Session, Sessions};
+
+/// Interval between checks of the members and subscriptions, and the first delay between refreshes.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Longest delay between refreshes. They end once it is reached, unless the last one was incomplete.
+const DELAY_MAX: Duration = Duration::from_secs(256);
+
+impl Sessions {
+    /// Refreshes retained values after each outage. Never returns.
+    pub(super) async fn refresh_retained(self) {
+        let router = self.router();
+        let mut members = BTreeSet::new();
+        let mut due = None;
+        let mut delay = POLL_INTERVAL;
+        loop {
+            let current =
+                self.node().members().iter().map(|it| (it.id(), it.instance, it.incarnation)).collect();
+            let previous = std::mem::replace(&mut members, current);
+            let has_returned = members.len() > 1 && !members.is_subset(&previous);
+            if router.has_missed.swap(false, Relaxed) || has_returned {
+                router.known_values.lock().has_peers = true;
+                due = Some(Instant::now());
+                delay = POLL_INTERVAL;
+            }
+            self.record_baselines().await;
+            if due.is_some_and(|due| due <= Instant::now()) {
+                let has_clients = self.all().iter().any(|session| session.state.lock().has_mqtt_client());
+                let is_complete = !has_clients || router.refresh().await;
+                due = (delay <= DELAY_MAX || !is_complete).then(|| Instant::now() + delay.min(DELAY_MAX));
+                delay = delay.saturating_mul(2);
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Reads the store for the subscriptions that made no lookup here, because they were resumed or declined retained
+    /// values. Their clients are only sent later changes.
+    async fn record_baselines(&self) {
+        let recorded_since = self.router().known_values.lock().reset_if_full();
+        let mut missing: BTreeMap<Pattern, Vec<Arc<Session>>> = BTreeMap::new();
+        for session in self.all() {
+            let state = session.state.lock();
+            if !state.has_mqtt_client() || state.starts.is_waiting() {
+                continue;
+            }
+            for subscribed in state.subscriptions.values() {
+                if subscribed.wanted.group.is_none() && subscribed.looked_up_at < Some(recorded_since) {
+                    missing.entry(subscribed.wanted.pattern.clone()).or_default().push(session.clone());
+                }
+            }
+        }
+        for (pattern, sessions) in missing {
+            self.router().read_entries(pattern.as_str()).await;
+            let now = self.router().known_values.lock().now();
+            for session in sessions {
+                session.state.lock().set_looked_up(&pattern, Some(now));
+            }
+        }
+    }
+}
+
+impl Session {
+    /// Returns the time of the latest lookup for one of `patterns`, if an MQTT client is connected and awaits none.
+    pub(crate) fn last_lookup(&self, patterns: &BTreeSet<Pattern>) -> Option<Instant> {
+        let state = self.state.lock();
+        let looked_up_at =
+            |pattern: &Pattern| state.subscriptions.get(&(pattern.clone(), None))?.looked_up_at;
+        let latest = patterns.iter().filter_map(looked_up_at).max();
+        latest.filter(|_| state.has_mqtt_client() && !state.starts.is_waiting())
+    }
+}
+
+impl State {
+    pub(super) fn set_looked_up(&mut self, pattern: &Pattern, at: Option<Instant>) {
+        if let Some(subscribed) = self.subscriptions.get_mut(&(pattern.clone(), None)) {
+            subscribed.looked_up_at = at;
+        }
+    }
+
+    const fn has_mqtt_client(&self) -> bool {
+        self.reconnects_on_loss && self.attachment.is_some()
+    }
+}
