@@ -5,6 +5,7 @@ use std::net::{TcpListener, TcpStream};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+use macula_gateway::testing::probe::{Connect, frame, remaining_length, text};
 use macula_testkit::TIMEOUT;
 use macula_testkit::blocking::wait_until;
 use serde_json::{Value, json};
@@ -21,31 +22,31 @@ const WRONG: [u8; 2] = [4, 5];
 /// A minimal MQTT 3.1.1 client.
 pub(crate) struct Device(TcpStream);
 
-/// Encodes a length-prefixed string (§1.5.3).
-fn text(text: &str) -> Vec<u8> {
-    [&(text.len() as u16).to_be_bytes()[..], text.as_bytes()].concat()
+/// Returns the CONNECT of a clean session, optionally with a user name and password.
+fn clean<'a>(id: &'a str, login: Option<(&'a str, &'a str)>) -> Connect<'a> {
+    let (user, password) = login.unzip();
+    Connect { level: 4, user, password: password.unwrap_or_default(), ..Connect::new(id) }
 }
 
 /// Builds a CONNECT packet (§3.1).
 pub(crate) fn hello(id: &str, login: Option<(&str, &str)>) -> Vec<u8> {
-    let flags = if login.is_some() { 0b1100_0010 } else { 0b0000_0010 };
-    let mut body = [text("MQTT"), vec![4, flags, 0, 60], text(id)].concat();
-    for part in login.iter().flat_map(|(name, password)| [name, password]) {
-        body.extend(text(part));
-    }
-    [&[0x10, body.len() as u8][..], &body].concat()
+    clean(id, login).encode()
 }
 
 impl Device {
+    /// Sends `connect`, and returns the client with the CONNACK's flags and return code.
+    fn open(addr: &str, connect: Connect<'_>) -> (Self, [u8; 2]) {
+        let mut device = Self(TcpStream::connect(addr).unwrap());
+        device.0.set_read_timeout(Some(TIMEOUT)).unwrap();
+        device.0.write_all(&connect.encode()).unwrap();
+        let [0x20, flags, code] = device.packet()[..] else { panic!("expected CONNACK") };
+        (device, [flags, code])
+    }
+
     /// Connects with optional credentials, and returns the client and the CONNACK return code.
     fn connect(addr: &str, id: &str, login: Option<(&str, &str)>) -> (Self, u8) {
-        let mut stream = TcpStream::connect(addr).unwrap();
-        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
-        stream.write_all(&hello(id, login)).unwrap();
-        let mut answer = [0; 4];
-        stream.read_exact(&mut answer).unwrap();
-        assert_eq!(answer[..2], [0x20, 2], "expected CONNACK");
-        (Self(stream), answer[3])
+        let (device, [_, code]) = Self::open(addr, clean(id, login));
+        (device, code)
     }
 
     /// Connects with a persistent session, and returns whether the session was present.
@@ -55,29 +56,14 @@ impl Device {
 
     /// Like [`connect_persistent`](Self::connect_persistent), optionally with a user name and password.
     pub(crate) fn resume(addr: &str, id: &str, login: Option<(&str, &str)>) -> (Self, bool) {
-        let mut hello = hello(id, login);
-        // Clear the clean-session flag.
-        hello[9] &= !0b10;
-        let mut stream = TcpStream::connect(addr).unwrap();
-        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
-        stream.write_all(&hello).unwrap();
-        let mut answer = [0; 4];
-        stream.read_exact(&mut answer).unwrap();
-        assert_eq!((answer[..2].to_vec(), answer[3]), (vec![0x20, 2], ACCEPTED));
-        (Self(stream), answer[2] == 1)
+        let (device, [flags, code]) = Self::open(addr, Connect { clean_start: false, ..clean(id, login) });
+        assert_eq!(code, ACCEPTED);
+        (device, flags == 1)
     }
 
     /// Sends a packet with the given first byte (§2.2).
     fn send(&mut self, first: u8, body: &[u8]) {
-        let mut packet = vec![first];
-        let mut length = body.len();
-        while length >= 0x80 {
-            packet.push(length as u8 | 0x80);
-            length >>= 7;
-        }
-        packet.push(length as u8);
-        packet.extend_from_slice(body);
-        self.0.write_all(&packet).unwrap();
+        self.0.write_all(&frame(first, body)).unwrap();
     }
 
     /// Subscribes at QoS 1 (§3.8).
@@ -92,21 +78,20 @@ impl Device {
         assert_eq!(packet[0] & 0xf6, 0x32, "expected a QoS 1 PUBLISH");
         let (topic, rest) = packet[3..].split_at(usize::from(packet[2]));
         let (packet_id, payload) = rest.split_at(2);
-        self.0.write_all(&[&[0x40, 2], packet_id].concat()).unwrap();
+        self.send(0x40, packet_id);
         (String::from_utf8_lossy(topic).into(), String::from_utf8_lossy(payload).into())
     }
 
     /// Reads a packet, omitting its length field.
     fn packet(&mut self) -> Vec<u8> {
         let mut packet = vec![self.byte()];
-        let mut length = 0_usize;
-        for shift in [0, 7, 14, 21] {
-            let byte = self.byte();
-            length |= usize::from(byte & 0x7f) << shift;
-            if byte < 0x80 {
-                break;
+        let mut field = Vec::new();
+        let length = loop {
+            field.push(self.byte());
+            if let Some(length) = remaining_length(&field) {
+                break length;
             }
-        }
+        };
         packet.resize(1 + length, 0);
         self.0.read_exact(&mut packet[1..]).unwrap();
         packet
@@ -444,8 +429,7 @@ fn clients_are_disconnected_when_the_node_stops() {
 
 /// Builds a QoS 0 PUBLISH packet (§3.3).
 fn message(topic: &str, payload: &str) -> Vec<u8> {
-    let length = topic.len() as u8;
-    [&[0x30, length + 2 + payload.len() as u8, 0, length], topic.as_bytes(), payload.as_bytes()].concat()
+    frame(0x30, &[&text(topic), payload.as_bytes()].concat())
 }
 
 #[test]
@@ -508,6 +492,73 @@ fn large_retained_value_on_a_long_topic_survives_its_gateway() {
         assert_eq!(head[0], 0x33, "expected a retained message at QoS 1 on {node}");
         assert!(head[1..].starts_with(&text(&topic)) && payload == picture.as_slice(), "{node}");
     }
+}
+
+#[test]
+fn retained_changes_by_a_node_without_a_gateway_reach_clients_after_an_outage() {
+    let user = User::new();
+    let house = start(&user, "house", &[]);
+    let _server = user.start("server", &["--join", &house.addr()]);
+    user.wait_for_members("server", 2);
+    let on_server = |args: &[&str]| {
+        let outcome = user.ctl(&[&["--node", "server"], args].concat());
+        assert_eq!(outcome.code(), 0, "{}", outcome.stderr());
+    };
+    let packet = |first: u8, topic: &str, payload: &str| [vec![first], text(topic), payload.into()].concat();
+    let topics = ["home/attic", "home/door", "home/window"];
+    for topic in topics {
+        on_server(&["publish", topic, "closed", "--retain"]);
+    }
+    let (mut display, _) =
+        Device::open(&mqtt(&user, "house"), Connect { keep_alive_secs: 0, ..clean("display", None) });
+    display.subscribe("home/#");
+    for topic in topics {
+        assert_eq!(display.packet(), packet(0x31, topic, "closed"));
+    }
+
+    house.signal("STOP");
+    user.wait_for_members("server", 1);
+    on_server(&["retained", "home/door", "--clear"]);
+    on_server(&["publish", "home/window", "open", "--retain"]);
+    house.signal("CONT");
+
+    let mut received = [display.packet(), display.packet()];
+    received.sort();
+    assert_eq!(received, [packet(0x30, "home/door", ""), packet(0x30, "home/window", "open")]);
+}
+
+#[test]
+fn stored_will_is_discarded_when_its_user_returns_under_a_new_client_id() {
+    let user = User::new();
+    let node = start(&user, "node", &[]);
+    assert_eq!(user.ctl_with(&["user", "add", "zigbee"], b"secret").code(), 0);
+    let login = Some(("zigbee", "secret"));
+    let announce = |id| {
+        let connect = Connect {
+            will: Some("bridge/state"),
+            will_payload: "offline",
+            will_retain: true,
+            ..clean(id, login)
+        };
+        let (mut bridge, [_, code]) = Device::open(&mqtt(&user, "node"), connect);
+        assert_eq!(code, ACCEPTED);
+        bridge.send(0x33, &[text("bridge/state"), vec![0, 7], "online".into()].concat());
+        assert_eq!(bridge.packet(), [0x40, 0, 7]);
+        bridge
+    };
+    let _first = announce("first");
+    // A persistent session's SUBACK waits for the store, which writes the earlier will no later than that.
+    Device::resume(&mqtt(&user, "node"), "logger", login).0.subscribe("other");
+    node.kill();
+
+    let _node = start(&user, "node", &[]);
+    let second = announce("second");
+    user.wait_for_log("node", "discarded a will");
+    let (mut watcher, _) = Device::connect(&mqtt(&user, "node"), "watcher", login);
+    watcher.subscribe("bridge/state");
+    assert_eq!(watcher.receive().1, "online");
+    drop(second);
+    assert_eq!(watcher.receive().1, "offline");
 }
 
 #[test]

@@ -103,13 +103,14 @@ impl<'a> Connect<'a> {
         let mut probe =
             Probe { stream: server.dial().await, level: self.level, connack: None, first_byte: None };
         // If the connection is closed, the read below records that.
-        let _ = probe.try_send(0x10, &self.encode()).await;
+        let _ = probe.stream.write_all(&self.encode()).await;
         probe.connack =
             timeout(RESPONSE_TIMEOUT, probe.bytes()).await.expect("timed out waiting for CONNACK");
         probe
     }
 
-    fn encode(self) -> Vec<u8> {
+    /// Encodes the whole packet.
+    pub fn encode(self) -> Vec<u8> {
         let properties = |properties: [(u8, u32); 2]| {
             let present = properties.into_iter().filter(|(_, value)| *value != 0);
             let encoded = present.flat_map(|(id, value)| [id].into_iter().chain(value.to_be_bytes()));
@@ -127,7 +128,8 @@ impl<'a> Connect<'a> {
             flags |= 0b1100_0000;
             rest.extend([text(user), text(self.password)].concat());
         }
-        [&text("MQTT")[..], &[self.level, flags], &self.keep_alive_secs.to_be_bytes(), &rest].concat()
+        let keep_alive = self.keep_alive_secs.to_be_bytes();
+        frame(0x10, &[&text("MQTT")[..], &[self.level, flags], &keep_alive, &rest].concat())
     }
 }
 
@@ -201,15 +203,7 @@ impl Probe {
     /// # Errors
     /// Fails if the connection is closed.
     pub async fn try_send(&mut self, first: u8, body: &[u8]) -> io::Result<()> {
-        let mut packet = vec![first];
-        let mut length = body.len();
-        while length >= 0x80 {
-            packet.push(length as u8 | 0x80);
-            length >>= 7;
-        }
-        packet.push(length as u8);
-        packet.extend(body);
-        self.stream.write_all(&packet).await
+        self.stream.write_all(&frame(first, body)).await
     }
 
     /// Subscribes and records `count` packets: the SUBACK and any retained messages.
@@ -263,22 +257,36 @@ impl Probe {
     pub async fn bytes(&mut self) -> Option<Vec<u8>> {
         self.readable().await;
         let mut packet = vec![self.first_byte.take()?];
-        let mut length = 0;
-        let mut shift = 0;
-        loop {
-            let byte = self.stream.read_u8().await.ok()?;
-            packet.push(byte);
-            length |= usize::from(byte & 0x7F) << shift;
-            shift += 7;
-            if byte & 0x80 == 0 {
-                break;
+        let length = loop {
+            packet.push(self.stream.read_u8().await.ok()?);
+            if let Some(length) = remaining_length(&packet[1..]) {
+                break length;
             }
-        }
+        };
         let mut body = vec![0; length];
         self.stream.read_exact(&mut body).await.ok()?;
         packet.extend(body);
         Some(packet)
     }
+}
+
+/// Encodes a packet with the given first byte.
+pub fn frame(first: u8, body: &[u8]) -> Vec<u8> {
+    let mut packet = vec![first];
+    let mut length = body.len();
+    while length >= 0x80 {
+        packet.push(length as u8 | 0x80);
+        length >>= 7;
+    }
+    packet.push(length as u8);
+    packet.extend(body);
+    packet
+}
+
+/// Decodes a Remaining Length field. Returns `None` if more of its bytes have to be read.
+pub fn remaining_length(field: &[u8]) -> Option<usize> {
+    let length = field.iter().rev().fold(0, |length, byte| length << 7 | usize::from(byte & 0x7F));
+    (*field.last()? < 0x80).then_some(length)
 }
 
 /// Encodes a length-prefixed string.
