@@ -83,8 +83,6 @@ impl HomeAndServer {
         for topic in ["n.0", "n.1", "n.2"] {
             set(&server, topic, "closed").await;
         }
-        // Outlast the refreshes that follow the join.
-        sleep(10 * MINUTE).await;
         Self { home, server, sites }
     }
 
@@ -196,6 +194,8 @@ async fn changes_by_a_node_without_a_gateway_are_sent_once() {
     for is_replica in [true, false] {
         let mesh = HomeAndServer::start(is_replica).await;
         let mut display = mesh.display().await;
+        // Outlast the refreshes that follow the join.
+        sleep(8 * MINUTE).await;
         mesh.split().await;
         set(&mesh.server, "n.0", "open").await;
         clear(&mesh.server, "n.1").await;
